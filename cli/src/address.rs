@@ -34,10 +34,10 @@ impl Address {
     /// Fails if the scheme is not `o3`, or if the host, the port or a name is invalid.
     pub fn parse(text: &OsStr) -> Result<Self> {
         let bytes = text.as_bytes();
-        let (om, path) = match scheme(bytes) {
+        let (om, path) = match split_scheme(bytes) {
             Some((b"o3", rest)) => {
                 let end = rest.iter().position(|byte| *byte == b'/').unwrap_or(rest.len());
-                (authority(&rest[..end])?, &rest[end..])
+                (parse_authority(&rest[..end])?, &rest[end..])
             }
             Some((scheme, _)) => bail!(
                 "`{}`: unsupported scheme {}://; expected /VOLUME/BUCKET/KEY or o3://HOST:PORT/VOLUME/BUCKET/KEY",
@@ -48,15 +48,15 @@ impl Address {
         };
         let path = path.strip_prefix(b"/").unwrap_or(path);
         let mut parts = path.splitn(3, |byte| *byte == b'/');
-        let mut name = |what: &str| match parts.next() {
+        let mut next_name = |kind: &str| match parts.next() {
             None | Some([]) => Ok(None),
             Some(part) => match std::str::from_utf8(part) {
                 Ok(part) => Ok(Some(part.to_owned())),
-                Err(_) => Err(anyhow!("`{}`: the {what} name is not valid UTF-8", text.to_string_lossy())),
+                Err(_) => Err(anyhow!("`{}`: the {kind} name is not valid UTF-8", text.to_string_lossy())),
             },
         };
-        let volume = name("volume")?;
-        let bucket = name("bucket")?;
+        let volume = next_name("volume")?;
+        let bucket = next_name("bucket")?;
         let key = parts.next().filter(|key| !key.is_empty());
         if volume.is_none() && path.contains(&b'/') || bucket.is_none() && key.is_some() {
             bail!("`{}`: the volume or bucket name is empty", text.to_string_lossy());
@@ -70,18 +70,18 @@ impl Address {
     }
 
     /// Returns the volume name, or a usage error if this is not the address of a volume.
-    pub fn only_volume(&self) -> Result<&VolumeName> {
+    pub fn require_volume(&self) -> Result<&VolumeName> {
         match (&self.volume, &self.bucket) {
             (Some(volume), None) => Ok(volume),
-            _ => Err(self.wrong_depth("a volume", "/VOLUME")),
+            _ => Err(self.wrong_kind_error("a volume", "/VOLUME")),
         }
     }
 
     /// Returns the bucket, or a usage error if this is not the address of a bucket.
-    pub fn only_bucket(&self) -> Result<BucketAddress> {
+    pub fn require_bucket(&self) -> Result<BucketAddress> {
         match (&self.volume, &self.bucket, &self.key) {
-            (Some(volume), Some(bucket), None) => Ok(wire(volume, bucket)),
-            _ => Err(self.wrong_depth("a bucket", "/VOLUME/BUCKET")),
+            (Some(volume), Some(bucket), None) => Ok(bucket_address(volume, bucket)),
+            _ => Err(self.wrong_kind_error("a bucket", "/VOLUME/BUCKET")),
         }
     }
 
@@ -92,48 +92,48 @@ impl Address {
             let path = std::str::from_utf8(key.as_bytes()).unwrap_or_default();
             let name = path.strip_prefix(".snapshot/").map(|name| name.trim_end_matches('/'));
             if let Some(name) = name.filter(|name| !name.is_empty() && !name.contains('/')) {
-                return Ok((wire(volume, bucket), format!(".snapshot/{name}/")));
+                return Ok((bucket_address(volume, bucket), format!(".snapshot/{name}/")));
             }
         }
-        Ok((self.only_bucket()?, String::new()))
+        Ok((self.require_bucket()?, String::new()))
     }
 
-    fn wrong_depth(&self, wanted: &str, example: &str) -> anyhow::Error {
-        Usage(format!("`{self}`: expected the address of {wanted}, as {example}")).into()
+    fn wrong_kind_error(&self, expected: &str, example: &str) -> anyhow::Error {
+        Usage(format!("`{self}`: expected the address of {expected}, as {example}")).into()
     }
 
     /// Returns the bucket and the key name, or a usage error if this is not the address of a key.
-    pub fn key(&self) -> Result<(BucketAddress, &KeyName)> {
+    pub fn require_key(&self) -> Result<(BucketAddress, &KeyName)> {
         match (&self.volume, &self.bucket, &self.key) {
-            (Some(volume), Some(bucket), Some(key)) => Ok((wire(volume, bucket), key)),
-            _ => Err(self.wrong_depth("a key", "/VOLUME/BUCKET/KEY")),
+            (Some(volume), Some(bucket), Some(key)) => Ok((bucket_address(volume, bucket), key)),
+            _ => Err(self.wrong_kind_error("a key", "/VOLUME/BUCKET/KEY")),
         }
     }
 }
 
-fn wire(volume: &VolumeName, bucket: &BucketName) -> BucketAddress {
+fn bucket_address(volume: &VolumeName, bucket: &BucketName) -> BucketAddress {
     BucketAddress { volume: volume.to_string(), bucket: bucket.to_string() }
 }
 
 /// Splits `text` into the scheme and the part after `://`. Returns `None` if `text` does not start with a valid scheme
 /// (RFC 3986).
-fn scheme(text: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = text.windows(3).position(|window| window == b"://")?;
-    let (scheme, rest) = (&text[..at], &text[at + 3..]);
-    let first = scheme.first()?.is_ascii_alphabetic();
+fn split_scheme(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let separator = text.windows(3).position(|window| window == b"://")?;
+    let (scheme, rest) = (&text[..separator], &text[separator + 3..]);
+    let starts_with_letter = scheme.first()?.is_ascii_alphabetic();
     let valid = scheme.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte));
-    (first && valid).then_some((scheme, rest))
+    (starts_with_letter && valid).then_some((scheme, rest))
 }
 
 /// Parses `host`, `host:port` or `[v6]:port` and returns it with a port. Returns `None` if `bytes` is empty.
-fn authority(bytes: &[u8]) -> Result<Option<String>> {
+fn parse_authority(bytes: &[u8]) -> Result<Option<String>> {
     let text = std::str::from_utf8(bytes).map_err(|_| anyhow!("the host name is not valid UTF-8"))?;
     if text.is_empty() {
         return Ok(None);
     }
-    let wrong = || anyhow!("invalid OM address `{text}`: expected HOST:PORT, such as localhost:{OM_PORT}");
+    let invalid = || anyhow!("invalid OM address `{text}`: expected HOST:PORT, such as localhost:{OM_PORT}");
     let (host, port) = match text.rsplit_once(':') {
-        Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().map_err(|_| wrong())?),
+        Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().map_err(|_| invalid())?),
         _ => (text, OM_PORT),
     };
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -142,7 +142,7 @@ fn authority(bytes: &[u8]) -> Result<Option<String>> {
         None => !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)),
     };
     if !valid || port == 0 {
-        return Err(wrong());
+        return Err(invalid());
     }
     Ok(Some(format!("{host}:{port}")))
 }
@@ -182,15 +182,15 @@ mod tests {
 
     fn check(text: &[u8], om: &str, volume: &str, bucket: &str, key: &[u8]) {
         let address = Address::parse(OsStr::from_bytes(text)).unwrap();
-        let shown = |name: Option<&str>| name.unwrap_or_default().to_owned();
-        assert_eq!(shown(address.om.as_deref()), om, "{text:?}");
-        assert_eq!(shown(address.volume.as_ref().map(VolumeName::as_str)), volume, "{text:?}");
-        assert_eq!(shown(address.bucket.as_ref().map(BucketName::as_str)), bucket, "{text:?}");
+        let or_empty = |name: Option<&str>| name.unwrap_or_default().to_owned();
+        assert_eq!(or_empty(address.om.as_deref()), om, "{text:?}");
+        assert_eq!(or_empty(address.volume.as_ref().map(VolumeName::as_str)), volume, "{text:?}");
+        assert_eq!(or_empty(address.bucket.as_ref().map(BucketName::as_str)), bucket, "{text:?}");
         assert_eq!(address.key.as_ref().map(KeyName::as_bytes).unwrap_or_default(), key, "{text:?}");
     }
 
     #[test]
-    fn addresses_name_what_they_say() {
+    fn parses_valid_addresses() {
         check(b"/", "", "", "", b"");
         check(b"", "", "", "", b"");
         check(b"/vol", "", "vol", "", b"");
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_explain_why_an_address_is_invalid() {
         for (text, expected) in [
             (&b"ofs://om/vol/buck"[..], "unsupported scheme ofs://"),
             (b"o3fs://buck.vol/k", "unsupported scheme o3fs://"),
@@ -234,11 +234,11 @@ mod tests {
     }
 
     #[test]
-    fn a_command_gets_the_depth_it_wants() {
+    fn accessors_reject_the_wrong_kind_of_address() {
         let parse = |text: &str| Address::parse(OsStr::new(text)).unwrap();
-        assert!(parse("/vol").only_volume().is_ok());
-        assert!(parse("/vol/buck").only_bucket().is_ok());
-        assert!(parse("/vol/buck/k").key().is_ok());
+        assert!(parse("/vol").require_volume().is_ok());
+        assert!(parse("/vol/buck").require_bucket().is_ok());
+        assert!(parse("/vol/buck/k").require_key().is_ok());
         for (text, volume, bucket, key) in [
             ("/", false, false, false),
             ("/vol", true, false, false),
@@ -247,7 +247,7 @@ mod tests {
         ] {
             let address = parse(text);
             assert_eq!(
-                (address.only_volume().is_ok(), address.only_bucket().is_ok(), address.key().is_ok()),
+                (address.require_volume().is_ok(), address.require_bucket().is_ok(), address.require_key().is_ok()),
                 (volume, bucket, key),
                 "{text}"
             );

@@ -29,13 +29,13 @@ enum Command {
     },
 }
 
-const CLUSTER: &str = include_str!("../../libs/server/src/settings.rs");
-const CLIENT: &str = include_str!("../../clients/rust/src/config.rs");
+const SERVER_SOURCE: &str = include_str!("../../libs/server/src/settings.rs");
+const CLIENT_SOURCE: &str = include_str!("../../clients/rust/src/config.rs");
 
 /// The struct that defines each section, and the source file whose doc comments describe the section's settings.
 const DEFINITIONS: [Definition<'static>; 14] = [
-    Definition { section: "", name: "Settings", source: CLUSTER },
-    Definition { section: "cluster", name: "ClusterConfig", source: CLUSTER },
+    Definition { section: "", name: "Settings", source: SERVER_SOURCE },
+    Definition { section: "cluster", name: "ClusterConfig", source: SERVER_SOURCE },
     Definition {
         section: "security",
         name: "SecurityConfig",
@@ -51,17 +51,17 @@ const DEFINITIONS: [Definition<'static>; 14] = [
     Definition { section: "datanode", name: "Config", source: include_str!("../../datanode/src/config.rs") },
     Definition { section: "s3", name: "Config", source: include_str!("../../s3-gateway/src/config.rs") },
     Definition { section: "s3.oidc", name: "Oidc", source: include_str!("../../s3-gateway/src/config.rs") },
-    Definition { section: "s3.client", name: "Tuning", source: CLIENT },
+    Definition { section: "s3.client", name: "Tuning", source: CLIENT_SOURCE },
     Definition { section: "fs", name: "Config", source: include_str!("../../fs-gateway/src/config.rs") },
-    Definition { section: "fs.client", name: "Tuning", source: CLIENT },
-    Definition { section: "client", name: "ClientConfig", source: CLUSTER },
-    Definition { section: "client.tuning", name: "Tuning", source: CLIENT },
+    Definition { section: "fs.client", name: "Tuning", source: CLIENT_SOURCE },
+    Definition { section: "client", name: "ClientConfig", source: SERVER_SOURCE },
+    Definition { section: "client.tuning", name: "Tuning", source: CLIENT_SOURCE },
 ];
 
 /// Sections that are omitted from the output because only `ozone dev` writes them.
 const HIDDEN: [&str; 1] = ["dev"];
 
-const HEAD: &str = "\
+const HEADER: &str = "\
 # O3 settings. Each role reads its own section and the shared sections, so one file can serve all roles.
 # Each setting below is commented out and shows its default value.
 # A size is a number of bytes or a string such as \"256MiB\".
@@ -89,7 +89,7 @@ impl Config {
 
 /// Returns the text that `ozone config default` prints.
 pub fn default_file() -> Result<String> {
-    Ok(HEAD.to_owned() + &render(&Settings::default(), &DEFINITIONS, &HIDDEN)?)
+    Ok(HEADER.to_owned() + &render(&Settings::default(), &DEFINITIONS, &HIDDEN)?)
 }
 
 #[cfg(test)]
@@ -101,15 +101,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_is_explained_and_its_default_is_the_default() {
+    fn default_file_documents_every_setting_with_its_default() {
         let text = default_file().unwrap();
         let read = |text: &str| parse::<Settings>(Path::new("ozone.toml"), text).unwrap();
         assert_eq!(read(&text), Settings::default(), "the printed file must not change any setting");
-        let setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.contains(" = ");
-        assert!(text.lines().filter(setting).count() > 60, "{text}");
+        let is_setting = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.contains(" = ");
+        assert!(text.lines().filter(is_setting).count() > 60, "{text}");
         let uncommented: String = text
             .lines()
-            .map(|line| if setting(&line) { &line[1..] } else { line })
+            .map(|line| if is_setting(&line) { &line[1..] } else { line })
             .flat_map(|line| [line, "\n"])
             .collect();
         assert_eq!(read(&uncommented), Settings::default(), "each printed value must be the default");

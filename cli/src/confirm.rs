@@ -7,15 +7,15 @@ use anyhow::{Result, bail};
 use crate::exit::Usage;
 
 /// Shows `prompt` and returns whether the user typed `yes`; `None` if standard input is not a terminal.
-pub fn ask(prompt: &str) -> io::Result<Option<bool>> {
+pub fn prompt_yes(prompt: &str) -> io::Result<Option<bool>> {
     if !io::stdin().is_terminal() {
         return Ok(None);
     }
     eprint!("{prompt} Type `yes` to confirm: ");
     io::stderr().flush()?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(Some(answer.trim() == "yes"))
+    let mut input = String::new();
+    io::stdin().read_line(&mut input)?;
+    Ok(Some(input.trim() == "yes"))
 }
 
 /// Describes the `effect` of a command and returns once the user has confirmed it.
@@ -23,7 +23,7 @@ pub fn ask(prompt: &str) -> io::Result<Option<bool>> {
 /// # Errors
 /// Returns [`Usage`] if standard input is not a terminal, and another error if the user does not type `yes`.
 pub fn confirm(effect: &str) -> Result<()> {
-    match ask(&format!("{effect}. Continue?"))? {
+    match prompt_yes(&format!("{effect}. Continue?"))? {
         Some(true) => Ok(()),
         Some(false) => bail!("canceled; nothing was changed"),
         None => Err(Usage(format!("{effect}. Pass --yes to confirm")).into()),

@@ -25,9 +25,9 @@ use crate::exit::Interrupted;
 use crate::runtime;
 
 /// Maximum time to release unused block IDs when a command ends. IDs that are not released expire with their grant.
-const GOODBYE: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the TCP connection that checks whether a manager is listening.
-const PROBE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The options of every command that connects to a cluster.
 #[derive(Args, Clone, Debug)]
@@ -80,7 +80,7 @@ impl Connection {
 
 /// The manager that a command needs. [`ClusterArgs::run`] checks that this manager is reachable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Needs {
+pub enum Manager {
     /// The Ozone Manager.
     Om,
     /// The Storage Container Manager.
@@ -94,7 +94,7 @@ impl ClusterArgs {
     /// # Errors
     /// Returns the command's error, [`Interrupted`] on SIGINT, or `Unavailable` if the manager is not listening. Also
     /// fails if the settings are invalid.
-    pub fn run<F, T>(&self, needs: Needs, om: Option<&str>, command: impl FnOnce(Connection) -> F) -> Result<T>
+    pub fn run<F, T>(&self, manager: Manager, om: Option<&str>, command: impl FnOnce(Connection) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
@@ -103,9 +103,9 @@ impl ClusterArgs {
             config.om_addresses = vec![om.to_owned()];
         }
         block_on(async {
-            match needs {
-                Needs::Om => probe("OM", &config.om_addresses).await?,
-                Needs::Scm => probe("SCM", &config.scm_addresses).await?,
+            match manager {
+                Manager::Om => probe("OM", &config.om_addresses).await?,
+                Manager::Scm => probe("SCM", &config.scm_addresses).await?,
             }
             let env = Env::system();
             let client = Client::connect(config, env.clone())?;
@@ -113,7 +113,7 @@ impl ClusterArgs {
             let connection = Connection { client: client.clone(), user, env, timeout: self.timeout.duration() };
             let outcome = command(connection).await;
             // Block IDs that are not released in time expire with their grant.
-            if timeout(GOODBYE, client.shutdown()).await.is_err() {
+            if timeout(SHUTDOWN_TIMEOUT, client.shutdown()).await.is_err() {
                 tracing::debug!("timed out releasing unused block IDs; they expire with their grant");
             }
             outcome
@@ -121,7 +121,7 @@ impl ClusterArgs {
     }
 
     /// Returns the path of the settings file, if one was given.
-    pub fn file(&self) -> Option<PathBuf> {
+    pub fn settings_file(&self) -> Option<PathBuf> {
         self.config.clone()
     }
 
@@ -132,15 +132,16 @@ impl ClusterArgs {
 
     fn config(&self) -> Result<Config> {
         let settings = self.settings()?;
-        let or = |flags: &[String], settings: Vec<String>| if flags.is_empty() { settings } else { flags.to_vec() };
+        let flags_or =
+            |flags: &[String], settings: Vec<String>| if flags.is_empty() { settings } else { flags.to_vec() };
         let identity = match &self.secret_file {
             Some(path) => Identity::Gateway(load_secret(path)?),
             None => Identity::User(self.user()),
         };
         Ok(Config {
-            scm_addresses: or(&self.scm, settings.scm_addresses),
+            scm_addresses: flags_or(&self.scm, settings.scm_addresses),
             tuning: settings.tuning,
-            ..Config::new(or(&self.om, settings.om_addresses), identity)
+            ..Config::new(flags_or(&self.om, settings.om_addresses), identity)
         })
     }
 
@@ -157,15 +158,15 @@ impl ClusterArgs {
 
 /// Fails quickly if none of `addresses` accepts a TCP connection. An RPC session would retry until its deadline.
 async fn probe(role: &str, addresses: &[String]) -> Result<()> {
-    let mut last = anyhow!("no address is configured");
+    let mut last_error = anyhow!("no address is configured");
     for address in addresses {
-        match timeout(PROBE, TcpStream::connect(address)).await {
+        match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) => last = anyhow!("{error}"),
-            Err(_) => last = anyhow!("connection timed out after {} s", PROBE.as_secs()),
+            Ok(Err(error)) => last_error = anyhow!("{error}"),
+            Err(_) => last_error = anyhow!("connection timed out after {} s", PROBE_TIMEOUT.as_secs()),
         }
     }
-    let message = format!("cannot reach the {role} at {}: {last}", addresses.join(", "));
+    let message = format!("cannot reach the {role} at {}: {last_error}", addresses.join(", "));
     Err(Error::new(ErrorCode::Unavailable, message).into())
 }
 
@@ -199,41 +200,41 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         cluster: ClusterArgs,
     }
 
     fn config(arguments: &[&str], file: &str) -> Result<Config> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ozone.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("ozone.toml");
         std::io::Write::write_all(&mut std::fs::File::create(&path).unwrap(), file.as_bytes()).unwrap();
-        let line = [&["x", "--config", path.to_str().unwrap()], arguments].concat();
-        Line::try_parse_from(line).unwrap().cluster.config()
+        let command_line = [&["x", "--config", path.to_str().unwrap()], arguments].concat();
+        TestCli::try_parse_from(command_line).unwrap().cluster.config()
     }
 
     #[test]
-    fn flags_win_over_the_file_and_the_file_over_defaults() {
-        let got = config(&[], "").unwrap();
+    fn flags_override_the_file_and_the_file_overrides_defaults() {
+        let actual = config(&[], "").unwrap();
         assert_eq!(
-            (got.om_addresses, got.scm_addresses),
+            (actual.om_addresses, actual.scm_addresses),
             (vec!["127.0.0.1:9862".into()], vec!["127.0.0.1:9860".into()])
         );
         let file = "[om]\nanything = 1\n[client]\nom_addresses = ['a:1', 'b:2']\n[client.tuning]\nprefetch = 3";
-        let got = config(&["--scm", "c:3,d:4", "--as", "alice"], file).unwrap();
+        let actual = config(&["--scm", "c:3,d:4", "--as", "alice"], file).unwrap();
         assert_eq!(
-            (got.om_addresses, got.scm_addresses),
+            (actual.om_addresses, actual.scm_addresses),
             (vec!["a:1".into(), "b:2".into()], vec!["c:3".into(), "d:4".into()])
         );
-        assert_eq!(got.tuning.prefetch, 3);
-        assert!(matches!(got.identity, Identity::User(user) if user == "alice"));
+        assert_eq!(actual.tuning.prefetch, 3);
+        assert!(matches!(actual.identity, Identity::User(user) if user == "alice"));
         assert_eq!(config(&["--om", "e:5"], file).unwrap().om_addresses, ["e:5"]);
         let error = config(&[], "[client]\nom_adresses = []").unwrap_err().to_string();
         assert!(error.contains("did you mean `om_addresses`?"), "{error}");
     }
 
     #[test]
-    fn silence_is_told_at_once_and_as_such() {
+    fn probe_reports_a_closed_port_as_unavailable() {
         let error = block_on(probe("OM", &["127.0.0.1:1".into()])).unwrap_err();
         assert!(error.to_string().contains("cannot reach the OM at 127.0.0.1:1"), "{error}");
         assert_eq!(error.downcast::<Error>().unwrap().code, ErrorCode::Unavailable);

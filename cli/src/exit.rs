@@ -40,17 +40,17 @@ Exit codes:
 
 /// Prints `error` as one line on stderr and returns its exit code. A broken pipe is not printed.
 pub fn report(program: &str, error: &anyhow::Error) -> ExitCode {
-    let code = code_of(error);
+    let code = exit_code(error);
     if code != 141 {
         eprintln!("{program}: {}", render::name(format!("{error:#}").as_bytes()));
     }
     ExitCode::from(code)
 }
 
-fn code_of(error: &anyhow::Error) -> u8 {
+fn exit_code(error: &anyhow::Error) -> u8 {
     for cause in error.chain() {
         if let Some(error) = cause.downcast_ref::<Error>() {
-            return code_of_cluster_error(error.code);
+            return cluster_exit_code(error.code);
         }
         if cause.is::<Interrupted>() {
             return 130;
@@ -65,7 +65,7 @@ fn code_of(error: &anyhow::Error) -> u8 {
     1
 }
 
-fn code_of_cluster_error(code: ErrorCode) -> u8 {
+fn cluster_exit_code(code: ErrorCode) -> u8 {
     match code {
         ErrorCode::VolumeNotFound
         | ErrorCode::DirectoryNotFound
@@ -91,21 +91,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_tell_scripts_what_happened() {
-        let cluster = |code| anyhow::Error::from(Error::new(code, "x"));
+    fn maps_errors_to_exit_codes() {
+        let cluster_error = |code| anyhow::Error::from(Error::new(code, "x"));
         for (error, code) in [
             (anyhow::anyhow!("x"), 1),
-            (cluster(ErrorCode::KeyAlreadyExists), 1),
-            (cluster(ErrorCode::KeyNotFound), 3),
-            (Err::<(), _>(cluster(ErrorCode::BucketNotFound)).context("outer").unwrap_err(), 3),
-            (cluster(ErrorCode::Unavailable), 4),
-            (cluster(ErrorCode::DeadlineExceeded), 4),
+            (cluster_error(ErrorCode::KeyAlreadyExists), 1),
+            (cluster_error(ErrorCode::KeyNotFound), 3),
+            (Err::<(), _>(cluster_error(ErrorCode::BucketNotFound)).context("outer").unwrap_err(), 3),
+            (cluster_error(ErrorCode::Unavailable), 4),
+            (cluster_error(ErrorCode::DeadlineExceeded), 4),
             (Usage("x".into()).into(), 2),
             (Interrupted.into(), 130),
             (io::Error::from(io::ErrorKind::BrokenPipe).into(), 141),
             (io::Error::from(io::ErrorKind::NotFound).into(), 1),
         ] {
-            assert_eq!(code_of(&error), code, "{error:#}");
+            assert_eq!(exit_code(&error), code, "{error:#}");
         }
         assert_eq!(render::name("a\x1b[2Jb\nc é".as_bytes()), "a\\u{1b}[2Jb\\nc é");
     }

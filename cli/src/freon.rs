@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use ozone_bench::{KeySpace, Load, OmKeys, dfsio, hg, ockg, ockv, ommg, s3kg, slow};
+use ozone_bench::{KeySpace, LoadOptions, OmKeys, dfsio, hg, ockg, ockv, ommg, s3kg, slow};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::config::{self, Sources};
 use ozone_common::env::Env;
@@ -13,9 +13,9 @@ use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::peer::load_secret;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
-use ozone_server::{Fill, Settings, fill_om};
+use ozone_server::{FillOptions, Settings, fill_om};
 
-use crate::connect::{ClusterArgs, Connection, Needs, block_on};
+use crate::connect::{ClusterArgs, Connection, Manager, block_on};
 use crate::progress::Progress;
 use crate::render::Output;
 use crate::sh::{DurabilityArg, InlineArg};
@@ -38,11 +38,11 @@ enum Command {
     /// Creates the volume and the bucket if they do not exist.
     Ockg {
         #[command(flatten)]
-        place: Place,
+        place: BucketArgs,
         #[command(flatten)]
-        new: NewBucket,
+        new: NewBucketArgs,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
         #[command(flatten)]
         keys: KeySpace,
     },
@@ -51,9 +51,9 @@ enum Command {
     /// Use the same --prefix, --size, --seed and --number-of-tests as for `ockg`.
     Ockv {
         #[command(flatten)]
-        place: Place,
+        place: BucketArgs,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
         #[command(flatten)]
         keys: KeySpace,
     },
@@ -66,14 +66,14 @@ enum Command {
     #[command(mut_arg("threads", |arg| arg.default_value("4")), mut_arg("prefix", |arg| arg.default_value("dfsio")))]
     Dfsio {
         #[command(flatten)]
-        place: Place,
+        place: BucketArgs,
         #[command(flatten)]
-        new: NewBucket,
+        new: NewBucketArgs,
         /// TOML file with the prices `core_hour` and `memory_gib_hour`, in any currency, to report the cost of the run
         #[arg(long, value_name = "FILE")]
         prices: Option<PathBuf>,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
         #[command(flatten)]
         keys: KeySpace,
     },
@@ -85,7 +85,7 @@ enum Command {
     /// The keys have the names that `ommg` uses, so that `ommg` can then stat, list and delete them.
     Omgen {
         #[command(flatten)]
-        place: Place,
+        place: BucketArgs,
         /// Number of keys to create
         #[arg(short, long, visible_alias = "number-of-tests", default_value_t = 1_000_000, value_name = "COUNT")]
         number: u64,
@@ -101,13 +101,13 @@ enum Command {
     /// Benchmark metadata operations on the OM, without using datanodes (OM metadata generator)
     Ommg {
         #[command(flatten)]
-        place: Place,
+        place: BucketArgs,
         #[command(flatten)]
-        new: NewBucket,
+        new: NewBucketArgs,
         #[command(flatten)]
         options: ommg::Options,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
         #[command(flatten)]
         keys: OmKeys,
     },
@@ -117,14 +117,14 @@ enum Command {
     #[command(visible_alias = "hsync-generator")]
     Hg {
         #[command(flatten)]
-        place: Place,
+        place: BucketArgs,
         #[command(flatten)]
-        new: NewBucket,
+        new: NewBucketArgs,
         /// Append to the files of an earlier run instead of overwriting them
         #[arg(long)]
         append: bool,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
         #[command(flatten)]
         keys: KeySpace,
     },
@@ -135,7 +135,7 @@ enum Command {
         #[command(flatten)]
         options: s3kg::Options,
         #[command(flatten)]
-        load: Load,
+        load: LoadOptions,
         #[command(flatten)]
         keys: KeySpace,
     },
@@ -143,7 +143,7 @@ enum Command {
 
 /// The bucket that a load generator uses.
 #[derive(Args, Debug)]
-struct Place {
+struct BucketArgs {
     /// Name of the volume that contains the bucket
     #[arg(short, long, default_value = "vol1", value_parser = |text: &str| VolumeName::new(text))]
     volume: VolumeName,
@@ -154,7 +154,7 @@ struct Place {
 
 /// The settings for the bucket if the load generator has to create it.
 #[derive(Args, Debug)]
-struct NewBucket {
+struct NewBucketArgs {
     /// Replication of a new bucket: ONE, THREE or an erasure code such as rs-3-2-1024k [default: the `om.replication`
     /// setting, normally THREE]
     #[arg(short, long, value_name = "CONFIG")]
@@ -173,45 +173,51 @@ impl Freon {
         let output = self.output;
         let report = match self.command {
             Command::Omgen { place, number, first, threads, keys } => {
-                return fill(&self.cluster, place, number, first, threads, &keys);
+                return run_omgen(&self.cluster, place, number, first, threads, &keys);
             }
             Command::Slow(options) => {
                 // Unlike the other load generators, this one needs thousands of sockets and all cores, like a server
                 // role.
                 let report = crate::runtime::build()?.block_on(slow::run(*options))?;
                 output.show(&report, || report.text())?;
-                return Ok(judge(report.errors));
+                return Ok(exit_code(report.errors));
             }
             Command::Dfsio { place, new, prices, load, keys } => {
                 let prices = prices.map(|file| read_prices(&file)).transpose()?;
-                let report = self.cluster.run(Needs::Om, None, async |at| {
-                    let bucket = place.make(&at, &new).await?;
-                    dfsio::run(&at.client, &bucket, &load, &keys, prices, |half| shown(half, &load)).await
+                let report = self.cluster.run(Manager::Om, None, async |connection| {
+                    let bucket = place.get_or_create(&connection, &new).await?;
+                    dfsio::run(&connection.client, &bucket, &load, &keys, prices, |phase| {
+                        progress_callback(phase, &load)
+                    })
+                    .await
                 })?;
                 output.show(&report, || report.text())?;
-                return Ok(judge(report.errors()));
+                return Ok(exit_code(report.errors()));
             }
-            Command::Ockg { place, new, load, keys } => self.cluster.run(Needs::Om, None, async |at| {
-                let bucket = place.make(&at, &new).await?;
-                ockg::run(&at.client, &bucket, &load, &keys, shown("ockg", &load)).await
+            Command::Ockg { place, new, load, keys } => self.cluster.run(Manager::Om, None, async |connection| {
+                let bucket = place.get_or_create(&connection, &new).await?;
+                ockg::run(&connection.client, &bucket, &load, &keys, progress_callback("ockg", &load)).await
             }),
-            Command::Ockv { place, load, keys } => self.cluster.run(Needs::Om, None, async |at| {
-                ockv::run(&at.client, &place.address(), &load, &keys, shown("ockv", &load)).await
+            Command::Ockv { place, load, keys } => self.cluster.run(Manager::Om, None, async |connection| {
+                ockv::run(&connection.client, &place.address(), &load, &keys, progress_callback("ockv", &load)).await
             }),
-            Command::Ommg { place, new, options, load, keys } => self.cluster.run(Needs::Om, None, async |at| {
-                let bucket = place.make(&at, &new).await?;
-                ommg::run(&at.client, &bucket, &load, &keys, &options, shown("ommg", &load)).await
-            }),
-            Command::Hg { place, new, append, load, keys } => self.cluster.run(Needs::Om, None, async |at| {
-                let bucket = place.make(&at, &new).await?;
-                hg::run(&at.client, &bucket, &load, &keys, append, shown("hg", &load)).await
+            Command::Ommg { place, new, options, load, keys } => {
+                self.cluster.run(Manager::Om, None, async |connection| {
+                    let bucket = place.get_or_create(&connection, &new).await?;
+                    ommg::run(&connection.client, &bucket, &load, &keys, &options, progress_callback("ommg", &load))
+                        .await
+                })
+            }
+            Command::Hg { place, new, append, load, keys } => self.cluster.run(Manager::Om, None, async |connection| {
+                let bucket = place.get_or_create(&connection, &new).await?;
+                hg::run(&connection.client, &bucket, &load, &keys, append, progress_callback("hg", &load)).await
             }),
             Command::S3kg { options, load, keys } => {
-                block_on(async { s3kg::run(&load, &keys, &options, shown("s3kg", &load)).await })
+                block_on(async { s3kg::run(&load, &keys, &options, progress_callback("s3kg", &load)).await })
             }
         }?;
         output.show(&report, || report.text())?;
-        Ok(judge(report.errors))
+        Ok(exit_code(report.errors))
     }
 }
 
@@ -221,21 +227,21 @@ fn read_prices(file: &Path) -> Result<dfsio::Prices> {
 }
 
 /// Bulk-loads keys into a stopped OM.
-fn fill(
+fn run_omgen(
     cluster: &ClusterArgs,
-    place: Place,
+    target: BucketArgs,
     number: u64,
     first: u64,
     threads: Option<usize>,
     keys: &OmKeys,
 ) -> Result<ExitCode> {
-    let file = cluster.file().context("omgen requires --config with the settings file of the OM to load")?;
+    let file = cluster.settings_file().context("omgen requires --config with the settings file of the OM to load")?;
     let settings = Settings::load(&Sources::of_process(Some(file)))?;
     let secret = load_secret(&settings.cluster.secret_file)?;
     let progress = Progress::operations("omgen".to_owned(), Some(number));
-    let fill = Fill {
-        volume: place.volume,
-        bucket: place.bucket,
+    let fill = FillOptions {
+        volume: target.volume,
+        bucket: target.bucket,
         keys: number,
         name: &|n| keys.name(first + n),
         threads: threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
@@ -246,36 +252,36 @@ fn fill(
 }
 
 /// Returns a failure if any operation failed, so that scripts notice a partial failure.
-fn judge(errors: u64) -> ExitCode {
+fn exit_code(errors: u64) -> ExitCode {
     if errors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Returns a callback that shows the number of completed operations in a progress bar.
-fn shown(what: &str, load: &Load) -> impl Fn(u64) + Send + Sync + 'static {
-    let progress = Progress::operations(what.to_owned(), load.duration.is_none().then_some(load.number_of_tests));
+fn progress_callback(label: &str, load: &LoadOptions) -> impl Fn(u64) + Send + Sync + 'static {
+    let progress = Progress::operations(label.to_owned(), load.duration.is_none().then_some(load.number_of_tests));
     move |n| progress.set(n)
 }
 
-impl Place {
+impl BucketArgs {
     fn address(&self) -> om::BucketAddress {
         om::BucketAddress { volume: self.volume.to_string(), bucket: self.bucket.to_string() }
     }
 
     /// Returns the bucket's info, after creating the bucket and its volume if they do not exist.
-    async fn make(&self, at: &Connection, new: &NewBucket) -> Result<om::BucketInfo> {
+    async fn get_or_create(&self, connection: &Connection, options: &NewBucketArgs) -> Result<om::BucketInfo> {
         let request = om::CreateBucket {
             address: Some(self.address()),
-            replication: new.replication.map(|replication| replication.to_string()).unwrap_or_default(),
-            durability: new.durability.wire() as i32,
-            inline: new.inline.wire() as i32,
+            replication: options.replication.map(|replication| replication.to_string()).unwrap_or_default(),
+            durability: options.durability.to_proto() as i32,
+            inline: options.inline.to_proto() as i32,
             create_volume: true,
             ..Default::default()
         };
-        match at.client.create_bucket(&at.context(), request).await {
+        match connection.client.create_bucket(&connection.context(), request).await {
             Err(Error { code: ErrorCode::BucketAlreadyExists, .. }) => {}
-            made => return Ok(made?),
+            created => return Ok(created?),
         }
         let request = om::InfoBucket { address: Some(self.address()) };
-        Ok(at.client.info_bucket(&at.context(), request).await?)
+        Ok(connection.client.info_bucket(&connection.context(), request).await?)
     }
 }

@@ -9,7 +9,7 @@ use ozone_common::env::Env;
 use ozone_common::peer::save_secret;
 use ozone_server::{Settings, new_secret};
 
-use crate::render::PEOPLE;
+use crate::render::TEXT_OUTPUT;
 
 /// The arguments of `ozone init`.
 #[derive(Args)]
@@ -26,7 +26,7 @@ pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(!path.exists(), "the secret file `{}` already exists and was not changed", path.display());
     let secret = new_secret(&Env::system());
     save_secret(&path, &secret)?;
-    PEOPLE.line(format_args!(
+    TEXT_OUTPUT.line(format_args!(
         "created the secret of cluster {} in `{}`; copy this file to every machine of the cluster",
         secret.cluster,
         path.display()

@@ -40,7 +40,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run, use and administer O3, a distributed object store
 ///
-/// To try O3 on this machine, run `ozone dev`. For help on a command, run `ozone help COMMAND`.
+/// To try O3 on this machine, run `ozone dev`. For help on a command, run `ozone help COMMAND_LIMITS`.
 #[derive(Parser)]
 #[command(name = "ozone", version, propagate_version = true, arg_required_else_help = true, after_help = exit::HELP)]
 struct Cli {
@@ -130,10 +130,10 @@ impl Command {
 }
 
 fn main() -> ExitCode {
-    let called_as = std::env::args_os().next().unwrap_or_default();
-    let (program, outcome) = match Path::new(&called_as).file_name() {
+    let invoked_as = std::env::args_os().next().unwrap_or_default();
+    let (program, outcome) = match Path::new(&invoked_as).file_name() {
         Some(name) if name == "ozone-sh" => ("ozone-sh", ShellCli::parse().shell.run()),
-        _ => ("ozone", Cli::parse_from(fs::words(std::env::args_os())).command.run()),
+        _ => ("ozone", Cli::parse_from(fs::normalize_arguments(std::env::args_os())).command.run()),
     };
     outcome.unwrap_or_else(|error| exit::report(program, &error))
 }
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_is_sound() {
+    fn command_definitions_are_valid() {
         Cli::command().debug_assert();
         ShellCli::command().debug_assert();
     }

@@ -5,34 +5,34 @@ use std::io::{self, IsTerminal};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// Minimum transfer size in bytes for showing a bar. Smaller transfers finish before the user could read it.
-const WORTH_SHOWING: u64 = 8 << 20;
+const BAR_BYTES_MIN: u64 = 8 << 20;
 
 /// A progress bar, which may be hidden. Dropping it clears it from the terminal.
 pub struct Progress(Option<ProgressBar>);
 
 impl Progress {
     /// Creates a bar for a transfer of `length` bytes, or a spinner if the length is unknown.
-    pub fn bytes(what: String, length: Option<u64>) -> Self {
-        if length.is_some_and(|length| length < WORTH_SHOWING) {
+    pub fn bytes(label: String, length: Option<u64>) -> Self {
+        if length.is_some_and(|length| length < BAR_BYTES_MIN) {
             return Self(None);
         }
         let template = match length {
             Some(_) => "{msg} {wide_bar} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, {eta} left",
             None => "{msg} {spinner} {binary_bytes}, {binary_bytes_per_sec}",
         };
-        Self::new(what, length, template)
+        Self::new(label, length, template)
     }
 
     /// Creates a bar for `count` operations, or a spinner if the run is limited by time instead.
-    pub fn operations(what: String, count: Option<u64>) -> Self {
+    pub fn operations(label: String, count: Option<u64>) -> Self {
         let template = match count {
             Some(_) => "{msg} {wide_bar} {pos} of {len}, {per_sec}, {eta} left",
             None => "{msg} {spinner} {pos}, {per_sec}, {elapsed}",
         };
-        Self::new(what, count, template)
+        Self::new(label, count, template)
     }
 
-    fn new(what: String, length: Option<u64>, template: &str) -> Self {
+    fn new(label: String, length: Option<u64>, template: &str) -> Self {
         if !io::stderr().is_terminal() {
             return Self(None);
         }
@@ -40,7 +40,7 @@ impl Progress {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
-        bar.set_message(what);
+        bar.set_message(label);
         Self(Some(bar))
     }
 

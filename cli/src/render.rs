@@ -21,7 +21,7 @@ pub struct Output {
 }
 
 /// The output of a command that has no `--json` option.
-pub const PEOPLE: Output = Output { json: false };
+pub const TEXT_OUTPUT: Output = Output { json: false };
 
 /// The heading and alignment of a table column.
 #[derive(Clone, Copy, Debug)]
@@ -39,13 +39,13 @@ impl Output {
     }
 
     /// Prints `value` in JSON mode, and otherwise the text that `to_text` returns.
-    pub fn show<T: Serialize>(self, value: &T, people: impl FnOnce() -> String) -> io::Result<()> {
+    pub fn show<T: Serialize>(self, value: &T, to_text: impl FnOnce() -> String) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json {
             serde_json::to_writer_pretty(&mut out, value).map_err(io::Error::from)?;
             writeln!(out)
         } else {
-            let text = people();
+            let text = to_text();
             out.write_all(text.as_bytes())?;
             if text.is_empty() || text.ends_with('\n') { Ok(()) } else { writeln!(out) }
         }
@@ -55,7 +55,7 @@ impl Output {
 /// A JSON array that is written item by item.
 #[derive(Debug, Default)]
 pub struct JsonList {
-    begun: bool,
+    has_items: bool,
 }
 
 impl JsonList {
@@ -66,14 +66,14 @@ impl JsonList {
 
     /// Writes one item.
     pub fn item(&mut self, out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
-        out.write_all(if self.begun { b",\n  " } else { b"\n  " })?;
-        self.begun = true;
+        out.write_all(if self.has_items { b",\n  " } else { b"\n  " })?;
+        self.has_items = true;
         serde_json::to_writer(out, value).map_err(io::Error::from)
     }
 
     /// Writes the closing bracket.
     pub fn end(&mut self, out: &mut impl Write) -> io::Result<()> {
-        out.write_all(if self.begun { b"\n]\n" } else { b"]\n" })
+        out.write_all(if self.has_items { b"\n]\n" } else { b"]\n" })
     }
 }
 
@@ -95,7 +95,7 @@ pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) ->
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
-    trimmed(&table)
+    trim_line_ends(&table)
 }
 
 /// Formats one name and value per line, with the values aligned.
@@ -110,7 +110,7 @@ pub fn pairs<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
     text
 }
 
-fn trimmed(table: &Table) -> String {
+fn trim_line_ends(table: &Table) -> String {
     let mut text = String::new();
     for line in table.lines() {
         text.push_str(line.trim_end());
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_and_pairs() {
+    fn aligns_tables_and_pairs() {
         let rows = [vec!["a".into(), "1".into()], vec!["longer".into(), "200".into()]];
         assert_eq!(
             table(&[Column::Text("NAME"), Column::Number("SIZE")], rows),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_json_at_every_length() {
+    fn json_list_is_valid_for_any_length() {
         for count in 0..3 {
             let (mut out, mut list) = (Vec::new(), JsonList::default());
             list.begin(&mut out).unwrap();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn names_do_not_write_on_the_terminal() {
+    fn escapes_control_characters_in_names() {
         assert_eq!(name("a/é b".as_bytes()), "a/é b");
         assert_eq!(name(b"a\x1b[31m\n\xff"), "a\\u{1b}[31m\\n\u{fffd}");
         assert_eq!(name("a\u{202e}b".as_bytes()), "a\\u{202e}b");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_have_three_digits() {
+    fn formats_sizes_and_times() {
         for (count, text) in [
             (0, "0 B"),
             (1023, "1023 B"),

@@ -34,11 +34,11 @@ pub fn build_for_volumes(volumes: usize) -> anyhow::Result<Runtime> {
 
 /// Initializes logging and installs a panic hook that logs the panic and aborts the process. A role must not keep
 /// running after one of its tasks has died.
-pub fn start_logs(telemetry: &TelemetryConfig) -> anyhow::Result<()> {
+pub fn init_logging(telemetry: &TelemetryConfig) -> anyhow::Result<()> {
     ozone_common::telemetry::init(telemetry)?;
-    let logged = std::panic::take_hook();
+    let log_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        logged(panic);
+        log_panic(panic);
         std::process::abort();
     }));
     Ok(())
@@ -62,7 +62,7 @@ pub fn stop_on_signal(stop: &CancellationToken) -> anyhow::Result<()> {
 
 /// Shuts down the runtime and flushes the audit log. Does not wait for the runtime's threads, because all their data is
 /// already durable.
-pub fn finish(runtime: Runtime) {
+pub fn shutdown(runtime: Runtime) {
     runtime.shutdown_background();
     flush_audit();
 }

@@ -9,11 +9,11 @@ use ozone_client::proto::om::v1::{self as om, TenantRole, TenantUserChange};
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
-use crate::connect::{ClusterArgs, Connection, Needs};
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
 use crate::s3::{identity, show_secret};
-use crate::sh::list::Pages;
+use crate::sh::list::Pagination;
 use crate::sh::volume;
 
 /// The arguments of `ozone tenant`.
@@ -126,22 +126,22 @@ impl Tenant {
     pub fn run(self) -> Result<ExitCode> {
         let Self { command, output, cluster } = self;
         match command {
-            Command::Create { tenant, force } => cluster.run(Needs::Om, None, async |at| {
+            Command::Create { tenant, force } => cluster.run(Manager::Om, None, async |connection| {
                 let create = om::CreateVolume { volume: tenant.clone(), tenant: true, ..Default::default() };
-                match at.client.create_volume(&at.context(), create).await {
+                match connection.client.create_volume(&connection.context(), create).await {
                     Err(error) if error.code == ErrorCode::VolumeAlreadyExists && force => {
-                        set_tenant(&at, &tenant, true).await?;
+                        set_tenant(&connection, &tenant, true).await?;
                     }
-                    made => drop(made?),
+                    result => drop(result?),
                 }
                 Ok(output.line(format_args!("tenant {tenant} created with volume /{tenant}"))?)
             }),
-            Command::Delete { tenant } => cluster.run(Needs::Om, None, async |at| {
-                set_tenant(&at, &tenant, false).await?;
+            Command::Delete { tenant } => cluster.run(Manager::Om, None, async |connection| {
+                set_tenant(&connection, &tenant, false).await?;
                 Ok(output.line(format_args!("tenant {tenant} deleted; volume /{tenant} was kept"))?)
             }),
-            Command::List => cluster.run(Needs::Om, None, async |at| {
-                let names: Vec<String> = tenants(&at).await?;
+            Command::List => cluster.run(Manager::Om, None, async |connection| {
+                let names: Vec<String> = list_tenants(&connection).await?;
                 Ok(output.show(&names, || names.iter().map(|name| format!("{name}\n")).collect())?)
             }),
             Command::User(command) => command.run(&cluster, output),
@@ -150,87 +150,91 @@ impl Tenant {
     }
 }
 
-async fn tenants(at: &Connection) -> Result<Vec<String>> {
+async fn list_tenants(connection: &Connection) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    let fetch = async |start, limit| volume::page(at, "", start, limit).await;
-    let each = |page: Vec<om::VolumeInfo>| {
+    let fetch = async |start, limit| volume::fetch_page(connection, "", start, limit).await;
+    let on_page = |page: Vec<om::VolumeInfo>| {
         names.extend(page.into_iter().filter(|volume| volume.tenant).map(|volume| volume.name));
         Ok(())
     };
-    Pages::ALL.walk(Vec::new(), fetch, each).await?;
+    Pagination::ALL.for_each_page(Vec::new(), fetch, on_page).await?;
     Ok(names)
 }
 
-async fn set_tenant(at: &Connection, name: &str, is_tenant: bool) -> Result<()> {
-    let has_tenant = match at.client.info_volume(&at.context(), om::InfoVolume { volume: name.to_owned() }).await {
-        Err(error) if error.code == ErrorCode::VolumeNotFound => false,
-        found => found?.tenant,
-    };
+async fn set_tenant(connection: &Connection, name: &str, is_tenant: bool) -> Result<()> {
+    let has_tenant =
+        match connection.client.info_volume(&connection.context(), om::InfoVolume { volume: name.to_owned() }).await {
+            Err(error) if error.code == ErrorCode::VolumeNotFound => false,
+            found => found?.tenant,
+        };
     if !is_tenant && !has_tenant {
         return Err(Error::new(ErrorCode::TenantNotFound, format!("tenant `{name}` does not exist")).into());
     }
     let change = om::UpdateVolume { volume: name.to_owned(), tenant: Some(is_tenant), ..Default::default() };
-    at.client.update_volume(&at.context(), change).await?;
+    connection.client.update_volume(&connection.context(), change).await?;
     Ok(())
 }
 
 /// Splits an access ID into tenant and user.
-fn split(access_id: &str) -> Result<(String, String)> {
-    let both = access_id.split_once('$').map(|(tenant, user)| (tenant.to_owned(), user.to_owned()));
-    both.ok_or_else(|| Usage(format!("invalid access ID `{access_id}`: expected 'TENANT$USER'")).into())
+fn split_access_id(access_id: &str) -> Result<(String, String)> {
+    let parts = access_id.split_once('$').map(|(tenant, user)| (tenant.to_owned(), user.to_owned()));
+    parts.ok_or_else(|| Usage(format!("invalid access ID `{access_id}`: expected 'TENANT$USER'")).into())
 }
 
 impl User {
     fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        let ask = |access_id: &str, change: TenantUserChange, secret_key: String| {
-            let (tenant, user) = split(access_id)?;
+        let change_user = |access_id: &str, change: TenantUserChange, secret_key: String| {
+            let (tenant, user) = split_access_id(access_id)?;
             let request = om::ChangeTenantUser { tenant, user, change: change as i32, secret_key };
-            cluster.run(Needs::Om, None, async |at| Ok(at.client.change_tenant_user(&at.context(), request).await?))
+            cluster.run(Manager::Om, None, async |connection| {
+                Ok(connection.client.change_tenant_user(&connection.context(), request).await?)
+            })
         };
-        let done = |access_id: &str, change, what: &str| {
-            ask(access_id, change, String::new())?;
-            Ok(output.line(format_args!("{access_id} {what}"))?)
+        let change_and_report = |access_id: &str, change, outcome: &str| {
+            change_user(access_id, change, String::new())?;
+            Ok(output.line(format_args!("{access_id} {outcome}"))?)
         };
         match self {
             Self::Assign { user, tenant } => {
-                let made = ask(&format!("{tenant}${user}"), TenantUserChange::AssignUser, String::new())?;
+                let secret = change_user(&format!("{tenant}${user}"), TenantUserChange::AssignUser, String::new())?;
                 // Print `export` commands, as Apache Ozone does.
-                show_secret(output, &made, true)
+                show_secret(output, &secret, true)
             }
             Self::GetSecret { access_id, export } => {
-                show_secret(output, &ask(&access_id, TenantUserChange::GetTenantSecret, String::new())?, export)
+                show_secret(output, &change_user(&access_id, TenantUserChange::GetTenantSecret, String::new())?, export)
             }
             Self::SetSecret { access_id, secret } => {
-                show_secret(output, &ask(&access_id, TenantUserChange::SetTenantSecret, secret)?, false)
+                show_secret(output, &change_user(&access_id, TenantUserChange::SetTenantSecret, secret)?, false)
             }
-            Self::Revoke { access_id } => done(&access_id, TenantUserChange::RevokeUser, "revoked"),
+            Self::Revoke { access_id } => change_and_report(&access_id, TenantUserChange::RevokeUser, "revoked"),
             Self::AssignAdmin { access_id, delegated, tenant: _ } => {
                 let change =
                     if delegated { TenantUserChange::AssignDelegatedAdmin } else { TenantUserChange::AssignAdmin };
-                done(&access_id, change, "is now a tenant admin")
+                change_and_report(&access_id, change, "is now a tenant admin")
             }
             Self::RevokeAdmin { access_id, tenant: _ } => {
-                done(&access_id, TenantUserChange::RevokeAdmin, "is no longer a tenant admin")
+                change_and_report(&access_id, TenantUserChange::RevokeAdmin, "is no longer a tenant admin")
             }
-            Self::List { tenant } => cluster.run(Needs::Om, None, async |at| {
+            Self::List { tenant } => cluster.run(Manager::Om, None, async |connection| {
                 let prefix = format!("{tenant}$");
-                let fetch = async |start, limit| identity::page(&at, false, &prefix, start, limit).await;
-                let (users, _) = Pages::ALL.collect(Vec::new(), fetch).await?;
-                Ok(show(output, users.into_iter().filter(|user| user.role() != TenantRole::NoTenant))?)
+                let fetch = async |start, limit| identity::fetch_page(&connection, false, &prefix, start, limit).await;
+                let (users, _) = Pagination::ALL.collect(Vec::new(), fetch).await?;
+                Ok(print_users(output, users.into_iter().filter(|user| user.role() != TenantRole::NoTenant))?)
             }),
-            Self::Info { user } => cluster.run(Needs::Om, None, async |at| {
+            Self::Info { user } => cluster.run(Manager::Om, None, async |connection| {
                 let mut found = Vec::new();
-                for tenant in tenants(&at).await? {
+                for tenant in list_tenants(&connection).await? {
                     let name = format!("{tenant}${user}");
-                    let page = identity::page(&at, false, &name, Vec::new(), 1).await?;
-                    let is_user = |one: &om::Identity| one.name == name && one.role() != TenantRole::NoTenant;
+                    let page = identity::fetch_page(&connection, false, &name, Vec::new(), 1).await?;
+                    let is_user =
+                        |identity: &om::Identity| identity.name == name && identity.role() != TenantRole::NoTenant;
                     found.extend(page.entries.into_iter().filter(is_user));
                 }
                 if found.is_empty() {
                     let text = format!("user `{user}` does not belong to any tenant");
                     return Err(Error::new(ErrorCode::EntityNotFound, text).into());
                 }
-                Ok(show(output, found)?)
+                Ok(print_users(output, found)?)
             }),
         }
     }
@@ -239,7 +243,7 @@ impl User {
 /// The JSON output for a tenant's user. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Assigned {
+struct TenantUserJson {
     user: String,
     tenant_id: String,
     access_id: String,
@@ -247,26 +251,26 @@ struct Assigned {
     is_delegated_admin: bool,
 }
 
-fn show(output: Output, users: impl IntoIterator<Item = om::Identity>) -> std::io::Result<()> {
-    let assigned = |one: om::Identity| {
-        let (tenant, user) = one.name.split_once('$').unwrap_or_default();
-        Assigned {
+fn print_users(output: Output, users: impl IntoIterator<Item = om::Identity>) -> std::io::Result<()> {
+    let to_json = |identity: om::Identity| {
+        let (tenant, user) = identity.name.split_once('$').unwrap_or_default();
+        TenantUserJson {
             user: user.to_owned(),
             tenant_id: tenant.to_owned(),
-            is_admin: one.role() >= TenantRole::TenantAdmin,
-            is_delegated_admin: one.role() == TenantRole::TenantDelegatedAdmin,
-            access_id: one.name,
+            is_admin: identity.role() >= TenantRole::TenantAdmin,
+            is_delegated_admin: identity.role() == TenantRole::TenantDelegatedAdmin,
+            access_id: identity.name,
         }
     };
-    let users: Vec<Assigned> = users.into_iter().map(assigned).collect();
+    let users: Vec<TenantUserJson> = users.into_iter().map(to_json).collect();
     output.show(&users, || {
         let columns = [Column::Text("USER"), Column::Text("ACCESS ID"), Column::Text("ADMIN")];
-        let admin = |user: &Assigned| match (user.is_admin, user.is_delegated_admin) {
+        let admin = |user: &TenantUserJson| match (user.is_admin, user.is_delegated_admin) {
             (_, true) => "delegated",
             (true, false) => "yes",
             (false, false) => "no",
         };
-        let row = |user: &Assigned| {
+        let row = |user: &TenantUserJson| {
             vec![render::name(user.user.as_bytes()), render::name(user.access_id.as_bytes()), admin(user).to_owned()]
         };
         render::table(&columns, users.iter().map(row))

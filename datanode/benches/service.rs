@@ -22,7 +22,7 @@ use ozone_common::token::{Claims, Operations};
 use ozone_datanode::Config;
 use ozone_proto::common::v1::{Durability, Token};
 use ozone_proto::datanode::v1::{FinishBlock, OpenBlock, PutSmall, ReadBlock, Request, WriteChunk, request, response};
-use ozone_rpc::data::{DataClient, DataOptions, Lane, Target};
+use ozone_rpc::data::{ConnectionClass, DataClient, DataOptions, Target};
 use tokio_util::sync::CancellationToken;
 
 #[global_allocator]
@@ -61,8 +61,8 @@ async fn serve(folder: &Path) {
         .expect("failed to start the datanode");
     println!("{} {}", handle.id(), handle.data_address().port());
     std::io::stdout().flush().expect("failed to flush stdout");
-    let ended = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
-    ended.await.expect("the stdin task panicked").expect("failed to read stdin");
+    let stdin_closed = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
+    stdin_closed.await.expect("the stdin task panicked").expect("failed to read stdin");
     shutdown.cancel();
     handle.join().await.expect("failed to stop the datanode");
 }
@@ -92,7 +92,7 @@ fn start(folder: &Path) -> Node {
 }
 
 /// Returns the CPU ticks (10 ms each) that a process has used, grouped by thread name.
-fn threads(process: u32) -> BTreeMap<String, u64> {
+fn cpu_ticks_by_thread(process: u32) -> BTreeMap<String, u64> {
     let mut ticks = BTreeMap::new();
     for task in
         std::fs::read_dir(format!("/proc/{process}/task")).expect("the datanode process should be running").flatten()
@@ -108,14 +108,14 @@ fn threads(process: u32) -> BTreeMap<String, u64> {
 }
 
 /// Runs `work` and prints its CPU cost and rate per unit. `count` is the number of units: calls or GiB.
-async fn measure(node: &Node, what: &str, count: f64, unit: &str, work: impl Future<Output = ()>) {
-    let before = threads(node.process.id());
+async fn measure(node: &Node, label: &str, count: f64, unit: &str, work: impl Future<Output = ()>) {
+    let before = cpu_ticks_by_thread(node.process.id());
     let wall = Instant::now();
     work.await;
     let wall = wall.elapsed();
     let mut total = 0;
     let mut parts = Vec::new();
-    for (name, ticks) in threads(node.process.id()) {
+    for (name, ticks) in cpu_ticks_by_thread(node.process.id()) {
         let used = ticks - before.get(&name).copied().unwrap_or(0);
         total += used;
         if used > 0 {
@@ -123,7 +123,7 @@ async fn measure(node: &Node, what: &str, count: f64, unit: &str, work: impl Fut
         }
     }
     let cpu = total as f64 * 10_000.0 / count;
-    println!("{what:34} {cpu:10.2} us/{unit} {:10.0} {unit}/s   [{}]", count / wall.as_secs_f64(), parts.join(", "));
+    println!("{label:34} {cpu:10.2} us/{unit} {:10.0} {unit}/s   [{}]", count / wall.as_secs_f64(), parts.join(", "));
 }
 
 fn sign(operations: Operations, container: ContainerId) -> Option<Token> {
@@ -139,7 +139,7 @@ fn sign(operations: Operations, container: ContainerId) -> Option<Token> {
     Some(Token::from_claims(&claims, &secret().token_key().sign(&claims)))
 }
 
-async fn windowed<F: Future<Output = ()>>(count: usize, in_flight: usize, call: impl Fn(usize) -> F) {
+async fn run_concurrently<F: Future<Output = ()>>(count: usize, in_flight: usize, call: impl Fn(usize) -> F) {
     futures::stream::iter(0..count).map(call).buffer_unordered(in_flight).for_each(|()| async {}).await;
 }
 
@@ -164,7 +164,7 @@ impl Node {
         };
         let request = request(request::Op::PutSmall(put));
         self.client
-            .call(&self.target, Lane::Small, &request, payload.clone(), deadline())
+            .call(&self.target, ConnectionClass::Small, &request, payload.clone(), deadline())
             .await
             .expect("PutSmall failed");
     }
@@ -179,31 +179,34 @@ impl Node {
             token,
             ..ReadBlock::default()
         };
-        let lane = if block_length > SMALL { Lane::Bulk } else { Lane::Small };
-        let connection = self.client.connection(&self.target, lane, deadline()).await.expect("failed to connect");
-        let room = block_length + (64 << 10);
+        let class = if block_length > SMALL { ConnectionClass::Bulk } else { ConnectionClass::Small };
+        let connection = self.client.connection(&self.target, class, deadline()).await.expect("failed to connect");
+        let response_bytes_max = block_length + (64 << 10);
         let request = request(request::Op::ReadBlock(read));
-        let mut stream =
-            connection.stream(&request, Bytes::new(), room, deadline()).await.expect("failed to start the read");
-        let mut found = 0;
+        let mut stream = connection
+            .stream(&request, Bytes::new(), response_bytes_max, deadline())
+            .await
+            .expect("failed to start the read");
+        let mut received = 0;
         while let Some((response, payload)) = stream.next().await.expect("ReadBlock failed") {
             let Some(response::Op::ReadData(data)) = response.op else { panic!("unexpected response to ReadBlock") };
             assert!(first_mismatch(&payload, &data.crcs).is_none());
-            found += payload.len();
+            received += payload.len();
         }
-        assert_eq!(found, block_length);
+        assert_eq!(received, block_length);
     }
 
     async fn write(&self, block: BlockId, token: Option<Token>, chunk: &Bytes, crcs: &[u32]) {
-        let connection = self.client.connection(&self.target, Lane::Bulk, deadline()).await.expect("failed to connect");
+        let connection =
+            self.client.connection(&self.target, ConnectionClass::Bulk, deadline()).await.expect("failed to connect");
         let call = async |op, payload| connection.call(&request(op), payload, deadline()).await.expect("write failed");
         let members = vec![Bytes::copy_from_slice(self.target.datanode.as_bytes()); 3];
         let durability = Durability::Disk as i32;
         let open = OpenBlock { block: block.get(), epoch: 1, token, durability, members, ..OpenBlock::default() };
         call(request::Op::OpenBlock(open), Bytes::new()).await;
         for offset in (0..LARGE).step_by(CHUNK) {
-            let chunk_of = WriteChunk { block: block.get(), offset: offset as u64, crcs: crcs.to_vec() };
-            call(request::Op::WriteChunk(chunk_of), chunk.clone()).await;
+            let write = WriteChunk { block: block.get(), offset: offset as u64, crcs: crcs.to_vec() };
+            call(request::Op::WriteChunk(write), chunk.clone()).await;
         }
         call(request::Op::FinishBlock(FinishBlock { block: block.get(), length: LARGE as u64 }), Bytes::new()).await;
     }
@@ -228,8 +231,8 @@ async fn load() {
             node.put(block, durability, token.clone(), payload).await;
         };
         let count = if in_flight == 1 { SMALL_COUNT / 8 } else { SMALL_COUNT };
-        let what = format!("PutSmall 4 KiB, {in_flight} at a time, {durability:?}");
-        measure(node, &what, count as f64, "call", windowed(count, in_flight, put)).await;
+        let label = format!("PutSmall 4 KiB, {in_flight} at a time, {durability:?}");
+        measure(node, &label, count as f64, "call", run_concurrently(count, in_flight, put)).await;
     }
     let first = SMALL_COUNT as u32 / 8 + 1;
     for in_flight in [1, 16, 64] {
@@ -239,8 +242,8 @@ async fn load() {
             let local = first + (n as u32).wrapping_mul(7919) % SMALL_COUNT as u32;
             node.read(container(2).block(local).expect("invalid block ID"), SMALL, token.clone()).await;
         };
-        let what = format!("ReadBlock 4 KiB, {in_flight} at a time");
-        measure(node, &what, calls, "call", windowed(SMALL_COUNT, in_flight, read)).await;
+        let label = format!("ReadBlock 4 KiB, {in_flight} at a time");
+        measure(node, &label, calls, "call", run_concurrently(SMALL_COUNT, in_flight, read)).await;
     }
     let chunk = &Bytes::from((0..CHUNK).map(|i| (i * 13) as u8).collect::<Vec<_>>());
     let crcs = &windows(chunk);
@@ -250,11 +253,11 @@ async fn load() {
     let write = |n| async move {
         node.write(large.block(n as u32 + 1).expect("invalid block ID"), token.clone(), chunk, crcs).await;
     };
-    measure(node, "WriteChunk 1 MiB, 4 blocks", gibs, "GiB", windowed(LARGE_COUNT, 4, write)).await;
+    measure(node, "WriteChunk 1 MiB, 4 blocks", gibs, "GiB", run_concurrently(LARGE_COUNT, 4, write)).await;
     let token = &sign(Operations::READ, large);
     let read =
         |n| async move { node.read(large.block(n as u32 + 1).expect("invalid block ID"), LARGE, token.clone()).await };
-    measure(node, "ReadBlock 16 MiB, 4 at a time", gibs, "GiB", windowed(LARGE_COUNT, 4, read)).await;
+    measure(node, "ReadBlock 16 MiB, 4 at a time", gibs, "GiB", run_concurrently(LARGE_COUNT, 4, read)).await;
     // Closing its standard input stops the datanode. Wait for that before its directory is removed.
     started.client.close();
     drop(input);

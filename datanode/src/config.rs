@@ -111,8 +111,9 @@ impl Config {
     /// # Errors
     /// `InvalidArgument`, with a one-line message that names the setting and its valid values.
     pub fn validate(&self) -> Result<()> {
-        let check =
-            |holds: bool, text: &str| if holds { Ok(()) } else { Err(Error::invalid(format!("datanode.{text}"))) };
+        let check = |is_valid: bool, text: &str| {
+            if is_valid { Ok(()) } else { Err(Error::invalid(format!("datanode.{text}"))) }
+        };
         check(!self.scm_addresses.is_empty(), "scm_addresses: must contain at least one address")?;
         check(self.host.len() <= HOST_MAX, "host: must be at most 253 bytes long")?;
         check(self.volumes.len() <= VOLUMES_MAX, "volumes: must contain at most 64 directories")?;
@@ -121,8 +122,8 @@ impl Config {
         sorted.sort_unstable();
         check(sorted.windows(2).all(|pair| pair[0] != pair[1]), "volumes: must not contain a directory twice")?;
         check(paths().all(|path| path != self.data), "volumes: must not contain the `data` directory itself")?;
-        let printable = |path: &Path| path.to_str().is_some_and(|text| !text.chars().any(char::is_control));
-        check(paths().all(printable), "volumes: paths must be UTF-8 without control characters")?;
+        let is_printable = |path: &Path| path.to_str().is_some_and(|text| !text.chars().any(char::is_control));
+        check(paths().all(is_printable), "volumes: paths must be UTF-8 without control characters")?;
         check(self.copy_bandwidth.get() >= 1 << 20, "copy_bandwidth: must be at least 1MiB")?;
         check(self.disk_timeout.as_millis() >= 1000, "disk_timeout: must be at least 1s")?;
         check(
@@ -155,9 +156,9 @@ mod tests {
     }
 
     #[test]
-    fn the_default_is_valid_and_each_bound_is_checked() {
+    fn accepts_defaults_and_rejects_invalid_settings() {
         Config::default().validate().unwrap();
-        let broken: [fn(&mut Config); 11] = [
+        let invalid_changes: [fn(&mut Config); 11] = [
             |c| c.scm_addresses.clear(),
             |c| c.host = "x".repeat(254),
             |c| c.volumes = ["/a", "/b", "/a"].map(folder).to_vec(),
@@ -170,7 +171,7 @@ mod tests {
             |c| c.open_blocks_memory = ByteSize::mib(4),
             |c| c.balancer_threshold = 0.0,
         ];
-        for change in broken {
+        for change in invalid_changes {
             let mut config = Config::default();
             change(&mut config);
             assert!(config.validate().unwrap_err().message.starts_with("datanode."), "{config:?}");
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn without_volumes_there_is_one_in_the_data_folder() {
+    fn defaults_to_one_volume_in_the_data_directory() {
         let config = Config { data: "/o/dn1".into(), ..Config::default() };
         assert_eq!(config.volume_folders(), [folder("/o/dn1/volume")]);
         let config = Config { volumes: ["/disk1", "/disk2"].map(folder).to_vec(), ..config };

@@ -14,12 +14,12 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 
 /// Returns whether the error is temporary, so that the disk volume stays in use: the disk is full, or the process has
 /// too many open files.
-pub(crate) fn will_pass(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     matches!(error.code, ErrorCode::DiskFull | ErrorCode::Overloaded)
 }
 
 /// Returns whether the process or the system has reached its limit of open files.
-pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
+pub(crate) fn is_too_many_open_files(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE].iter().any(|errno| code == Some(errno.raw_os_error()))
 }

@@ -18,7 +18,7 @@ use ozone_common::id::{ClusterId, DatanodeId};
 use ozone_common::{Error, Result};
 
 const FILE: &str = "DATANODE";
-const HEAD: &str = "ozone-datanode 1";
+const HEADER: &str = "ozone-datanode 1";
 
 /// The persistent identity of this datanode.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,41 +38,41 @@ impl Identity {
     /// Fails with a one-line message if the directory belongs to another cluster or role, if it cannot be accessed, or
     /// if a disk volume that was in use is now empty.
     pub fn load_or_create(env: &Env, data: &Path, folders: &[PathBuf], cluster: ClusterId) -> Result<Self> {
-        let refuse = |why: &dyn Display| refuse(data, why);
+        let fail = |reason: &dyn Display| directory_error(data, reason);
         let path = data.join(FILE);
         if !env.disk.exists(&path) {
-            let names = if env.disk.exists(data) { env.disk.list(data).map_err(|e| refuse(&e))? } else { Vec::new() };
+            let names = if env.disk.exists(data) { env.disk.list(data).map_err(|e| fail(&e))? } else { Vec::new() };
             // Disk volumes may already be mounted inside the directory. Their own identity is checked later.
             let is_ours = |name: &String| {
                 name == "lost+found" || folders.iter().any(|folder| folder.starts_with(data.join(name)))
             };
             if let Some(name) = names.iter().find(|name| !is_ours(name)) {
-                return Err(refuse(&format!("is not a datanode directory: it contains `{name}`")));
+                return Err(fail(&format!("is not a datanode directory: it contains `{name}`")));
             }
-            env.disk.create_dir_all(data).map_err(|e| refuse(&e))?;
-            let made = Self { cluster, datanode: DatanodeId::random(&*env.rng), volumes: BTreeSet::new() };
-            env.disk.write_atomic(&path, made.text().as_bytes()).map_err(|e| refuse(&e))?;
-            return Ok(made);
+            env.disk.create_dir_all(data).map_err(|e| fail(&e))?;
+            let created = Self { cluster, datanode: DatanodeId::random(&*env.rng), volumes: BTreeSet::new() };
+            env.disk.write_atomic(&path, created.encode().as_bytes()).map_err(|e| fail(&e))?;
+            return Ok(created);
         }
-        let bytes = env.disk.read(&path).map_err(|e| refuse(&e))?;
+        let bytes = env.disk.read(&path).map_err(|e| fail(&e))?;
         let found = Self::parse(&bytes).ok_or_else(|| {
-            refuse(&format!(
+            fail(&format!(
                 "the file `{FILE}` is corrupt; restore it from a backup, or empty this directory and the disk \
                  volumes to start as a new datanode"
             ))
         })?;
         if found.cluster != cluster {
-            return Err(refuse(&format!("belongs to cluster {}, not to {cluster}", found.cluster)));
+            return Err(fail(&format!("belongs to cluster {}, not to {cluster}", found.cluster)));
         }
         for folder in folders.iter().filter(|folder| found.volumes.contains(&*folder.to_string_lossy())) {
-            let held = match env.disk.exists(folder).then(|| env.disk.list(folder)) {
+            let has_data = match env.disk.exists(folder).then(|| env.disk.list(folder)) {
                 // A new file system can contain `lost+found`.
                 Some(Ok(names)) => names.iter().any(|name| name != "lost+found"),
                 // An unreadable directory is a failed disk, which must not prevent startup.
                 Some(Err(_)) => true,
                 None => false,
             };
-            if !held {
+            if !has_data {
                 return Err(Error::invalid(format!(
                     "disk volume `{}` held data of this datanode but is now empty: is its disk mounted? \
                      If the disk was replaced, remove its line from `{}`",
@@ -93,17 +93,17 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn remember(&mut self, env: &Env, data: &Path, folders: impl Iterator<Item = PathBuf>) -> Result<()> {
+    pub fn record_volumes(&mut self, env: &Env, data: &Path, folders: impl Iterator<Item = PathBuf>) -> Result<()> {
         let before = self.volumes.len();
         self.volumes.extend(folders.map(|folder| folder.to_string_lossy().into_owned()));
         if self.volumes.len() > before {
-            env.disk.write_atomic(&data.join(FILE), self.text().as_bytes()).map_err(|e| refuse(data, &e))?;
+            env.disk.write_atomic(&data.join(FILE), self.encode().as_bytes()).map_err(|e| directory_error(data, &e))?;
         }
         Ok(())
     }
 
-    fn text(&self) -> String {
-        let mut text = format!("{HEAD}\ncluster {}\ndatanode {}\n", self.cluster, self.datanode);
+    fn encode(&self) -> String {
+        let mut text = format!("{HEADER}\ncluster {}\ndatanode {}\n", self.cluster, self.datanode);
         for folder in &self.volumes {
             text.push_str(&format!("volume {folder}\n"));
         }
@@ -112,7 +112,7 @@ impl Identity {
 
     fn parse(bytes: &[u8]) -> Option<Self> {
         let mut lines = std::str::from_utf8(bytes).ok()?.lines();
-        if lines.next()? != HEAD {
+        if lines.next()? != HEADER {
             return None;
         }
         let cluster = lines.next()?.strip_prefix("cluster ")?.parse().ok()?;
@@ -122,8 +122,8 @@ impl Identity {
     }
 }
 
-fn refuse(data: &Path, why: &dyn Display) -> Error {
-    Error::invalid(format!("datanode directory `{}`: {why}", data.display()))
+fn directory_error(data: &Path, reason: &dyn Display) -> Error {
+    Error::invalid(format!("datanode directory `{}`: {reason}", data.display()))
 }
 
 #[cfg(test)]
@@ -146,64 +146,64 @@ mod tests {
         Identity::load_or_create(env, Path::new(data), &folders, cluster)
     }
 
-    fn refused(env: &Env, data: &str, volumes: &[&str], cluster: ClusterId, why: &str) {
+    fn assert_rejected(env: &Env, data: &str, volumes: &[&str], cluster: ClusterId, expected: &str) {
         let error = load(env, data, volumes, cluster).unwrap_err();
-        assert!(error.message.contains(why) && !error.message.contains('\n'), "{error}");
+        assert!(error.message.contains(expected) && !error.message.contains('\n'), "{error}");
     }
 
     #[test]
-    fn an_identity_is_made_once_and_stays_with_its_cluster() {
+    fn creates_identity_once_and_rejects_foreign_directories() {
         let env = env();
-        let made = load(&env, "/dn", &["/dn/volume"], OURS).unwrap();
-        assert!(made.is_new());
-        assert_eq!(load(&env, "/dn", &["/dn/volume"], OURS).unwrap(), made);
-        assert_ne!(load(&env, "/dn2", &[], OURS).unwrap().datanode, made.datanode);
-        refused(&env, "/dn", &[], ClusterId::from_bytes([2; 16]), "`/dn`: belongs to cluster 01010101-");
+        let created = load(&env, "/dn", &["/dn/volume"], OURS).unwrap();
+        assert!(created.is_new());
+        assert_eq!(load(&env, "/dn", &["/dn/volume"], OURS).unwrap(), created);
+        assert_ne!(load(&env, "/dn2", &[], OURS).unwrap().datanode, created.datanode);
+        assert_rejected(&env, "/dn", &[], ClusterId::from_bytes([2; 16]), "`/dn`: belongs to cluster 01010101-");
         env.disk.create_dir_all(Path::new("/other")).unwrap();
         env.disk.write_atomic(Path::new("/other/OM"), b"x").unwrap();
-        refused(&env, "/other", &[], OURS, "is not a datanode directory: it contains `OM`");
+        assert_rejected(&env, "/other", &[], OURS, "is not a datanode directory: it contains `OM`");
         assert_eq!(env.disk.list(Path::new("/other")).unwrap(), ["OM"]);
         env.disk.write_atomic(Path::new("/dn/DATANODE"), b"ozone-datanode 2\n").unwrap();
-        refused(&env, "/dn", &[], OURS, "`DATANODE` is corrupt");
+        assert_rejected(&env, "/dn", &[], OURS, "`DATANODE` is corrupt");
     }
 
     #[test]
-    fn disks_may_be_mounted_in_the_folder_before_the_first_start() {
+    fn allows_mount_points_in_a_new_data_directory() {
         let env = env();
         for folder in ["/dn/lost+found", "/dn/disks/1", "/dn/disks/2"] {
             env.disk.create_dir_all(Path::new(folder)).unwrap();
         }
-        refused(&env, "/dn", &["/dn/volume"], OURS, "it contains `disks`");
+        assert_rejected(&env, "/dn", &["/dn/volume"], OURS, "it contains `disks`");
         load(&env, "/dn", &["/dn/disks/1", "/dn/disks/2"], OURS).unwrap();
     }
 
     #[test]
-    fn a_mount_point_without_its_disk_is_noticed() {
+    fn detects_an_unmounted_disk() {
         let env = env();
         let mut identity = load(&env, "/dn", &["/disk1"], OURS).unwrap();
-        identity.remember(&env, Path::new("/dn"), ["/disk1".into(), "/disk2".into()].into_iter()).unwrap();
-        refused(&env, "/dn", &["/disk1"], OURS, "`/disk1` held data of this datanode");
+        identity.record_volumes(&env, Path::new("/dn"), ["/disk1".into(), "/disk2".into()].into_iter()).unwrap();
+        assert_rejected(&env, "/dn", &["/disk1"], OURS, "`/disk1` held data of this datanode");
         for disk in ["/disk1", "/disk2"] {
             env.disk.create_dir_all(&Path::new(disk).join("lost+found")).unwrap();
         }
-        refused(&env, "/dn", &["/disk1"], OURS, "is its disk mounted?");
+        assert_rejected(&env, "/dn", &["/disk1"], OURS, "is its disk mounted?");
         env.disk.write_atomic(Path::new("/disk1/x"), b"x").unwrap();
         load(&env, "/dn", &["/disk1"], OURS).unwrap();
         load(&env, "/dn", &["/disk1", "/disk3"], OURS).unwrap();
-        refused(&env, "/dn", &["/disk1", "/disk2"], OURS, "`/disk2` held");
+        assert_rejected(&env, "/dn", &["/disk1", "/disk2"], OURS, "`/disk2` held");
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(folders in prop::collection::btree_set("/[a-z0-9 ./-]{0,20}", 0..5)) {
+        fn identity_round_trips(folders in prop::collection::btree_set("/[a-z0-9 ./-]{0,20}", 0..5)) {
             let identity = Identity { cluster: OURS, datanode: DatanodeId::from_bytes([3; 16]), volumes: folders };
-            prop_assert_eq!(Identity::parse(identity.text().as_bytes()), Some(identity));
+            prop_assert_eq!(Identity::parse(identity.encode().as_bytes()), Some(identity));
         }
 
         #[test]
         fn arbitrary_files_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), good in 0..2_usize) {
-            let file = [HEAD.as_bytes(), b"\n", &bytes[..]].concat();
-            let _ = Identity::parse(&file[(1 - good) * (HEAD.len() + 1)..]);
+            let file = [HEADER.as_bytes(), b"\n", &bytes[..]].concat();
+            let _ = Identity::parse(&file[(1 - good) * (HEADER.len() + 1)..]);
         }
     }
 }

@@ -16,7 +16,7 @@
 //! | Store | [`store`] | The storage API that the services use |
 //! | Background work | `background` | Maintenance, compaction, scanner, disk balancer, watchdog |
 //! | | `startup` | `Store::open`: opens the volumes and starts the store's threads |
-//! | Services | `config`, `identity`, `metrics`, `together` | Settings, metrics and node-level state files |
+//! | Services | `config`, `identity`, `metrics`, `volume_history` | Settings, metrics and node-level state files |
 //! | | `replication` | Copying, reconstructing, merging and packing replicas |
 //! | | `service`, `heartbeat` | Client requests; reports to the SCM and its commands |
 //! | | `server` | Starting and stopping the datanode |
@@ -42,9 +42,9 @@ mod service;
 mod startup;
 pub mod store;
 mod throttle;
-mod together;
 mod types;
 mod volume;
+mod volume_history;
 
 pub use config::Config;
 pub use server::{Handle, start};

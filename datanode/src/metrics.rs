@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use crate::throttle::Foreground;
+use crate::throttle::ClientLatency;
 
 /// An operation of the block transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,7 +58,7 @@ impl Op {
 /// Metric handles of one operation.
 pub(crate) struct OpMetrics {
     /// Number of successful requests.
-    pub done: Counter,
+    pub succeeded: Counter,
     /// Number of refused or failed requests.
     pub failed: Counter,
     /// Time from a request's arrival to its last response.
@@ -73,21 +73,21 @@ pub(crate) struct ServiceMetrics {
     /// Payload bytes sent.
     pub sent_bytes: Counter,
     /// Number of rejected tokens.
-    pub denied: Counter,
+    pub rejected_tokens: Counter,
     /// Number of received payloads with a checksum mismatch.
-    pub damaged: Counter,
+    pub corrupt_payloads: Counter,
     /// Number of reads that had to wait for the disk.
     pub uncached_reads: Counter,
     /// Number of open blocks on all connections.
     pub open_blocks: Gauge,
     /// Tracks how long client requests wait for the disks.
-    pub foreground: Arc<Foreground>,
+    pub client_latency: Arc<ClientLatency>,
 }
 
 impl ServiceMetrics {
-    pub fn new(foreground: Arc<Foreground>) -> Self {
+    pub fn new(client_latency: Arc<ClientLatency>) -> Self {
         let ops = Op::ALL.iter().map(|op| OpMetrics {
-            done: counter!("ozone_datanode_requests_total", "op" => op.name(), "result" => "success"),
+            succeeded: counter!("ozone_datanode_requests_total", "op" => op.name(), "result" => "success"),
             failed: counter!("ozone_datanode_requests_total", "op" => op.name(), "result" => "failure"),
             seconds: histogram!("ozone_datanode_request_seconds", "op" => op.name()),
         });
@@ -95,11 +95,11 @@ impl ServiceMetrics {
             ops: ops.collect(),
             received_bytes: counter!("ozone_datanode_received_bytes_total"),
             sent_bytes: counter!("ozone_datanode_sent_bytes_total"),
-            denied: counter!("ozone_datanode_tokens_refused_total"),
-            damaged: counter!("ozone_datanode_damaged_payloads_total"),
+            rejected_tokens: counter!("ozone_datanode_tokens_refused_total"),
+            corrupt_payloads: counter!("ozone_datanode_damaged_payloads_total"),
             uncached_reads: counter!("ozone_datanode_uncached_reads_total"),
             open_blocks: gauge!("ozone_datanode_open_blocks"),
-            foreground,
+            client_latency,
         }
     }
 
@@ -110,7 +110,7 @@ impl ServiceMetrics {
 }
 
 /// Metric handles of the heartbeats and the SCM's commands.
-pub(crate) struct ReportMetrics {
+pub(crate) struct HeartbeatMetrics {
     /// Number of SCMs with which this datanode is currently registered.
     pub registered: Gauge,
     /// Number of attempts to open a heartbeat stream.
@@ -127,7 +127,7 @@ pub(crate) struct ReportMetrics {
     pub stale: Counter,
 }
 
-impl ReportMetrics {
+impl HeartbeatMetrics {
     pub fn new() -> Self {
         Self {
             registered: gauge!("ozone_datanode_scm_registered"),
@@ -149,10 +149,10 @@ mod tests {
 
     #[test]
     fn every_operation_has_its_handles() {
-        let metrics = ServiceMetrics::new(Arc::new(Foreground::new(Instant::now())));
+        let metrics = ServiceMetrics::new(Arc::new(ClientLatency::new(Instant::now())));
         for (index, op) in Op::ALL.into_iter().enumerate() {
             assert_eq!(op as usize, index, "{}", op.name());
-            metrics.op(op).done.increment(1);
+            metrics.op(op).succeeded.increment(1);
         }
     }
 }

@@ -15,16 +15,16 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::heartbeat::{Hub, MarkFile, Orders, Presence, Reporter, TermGuard};
+use crate::heartbeat::{CommandExecutor, MarkFile, NodeInstance, ReportHub, Reporter, TermGuard};
 use crate::identity::Identity;
-use crate::metrics::ReportMetrics;
-use crate::replication::{Copier, Decoder};
-use crate::service::access::Access;
+use crate::metrics::HeartbeatMetrics;
+use crate::replication::{DegradedReader, Replicator};
+use crate::service::access::Authorizer;
 use crate::service::data::DataService;
 use crate::store::{Options, Owner, Store, VolumeConfig};
-use crate::throttle::{BandwidthLimiter, Foreground};
-use crate::together;
+use crate::throttle::{BandwidthLimiter, ClientLatency};
 use crate::volume::VolumeFolder;
+use crate::volume_history;
 
 /// A running datanode.
 pub struct Handle {
@@ -78,20 +78,21 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     let (data_address, http_address) = listeners.addresses()?;
     let opening = {
         let (config, env) = (config.clone(), env.clone());
-        tokio::task::spawn_blocking(move || open(&config, secret.cluster, &env).map(|opened| (opened, secret)))
+        tokio::task::spawn_blocking(move || open_storage(&config, secret.cluster, &env).map(|opened| (opened, secret)))
     };
     let ((identity, store, term, marks), secret) =
         opening.await.map_err(|error| Error::internal(format!("failed to open the store: {error}")))??;
     let (datanode, store) = (identity.datanode, Arc::new(store));
 
     let tasks = TaskTracker::new();
-    let foreground = Arc::new(Foreground::new(Instant::now()));
-    let pace = || BandwidthLimiter::new(config.copy_bandwidth.get()).yielding_to(foreground.clone());
-    let copier = Copier::new(store.clone(), (secret.cluster, datanode), secret.token_key(), env.clone(), pace());
+    let foreground = Arc::new(ClientLatency::new(Instant::now()));
+    let new_limiter = || BandwidthLimiter::new(config.copy_bandwidth.get()).yielding_to(foreground.clone());
+    let copier =
+        Replicator::new(store.clone(), (secret.cluster, datanode), secret.token_key(), env.clone(), new_limiter());
     let copier = Arc::new(copier);
-    let decoder = Decoder::new(copier.clone(), config.scm_addresses.clone(), secret.clone(), env.clone())?;
-    let access = Access::new(secret.token_key(), env.clock.clone(), datanode);
-    let service = DataService::new(store.clone(), access, decoder, (pace(), foreground), &config, tasks.clone());
+    let decoder = DegradedReader::new(copier.clone(), config.scm_addresses.clone(), secret.clone(), env.clone())?;
+    let access = Authorizer::new(secret.token_key(), env.clock.clone(), datanode);
+    let service = DataService::new(store.clone(), access, decoder, (new_limiter(), foreground), &config, tasks.clone());
     let mut transport = DataServerConfig::new(secret.cluster, datanode);
     transport.connections_max = config.connections;
     transport.handling_bytes_max = config.in_flight_per_connection.as_usize();
@@ -104,23 +105,24 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     let mut incarnation = [0; 16];
     env.rng.fill(&mut incarnation);
     let presence =
-        Presence { datanode, incarnation, host, data_port: data_address.port(), http_port: http_address.port() };
-    let metrics = Arc::new(ReportMetrics::new());
-    let hub = Hub::new(store.clone(), copier.clone());
-    let orders = Orders::new(store.clone(), copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
-    let reporter = Reporter::new(presence, secret.clone(), env, hub.clone(), orders, metrics);
+        NodeInstance { datanode, incarnation, host, data_port: data_address.port(), http_port: http_address.port() };
+    let metrics = Arc::new(HeartbeatMetrics::new());
+    let hub = ReportHub::new(store.clone(), copier.clone());
+    let command_handler =
+        CommandExecutor::new(store.clone(), copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
+    let reporter = Reporter::new(presence, secret.clone(), env, hub.clone(), command_handler, metrics);
     tasks.spawn(hub.run(shutdown.clone()));
     for address in config.scm_addresses {
         tasks.spawn(reporter.clone().run(address, shutdown.clone()));
     }
-    let status = status_http::serve(listeners.status, ready(reporter, store.clone()), shutdown.clone());
+    let status = status_http::serve(listeners.status, readiness_check(reporter, store.clone()), shutdown.clone());
     track_status_server("datanode", &tasks, status);
     tracing::info!(%data_address, %http_address, %datanode, cluster = %secret.cluster, "datanode started");
     Ok(Handle { data_address, http_address, datanode, store, tasks, shutdown })
 }
 
 /// Loads the datanode's persistent state and opens the store. Blocks on disk I/O.
-fn open(
+fn open_storage(
     config: &Config,
     cluster: ozone_common::id::ClusterId,
     env: &Env,
@@ -137,7 +139,7 @@ fn open(
     // Make the queue large enough that a writer with flow-control credit always finds space, alongside small blocks and
     // replication traffic.
     let options = Options {
-        lane_queue_bytes: 2 * config.open_blocks_memory.as_usize(),
+        write_queue_bytes: 2 * config.open_blocks_memory.as_usize(),
         disk_timeout: config.disk_timeout.duration(),
         scan_bandwidth: config.scan_bandwidth.get(),
         scan_interval_ms: config.scan_interval.as_millis(),
@@ -147,21 +149,21 @@ fn open(
         ..Options::default()
     };
     let store = Store::open(volumes, owner, options, env.clone())?;
-    store.complete_since(together::since(env, &config.data, &store.usage(), identity.is_new())?);
-    let used = store.usage().into_iter().filter(|volume| volume.failed.is_none()).map(|volume| volume.path);
-    identity.remember(env, &config.data, used)?;
+    store.set_complete_since(volume_history::complete_since(env, &config.data, &store.usage(), identity.is_new())?);
+    let healthy_volumes = store.usage().into_iter().filter(|volume| volume.failed.is_none()).map(|volume| volume.path);
+    identity.record_volumes(env, &config.data, healthy_volumes)?;
     Ok((identity, store, term, marks))
 }
 
 /// Returns the readiness check. The datanode is ready if it is registered with an SCM and no disk volume has failed.
-fn ready(reporter: Arc<Reporter>, store: Arc<Store>) -> status_http::Ready {
+fn readiness_check(reporter: Arc<Reporter>, store: Arc<Store>) -> status_http::ReadinessCheck {
     Arc::new(move || {
         let mut reasons = Vec::new();
         if !reporter.is_registered() {
             reasons.push("not registered with an SCM".to_owned());
         }
-        let failed = store.usage().into_iter().filter_map(|volume| volume.failed.map(|why| (volume.path, why)));
-        reasons.extend(failed.map(|(path, why)| format!("disk volume `{}` has failed: {why}", path.display())));
+        let failed = store.usage().into_iter().filter_map(|volume| volume.failed.map(|reason| (volume.path, reason)));
+        reasons.extend(failed.map(|(path, reason)| format!("disk volume `{}` has failed: {reason}", path.display())));
         reasons
     })
 }

@@ -13,28 +13,28 @@ use ozone_common::env::Env;
 use ozone_common::id::ContainerId;
 use ozone_common::reserve::{Reserve, SLICES};
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::rocks::{Memory, RocksOptions, RocksStore};
+use ozone_kvstore::rocks::{MemoryBudget, RocksOptions, RocksStore};
 
 use crate::background::balancer::Balancer;
-use crate::background::maintenance::Upkeep;
+use crate::background::maintenance::MaintenanceWorker;
 use crate::background::scanner::Scanner;
 use crate::background::watchdog;
 use crate::format::row::TABLES;
 use crate::recovery::open_replicas;
-use crate::replica::registry::{Shared, Slot};
+use crate::replica::registry::{Shared, VolumeSlot};
 use crate::replica::relocate;
-use crate::replica::segment_writer::Lane;
+use crate::replica::segment_writer::SegmentWriter;
 use crate::replica_state::Replica;
 use crate::store::{Options, Owner, Store, VolumeConfig};
-use crate::volume::{Accesses, DiskVolume, OpenError, OpenIndex};
+use crate::volume::{DiskVolume, IoTracker, OpenError, OpenIndex};
 
 /// Interval between checks for whether a volume hangs while it is being opened.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Memory budget shared by the indexes of all volumes: the total, and the part of it for unflushed rows.
 const INDEX_CACHE_BYTES: usize = 32 << 20;
 const INDEX_WRITE_BYTES: usize = 16 << 20;
 
-type Opened = Result<(DiskVolume, Vec<Arc<Replica>>), OpenError>;
+type OpenResult = Result<(DiskVolume, Vec<Arc<Replica>>), OpenError>;
 
 impl Store {
     /// Opens the disk volumes, recovers them and starts the store's threads. Blocks on disk I/O, which can take several
@@ -44,24 +44,24 @@ impl Store {
     /// Fails if no volume is usable, or if a volume belongs to another cluster or datanode. If only some volumes fail
     /// to open, the store starts and reports them as failed.
     pub fn open(volumes: Vec<VolumeConfig>, owner: Owner, options: Options, env: Env) -> Result<Self, Error> {
-        let memory = Memory::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
+        let memory = MemoryBudget::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
         let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
             let options = RocksOptions { memory: memory.clone(), ..RocksOptions::default() };
             Ok(Arc::new(RocksStore::open(path, TABLES, &options)?))
         };
         let open_index: Arc<OpenIndex> = Arc::new(open_index);
-        let (shared, lanes, upkeeps) = open_parts(&volumes, &owner, options, &env, &open_index)?;
-        let is_scanned = shared.options.scan_bandwidth > 0;
-        let scanned = shared.volumes().filter(|_| is_scanned).cloned();
-        let scanners: Vec<_> = scanned.map(|volume| Scanner::new(shared.clone(), volume)).collect();
-        let is_balanced = shared.options.balancer_bandwidth > 0 && shared.slots.len() > 1;
-        let balancer = is_balanced.then(|| Balancer::new(shared.clone()));
+        let (shared, writers, workers) = open_parts(&volumes, &owner, options, &env, &open_index)?;
+        let scan_enabled = shared.options.scan_bandwidth > 0;
+        let scanned_volumes = shared.volumes().filter(|_| scan_enabled).cloned();
+        let scanners: Vec<_> = scanned_volumes.map(|volume| Scanner::new(shared.clone(), volume)).collect();
+        let balancer_enabled = shared.options.balancer_bandwidth > 0 && shared.slots.len() > 1;
+        let balancer = balancer_enabled.then(|| Balancer::new(shared.clone()));
         let store = Self::new(shared);
-        for (number, lane) in lanes.into_iter().enumerate() {
-            store.spawn(format!("dn-lane-{number}"), Some(lane.volume.clone()), move || lane.run())?;
+        for (number, writer) in writers.into_iter().enumerate() {
+            store.spawn(format!("dn-lane-{number}"), Some(writer.volume.clone()), move || writer.run())?;
         }
-        for upkeep in upkeeps {
-            store.spawn("dn-upkeep".into(), Some(upkeep.volume.clone()), move || upkeep.run())?;
+        for worker in workers {
+            store.spawn("dn-upkeep".into(), Some(worker.volume.clone()), move || worker.run())?;
         }
         for scanner in scanners {
             store.spawn("dn-scan".into(), Some(scanner.volume.clone()), move || scanner.run())?;
@@ -83,36 +83,36 @@ fn open_parts(
     options: Options,
     env: &Env,
     open_index: &Arc<OpenIndex>,
-) -> Result<(Arc<Shared>, Vec<Lane>, Vec<Upkeep>), Error> {
+) -> Result<(Arc<Shared>, Vec<SegmentWriter>, Vec<MaintenanceWorker>), Error> {
     let mut slots = Vec::new();
     let mut replicas: BTreeMap<ContainerId, Arc<Replica>> = BTreeMap::new();
     // A container can have two local replicas after a crash during a move between volumes, or after a failed disk comes
     // back.
-    let mut seconds = Vec::new();
+    let mut duplicates = Vec::new();
     // Each volume is opened on its own thread, so that a slow disk does not delay the others.
-    let begin = |(number, config): (usize, &VolumeConfig)| {
+    let start_open = |(number, config): (usize, &VolumeConfig)| {
         let (config, owner, env, open_index) = (config.clone(), *owner, env.clone(), open_index.clone());
-        let queue_bytes = options.lane_queue_bytes;
-        Opening::begin(env, move |env, accesses| {
+        let queue_bytes = options.write_queue_bytes;
+        PendingOpen::spawn(env, move |env, accesses| {
             let open = || DiskVolume::open(number, &config, &owner, queue_bytes, env, accesses, &*open_index);
-            out_of_reserve(&config, env, || recovered(env, open))
+            retry_with_reserve(&config, env, || open_and_recover(env, open))
         })
     };
-    let openings = configs.iter().enumerate().map(begin).collect::<Result<Vec<_>, _>>()?;
-    let opened: Vec<_> = openings.into_iter().map(|opening| opening.wait(options.disk_timeout)).collect();
+    let pending = configs.iter().enumerate().map(start_open).collect::<Result<Vec<_>, _>>()?;
+    let opened: Vec<_> = pending.into_iter().map(|task| task.wait(options.disk_timeout)).collect();
     for (config, opened) in configs.iter().zip(opened) {
         match opened {
             Ok((volume, found)) => {
                 for replica in found {
-                    let (best, second) = match replicas.remove(&replica.id) {
+                    let (best, duplicate) = match replicas.remove(&replica.id) {
                         None => (replica, None),
                         Some(other) if other.rank() < replica.rank() => (replica, Some(other)),
                         Some(other) => (other, Some(replica)),
                     };
                     replicas.insert(best.id, best);
-                    seconds.extend(second);
+                    duplicates.extend(duplicate);
                 }
-                slots.push(Slot::InUse(Arc::new(volume)));
+                slots.push(VolumeSlot::InUse(Arc::new(volume)));
             }
             Err(OpenError::Foreign(error)) => return Err(error),
             Err(OpenError::Failed(error)) => {
@@ -121,81 +121,82 @@ fn open_parts(
                     %error,
                     "failed to open a disk volume; starting without it"
                 );
-                slots.push(Slot::Failed { path: config.path.clone(), why: error.message });
+                slots.push(VolumeSlot::Failed { path: config.path.clone(), reason: error.message });
             }
         }
     }
-    let why = slots.iter().find_map(|slot| match slot {
-        Slot::Failed { why, .. } => Some(why.clone()),
-        Slot::InUse(_) => None,
+    let first_failure = slots.iter().find_map(|slot| match slot {
+        VolumeSlot::Failed { reason: why, .. } => Some(why.clone()),
+        VolumeSlot::InUse(_) => None,
     });
-    if !slots.iter().any(|slot| matches!(slot, Slot::InUse(_))) {
-        let why = why.unwrap_or_else(|| "none is configured".into());
-        return Err(Error::new(ErrorCode::VolumeFailed, format!("no usable disk volume: {why}")));
+    if !slots.iter().any(|slot| matches!(slot, VolumeSlot::InUse(_))) {
+        let reason = first_failure.unwrap_or_else(|| "none is configured".into());
+        return Err(Error::new(ErrorCode::VolumeFailed, format!("no usable disk volume: {reason}")));
     }
     let shared = Arc::new(Shared::new(owner.datanode, env.clock.clone(), options, slots, replicas));
     // LIMIT: a disk that starts to hang at this point blocks startup.
-    for second in seconds {
-        relocate::settle_second(&shared, &second);
+    for duplicate in duplicates {
+        relocate::resolve_duplicate(&shared, &duplicate);
     }
     // Corrupt replicas close without a command from the SCM.
-    shared.all().iter().for_each(|replica| shared.may_close(replica));
-    let mut lanes = Vec::new();
+    shared.all_replicas().iter().for_each(|replica| shared.schedule_close_or_removal(replica));
+    let mut writers = Vec::new();
     for volume in shared.volumes() {
-        lanes.extend([false, true].map(|paged| Lane::new(shared.clone(), volume.clone(), paged)));
+        writers.extend([false, true].map(|paged| SegmentWriter::new(shared.clone(), volume.clone(), paged)));
     }
-    let upkeeps = shared.volumes().map(|volume| Upkeep::new(shared.clone(), volume.clone())).collect();
-    Ok((shared, lanes, upkeeps))
+    let workers = shared.volumes().map(|volume| MaintenanceWorker::new(shared.clone(), volume.clone())).collect();
+    Ok((shared, writers, workers))
 }
 
 /// A volume that is being opened on its own thread.
-struct Opening {
-    accesses: Arc<Accesses>,
-    opened: mpsc::Receiver<Opened>,
+struct PendingOpen {
+    accesses: Arc<IoTracker>,
+    result: mpsc::Receiver<OpenResult>,
 }
 
-impl Opening {
+impl PendingOpen {
     /// Runs `open` on a new thread, with a disk that records every access so that a hang can be detected.
-    fn begin(env: Env, open: impl FnOnce(&Env, &Arc<Accesses>) -> Opened + Send + 'static) -> Result<Self, Error> {
-        let accesses = Arc::new(Accesses::new(env.clock.clone()));
-        let (env, noted) = (Env { disk: accesses.watch(env.disk), ..env }, accesses.clone());
-        let (tell, opened) = mpsc::sync_channel(1);
+    fn spawn(env: Env, open: impl FnOnce(&Env, &Arc<IoTracker>) -> OpenResult + Send + 'static) -> Result<Self, Error> {
+        let accesses = Arc::new(IoTracker::new(env.clock.clone()));
+        let (env, tracked) = (Env { disk: accesses.wrap(env.disk), ..env }, accesses.clone());
+        let (sender, result) = mpsc::sync_channel(1);
         // If the open finishes after it has timed out, the send fails and the volume is closed again.
-        let thread =
-            std::thread::Builder::new().name("open-volume".into()).spawn(move || drop(tell.send(open(&env, &noted))));
+        let thread = std::thread::Builder::new()
+            .name("open-volume".into())
+            .spawn(move || drop(sender.send(open(&env, &tracked))));
         thread.map_err(|error| Error::internal(format!("failed to start a thread to open a disk volume: {error}")))?;
-        Ok(Self { accesses, opened })
+        Ok(Self { accesses, result })
     }
 
     /// Waits for the result for as long as the open makes progress. Fails if no new disk access starts within
     /// `timeout`. This also detects a hang inside the index, whose accesses are not recorded.
-    fn wait(self, timeout: Duration) -> Opened {
+    fn wait(self, timeout: Duration) -> OpenResult {
         let failed = |text: String| Err(OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text)));
         // A timeout must be seen twice in a row, because the whole process may have been suspended.
-        let mut was_late = false;
+        let mut was_overdue = false;
         loop {
-            match self.opened.recv_timeout(LOOK_EVERY) {
+            match self.result.recv_timeout(HANG_CHECK_INTERVAL) {
                 Ok(opened) => return opened,
                 Err(RecvTimeoutError::Disconnected) => return failed("the thread opening the volume panicked".into()),
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            let stuck = self.accesses.since_latest();
-            if was_late && stuck >= timeout {
-                return failed(format!("timeout: opening the volume made no progress for {} s", stuck.as_secs()));
+            let stalled = self.accesses.since_last_start();
+            if was_overdue && stalled >= timeout {
+                return failed(format!("timeout: opening the volume made no progress for {} s", stalled.as_secs()));
             }
-            was_late = stuck >= timeout;
+            was_overdue = stalled >= timeout;
         }
     }
 }
 
 /// Opens a volume and recovers its replicas. Rebuilds the index if it turns out to be corrupt.
-fn recovered(env: &Env, open: impl Fn() -> Result<DiskVolume, OpenError>) -> Opened {
+fn open_and_recover(env: &Env, open: impl Fn() -> Result<DiskVolume, OpenError>) -> OpenResult {
     let recover = |volume: &DiskVolume| open_replicas(volume, env.clock.now_ms()).map_err(OpenError::Failed);
     let mut volume = open()?;
     let mut found = recover(&volume);
-    if found.is_err() && volume.index.is_rotten() {
+    if found.is_err() && volume.index.is_corrupt() {
         tracing::warn!(volume = %volume.path.display(), "the block index is corrupt; rebuilding it from the segments");
-        volume.mark_rotten_index();
+        volume.mark_index_if_corrupt();
         // The old index must be closed before a new one is opened at the same path.
         drop(volume);
         volume = open()?;
@@ -203,12 +204,12 @@ fn recovered(env: &Env, open: impl Fn() -> Result<DiskVolume, OpenError>) -> Ope
     }
     let found = found?;
     volume.refresh_space(env.clock.boot()).map_err(|error| OpenError::Failed(volume.error(error)))?;
-    volume.index.serve();
+    volume.index.start_serving();
     Ok((volume, found))
 }
 
 /// Retries `attempt` while the disk is full, releasing one more slice of the reserved space each time.
-fn out_of_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> Opened) -> Opened {
+fn retry_with_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> OpenResult) -> OpenResult {
     for _ in 0..SLICES {
         match attempt() {
             Err(OpenError::Failed(error)) if error.code == ErrorCode::DiskFull => {
@@ -228,14 +229,14 @@ fn out_of_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> Opened
 #[cfg(test)]
 impl Store {
     /// Opens a store without starting threads. The test runs the segment writers and maintenance workers itself.
-    pub(crate) fn open_by_hand(
+    pub(crate) fn open_without_threads(
         configs: &[VolumeConfig],
         owner: &Owner,
         options: Options,
         env: &Env,
         open_index: &Arc<OpenIndex>,
-    ) -> Result<(Self, Vec<Lane>, Vec<Upkeep>), Error> {
-        let (shared, lanes, upkeeps) = open_parts(configs, owner, options, env, open_index)?;
-        Ok((Self::new(shared), lanes, upkeeps))
+    ) -> Result<(Self, Vec<SegmentWriter>, Vec<MaintenanceWorker>), Error> {
+        let (shared, writers, workers) = open_parts(configs, owner, options, env, open_index)?;
+        Ok((Self::new(shared), writers, workers))
     }
 }

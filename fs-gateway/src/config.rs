@@ -107,14 +107,14 @@ impl Config {
         if self.memory_max < ByteSize::mib(16) {
             return Err(Error::invalid("fs.memory_max: must be at least 16MiB, to fit one stream in each direction"));
         }
-        for other in &self.peer_gateways {
-            let port = other.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        for peer in &self.peer_gateways {
+            let port = peer.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none_or(|port| port == 0) {
-                return Err(Error::invalid(format!("fs.peer_gateways: `{other}` is not a valid host:port address")));
+                return Err(Error::invalid(format!("fs.peer_gateways: `{peer}` is not a valid host:port address")));
             }
         }
-        for (name, span) in [("stall_timeout", self.stall_timeout), ("request_timeout", self.request_timeout)] {
-            if span < TimeSpan::secs(1) {
+        for (name, timeout) in [("stall_timeout", self.stall_timeout), ("request_timeout", self.request_timeout)] {
+            if timeout < TimeSpan::secs(1) {
                 return Err(Error::invalid(format!("fs.{name}: must be at least 1s")));
             }
         }
@@ -135,9 +135,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_each_bound_is_checked() {
+    fn accepts_defaults_and_rejects_invalid_settings() {
         Config::default().validate().unwrap();
-        let broken: [fn(&mut Config); 7] = [
+        let invalid_changes: [fn(&mut Config); 7] = [
             |config| config.memory_max = ByteSize::mib(1),
             |config| config.root = "hdfs".into(),
             |config| config.om_addresses.clear(),
@@ -146,7 +146,7 @@ mod tests {
             |config| config.stall_timeout = TimeSpan::millis(1),
             |config| config.client.prefetch = 0,
         ];
-        for change in broken {
+        for change in invalid_changes {
             let mut config = Config::default();
             change(&mut config);
             assert!(config.validate().is_err(), "{config:?}");

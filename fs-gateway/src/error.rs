@@ -49,7 +49,7 @@ impl Exception {
     }
 
     /// Returns the exception that corresponds to an error code.
-    pub const fn of(code: ErrorCode) -> Self {
+    pub const fn from_code(code: ErrorCode) -> Self {
         use ErrorCode as E;
         match code {
             E::KeyNotFound
@@ -126,18 +126,18 @@ impl Exception {
 
 /// An error that is sent to a Hadoop client, which sees it as a `RemoteException`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Fault {
+pub(crate) struct HdfsError {
     pub exception: Exception,
     pub message: String,
 }
 
-impl Fault {
+impl HdfsError {
     pub fn new(exception: Exception, message: impl Into<String>) -> Self {
         Self { exception, message: message.into() }
     }
 
     /// Returns the error for a path that does not exist. The message is HDFS's, because clients match on it.
-    pub fn missing(path: &str) -> Self {
+    pub fn not_found(path: &str) -> Self {
         Self::new(Exception::FileNotFound, format!("File does not exist: {path}"))
     }
 
@@ -147,10 +147,10 @@ impl Fault {
     }
 
     /// Converts `error` and adds the requested path. Uses HDFS's message if HDFS has one for the error.
-    pub fn at(error: Error, path: &str) -> Self {
-        match (error.code, Exception::of(error.code)) {
+    pub fn with_path(error: Error, path: &str) -> Self {
+        match (error.code, Exception::from_code(error.code)) {
             (ErrorCode::NotAFile, _) => Self::not_a_file(path),
-            (_, Exception::FileNotFound) => Self::missing(path),
+            (_, Exception::FileNotFound) => Self::not_found(path),
             (_, Exception::NotEmpty) => {
                 Self::new(Exception::NotEmpty, format!("{path} is non empty: Directory is not empty"))
             }
@@ -159,10 +159,10 @@ impl Fault {
     }
 }
 
-impl From<Error> for Fault {
+impl From<Error> for HdfsError {
     fn from(error: Error) -> Self {
-        Self::new(Exception::of(error.code), error.message)
+        Self::new(Exception::from_code(error.code), error.message)
     }
 }
 
-pub(crate) type Answer<T> = Result<T, Fault>;
+pub(crate) type HdfsResult<T> = Result<T, HdfsError>;

@@ -25,17 +25,17 @@
 //! | `config`, `error`, `hadoop` | Settings, Hadoop's exceptions and the generated protobuf types |
 
 mod auth;
+mod block_token;
+#[cfg(test)]
+mod compatibility_doc_test;
 mod config;
 mod data;
 mod error;
 mod message;
 mod namenode;
 mod rpc;
-#[cfg(test)]
-mod served_test;
 mod server;
 mod state;
-mod ticket;
 mod webhdfs;
 
 /// The generated types of Hadoop's protobuf messages.

@@ -9,11 +9,11 @@ use ozone_client::memory::{Memory, Reservation};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
-use crate::error::{Answer, Exception, Fault};
+use crate::error::{Exception, HdfsError, HdfsResult};
 
 /// Maximum size in bytes of a message that needs no memory reservation. This is also the most that is allocated on the
 /// strength of a declared length, before the data arrives.
-pub(crate) const TRUSTED: usize = 64 << 10;
+pub(crate) const UNRESERVED_MAX: usize = 64 << 10;
 /// LIMIT: maximum number of fields in a message, counting each list entry as one field. An entry of two encoded bytes
 /// can take hundreds of bytes once decoded.
 pub(crate) const FIELDS_MAX: usize = 1024;
@@ -30,7 +30,7 @@ impl fmt::Display for Malformed {
 
 /// Removes one length-delimited message from `frame` and decodes it, if it has at most `fields_max` fields. Fields of
 /// nested messages are not counted, because no request has a list there.
-pub(crate) fn part_within<M: Message + Default>(frame: &mut Bytes, fields_max: usize) -> Result<M, Malformed> {
+pub(crate) fn decode_limited<M: Message + Default>(frame: &mut Bytes, fields_max: usize) -> Result<M, Malformed> {
     let malformed = |error: prost::DecodeError| Malformed(error.to_string());
     let length = prost::decode_length_delimiter(&mut *frame).map_err(malformed)?;
     if length > frame.remaining() {
@@ -39,45 +39,45 @@ pub(crate) fn part_within<M: Message + Default>(frame: &mut Bytes, fields_max: u
             frame.remaining()
         )));
     }
-    let part = frame.split_to(length);
+    let message = frame.split_to(length);
     // A field takes at least two bytes, so a small message cannot exceed the limit.
-    if length > 2 * fields_max && has_more_fields(&part, fields_max).map_err(malformed)? {
+    if length > 2 * fields_max && has_more_fields(&message, fields_max).map_err(malformed)? {
         return Err(Malformed(format!("the message has more than {fields_max} fields and list entries")));
     }
-    M::decode(part).map_err(malformed)
+    M::decode(message).map_err(malformed)
 }
 
-fn has_more_fields(mut part: &[u8], most: usize) -> Result<bool, prost::DecodeError> {
-    for _ in 0..most {
-        if part.is_empty() {
+fn has_more_fields(mut message: &[u8], fields_max: usize) -> Result<bool, prost::DecodeError> {
+    for _ in 0..fields_max {
+        if message.is_empty() {
             break;
         }
-        let (tag, wire_type) = decode_key(&mut part)?;
-        skip_field(wire_type, tag, &mut part, DecodeContext::default())?;
+        let (tag, wire_type) = decode_key(&mut message)?;
+        skip_field(wire_type, tag, &mut message, DecodeContext::default())?;
     }
-    Ok(!part.is_empty())
+    Ok(!message.is_empty())
 }
 
 /// Charges a large response to `memory` until the response is dropped. Fails if the memory is not available at once:
 /// the response is already allocated, so it would be unaccounted for during a wait.
-pub(crate) fn counted(answer: Bytes, memory: &Memory) -> Answer<Bytes> {
-    if answer.len() <= TRUSTED {
-        return Ok(answer);
+pub(crate) fn charge_response(response: Bytes, memory: &Memory) -> HdfsResult<Bytes> {
+    if response.len() <= UNRESERVED_MAX {
+        return Ok(response);
     }
-    match memory.reserve(answer.len() as u64).now_or_never() {
-        Some(Ok(room)) => Ok(Bytes::from_owner(Counted { answer, _room: room })),
-        _ => Err(Fault::new(Exception::Retriable, "too many large responses are in flight; try again later")),
+    match memory.reserve(response.len() as u64).now_or_never() {
+        Some(Ok(reservation)) => Ok(Bytes::from_owner(ChargedResponse { response, _reservation: reservation })),
+        _ => Err(HdfsError::new(Exception::Retriable, "too many large responses are in flight; try again later")),
     }
 }
 
-struct Counted {
-    answer: Bytes,
-    _room: Reservation,
+struct ChargedResponse {
+    response: Bytes,
+    _reservation: Reservation,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for ChargedResponse {
     fn as_ref(&self) -> &[u8] {
-        &self.answer
+        &self.response
     }
 }
 
@@ -90,14 +90,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_large_answer_has_room_until_it_is_sent_and_waits_for_none() {
+    async fn large_response_holds_memory_until_dropped_and_never_waits() {
         let memory = Memory::new(ByteSize::mib(1), Duration::from_secs(3600), metrics::Counter::noop());
-        let answer = |length: usize| counted(vec![0_u8; length].into(), &memory);
-        let unsent = answer(2 << 20).expect("a single response may exceed the budget");
+        let charge = |length: usize| charge_response(vec![0_u8; length].into(), &memory);
+        let unsent = charge(2 << 20).expect("a single response may exceed the budget");
         assert_eq!(unsent.len(), 2 << 20);
-        assert!(answer(TRUSTED + 1).is_err());
-        assert!(answer(TRUSTED).is_ok());
+        assert!(charge(UNRESERVED_MAX + 1).is_err());
+        assert!(charge(UNRESERVED_MAX).is_ok());
         drop(unsent);
-        assert!(answer(1 << 20).is_ok());
+        assert!(charge(1 << 20).is_ok());
     }
 }

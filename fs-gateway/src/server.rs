@@ -22,7 +22,7 @@ use crate::state::{Gateway, topology};
 use crate::{data, rpc, webhdfs};
 
 /// Label with which the key for HDFS block tokens is derived from the cluster secret.
-const TICKET_PURPOSE: &[u8] = b"ozone hdfs block token v1";
+const BLOCK_TOKEN_KEY_LABEL: &[u8] = b"ozone hdfs block token v1";
 
 /// A running gateway.
 pub struct Handle {
@@ -74,7 +74,7 @@ pub async fn start(
     let http = bind(&config.http_bind).await?;
     let (address, rpc_address) = (listener::local_address(&web)?, listener::local_address(&rpc)?);
     let data_address = listener::local_address(&data)?;
-    let (key, cluster) = (secret.derive(TICKET_PURPOSE), secret.cluster);
+    let (key, cluster) = (secret.derive(BLOCK_TOKEN_KEY_LABEL), secret.cluster);
     let client = ozone_client::Config {
         tuning: config.client.clone(),
         cache_max: config.cache_max,
@@ -85,16 +85,16 @@ pub async fn start(
     let gateway = Gateway::new(fs, env, config, key, cluster, data_address.port());
 
     let tasks = TaskTracker::new();
-    let serving = (&tasks, &gateway, &shutdown);
+    let context = (&tasks, &gateway, &shutdown);
     let router = webhdfs::router(gateway.clone());
-    listen(serving, web, "WebHDFS", move |stream, gateway, shutdown| {
+    listen(context, web, "WebHDFS", move |stream, gateway, shutdown| {
         webhdfs::serve(stream, router.clone(), gateway, shutdown)
     });
-    listen(serving, rpc, "HDFS", rpc::serve);
-    listen(serving, ofs, "ofs", rpc::serve_volumes);
-    listen(serving, data, "HDFS data", data::serve);
+    listen(context, rpc, "HDFS", rpc::serve);
+    listen(context, ofs, "ofs", rpc::serve_volumes);
+    listen(context, data, "HDFS data", data::serve);
     let shared = gateway.clone();
-    let refresh_topology = async move { topology::follow(&shared.topology, shared.fs.client()).await };
+    let refresh_topology = async move { topology::refresh_loop(&shared.topology, shared.fs.client()).await };
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh_topology));
     tasks.spawn(health::serve(http, gateway.fs.client().clone(), shutdown.clone()));
     tracing::info!(%address, %rpc_address, %data_address, "filesystem gateway started");
@@ -111,18 +111,18 @@ fn listen<F>(
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
     // LIMIT: further connections wait in the listener's backlog.
-    let most = gateway.config.connections_max;
-    let (gateway, until) = (gateway.clone(), shutdown.clone());
-    let stop = shutdown.clone();
+    let connections_max = gateway.config.connections_max;
+    let (gateway, connection_shutdown) = (gateway.clone(), shutdown.clone());
+    let accept_shutdown = shutdown.clone();
     tasks.spawn(async move {
-        let one = move |stream| {
-            let serving = serve(stream, gateway.clone(), until.clone());
+        let serve_connection = move |stream| {
+            let serving = serve(stream, gateway.clone(), connection_shutdown.clone());
             async move {
                 if let Err(error) = serving.await {
                     tracing::debug!(%error, server = name, "connection closed with an error");
                 }
             }
         };
-        listener::accept(listener, most, name, stop, one).await;
+        listener::accept(listener, connections_max, name, accept_shutdown, serve_connection).await;
     });
 }

@@ -30,8 +30,8 @@ pub fn python(cluster: &Cluster, script: &str) -> Command {
 
 /// Returns a command that runs one client's typical workload (`integration-tests/clients/daily/round.py`), using the
 /// Python in `bin_dir`.
-pub fn day(cluster: &Cluster, folder: &Path, client: &str) -> Command {
-    let mut command = Command::new(folder.join("python3"));
+pub fn client_workload(cluster: &Cluster, bin_dir: &Path, client: &str) -> Command {
+    let mut command = Command::new(bin_dir.join("python3"));
     command.arg(root().join("integration-tests/clients/daily/round.py")).arg(client).envs(cluster.environment());
     command.env("AWS_CONFIG_FILE", "/dev/null").env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null");
     command.env("OZONE_PROGRAM", program()).env("PYTHONDONTWRITEBYTECODE", "1");
@@ -61,6 +61,6 @@ pub fn run(command: &mut Command) -> String {
 /// # Panics
 /// If the file cannot be read.
 pub fn sha256(path: &Path) -> String {
-    let told = run(Command::new("sha256sum").arg("-b").arg(path));
-    told.split(' ').next().expect("sha256sum should print a digest").to_owned()
+    let output = run(Command::new("sha256sum").arg("-b").arg(path));
+    output.split(' ').next().expect("sha256sum should print a digest").to_owned()
 }

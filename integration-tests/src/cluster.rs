@@ -12,16 +12,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::program::program;
-use crate::wait::within;
+use crate::wait::wait_until;
 
 /// LIMIT: maximum time for a killed process to exit, or for a started process to become ready.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The listeners that have a `--NAME-port` flag in `ozone dev`.
 const ROLES: [&str; 11] =
     ["s3", "s3-tls", "s3-http", "hdfs", "webhdfs", "om", "om-http", "scm", "scm-http", "datanode", "datanode-http"];
 /// Settings for the filesystem gateway's other listeners, which by default take the ports after the `hdfs` port.
-const BESIDE_HDFS: [&str; 3] = ["fs.ofs_bind", "fs.data_bind", "fs.http_bind"];
+const EXTRA_FS_BINDS: [&str; 3] = ["fs.ofs_bind", "fs.data_bind", "fs.http_bind"];
 /// Number of consecutive ports reserved for the members of one role.
 const PORTS_PER_ROLE: u16 = 12;
 /// Number of entries at the start of [`ROLES`] that have no members and take one port each.
@@ -36,13 +36,15 @@ const PORTS: std::ops::Range<u16> = 10_100..16_000;
 fn claim_ports() -> TcpListener {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let blocks = u32::from((PORTS.end - PORTS.start) / PORTS_PER_CLUSTER);
-    within(10 * PATIENCE, "a block of ports is free", || {
+    wait_until(10 * PROCESS_TIMEOUT, "a block of ports is free", || {
         let block = std::process::id().wrapping_mul(31).wrapping_add(COUNT.fetch_add(1, Ordering::Relaxed)) % blocks;
         let first = PORTS.start + block as u16 * PORTS_PER_CLUSTER;
         let claim = TcpListener::bind(("127.0.0.1", first)).ok()?;
         // Bind without listening, because a child process spawned concurrently by another thread would keep a listener
         // open.
-        (first + 1..first + PORTS_PER_CLUSTER).all(|port| hold(&format!("127.0.0.1:{port}")).is_some()).then_some(claim)
+        (first + 1..first + PORTS_PER_CLUSTER)
+            .all(|port| reserve_port(&format!("127.0.0.1:{port}")).is_some())
+            .then_some(claim)
     })
 }
 
@@ -73,20 +75,20 @@ impl Options {
 /// A running cluster. Dropping it kills its processes and removes its directory. If the test panicked, the logs are
 /// printed first.
 pub struct Cluster {
-    folder: TempDir,
+    temp_dir: TempDir,
     /// See [`claim_ports`].
     ports: TcpListener,
     options: Options,
     environment: BTreeMap<String, String>,
     /// Processes started with [`Cluster::spawn_role`], by role name.
-    revived: BTreeMap<String, Child>,
+    spawned: BTreeMap<String, Child>,
     /// Sockets that reserve the ports of killed roles, so that no other process takes them before the restart.
-    held: Vec<OwnedFd>,
+    reserved_ports: Vec<OwnedFd>,
 }
 
 /// Reserves a port with a socket that is bound but never listens. The role can still bind the port, but a search for a
 /// free port skips it.
-fn hold(address: &str) -> Option<OwnedFd> {
+fn reserve_port(address: &str) -> Option<OwnedFd> {
     use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
     let address: SocketAddr = address.parse().ok()?;
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).ok()?;
@@ -97,7 +99,7 @@ fn hold(address: &str) -> Option<OwnedFd> {
 
 /// The name and addresses of one role in a cluster.
 #[derive(Clone, Debug)]
-pub struct RoleAt {
+pub struct RoleInfo {
     /// The role's name, such as `om`, `om2` or `dn1`.
     pub name: String,
     /// The address that clients connect to.
@@ -113,7 +115,7 @@ impl Cluster {
     /// If the cluster fails to start.
     pub fn start(options: Options) -> Self {
         let mut cluster = Self::unstarted(options);
-        cluster.start_again();
+        cluster.launch();
         cluster
     }
 
@@ -122,10 +124,10 @@ impl Cluster {
     /// # Panics
     /// If the temporary directory cannot be created.
     pub fn unstarted(options: Options) -> Self {
-        let folder =
+        let temp_dir =
             tempfile::Builder::new().prefix("ozone-test-").tempdir().expect("failed to create a temporary directory");
-        let (environment, revived, held) = Default::default();
-        Self { folder, ports: claim_ports(), options, environment, revived, held }
+        let (environment, spawned, reserved_ports) = Default::default();
+        Self { temp_dir, ports: claim_ports(), options, environment, spawned, reserved_ports }
     }
 
     /// Starts a single-process cluster with the default number of datanodes.
@@ -138,11 +140,11 @@ impl Cluster {
     ///
     /// # Panics
     /// If the cluster fails to start.
-    pub fn start_again(&mut self) {
+    pub fn launch(&mut self) {
         let output = self.start_command().output().expect("failed to run ozone");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "failed to start the cluster: {stderr}\n{}", self.logs());
-        self.environment = source(&self.data().join("cluster.env"));
+        self.environment = source_env_file(&self.data().join("cluster.env"));
     }
 
     /// Returns the command that starts the cluster.
@@ -152,8 +154,8 @@ impl Cluster {
         if self.environment.is_empty() || !self.data().exists() {
             command.args(self.port_arguments());
         }
-        for (flag, wanted) in [("--processes", self.options.processes), ("--tls", self.options.tls)] {
-            if wanted {
+        for (flag, is_enabled) in [("--processes", self.options.processes), ("--tls", self.options.tls)] {
+            if is_enabled {
                 command.arg(flag);
             }
         }
@@ -173,7 +175,7 @@ impl Cluster {
     fn port_arguments(&self) -> Vec<String> {
         let mut port = self.ports.local_addr().expect("the claim socket should be bound").port() + 1;
         let mut arguments = Vec::new();
-        for setting in BESIDE_HDFS {
+        for setting in EXTRA_FS_BINDS {
             arguments.push(format!("--set={setting}=127.0.0.1:{port}"));
             port += 1;
         }
@@ -211,12 +213,12 @@ impl Cluster {
 
     /// Returns the cluster's data directory.
     pub fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.temp_dir.path().join("data")
     }
 
     /// Returns a directory for the test's own files. It is the parent of the data directory.
     pub fn scratch(&self) -> &Path {
-        self.folder.path()
+        self.temp_dir.path()
     }
 
     /// Returns the variables that `cluster.env` exports.
@@ -253,11 +255,11 @@ impl Cluster {
     ///
     /// # Panics
     /// If `ozone dev status` does not print them.
-    pub fn roles(&self) -> Vec<RoleAt> {
+    pub fn roles(&self) -> Vec<RoleInfo> {
         let output = self.dev("status").arg("--json").output().expect("failed to run ozone");
         let roles: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).expect("expected valid JSON");
         let text = |value: &serde_json::Value| value.as_str().expect("expected a string").to_owned();
-        let role = |role: &serde_json::Value| RoleAt {
+        let role = |role: &serde_json::Value| RoleInfo {
             name: text(&role["role"]),
             address: text(&role["address"]),
             http: text(&role["http_address"]),
@@ -270,7 +272,7 @@ impl Cluster {
     /// # Panics
     /// If the cluster has no such role.
     pub fn pid(&self, role: &str) -> u32 {
-        if let Some(child) = self.revived.get(role) {
+        if let Some(child) = self.spawned.get(role) {
             return child.id();
         }
         let pids = self.pids();
@@ -280,13 +282,13 @@ impl Cluster {
     /// Kills every process with SIGKILL and waits for all of them to exit.
     pub fn kill_all(&mut self) {
         let mut roles: BTreeSet<String> = self.pids().into_iter().map(|(role, _)| role).collect();
-        roles.extend(self.revived.keys().cloned());
+        roles.extend(self.spawned.keys().cloned());
         let pids: Vec<_> = roles.into_iter().map(|role| (self.pid(&role), role)).collect();
         for (pid, _) in &pids {
             kill(*pid);
         }
         for (pid, role) in pids {
-            gone(pid);
+            wait_for_exit(pid);
             self.reap(&role);
         }
     }
@@ -313,10 +315,12 @@ impl Cluster {
     /// If the role is not running.
     pub fn kill_role(&mut self, role: &str) -> Command {
         let command = self.command_of(role);
-        let (pid, at) = (self.pid(role), self.roles().into_iter().find(|at| at.name == role));
+        let (pid, info) = (self.pid(role), self.roles().into_iter().find(|info| info.name == role));
         kill(pid);
-        gone(pid);
-        self.held.extend(at.into_iter().flat_map(|at| [at.address, at.http]).filter_map(|address| hold(&address)));
+        wait_for_exit(pid);
+        self.reserved_ports.extend(
+            info.into_iter().flat_map(|info| [info.address, info.http]).filter_map(|address| reserve_port(&address)),
+        );
         self.reap(role);
         command
     }
@@ -335,27 +339,27 @@ impl Cluster {
     ///
     /// # Panics
     /// If the process cannot be spawned.
-    pub fn revive(&mut self, role: &str, mut command: Command) {
-        self.revived.insert(role.to_owned(), command.spawn().expect("failed to run ozone"));
+    pub fn spawn_role(&mut self, role: &str, mut command: Command) {
+        self.spawned.insert(role.to_owned(), command.spawn().expect("failed to run ozone"));
     }
 
     /// Kills a role that was started with [`Cluster::spawn_role`], unless it has already exited.
-    pub fn kill_revived(&mut self, role: &str) {
-        if let Some(pid) = self.revived.get(role).map(Child::id).filter(|_| self.exit_of(role).is_none()) {
+    pub fn kill_spawned(&mut self, role: &str) {
+        if let Some(pid) = self.spawned.get(role).map(Child::id).filter(|_| self.exit_status(role).is_none()) {
             kill(pid);
         }
         self.reap(role);
     }
 
     /// Returns the exit status of a role that was started with [`Cluster::spawn_role`], or `None` while it is running.
-    pub fn exit_of(&mut self, role: &str) -> Option<ExitStatus> {
-        self.revived.get_mut(role)?.try_wait().expect("failed to poll the child process")
+    pub fn exit_status(&mut self, role: &str) -> Option<ExitStatus> {
+        self.spawned.get_mut(role)?.try_wait().expect("failed to poll the child process")
     }
 
     fn reap(&mut self, role: &str) {
-        if let Some(mut child) = self.revived.remove(role) {
+        if let Some(mut child) = self.spawned.remove(role) {
             // The process was killed, so its exit status does not matter.
-            let _ended = child.wait();
+            let _status = child.wait();
         }
     }
 
@@ -364,9 +368,9 @@ impl Cluster {
     ///
     /// # Panics
     /// If a log contains a secret, or if the script printed no secrets.
-    pub fn check_logs_keep_secrets(&self, printed: &str) {
-        let mut secrets: Vec<&str> = printed.lines().filter_map(|line| line.strip_prefix("secret: ")).collect();
-        assert!(!secrets.is_empty(), "the script printed no secrets: {printed}");
+    pub fn assert_no_secrets_in_logs(&self, script_output: &str) {
+        let mut secrets: Vec<&str> = script_output.lines().filter_map(|line| line.strip_prefix("secret: ")).collect();
+        assert!(!secrets.is_empty(), "the script printed no secrets: {script_output}");
         secrets.push(self.variable("AWS_SECRET_ACCESS_KEY"));
         let mut grep = Command::new("grep");
         grep.args(["-raF", "-e"]).arg(secrets.join("\n")).arg(self.data().join("log"));
@@ -403,7 +407,7 @@ impl Drop for Cluster {
                 let _ = Command::new("cp").arg("-r").arg(self.data().join("log")).arg(folder).status();
             }
         }
-        for child in self.revived.values_mut() {
+        for child in self.spawned.values_mut() {
             // The process may have exited already.
             let _ = child.kill().and_then(|()| child.wait());
         }
@@ -430,18 +434,18 @@ fn signal(pid: u32, signal: Signal) {
     let _ = kill_process(pid, signal);
 }
 
-fn gone(pid: u32) {
-    within(PATIENCE, &format!("process {pid} has exited"), || {
+fn wait_for_exit(pid: u32) {
+    wait_until(PROCESS_TIMEOUT, &format!("process {pid} has exited"), || {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
-        let lives = stat.is_some_and(|stat| !stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')));
+        let is_alive = stat.is_some_and(|stat| !stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')));
         // The ports stay bound while any other thread of the process is still blocked on disk I/O.
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
-        (!lives && threads <= 1).then_some(())
+        (!is_alive && threads <= 1).then_some(())
     });
 }
 
 /// Sources a file in a shell and returns the variables that the file sets.
-fn source(path: &Path) -> BTreeMap<String, String> {
+fn source_env_file(path: &Path) -> BTreeMap<String, String> {
     let text = std::fs::read_to_string(path).expect("failed to read cluster.env");
     let names: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once('=')?.0)).collect();
     let script = format!(". '{}'; for name in {}; do printenv $name; done", path.display(), names.join(" "));
@@ -466,6 +470,8 @@ fn source(path: &Path) -> BTreeMap<String, String> {
 ///
 /// # Panics
 /// If the cluster is not ready within a minute.
-pub fn ready_to_serve(cluster: &Cluster) {
-    within(PATIENCE, "every role is ready", || cluster.dev("status").output().ok()?.status.success().then_some(()));
+pub fn wait_until_ready(cluster: &Cluster) {
+    wait_until(PROCESS_TIMEOUT, "every role is ready", || {
+        cluster.dev("status").output().ok()?.status.success().then_some(())
+    });
 }

@@ -16,28 +16,28 @@ pub enum End {
 }
 
 #[derive(Default)]
-struct Gate {
+struct LinkState {
     /// The end to which traffic is currently held back, if any.
-    cut: Mutex<Option<End>>,
+    blocked: Mutex<Option<End>>,
     healed: Condvar,
     /// Whether the link has stopped accepting connections.
     closed: AtomicBool,
 }
 
-impl Gate {
-    fn cut(&self) -> MutexGuard<'_, Option<End>> {
-        self.cut.lock().expect("the lock should not be poisoned")
+impl LinkState {
+    fn lock_blocked(&self) -> MutexGuard<'_, Option<End>> {
+        self.blocked.lock().expect("the lock should not be poisoned")
     }
 
-    fn pass(&self, towards: End) {
-        drop(self.healed.wait_while(self.cut(), |cut| *cut == Some(towards)));
+    fn wait_until_unblocked(&self, towards: End) {
+        drop(self.healed.wait_while(self.lock_blocked(), |blocked| *blocked == Some(towards)));
     }
 }
 
 /// A TCP proxy in front of one server. Dropping it closes the listener, but existing connections continue.
 pub struct Link {
-    at: SocketAddr,
-    gate: Arc<Gate>,
+    address: SocketAddr,
+    state: Arc<LinkState>,
 }
 
 impl Link {
@@ -45,64 +45,64 @@ impl Link {
     ///
     /// # Panics
     /// If the address is in use.
-    pub fn new(at: SocketAddr, server: SocketAddr) -> Self {
-        let listener = TcpListener::bind(at).unwrap_or_else(|error| panic!("failed to bind {at}: {error}"));
-        let gate = Arc::new(Gate::default());
-        let held = gate.clone();
+    pub fn new(address: SocketAddr, server: SocketAddr) -> Self {
+        let listener = TcpListener::bind(address).unwrap_or_else(|error| panic!("failed to bind {address}: {error}"));
+        let state = Arc::new(LinkState::default());
+        let shared = state.clone();
         std::thread::spawn(move || {
             for client in listener.incoming() {
-                if held.closed.load(Ordering::SeqCst) {
+                if shared.closed.load(Ordering::SeqCst) {
                     return;
                 }
                 // If the server is down, the client sees its connection close immediately.
-                let _ = client.and_then(|client| connect(client, server, &held));
+                let _ = client.and_then(|client| connect(client, server, &shared));
             }
         });
-        Self { at, gate }
+        Self { address, state }
     }
 
     /// Holds back all traffic toward one end.
-    pub fn cut(&self, towards: End) {
-        *self.gate.cut() = Some(towards);
+    pub fn partition(&self, towards: End) {
+        *self.state.lock_blocked() = Some(towards);
     }
 
     /// Ends the partition and delivers the delayed bytes.
     pub fn heal(&self) {
-        *self.gate.cut() = None;
-        self.gate.healed.notify_all();
+        *self.state.lock_blocked() = None;
+        self.state.healed.notify_all();
     }
 }
 
 impl Drop for Link {
     fn drop(&mut self) {
         self.heal();
-        self.gate.closed.store(true, Ordering::SeqCst);
+        self.state.closed.store(true, Ordering::SeqCst);
         // Wake the accept thread so that it exits.
-        let _ = TcpStream::connect(self.at);
+        let _ = TcpStream::connect(self.address);
     }
 }
 
-fn connect(client: TcpStream, server: SocketAddr, gate: &Arc<Gate>) -> io::Result<()> {
+fn connect(client: TcpStream, server: SocketAddr, state: &Arc<LinkState>) -> io::Result<()> {
     let server = TcpStream::connect(server)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let back = (server.try_clone()?, client.try_clone()?);
-    for ((from, to), towards) in [((client, server), End::Server), (back, End::Client)] {
-        let gate = gate.clone();
+    let reverse = (server.try_clone()?, client.try_clone()?);
+    for ((from, to), towards) in [((client, server), End::Server), (reverse, End::Client)] {
+        let state = state.clone();
         std::thread::spawn(move || {
             // Either end may disconnect at any time.
-            let _ = pump(&from, &to, &gate, towards);
+            let _ = forward(&from, &to, &state, towards);
             let _ = (from.shutdown(Shutdown::Read), to.shutdown(Shutdown::Write));
         });
     }
     Ok(())
 }
 
-fn pump(mut from: &TcpStream, mut to: &TcpStream, gate: &Gate, towards: End) -> io::Result<()> {
+fn forward(mut from: &TcpStream, mut to: &TcpStream, state: &LinkState, towards: End) -> io::Result<()> {
     let mut buffer = vec![0; 256 << 10];
     loop {
         let length = from.read(&mut buffer)?;
-        gate.pass(towards);
+        state.wait_until_unblocked(towards);
         if length == 0 {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::clients::{python, run};
 use crate::cluster::Cluster;
-use crate::wait::within;
+use crate::wait::wait_until;
 
 /// A running load generator with 16 threads.
 pub struct Load {
@@ -22,13 +22,13 @@ pub struct Load {
 
 impl Load {
     /// Returns the path of the file in which the checker keeps its state between rounds.
-    pub fn state(cluster: &Cluster, bucket: &str) -> PathBuf {
+    pub fn state_path(cluster: &Cluster, bucket: &str) -> PathBuf {
         cluster.scratch().join(format!("{bucket}.state"))
     }
 
     fn command(cluster: &Cluster, bucket: &str, verb: &str) -> Command {
         let mut command = python(cluster, "load_checker.py");
-        command.arg(verb).arg("--state").arg(Self::state(cluster, bucket)).args(["--bucket", bucket]);
+        command.arg(verb).arg("--state").arg(Self::state_path(cluster, bucket)).args(["--bucket", bucket]);
         command
     }
 
@@ -55,23 +55,23 @@ impl Load {
         let mut child = command.spawn().expect("failed to run Python");
         let lines = BufReader::new(child.stdout.take().expect("stdout should be piped"));
         let (acks, ended) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (counted, over) = (acks.clone(), ended.clone());
+        let (reader_acks, reader_ended) = (acks.clone(), ended.clone());
         let reader = std::thread::spawn(move || {
             let mut last = String::new();
             for line in lines.lines().map_while(Result::ok) {
                 match line.strip_prefix("acks ").and_then(|n| n.parse().ok()) {
-                    Some(n) => counted.store(n, Ordering::Relaxed),
+                    Some(n) => reader_acks.store(n, Ordering::Relaxed),
                     None => last = line,
                 }
             }
-            over.store(true, Ordering::Relaxed);
+            reader_ended.store(true, Ordering::Relaxed);
             last
         });
         Self { child, acks, ended, reader }
     }
 
     /// Writes a line to the client's stdin.
-    pub fn tell(&mut self, line: &str) {
+    pub fn send_line(&mut self, line: &str) {
         let stdin = self.child.stdin.as_mut().expect("stdin should be open until the load ends");
         // If the client has already exited, `finish` reports the reason.
         let _ = writeln!(stdin, "{line}").and_then(|()| stdin.flush());
@@ -91,9 +91,9 @@ impl Load {
     ///
     /// # Panics
     /// If that takes more than two minutes.
-    pub fn progress(&self, more: u64) {
-        let target = self.acks() + more;
-        within(Duration::from_secs(120), &format!("{target} changes are acknowledged"), || {
+    pub fn wait_for_acks(&self, count: u64) {
+        let target = self.acks() + count;
+        wait_until(Duration::from_secs(120), &format!("{target} changes are acknowledged"), || {
             // If the client exited, `finish` shows the error from its stderr.
             (self.acks() >= target || self.ended.load(Ordering::Relaxed)).then_some(())
         });
@@ -103,7 +103,7 @@ impl Load {
     ///
     /// # Panics
     /// If the client found an error. The message includes its stderr.
-    pub fn end(mut self) -> String {
+    pub fn finish(mut self) -> String {
         drop(self.child.stdin.take());
         let output = self.child.wait_with_output().expect("failed to wait for the load generator");
         let summary = self.reader.join().expect("the reader thread panicked");

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::clients::run;
-use crate::cluster::{Cluster, Options, RoleAt};
+use crate::cluster::{Cluster, Options, RoleInfo};
 use crate::load::Load;
-use crate::wait::{eventually, within};
+use crate::wait::{eventually, wait_until};
 
 /// One of the two Raft groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,40 +58,43 @@ impl Group {
 
     /// Returns the addresses of the members.
     pub fn addresses(self, cluster: &Cluster) -> Vec<String> {
-        self.members_at(cluster).map(|role| role.address).collect()
+        self.member_roles(cluster).map(|role| role.address).collect()
     }
 
     /// Returns the role names of the members.
     pub fn members(self, cluster: &Cluster) -> Vec<String> {
-        self.members_at(cluster).map(|role| role.name).collect()
+        self.member_roles(cluster).map(|role| role.name).collect()
     }
 
-    fn members_at(self, cluster: &Cluster) -> impl Iterator<Item = RoleAt> {
-        let is = move |role: &RoleAt| {
+    fn member_roles(self, cluster: &Cluster) -> impl Iterator<Item = RoleInfo> {
+        let is_member = move |role: &RoleInfo| {
             role.name.strip_prefix(self.name()).is_some_and(|n| n.is_empty() || n.parse::<u32>().is_ok())
         };
-        cluster.roles().into_iter().filter(is)
+        cluster.roles().into_iter().filter(is_member)
     }
 
     /// Waits until all members have the same applied index and the same state digest.
     ///
     /// # Panics
     /// If two members have different digests at the same index, or if the members do not catch up in time.
-    pub fn agree(self, cluster: &Cluster) {
+    pub fn wait_for_convergence(self, cluster: &Cluster) {
         let addresses = self.addresses(cluster);
-        let mut seen = Vec::new();
-        within(Duration::from_secs(30), &format!("all members of the {} agree", self.name()), || {
-            seen = addresses
+        let mut states = Vec::new();
+        wait_until(Duration::from_secs(30), &format!("all members of the {} agree", self.name()), || {
+            states = addresses
                 .iter()
                 .map(|address| {
                     let roles = self.roles(cluster, Some(address));
                     (roles["applied"].as_u64(), roles["digest"].as_str().map(str::to_owned))
                 })
                 .collect();
-            for (one, two) in seen.iter().zip(&seen[1..]) {
-                assert!(one.0 != two.0 || one.1 == two.1, "members diverge at the same applied index: {seen:?}");
+            for (first, second) in states.iter().zip(&states[1..]) {
+                assert!(
+                    first.0 != second.0 || first.1 == second.1,
+                    "members diverge at the same applied index: {states:?}"
+                );
             }
-            seen.iter().all(|member| *member == seen[0]).then_some(())
+            states.iter().all(|member| *member == states[0]).then_some(())
         });
     }
 
@@ -102,9 +105,9 @@ impl Group {
     /// If no leader is elected within a minute.
     pub fn kill_leader(self, cluster: &mut Cluster) -> (String, Command) {
         let leader = eventually("the group has a leader", || self.leader(cluster));
-        let again = cluster.kill_role(&leader);
-        eventually("a new leader is elected", || self.leader(cluster).filter(|now| *now != leader));
-        (leader, again)
+        let restart = cluster.kill_role(&leader);
+        eventually("a new leader is elected", || self.leader(cluster).filter(|current| *current != leader));
+        (leader, restart)
     }
 }
 
@@ -112,9 +115,9 @@ impl Group {
 #[derive(Clone, Debug)]
 pub struct LeaderKills {
     /// How long to keep killing leaders.
-    pub time: Duration,
+    pub duration: Duration,
     /// Minimum time between two kills.
-    pub every: Duration,
+    pub interval: Duration,
     /// Seed for the load.
     pub seed: u64,
 }
@@ -129,20 +132,20 @@ impl LeaderKills {
         let mut cluster = Cluster::start(Options { oms: 3, scms: 3, ..Options::processes() });
         run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/load"]));
         let load = Load::start(&cluster, "load", self.seed, true);
-        load.progress(200);
+        load.wait_for_acks(200);
         let (started, mut kills) = (Instant::now(), 0);
-        while started.elapsed() < self.time {
-            let begun = Instant::now();
+        while started.elapsed() < self.duration {
+            let kill_started = Instant::now();
             let group = if kills % 2 == 0 { Group::Om } else { Group::Scm };
-            let (role, again) = group.kill_leader(&mut cluster);
+            let (role, restart) = group.kill_leader(&mut cluster);
             kills += 1;
-            load.progress(20);
-            cluster.revive(&role, again);
-            std::thread::sleep(self.every.saturating_sub(begun.elapsed()));
+            load.wait_for_acks(20);
+            cluster.spawn_role(&role, restart);
+            std::thread::sleep(self.interval.saturating_sub(kill_started.elapsed()));
         }
-        eprintln!("killed {kills} leaders: {}", load.end());
+        eprintln!("killed {kills} leaders: {}", load.finish());
         eprintln!("{}", Load::verify(&cluster, "load"));
-        Group::Om.agree(&cluster);
-        Group::Scm.agree(&cluster);
+        Group::Om.wait_for_convergence(&cluster);
+        Group::Scm.wait_for_convergence(&cluster);
     }
 }

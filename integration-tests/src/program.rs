@@ -16,18 +16,21 @@ pub fn program() -> &'static Path {
             return path.into();
         }
         // Test executables are in <target>/<profile>/deps, and binaries are one level up.
-        let own = std::env::current_exe().expect("failed to find the current executable");
-        let folder = own.parent().expect("the executable should have a parent directory");
-        let folder =
-            if folder.ends_with("deps") { folder.parent().expect("deps should have a parent") } else { folder };
+        let current_exe = std::env::current_exe().expect("failed to find the current executable");
+        let directory = current_exe.parent().expect("the executable should have a parent directory");
+        let directory = if directory.ends_with("deps") {
+            directory.parent().expect("deps should have a parent")
+        } else {
+            directory
+        };
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut build = Command::new(cargo);
         build.args(["build", "--quiet", "--locked", "-p", "ozone-cli"]).current_dir(root());
-        if folder.ends_with("release") {
+        if directory.ends_with("release") {
             build.arg("--release");
         }
         assert!(build.status().expect("failed to run cargo").success(), "failed to build ozone");
-        folder.join("ozone")
+        directory.join("ozone")
     })
 }
 
@@ -41,8 +44,8 @@ pub fn root() -> &'static Path {
 /// # Panics
 /// If the installation fails.
 pub fn tool(name: &str) -> PathBuf {
-    static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    FOLDER.get_or_init(|| installed("requirements.txt")).join(name)
+    static BIN_DIR: OnceLock<PathBuf> = OnceLock::new();
+    BIN_DIR.get_or_init(|| install_clients("requirements.txt")).join(name)
 }
 
 /// Installs the packages of a requirements file in `integration-tests/clients` if needed, and returns the directory of
@@ -50,9 +53,11 @@ pub fn tool(name: &str) -> PathBuf {
 ///
 /// # Panics
 /// If the installation fails.
-pub fn installed(list: &str) -> PathBuf {
-    let output =
-        Command::new(root().join("scripts/clients.sh")).arg(list).output().expect("failed to run scripts/clients.sh");
+pub fn install_clients(requirements: &str) -> PathBuf {
+    let output = Command::new(root().join("scripts/clients.sh"))
+        .arg(requirements)
+        .output()
+        .expect("failed to run scripts/clients.sh");
     assert!(output.status.success(), "scripts/clients.sh: {}", String::from_utf8_lossy(&output.stderr));
     PathBuf::from(String::from_utf8_lossy(&output.stdout).trim())
 }

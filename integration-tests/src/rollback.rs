@@ -14,10 +14,10 @@ use crate::clients::run;
 use crate::cluster::{Cluster, Options};
 use crate::datanode_faults::files;
 use crate::managers::Group;
-use crate::wait::within_or_why;
+use crate::wait::wait_until_ok;
 
 /// Maximum time for the cluster to reach an expected state.
-const DEADLINE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Files up to this length are written atomically and are not truncated.
 const ATOMIC_FILE_MAX: u64 = 1024;
 /// The kinds of key in each set, as the bucket suffix and the load generator's flags.
@@ -45,14 +45,14 @@ pub enum Damage {
 
 /// A test fixture with three OMs, three SCMs and three datanodes, a history of writes, and an older copy of every data
 /// directory.
-pub struct Rollback {
+pub struct RollbackFixture {
     /// The cluster under test.
     pub cluster: Cluster,
     /// The name and command line of each role that was stopped.
     stopped: Vec<(String, Vec<String>)>,
 }
 
-impl Rollback {
+impl RollbackFixture {
     /// Starts the cluster, writes the key sets `early` and `deleted`, and copies all data directories. Then writes
     /// `late` to the containers that were open during the copy, writes `later` to new containers, and deletes
     /// `deleted`.
@@ -63,22 +63,23 @@ impl Rollback {
         let settings = ["scm.heartbeat=200ms", "scm.stale_after=3s", "scm.dead_after=8s", "om.read_token_ttl=1s"];
         let set = settings.map(str::to_owned).to_vec();
         let cluster = Cluster::start(Options { oms: 3, scms: 3, datanodes: 3, set, ..Options::processes() });
-        let it = Self { cluster, stopped: Vec::new() };
-        it.write("early");
-        it.write("deleted");
+        let fixture = Self { cluster, stopped: Vec::new() };
+        fixture.write("early");
+        fixture.write("deleted");
 
-        let roles = [Role::Manager(Group::Om), Role::Manager(Group::Scm), Role::Datanode].map(|role| it.members(role));
-        roles.iter().flatten().for_each(|name| it.cluster.pause_role(name));
-        roles.iter().flatten().for_each(|name| copy(&it.directory(name), &it.copy_of(name, "older")));
-        roles.iter().flatten().for_each(|name| it.cluster.resume_role(name));
+        let roles =
+            [Role::Manager(Group::Om), Role::Manager(Group::Scm), Role::Datanode].map(|role| fixture.members(role));
+        roles.iter().flatten().for_each(|name| fixture.cluster.pause_role(name));
+        roles.iter().flatten().for_each(|name| copy(&fixture.directory(name), &fixture.backup_path(name, "older")));
+        roles.iter().flatten().for_each(|name| fixture.cluster.resume_role(name));
 
-        it.write("late");
-        it.close_containers();
-        it.write("later");
-        it.delete("deleted");
-        it.wait_for_blocks_of(3);
-        it.wait_for_marks();
-        it
+        fixture.write("late");
+        fixture.close_containers();
+        fixture.write("later");
+        fixture.delete("deleted");
+        fixture.wait_for_block_count(3);
+        fixture.wait_for_marks();
+        fixture
     }
 
     /// Returns the names of a role's members.
@@ -97,9 +98,9 @@ impl Rollback {
         self.stop(names);
         for name in names {
             let directory = self.directory(name);
-            copy(&directory, &self.copy_of(name, "newest"));
+            copy(&directory, &self.backup_path(name, "newest"));
             match damage {
-                Damage::Older => copy(&self.copy_of(name, "older"), &directory),
+                Damage::Older => copy(&self.backup_path(name, "older"), &directory),
                 Damage::Truncated => files(&directory).iter().for_each(|file| truncate(file)),
                 Damage::Wiped => drop(run(Command::new("rm").arg("-rf").arg(&directory))),
             }
@@ -109,15 +110,15 @@ impl Rollback {
     /// Kills members and restarts them on the directories that [`RollbackFixture::damage`] saved.
     pub fn restore(&mut self, names: &[String]) {
         self.stop(names);
-        names.iter().for_each(|name| copy(&self.copy_of(name, "newest"), &self.directory(name)));
+        names.iter().for_each(|name| copy(&self.backup_path(name, "newest"), &self.directory(name)));
         self.start(names);
     }
 
     /// Kills the named members if they are running.
     pub fn stop(&mut self, names: &[String]) {
         for name in names {
-            if self.stopped.iter().any(|(known, _)| known == name) {
-                self.cluster.kill_revived(name);
+            if self.stopped.iter().any(|(stopped_name, _)| stopped_name == name) {
+                self.cluster.kill_spawned(name);
                 continue;
             }
             let command = self.cluster.kill_role(name);
@@ -130,7 +131,7 @@ impl Rollback {
     pub fn start(&mut self, names: &[String]) {
         for name in names {
             let command = self.command(name, &[]);
-            self.cluster.revive(name, command);
+            self.cluster.spawn_role(name, command);
         }
     }
 
@@ -139,7 +140,8 @@ impl Rollback {
     /// # Panics
     /// If the member was never stopped.
     pub fn command(&self, name: &str, flags: &[&str]) -> Command {
-        let (_, words) = self.stopped.iter().find(|(known, _)| known == name).expect("the member should be stopped");
+        let (_, words) =
+            self.stopped.iter().find(|(stopped_name, _)| stopped_name == name).expect("the member should be stopped");
         let mut command = Command::new(&words[0]);
         command.args(words[1..].iter().filter(|word| flags.is_empty() || *word != "--bootstrap")).args(flags);
         let errors = File::create(self.cluster.data().join(format!("log/{name}.stderr")))
@@ -165,37 +167,37 @@ impl Rollback {
     }
 
     /// Retries an `ozone` command until it succeeds, and returns its stdout.
-    pub fn eventually(&self, line: &str) -> String {
-        within_or_why(DEADLINE, line, || self.ozone(line))
+    pub fn retry(&self, line: &str) -> String {
+        wait_until_ok(TIMEOUT, line, || self.ozone(line))
     }
 
     /// Retries an `ozone` command with `--json` until its output satisfies `predicate`, and returns that output.
-    pub fn wait_for(&self, line: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        within_or_why(DEADLINE, line, || {
+    pub fn wait_for(&self, line: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+        wait_until_ok(TIMEOUT, line, || {
             std::thread::sleep(Duration::from_millis(200));
             let text = self.ozone(&format!("{line} --json"))?;
-            serde_json::from_str(&text).ok().filter(&holds).ok_or(text)
+            serde_json::from_str(&text).ok().filter(&predicate).ok_or(text)
         })
     }
 
     /// Writes a set of small and large keys.
     pub fn write(&self, set: &str) {
         for (kind, flags) in KINDS {
-            self.eventually(&format!("freon ockg -b {set}-{kind} {flags} --inline never"));
+            self.retry(&format!("freon ockg -b {set}-{kind} {flags} --inline never"));
         }
     }
 
     /// Reads the key sets and verifies every byte.
     pub fn verify(&self, sets: &[&str]) {
         for (set, (kind, flags)) in sets.iter().flat_map(|set| KINDS.map(|kind| (set, kind))) {
-            self.eventually(&format!("freon ockv -b {set}-{kind} {flags}"));
+            self.retry(&format!("freon ockv -b {set}-{kind} {flags}"));
         }
     }
 
     /// Deletes a key set.
     pub fn delete(&self, set: &str) {
         for (kind, _) in KINDS {
-            self.eventually(&format!("sh bucket delete /vol1/{set}-{kind} --recursive --yes"));
+            self.retry(&format!("sh bucket delete /vol1/{set}-{kind} --recursive --yes"));
         }
     }
 
@@ -203,17 +205,18 @@ impl Rollback {
     pub fn close_containers(&self) {
         let containers = self.wait_for("admin container list -a", Value::is_array);
         for container in containers.as_array().into_iter().flatten().filter(|container| container["state"] == "OPEN") {
-            self.eventually(&format!("admin container close {}", container["containerID"]));
+            self.retry(&format!("admin container close {}", container["containerID"]));
         }
     }
 
     /// Waits until the containers hold exactly three replicas of each block of `set_count` key sets, and no other
     /// blocks.
-    pub fn wait_for_blocks_of(&self, sets: u64) {
+    pub fn wait_for_block_count(&self, set_count: u64) {
         let blocks = |replica: &Value| replica["numberOfBlocks"].as_u64().unwrap_or(0);
         self.wait_for("admin container list -a", |containers| {
-            let replicas = containers.as_array().into_iter().flatten().filter_map(|one| one["replicas"].as_array());
-            replicas.flatten().map(blocks).sum::<u64>() == sets * 22 * 3
+            let replicas =
+                containers.as_array().into_iter().flatten().filter_map(|container| container["replicas"].as_array());
+            replicas.flatten().map(blocks).sum::<u64>() == set_count * 22 * 3
         });
     }
 
@@ -225,8 +228,8 @@ impl Rollback {
             text.lines().find_map(|line| line.strip_prefix("saves ")?.parse().ok()).unwrap_or(0)
         };
         for name in self.members(Role::Datanode) {
-            within_or_why(DEADLINE, "datanodes store marks", || {
-                match saves(self.directory(&name)) >= saves(self.copy_of(&name, "older")) + 2 {
+            wait_until_ok(TIMEOUT, "datanodes store marks", || {
+                match saves(self.directory(&name)) >= saves(self.backup_path(&name, "older")) + 2 {
                     true => Ok(()),
                     // Any change makes the managers send new marks.
                     false => {
@@ -245,7 +248,7 @@ impl Rollback {
         self.verify(&["early", "late", "later", "new"]);
         self.delete("late");
         self.close_containers();
-        self.wait_for_blocks_of(3);
+        self.wait_for_block_count(3);
         self.verify(&["early", "later", "new"]);
     }
 
@@ -253,8 +256,8 @@ impl Rollback {
         self.cluster.data().join(name)
     }
 
-    fn copy_of(&self, name: &str, which: &str) -> PathBuf {
-        self.cluster.scratch().join(format!("{name}.{which}"))
+    fn backup_path(&self, name: &str, label: &str) -> PathBuf {
+        self.cluster.scratch().join(format!("{name}.{label}"))
     }
 }
 

@@ -17,124 +17,128 @@ use ozone_consensus::overlay::{Overlay, View};
 use ozone_kvstore::rocks::{RocksOptions, RocksStore};
 use ozone_kvstore::{Batch, Store};
 use ozone_om::core::command::{
-    AclChange, AcquireGrant, Address, BucketChange, Caller, Change, Command, CommitKey, Conditions, CreateBucket, Data,
-    Facts, InlinePolicy, Layout, Need, Object, Quota, What,
+    AclChange, AclTarget, AcquireGrant, Address, BucketChange, Caller, Command, CommandRequest, CommitKey, Conditions,
+    CreateBucket, Data, EventType, InlinePolicy, Layout, ObjectMetadata, Quota, RequiredAccess,
 };
-use ozone_om::core::{Directories, NamespaceView, Settings, execute, list_keys, lookup};
+use ozone_om::core::{DirectoryCache, NamespaceView, Settings, execute, list_keys, lookup};
 use ozone_om::tables::TABLES;
 use ozone_om::tables::grant::GrantRange;
 use ozone_proto::common::v1::Block;
 
-const BATCH: usize = 32;
+const COMMANDS_PER_BATCH: usize = 32;
 
-struct World {
+struct Fixture {
     store: Arc<RocksStore>,
     overlay: Overlay,
-    waiting: Vec<(u64, Batch)>,
+    unapplied: Vec<(u64, Batch)>,
     sequence: u64,
-    directories: Directories,
+    directories: DirectoryCache,
 }
 
-impl World {
-    fn run(&mut self, command: impl Into<Change>) {
+impl Fixture {
+    fn run(&mut self, command: impl Into<CommandRequest>) {
         self.sequence += 1;
         let stamp =
             Stamp { now_ms: 1_790_000_000_000 + self.sequence, term: 1, sequence: self.sequence, layout: FIRST_LAYOUT };
         let view = View::new(&*self.store, &self.overlay);
         let settings =
-            Settings { read_token_life_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
+            Settings { read_token_ttl_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
         let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
             .expect("failed to read the store");
         effects.reply.expect("the command was rejected");
         self.overlay.add(self.sequence, &effects.rows);
-        self.waiting.push((self.sequence, effects.rows));
+        self.unapplied.push((self.sequence, effects.rows));
     }
 
     fn apply(&mut self) {
-        let mut whole = Batch::new();
-        for (_, batch) in &self.waiting {
-            whole.extend(batch.clone());
+        let mut combined = Batch::new();
+        for (_, batch) in &self.unapplied {
+            combined.extend(batch.clone());
         }
-        self.store.write(&whole).expect("failed to write to the store");
-        for (number, batch) in self.waiting.drain(..) {
-            self.overlay.applied(number, &batch);
+        self.store.write(&combined).expect("failed to write to the store");
+        for (sequence, batch) in self.unapplied.drain(..) {
+            self.overlay.remove_applied(sequence, &batch);
         }
     }
 }
 
-fn name(at: usize) -> KeyName {
-    KeyName::new(format!("data/set-{:04}/part-{:08}-{:016x}", at / 1000, at, at * 0x9e37_79b9))
+fn key_name(index: usize) -> KeyName {
+    KeyName::new(format!("data/set-{:04}/part-{:08}-{:016x}", index / 1000, index, index * 0x9e37_79b9))
         .expect("invalid key name")
 }
 
 fn main() {
     let count: usize = std::env::args().skip(1).find_map(|arg| arg.parse().ok()).unwrap_or(100_000);
-    let folder = tempfile::tempdir().expect("failed to create a temporary directory");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let store =
-        Arc::new(RocksStore::open(folder.path(), TABLES, &RocksOptions::default()).expect("failed to open the store"));
-    let mut world = World {
+        Arc::new(RocksStore::open(dir.path(), TABLES, &RocksOptions::default()).expect("failed to open the store"));
+    let mut fixture = Fixture {
         store,
         overlay: Overlay::default(),
-        waiting: Vec::new(),
+        unapplied: Vec::new(),
         sequence: 0,
-        directories: Directories::default(),
+        directories: DirectoryCache::default(),
     };
-    let address = bucket(&mut world, "bench", Layout::ObjectStore);
+    let address = create_bucket(&mut fixture, "bench", Layout::ObjectStore);
     let holder = ClientId::from_bytes([1; 16]);
-    let (mut spent, mut applying) = (0.0, 0.0);
+    let (mut execute_secs, mut apply_secs) = (0.0, 0.0);
     let mut grant = (GrantId(0), 0u64);
-    for at in 0..count {
-        if at % 1024 == 0 {
-            let container = 1 + at as u64 / 1024;
-            let ranges = vec![GrantRange { container, first_local: 0, count: 1024, epoch: 1, epoch_raised: 0 }];
-            world.run(Command::AcquireGrant(AcquireGrant {
+    for index in 0..count {
+        if index % 1024 == 0 {
+            let container = 1 + index as u64 / 1024;
+            let ranges = vec![GrantRange { container, first_local: 0, count: 1024, epoch: 1, epoch_increase: 0 }];
+            fixture.run(Command::AcquireGrant(AcquireGrant {
                 holder,
                 replication: Replication::THREE,
                 max_block_length: 1 << 20,
                 ranges,
-                life_ms: 600_000,
+                ttl_ms: 600_000,
                 min_replicas: 2,
             }));
-            grant = (GrantId(world.sequence), container);
+            grant = (GrantId(fixture.sequence), container);
         }
-        let block = ContainerId::new(grant.1).and_then(|c| c.block((at % 1024) as u32)).expect("invalid block ID");
+        let block = ContainerId::new(grant.1).and_then(|c| c.block((index % 1024) as u32)).expect("invalid block ID");
         let started = Instant::now();
-        let block = Block { id: block.get(), epoch: 1, length: 4096, crc32c: at as u32 ^ 0x5555_aaaa };
-        let mut key = commit(holder, &address, name(at), vec![block], vec![grant.0]);
-        key.facts.etag_md5 = (at as u128 * 0x9e37_79b9_7f4a_7c15).to_le_bytes().to_vec().into();
-        world.run(Command::CommitKey(key));
-        spent += started.elapsed().as_secs_f64();
-        if at % BATCH == BATCH - 1 {
+        let block = Block { id: block.get(), epoch: 1, length: 4096, crc32c: index as u32 ^ 0x5555_aaaa };
+        let mut key = commit_command(holder, &address, key_name(index), vec![block], vec![grant.0]);
+        key.metadata.etag_md5 = (index as u128 * 0x9e37_79b9_7f4a_7c15).to_le_bytes().to_vec().into();
+        fixture.run(Command::CommitKey(key));
+        execute_secs += started.elapsed().as_secs_f64();
+        if index % COMMANDS_PER_BATCH == COMMANDS_PER_BATCH - 1 {
             let started = Instant::now();
-            world.apply();
-            applying += started.elapsed().as_secs_f64();
+            fixture.apply();
+            apply_secs += started.elapsed().as_secs_f64();
         }
     }
-    world.apply();
-    println!("commit: execute {:.2} us, apply {:.2} us", spent * 1e6 / count as f64, applying * 1e6 / count as f64);
-    world.store.flush().expect("failed to flush the store");
+    fixture.apply();
+    println!(
+        "commit: execute {:.2} us, apply {:.2} us",
+        execute_secs * 1e6 / count as f64,
+        apply_secs * 1e6 / count as f64
+    );
+    fixture.store.flush().expect("failed to flush the store");
     for (table, _) in TABLES {
-        world.store.compact(*table, None, None).expect("failed to compact the store");
+        fixture.store.compact(*table, None, None).expect("failed to compact the store");
     }
-    let size: u64 = std::fs::read_dir(folder.path())
+    let size: u64 = std::fs::read_dir(dir.path())
         .expect("failed to list the store's directory")
         .filter_map(|entry| entry.ok())
         .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "sst" || extension == "blob"))
         .map(|entry| entry.metadata().map_or(0, |meta| meta.len()))
         .sum();
-    println!("disk: {:.1} bytes per key of {} characters", size as f64 / count as f64, name(0).as_bytes().len());
+    println!("disk: {:.1} bytes per key of {} characters", size as f64 / count as f64, key_name(0).as_bytes().len());
 
     let started = Instant::now();
     let lookups = count.min(100_000);
-    for at in 0..lookups {
-        lookup(&NamespaceView::uncached(&*world.store), &address, &name(at.wrapping_mul(7919) % count))
+    for index in 0..lookups {
+        lookup(&NamespaceView::uncached(&*fixture.store), &address, &key_name(index.wrapping_mul(7919) % count))
             .expect("failed to look up a key");
     }
     println!("lookup: {:.2} us", started.elapsed().as_secs_f64() * 1e6 / lookups as f64);
     let started = Instant::now();
     let (mut after, mut listed) = (bytes::Bytes::new(), 0);
     loop {
-        let page = list_keys(&NamespaceView::uncached(&*world.store), &address, after).expect("failed to list keys");
+        let page = list_keys(&NamespaceView::uncached(&*fixture.store), &address, after).expect("failed to list keys");
         listed += page.keys.len();
         after = page.last;
         if !page.truncated {
@@ -143,81 +147,92 @@ fn main() {
     }
     assert_eq!(listed, count);
     println!("list: {:.2} us per key", started.elapsed().as_secs_f64() * 1e6 / count as f64);
-    paths(&mut world);
-    rights(&mut world);
+    bench_path_lookups(&mut fixture);
+    bench_acls_and_quotas(&mut fixture);
 }
 
 /// Measures the overhead of ACL and quota checks on the creation of a key.
-fn rights(world: &mut World) {
+fn bench_acls_and_quotas(fixture: &mut Fixture) {
     const FILES: usize = 100_000;
-    let (free, guarded) = (bucket(world, "free", Layout::ObjectStore), bucket(world, "guarded", Layout::ObjectStore));
+    let (unchecked, checked) =
+        (create_bucket(fixture, "free", Layout::ObjectStore), create_bucket(fixture, "guarded", Layout::ObjectStore));
     let alice = Caller { user: "alice".into(), groups: vec!["dev".into()], ..Caller::default() };
     let entries =
         ["user:bob:r", "group:ops:rl", "group:dev:rwlc"].map(|entry| entry.parse().expect("invalid ACL entry"));
-    for object in [Object::Volume(guarded.volume.clone()), Object::Bucket(guarded.clone())] {
-        world.run(Command::ChangeAcl { object, change: AclChange::Add(entries.to_vec()) });
+    for object in [AclTarget::Volume(checked.volume.clone()), AclTarget::Bucket(checked.clone())] {
+        fixture.run(Command::ChangeAcl { object, change: AclChange::Add(entries.to_vec()) });
     }
     let change = BucketChange { quota_bytes: Some(1 << 50), quota_names: Some(1 << 40), ..BucketChange::default() };
-    let by = Caller { admin: true, ..Caller::default() };
-    world.run(Command::UpdateBucket { address: guarded.clone(), by, change });
-    let mut spent = [0.0; 2];
-    for at in 0..2 * FILES {
-        let address = [&free, &guarded][at % 2];
-        let command =
-            Command::CommitKey(commit(ClientId::from_bytes([1; 16]), address, name(at), Vec::new(), Vec::new()));
-        let change = match at % 2 {
-            0 => Change::from(command),
+    let caller = Caller { admin: true, ..Caller::default() };
+    fixture.run(Command::UpdateBucket { address: checked.clone(), caller, change });
+    let mut elapsed_secs = [0.0; 2];
+    for index in 0..2 * FILES {
+        let address = [&unchecked, &checked][index % 2];
+        let command = Command::CommitKey(commit_command(
+            ClientId::from_bytes([1; 16]),
+            address,
+            key_name(index),
+            Vec::new(),
+            Vec::new(),
+        ));
+        let change = match index % 2 {
+            0 => CommandRequest::from(command),
             _ => {
-                let need = Need { object: Object::Key(guarded.clone(), name(at), None), right: Right::Create };
-                Change { by: alice.clone(), needs: vec![need], command }
+                let need = RequiredAccess {
+                    target: AclTarget::Key(checked.clone(), key_name(index), None),
+                    right: Right::Create,
+                };
+                CommandRequest { caller: alice.clone(), acl_checks: vec![need], command }
             }
         };
         let started = Instant::now();
-        world.run(change);
-        spent[at % 2] += started.elapsed().as_secs_f64();
-        if at % BATCH == BATCH - 1 {
-            world.apply();
+        fixture.run(change);
+        elapsed_secs[index % 2] += started.elapsed().as_secs_f64();
+        if index % COMMANDS_PER_BATCH == COMMANDS_PER_BATCH - 1 {
+            fixture.apply();
         }
     }
-    let [free, guarded] = spent.map(|spent| spent * 1e6 / FILES as f64);
-    println!("create: {free:.2} us, with ACL and quota checks {guarded:.2} us");
+    let [unchecked_us, checked_us] = elapsed_secs.map(|spent| spent * 1e6 / FILES as f64);
+    println!("create: {unchecked_us:.2} us, with ACL and quota checks {checked_us:.2} us");
 }
 
 /// Measures lookups of files in the bucket's root directory and at a depth of ten.
-fn paths(world: &mut World) {
+fn bench_path_lookups(fixture: &mut Fixture) {
     const FILES: usize = 100_000;
-    let address = bucket(world, "paths", Layout::FileSystemOptimized);
-    let path = |depth: usize, at: usize| {
-        let above: String = (1..depth).map(|level| format!("directory-{level}-{}/", at / 1000 % (1 + level))).collect();
-        KeyName::new(format!("{above}file-{depth}-{at:08}")).expect("invalid key name")
+    let address = create_bucket(fixture, "paths", Layout::FileSystemOptimized);
+    let path = |depth: usize, index: usize| {
+        let parents: String =
+            (1..depth).map(|level| format!("directory-{level}-{}/", index / 1000 % (1 + level))).collect();
+        KeyName::new(format!("{parents}file-{depth}-{index:08}")).expect("invalid key name")
     };
     for depth in [1, 10] {
-        for at in 0..FILES {
-            let file = commit(ClientId::from_bytes([1; 16]), &address, path(depth, at), Vec::new(), Vec::new());
-            world.run(Command::CommitKey(file));
-            if at % BATCH == BATCH - 1 {
-                world.apply();
+        for index in 0..FILES {
+            let file =
+                commit_command(ClientId::from_bytes([1; 16]), &address, path(depth, index), Vec::new(), Vec::new());
+            fixture.run(Command::CommitKey(file));
+            if index % COMMANDS_PER_BATCH == COMMANDS_PER_BATCH - 1 {
+                fixture.apply();
             }
         }
-        world.apply();
+        fixture.apply();
     }
-    let known = Directories::default();
-    let view = NamespaceView::cached(&*world.store, &known);
+    let cache = DirectoryCache::default();
+    let view = NamespaceView::cached(&*fixture.store, &cache);
     for depth in [1, 10, 1, 10] {
         let started = Instant::now();
-        for at in 0..FILES {
-            lookup(&view, &address, &path(depth, at.wrapping_mul(7919) % FILES)).expect("failed to look up a file");
+        for index in 0..FILES {
+            lookup(&view, &address, &path(depth, index.wrapping_mul(7919) % FILES)).expect("failed to look up a file");
         }
         println!("lookup at depth {depth}: {:.2} us", started.elapsed().as_secs_f64() * 1e6 / FILES as f64);
     }
 }
 
-fn bucket(world: &mut World, name: &str, layout: Layout) -> Address {
+fn create_bucket(fixture: &mut Fixture, name: &str, layout: Layout) -> Address {
     let address = Address {
         volume: VolumeName::new("s3v").expect("invalid volume name"),
         bucket: BucketName::new(name).expect("invalid bucket name"),
     };
-    world.run(Command::CreateBucket(CreateBucket {
+    fixture.run(Command::CreateBucket(CreateBucket {
         address: address.clone(),
         owner: "root".into(),
         replication: Replication::THREE,
@@ -235,7 +250,13 @@ fn bucket(world: &mut World, name: &str, layout: Layout) -> Address {
     address
 }
 
-fn commit(holder: ClientId, address: &Address, key: KeyName, blocks: Vec<Block>, grants: Vec<GrantId>) -> CommitKey {
+fn commit_command(
+    holder: ClientId,
+    address: &Address,
+    key: KeyName,
+    blocks: Vec<Block>,
+    grants: Vec<GrantId>,
+) -> CommitKey {
     CommitKey {
         holder,
         owner: "root".into(),
@@ -243,10 +264,10 @@ fn commit(holder: ClientId, address: &Address, key: KeyName, blocks: Vec<Block>,
         bucket: None,
         key,
         length: blocks.iter().map(|block| block.length).sum(),
-        facts: Facts { content_type: 2, ..Facts::default() },
+        metadata: ObjectMetadata { content_type: 2, ..ObjectMetadata::default() },
         data: Data::Blocks { blocks, grants },
         append: false,
-        event: What::Put,
+        event: EventType::Put,
         conditions: Conditions::default(),
         members: 1,
     }

@@ -30,20 +30,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Config;
 use crate::core::command::{Address, Command, CreateBucket, InlinePolicy, Layout, Quota};
-use crate::core::{Stop, find_bucket};
+use crate::core::{CoreError, find_bucket};
 use crate::server::{member_config, open_member, store_options};
 use crate::tables::key::{self, ChecksumRow, KeyRow};
 use crate::tables::{TABLES, encode, usage};
 
 /// Number of rows per sorted file, about 60 MB.
-const FILE_ROWS: u64 = 1 << 20;
+const ROWS_PER_FILE: u64 = 1 << 20;
 /// The code of `binary/octet-stream`, the content type of uploads that specify none.
 const CONTENT_TYPE: u32 = 2;
 /// The code of CRC64NVME, the checksum algorithm that S3 clients use.
-const CHECKSUM: u32 = 3;
+const CHECKSUM_ALGORITHM: u32 = 3;
 
 /// The keys that [`fill`] creates, and how it writes them.
-pub struct Fill<'a> {
+pub struct FillOptions<'a> {
     /// The volume, which is created if it does not exist.
     pub volume: VolumeName,
     /// The bucket, which is created if it does not exist.
@@ -63,19 +63,19 @@ pub struct Fill<'a> {
 /// # Errors
 /// Fails if the OM is running, its group has other members, a key already exists in the range of names, or the disk
 /// fails. No keys are loaded in that case.
-pub async fn fill(config: &Config, secret: &ClusterSecret, env: &Env, fill: Fill<'_>) -> Result<(), Error> {
+pub async fn fill(config: &Config, secret: &ClusterSecret, env: &Env, fill: FillOptions<'_>) -> Result<(), Error> {
     config.validate()?;
     let address = Address { volume: fill.volume.clone(), bucket: fill.bucket.clone() };
-    make_bucket(config, secret, env, &address).await?;
-    let found = identity::load(env, &config.data, "OM", secret.cluster)?;
-    let identity = found.ok_or_else(|| Error::internal("the OM's data directory has no identity file"))?;
-    let group = member_config(config, config.rpc_bind.clone()).group(secret.cluster, &identity);
-    let load = |store: &RocksStore, first, folder: &Path| Ok(load(&fill, &address, store, first, folder)?);
+    create_bucket(config, secret, env, &address).await?;
+    let stored = identity::load(env, &config.data, "OM", secret.cluster)?;
+    let identity = stored.ok_or_else(|| Error::internal("the OM's data directory has no identity file"))?;
+    let group = member_config(config, config.rpc_bind.clone()).group_config(secret.cluster, &identity);
+    let load = |store: &RocksStore, first, dir: &Path| Ok(load(&fill, &address, store, first, dir)?);
     bulk::load(&group, env, &store_options(config), load)
 }
 
 /// Runs the OM briefly to create its data directory and the bucket.
-async fn make_bucket(config: &Config, secret: &ClusterSecret, env: &Env, address: &Address) -> Result<(), Error> {
+async fn create_bucket(config: &Config, secret: &ClusterSecret, env: &Env, address: &Address) -> Result<(), Error> {
     let stopped = CancellationToken::new();
     let member = open_member(config, config.rpc_bind.clone(), secret, env, Default::default(), stopped.clone()).await?;
     let create = Command::CreateBucket(CreateBucket {
@@ -93,71 +93,77 @@ async fn make_bucket(config: &Config, secret: &ClusterSecret, env: &Env, address
         settings: Vec::new(),
         tags: Vec::new(),
     });
-    let made = member.group.propose_internal(create.into()).await;
+    let result = member.group.propose_internal(create.into()).await;
     stopped.cancel();
     member.close().await?;
-    match made {
+    match result {
         Err(error) if error.code != ErrorCode::BucketAlreadyExists => Err(error),
         _ => Ok(()),
     }
 }
 
-fn load(fill: &Fill<'_>, address: &Address, store: &RocksStore, first: Stamp, folder: &Path) -> Result<Loaded, Stop> {
+fn load(
+    options: &FillOptions<'_>,
+    address: &Address,
+    store: &RocksStore,
+    first: Stamp,
+    dir: &Path,
+) -> Result<Loaded, CoreError> {
     let id = BucketId(find_bucket(store, address)?.id);
-    let row_key = |n: u64| key::key(id, &(fill.name)(n));
-    if let Some(last) = fill.keys.checked_sub(1) {
+    let row_key = |n: u64| key::key(id, &(options.name)(n));
+    if let Some(last) = options.keys.checked_sub(1) {
         let (from, to) = (row_key(0), row_key(last));
-        if let Some(found) =
+        if let Some(existing) =
             store.scan(key::TABLE, Bound::Included(&from), Bound::Included(&to), Direction::Forward)?.next()
         {
-            let (found, _) = found?;
-            let name = String::from_utf8_lossy(key::split(&found)?.1).into_owned();
+            let (existing_key, _) = existing?;
+            let name = String::from_utf8_lossy(key::split(&existing_key)?.1).into_owned();
             return Err(Error::invalid(format!("bucket `{address}` already has key `{name}`")).into());
         }
     }
     let kind = TABLES.iter().find(|(table, _)| *table == key::TABLE).map_or(TableOptions::Rows, |(_, kind)| *kind);
-    let files = fill.keys.div_ceil(FILE_ROWS);
-    let path = |file: u64| folder.join(format!("load-{file:06}"));
-    let (next, written) = (AtomicU64::new(0), AtomicU64::new(0));
+    let files = options.keys.div_ceil(ROWS_PER_FILE);
+    let path = |file: u64| dir.join(format!("load-{file:06}"));
+    let (next_file, written) = (AtomicU64::new(0), AtomicU64::new(0));
     let digests = Mutex::new(vec![0; files as usize]);
-    let work = || -> Result<(), Stop> {
+    let write_files = || -> Result<(), CoreError> {
         loop {
-            let file = next.fetch_add(1, Ordering::Relaxed);
+            let file = next_file.fetch_add(1, Ordering::Relaxed);
             if file >= files {
                 return Ok(());
             }
             let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
-            let numbers = file * FILE_ROWS..fill.keys.min((file + 1) * FILE_ROWS);
+            let numbers = file * ROWS_PER_FILE..options.keys.min((file + 1) * ROWS_PER_FILE);
             let count = numbers.end - numbers.start;
             SortedWriter::new(&path(file), kind).write(numbers.map(|n| {
-                let (key, value) = (row_key(n), value(first, n));
+                let (key, value) = (row_key(n), encode_row(first, n));
                 digest.update(&key);
                 digest.update(&value);
                 (key, value)
             }))?;
             digests.lock()[file as usize] = digest.finalize();
-            (fill.progress)(written.fetch_add(count, Ordering::Relaxed) + count);
+            (options.progress)(written.fetch_add(count, Ordering::Relaxed) + count);
         }
     };
-    std::thread::scope(|scope| -> Result<(), Stop> {
-        let threads: Vec<_> = (0..fill.threads.max(1)).map(|_| scope.spawn(work)).collect();
+    std::thread::scope(|scope| -> Result<(), CoreError> {
+        let threads: Vec<_> = (0..options.threads.max(1)).map(|_| scope.spawn(write_files)).collect();
         threads.into_iter().try_for_each(|thread| {
             let panicked = |_| Err(Error::internal("failed to load keys: a writer thread panicked").into());
             thread.join().unwrap_or_else(panicked)
         })
     })?;
-    store.take_over(key::TABLE, &(0..files).map(path).collect::<Vec<PathBuf>>())?;
-    let mut whole = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
-    digests.into_inner().iter().for_each(|digest| whole.update(&digest.to_be_bytes()));
-    let mut counted = usage::get(store, id, DirectoryId::ROOT)?;
-    counted.keys += fill.keys;
+    store.ingest(key::TABLE, &(0..files).map(path).collect::<Vec<PathBuf>>())?;
+    let mut combined = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
+    digests.into_inner().iter().for_each(|digest| combined.update(&digest.to_be_bytes()));
+    let mut bucket_usage = usage::get(store, id, DirectoryId::ROOT)?;
+    bucket_usage.keys += options.keys;
     let mut rows = Batch::new();
-    rows.put(usage::TABLE, usage::key(id, DirectoryId::ROOT), encode(&counted));
-    Ok(Loaded { commands: fill.keys, digest: whole.finalize(), rows })
+    rows.put(usage::TABLE, usage::key(id, DirectoryId::ROOT), encode(&bucket_usage));
+    Ok(Loaded { commands: options.keys, digest: combined.finalize(), rows })
 }
 
 /// Returns the encoded row of an empty object. Fields that look random in a small file's row are pseudorandom here.
-fn value(first: Stamp, n: u64) -> Vec<u8> {
+fn encode_row(first: Stamp, n: u64) -> Vec<u8> {
     let random =
         |salt: u64| (n + 1).wrapping_mul(salt).rotate_left(31).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
     let row = KeyRow {
@@ -166,7 +172,7 @@ fn value(first: Stamp, n: u64) -> Vec<u8> {
         etag_md5: [random(0xbf58_476d_1ce4_e5b9), random(0x94d0_49bb_1331_11eb)].concat().into(),
         content_type: CONTENT_TYPE,
         checksum: Some(ChecksumRow {
-            algorithm: CHECKSUM,
+            algorithm: CHECKSUM_ALGORITHM,
             value: random(0xd6e8_feb8_6659_fd93).to_vec().into(),
             ..ChecksumRow::default()
         }),
@@ -181,8 +187,8 @@ mod tests {
     use crate::tables::LAYOUT;
 
     #[test]
-    fn rows_are_as_long_as_those_of_small_files() {
+    fn row_size_matches_small_files() {
         let stamp = Stamp { now_ms: 1_790_000_000_000, term: 1, sequence: 1_000_000, layout: LAYOUT };
-        assert!((45..=50).contains(&value(stamp, 7).len()), "{}", value(stamp, 7).len());
+        assert!((45..=50).contains(&encode_row(stamp, 7).len()), "{}", encode_row(stamp, 7).len());
     }
 }

@@ -7,7 +7,7 @@ use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::limits::{CLOCK_SKEW_MS, INLINE_LENGTH_MAX};
 use ozone_common::replication::Replication;
-use ozone_consensus::network::{Beginning, check_address};
+use ozone_consensus::network::{StartMode, check_address};
 use serde::{Deserialize, Serialize};
 
 use crate::background::notify::{kafka, webhook};
@@ -80,7 +80,7 @@ pub struct Config {
     pub trash_interval: TimeSpan,
     /// How the OM starts if its data directory is empty.
     #[serde(skip)] // Set by a command-line flag.
-    pub beginning: Beginning,
+    pub beginning: StartMode,
     /// Whether all connections must authenticate. If false, the OM binds only to loopback addresses.
     #[serde(skip)] // Copied from `security.enabled`, which all roles share.
     pub security_enabled: bool,
@@ -114,7 +114,7 @@ impl Default for Config {
             lease_hard_limit: TimeSpan::mins(20),
             multipart_upload_ttl: TimeSpan::mins(30 * 24 * 60),
             trash_interval: TimeSpan::secs(0),
-            beginning: Beginning::default(),
+            beginning: StartMode::default(),
             security_enabled: false,
         }
     }
@@ -123,8 +123,8 @@ impl Default for Config {
 impl Config {
     /// Returns the groups that `user` belongs to.
     pub fn groups_of(&self, user: &str) -> Vec<String> {
-        let has = |users: &&Vec<String>| users.iter().any(|member| member == user);
-        self.groups.iter().filter(|(_, users)| has(users)).map(|(group, _)| group.clone()).collect()
+        let contains_user = |users: &&Vec<String>| users.iter().any(|member| member == user);
+        self.groups.iter().filter(|(_, users)| contains_user(users)).map(|(group, _)| group.clone()).collect()
     }
 
     /// Returns whether users must authenticate but ACLs are off, so that every user can still access all files.
@@ -135,7 +135,7 @@ impl Config {
     /// Returns the settings that the core needs to execute commands.
     pub fn settings(&self) -> Settings {
         Settings {
-            read_token_life_ms: self.read_token_ttl.as_millis(),
+            read_token_ttl_ms: self.read_token_ttl.as_millis(),
             inline_max: u32::try_from(self.inline_max.get()).unwrap_or(u32::MAX),
             acl_enabled: self.acl_enabled,
             lease_soft_limit_ms: self.lease_soft_limit.as_millis(),
@@ -146,8 +146,8 @@ impl Config {
     ///
     /// # Errors
     /// `InvalidArgument` if the value is not a valid replication for a bucket.
-    pub fn bucket_replication(&self, asked: &str) -> Result<Replication, Error> {
-        Replication::asked(if asked.is_empty() { &self.replication } else { asked })
+    pub fn bucket_replication(&self, requested: &str) -> Result<Replication, Error> {
+        Replication::asked(if requested.is_empty() { &self.replication } else { requested })
     }
 
     /// Validates the settings.
@@ -201,9 +201,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_each_bound_is_checked() {
+    fn accepts_defaults_and_rejects_invalid_settings() {
         assert!(Config::default().validate().is_ok());
-        let broken: [fn(&mut Config); 12] = [
+        let invalid_changes: [fn(&mut Config); 12] = [
             |config| config.webhooks = [("a".to_owned(), "a:80".to_owned())].into(),
             |config| config.kafka_topics = [("a".to_owned(), "a:80".to_owned())].into(),
             |config| {
@@ -220,7 +220,7 @@ mod tests {
             |config| config.pool_large_blocks = 0,
             |config| config.scm_addresses.clear(),
         ];
-        for change in broken {
+        for change in invalid_changes {
             let mut config = Config::default();
             change(&mut config);
             assert!(config.validate().is_err(), "{config:?}");
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn security_without_lists_of_rights_is_noticed() {
+    fn detects_security_without_acls() {
         for (security_enabled, acl_enabled, expected) in
             [(false, false, false), (true, false, true), (true, true, false)]
         {

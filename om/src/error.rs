@@ -2,13 +2,13 @@
 
 use ozone_common::{Error, ErrorCode, RetryClass};
 
-use crate::core::Stop;
+use crate::core::CoreError;
 
-impl From<Stop> for Error {
-    fn from(stop: Stop) -> Self {
-        match stop {
-            Stop::Refused(error) => error,
-            Stop::Store(error) => store(&error),
+impl From<CoreError> for Error {
+    fn from(core_error: CoreError) -> Self {
+        match core_error {
+            CoreError::Rejected(error) => error,
+            CoreError::Store(error) => store(&error),
         }
     }
 }

@@ -12,13 +12,13 @@ use ozone_kvstore::Store;
 use ozone_proto::consensus::v1::{Group as GroupReply, GroupCommand};
 
 use crate::core::Core;
-use crate::core::command::{Change, Command};
+use crate::core::command::{Command, CommandRequest};
 
 /// The replicated log and the store to which its entries are applied.
 pub trait Log: Send + Sync + 'static {
     /// Executes a client's command and returns the reply once its effects are durable and applied. A retry of the same
     /// `call` is not executed again.
-    fn propose(&self, call: Call, change: Change) -> impl Future<Output = Result<Bytes, Error>> + Send;
+    fn propose(&self, call: Call, change: CommandRequest) -> impl Future<Output = Result<Bytes, Error>> + Send;
     /// Executes a command of a background loop. Unlike [`Log::propose`], it does not deduplicate retries.
     fn propose_internal(&self, command: Command) -> impl Future<Output = Result<Bytes, Error>> + Send;
     /// Waits until the store contains every change that was acknowledged before this call.
@@ -26,7 +26,7 @@ pub trait Log: Send + Sync + 'static {
     /// Returns the store with the applied rows. Call it for each request instead of keeping the result.
     fn store(&self) -> Arc<dyn Store>;
     /// Reports corruption in the store. This member leaves the group if the other members can continue without it.
-    fn report_damage(&self, found: &str);
+    fn report_corruption(&self, detail: &str);
     /// Returns this member's view of the group, such as the term and whether it is the leader.
     fn state(&self) -> GroupState;
     /// Returns the group's time, if the log keeps one.
@@ -44,7 +44,7 @@ pub trait Log: Send + Sync + 'static {
 }
 
 impl Log for Group<Core> {
-    async fn propose(&self, call: Call, change: Change) -> Result<Bytes, Error> {
+    async fn propose(&self, call: Call, change: CommandRequest) -> Result<Bytes, Error> {
         Group::propose(self, Some(call), change).await
     }
     async fn propose_internal(&self, command: Command) -> Result<Bytes, Error> {
@@ -56,8 +56,8 @@ impl Log for Group<Core> {
     fn store(&self) -> Arc<dyn Store> {
         Group::store(self)
     }
-    fn report_damage(&self, found: &str) {
-        Group::report_damage(self, found);
+    fn report_corruption(&self, detail: &str) {
+        Group::report_corruption(self, detail);
     }
     fn state(&self) -> GroupState {
         Group::state(self)

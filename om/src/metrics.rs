@@ -7,7 +7,7 @@ use crate::prepare::action::Action;
 /// The metrics of one operation.
 pub(crate) struct OpMetrics {
     /// Number of calls that succeeded.
-    pub done: Counter,
+    pub succeeded: Counter,
     /// Number of calls that were rejected or failed.
     pub failed: Counter,
     /// Time from the arrival of a call to its response.
@@ -36,7 +36,7 @@ pub(crate) struct Metrics {
 impl Metrics {
     pub fn new() -> Self {
         let ops = Action::ALL.iter().map(|action| OpMetrics {
-            done: counter!("ozone_om_calls_total", "op" => action.name(), "result" => "success"),
+            succeeded: counter!("ozone_om_calls_total", "op" => action.name(), "result" => "success"),
             failed: counter!("ozone_om_calls_total", "op" => action.name(), "result" => "failure"),
             seconds: histogram!("ozone_om_call_seconds", "op" => action.name()),
         });

@@ -10,7 +10,7 @@ use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::telemetry::install_metrics;
 use ozone_consensus::identity;
 use ozone_consensus::network::{self, Member, MemberConfig, Service};
-use ozone_kvstore::rocks::{Memory, RocksOptions};
+use ozone_kvstore::rocks::{MemoryBudget, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_rpc::session::{SessionConfig, service};
 use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
@@ -30,9 +30,9 @@ use crate::tables::{LAYOUT, TABLES};
 pub use ozone_rpc::startup::ManagerHandle as Handle;
 
 /// The service name to which the credentials of RPC sessions are bound.
-const SESSIONS: &str = "om.Sessions";
+const SESSIONS_SERVICE: &str = "om.Sessions";
 /// The service name to which the credentials of group members are bound.
-const MEMBERS: &str = "om.Members";
+const MEMBERS_SERVICE: &str = "om.Members";
 
 /// Initializes the data directory of a new group's first member. A directory that already belongs to a member is left
 /// unchanged. The other members join the group later ([`Config::beginning`]).
@@ -40,7 +40,7 @@ const MEMBERS: &str = "om.Members";
 /// # Errors
 /// Fails if the directory belongs to another cluster or role, or on a disk error.
 pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
-    identity::found(env, &config.data, "OM", secret.cluster).map(|_| ())
+    identity::load_or_create(env, &config.data, "OM", secret.cluster).map(|_| ())
 }
 
 /// Prepares an empty data directory for `--init`, and never creates a second group. See [`network::init`].
@@ -51,7 +51,7 @@ pub async fn init_member(
     config: &Config,
     secret: &ClusterSecret,
     env: &Env,
-    founding: network::Founding,
+    founding: network::FoundingPolicy,
 ) -> Result<String, Error> {
     network::init(&member_config(config, config.rpc_bind.clone()), secret, env, founding).await
 }
@@ -95,8 +95,8 @@ pub async fn start(
         open_member_on(Some(&listeners.service), &config, address, &secret, &env, wakers.clone(), shutdown.clone())
             .await?;
     let (group, close) = (member.group.clone(), member.close().boxed());
-    let (serving, members) = (group.clone(), Some(member.service));
-    let started = serve(config, secret, env, listeners, members, serving, scm, wakers, Some(close), shutdown).await;
+    let (log, members) = (group.clone(), Some(member.service));
+    let started = serve(config, secret, env, listeners, members, log, scm, wakers, Some(close), shutdown).await;
     if started.is_err()
         && let Err(error) = group.close().await
     {
@@ -107,19 +107,19 @@ pub async fn start(
 
 /// Returns the store's options. `om.store_memory` limits all of the store's memory.
 pub(crate) fn store_options(config: &Config) -> RocksOptions {
-    RocksOptions { memory: Memory::of(config.store_memory.get() as usize), ..RocksOptions::default() }
+    RocksOptions { memory: MemoryBudget::with_total(config.store_memory.get() as usize), ..RocksOptions::default() }
 }
 
 /// Returns the configuration of this OM as a group member that the other members reach at `address`.
 pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
     MemberConfig {
         name: "om",
-        service: MEMBERS,
+        service: MEMBERS_SERVICE,
         role: PeerRole::Om,
-        folder: config.data.clone(),
+        dir: config.data.clone(),
         address,
         members: config.members.clone(),
-        beginning: config.beginning,
+        start_mode: config.beginning,
         tables: TABLES.to_vec(),
         layout: LAYOUT,
         reserve_bytes: config.disk_reserve.get(),
@@ -179,7 +179,8 @@ pub(crate) async fn serve<L: Log>(
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
     let (rpc_address, http_address) = listeners.addresses()?;
-    let mut sessions = SessionConfig::new(SESSIONS, PeerRole::Om, secret.clone(), env.clone(), shutdown.clone());
+    let mut sessions =
+        SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, secret.clone(), env.clone(), shutdown.clone());
     sessions.allow_clients = !config.security_enabled;
     let om = Arc::new(Om::new(log, config, secret.cluster, secret.token_key(), env, scm));
     let tasks = om.tasks.clone();
@@ -196,13 +197,15 @@ pub(crate) async fn serve<L: Log>(
     let cluster = om.cluster;
     let group = om.clone();
     let warnings = Arc::new(move || group.log.problems().warnings);
-    let status = status_http::serve_with_warnings(listeners.status, ready(om), warnings, shutdown.clone());
+    let status = status_http::serve_with_warnings(listeners.status, readiness_check(om), warnings, shutdown.clone());
     track_status_server("OM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, %cluster, "OM started");
     Ok(Handle::new(rpc_address, http_address, tasks, shutdown, close))
 }
 
 /// Returns the readiness check. The OM is ready if it is the leader or follows one, and has not detected a rollback.
-fn ready<L: Log>(om: Arc<Om<L>>) -> status_http::Ready {
-    Arc::new(move || om.log.problems().reasons(om.log.state()).into_iter().chain(om.fence.behind()).collect())
+fn readiness_check<L: Log>(om: Arc<Om<L>>) -> status_http::ReadinessCheck {
+    Arc::new(move || {
+        om.log.problems().not_ready_reasons(om.log.state()).into_iter().chain(om.fence.behind_reason()).collect()
+    })
 }

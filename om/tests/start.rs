@@ -25,9 +25,9 @@ fn secret(cluster: u8) -> ClusterSecret {
     ClusterSecret::new(ClusterId::from_bytes([cluster; 16]), [7; 32])
 }
 
-fn config(folder: &Path) -> Config {
+fn config(dir: &Path) -> Config {
     Config {
-        data: folder.to_path_buf(),
+        data: dir.to_path_buf(),
         rpc_bind: "127.0.0.1:0".into(),
         http_bind: "127.0.0.1:0".into(),
         // No SCM listens at this address, because these tests need no blocks.
@@ -36,20 +36,20 @@ fn config(folder: &Path) -> Config {
     }
 }
 
-struct Running {
+struct RunningOm {
     handle: Handle,
     shutdown: CancellationToken,
     session: SessionClient,
 }
 
-async fn start(folder: &Path) -> Running {
+async fn start(dir: &Path) -> RunningOm {
     let shutdown = CancellationToken::new();
-    let handle = ozone_om::start(config(folder), secret(5), Env::system(), shutdown.clone()).await.unwrap();
+    let handle = ozone_om::start(config(dir), secret(5), Env::system(), shutdown.clone()).await.unwrap();
     let address = vec![handle.rpc_address().to_string()];
     let identity = Identity::User("alice".into());
     let session =
         SessionClient::connect("om.Sessions", address, identity, Env::system(), SessionOptions::default()).unwrap();
-    Running { handle, shutdown, session }
+    RunningOm { handle, shutdown, session }
 }
 
 fn address() -> Option<om::BucketAddress> {
@@ -60,7 +60,7 @@ fn key(number: usize) -> Bytes {
     format!("key-{number:04}").into()
 }
 
-impl Running {
+impl RunningOm {
     async fn call(&self, op: Op) -> Result<Reply, Error> {
         let options = CallOptions { deadline: Instant::now() + DEADLINE, request_id: "r".into(), user: None };
         let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) }.encode_to_vec();
@@ -85,16 +85,16 @@ impl Running {
     async fn contents(&self) -> Vec<(Bytes, Bytes)> {
         let list = om::ListKeys { bucket: address(), limit: 1000, ..Default::default() };
         let Reply::Keys(page) = self.call(Op::ListKeys(list)).await.unwrap() else { panic!("expected a page of keys") };
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         for info in page.keys {
             let lookup =
                 om::LookupKey { bucket: address(), key: info.key.clone(), want_data: true, ..Default::default() };
-            let Reply::KeyFound(one) = self.call(Op::LookupKey(lookup)).await.unwrap() else {
+            let Reply::KeyFound(found_key) = self.call(Op::LookupKey(lookup)).await.unwrap() else {
                 panic!("expected a key")
             };
-            found.push((info.key, one.inline));
+            entries.push((info.key, found_key.inline));
         }
-        found
+        entries
     }
 
     async fn stop(self) {
@@ -104,11 +104,11 @@ impl Running {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_answered_survives_kill_and_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let (first, killed) = (folder.path().join("om"), folder.path().join("killed"));
-    let served = start(&first).await;
-    let running = &served;
+async fn acknowledged_writes_survive_kill_and_restart() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (original, killed) = (temp_dir.path().join("om"), temp_dir.path().join("killed"));
+    let server = start(&original).await;
+    let running = &server;
     let create = om::CreateBucket {
         address: address(),
         create_volume: true,
@@ -131,20 +131,20 @@ async fn everything_answered_survives_kill_and_restart() {
         .map(|number| (key(number), Bytes::from(format!("value {number}"))))
         .collect();
     assert_eq!(running.contents().await, expected);
-    RealDisk.copy_folder(&first, &killed).unwrap();
+    RealDisk.copy_folder(&original, &killed).unwrap();
 
-    let second = ozone_om::start(config(&first), secret(5), Env::system(), CancellationToken::new()).await;
+    let second = ozone_om::start(config(&original), secret(5), Env::system(), CancellationToken::new()).await;
     let error = second.err().unwrap();
     assert!(error.message.contains("is in use by another process"), "{error}");
-    served.stop().await;
+    server.stop().await;
 
-    for folder in [&first, &killed] {
-        let again = start(folder).await;
-        assert_eq!(again.contents().await, expected, "{}", folder.display());
-        again.put(0).await.unwrap();
-        assert_eq!(again.contents().await.len(), expected.len() + 1);
-        again.stop().await;
+    for dir in [&original, &killed] {
+        let restarted = start(dir).await;
+        assert_eq!(restarted.contents().await, expected, "{}", dir.display());
+        restarted.put(0).await.unwrap();
+        assert_eq!(restarted.contents().await.len(), expected.len() + 1);
+        restarted.stop().await;
     }
-    let foreign = ozone_om::start(config(&first), secret(6), Env::system(), CancellationToken::new()).await;
-    assert_eq!(foreign.err().unwrap().code, ErrorCode::InvalidArgument);
+    let other_cluster = ozone_om::start(config(&original), secret(6), Env::system(), CancellationToken::new()).await;
+    assert_eq!(other_cluster.err().unwrap().code, ErrorCode::InvalidArgument);
 }

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_cross_the_wire_whole() {
+    fn errors_round_trip_through_the_wire_form() {
         for code in ErrorCode::ALL {
             let mut error = Error::new(*code, "what happened");
             error.leader = Some("127.0.0.1:9862".into());

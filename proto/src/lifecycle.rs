@@ -7,8 +7,8 @@ use crate::om::v1::lifecycle::Rule;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Returns the time `days` days after `start_ms`, rounded up to the next midnight UTC.
-fn days_after(moment_ms: u64, days: u32) -> u64 {
-    moment_ms.saturating_add(u64::from(days) * DAY_MS).div_ceil(DAY_MS).saturating_mul(DAY_MS)
+fn days_after(start_ms: u64, days: u32) -> u64 {
+    start_ms.saturating_add(u64::from(days) * DAY_MS).div_ceil(DAY_MS).saturating_mul(DAY_MS)
 }
 
 impl Rule {
@@ -16,9 +16,9 @@ impl Rule {
     pub fn covers<'t>(&self, key: &[u8], length: u64, tag: impl Fn(&str) -> Option<&'t str>) -> bool {
         !self.disabled
             && key.starts_with(self.prefix.as_bytes())
-            && self.larger_than.is_none_or(|than| length > than)
-            && self.smaller_than.is_none_or(|than| length < than)
-            && self.tags.iter().all(|wanted| tag(&wanted.name) == Some(&wanted.value))
+            && self.larger_than.is_none_or(|bound| length > bound)
+            && self.smaller_than.is_none_or(|bound| length < bound)
+            && self.tags.iter().all(|required| tag(&required.name) == Some(&required.value))
     }
 
     /// Returns when a key that the rule covers expires, or `None` if it never does.
@@ -37,15 +37,15 @@ impl Rule {
     /// Returns when a version expires that became noncurrent at `noncurrent_ms` and has `newer` newer noncurrent
     /// versions.
     pub fn noncurrent_expiry_ms(&self, noncurrent_ms: u64, newer: u32) -> Option<u64> {
-        let counts = self.noncurrent_days != 0 && newer >= self.noncurrent_keep;
-        counts.then(|| days_after(noncurrent_ms, self.noncurrent_days))
+        let applies = self.noncurrent_days != 0 && newer >= self.noncurrent_keep;
+        applies.then(|| days_after(noncurrent_ms, self.noncurrent_days))
     }
 
     /// Returns when an incomplete multipart upload is aborted. Only the key is matched, because the object's size and
     /// tags are not known yet.
     pub fn abort_ms(&self, key: &[u8], initiated_ms: u64) -> Option<u64> {
-        let is_meant = !self.disabled && self.abort_days != 0 && key.starts_with(self.prefix.as_bytes());
-        is_meant.then(|| days_after(initiated_ms, self.abort_days))
+        let applies = !self.disabled && self.abort_days != 0 && key.starts_with(self.prefix.as_bytes());
+        applies.then(|| days_after(initiated_ms, self.abort_days))
     }
 }
 
@@ -55,18 +55,18 @@ mod tests {
     use crate::om::v1::lifecycle::Tag;
 
     #[test]
-    fn days_end_at_midnight() {
+    fn periods_round_up_to_midnight() {
         // The example from the S3 User Guide: an object created on January 15, 2014 at 10:30, with a period of three
         // days, expires on January 19 at 00:00.
-        let made = 1_389_781_800_000;
-        assert_eq!(days_after(made, 3), 1_390_089_600_000);
+        let created_ms = 1_389_781_800_000;
+        assert_eq!(days_after(created_ms, 3), 1_390_089_600_000);
         assert_eq!(days_after(DAY_MS, 1), 2 * DAY_MS);
         assert_eq!(days_after(DAY_MS + 1, 1), 3 * DAY_MS);
         assert_eq!(days_after(u64::MAX - 5, u32::MAX) / DAY_MS, u64::MAX / DAY_MS, "the result should saturate");
     }
 
     #[test]
-    fn a_rule_covers_what_all_of_its_filter_is_true_of() {
+    fn rule_covers_only_objects_that_match_its_whole_filter() {
         let tag = |name: &str, value: &str| Tag { name: name.into(), value: value.into() };
         let rule = Rule { prefix: "a/".into(), ..Rule::default() };
         let rules = [
@@ -86,7 +86,7 @@ mod tests {
             ((b"b/a/", 7, &[]), [false; 4]),
         ];
         for ((key, length, tags), expected) in objects {
-            let tag = |name: &str| tags.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
+            let tag = |name: &str| tags.iter().find(|(tag_name, _)| *tag_name == name).map(|(_, value)| *value);
             let found = rules.each_ref().map(|rule| rule.covers(key, length, tag));
             assert_eq!(found, expected, "{key:?} {length} {tags:?}");
         }

@@ -24,9 +24,9 @@ pub(crate) struct ReadConditions<'a> {
 
 /// The result of evaluating read conditions against an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum ConditionResult {
     /// All conditions are satisfied.
-    Holds,
+    Satisfied,
     /// The client already has the object. The status is 304 for a read and 412 for a copy source.
     NotModified,
     /// The condition in the named header failed. The status is 412.
@@ -36,29 +36,29 @@ pub(crate) enum Verdict {
 impl ReadConditions<'_> {
     /// Evaluates the conditions. `If-Match` takes precedence over `If-Unmodified-Since`, and `If-None-Match` over
     /// `If-Modified-Since`. Invalid dates are ignored.
-    pub fn judge(&self, etag: &ETag, modified_ms: u64) -> Verdict {
+    pub fn evaluate(&self, etag: &ETag, modified_ms: u64) -> ConditionResult {
         let modified = modified_ms / 1000 * 1000;
         let date = |text: Option<&str>| text.and_then(|text| parse_http_date(text.as_bytes()));
         match self.if_match {
-            Some(tags) if !names(tags, etag) => return Verdict::Failed("If-Match"),
+            Some(tags) if !matches_any(tags, etag) => return ConditionResult::Failed("If-Match"),
             Some(_) => {}
             None if date(self.if_unmodified_since).is_some_and(|since| modified > since) => {
-                return Verdict::Failed("If-Unmodified-Since");
+                return ConditionResult::Failed("If-Unmodified-Since");
             }
             None => {}
         }
         match self.if_none_match {
-            Some(tags) if names(tags, etag) => Verdict::NotModified,
-            Some(_) => Verdict::Holds,
-            None if date(self.if_modified_since).is_some_and(|since| modified <= since) => Verdict::NotModified,
-            None => Verdict::Holds,
+            Some(tags) if matches_any(tags, etag) => ConditionResult::NotModified,
+            Some(_) => ConditionResult::Satisfied,
+            None if date(self.if_modified_since).is_some_and(|since| modified <= since) => ConditionResult::NotModified,
+            None => ConditionResult::Satisfied,
         }
     }
 }
 
 /// Returns whether `If-Range` is absent or matches the object (RFC 9110 §13.1.5). If not, the client's partial copy is
 /// outdated and the client needs the whole object.
-pub(crate) fn range_fits(if_range: Option<&str>, etag: &ETag, modified_ms: u64) -> bool {
+pub(crate) fn if_range_matches(if_range: Option<&str>, etag: &ETag, modified_ms: u64) -> bool {
     let Some(text) = if_range.map(str::trim) else { return true };
     match parse_http_date(text.as_bytes()) {
         Some(date) => date == modified_ms / 1000 * 1000,
@@ -68,7 +68,7 @@ pub(crate) fn range_fits(if_range: Option<&str>, etag: &ETag, modified_ms: u64) 
 
 /// Returns whether a list of entity tags matches `etag`. Weak tags are compared like strong ones, because S3 never
 /// generates weak tags.
-fn names(tags: &str, etag: &ETag) -> bool {
+fn matches_any(tags: &str, etag: &ETag) -> bool {
     tags.split(',').map(str::trim).any(|tag| {
         let tag = tag.strip_prefix("W/").unwrap_or(tag);
         tag == "*" || ETag::parse(tag) == Some(*etag)
@@ -77,7 +77,7 @@ fn names(tags: &str, etag: &ETag) -> bool {
 
 /// A write condition that S3 does not support. Contains the name of the header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct NotServed(pub &'static str);
+pub(crate) struct UnsupportedCondition(pub &'static str);
 
 /// Parses the conditions of a write: `If-Match` and `If-None-Match`, each with one tag or `*`. S3 documents only
 /// `If-None-Match: *` and `If-Match` with a tag. The other forms follow the HTTP specification.
@@ -87,7 +87,7 @@ pub(crate) struct NotServed(pub &'static str);
 pub(crate) fn write_conditions(
     if_match: Option<&str>,
     if_none_match: Option<&str>,
-) -> Result<Option<om::Conditions>, NotServed> {
+) -> Result<Option<om::Conditions>, UnsupportedCondition> {
     let (if_match, if_none_match) = (if_match.map(str::trim), if_none_match.map(str::trim));
     if (if_match, if_none_match) == (None, None) {
         return Ok(None);
@@ -95,13 +95,13 @@ pub(crate) fn write_conditions(
     let mut conditions = match if_match {
         None => om::Conditions::default(),
         Some("*") => om::Conditions { if_present: true, ..Default::default() },
-        Some(tags) if tags.contains(',') => return Err(NotServed("If-Match")),
+        Some(tags) if tags.contains(',') => return Err(UnsupportedCondition("If-Match")),
         Some(tag) => must_match(tag),
     };
     match if_none_match {
         None => {}
         Some("*") => conditions.if_absent = true,
-        Some(tags) if tags.contains(',') => return Err(NotServed("If-None-Match")),
+        Some(tags) if tags.contains(',') => return Err(UnsupportedCondition("If-None-Match")),
         // A tag that is not an MD5 cannot match an object that was written through S3.
         Some(tag) => {
             if let Some(ETag::Md5 { md5, parts }) = ETag::parse(tag) {
@@ -129,9 +129,9 @@ mod tests {
     const AFTER: &str = "Sun, 06 Nov 1994 08:49:38 GMT";
 
     #[test]
-    fn a_range_is_of_the_object_that_the_client_knows() {
+    fn if_range_matches_exact_etag_or_date() {
         let etag = ETag::Md5 { md5: [0xab; 16], parts: 0 };
-        for (if_range, fits) in [
+        for (if_range, expected) in [
             (None, true),
             (Some(etag.quoted().as_str()), true),
             (Some(SAME), true),
@@ -140,47 +140,47 @@ mod tests {
             (Some(AFTER), false),
             (Some("nonsense"), false),
         ] {
-            assert_eq!(range_fits(if_range, &etag, MODIFIED_MS), fits, "{if_range:?}");
+            assert_eq!(if_range_matches(if_range, &etag, MODIFIED_MS), expected, "{if_range:?}");
         }
     }
 
     #[test]
-    fn each_combination_of_read_conditions() {
+    fn evaluates_combinations_of_read_conditions() {
         let etag = ETag::Md5 { md5: [0xab; 16], parts: 0 };
-        let ours = etag.quoted();
-        let ours = ours.as_str();
+        let matching = etag.quoted();
+        let matching = matching.as_str();
         let other = "\"cdcdcdcdcdcdcdcdcdcdcdcdcdcdcdcd\"";
-        let list = format!("{other}, W/{ours}");
-        let unquoted = ours.trim_matches('"');
-        let failed = Verdict::Failed;
-        let (holds, not_modified) = (Verdict::Holds, Verdict::NotModified);
+        let list = format!("{other}, W/{matching}");
+        let unquoted = matching.trim_matches('"');
+        let failed = ConditionResult::Failed;
+        let (satisfied, not_modified) = (ConditionResult::Satisfied, ConditionResult::NotModified);
         for (if_match, if_none_match, modified, unmodified, expected) in [
-            (None, None, None, None, holds),
-            (Some(ours), None, None, None, holds),
-            (Some(unquoted), None, None, None, holds),
-            (Some("*"), None, None, None, holds),
-            (Some(list.as_str()), None, None, None, holds),
+            (None, None, None, None, satisfied),
+            (Some(matching), None, None, None, satisfied),
+            (Some(unquoted), None, None, None, satisfied),
+            (Some("*"), None, None, None, satisfied),
+            (Some(list.as_str()), None, None, None, satisfied),
             (Some(other), None, None, None, failed("If-Match")),
             (Some("nonsense"), None, None, None, failed("If-Match")),
-            (None, Some(ours), None, None, not_modified),
+            (None, Some(matching), None, None, not_modified),
             (None, Some("*"), None, None, not_modified),
             (None, Some(list.as_str()), None, None, not_modified),
-            (None, Some(other), None, None, holds),
-            (None, None, Some(BEFORE), None, holds),
+            (None, Some(other), None, None, satisfied),
+            (None, None, Some(BEFORE), None, satisfied),
             (None, None, Some(SAME), None, not_modified),
             (None, None, Some(AFTER), None, not_modified),
-            (None, None, Some("yesterday"), None, holds),
+            (None, None, Some("yesterday"), None, satisfied),
             (None, None, None, Some(BEFORE), failed("If-Unmodified-Since")),
-            (None, None, None, Some(SAME), holds),
-            (None, None, None, Some(AFTER), holds),
-            (None, None, None, Some("tomorrow"), holds),
+            (None, None, None, Some(SAME), satisfied),
+            (None, None, None, Some(AFTER), satisfied),
+            (None, None, None, Some("tomorrow"), satisfied),
             // The combinations that S3 documents.
-            (Some(ours), None, None, Some(BEFORE), holds),
+            (Some(matching), None, None, Some(BEFORE), satisfied),
             (Some(other), None, None, Some(AFTER), failed("If-Match")),
-            (None, Some(ours), Some(BEFORE), None, not_modified),
-            (None, Some(other), Some(AFTER), None, holds),
-            (Some(other), Some(ours), None, None, failed("If-Match")),
-            (Some(ours), Some(ours), None, None, not_modified),
+            (None, Some(matching), Some(BEFORE), None, not_modified),
+            (None, Some(other), Some(AFTER), None, satisfied),
+            (Some(other), Some(matching), None, None, failed("If-Match")),
+            (Some(matching), Some(matching), None, None, not_modified),
         ] {
             let conditions = ReadConditions {
                 if_match,
@@ -188,21 +188,21 @@ mod tests {
                 if_modified_since: modified,
                 if_unmodified_since: unmodified,
             };
-            assert_eq!(conditions.judge(&etag, MODIFIED_MS), expected, "{conditions:?}");
+            assert_eq!(conditions.evaluate(&etag, MODIFIED_MS), expected, "{conditions:?}");
         }
     }
 
     #[test]
-    fn conditions_of_writes() {
+    fn parses_write_conditions() {
         let tag = "\"abababababababababababababababab-2\"";
         assert_eq!(write_conditions(None, None), Ok(None));
         assert!(write_conditions(None, Some("*")).unwrap().unwrap().if_absent);
         assert!(write_conditions(Some(" * "), None).unwrap().unwrap().if_present);
         let by_tag = write_conditions(Some(tag), None).unwrap().unwrap();
         assert_eq!((by_tag.if_match_md5.as_ref(), by_tag.if_match_parts), ([0xab; 16].as_slice(), 2));
-        let nonsense = write_conditions(Some("badetag"), None).unwrap().unwrap();
+        let malformed = write_conditions(Some("badetag"), None).unwrap().unwrap();
         assert_eq!(
-            (nonsense.if_match_md5.len(), nonsense.if_match_parts),
+            (malformed.if_match_md5.len(), malformed.if_match_parts),
             (16, u32::MAX),
             "a malformed tag must match no object"
         );
@@ -215,7 +215,7 @@ mod tests {
         );
         let never = write_conditions(Some("*"), Some("*")).unwrap().unwrap();
         assert!(never.if_present && never.if_absent);
-        assert_eq!(write_conditions(None, Some("\"a\", \"b\"")), Err(NotServed("If-None-Match")));
-        assert_eq!(write_conditions(Some("\"a\", \"b\""), None), Err(NotServed("If-Match")));
+        assert_eq!(write_conditions(None, Some("\"a\", \"b\"")), Err(UnsupportedCondition("If-None-Match")));
+        assert_eq!(write_conditions(Some("\"a\", \"b\""), None), Err(UnsupportedCondition("If-Match")));
     }
 }

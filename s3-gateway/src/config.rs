@@ -10,7 +10,7 @@ use ozone_common::replication::Replication;
 use serde::{Deserialize, Serialize};
 
 use crate::object_meta::{STANDARD, STORAGE_CLASSES};
-use crate::sts::is_place;
+use crate::sts::is_valid_location;
 
 /// The `s3` section of the settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -208,12 +208,12 @@ impl Config {
         if !self.plain && self.tls_certificate.is_none() {
             return Err(Error::invalid("s3.plain: can be false only if s3.tls_certificate and s3.tls_key are set"));
         }
-        for (name, most) in [("connections_max", self.connections_max), ("requests_max", self.requests_max)] {
-            if most == 0 {
+        for (name, limit) in [("connections_max", self.connections_max), ("requests_max", self.requests_max)] {
+            if limit == 0 {
                 return Err(Error::invalid(format!("s3.{name}: must be at least 1")));
             }
         }
-        if self.oidc.is_set() && (self.oidc.client_id.is_empty() || !is_place(&self.oidc.keys)) {
+        if self.oidc.is_set() && (self.oidc.client_id.is_empty() || !is_valid_location(&self.oidc.keys)) {
             return Err(Error::invalid(
                 "s3.oidc: if issuer is set, client_id must be set and keys must be `file:/PATH` or an HTTP(S) URL",
             ));
@@ -223,12 +223,12 @@ impl Config {
                 "s3.memory_max: must be at least 16MiB, to fit the buffers of one large object",
             ));
         }
-        for (name, span) in [
+        for (name, timeout) in [
             ("head_timeout", self.head_timeout),
             ("body_timeout", self.body_timeout),
             ("request_timeout", self.request_timeout),
         ] {
-            if span < TimeSpan::secs(1) {
+            if timeout < TimeSpan::secs(1) {
                 return Err(Error::invalid(format!("s3.{name}: must be at least 1s")));
             }
         }
@@ -241,9 +241,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_each_bound_is_checked() {
+    fn accepts_defaults_and_rejects_invalid_settings() {
         assert!(Config::default().validate().is_ok());
-        let broken: [fn(&mut Config); 16] = [
+        let invalid_changes: [fn(&mut Config); 16] = [
             |config| config.storage_classes = [("STANDARD".to_owned(), "ONE".to_owned())].into(),
             |config| config.storage_classes = [("TAPE".to_owned(), "ONE".to_owned())].into(),
             |config| config.storage_classes = [("GLACIER".to_owned(), "TWO".to_owned())].into(),
@@ -261,7 +261,7 @@ mod tests {
             |config| config.client.prefetch = 0,
             |config| config.oidc.issuer = "https://idp".into(),
         ];
-        for change in broken {
+        for change in invalid_changes {
             let mut config = Config::default();
             change(&mut config);
             assert!(config.validate().is_err(), "{config:?}");

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::exchange;
 use crate::gateway::Gateway;
-use crate::http2::{self, Streams, Watched};
+use crate::http2::{self, StreamTracker, TrackedBody};
 use crate::op::Backend;
 use crate::tls::{Certificate, HTTP_2};
 
@@ -45,9 +45,9 @@ pub(crate) async fn accept<B: Backend>(
     shutdown: CancellationToken,
 ) {
     // LIMIT: further connections wait in the listener's backlog.
-    let most = gateway.config.connections_max;
-    let until = shutdown.clone();
-    let serve_one = move |stream| {
+    let connections_max = gateway.config.connections_max;
+    let accept_shutdown = shutdown.clone();
+    let serve_connection = move |stream| {
         let (certificate, gateway, shutdown) = (certificate.clone(), gateway.clone(), shutdown.clone());
         async move {
             gateway.metrics.connections.increment(1);
@@ -57,10 +57,10 @@ pub(crate) async fn accept<B: Backend>(
             gateway.metrics.connections.decrement(1);
         }
     };
-    listener::accept(listener, most, "S3", until, serve_one).await;
+    listener::accept(listener, connections_max, "S3", accept_shutdown, serve_connection).await;
 }
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The client's end of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -79,16 +79,16 @@ impl Peer {
 }
 
 /// An established connection whose HTTP version is known.
-struct Link {
-    stream: TokioIo<Box<dyn Stream>>,
+struct Transport {
+    stream: TokioIo<Box<dyn AsyncStream>>,
     peer: Peer,
-    http_2: bool,
+    is_http2: bool,
     pacing: Arc<Pacing>,
 }
 
 /// A bidirectional byte stream, with or without TLS.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+pub(crate) trait AsyncStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> AsyncStream for S {}
 
 /// Serves one connection until the client or the gateway closes it.
 async fn serve<B: Backend>(
@@ -96,52 +96,52 @@ async fn serve<B: Backend>(
     certificate: Option<Arc<Certificate>>,
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     ozone_rpc::socket::tune(&stream)?;
     // The futures here and below are boxed, so that an idle connection holds no memory for earlier or later stages.
-    let begun = Box::pin(begin(stream, certificate, &gateway));
-    let begun = timeout(gateway.config.head_timeout.duration(), begun);
-    let Some(begun) = shutdown.run_until_cancelled(begun).await else { return Ok(()) };
-    let link = begun??;
-    match link.http_2 {
-        true => serve_http2(link, gateway, shutdown).await,
-        false => link.pacing.clone().scope(Box::pin(serve_http1(link, gateway, shutdown))).await,
+    let negotiation = Box::pin(negotiate(stream, certificate, &gateway));
+    let negotiation = timeout(gateway.config.head_timeout.duration(), negotiation);
+    let Some(negotiated) = shutdown.run_until_cancelled(negotiation).await else { return Ok(()) };
+    let transport = negotiated??;
+    match transport.is_http2 {
+        true => serve_http2(transport, gateway, shutdown).await,
+        false => transport.pacing.clone().scope(Box::pin(serve_http1(transport, gateway, shutdown))).await,
     }
 }
 
 /// Performs the TLS handshake, if any, and detects the HTTP version. Until the client sends data, the connection costs
 /// little more than its socket.
-async fn begin<B: Backend>(
+async fn negotiate<B: Backend>(
     stream: TcpStream,
     certificate: Option<Arc<Certificate>>,
     gateway: &Gateway<B>,
-) -> io::Result<Link> {
+) -> io::Result<Transport> {
     let peer = Peer { client: stream.peer_addr()?.ip(), secure: certificate.is_some() };
     let (mut read, write) = stream.into_split();
     let pacing = Pacing::new();
-    let write = StallLimit::of_socket(write, gateway.config.body_timeout.duration(), pacing.clone());
-    let (stream, http_2): (Box<dyn Stream>, _) = match certificate {
+    let write = StallLimit::for_socket(write, gateway.config.body_timeout.duration(), pacing.clone());
+    let (stream, is_http2): (Box<dyn AsyncStream>, _) = match certificate {
         Some(certificate) => {
             let stream = certificate.acceptor().accept(join(read, write)).await?;
-            let http_2 = stream.get_ref().1.alpn_protocol() == Some(HTTP_2);
-            (Box::new(Paced::new(stream, pacing.clone())), http_2)
+            let is_http2 = stream.get_ref().1.alpn_protocol() == Some(HTTP_2);
+            (Box::new(Paced::new(stream, pacing.clone())), is_http2)
         }
         None => {
-            let first = first_bytes(&mut read).await?;
-            let http_2 = first.starts_with(http2::PREFACE);
-            (Box::new(Paced::new(join(Cursor::new(first).chain(read), write), pacing.clone())), http_2)
+            let first = read_preface(&mut read).await?;
+            let is_http2 = first.starts_with(http2::PREFACE);
+            (Box::new(Paced::new(join(Cursor::new(first).chain(read), write), pacing.clone())), is_http2)
         }
     };
-    Ok(Link { stream: TokioIo::new(stream), peer, http_2, pacing })
+    Ok(Transport { stream: TokioIo::new(stream), peer, is_http2, pacing })
 }
 
 /// Reads just enough bytes to detect the preface of a client that uses HTTP/2 with prior knowledge.
-async fn first_bytes(read: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
+async fn read_preface(read: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     // Peeking is usually enough, and avoids splitting the request headers. If they reach hyper in two parts, hyper
     // permanently doubles its buffer, which costs 8 KiB per connection.
-    let mut seen = [0; 4];
-    let count = read.peek(&mut seen).await?;
-    if !http2::PREFACE.starts_with(&seen[..count]) {
+    let mut peeked = [0; 4];
+    let count = read.peek(&mut peeked).await?;
+    if !http2::PREFACE.starts_with(&peeked[..count]) {
         return Ok(Vec::new());
     }
     let mut first = Vec::with_capacity(http2::PREFACE.len());
@@ -154,56 +154,56 @@ async fn first_bytes(read: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
 }
 
 async fn serve_http1<B: Backend>(
-    link: Link,
+    transport: Transport,
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     let (head_timeout, drain_timeout) =
         (gateway.config.head_timeout.duration(), gateway.config.drain_timeout.duration());
-    let peer = link.peer;
+    let peer = transport.peer;
     let service = service_fn(move |request| {
-        let answer = Box::pin(exchange::answer(gateway.clone(), request, peer));
-        async move { Ok::<_, Infallible>(answer.await) }
+        let response = Box::pin(exchange::handle_request(gateway.clone(), request, peer));
+        async move { Ok::<_, Infallible>(response.await) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(head_timeout)
         .max_buf_size(BUFFER_MAX)
-        .serve_connection(link.stream, service);
+        .serve_connection(transport.stream, service);
     run(Box::pin(connection), shutdown.cancelled(), http1::Connection::graceful_shutdown, drain_timeout).await
 }
 
 async fn serve_http2<B: Backend>(
-    link: Link,
+    transport: Transport,
     gateway: Arc<Gateway<B>>,
     shutdown: CancellationToken,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     let (idle_timeout, body_timeout, drain_timeout) = (
         gateway.config.head_timeout.duration(),
         gateway.config.body_timeout.duration(),
         gateway.config.drain_timeout.duration(),
     );
-    let (peer, streams) = (link.peer, Streams::new());
-    let builder = http2::builder(gateway.http2_requests.clone());
-    let of_requests = streams.clone();
+    let (peer, streams) = (transport.peer, StreamTracker::new());
+    let builder = http2::builder(gateway.http2_executor.clone());
+    let service_streams = streams.clone();
     let service = service_fn(move |request| {
-        let (gateway, stream) = (gateway.clone(), of_requests.open());
+        let (gateway, stream) = (gateway.clone(), service_streams.open());
         async move {
-            let answer = exchange::answer(gateway, request, peer).await;
-            Ok::<_, Infallible>(answer.map(|payload| Watched::new(payload, stream)))
+            let response = exchange::handle_request(gateway, request, peer).await;
+            Ok::<_, Infallible>(response.map(|payload| TrackedBody::new(payload, stream)))
         }
     });
-    let connection = Box::pin(builder.serve_connection(link.stream, service));
+    let connection = Box::pin(builder.serve_connection(transport.stream, service));
     let stop = async {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = streams.idle(idle_timeout) => {}
+            () = streams.wait_until_idle(idle_timeout) => {}
         }
     };
     tokio::select! {
-        ended = run(connection, stop, hyper::server::conn::http2::Connection::graceful_shutdown, drain_timeout) => ended,
+        result = run(connection, stop, hyper::server::conn::http2::Connection::graceful_shutdown, drain_timeout) => result,
         never = streams.shrink_stalled() => match never {},
-        () = streams.stalled(body_timeout) => Err("timeout: the client stopped reading a response".into()),
+        () = streams.wait_until_stalled(body_timeout) => Err("timeout: the client stopped reading a response".into()),
     }
 }
 
@@ -212,20 +212,23 @@ async fn serve_http2<B: Backend>(
 async fn run<C: Future<Output = hyper::Result<()>>>(
     mut connection: Pin<Box<C>>,
     stop: impl Future<Output = ()>,
-    begin_end: impl FnOnce(Pin<&mut C>),
+    start_shutdown: impl FnOnce(Pin<&mut C>),
     drain_timeout: Duration,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     tokio::select! {
-        ended = connection.as_mut() => return Ok(ended?),
+        result = connection.as_mut() => return Ok(result?),
         () = stop => {}
     }
-    begin_end(connection.as_mut());
+    start_shutdown(connection.as_mut());
     match timeout(drain_timeout, connection).await {
-        Ok(ended) => Ok(ended?),
+        Ok(result) => Ok(result?),
         Err(_) => {
             static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
-            if let Some(held_back) = WARNINGS.pass() {
-                tracing::warn!(held_back, "closing a connection whose requests did not finish within s3.drain_timeout");
+            if let Some(suppressed) = WARNINGS.pass() {
+                tracing::warn!(
+                    suppressed,
+                    "closing a connection whose requests did not finish within s3.drain_timeout"
+                );
             }
             Ok(())
         }

@@ -18,53 +18,53 @@ use tokio_util::sync::CancellationToken;
 
 use crate::auth::test_signer::{DATE, NOW_MS, SCOPE, authorization, lookup, sha256, sign, signature};
 use crate::config::Config;
-use crate::connection::{self, Stream};
-use crate::encryption::Keys;
+use crate::connection::{self, AsyncStream};
+use crate::encryption::Keyring;
 use crate::gateway::Gateway;
-use crate::op::fake_backend::Twin;
+use crate::op::fake_backend::FakeBackend;
 
-pub(crate) const LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Server {
     pub address: SocketAddr,
-    pub twin: Twin,
-    pub gateway: Arc<Gateway<Twin>>,
+    pub backend: FakeBackend,
+    pub gateway: Arc<Gateway<FakeBackend>>,
     pub shutdown: CancellationToken,
-    accepting: JoinHandle<()>,
+    accept_task: JoinHandle<()>,
 }
 
 impl Server {
     /// Starts a gateway and creates a bucket named `bucket`.
-    pub async fn start(change: impl FnOnce(&mut Config)) -> Self {
+    pub async fn start(configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::default();
-        change(&mut config);
-        let twin = Twin::default();
-        twin.state.lock().now_ms = NOW_MS;
+        configure(&mut config);
+        let backend = FakeBackend::default();
+        backend.state.lock().now_ms = NOW_MS;
         let clock = Arc::new(ManualClock::at(NOW_MS));
         let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
-        let keys = Keys::new([8; 32], None, env.rng.clone());
-        let gateway = Gateway::new(twin.clone(), env, config, lookup(), [7; 32], [6; 32], keys);
+        let keyring = Keyring::new([8; 32], None, env.rng.clone());
+        let gateway = Gateway::new(backend.clone(), env, config, lookup(), [7; 32], [6; 32], keyring);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();
-        let accepting = tokio::spawn(connection::accept(listener, None, gateway.clone(), shutdown.clone()));
-        let server = Self { address, twin, gateway, shutdown, accepting };
-        let made = server.connect().await.ask(&call("PUT", "/bucket").bytes()).await;
-        assert_eq!(made.status, 200, "{made:?}");
+        let accept_task = tokio::spawn(connection::accept(listener, None, gateway.clone(), shutdown.clone()));
+        let server = Self { address, backend, gateway, shutdown, accept_task };
+        let created = server.connect().await.round_trip(&call("PUT", "/bucket").bytes()).await;
+        assert_eq!(created.status, 200, "{created:?}");
         server
     }
 
     pub async fn connect(&self) -> Client {
-        Client::over(TcpStream::connect(self.address).await.unwrap())
+        Client::new(TcpStream::connect(self.address).await.unwrap())
     }
 
-    pub fn has(&self, key: &str) -> bool {
-        self.twin.state.lock().buckets["bucket"].keys.contains_key(key.as_bytes())
+    pub fn has_object(&self, key: &str) -> bool {
+        self.backend.state.lock().buckets["bucket"].keys.contains_key(key.as_bytes())
     }
 
     pub async fn stop(self) {
         self.shutdown.cancel();
-        timeout(LIMIT, self.accepting).await.expect("the server should stop").unwrap();
+        timeout(TEST_TIMEOUT, self.accept_task).await.expect("the server should stop").unwrap();
     }
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn call(method: &'static str, uri: &str) -> Call {
 
 impl Call {
     pub fn header(mut self, name: &str, value: &str) -> Self {
-        self.headers.retain(|(known, _)| known != name);
+        self.headers.retain(|(existing, _)| existing != name);
         self.headers.push((name.to_owned(), value.to_owned()));
         self
     }
@@ -120,7 +120,7 @@ impl Call {
         self.head_with(&authorization(&signed, &signature))
     }
 
-    fn wrong_head(&self) -> Vec<u8> {
+    fn head_with_bad_signature(&self) -> Vec<u8> {
         let (signed, _) = self.signature();
         self.head_with(&authorization(&signed, &"0".repeat(64)))
     }
@@ -131,16 +131,16 @@ impl Call {
 }
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub status: u16,
     head: String,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         let lines = self.head.lines().skip(1).filter_map(|line| line.split_once(": "));
-        lines.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+        lines.into_iter().find(|(header, _)| header.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
     pub fn text(&self) -> &str {
@@ -148,19 +148,19 @@ impl Answer {
     }
 
     #[track_caller]
-    pub fn check(&self, status: u16, code: &str) {
+    pub fn assert_error(&self, status: u16, code: &str) {
         assert_eq!(self.status, status, "{self:?}");
         assert!(self.text().contains(&format!("<Code>{code}</Code>")), "{self:?}");
     }
 }
 
 pub(crate) struct Client {
-    stream: Box<dyn Stream>,
+    stream: Box<dyn AsyncStream>,
     buffer: Vec<u8>,
 }
 
 impl Client {
-    pub fn over(stream: impl Stream + 'static) -> Self {
+    pub fn new(stream: impl AsyncStream + 'static) -> Self {
         Self { stream: Box::new(stream), buffer: Vec::new() }
     }
 
@@ -174,65 +174,65 @@ impl Client {
     }
 
     /// Reads more bytes into the buffer. Returns false at the end of the stream.
-    async fn more(&mut self) -> bool {
-        timeout(LIMIT, self.stream.read_buf(&mut self.buffer))
+    async fn read_more(&mut self) -> bool {
+        timeout(TEST_TIMEOUT, self.stream.read_buf(&mut self.buffer))
             .await
             .expect("the server should respond in time")
             .unwrap_or(0)
             > 0
     }
 
-    pub async fn head(&mut self) -> Option<String> {
+    pub async fn read_head(&mut self) -> Option<String> {
         loop {
             if let Some(end) = self.buffer.windows(4).position(|four| four == b"\r\n\r\n") {
                 let head = self.buffer.drain(..end + 4).collect();
                 return Some(String::from_utf8(head).unwrap());
             }
-            if !self.more().await {
+            if !self.read_more().await {
                 return None;
             }
         }
     }
 
-    pub async fn answer_to(&mut self, head_only: bool) -> Option<Answer> {
-        let head = self.head().await?;
-        let mut answer = Answer { status: head[9..12].parse().unwrap(), head, body: Vec::new() };
-        let length = answer.header("content-length").map_or(0, |length| length.parse().unwrap());
+    pub async fn try_read_response(&mut self, head_only: bool) -> Option<TestResponse> {
+        let head = self.read_head().await?;
+        let mut response = TestResponse { status: head[9..12].parse().unwrap(), head, body: Vec::new() };
+        let length = response.header("content-length").map_or(0, |length| length.parse().unwrap());
         if !head_only {
             while self.buffer.len() < length {
-                assert!(self.more().await, "the body is truncated: {answer:?}");
+                assert!(self.read_more().await, "the body is truncated: {response:?}");
             }
-            answer.body = self.buffer.drain(..length).collect();
+            response.body = self.buffer.drain(..length).collect();
         }
-        Some(answer)
+        Some(response)
     }
 
-    pub async fn answer(&mut self) -> Answer {
-        self.answer_to(false).await.expect("the server should send a response")
+    pub async fn read_response(&mut self) -> TestResponse {
+        self.try_read_response(false).await.expect("the server should send a response")
     }
 
-    pub async fn ask(&mut self, bytes: &[u8]) -> Answer {
+    pub async fn round_trip(&mut self, bytes: &[u8]) -> TestResponse {
         self.send(bytes).await;
-        self.answer().await
+        self.read_response().await
     }
 
-    pub async fn is_closed(&mut self) -> bool {
-        while self.more().await {}
+    pub async fn wait_until_closed(&mut self) -> bool {
+        while self.read_more().await {}
         true
     }
 }
 
 #[tokio::test]
-async fn requests_follow_each_other_on_one_connection() {
+async fn supports_keep_alive_and_pipelining() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
-    let put = client.ask(&call("PUT", "/bucket/a").body("hello").bytes()).await;
+    let put = client.round_trip(&call("PUT", "/bucket/a").body("hello").bytes()).await;
     assert_eq!((put.status, put.header("etag")), (200, Some("\"5d41402abc4b2a76b9719d911017c592\"")));
     assert_eq!(put.header("x-amz-request-id").map(str::len), Some(16));
     assert!(put.header("x-amz-id-2").is_some() && put.header("date").is_some());
-    let got = client.ask(&call("GET", "/bucket/a").bytes()).await;
-    assert_eq!((got.status, got.text()), (200, "hello"));
-    assert_ne!(got.header("x-amz-request-id"), put.header("x-amz-request-id"));
+    let get = client.round_trip(&call("GET", "/bucket/a").bytes()).await;
+    assert_eq!((get.status, get.text()), (200, "hello"));
+    assert_ne!(get.header("x-amz-request-id"), put.header("x-amz-request-id"));
 
     // Pipeline the requests: send all of them before reading any response.
     let calls = [
@@ -245,14 +245,14 @@ async fn requests_follow_each_other_on_one_connection() {
     client.send(&calls.map(|call| call.bytes()).concat()).await;
     let mut statuses = Vec::new();
     for _ in 0..5 {
-        statuses.push(client.answer().await.status);
+        statuses.push(client.read_response().await.status);
     }
     assert_eq!(statuses, [200, 200, 204, 404, 200]);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn pages_of_other_origins_see_what_the_bucket_lets_them() {
+async fn applies_bucket_cors_rules() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
     let rule = "<AllowedOrigin>https://*.example</AllowedOrigin><AllowedMethod>GET</AllowedMethod>";
@@ -260,13 +260,17 @@ async fn pages_of_other_origins_see_what_the_bucket_lets_them() {
     let preflight = |uri: &str, headers: &str| format!("OPTIONS {uri} HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n");
     let (origin, method) = ("origin: https://a.example\r\n", "access-control-request-method: GET\r\n");
     let full = preflight("/bucket/k", &[origin, method].concat());
-    client.ask(full.as_bytes()).await.check(403, "AccessForbidden");
-    assert_eq!(client.ask(&call("PUT", "/bucket?cors").body(rules).bytes()).await.status, 200);
+    client.round_trip(full.as_bytes()).await.assert_error(403, "AccessForbidden");
+    assert_eq!(client.round_trip(&call("PUT", "/bucket?cors").body(rules).bytes()).await.status, 200);
 
-    let allowed = |answer: &Answer| answer.header("access-control-allow-origin").map(str::to_owned);
-    let yes = Some("https://a.example".to_owned());
-    let answer = client.ask(full.as_bytes()).await;
-    assert_eq!((answer.status, allowed(&answer)), (200, yes.clone()), "new rules should apply at once on this gateway");
+    let allowed_origin = |response: &TestResponse| response.header("access-control-allow-origin").map(str::to_owned);
+    let expected_origin = Some("https://a.example".to_owned());
+    let response = client.round_trip(full.as_bytes()).await;
+    assert_eq!(
+        (response.status, allowed_origin(&response)),
+        (200, expected_origin.clone()),
+        "new rules should apply at once on this gateway"
+    );
     for (headers, status, code) in [
         ("", 400, "BadRequest"),
         (origin, 400, "BadRequest"),
@@ -274,56 +278,57 @@ async fn pages_of_other_origins_see_what_the_bucket_lets_them() {
         ("origin: https://a.example\r\naccess-control-request-method: PUT\r\n", 403, "AccessForbidden"),
         ("origin: https://other\r\naccess-control-request-method: GET\r\n", 403, "AccessForbidden"),
     ] {
-        let answer = client.ask(preflight("/bucket/k", headers).as_bytes()).await;
-        answer.check(status, code);
-        assert_eq!(allowed(&answer), None);
+        let response = client.round_trip(preflight("/bucket/k", headers).as_bytes()).await;
+        response.assert_error(status, code);
+        assert_eq!(allowed_origin(&response), None);
     }
     for uri in ["/absent", "/"] {
-        let answer = client.ask(preflight(uri, &[origin, method].concat()).as_bytes()).await;
-        answer.check(403, "AccessForbidden");
+        let response = client.round_trip(preflight(uri, &[origin, method].concat()).as_bytes()).await;
+        response.assert_error(403, "AccessForbidden");
     }
 
     // Error responses carry CORS headers too, whichever stage rejects the request.
     for (call, status) in [(call("GET", "/bucket?location"), 200), (call("GET", "/bucket/absent"), 404)] {
-        let answer = client.ask(&call.clone().header("origin", "https://a.example").bytes()).await;
-        assert_eq!((answer.status, allowed(&answer)), (status, yes.clone()));
-        assert_eq!(allowed(&client.ask(&call.bytes()).await), None, "the request has no Origin header");
+        let response = client.round_trip(&call.clone().header("origin", "https://a.example").bytes()).await;
+        assert_eq!((response.status, allowed_origin(&response)), (status, expected_origin.clone()));
+        assert_eq!(allowed_origin(&client.round_trip(&call.bytes()).await), None, "the request has no Origin header");
     }
-    let unsigned = client.ask(format!("GET /bucket HTTP/1.1\r\nhost: localhost\r\n{origin}\r\n").as_bytes()).await;
-    unsigned.check(403, "AccessDenied");
-    assert_eq!(allowed(&unsigned), yes);
+    let unsigned =
+        client.round_trip(format!("GET /bucket HTTP/1.1\r\nhost: localhost\r\n{origin}\r\n").as_bytes()).await;
+    unsigned.assert_error(403, "AccessDenied");
+    assert_eq!(allowed_origin(&unsigned), expected_origin);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn browsers_see_a_bucket_as_a_website() {
+async fn serves_bucket_as_website() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
-    let ask = |path: &str| format!("GET {path} HTTP/1.1\r\nhost: bucket.s3-website.localhost\r\n\r\n");
-    let none = client.ask(ask("/").as_bytes()).await;
-    assert_eq!((none.status, none.header("content-type")), (404, Some("text/html; charset=utf-8")));
-    assert!(none.text().contains("NoSuchWebsiteConfiguration"), "{none:?}");
+    let get = |path: &str| format!("GET {path} HTTP/1.1\r\nhost: bucket.s3-website.localhost\r\n\r\n");
+    let unconfigured = client.round_trip(get("/").as_bytes()).await;
+    assert_eq!((unconfigured.status, unconfigured.header("content-type")), (404, Some("text/html; charset=utf-8")));
+    assert!(unconfigured.text().contains("NoSuchWebsiteConfiguration"), "{unconfigured:?}");
     let rule = "<RoutingRule><Condition><KeyPrefixEquals>old/</KeyPrefixEquals></Condition><Redirect><ReplaceKeyPrefixWith>new/\
                 </ReplaceKeyPrefixWith></Redirect></RoutingRule>";
     let site = format!(
         "<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix></IndexDocument><RoutingRules>{rule}</RoutingRules>\
          </WebsiteConfiguration>"
     );
-    assert_eq!(client.ask(&call("PUT", "/bucket?website").body(site).bytes()).await.status, 200);
-    let moved = client.ask(ask("/old/a").as_bytes()).await;
-    assert_eq!((moved.status, moved.header("location")), (301, Some("/new/a")));
+    assert_eq!(client.round_trip(&call("PUT", "/bucket?website").body(site).bytes()).await.status, 200);
+    let redirect = client.round_trip(get("/old/a").as_bytes()).await;
+    assert_eq!((redirect.status, redirect.header("location")), (301, Some("/new/a")));
     // The bucket does not allow public reads.
-    let page = client.ask(ask("/").as_bytes()).await;
+    let page = client.round_trip(get("/").as_bytes()).await;
     assert_eq!((page.status, page.header("content-type")), (403, Some("text/html; charset=utf-8")));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn errors_tell_where_and_what() {
+async fn errors_contain_code_resource_and_request_id() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
-    let absent = client.ask(&call("GET", "/bucket/no%20key").bytes()).await;
-    absent.check(404, "NoSuchKey");
+    let absent = client.round_trip(&call("GET", "/bucket/no%20key").bytes()).await;
+    absent.assert_error(404, "NoSuchKey");
     assert_eq!(absent.header("content-type"), Some("application/xml"));
     assert!(absent.text().starts_with("<?xml"));
     assert!(absent.text().contains("<Resource>/bucket/no%20key</Resource>"), "{absent:?}");
@@ -331,63 +336,63 @@ async fn errors_tell_where_and_what() {
     assert!(absent.text().contains(&format!("<RequestId>{id}</RequestId>")));
 
     client.send(&call("HEAD", "/bucket/none").bytes()).await;
-    let head = client.answer_to(true).await.unwrap();
+    let head = client.try_read_response(true).await.unwrap();
     assert_eq!((head.status, client.buffer.len()), (404, 0), "a response to HEAD must have no body");
 
-    client.ask(&call("GET", "/?x").bytes()).await.check(501, "NotImplemented");
-    client.ask(&call("DELETE", "/bucket?replication").bytes()).await.check(501, "NotImplemented");
-    client.ask(&call("GET", "/Bad_Bucket").bytes()).await.check(400, "InvalidBucketName");
-    client.ask(b"GET /bucket HTTP/1.1\r\nhost: localhost\r\n\r\n").await.check(403, "AccessDenied");
-    client.ask(b"OPTIONS /bucket HTTP/1.1\r\nhost: localhost\r\n\r\n").await.check(400, "BadRequest");
-    client.ask(&call("PUT", "/bucket/k").bytes()).await.check(411, "MissingContentLength");
+    client.round_trip(&call("GET", "/?x").bytes()).await.assert_error(501, "NotImplemented");
+    client.round_trip(&call("DELETE", "/bucket?replication").bytes()).await.assert_error(501, "NotImplemented");
+    client.round_trip(&call("GET", "/Bad_Bucket").bytes()).await.assert_error(400, "InvalidBucketName");
+    client.round_trip(b"GET /bucket HTTP/1.1\r\nhost: localhost\r\n\r\n").await.assert_error(403, "AccessDenied");
+    client.round_trip(b"OPTIONS /bucket HTTP/1.1\r\nhost: localhost\r\n\r\n").await.assert_error(400, "BadRequest");
+    client.round_trip(&call("PUT", "/bucket/k").bytes()).await.assert_error(411, "MissingContentLength");
     let long = call("GET", "/bucket").header("x-long", &"x".repeat(33_000));
-    client.ask(&long.bytes()).await.check(400, "RequestHeaderSectionTooLarge");
+    client.round_trip(&long.bytes()).await.assert_error(400, "RequestHeaderSectionTooLarge");
 
-    for nonsense in [
+    for malformed in [
         "\r\n\r\n\0",
         "GET\r\n\r\n",
         "GET / HTTP/1.1\r\ncontent-length: -1\r\n\r\n",
         "GET / HTTP/1.1\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n",
     ] {
         let mut client = server.connect().await;
-        let answer = client.ask(nonsense.as_bytes()).await;
-        assert_eq!(answer.status, 400, "{nonsense:?}");
-        assert!(client.is_closed().await);
+        let response = client.round_trip(malformed.as_bytes()).await;
+        assert_eq!(response.status, 400, "{malformed:?}");
+        assert!(client.wait_until_closed().await);
     }
     server.stop().await;
 }
 
 #[tokio::test]
-async fn heads_have_bounds_in_lines_and_in_bytes() {
+async fn limits_header_count_and_size() {
     let server = Server::start(|_| ()).await;
-    let many =
+    let with_header_count =
         |count: usize| format!("GET /bucket HTTP/1.1\r\nhost: localhost\r\n{}\r\n", "x: y\r\n".repeat(count - 1));
     // Send exactly the limit. Bytes that the server leaves unread would reset the connection before the client sees the
     // response.
-    let endless = |start: &str| format!("{start}{}", "x".repeat((256 << 10) - start.len()));
-    for head in [many(101), endless("GET /bucket HTTP/1.1\r\nx: "), endless("GET /")] {
+    let unterminated = |start: &str| format!("{start}{}", "x".repeat((256 << 10) - start.len()));
+    for head in [with_header_count(101), unterminated("GET /bucket HTTP/1.1\r\nx: "), unterminated("GET /")] {
         let mut client = server.connect().await;
-        assert_eq!(client.ask(head.as_bytes()).await.status, 431, "{head:.40}");
-        assert!(client.is_closed().await);
+        assert_eq!(client.round_trip(head.as_bytes()).await.status, 431, "{head:.40}");
+        assert!(client.wait_until_closed().await);
     }
-    server.connect().await.ask(many(100).as_bytes()).await.check(403, "AccessDenied");
+    server.connect().await.round_trip(with_header_count(100).as_bytes()).await.assert_error(403, "AccessDenied");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn virtual_hosts_are_buckets() {
+async fn supports_virtual_hosted_style() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
     let put = call("PUT", "/a//b").header("host", "bucket.localhost:9878").body("x");
-    assert_eq!(client.ask(&put.bytes()).await.status, 200);
-    assert!(server.has("a//b"));
-    let list = client.ask(&call("GET", "/?list-type=2").header("host", "bucket.localhost").bytes()).await;
+    assert_eq!(client.round_trip(&put.bytes()).await.status, 200);
+    assert!(server.has_object("a//b"));
+    let list = client.round_trip(&call("GET", "/?list-type=2").header("host", "bucket.localhost").bytes()).await;
     assert!(list.text().contains("<Key>a//b</Key>"), "{list:?}");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn the_host_that_is_signed_is_the_one_that_counts() {
+async fn rejects_authority_that_differs_from_signed_host() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
     // The signature covers the path and `Host`, but not the authority of an absolute-form target (RFC 9112 §3.2.2).
@@ -397,54 +402,55 @@ async fn the_host_that_is_signed_is_the_one_that_counts() {
     };
     let put = || call("PUT", "/upload/x").body("x");
     for authority in ["bucket.localhost", "localhost:9878", "user@localhost", "localhost.bucket"] {
-        client.ask(&absolute(authority, put())).await.check(400, "InvalidRequest");
+        client.round_trip(&absolute(authority, put())).await.assert_error(400, "InvalidRequest");
     }
-    assert!(!server.has("upload/x"));
-    let twice = String::from_utf8(call("GET", "/bucket").bytes()).unwrap();
-    let twice = twice.replacen("host: localhost\r\n", "host: localhost\r\nhost: bucket.localhost\r\n", 1);
-    client.ask(twice.as_bytes()).await.check(400, "InvalidRequest");
+    assert!(!server.has_object("upload/x"));
+    let duplicate_host = String::from_utf8(call("GET", "/bucket").bytes()).unwrap();
+    let duplicate_host =
+        duplicate_host.replacen("host: localhost\r\n", "host: localhost\r\nhost: bucket.localhost\r\n", 1);
+    client.round_trip(duplicate_host.as_bytes()).await.assert_error(400, "InvalidRequest");
     for (host, uri) in [("localhost", "/bucket/k"), ("Bucket.LocalHost:9878", "/k")] {
         let put = call("PUT", uri).header("host", host).body("x");
-        assert_eq!(client.ask(&absolute(&host.to_ascii_lowercase(), put)).await.status, 200, "{host}");
+        assert_eq!(client.round_trip(&absolute(&host.to_ascii_lowercase(), put)).await.status, 200, "{host}");
     }
-    assert!(server.has("k"));
+    assert!(server.has_object("k"));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn who_waits_for_continue_is_refused_before_it() {
+async fn rejects_request_before_sending_100_continue() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
     let put = call("PUT", "/bucket/k").body("hello").header("expect", "100-continue");
     // The next bytes could be the body or another request. The server must not mistake one for the other.
-    let refused = client.ask(&[put.wrong_head(), call("HEAD", "/bucket").bytes()].concat()).await;
-    refused.check(403, "SignatureDoesNotMatch");
-    assert_eq!(refused.header("connection"), Some("close"));
-    assert!(client.is_closed().await && client.buffer.is_empty());
+    let rejected = client.round_trip(&[put.head_with_bad_signature(), call("HEAD", "/bucket").bytes()].concat()).await;
+    rejected.assert_error(403, "SignatureDoesNotMatch");
+    assert_eq!(rejected.header("connection"), Some("close"));
+    assert!(client.wait_until_closed().await && client.buffer.is_empty());
     let mut client = server.connect().await;
     client.send(&put.head()).await;
-    assert!(client.head().await.unwrap().starts_with("HTTP/1.1 100"));
-    assert_eq!(client.ask(b"hello").await.status, 200);
-    assert!(server.has("k"));
+    assert!(client.read_head().await.unwrap().starts_with("HTTP/1.1 100"));
+    assert_eq!(client.round_trip(b"hello").await.status, 200);
+    assert!(server.has_object("k"));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_refusal_is_seen_in_the_middle_of_a_body() {
+async fn drains_body_of_rejected_request() {
     let server = Server::start(|_| ()).await;
     let mut client = server.connect().await;
     let body = vec![b'x'; 20 << 20];
     let put = call("PUT", "/bucket/k").body(body.clone());
-    client.send(&put.wrong_head()).await;
+    client.send(&put.head_with_bad_signature()).await;
     client.send(&body).await;
-    client.answer().await.check(403, "SignatureDoesNotMatch");
+    client.read_response().await.assert_error(403, "SignatureDoesNotMatch");
     // The server drained the body, so the connection is still usable.
-    assert_eq!(client.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
+    assert_eq!(client.round_trip(&call("HEAD", "/bucket").bytes()).await.status, 200);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn nothing_is_stored_of_a_body_that_is_not_what_it_says() {
+async fn stores_nothing_if_body_verification_fails() {
     let server = Server::start(|_| ()).await;
     let streaming = |uri: &str, kind: &str, trailer: &str| {
         call("PUT", uri)
@@ -490,9 +496,9 @@ async fn nothing_is_stored_of_a_body_that_is_not_what_it_says() {
         (plain.clone().header("x-amz-checksum-sha1", "Kq5sNclPz7QV2+lfQIuc6R7oRuA="), "BadDigest"),
     ] {
         let mut client = server.connect().await;
-        let answer = client.ask(&call.bytes()).await;
-        answer.check(if code == "SignatureDoesNotMatch" { 403 } else { 400 }, code);
-        assert!(!server.has("t"), "{code}");
+        let response = client.round_trip(&call.bytes()).await;
+        response.assert_error(if code == "SignatureDoesNotMatch" { 403 } else { 400 }, code);
+        assert!(!server.has_object("t"), "{code}");
     }
     // The connection closes in the middle of the body.
     let mut client = server.connect().await;
@@ -500,18 +506,18 @@ async fn nothing_is_stored_of_a_body_that_is_not_what_it_says() {
     drop(client);
     for call in [unsigned("DUoRhQ=="), signed(false), plain.header("x-amz-content-sha256", &sha256(b"hello world"))] {
         let mut client = server.connect().await;
-        assert!(!server.has("t"));
-        let put = client.ask(&call.bytes()).await;
+        assert!(!server.has_object("t"));
+        let put = client.round_trip(&call.bytes()).await;
         assert_eq!(put.status, 200, "{put:?}");
-        let got = client.ask(&crate::connection_test::call("GET", "/bucket/t").bytes()).await;
-        assert_eq!((got.text(), got.header("content-encoding")), ("hello world", None));
-        assert_eq!(client.ask(&crate::connection_test::call("DELETE", "/bucket/t").bytes()).await.status, 204);
+        let get = client.round_trip(&crate::connection_test::call("GET", "/bucket/t").bytes()).await;
+        assert_eq!((get.text(), get.header("content-encoding")), ("hello world", None));
+        assert_eq!(client.round_trip(&crate::connection_test::call("DELETE", "/bucket/t").bytes()).await.status, 204);
     }
     server.stop().await;
 }
 
 #[tokio::test]
-async fn bodies_may_come_in_chunks_of_http() {
+async fn supports_chunked_transfer_encoding() {
     let server = Server::start(|_| ()).await;
     let put = call("PUT", "/bucket/k").header("transfer-encoding", "chunked");
     let mut client = server.connect().await;
@@ -519,61 +525,61 @@ async fn bodies_may_come_in_chunks_of_http() {
     drop(client);
     let mut client = server.connect().await;
     client.send(&[put.head(), b"5\r\nhello\r\n5x\r\n".to_vec()].concat()).await;
-    client.answer().await.check(400, "IncompleteBody");
-    assert!(!server.has("k"));
+    client.read_response().await.assert_error(400, "IncompleteBody");
+    assert!(!server.has_object("k"));
     let mut client = server.connect().await;
     let bytes = [put.head(), b"5\r\nhello\r\n6\r\n world\r\n0\r\n\r\n".to_vec()].concat();
-    assert_eq!(client.ask(&bytes).await.status, 200);
-    assert_eq!(client.ask(&call("GET", "/bucket/k").bytes()).await.text(), "hello world");
+    assert_eq!(client.round_trip(&bytes).await.status, 200);
+    assert_eq!(client.round_trip(&call("GET", "/bucket/k").bytes()).await.text(), "hello world");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn clients_that_keep_silent_are_not_waited_for() {
+async fn times_out_stalled_clients() {
     let server = Server::start(|config| {
         config.head_timeout = TimeSpan::millis(300);
         config.body_timeout = TimeSpan::millis(300);
     })
     .await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut client = server.connect().await;
     client.send(b"GET / HTTP/1.1\r\nhost:").await;
-    assert!(client.is_closed().await, "the client stalled within the request headers");
+    assert!(client.wait_until_closed().await, "the client stalled within the request headers");
     let mut client = server.connect().await;
-    assert_eq!(client.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
-    assert!(client.is_closed().await, "the client was idle between requests");
+    assert_eq!(client.round_trip(&call("HEAD", "/bucket").bytes()).await.status, 200);
+    assert!(client.wait_until_closed().await, "the client was idle between requests");
     let mut client = server.connect().await;
     let put = call("PUT", "/bucket/k").body("hello");
     client.send(&[put.head(), b"hel".to_vec()].concat()).await;
-    client.answer().await.check(400, "RequestTimeout");
-    assert!(!server.has("k"));
+    client.read_response().await.assert_error(400, "RequestTimeout");
+    assert!(!server.has_object("k"));
 
     // The client trickles a document: it never pauses for long, but never finishes.
     let mut client = server.connect().await;
     let put = call("PUT", "/bucket?tagging").body("x".repeat(10_000));
     client.send(&put.head()).await;
     while client.stream.write_all(b"x").await.is_ok() {
-        assert!(begun.elapsed() < LIMIT, "a trickling client must not hold its request permit forever");
+        assert!(started.elapsed() < TEST_TIMEOUT, "a trickling client must not hold its request permit forever");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
     // The client does not read a download that is larger than the socket buffers of both sides.
     let big = vec![b'x'; 16 << 20];
     let mut client = server.connect().await;
-    assert_eq!(client.ask(&call("PUT", "/bucket/big").body(big.clone()).bytes()).await.status, 200);
+    assert_eq!(client.round_trip(&call("PUT", "/bucket/big").body(big.clone()).bytes()).await.status, 200);
     client.send(&call("GET", "/bucket/big").bytes()).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let mut got = 0;
-    while client.more().await {
-        got += std::mem::take(&mut client.buffer).len();
+    let mut received = 0;
+    while client.read_more().await {
+        received += std::mem::take(&mut client.buffer).len();
     }
-    assert!(got < big.len(), "the connection should close before the download is complete");
-    assert!(begun.elapsed() < LIMIT);
+    assert!(received < big.len(), "the connection should close before the download is complete");
+    assert!(started.elapsed() < TEST_TIMEOUT);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn an_object_may_come_at_any_rate() {
+async fn accepts_slow_object_upload() {
     let server = Server::start(|config| config.body_timeout = TimeSpan::secs(2)).await;
     let mut client = server.connect().await;
     client.send(&call("PUT", "/bucket/k").body("x".repeat(10)).head()).await;
@@ -581,18 +587,18 @@ async fn an_object_may_come_at_any_rate() {
         tokio::time::sleep(Duration::from_millis(300)).await;
         client.send(b"x").await;
     }
-    assert_eq!(client.answer().await.status, 200);
+    assert_eq!(client.read_response().await.status, 200);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn bodies_may_come_more_slowly_than_an_operation_may_take() {
+async fn request_timeout_excludes_body_transfer() {
     let server = Server::start(|config| config.request_timeout = TimeSpan::millis(200)).await;
     let mut client = server.connect().await;
-    let begun = client.ask(&call("POST", "/bucket/parts?uploads").body("").bytes()).await;
-    let upload = begun.text().split(['<', '>']).skip_while(|part| *part != "UploadId").nth(1).unwrap().to_owned();
+    let initiated = client.round_trip(&call("POST", "/bucket/parts?uploads").body("").bytes()).await;
+    let upload = initiated.text().split(['<', '>']).skip_while(|part| *part != "UploadId").nth(1).unwrap().to_owned();
     let part = call("PUT", &format!("/bucket/parts?partNumber=1&uploadId={upload}")).body("hello");
-    let etag = client.ask(&part.bytes()).await.header("etag").unwrap().to_owned();
+    let etag = client.round_trip(&part.bytes()).await.header("etag").unwrap().to_owned();
     let list = format!("<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>");
     let list = format!("<CompleteMultipartUpload>{list}</CompleteMultipartUpload>");
     let keys = "<Delete><Object><Key>k</Key></Object></Delete>";
@@ -607,52 +613,55 @@ async fn bodies_may_come_more_slowly_than_an_operation_may_take() {
         client.send(&[&call.head(), first].concat()).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         client.send(rest).await;
-        let answer = client.answer().await;
-        assert_eq!(answer.status, 200, "{} {}: {answer:?}", call.method, call.uri);
+        let response = client.read_response().await;
+        assert_eq!(response.status, 200, "{} {}: {response:?}", call.method, call.uri);
     }
-    assert!(server.has("parts") && !server.has("k"));
+    assert!(server.has_object("parts") && !server.has_object("k"));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn connections_have_a_bound() {
+async fn limits_concurrent_connections() {
     let server = Server::start(|config| config.connections_max = 1).await;
     let mut first = server.connect().await;
-    assert_eq!(first.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
+    assert_eq!(first.round_trip(&call("HEAD", "/bucket").bytes()).await.status, 200);
     let mut second = server.connect().await;
     second.send(&call("HEAD", "/bucket").bytes()).await;
-    assert!(timeout(Duration::from_millis(200), second.more()).await.is_err(), "the second connection should wait");
+    assert!(
+        timeout(Duration::from_millis(200), second.read_more()).await.is_err(),
+        "the second connection should wait"
+    );
     drop(first);
-    assert_eq!(second.answer_to(true).await.unwrap().status, 200);
+    assert_eq!(second.try_read_response(true).await.unwrap().status, 200);
     drop(second);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_stop_lets_requests_end() {
+async fn shutdown_lets_in_flight_requests_finish() {
     let server = Server::start(|_| ()).await;
     let mut idle = server.connect().await;
-    assert_eq!(idle.ask(&call("HEAD", "/bucket").bytes()).await.status, 200);
+    assert_eq!(idle.round_trip(&call("HEAD", "/bucket").bytes()).await.status, 200);
     let mut busy = server.connect().await;
     let put = call("PUT", "/bucket/k").body("hello").header("expect", "100-continue");
     busy.send(&put.head()).await;
-    assert!(busy.head().await.unwrap().starts_with("HTTP/1.1 100"));
+    assert!(busy.read_head().await.unwrap().starts_with("HTTP/1.1 100"));
     server.shutdown.cancel();
-    assert!(idle.is_closed().await);
-    assert_eq!(busy.ask(b"hello").await.status, 200);
-    assert!(server.has("k"));
-    assert!(busy.is_closed().await);
+    assert!(idle.wait_until_closed().await);
+    assert_eq!(busy.round_trip(b"hello").await.status, 200);
+    assert!(server.has_object("k"));
+    assert!(busy.wait_until_closed().await);
     assert!(TcpStream::connect(server.address).await.is_err(), "new connections should be refused");
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_stop_does_not_wait_for_ever() {
+async fn shutdown_closes_connections_after_drain_timeout() {
     let server = Server::start(|config| config.drain_timeout = TimeSpan::millis(100)).await;
     let mut client = server.connect().await;
     let put = call("PUT", "/bucket/k").body("hello").header("expect", "100-continue");
     client.send(&put.head()).await;
-    assert!(client.head().await.unwrap().starts_with("HTTP/1.1 100"));
+    assert!(client.read_head().await.unwrap().starts_with("HTTP/1.1 100"));
     server.stop().await;
-    assert!(client.is_closed().await);
+    assert!(client.wait_until_closed().await);
 }

@@ -151,8 +151,8 @@ impl S3Error {
     }
 
     /// Creates a `NotImplemented` error that names the unsupported feature.
-    pub fn not_implemented(what: impl fmt::Display) -> Self {
-        Self::new(S3Code::NotImplemented, format!("{what} is not implemented by this server"))
+    pub fn not_implemented(feature: impl fmt::Display) -> Self {
+        Self::new(S3Code::NotImplemented, format!("{feature} is not implemented by this server"))
     }
 
     /// Adds an element to the error document.
@@ -204,17 +204,17 @@ impl std::error::Error for S3Error {}
 
 impl From<S3Code> for S3Error {
     fn from(code: S3Code) -> Self {
-        Self::new(code, message(code))
+        Self::new(code, default_message(code))
     }
 }
 
 impl S3Error {
     /// Converts the error of a conditional write. An ETag can be a generation, so `KeyChanged` means that the
     /// precondition failed.
-    pub fn of_change(error: Error) -> Self {
-        let has_failed = error.code == ErrorCode::KeyChanged;
-        let told = Self::from(error);
-        if has_failed { Self { code: S3Code::PreconditionFailed, ..told } } else { told }
+    pub fn from_conditional_write(error: Error) -> Self {
+        let is_precondition_failure = error.code == ErrorCode::KeyChanged;
+        let converted = Self::from(error);
+        if is_precondition_failure { Self { code: S3Code::PreconditionFailed, ..converted } } else { converted }
     }
 }
 
@@ -223,11 +223,11 @@ impl S3Error {
 impl From<Error> for S3Error {
     fn from(error: Error) -> Self {
         let code = s3_code(error.code);
-        let told = match code {
+        let converted = match code {
             S3Code::InternalError => Self::from(code),
             _ => Self::new(code, error.message.clone()),
         };
-        Self { cause: Some(Box::new(error)), ..told }
+        Self { cause: Some(Box::new(error)), ..converted }
     }
 }
 
@@ -318,7 +318,7 @@ fn s3_code(code: ErrorCode) -> S3Code {
 }
 
 /// Returns the default message for an error code.
-fn message(code: S3Code) -> &'static str {
+fn default_message(code: S3Code) -> &'static str {
     use S3Code as S;
     match code {
         S::AccessControlListNotSupported => "the bucket does not allow ACLs",
@@ -358,13 +358,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_of_ours_has_one_of_theirs_with_an_error_status() {
+    fn maps_every_internal_code_and_hides_internal_messages() {
         for code in ErrorCode::ALL {
             let error = S3Error::from(Error::new(*code, "what happened"));
             assert!(error.code.status().as_u16() >= 400, "{code:?}");
-            let told = error.message == "what happened";
+            let is_exposed = error.message == "what happened";
             assert_eq!(
-                told,
+                is_exposed,
                 error.code != S3Code::InternalError,
                 "{code:?}: only internal errors should hide their message"
             );
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_are_http() {
+    fn every_code_has_an_error_status_and_a_message() {
         for code in S3Code::ALL {
             assert!(code.status().is_client_error() || code.status().is_server_error(), "{code:?}");
             assert!(!S3Error::from(*code).message.is_empty());

@@ -20,7 +20,7 @@ pub(crate) enum ETag {
 
 impl ETag {
     /// Returns the ETag of a key.
-    pub fn of(info: &om::KeyInfo) -> Self {
+    pub fn from_key(info: &om::KeyInfo) -> Self {
         let meta = info.meta.as_ref();
         match meta.and_then(|meta| <[u8; 16]>::try_from(meta.etag_md5.as_ref()).ok()) {
             Some(md5) => Self::Md5 { md5, parts: meta.map_or(0, |meta| meta.etag_parts) },
@@ -29,7 +29,7 @@ impl ETag {
     }
 
     /// Returns the ETag for a part's MD5 as stored by the OM, or `None` if `md5` is not 16 bytes long.
-    pub fn of_part(md5: &[u8]) -> Option<Self> {
+    pub fn from_part_md5(md5: &[u8]) -> Option<Self> {
         md5.try_into().ok().map(|md5| Self::Md5 { md5, parts: 0 })
     }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_form_reads_back() {
+    fn every_form_round_trips() {
         let md5 = [0xab; 16];
         for tag in [
             ETag::Md5 { md5, parts: 0 },
@@ -129,13 +129,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_without_md5_have_a_tag_too() {
+    fn uses_generation_for_keys_without_md5() {
         let key = om::KeyInfo { generation: 7, ..Default::default() };
-        assert_eq!(ETag::of(&key).quoted(), "\"0000000000000007-0\"");
-        assert_eq!(ETag::of(&key).must_match().if_generation, 7);
+        assert_eq!(ETag::from_key(&key).quoted(), "\"0000000000000007-0\"");
+        assert_eq!(ETag::from_key(&key).must_match().if_generation, 7);
         let meta = om::ObjectMeta { etag_md5: vec![1; 16].into(), etag_parts: 3, ..Default::default() };
         let key = om::KeyInfo { meta: Some(meta), ..key };
-        assert_eq!(ETag::of(&key), ETag::Md5 { md5: [1; 16], parts: 3 });
-        assert_eq!(ETag::of(&key).must_match().if_match_parts, 3);
+        assert_eq!(ETag::from_key(&key), ETag::Md5 { md5: [1; 16], parts: 3 });
+        assert_eq!(ETag::from_key(&key).must_match().if_match_parts, 3);
     }
 }

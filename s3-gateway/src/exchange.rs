@@ -13,9 +13,9 @@ use ozone_common::env::Rng;
 use ozone_common::name::{BucketName, S3_VOLUME};
 use ozone_common::telemetry::{Outcome, Record, audit};
 
-use crate::access_log::{Line, Told, told_target};
-use crate::auth::{Head, Means, Verified};
-use crate::body::{Arriving, Body, Claims};
+use crate::access_log::{LogEntry, LoggedHeaders, redacted_uri};
+use crate::auth::{AuthMethod, RequestHead, VerifiedIdentity};
+use crate::body::{Body, BodyClaims, NetworkBody};
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
@@ -37,18 +37,18 @@ pub(crate) const HEADERS_MAX: usize = 32 << 10;
 
 /// Generates request IDs. They are unique within the cluster with high probability, because each gateway starts at a
 /// random 64-bit number.
-pub(crate) struct Ids {
+pub(crate) struct RequestIds {
     next: AtomicU64,
     /// A random ID of this gateway process, returned in `x-amz-id-2`.
-    gateway: HeaderValue,
+    gateway_id: HeaderValue,
 }
 
-impl Ids {
+impl RequestIds {
     /// Creates a generator that starts at a random number.
     pub fn new(rng: &dyn Rng) -> Self {
-        let gateway = format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64());
-        let gateway = HeaderValue::from_str(&gateway).expect("hex digits are a valid header value");
-        Self { next: AtomicU64::new(rng.next_u64()), gateway }
+        let gateway_id = format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64());
+        let gateway_id = HeaderValue::from_str(&gateway_id).expect("hex digits are a valid header value");
+        Self { next: AtomicU64::new(rng.next_u64()), gateway_id }
     }
 
     fn next(&self) -> Arc<str> {
@@ -60,9 +60,9 @@ impl Ids {
 
 /// Information that is collected while a request is processed, for the audit log, access log, metrics and CORS headers.
 #[derive(Default)]
-struct Known {
+struct RequestInfo {
     op: Option<Op>,
-    identity: Option<Verified>,
+    identity: Option<VerifiedIdentity>,
     /// The CORS headers, if this is a cross-origin request.
     cross_origin: Option<CrossOrigin>,
     /// The bucket that the request targets.
@@ -72,73 +72,76 @@ struct Known {
 }
 
 /// Handles one request and returns its response. Errors are converted to error responses.
-pub(crate) async fn answer<B: Backend>(
+pub(crate) async fn handle_request<B: Backend>(
     gateway: Arc<Gateway<B>>,
     request: http::Request<Incoming>,
     peer: Peer,
 ) -> http::Response<Payload> {
-    let begun = gateway.env.clock.boot();
-    let id = gateway.ids.next();
+    let started = gateway.env.clock.boot();
+    let id = gateway.request_ids.next();
     let (parts, incoming) = request.into_parts();
-    let (uri, head) = (parts.uri.clone(), parts.method == Method::HEAD);
-    let waits = parts.headers.contains_key(header::EXPECT);
-    let (method, version, told) = (parts.method.clone(), parts.version, Told::read(&parts.headers));
-    let cross_origin = CrossOrigin::read(&parts.method, &parts.headers);
-    let mut known = Known { cross_origin, ..Known::default() };
-    let outcome = serve(&gateway, parts, incoming, peer, &id, &mut known).await;
+    let (uri, is_head) = (parts.uri.clone(), parts.method == Method::HEAD);
+    let expects_continue = parts.headers.contains_key(header::EXPECT);
+    let (method, version, logged_headers) =
+        (parts.method.clone(), parts.version, LoggedHeaders::from_headers(&parts.headers));
+    let cross_origin = CrossOrigin::from_request(&parts.method, &parts.headers);
+    let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
+    let outcome = serve(&gateway, parts, incoming, peer, &id, &mut info).await;
     if let Err(error) = &outcome {
-        record(&known, &uri, &id, error);
+        audit_failure(&info, &uri, &id, error);
     }
-    let refused = outcome.as_ref().err().map(|error| error.code.name());
-    let mut response = outcome.unwrap_or_else(|error| match known.is_sts {
-        false => refusal(error, uri.path(), &id, head),
-        true => Response { body: Payload::Whole(sts::refusal(&error, &id)), ..refusal(error, "", &id, true) },
+    let error_code = outcome.as_ref().err().map(|error| error.code.name());
+    let mut response = outcome.unwrap_or_else(|error| match info.is_sts {
+        false => error_response(error, uri.path(), &id, is_head),
+        true => {
+            Response { body: Payload::Full(sts::error_document(&error, &id)), ..error_response(error, "", &id, true) }
+        }
     });
-    if refused.is_some() && waits {
+    if error_code.is_some() && expects_continue {
         // The client may or may not still send the body, so the next request could be mistaken for it (RFC 9110
         // §10.1.1).
         response.headers.insert(header::CONNECTION, CLOSE);
     }
     // An unauthenticated request targets a bucket in the default S3 volume.
-    let volume = known.identity.as_ref().map_or(S3_VOLUME, |identity| &identity.account().volume);
-    if let (Some(asked), Some(bucket)) = (&known.cross_origin, &known.bucket) {
-        gateway.allow_origin(&id, asked, (volume, bucket), &mut response.headers).await;
+    let volume = info.identity.as_ref().map_or(S3_VOLUME, |identity| &identity.account().volume);
+    if let (Some(cors_request), Some(bucket)) = (&info.cross_origin, &info.bucket) {
+        gateway.add_cors_headers(&id, cors_request, (volume, bucket), &mut response.headers).await;
     }
-    let took = gateway.env.clock.boot().saturating_sub(begun);
-    gateway.metrics.count(known.op, response.status, took.as_secs_f64());
-    if let Some(name) = &known.bucket
+    let elapsed = gateway.env.clock.boot().saturating_sub(started);
+    gateway.metrics.record(info.op, response.status, elapsed.as_secs_f64());
+    if let Some(name) = &info.bucket
         && let Some(bucket) = gateway.buckets.peek(volume, name.as_str())
-        && let Some(to) = &bucket.settings.logging
+        && let Some(destination) = &bucket.settings.logging
     {
         let key = uri.path().trim_start_matches('/').strip_prefix(name.as_str()).unwrap_or(uri.path());
-        let line = Line {
+        let entry = LogEntry {
             volume,
             bucket: name.as_str(),
             owner: &bucket.owner,
             time_ms: gateway.env.clock.now_ms(),
             client: peer.client,
-            user: known.identity.as_ref().map_or("", |identity| identity.user()),
-            means: known.identity.as_ref().map_or(Means::Nothing, Verified::means),
-            id: &id,
-            operation: known.op.map_or("-", Op::name),
+            user: info.identity.as_ref().map_or("", |identity| identity.user()),
+            auth_method: info.identity.as_ref().map_or(AuthMethod::Anonymous, VerifiedIdentity::auth_method),
+            request_id: &id,
+            operation: info.op.map_or("-", Op::name),
             key: key.trim_start_matches('/'),
-            request: &format!("{method} {} {version:?}", told_target(&uri)).replace('"', "%22"),
+            request_line: &format!("{method} {} {version:?}", redacted_uri(&uri)).replace('"', "%22"),
             status: response.status.as_u16(),
-            error: refused.unwrap_or_default(),
-            sent: response.body.length(),
-            millis: took.as_millis() as u64,
-            headers: &told,
+            error: error_code.unwrap_or_default(),
+            bytes_sent: response.body.length(),
+            duration_ms: elapsed.as_millis() as u64,
+            headers: &logged_headers,
         };
-        gateway.access_log.record(&line, to);
+        gateway.access_log.record(&entry, destination);
     }
     let id = HeaderValue::from_str(&id).expect("hex digits are a valid header value");
     response.headers.insert(&REQUEST_ID, id);
-    response.headers.insert(&ID_2, gateway.ids.gateway.clone());
+    response.headers.insert(&ID_2, gateway.request_ids.gateway_id.clone());
     response.headers.insert(header::SERVER, SERVER);
-    let mut answer = http::Response::new(response.body);
-    *answer.status_mut() = response.status;
-    *answer.headers_mut() = response.headers;
-    answer
+    let mut http_response = http::Response::new(response.body);
+    *http_response.status_mut() = response.status;
+    *http_response.headers_mut() = response.headers;
+    http_response
 }
 
 /// Authenticates and routes a request, then runs its operation. Fills in `info` as each stage completes.
@@ -148,52 +151,52 @@ async fn serve<B: Backend>(
     incoming: Incoming,
     peer: Peer,
     id: &Arc<str>,
-    known: &mut Known,
+    info: &mut RequestInfo,
 ) -> S3Result<Response> {
     let now_ms = gateway.env.clock.now_ms();
-    let arriving = Arriving::new(incoming, &parts.headers, gateway.drain.clone());
+    let network_body = NetworkBody::new(incoming, &parts.headers, gateway.drain.clone());
     // LIMIT: the number of concurrent requests. Further requests would only queue until their clients time out.
-    let Ok(_place) = gateway.places.try_acquire() else {
-        gateway.metrics.refused.increment(1);
+    let Ok(_permit) = gateway.request_permits.try_acquire() else {
+        gateway.metrics.rejected.increment(1);
         return Err(S3Code::SlowDown.into());
     };
     let Parts { method, uri, mut headers, version, .. } = parts;
     if version == Version::HTTP_2 {
-        name_host(&uri, &mut headers)?;
+        set_host_from_authority(&uri, &mut headers)?;
     }
-    check_size(&headers)?;
+    check_headers_size(&headers)?;
     let query = Query::parse(uri.query().unwrap_or_default())?;
-    let host = host_of(&uri, &headers)?;
+    let host = request_host(&uri, &headers)?;
     if let Some(site) = route::bucket_of_host(host, &gateway.config.website_domains) {
         let host = String::from_utf8_lossy(host);
-        return Ok(op::browse(gateway, id, &method, peer, (&site, &host), uri.path(), &headers).await);
+        return Ok(op::serve_website(gateway, id, &method, peer, (&site, &host), uri.path(), &headers).await);
     }
     let host_bucket = route::bucket_of_host(host, &gateway.config.domains);
     let host_bucket = host_bucket.as_deref();
-    let head = Head { method: &method, path: uri.path(), query: &query, headers: &headers, host_bucket };
+    let head = RequestHead { method: &method, path: uri.path(), query: &query, headers: &headers, host_bucket };
     let target = Target::parse(uri.path(), host_bucket);
-    known.bucket = target.as_ref().ok().and_then(Target::bucket).cloned();
+    info.bucket = target.as_ref().ok().and_then(Target::bucket).cloned();
     if method == Method::OPTIONS {
-        return gateway.preflight(id, &headers, known.cross_origin.as_ref(), known.bucket.as_ref()).await;
+        return gateway.preflight(id, &headers, info.cross_origin.as_ref(), info.bucket.as_ref()).await;
     }
-    if sts::is_asked(&head) {
-        known.is_sts = true;
-        return sts::serve(gateway, head, arriving, id, &mut known.identity).await;
+    if sts::is_sts_request(&head) {
+        info.is_sts = true;
+        return sts::serve(gateway, head, network_body, id, &mut info.identity).await;
     }
-    let passed = gateway.gate.pass(head, now_ms).await?;
-    known.identity = Some(passed.identity.clone());
+    let authenticated = gateway.authenticator.authenticate(head, now_ms).await?;
+    info.identity = Some(authenticated.identity.clone());
     let target = target?;
-    if passed.presigned {
-        add_hoisted(&query, &mut headers)?;
+    if authenticated.presigned {
+        add_hoisted_headers(&query, &mut headers)?;
     }
     let op = route::find(&method, target.scope(), &query, headers.contains_key(&COPY_SOURCE))?;
-    known.op = Some(op);
+    info.op = Some(op);
     route::check_headers(&headers)?;
     strip_aws_chunked(&mut headers);
-    let claims = Claims::read(&headers, passed.hash, passed.signer, op.checks_body())?;
-    let body = Body::arriving(arriving, claims, gateway.config.body_timeout.duration(), gateway.md5.clone());
+    let claims = BodyClaims::from_headers(&headers, authenticated.hash, authenticated.verifier, op.checks_body())?;
+    let body = Body::from_network(network_body, claims, gateway.config.body_timeout.duration(), gateway.md5.clone());
     let request = Request {
-        identity: passed.identity,
+        identity: authenticated.identity,
         id: id.clone(),
         op,
         target,
@@ -207,7 +210,7 @@ async fn serve<B: Backend>(
     op::serve(gateway, request).await
 }
 
-fn check_size(headers: &HeaderMap) -> S3Result<()> {
+fn check_headers_size(headers: &HeaderMap) -> S3Result<()> {
     let size: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     if size <= HEADERS_MAX {
         return Ok(());
@@ -220,23 +223,23 @@ fn check_size(headers: &HeaderMap) -> S3Result<()> {
 ///
 /// An absolute-form target also names a host, which takes precedence over `Host` (RFC 9112 §3.2.2) but is not signed.
 /// If the gateway used that host, the holder of a presigned URL could choose the bucket. The two must therefore match.
-fn host_of<'a>(uri: &Uri, headers: &'a HeaderMap) -> S3Result<&'a [u8]> {
-    let refused = |message: &'static str| Err(S3Error::new(S3Code::InvalidRequest, message));
+fn request_host<'a>(uri: &Uri, headers: &'a HeaderMap) -> S3Result<&'a [u8]> {
+    let reject = |message: &'static str| Err(S3Error::new(S3Code::InvalidRequest, message));
     let mut hosts = headers.get_all(header::HOST).iter().map(HeaderValue::as_bytes);
     let host = hosts.next().unwrap_or_default();
     if hosts.next().is_some() {
-        return refused("the request has more than one Host header");
+        return reject("the request has more than one Host header");
     }
     match uri.authority() {
         Some(authority) if !authority.as_str().as_bytes().eq_ignore_ascii_case(host) => {
-            refused("the host in the request target does not match the Host header")
+            reject("the host in the request target does not match the Host header")
         }
         _ => Ok(host),
     }
 }
 
 /// Sets a missing `Host` header from HTTP/2's `:authority` (RFC 9113 §8.3.1), which clients sign as `host`.
-fn name_host(uri: &Uri, headers: &mut HeaderMap) -> S3Result<()> {
+fn set_host_from_authority(uri: &Uri, headers: &mut HeaderMap) -> S3Result<()> {
     if let (Some(authority), false) = (uri.authority(), headers.contains_key(header::HOST)) {
         let host = HeaderValue::from_str(authority.as_str());
         headers.insert(
@@ -248,8 +251,8 @@ fn name_host(uri: &Uri, headers: &mut HeaderMap) -> S3Result<()> {
 }
 
 /// Copies headers that a presigned URL carries as signed query parameters into `headers`. Existing headers are kept.
-fn add_hoisted(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
-    const OF_THE_SIGNATURE: [&str; 9] = [
+fn add_hoisted_headers(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
+    const SIGNATURE_PARAMETERS: [&str; 9] = [
         "x-amz-algorithm",
         "x-amz-credential",
         "x-amz-date",
@@ -263,8 +266,8 @@ fn add_hoisted(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
     ];
     for (name, value) in query.pairs() {
         let name = name.to_ascii_lowercase();
-        let header = name.starts_with(b"x-amz-") || matches!(&name[..], b"content-type" | b"content-md5");
-        if !header || OF_THE_SIGNATURE.iter().any(|known| known.as_bytes() == name) {
+        let is_header = name.starts_with(b"x-amz-") || matches!(&name[..], b"content-type" | b"content-md5");
+        if !is_header || SIGNATURE_PARAMETERS.iter().any(|parameter| parameter.as_bytes() == name) {
             continue;
         }
         let invalid = || {
@@ -283,15 +286,15 @@ fn add_hoisted(query: &Query, headers: &mut HeaderMap) -> S3Result<()> {
 
 /// Removes `aws-chunked` from every `Content-Encoding` line, because it describes the transfer and not the object.
 fn strip_aws_chunked(headers: &mut HeaderMap) {
-    let chunked = |coding: &&[u8]| coding.eq_ignore_ascii_case(b"aws-chunked");
+    let is_chunked = |coding: &&[u8]| coding.eq_ignore_ascii_case(b"aws-chunked");
     let lines = headers.get_all(header::CONTENT_ENCODING);
     let codings = || lines.iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
-    if !codings().any(|coding| chunked(&coding)) {
+    if !codings().any(|coding| is_chunked(&coding)) {
         return;
     }
-    let kept: Vec<&[u8]> = codings().filter(|coding| !coding.is_empty() && !chunked(coding)).collect();
-    match HeaderValue::from_bytes(&kept.join(&b","[..])) {
-        Ok(value) if !kept.is_empty() => {
+    let remaining: Vec<&[u8]> = codings().filter(|coding| !coding.is_empty() && !is_chunked(coding)).collect();
+    match HeaderValue::from_bytes(&remaining.join(&b","[..])) {
+        Ok(value) if !remaining.is_empty() => {
             headers.insert(header::CONTENT_ENCODING, value);
         }
         Ok(_) | Err(_) => {
@@ -301,15 +304,15 @@ fn strip_aws_chunked(headers: &mut HeaderMap) {
 }
 
 /// Logs an error and converts it to a response. A response to a HEAD request has no body.
-fn refusal(error: S3Error, resource: &str, id: &str, head: bool) -> Response {
+fn error_response(error: S3Error, resource: &str, id: &str, is_head: bool) -> Response {
     error.log(id);
     let mut response = Response::new(error.code.status());
     response.headers.insert(header::CONTENT_TYPE, XML);
     if response.status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers.insert(header::RETRY_AFTER, RETRY_AFTER);
     }
-    if !head {
-        response.body = Payload::Whole(error.document(resource, id));
+    if !is_head {
+        response.body = Payload::Full(error.document(resource, id));
     }
     response.headers.extend(error.headers.into_iter().map(|(name, value)| (Some(name), value)));
     response
@@ -317,9 +320,9 @@ fn refusal(error: S3Error, resource: &str, id: &str, head: bool) -> Response {
 
 /// Writes an audit record if a mutating request failed or any request was denied. Successful changes are in the OM's
 /// audit log, under the same request ID.
-fn record(known: &Known, uri: &Uri, id: &str, error: &S3Error) {
-    let denial = denial(error);
-    if !known.op.is_some_and(Op::changes) && denial.is_none() {
+fn audit_failure(info: &RequestInfo, uri: &Uri, id: &str, error: &S3Error) {
+    let denial = denial_code(error);
+    if !info.op.is_some_and(Op::is_mutating) && denial.is_none() {
         return;
     }
     let code = denial.or(error.cause.as_ref().map(|cause| cause.code)).unwrap_or(match error.code {
@@ -329,8 +332,8 @@ fn record(known: &Known, uri: &Uri, id: &str, error: &S3Error) {
     });
     audit(&Record {
         role: "s3g",
-        who: known.identity.as_ref().map_or("", |identity| identity.user()),
-        op: known.op.map_or("Authenticate", Op::name),
+        who: info.identity.as_ref().map_or("", |identity| identity.user()),
+        op: info.op.map_or("Authenticate", Op::name),
         resource: &uri.path(),
         outcome: Outcome::Failure(&ozone_common::Error::new(code, error.to_string())),
         request_id: id,
@@ -338,7 +341,7 @@ fn record(known: &Known, uri: &Uri, id: &str, error: &S3Error) {
 }
 
 /// Returns the audit log's error code for an authentication or authorization failure, or `None` for other errors.
-fn denial(error: &S3Error) -> Option<ErrorCode> {
+fn denial_code(error: &S3Error) -> Option<ErrorCode> {
     match error.code {
         S3Code::AccessDenied if error.cause.is_some() => Some(ErrorCode::PermissionDenied),
         S3Code::AccessDenied
@@ -356,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn aws_chunked_is_stripped() {
+    fn strips_aws_chunked_from_content_encoding() {
         for (before, after) in [
             (&["aws-chunked"][..], None),
             (&["aws-chunked,gzip"], Some("gzip")),
@@ -386,27 +389,27 @@ mod tests {
     }
 
     #[test]
-    fn parameters_become_headers_but_do_not_replace_them() {
+    fn hoisted_parameters_do_not_replace_headers() {
         let query =
             Query::parse("X-Amz-Signature=1&x-amz-meta-a=b&X-Amz-Meta-C=d&x-id=PutObject&prefix=p&content-type=t")
                 .unwrap();
         let mut headers = HeaderMap::new();
         headers.insert("x-amz-meta-c", HeaderValue::from_static("kept"));
-        add_hoisted(&query, &mut headers).unwrap();
+        add_hoisted_headers(&query, &mut headers).unwrap();
         assert_eq!(
             (headers.len(), &headers["x-amz-meta-a"], &headers["x-amz-meta-c"]),
             (3, &HeaderValue::from_static("b"), &HeaderValue::from_static("kept"))
         );
-        assert!(add_hoisted(&Query::parse("x-amz-meta-%20=b").unwrap(), &mut headers).is_err());
-        assert!(add_hoisted(&Query::parse("x-amz-meta-a=%0a").unwrap(), &mut headers).is_err());
+        assert!(add_hoisted_headers(&Query::parse("x-amz-meta-%20=b").unwrap(), &mut headers).is_err());
+        assert!(add_hoisted_headers(&Query::parse("x-amz-meta-a=%0a").unwrap(), &mut headers).is_err());
     }
 
     #[test]
-    fn headers_have_a_limit() {
+    fn limits_total_header_size() {
         let mut headers = HeaderMap::new();
         headers.insert("a", HeaderValue::from_str(&"x".repeat(HEADERS_MAX - 1)).unwrap());
-        assert!(check_size(&headers).is_ok());
+        assert!(check_headers_size(&headers).is_ok());
         headers.insert("b", HeaderValue::from_static(""));
-        assert_eq!(check_size(&headers).unwrap_err().code, S3Code::RequestHeaderSectionTooLarge);
+        assert_eq!(check_headers_size(&headers).unwrap_err().code, S3Code::RequestHeaderSectionTooLarge);
     }
 }

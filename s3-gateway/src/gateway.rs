@@ -10,15 +10,15 @@ use ring::hmac;
 use tokio::sync::Semaphore;
 
 use crate::access_log::AccessLog;
-use crate::auth::{Gate, Lookup};
+use crate::auth::{Authenticator, SecretFetcher};
 use crate::body::Drain;
 use crate::config::Config;
-use crate::encryption::Keys;
-use crate::exchange::Ids;
-use crate::http2::Requests;
+use crate::encryption::Keyring;
+use crate::exchange::RequestIds;
+use crate::http2::RequestExecutor;
 use crate::metrics::Metrics;
 use crate::op::BucketCache;
-use crate::sts::Provider;
+use crate::sts::OidcProvider;
 
 /// The gateway's shared state, excluding its listeners. `B` is the cluster backend, which tests replace with an
 /// in-memory fake.
@@ -34,17 +34,17 @@ pub(crate) struct Gateway<B = Client> {
     /// The pool that computes the MD5s of large bodies.
     pub md5: Pool,
     /// Verifies request signatures.
-    pub gate: Gate,
+    pub authenticator: Authenticator,
     /// The OpenID Connect provider for external users, if one is configured.
-    pub provider: Option<Provider>,
+    pub oidc_provider: Option<OidcProvider>,
     /// Generates request IDs.
-    pub ids: Ids,
+    pub request_ids: RequestIds,
     /// Request and connection metrics.
     pub metrics: Metrics,
     /// Limits the number of concurrent requests to `requests_max`.
-    pub places: Semaphore,
+    pub request_permits: Semaphore,
     /// Spawns and tracks the tasks of HTTP/2 requests.
-    pub http2_requests: Requests,
+    pub http2_executor: RequestExecutor,
     /// Reads and discards the bodies of requests that ended early.
     pub drain: Drain,
     /// The key that signs continuation tokens, so that invalid tokens are detected. All gateways of a cluster use the
@@ -53,7 +53,7 @@ pub(crate) struct Gateway<B = Client> {
     /// The buffer of server access logs.
     pub access_log: AccessLog,
     /// The master keys for server-side encryption.
-    pub keys: Keys,
+    pub keyring: Keyring,
     /// The cache of bucket metadata and settings.
     pub buckets: BucketCache,
 }
@@ -64,20 +64,26 @@ impl<B> Gateway<B> {
         client: B,
         env: Env,
         config: Config,
-        lookup: Lookup,
+        lookup: SecretFetcher,
         token_key: [u8; 32],
         session_key: [u8; 32],
-        keys: Keys,
+        keyring: Keyring,
     ) -> Arc<Self> {
-        let life = config.secret_cache_ttl.duration();
+        let secret_ttl = config.secret_cache_ttl.duration();
         Arc::new(Self {
-            gate: Gate::new(lookup, env.clock.clone(), config.region.clone(), life, session_key),
-            provider: config.oidc.is_set().then(|| Provider::new(config.oidc.clone(), env.clone())),
-            ids: Ids::new(&*env.rng),
+            authenticator: Authenticator::new(
+                lookup,
+                env.clock.clone(),
+                config.region.clone(),
+                secret_ttl,
+                session_key,
+            ),
+            oidc_provider: config.oidc.is_set().then(|| OidcProvider::new(config.oidc.clone(), env.clone())),
+            request_ids: RequestIds::new(&*env.rng),
             metrics: Metrics::new(),
             access_log: AccessLog::new(),
-            places: Semaphore::new(config.requests_max.min(Semaphore::MAX_PERMITS)),
-            http2_requests: Requests::default(),
+            request_permits: Semaphore::new(config.requests_max.min(Semaphore::MAX_PERMITS)),
+            http2_executor: RequestExecutor::default(),
             drain: Drain::default(),
             md5: Pool::default(),
             memory: Memory::new(
@@ -86,7 +92,7 @@ impl<B> Gateway<B> {
                 metrics::counter!("ozone_s3g_memory_waits_total"),
             ),
             token_key: hmac::Key::new(hmac::HMAC_SHA256, &token_key),
-            keys,
+            keyring,
             buckets: BucketCache::new(env.clock.clone()),
             client,
             env,

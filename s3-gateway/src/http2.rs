@@ -36,8 +36,8 @@ const UNSENT_MAX: usize = 64 << 10;
 
 /// Returns the builder for HTTP/2 connections. The library's default limits close connections that rapidly reset
 /// streams (CVE-2023-44487) or send endless headers (CVE-2024-27316).
-pub(crate) fn builder(requests: Requests) -> http2::Builder<Requests> {
-    let mut builder = http2::Builder::new(requests);
+pub(crate) fn builder(executor: RequestExecutor) -> http2::Builder<RequestExecutor> {
+    let mut builder = http2::Builder::new(executor);
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_MAX)
@@ -54,9 +54,9 @@ pub(crate) fn builder(requests: Requests) -> http2::Builder<Requests> {
 /// Runs each HTTP/2 request as a task. A task can briefly outlive its connection, until it notices that the connection
 /// has closed.
 #[derive(Clone, Default)]
-pub(crate) struct Requests(TaskTracker);
+pub(crate) struct RequestExecutor(TaskTracker);
 
-impl Requests {
+impl RequestExecutor {
     /// Waits for all request tasks to finish. Call this after all connections have closed.
     pub async fn join(&self) {
         self.0.close();
@@ -64,34 +64,34 @@ impl Requests {
     }
 }
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Requests {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestExecutor {
     fn execute(&self, request: F) {
         self.0.spawn(request);
     }
 }
 
 /// Tracks the open requests of one connection.
-pub(crate) struct Streams {
+pub(crate) struct StreamTracker {
     state: Mutex<State>,
     /// Notified when a download begins.
-    downloading: Notify,
+    download_started: Notify,
 }
 
 struct State {
-    next: u64,
+    next_number: u64,
     /// For each open request, the time since which it has been waiting for the client to read, or `None` if the gateway
     /// is still producing data.
     open: BTreeMap<u64, Option<Instant>>,
     /// The bodies of downloads, which hyper does not poll while their client stalls.
-    downloads: BTreeMap<u64, Weak<Mutex<Unsent>>>,
+    downloads: BTreeMap<u64, Weak<Mutex<UnsentBody>>>,
     /// The time at which the last request finished.
-    last_end: Instant,
+    last_finished: Instant,
 }
 
 impl State {
     /// Returns the time since which no request has been open, or `None` if one is open.
     fn idle_since(&self) -> Option<Instant> {
-        self.open.is_empty().then_some(self.last_end)
+        self.open.is_empty().then_some(self.last_finished)
     }
 
     /// Returns the earliest time since which a response has been waiting for the client to read it.
@@ -100,37 +100,38 @@ impl State {
     }
 }
 
-impl Streams {
+impl StreamTracker {
     /// Creates the tracker for a new connection.
     pub fn new() -> Arc<Self> {
-        let state = State { next: 0, open: BTreeMap::new(), downloads: BTreeMap::new(), last_end: Instant::now() };
-        Arc::new(Self { state: Mutex::new(state), downloading: Notify::new() })
+        let state =
+            State { next_number: 0, open: BTreeMap::new(), downloads: BTreeMap::new(), last_finished: Instant::now() };
+        Arc::new(Self { state: Mutex::new(state), download_started: Notify::new() })
     }
 
     /// Registers a new request.
-    pub fn open(self: &Arc<Self>) -> Stream {
+    pub fn open(self: &Arc<Self>) -> StreamGuard {
         let mut state = self.state.lock();
-        let number = state.next;
-        state.next += 1;
+        let number = state.next_number;
+        state.next_number += 1;
         state.open.insert(number, None);
-        Stream { streams: self.clone(), number }
+        StreamGuard { streams: self.clone(), number }
     }
 
     /// Waits until no request has been open for `timeout`.
-    pub async fn idle(&self, patience: Duration) {
-        self.overdue(patience, State::idle_since).await;
+    pub async fn wait_until_idle(&self, timeout: Duration) {
+        self.wait_for_timeout(timeout, State::idle_since).await;
     }
 
     /// Waits until the client has left a response unread for `timeout`.
-    pub async fn stalled(&self, patience: Duration) {
-        self.overdue(patience, State::waiting_since).await;
+    pub async fn wait_until_stalled(&self, timeout: Duration) {
+        self.wait_for_timeout(timeout, State::waiting_since).await;
     }
 
     /// Lets downloads whose client has stalled free their buffers. Never returns.
     pub async fn shrink_stalled(&self) -> Infallible {
         loop {
             if self.state.lock().downloads.is_empty() {
-                self.downloading.notified().await;
+                self.download_started.notified().await;
             }
             sleep(2 * STALL).await;
             let stalled: Vec<_> = {
@@ -148,57 +149,57 @@ impl Streams {
         }
     }
 
-    async fn overdue(&self, patience: Duration, since: impl Fn(&State) -> Option<Instant>) {
+    async fn wait_for_timeout(&self, timeout: Duration, since: impl Fn(&State) -> Option<Instant>) {
         loop {
             let now = Instant::now();
             // If the condition does not hold now, it cannot time out before `now + timeout`.
-            let due = since(&self.state.lock()).unwrap_or(now) + patience;
-            if due <= now {
+            let deadline = since(&self.state.lock()).unwrap_or(now) + timeout;
+            if deadline <= now {
                 return;
             }
-            sleep_until(due).await;
+            sleep_until(deadline).await;
         }
     }
 }
 
 /// A request's entry in its [`StreamTracker`]. It is dropped when the response has been sent or the request is
 /// cancelled.
-pub(crate) struct Stream {
-    streams: Arc<Streams>,
+pub(crate) struct StreamGuard {
+    streams: Arc<StreamTracker>,
     number: u64,
 }
 
-impl Stream {
-    fn wait_for_client(&self, since: Option<Instant>) {
+impl StreamGuard {
+    fn set_waiting_since(&self, since: Option<Instant>) {
         self.streams.state.lock().open.insert(self.number, since);
     }
 }
 
-impl Drop for Stream {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         let mut state = self.streams.state.lock();
         state.open.remove(&self.number);
         state.downloads.remove(&self.number);
-        state.last_end = Instant::now();
+        state.last_finished = Instant::now();
     }
 }
 
 /// A response body that reports the client's progress to the [`StreamTracker`]. It yields fragments that are no larger
 /// than a stream's send buffer.
-pub(crate) struct Watched {
-    unsent: Arc<Mutex<Unsent>>,
+pub(crate) struct TrackedBody {
+    unsent: Arc<Mutex<UnsentBody>>,
     is_download: bool,
-    stream: Stream,
+    stream: StreamGuard,
 }
 
-struct Unsent {
+struct UnsentBody {
     payload: Payload,
     /// The remainder of the payload's latest fragment.
     rest: Bytes,
     is_rest_copied: bool,
 }
 
-impl Unsent {
+impl UnsentBody {
     fn shrink(&mut self) {
         self.payload.still_sending();
         if !std::mem::replace(&mut self.is_rest_copied, true) {
@@ -208,28 +209,28 @@ impl Unsent {
     }
 }
 
-impl Watched {
+impl TrackedBody {
     /// Wraps the response body of the request that `stream` belongs to.
-    pub fn new(payload: Payload, stream: Stream) -> Self {
-        let is_download = matches!(payload, Payload::Pieces { .. });
-        let unsent = Arc::new(Mutex::new(Unsent { payload, rest: Bytes::new(), is_rest_copied: false }));
+    pub fn new(payload: Payload, stream: StreamGuard) -> Self {
+        let is_download = matches!(payload, Payload::Streaming { .. });
+        let unsent = Arc::new(Mutex::new(UnsentBody { payload, rest: Bytes::new(), is_rest_copied: false }));
         if is_download {
             stream.streams.state.lock().downloads.insert(stream.number, Arc::downgrade(&unsent));
-            stream.streams.downloading.notify_one();
+            stream.streams.download_started.notify_one();
         }
         Self { unsent, is_download, stream }
     }
 }
 
-impl Body for Watched {
+impl Body for TrackedBody {
     type Data = Bytes;
     type Error = Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let Unsent { payload, rest, is_rest_copied } = &mut *self.unsent.lock();
+        let UnsentBody { payload, rest, is_rest_copied } = &mut *self.unsent.lock();
         if rest.is_empty() {
             // Being polled for more means that the client has read the previous data.
-            self.stream.wait_for_client(None);
+            self.stream.set_waiting_since(None);
             match ready!(Pin::new(payload).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(bytes) => (*rest, *is_rest_copied) = (bytes, false),
@@ -238,12 +239,12 @@ impl Body for Watched {
                 end => return Poll::Ready(end),
             }
         }
-        let piece = rest.split_to(rest.len().min(UNSENT_MAX));
+        let fragment = rest.split_to(rest.len().min(UNSENT_MAX));
         // Copy the payload, because the library keeps the fragment until the client reads it, which would keep the
         // whole underlying buffer alive.
-        let piece = if self.is_download { Bytes::copy_from_slice(&piece) } else { piece };
-        self.stream.wait_for_client(Some(Instant::now()));
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        let fragment = if self.is_download { Bytes::copy_from_slice(&fragment) } else { fragment };
+        self.stream.set_waiting_since(Some(Instant::now()));
+        Poll::Ready(Some(Ok(Frame::data(fragment))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -263,37 +264,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_idle_from_the_end_of_its_last_request() {
-        let streams = Streams::new();
+    fn connection_is_idle_after_its_last_request_ends() {
+        let streams = StreamTracker::new();
         let idle_since = || streams.state.lock().idle_since();
-        let begun = idle_since().unwrap();
-        let (one, other) = (streams.open(), streams.open());
-        drop(one);
+        let created = idle_since().unwrap();
+        let (first, second) = (streams.open(), streams.open());
+        drop(first);
         assert_eq!(idle_since(), None);
-        drop(other);
-        assert!(idle_since().unwrap() > begun);
+        drop(second);
+        assert!(idle_since().unwrap() > created);
     }
 
     #[tokio::test]
-    async fn the_client_is_waited_for_while_it_has_not_taken_what_there_was() {
-        let streams = Streams::new();
+    async fn tracks_since_when_a_response_waits_for_the_client() {
+        let streams = StreamTracker::new();
         let waiting_since = || streams.state.lock().waiting_since();
         // Neither a running request nor a body that has not been polled yet is waiting for the client.
-        let working = streams.open();
-        let mut body = Watched::new(Payload::Whole(vec![7; 3 * UNSENT_MAX + 1].into()), streams.open());
+        let running = streams.open();
+        let mut body = TrackedBody::new(Payload::Full(vec![7; 3 * UNSENT_MAX + 1].into()), streams.open());
         assert_eq!((waiting_since(), body.size_hint().exact()), (None, Some(3 * UNSENT_MAX as u64 + 1)));
-        let mut before = Instant::now();
+        let mut previous = Instant::now();
         for length in [UNSENT_MAX, UNSENT_MAX, UNSENT_MAX, 1] {
             assert!(!body.is_end_stream());
             let frame = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.unwrap().unwrap();
             assert_eq!(frame.into_data().unwrap().len(), length);
             let since = waiting_since().unwrap();
-            assert!(since > before);
-            before = since;
+            assert!(since > previous);
+            previous = since;
         }
         assert!(body.is_end_stream());
         drop(body);
         assert_eq!(waiting_since(), None);
-        drop(working);
+        drop(running);
     }
 }

@@ -10,7 +10,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::USER_METADATA_MAX;
 use ozone_common::tag::{self, OBJECT_TAGS_MAX};
 
-use crate::encryption::put_encryption;
+use crate::encryption::put_encryption_headers;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::percent_decode;
 use crate::time::{iso_8601, parse_iso_8601};
@@ -74,7 +74,7 @@ pub(crate) const STORAGE_CLASSES: [&str; 11] = [
 pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
     let mut meta = om::ObjectMeta::default();
     for (name, _) in &STANDARD_HEADERS {
-        let Some(text) = joined(headers, name) else { continue };
+        let Some(text) = joined_values(headers, name) else { continue };
         if text.len() > STANDARD_HEADER_MAX {
             let message =
                 format!("{name} is {} bytes long, which exceeds the maximum of {STANDARD_HEADER_MAX}", text.len());
@@ -84,19 +84,21 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
             meta.headers.insert(name.as_str().to_owned(), text);
         }
     }
-    if let Some(class) = storage_class(headers)? {
+    if let Some(class) = parse_storage_class(headers)? {
         meta.headers.insert(STORAGE_CLASS.to_owned(), class);
     }
-    if let Some(location) = redirect(headers)? {
+    if let Some(location) = parse_redirect(headers)? {
         meta.headers.insert(REDIRECT.to_owned(), location);
     }
     meta.tags = tags(headers)?;
-    meta.lock = lock(headers)?;
+    meta.lock = parse_lock(headers)?;
     let mut size = 0;
     for name in headers.keys() {
-        let Some(short) = name.as_str().strip_prefix(USER_PREFIX).filter(|short| !short.is_empty()) else { continue };
-        let text = joined(headers, name).unwrap_or_default();
-        size += short.len() + text.len();
+        let Some(user_key) = name.as_str().strip_prefix(USER_PREFIX).filter(|user_key| !user_key.is_empty()) else {
+            continue;
+        };
+        let text = joined_values(headers, name).unwrap_or_default();
+        size += user_key.len() + text.len();
         if size > USER_METADATA_MAX {
             return Err(S3Error::new(
                 S3Code::MetadataTooLarge,
@@ -104,7 +106,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
             )
             .detail("MaxSizeAllowed", USER_METADATA_MAX.to_string()));
         }
-        meta.user.insert(short.to_owned(), text);
+        meta.user.insert(user_key.to_owned(), text);
     }
     Ok(meta)
 }
@@ -114,7 +116,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<om::ObjectMeta> {
 /// # Errors
 /// `InvalidArgument` if the header is malformed, or `InvalidTag` if a tag is invalid or duplicated.
 pub(crate) fn tags(headers: &HeaderMap) -> S3Result<HashMap<String, String>> {
-    let Some(text) = joined(headers, &HeaderName::from_static(TAGGING)) else { return Ok(HashMap::new()) };
+    let Some(text) = joined_values(headers, &HeaderName::from_static(TAGGING)) else { return Ok(HashMap::new()) };
     let invalid =
         || S3Error::invalid_argument(TAGGING, text.as_bytes(), "tags must have the form name=value&name=value");
     let decode = |part: &[u8]| {
@@ -123,9 +125,9 @@ pub(crate) fn tags(headers: &HeaderMap) -> S3Result<HashMap<String, String>> {
     };
     let mut tags = HashMap::new();
     for pair in text.as_bytes().split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
-        let at = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
-        let value = decode(pair.get(at + 1..).unwrap_or_default())?;
-        if tags.insert(decode(&pair[..at])?, value).is_some() {
+        let separator = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
+        let value = decode(pair.get(separator + 1..).unwrap_or_default())?;
+        if tags.insert(decode(&pair[..separator])?, value).is_some() {
             return Err(S3Error::new(S3Code::InvalidTag, "duplicate tag key"));
         }
     }
@@ -149,14 +151,14 @@ pub(crate) const fn lock_mode_name(mode: u32) -> &'static str {
 
 /// Replaces a request's Object Lock headers with the values from its body, so that authorization evaluates those
 /// values.
-pub(crate) fn tell_lock(headers: &mut HeaderMap, lock: &om::Lock) {
+pub(crate) fn set_lock_headers(headers: &mut HeaderMap, lock: &om::Lock) {
     let is_retained = lock.mode != 0;
-    let told = [
+    let values = [
         (LOCK_MODE, is_retained.then(|| lock_mode_name(lock.mode).to_owned())),
         (LOCK_UNTIL, is_retained.then(|| iso_8601(lock.until_ms))),
         (LEGAL_HOLD, lock.held.map(|held| if held { "ON" } else { "OFF" }.to_owned())),
     ];
-    for (name, value) in told {
+    for (name, value) in values {
         headers.remove(&name);
         if let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) {
             headers.insert(name, value);
@@ -165,11 +167,11 @@ pub(crate) fn tell_lock(headers: &mut HeaderMap, lock: &om::Lock) {
 }
 
 /// Parses the retention and legal hold headers. Returns `None` if the request sets neither.
-fn lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
-    let [mode, until, hold] = [LOCK_MODE, LOCK_UNTIL, LEGAL_HOLD].map(|name| (joined(headers, &name), name));
-    let invalid = |(text, name): &(Option<String>, HeaderName), why: &'static str| {
+fn parse_lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
+    let [mode, until, hold] = [LOCK_MODE, LOCK_UNTIL, LEGAL_HOLD].map(|name| (joined_values(headers, &name), name));
+    let invalid = |(text, name): &(Option<String>, HeaderName), reason: &'static str| {
         let text = text.as_deref().unwrap_or_default().as_bytes();
-        Err(S3Error::invalid_argument(name.as_str(), text, why))
+        Err(S3Error::invalid_argument(name.as_str(), text, reason))
     };
     let (mode, until_ms) = match (mode.0.as_deref().map(lock_mode), until.0.as_deref().map(parse_iso_8601)) {
         (None, None) => (0, 0),
@@ -193,8 +195,8 @@ fn lock(headers: &HeaderMap) -> S3Result<Option<om::Lock>> {
 }
 
 /// Parses the storage class header. Returns `None` for the default class.
-fn storage_class(headers: &HeaderMap) -> S3Result<Option<String>> {
-    match joined(headers, &HeaderName::from_static(STORAGE_CLASS)) {
+fn parse_storage_class(headers: &HeaderMap) -> S3Result<Option<String>> {
+    match joined_values(headers, &HeaderName::from_static(STORAGE_CLASS)) {
         None => Ok(None),
         Some(class) if class == STANDARD => Ok(None),
         Some(class) if STORAGE_CLASSES.contains(&class.as_str()) => Ok(Some(class)),
@@ -206,8 +208,8 @@ fn storage_class(headers: &HeaderMap) -> S3Result<Option<String>> {
 }
 
 /// Parses the website redirect header, which contains a path on the same site or a URL.
-fn redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
-    let location = joined(headers, &HeaderName::from_static(REDIRECT));
+fn parse_redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
+    let location = joined_values(headers, &HeaderName::from_static(REDIRECT));
     let Some(location) = location.filter(|text| !text.is_empty()) else { return Ok(None) };
     if location.len() > REDIRECT_MAX
         || !["/", "http://", "https://"].into_iter().any(|start| location.starts_with(start))
@@ -220,7 +222,7 @@ fn redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
 }
 
 /// Joins all values of a header with commas. A value that is not UTF-8 is decoded as Latin-1, HTTP's legacy encoding.
-fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
+fn joined_values(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     let mut text: Option<String> = None;
     for value in headers.get_all(name) {
         let bytes = value.as_bytes();
@@ -230,7 +232,7 @@ fn joined(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
         };
         text = Some(match text {
             None => value,
-            Some(before) => format!("{before},{value}"),
+            Some(previous) => format!("{previous},{value}"),
         });
     }
     text
@@ -253,7 +255,7 @@ pub(crate) fn to_headers<'q>(
             })?;
             out.insert(name, value);
         } else if let Some(text) = meta.and_then(|meta| meta.headers.get(name.as_str())) {
-            insert(out, name, text);
+            insert_if_valid(out, name, text);
         } else if name == header::CONTENT_TYPE {
             out.insert(name, HeaderValue::from_static(DEFAULT_CONTENT_TYPE));
         }
@@ -261,19 +263,19 @@ pub(crate) fn to_headers<'q>(
     let Some(meta) = meta else { return Ok(()) };
     for name in [STORAGE_CLASS, REDIRECT] {
         if let Some(text) = meta.headers.get(name) {
-            insert(out, HeaderName::from_static(name), text);
+            insert_if_valid(out, HeaderName::from_static(name), text);
         }
     }
     if let Some(lock) = &meta.lock {
         if lock.mode != 0 {
             out.insert(LOCK_MODE, HeaderValue::from_static(lock_mode_name(lock.mode)));
-            insert(out, LOCK_UNTIL, &iso_8601(lock.until_ms));
+            insert_if_valid(out, LOCK_UNTIL, &iso_8601(lock.until_ms));
         }
         if let Some(held) = lock.held {
             out.insert(LEGAL_HOLD, HeaderValue::from_static(if held { "ON" } else { "OFF" }));
         }
     }
-    put_encryption(out, meta.encryption.as_ref());
+    put_encryption_headers(out, meta.encryption.as_ref());
     if !meta.tags.is_empty() {
         out.insert(TAGGING_COUNT, HeaderValue::from(meta.tags.len()));
     }
@@ -283,8 +285,8 @@ pub(crate) fn to_headers<'q>(
         // A key that was not written through S3 can have metadata names that are invalid in a header. They are skipped.
         // S3 reports their number (GetObject, "x-amz-missing-meta").
         match HeaderName::from_bytes(format!("{USER_PREFIX}{name}").as_bytes()) {
-            Ok(name) if text.is_ascii() => insert(out, name, text),
-            Ok(name) => insert(out, name, &rfc2047(text)),
+            Ok(name) if text.is_ascii() => insert_if_valid(out, name, text),
+            Ok(name) => insert_if_valid(out, name, &encode_rfc2047(text)),
             Err(_) => {}
         }
     }
@@ -293,19 +295,19 @@ pub(crate) fn to_headers<'q>(
 
 /// Inserts a header, unless `text` is not a valid header value. Text that arrived in a header is always valid, but the
 /// OM can store other text too.
-fn insert(out: &mut HeaderMap, name: HeaderName, text: &str) {
+fn insert_if_valid(out: &mut HeaderMap, name: HeaderName, text: &str) {
     if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
         out.insert(name, value);
     }
 }
 
 /// Encodes non-ASCII text as an RFC 2047 encoded word, as S3 does.
-fn rfc2047(text: &str) -> String {
+fn encode_rfc2047(text: &str) -> String {
     format!("=?UTF-8?B?{}?=", BASE64.encode(text))
 }
 
 /// Returns an object's storage class, as shown in listings.
-pub(crate) fn class_of(meta: Option<&om::ObjectMeta>) -> &str {
+pub(crate) fn storage_class_of(meta: Option<&om::ObjectMeta>) -> &str {
     meta.and_then(|meta| meta.headers.get(STORAGE_CLASS)).map_or(STANDARD, String::as_str)
 }
 
@@ -333,50 +335,50 @@ mod tests {
         out
     }
 
-    fn check(list: &[(&str, &[u8])], expected: &[(&str, &str)]) {
+    fn assert_round_trip(list: &[(&str, &[u8])], expected: &[(&str, &str)]) {
         let expected: Vec<_> = expected.iter().map(|(name, text)| (name.to_string(), text.to_string())).collect();
         assert_eq!(round_trip(list), expected, "{list:?}");
     }
 
     #[test]
-    fn headers_read_back() {
+    fn headers_round_trip() {
         let default = ("content-type", DEFAULT_CONTENT_TYPE);
-        check(&[], &[default]);
-        check(
+        assert_round_trip(&[], &[default]);
+        assert_round_trip(
             &[("content-type", b"text/plain"), ("cache-control", b"no-cache"), ("expires", b"never")],
             &[("cache-control", "no-cache"), ("content-type", "text/plain"), ("expires", "never")],
         );
-        check(&[("x-amz-storage-class", b"STANDARD")], &[default]);
-        check(&[("x-amz-storage-class", b"GLACIER")], &[default, ("x-amz-storage-class", "GLACIER")]);
-        check(&[("x-amz-meta-b", b" x "), ("x-amz-meta-b", b"y")], &[default, ("x-amz-meta-b", "x,y")]);
-        check(&[("x-amz-meta-", b"x")], &[default]);
-        check(&[("x-amz-meta-u", "é".as_bytes())], &[default, ("x-amz-meta-u", "=?UTF-8?B?w6k=?=")]);
-        check(&[("x-amz-meta-l", b"\xe9")], &[default, ("x-amz-meta-l", "=?UTF-8?B?w6k=?=")]);
+        assert_round_trip(&[("x-amz-storage-class", b"STANDARD")], &[default]);
+        assert_round_trip(&[("x-amz-storage-class", b"GLACIER")], &[default, ("x-amz-storage-class", "GLACIER")]);
+        assert_round_trip(&[("x-amz-meta-b", b" x "), ("x-amz-meta-b", b"y")], &[default, ("x-amz-meta-b", "x,y")]);
+        assert_round_trip(&[("x-amz-meta-", b"x")], &[default]);
+        assert_round_trip(&[("x-amz-meta-u", "é".as_bytes())], &[default, ("x-amz-meta-u", "=?UTF-8?B?w6k=?=")]);
+        assert_round_trip(&[("x-amz-meta-l", b"\xe9")], &[default, ("x-amz-meta-l", "=?UTF-8?B?w6k=?=")]);
     }
 
     #[test]
-    fn limits() {
-        let of = |name: &str, value: &str| from_headers(&headers(&[(name, value.as_bytes())])).map_err(|e| e.code);
-        assert!(of("x-amz-meta-k", &"v".repeat(USER_METADATA_MAX - 1)).is_ok());
-        assert_eq!(of("x-amz-meta-k", &"v".repeat(USER_METADATA_MAX)).unwrap_err(), S3Code::MetadataTooLarge);
-        assert_eq!(of("cache-control", &"v".repeat(STANDARD_HEADER_MAX + 1)).unwrap_err(), S3Code::InvalidArgument);
-        assert_eq!(of("x-amz-storage-class", "TAPE").unwrap_err(), S3Code::InvalidStorageClass);
-        assert!(of(REDIRECT, &"/".repeat(REDIRECT_MAX)).is_ok());
+    fn rejects_oversized_and_invalid_metadata() {
+        let parse = |name: &str, value: &str| from_headers(&headers(&[(name, value.as_bytes())])).map_err(|e| e.code);
+        assert!(parse("x-amz-meta-k", &"v".repeat(USER_METADATA_MAX - 1)).is_ok());
+        assert_eq!(parse("x-amz-meta-k", &"v".repeat(USER_METADATA_MAX)).unwrap_err(), S3Code::MetadataTooLarge);
+        assert_eq!(parse("cache-control", &"v".repeat(STANDARD_HEADER_MAX + 1)).unwrap_err(), S3Code::InvalidArgument);
+        assert_eq!(parse("x-amz-storage-class", "TAPE").unwrap_err(), S3Code::InvalidStorageClass);
+        assert!(parse(REDIRECT, &"/".repeat(REDIRECT_MAX)).is_ok());
         for location in ["/".repeat(REDIRECT_MAX + 1).as_str(), "page", "javascript:x"] {
-            assert_eq!(of(REDIRECT, location).unwrap_err(), S3Code::InvalidRedirectLocation);
+            assert_eq!(parse(REDIRECT, location).unwrap_err(), S3Code::InvalidRedirectLocation);
         }
     }
 
     #[test]
-    fn overrides_win_and_must_be_headers() {
+    fn applies_and_validates_response_overrides() {
         let meta = from_headers(&headers(&[("content-type", b"text/plain")])).unwrap();
         let mut out = HeaderMap::new();
-        let pick = |name: &str| match name {
+        let overrides = |name: &str| match name {
             "response-content-type" => Some(&b"foo/bar"[..]),
             "response-expires" => Some(&b"123"[..]),
             _ => None,
         };
-        to_headers(Some(&meta), pick, &mut out).unwrap();
+        to_headers(Some(&meta), overrides, &mut out).unwrap();
         assert_eq!(out["content-type"], "foo/bar");
         assert_eq!(out["expires"], "123");
         let bad = |name: &str| (name == "response-content-type").then_some(&b"a\r\nb: c"[..]);

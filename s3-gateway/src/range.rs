@@ -24,13 +24,13 @@ impl ByteRange {
         }
         let (first, last) = spec.trim().split_once('-')?;
         if first.is_empty() {
-            return Some(Self::Last(number(last)?));
+            return Some(Self::Last(parse_offset(last)?));
         }
-        let first = number(first)?;
+        let first = parse_offset(first)?;
         if last.is_empty() {
             return Some(Self::From(first, None));
         }
-        let last = number(last)?;
+        let last = parse_offset(last)?;
         (first <= last).then_some(Self::From(first, Some(last)))
     }
 
@@ -51,13 +51,13 @@ impl ByteRange {
 /// Parses an `x-amz-copy-source-range` header. Both ends must be present and in order.
 pub(crate) fn parse_copy_range(header: &str) -> Option<Range<u64>> {
     let (first, last) = header.strip_prefix("bytes=")?.split_once('-')?;
-    let (first, last) = (number(first)?, number(last)?);
+    let (first, last) = (parse_offset(first)?, parse_offset(last)?);
     (first <= last && last < u64::MAX).then(|| first..last + 1)
 }
 
 /// Parses a number that consists only of digits, unlike `u64::from_str`, which also accepts a sign. A number that
 /// overflows becomes `u64::MAX`, which is beyond the end of every object.
-fn number(text: &str) -> Option<u64> {
+fn parse_offset(text: &str) -> Option<u64> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_of_an_object_of_ten_bytes() {
+    fn parses_and_resolves_ranges() {
         for (header, expected) in [
             ("bytes=0-0", Some(Ok(0..1))),
             ("bytes=0-9", Some(Ok(0..10))),
@@ -103,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_object_has_no_range() {
+    fn no_range_is_satisfiable_for_an_empty_object() {
         for header in ["bytes=0-", "bytes=0-0", "bytes=-1", "bytes=-0"] {
             assert_eq!(ByteRange::parse(header).unwrap().resolve(0), Err(NotSatisfiable), "{header}");
         }
     }
 
     #[test]
-    fn copied_ranges_name_both_ends() {
+    fn copy_range_requires_both_ends() {
         assert_eq!(parse_copy_range("bytes=0-21"), Some(0..22));
         assert_eq!(parse_copy_range("bytes=3-3"), Some(3..4));
         for bad in [

@@ -19,10 +19,10 @@ use crate::error::{S3Error, S3Result};
 
 const XML: HeaderValue = HeaderValue::from_static("application/xml");
 /// How long to wait for a slow operation before the response status is sent.
-const PATIENCE: Duration = Duration::from_secs(2);
+const KEEP_ALIVE_DELAY: Duration = Duration::from_secs(2);
 /// How often whitespace is sent after that, so that the client does not time out. The AWS SDK for C++, which pyarrow
 /// uses, times out after 3 seconds.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An operation's response. The server adds the request ID, date and length headers.
 pub(crate) struct Response {
@@ -54,7 +54,7 @@ impl Response {
     pub fn xml(document: Bytes) -> Self {
         let mut response = Self::ok();
         response.headers.insert(header::CONTENT_TYPE, XML);
-        response.body = Payload::Whole(document);
+        response.body = Payload::Full(document);
         response
     }
 
@@ -83,13 +83,13 @@ impl Response {
 
     /// Sets an in-memory body.
     pub fn bytes(mut self, bytes: Bytes) -> Self {
-        self.body = Payload::Whole(bytes);
+        self.body = Payload::Full(bytes);
         self
     }
 
     /// Sets a streaming body that consists of `first` followed by `rest`. `flow` limits the read-ahead of `rest`.
-    pub fn stream(mut self, first: Bytes, rest: Box<dyn Pieces>, flow: Flow) -> Self {
-        self.body = Payload::Pieces { first, rest, flow: Box::new(flow) };
+    pub fn stream(mut self, first: Bytes, rest: Box<dyn ByteStream>, flow: Flow) -> Self {
+        self.body = Payload::Streaming { first, rest, flow: Box::new(flow) };
         self
     }
 
@@ -101,21 +101,21 @@ impl Response {
     ///
     /// # Errors
     /// The error of `work`, if it fails before the status is sent.
-    pub async fn eventually(id: Arc<str>, mut work: BoxFuture<'static, S3Result<Self>>) -> S3Result<Self> {
-        if let Ok(outcome) = tokio::time::timeout(PATIENCE, &mut work).await {
+    pub async fn with_keep_alive(id: Arc<str>, mut work: BoxFuture<'static, S3Result<Self>>) -> S3Result<Self> {
+        if let Ok(outcome) = tokio::time::timeout(KEEP_ALIVE_DELAY, &mut work).await {
             return outcome;
         }
-        let mut ticks = interval(SIGN_OF_LIFE);
+        let mut ticks = interval(KEEP_ALIVE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut response = Self::ok();
         response.headers.insert(header::CONTENT_TYPE, XML);
-        response.body = Payload::Later { id, work, ticks: Box::new(ticks), declared: false };
+        response.body = Payload::Deferred { id, work, ticks: Box::new(ticks), is_declaration_sent: false };
         Ok(response)
     }
 }
 
 /// A stream of bytes of known length, such as the data of an object.
-pub(crate) trait Pieces: Send {
+pub(crate) trait ByteStream: Send {
     /// Polls for the next fragment, which is never empty. Returns `None` at the end of the stream.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>>;
     /// Returns the number of bytes that remain.
@@ -129,18 +129,23 @@ pub(crate) enum Payload {
     /// No body.
     Empty,
     /// A body that is completely in memory.
-    Whole(Bytes),
+    Full(Bytes),
     /// A body that is sent while it is being read.
-    Pieces { first: Bytes, rest: Box<dyn Pieces>, flow: Box<Flow> },
+    Streaming { first: Bytes, rest: Box<dyn ByteStream>, flow: Box<Flow> },
     /// The result of an operation that is still running. See [`Response::with_keep_alive`].
-    Later { id: Arc<str>, work: BoxFuture<'static, S3Result<Response>>, ticks: Box<Interval>, declared: bool },
+    Deferred {
+        id: Arc<str>,
+        work: BoxFuture<'static, S3Result<Response>>,
+        ticks: Box<Interval>,
+        is_declaration_sent: bool,
+    },
 }
 
 impl Payload {
     /// Records that the client has not read the previous bytes yet. Used by connections that do not poll a stalled
     /// body.
     pub fn still_sending(&mut self) {
-        if let Self::Pieces { rest, flow, .. } = self {
+        if let Self::Streaming { rest, flow, .. } = self {
             flow.still_sending();
             rest.set_window(flow.window());
         }
@@ -161,12 +166,12 @@ impl http_body::Body for Payload {
         let frame = |bytes| Poll::Ready(Some(Ok(Frame::data(bytes))));
         match this {
             Self::Empty => Poll::Ready(None),
-            Self::Whole(bytes) => {
+            Self::Full(bytes) => {
                 let bytes = std::mem::take(bytes);
                 *this = Self::Empty;
                 if bytes.is_empty() { Poll::Ready(None) } else { frame(bytes) }
             }
-            Self::Pieces { first, rest, flow } => {
+            Self::Streaming { first, rest, flow } => {
                 let writable = flow.poll_send(cx);
                 rest.set_window(flow.window());
                 ready!(writable);
@@ -179,15 +184,15 @@ impl http_body::Body for Payload {
                 flow.sent(bytes.len());
                 frame(bytes)
             }
-            Self::Later { id, work, ticks, declared } => {
-                if !*declared {
-                    *declared = true;
+            Self::Deferred { id, work, ticks, is_declaration_sent } => {
+                if !*is_declaration_sent {
+                    *is_declaration_sent = true;
                     return frame(Bytes::from_static(crate::xml::DECLARATION.as_bytes()));
                 }
                 if let Poll::Ready(outcome) = work.poll_unpin(cx) {
-                    let last = last_words(outcome, id);
+                    let document = final_document(outcome, id);
                     *this = Self::Empty;
-                    return frame(last);
+                    return frame(document);
                 }
                 match ticks.poll_tick(cx) {
                     Poll::Ready(_) => frame(Bytes::from_static(b" ")),
@@ -204,17 +209,17 @@ impl http_body::Body for Payload {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
-            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Pieces { first, rest, .. } => SizeHint::with_exact(first.len() as u64 + rest.remaining()),
-            Self::Later { .. } => SizeHint::default(),
+            Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Streaming { first, rest, .. } => SizeHint::with_exact(first.len() as u64 + rest.remaining()),
+            Self::Deferred { .. } => SizeHint::default(),
         }
     }
 }
 
 /// Returns the result or error document of a deferred response, without the XML declaration that was already sent.
-fn last_words(outcome: S3Result<Response>, id: &str) -> Bytes {
+fn final_document(outcome: S3Result<Response>, id: &str) -> Bytes {
     let document = match outcome {
-        Ok(Response { body: Payload::Whole(document), .. }) => document,
+        Ok(Response { body: Payload::Full(document), .. }) => document,
         Ok(_) => Bytes::new(),
         Err(error) => {
             error.log(id);

@@ -15,20 +15,20 @@ use ozone_rpc::startup::wait_for_shutdown;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::auth::Lookup;
+use crate::auth::SecretFetcher;
 use crate::config::Config;
 use crate::connection;
-use crate::encryption::{Keys, find_kms};
+use crate::encryption::{Keyring, find_kms};
 use crate::gateway::Gateway;
 use crate::tls::Certificate;
 
 /// Label with which the key for continuation tokens is derived from the cluster secret.
-const TOKEN_PURPOSE: &[u8] = b"ozone s3 listing token v1";
+const TOKEN_KEY_LABEL: &[u8] = b"ozone s3 listing token v1";
 /// Label with which the key for STS sessions is derived from the cluster secret.
-const SESSION_PURPOSE: &[u8] = b"ozone s3 session v1";
+const SESSION_KEY_LABEL: &[u8] = b"ozone s3 session v1";
 /// Label with which the SSE-S3 master key is derived from the cluster secret. Never change it: existing encrypted
 /// objects would become unreadable.
-const MASTER_KEY_PURPOSE: &[u8] = b"ozone s3 master key v1";
+const MASTER_KEY_LABEL: &[u8] = b"ozone s3 master key v1";
 
 /// A running gateway.
 pub struct Handle {
@@ -63,7 +63,7 @@ impl Handle {
     /// Never fails. The signature matches that of the other roles.
     pub async fn join(self) -> Result<(), Error> {
         wait_for_shutdown(&self.shutdown, &self.tasks).await;
-        self.gateway.http2_requests.join().await;
+        self.gateway.http2_executor.join().await;
         self.gateway.drain.join().await;
         self.gateway.client.shutdown().await;
         Ok(())
@@ -87,7 +87,7 @@ pub async fn start(
         _ => None,
     };
     let secure = config.security_enabled;
-    let bind = async |address: &str, wanted: bool| match wanted {
+    let bind = async |address: &str, is_enabled: bool| match is_enabled {
         true => listener::bind(address, secure).await.map(Some),
         false => Ok(None),
     };
@@ -97,22 +97,22 @@ pub async fn start(
     let address = plain.as_ref().map(listener::local_address).transpose()?;
     let tls_address = tls.as_ref().map(listener::local_address).transpose()?;
     let http_address = listener::local_address(&http)?;
-    let (token_key, session_key) = (secret.derive(TOKEN_PURPOSE), secret.derive(SESSION_PURPOSE));
-    let keys = Keys::new(secret.derive(MASTER_KEY_PURPOSE), find_kms(&config.kms, &env)?, env.rng.clone());
+    let (token_key, session_key) = (secret.derive(TOKEN_KEY_LABEL), secret.derive(SESSION_KEY_LABEL));
+    let keyring = Keyring::new(secret.derive(MASTER_KEY_LABEL), find_kms(&config.kms, &env)?, env.rng.clone());
     let client = ozone_client::Config {
         tuning: config.client.clone(),
         ..ozone_client::Config::new(config.om_addresses.clone(), Identity::Gateway(secret))
     };
     let client = Client::connect(client, env.clone())?;
-    let lookup = lookup(client.clone(), config.request_timeout.duration());
-    let gateway = Gateway::new(client, env, config, lookup, token_key, session_key, keys);
+    let fetch_secret = secret_fetcher(client.clone(), config.request_timeout.duration());
+    let gateway = Gateway::new(client, env, config, fetch_secret, token_key, session_key, keyring);
 
     let tasks = TaskTracker::new();
     if let Some(plain) = plain {
         tasks.spawn(connection::accept(plain, None, gateway.clone(), shutdown.clone()));
     }
     if let (Some(tls), Some(certificate)) = (tls, certificate) {
-        tasks.spawn(certificate.clone().keep_fresh(shutdown.clone()));
+        tasks.spawn(certificate.clone().reload_periodically(shutdown.clone()));
         tasks.spawn(connection::accept(tls, Some(certificate), gateway.clone(), shutdown.clone()));
     }
     tasks.spawn(gateway.clone().deliver_logs(shutdown.clone()));
@@ -122,12 +122,12 @@ pub async fn start(
 }
 
 /// Returns a function that fetches an access key's secret from the OM.
-fn lookup(client: Client, timeout: Duration) -> Lookup {
-    Box::new(move |ask| {
+fn secret_fetcher(client: Client, timeout: Duration) -> SecretFetcher {
+    Box::new(move |request| {
         let client = client.clone();
         async move {
             let ctx = CallContext::new("gate", None, timeout);
-            client.lookup_secret(&ctx, ask).await
+            client.lookup_secret(&ctx, request).await
         }
         .boxed()
     })

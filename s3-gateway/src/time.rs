@@ -16,9 +16,9 @@ const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Au
 /// Formats an HTTP date (RFC 9110), such as `Sun, 06 Nov 1994 08:49:37 GMT`. Milliseconds are truncated.
 pub(crate) fn http_date(ms: u64) -> String {
     let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(ms);
-    let name = DAYS[(ms / 86_400_000 % 7) as usize];
+    let weekday = DAYS[(ms / 86_400_000 % 7) as usize];
     let month = MONTHS[usize::from(month - 1)];
-    format!("{name}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
+    format!("{weekday}, {day:02} {month} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
 }
 
 /// Formats a timestamp for XML documents, such as `1994-11-06T08:49:37.000Z`.
@@ -31,10 +31,10 @@ pub(crate) fn parse_amz_date(text: &[u8]) -> Option<u64> {
     if text.len() != 16 || text[8] != b'T' || text[15] != b'Z' {
         return None;
     }
-    let field = |range: std::ops::Range<usize>| number(&text[range]).and_then(|number| u8::try_from(number).ok());
+    let field = |range: std::ops::Range<usize>| parse_digits(&text[range]).and_then(|number| u8::try_from(number).ok());
     let (month, day) = (field(4..6)?, field(6..8)?);
     let (hour, minute, second) = (field(9..11)?, field(11..13)?, field(13..15)?);
-    Utc { year: number(&text[0..4])?, month, day, hour, minute, second, millisecond: 0 }.to_ms()
+    Utc { year: parse_digits(&text[0..4])?, month, day, hour, minute, second, millisecond: 0 }.to_ms()
 }
 
 /// Parses a timestamp from an XML document, such as `2013-05-24T00:00:00.000Z`. The fraction is optional, and a date
@@ -43,17 +43,17 @@ pub(crate) fn parse_iso_8601(text: &str) -> Option<u64> {
     let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00Z"));
     let time = time.strip_suffix('Z').or_else(|| time.strip_suffix("+00:00"))?;
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
-    let fields = |text: &str, by: char| -> Option<[u64; 3]> {
-        let fields: Option<Vec<u64>> = text.split(by).map(|field| number(field.as_bytes())).collect();
+    let fields = |text: &str, separator: char| -> Option<[u64; 3]> {
+        let fields: Option<Vec<u64>> = text.split(separator).map(|field| parse_digits(field.as_bytes())).collect();
         fields?.try_into().ok()
     };
     let ([year, month, day], [hour, minute, second]) = (fields(date, '-')?, fields(time, ':')?);
     // Clients send microseconds, which are truncated to milliseconds.
     let is_number = !fraction.is_empty() && fraction.bytes().all(|digit| digit.is_ascii_digit());
-    let millisecond = number(format!("{fraction:0<3}").get(..3).filter(|_| is_number)?.as_bytes())? as u16;
-    let small = |field: u64| u8::try_from(field).ok();
-    let (month, day, hour) = (small(month)?, small(day)?, small(hour)?);
-    Utc { year, month, day, hour, minute: small(minute)?, second: small(second)?, millisecond }.to_ms()
+    let millisecond = parse_digits(format!("{fraction:0<3}").get(..3).filter(|_| is_number)?.as_bytes())? as u16;
+    let to_u8 = |field: u64| u8::try_from(field).ok();
+    let (month, day, hour) = (to_u8(month)?, to_u8(day)?, to_u8(hour)?);
+    Utc { year, month, day, hour, minute: to_u8(minute)?, second: to_u8(second)?, millisecond }.to_ms()
 }
 
 /// Parses an HTTP date in the preferred format or either obsolete format (RFC 9110 §5.6.7). Returns `None` if it is
@@ -67,20 +67,20 @@ pub(crate) fn parse_http_date(text: &[u8]) -> Option<u64> {
         [_, month, day, time, year] => (day, month, year, time),
         _ => return None,
     };
-    let small = |field: &str| number(field.as_bytes()).and_then(|number| u8::try_from(number).ok());
-    let mut clock = time.split(':').map(|field| small(field).filter(|_| field.len() == 2));
-    let (hour, minute, second) = (clock.next()??, clock.next()??, clock.next()??);
+    let parse_u8 = |field: &str| parse_digits(field.as_bytes()).and_then(|number| u8::try_from(number).ok());
+    let mut time_fields = time.split(':').map(|field| parse_u8(field).filter(|_| field.len() == 2));
+    let (hour, minute, second) = (time_fields.next()??, time_fields.next()??, time_fields.next()??);
     let month = 1 + MONTHS.iter().position(|name| name.eq_ignore_ascii_case(month))? as u8;
-    let year = match (year.len(), number(year.as_bytes())?) {
+    let year = match (year.len(), parse_digits(year.as_bytes())?) {
         (4, year) => year,
         (2, year) => year + if year < 70 { 2000 } else { 1900 },
         _ => return None,
     };
-    let moment = Utc { year, month, day: small(day)?, hour, minute, second, millisecond: 0 };
-    moment.to_ms().filter(|_| clock.next().is_none())
+    let timestamp = Utc { year, month, day: parse_u8(day)?, hour, minute, second, millisecond: 0 };
+    timestamp.to_ms().filter(|_| time_fields.next().is_none())
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
+fn parse_digits(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() || digits.len() > 4 {
         return None;
     }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_points() {
+    fn formats_and_parses_known_timestamps() {
         assert_eq!(http_date(784_111_777_000), "Sun, 06 Nov 1994 08:49:37 GMT");
         assert_eq!(iso_8601(784_111_777_123), "1994-11-06T08:49:37.123Z");
         assert_eq!(http_date(0), "Thu, 01 Jan 1970 00:00:00 GMT");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_of_documents() {
+    fn parses_iso_8601_dates() {
         for (text, ms) in [
             ("1994-11-06T08:49:37.123Z", Some(784_111_777_123)),
             ("1994-11-06T08:49:37.1239999Z", Some(784_111_777_123)),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_date_is_refused() {
+    fn rejects_malformed_dates() {
         for text in [
             "",
             "20130524T000000",
@@ -158,7 +158,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn dates_read_back(ms in 0u64..253_402_300_800_000) {
+        fn dates_round_trip(ms in 0u64..253_402_300_800_000) {
             let second = ms / 1000 * 1000;
             prop_assert_eq!(parse_http_date(http_date(ms).as_bytes()), Some(second));
             let basic: String = iso_8601(second).replace(['-', ':'], "").replace(".000", "");
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn arbitrary_dates_are_read_or_refused() {
+    fn fuzz_date_parsers() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/dates");
         ozone_fuzz::fuzz(corpus, &[b"GMT", b"Feb", b"29", b":", b"-"], |bytes| {
             let (basic, http) = (parse_amz_date(bytes), parse_http_date(bytes));

@@ -22,19 +22,19 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const HTTP_2: &[u8] = b"h2";
 const HTTP_1: &[u8] = b"http/1.1";
 /// How often the files are checked for changes.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between log messages about a failed reload, in milliseconds.
-const COMPLAINT_INTERVAL_MS: u64 = 60_000;
+const ERROR_LOG_INTERVAL_MS: u64 = 60_000;
 
 /// A certificate chain and private key that can be reloaded from disk.
 pub(crate) struct Certificate {
     disk: Arc<dyn Disk>,
-    chain: PathBuf,
-    key: PathBuf,
-    used: Mutex<Used>,
+    chain_path: PathBuf,
+    key_path: PathBuf,
+    current: Mutex<LoadedCertificate>,
 }
 
-struct Used {
+struct LoadedCertificate {
     /// The contents of the certificate file and the key file.
     pair: [Vec<u8>; 2],
     config: Arc<ServerConfig>,
@@ -45,47 +45,47 @@ impl Certificate {
     ///
     /// # Errors
     /// `InvalidArgument`, with a message that names the file and the problem.
-    pub fn load(disk: Arc<dyn Disk>, chain: &Path, key: &Path) -> Result<Self, Error> {
-        let pair = read(&*disk, chain, key)?;
-        let used = Mutex::new(Used { config: configure(&pair, chain, key)?, pair });
-        Ok(Self { disk, chain: chain.to_owned(), key: key.to_owned(), used })
+    pub fn load(disk: Arc<dyn Disk>, chain_path: &Path, key_path: &Path) -> Result<Self, Error> {
+        let pair = read_files(&*disk, chain_path, key_path)?;
+        let current = Mutex::new(LoadedCertificate { config: build_server_config(&pair, chain_path, key_path)?, pair });
+        Ok(Self { disk, chain_path: chain_path.to_owned(), key_path: key_path.to_owned(), current })
     }
 
     /// Returns a TLS acceptor that uses the current certificate.
     pub fn acceptor(&self) -> TlsAcceptor {
-        self.used.lock().config.clone().into()
+        self.current.lock().config.clone().into()
     }
 
     /// Reloads the files and returns whether they have changed.
     ///
     /// # Errors
     /// The same as [`Certificate::load`]. On error, the current certificate stays in use.
-    pub fn refresh(&self) -> Result<bool, Error> {
-        let pair = read(&*self.disk, &self.chain, &self.key)?;
-        if self.used.lock().pair == pair {
+    pub fn reload(&self) -> Result<bool, Error> {
+        let pair = read_files(&*self.disk, &self.chain_path, &self.key_path)?;
+        if self.current.lock().pair == pair {
             return Ok(false);
         }
-        let config = configure(&pair, &self.chain, &self.key)?;
-        *self.used.lock() = Used { pair, config };
+        let config = build_server_config(&pair, &self.chain_path, &self.key_path)?;
+        *self.current.lock() = LoadedCertificate { pair, config };
         Ok(true)
     }
 
     /// Reloads the files periodically until `shutdown` is cancelled.
-    pub async fn keep_fresh(self: Arc<Self>, shutdown: CancellationToken) {
-        let complaints = RateLimit::every_ms(COMPLAINT_INTERVAL_MS);
+    pub async fn reload_periodically(self: Arc<Self>, shutdown: CancellationToken) {
+        let log_limit = RateLimit::every_ms(ERROR_LOG_INTERVAL_MS);
         let broken = metrics::gauge!("ozone_s3g_certificate_broken");
-        while shutdown.run_until_cancelled(tokio::time::sleep(LOOK_INTERVAL)).await.is_some() {
+        while shutdown.run_until_cancelled(tokio::time::sleep(RELOAD_INTERVAL)).await.is_some() {
             let this = self.clone();
-            let refreshed = tokio::task::spawn_blocking(move || this.refresh()).await;
-            let refreshed = refreshed.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())));
-            broken.set(if refreshed.is_err() { 1.0 } else { 0.0 });
-            match refreshed {
+            let reloaded = tokio::task::spawn_blocking(move || this.reload()).await;
+            let reloaded = reloaded.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())));
+            broken.set(if reloaded.is_err() { 1.0 } else { 0.0 });
+            match reloaded {
                 Ok(false) => {}
                 Ok(true) => {
-                    tracing::info!(certificate = %self.chain.display(), "reloaded the TLS certificate")
+                    tracing::info!(certificate = %self.chain_path.display(), "reloaded the TLS certificate")
                 }
                 Err(error) => {
-                    if complaints.pass().is_some() {
+                    if log_limit.pass().is_some() {
                         tracing::error!(%error, "failed to reload the TLS certificate; still using the previous one");
                     }
                 }
@@ -99,33 +99,37 @@ impl Certificate {
     deprecated,
     reason = "ring has no post-quantum key exchange yet, but the alternative would add a second crypto library, in C"
 )]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn read(disk: &dyn Disk, chain: &Path, key: &Path) -> Result<[Vec<u8>; 2], Error> {
+fn read_files(disk: &dyn Disk, chain: &Path, key: &Path) -> Result<[Vec<u8>; 2], Error> {
     let read = |name: &str, path: &Path| {
         disk.read(path).map_err(|error| Error::invalid(format!("{name} `{}`: {error}", path.display())))
     };
     Ok([read("s3.tls_certificate", chain)?, read("s3.tls_key", key)?])
 }
 
-fn configure([chain, key]: &[Vec<u8>; 2], chain_path: &Path, key_path: &Path) -> Result<Arc<ServerConfig>, Error> {
-    let wrong = |name: &str, path: &Path, why: &dyn std::fmt::Display| {
-        Error::invalid(format!("{name} `{}`: {why}", path.display()))
+fn build_server_config(
+    [chain, key]: &[Vec<u8>; 2],
+    chain_path: &Path,
+    key_path: &Path,
+) -> Result<Arc<ServerConfig>, Error> {
+    let invalid = |name: &str, path: &Path, reason: &dyn std::fmt::Display| {
+        Error::invalid(format!("{name} `{}`: {reason}", path.display()))
     };
-    let of_chain = |why: &dyn std::fmt::Display| wrong("s3.tls_certificate", chain_path, why);
+    let invalid_chain = |reason: &dyn std::fmt::Display| invalid("s3.tls_certificate", chain_path, reason);
     let chain: Vec<_> =
-        CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>().map_err(|error| of_chain(&error))?;
+        CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>().map_err(|error| invalid_chain(&error))?;
     if chain.is_empty() {
-        return Err(of_chain(&"the file contains no PEM certificate"));
+        return Err(invalid_chain(&"the file contains no PEM certificate"));
     }
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| wrong("s3.tls_key", key_path, &error))?;
-    let config = ServerConfig::builder_with_provider(provider())
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid("s3.tls_key", key_path, &error))?;
+    let config = ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));
-    let mut config =
-        config.map_err(|error| of_chain(&format_args!("cannot be used with key `{}`: {error}", key_path.display())))?;
+    let mut config = config
+        .map_err(|error| invalid_chain(&format_args!("cannot be used with key `{}`: {error}", key_path.display())))?;
     config.alpn_protocols = vec![HTTP_2.to_vec(), HTTP_1.to_vec()];
     // Session tickets let any number of returning clients resume without a new signature.
     config.ticketer = ring::Ticketer::new()
@@ -143,38 +147,38 @@ pub(crate) mod tests {
     pub(crate) const FILES: [&str; 2] = ["/tls/chain.pem", "/tls/key.pem"];
 
     /// Generates a self-signed certificate for `localhost` and its key, both in PEM format.
-    pub(crate) fn pair() -> [String; 2] {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned(), "*.localhost".to_owned()]).unwrap();
-        [made.cert.pem(), made.signing_key.serialize_pem()]
+    pub(crate) fn generate_pair() -> [String; 2] {
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned(), "*.localhost".to_owned()]).unwrap();
+        [generated.cert.pem(), generated.signing_key.serialize_pem()]
     }
 
     #[test]
-    fn only_a_pair_that_fits_replaces_the_one_in_use() {
+    fn reloads_only_a_matching_certificate_and_key() {
         let disk = Arc::new(MemDisk::default());
         disk.create_dir_all(Path::new("/tls")).unwrap();
         let write = |file: usize, text: &str| disk.write_atomic(Path::new(FILES[file]), text.as_bytes()).unwrap();
         let load = || Certificate::load(disk.clone(), Path::new(FILES[0]), Path::new(FILES[1]));
         assert!(load().err().unwrap().message.contains("s3.tls_certificate `/tls/chain.pem`"));
-        let ([chain, key], [new_chain, new_key]) = (pair(), pair());
+        let ([chain, key], [new_chain, new_key]) = (generate_pair(), generate_pair());
         write(0, &chain);
         assert!(load().err().unwrap().message.contains("s3.tls_key `/tls/key.pem`"));
         write(1, &key);
         let certificate = load().unwrap();
-        let in_use = || Arc::as_ptr(&certificate.used.lock().config);
+        let in_use = || Arc::as_ptr(&certificate.current.lock().config);
         let first = in_use();
-        assert!(!certificate.refresh().unwrap());
+        assert!(!certificate.reload().unwrap());
 
         for broken in ["", "no PEM", &new_chain, &key, &chain[..chain.len() / 2]] {
             write(0, broken);
-            assert!(certificate.refresh().is_err(), "{broken}");
+            assert!(certificate.reload().is_err(), "{broken}");
             assert!(load().is_err(), "{broken}");
             assert_eq!(in_use(), first);
         }
         write(0, &new_chain);
         write(1, &new_key);
-        assert!(certificate.refresh().unwrap());
+        assert!(certificate.reload().unwrap());
         assert_ne!(in_use(), first);
         disk.remove_file(Path::new(FILES[1])).unwrap();
-        assert!(certificate.refresh().is_err());
+        assert!(certificate.reload().is_err());
     }
 }

@@ -15,13 +15,13 @@ use ozone_kvstore::{Batch, TableOptions};
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
-use crate::scm::storage;
+use crate::scm::storage_error;
 use crate::server::{member_config, open_member, store_options};
-use crate::tables::container::{CONTAINERS, Container, key_in_index};
+use crate::tables::container::{CONTAINERS, Container, index_key};
 use crate::tables::sequence::Sequence;
 
 /// Number of rows per SST file, which is about 100 MB.
-const FILE_ROWS: u64 = 1 << 20;
+const ROWS_PER_FILE: u64 = 1 << 20;
 
 /// Loads containers with ids from 1 to `count` into the SCM that `config` describes, and creates its data directory if
 /// necessary. The containers must be settled, which means that they have no row in the index of active containers.
@@ -29,7 +29,7 @@ const FILE_ROWS: u64 = 1 << 20;
 /// # Errors
 /// Fails if the SCM is running, has other members or already has containers, or on a disk error. The SCM's state is
 /// then unchanged.
-pub async fn fill(
+pub async fn load_containers(
     config: &Config,
     secret: &ClusterSecret,
     env: &Env,
@@ -46,30 +46,35 @@ pub async fn fill(
     drop(member);
     let found = identity::load(env, &config.data, "SCM", secret.cluster)?;
     let identity = found.ok_or_else(|| Error::internal("the SCM's data directory has no identity file"))?;
-    let group = member_config(config, config.rpc_bind.clone()).group(secret.cluster, &identity);
-    bulk::load(&group, env, &store_options(config), |store, _, folder| load(store, folder, count, container))
+    let group = member_config(config, config.rpc_bind.clone()).group_config(secret.cluster, &identity);
+    bulk::load(&group, env, &store_options(config), |store, _, directory| ingest(store, directory, count, container))
 }
 
-fn load(store: &RocksStore, folder: &Path, count: u64, make: impl Fn(ContainerId) -> Container) -> Result<Loaded> {
-    if Sequence::Container.last(store).map_err(storage)? != 0 {
+fn ingest(
+    store: &RocksStore,
+    directory: &Path,
+    count: u64,
+    make_container: impl Fn(ContainerId) -> Container,
+) -> Result<Loaded> {
+    if Sequence::Container.last(store).map_err(storage_error)? != 0 {
         return Err(Error::invalid("cannot bulk-load containers into an SCM that already has containers"));
     }
     let (mut digest, mut files) = (0_u64, Vec::new());
     let ids = (1..=count).filter_map(ContainerId::new);
     let mut rows = ids.map(|id| {
-        let container = make(id);
-        debug_assert!(key_in_index(&container).is_none(), "bulk-loaded containers must not need a row in the index");
+        let container = make_container(id);
+        debug_assert!(index_key(&container).is_none(), "bulk-loaded containers must not need a row in the index");
         let row = container.encode();
         digest = digest.rotate_left(7) ^ u64::from(crc32c(&row));
         (id.get().to_be_bytes(), row)
     });
-    for file in 0..count.div_ceil(FILE_ROWS) {
-        files.push(folder.join(format!("load-{file:06}")));
+    for file in 0..count.div_ceil(ROWS_PER_FILE) {
+        files.push(directory.join(format!("load-{file:06}")));
         let writer = SortedWriter::new(&files[file as usize], TableOptions::Rows);
-        writer.write(rows.by_ref().take(FILE_ROWS as usize)).map_err(storage)?;
+        writer.write(rows.by_ref().take(ROWS_PER_FILE as usize)).map_err(storage_error)?;
     }
     drop(rows);
-    store.take_over(CONTAINERS, &files).map_err(storage)?;
+    store.ingest(CONTAINERS, &files).map_err(storage_error)?;
     let mut rows = Batch::new();
     Sequence::Container.set(&mut rows, count);
     Ok(Loaded { commands: count, digest, rows })

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::{Error, Result};
-use ozone_consensus::network::{Beginning, check_address};
+use ozone_consensus::network::{StartMode, check_address};
 use serde::{Deserialize, Serialize};
 
 /// Valid range of the balancer's threshold, as a fraction of disk capacity.
@@ -27,7 +27,7 @@ pub struct Config {
     pub http_bind: String,
     /// Whether an SCM with an empty data directory creates a new group or joins an existing one.
     #[serde(skip)] // set by a command-line flag
-    pub beginning: Beginning,
+    pub beginning: StartMode,
     /// Whether all connections are authenticated. If false, the SCM listens only on loopback addresses.
     #[serde(skip)] // set from `security.enabled`, which all roles share
     pub security_enabled: bool,
@@ -91,7 +91,7 @@ impl Default for Config {
             members: Vec::new(),
             rpc_bind: "127.0.0.1:9860".into(),
             http_bind: "127.0.0.1:9876".into(),
-            beginning: Beginning::default(),
+            beginning: StartMode::default(),
             security_enabled: false,
             cache: ByteSize::mib(32),
             disk_reserve: ByteSize::mib(32),
@@ -125,7 +125,8 @@ impl Config {
     /// `InvalidArgument` with a one-line message that names the invalid setting.
     pub fn validate(&self) -> Result<()> {
         check_address("scm.rpc_bind", &self.rpc_bind, &self.members)?;
-        let check = |holds: bool, text: &str| if holds { Ok(()) } else { Err(Error::invalid(format!("scm: {text}"))) };
+        let check =
+            |is_valid: bool, text: &str| if is_valid { Ok(()) } else { Err(Error::invalid(format!("scm: {text}"))) };
         check(self.heartbeat.as_millis() > 0, "heartbeat must be greater than 0")?;
         check(
             self.stale_after.as_millis() >= 3 * self.heartbeat.as_millis(),
@@ -157,9 +158,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_each_rule_refuses() {
+    fn accepts_defaults_and_rejects_invalid_settings() {
         Config::default().validate().unwrap();
-        let broken: [fn(&mut Config); 10] = [
+        let invalid_changes: [fn(&mut Config); 10] = [
             |c| c.heartbeat = TimeSpan::millis(0),
             |c| c.stale_after = TimeSpan::millis(2_999),
             |c| c.dead_after = c.stale_after,
@@ -171,7 +172,7 @@ mod tests {
             |c| (c.topology_table, c.topology_script) = (Some("a".into()), Some("b".into())),
             |c| c.cache = ByteSize::kib(1),
         ];
-        for change in broken {
+        for change in invalid_changes {
             let mut config = Config::default();
             change(&mut config);
             assert!(config.validate().unwrap_err().message.starts_with("scm: "));

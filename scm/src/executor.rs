@@ -21,7 +21,7 @@ impl Executor for ScmExecutor {
 
     /// Allows every command except an allocation to use the disk reserve. On a full disk, datanodes can therefore still
     /// register, containers can close, and blocks can be deleted.
-    fn frees(command: &Command) -> bool {
+    fn frees_space(command: &Command) -> bool {
         !matches!(command, Command::AllocateBlocks(_))
     }
 

@@ -12,7 +12,7 @@ use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::peer::PeerRole;
-use ozone_consensus::network::Beginning;
+use ozone_consensus::network::StartMode;
 use ozone_proto::scm::v1::{self as wire, NodeReport, ReplicaState, node_command, scm_request, scm_response};
 use ozone_rpc::session::Identity;
 use parking_lot::Mutex;
@@ -26,21 +26,21 @@ use crate::scm::Scm;
 use crate::server;
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::{deleted_block, node};
-use crate::test_support::{Caller, DEADLINE, config, empty_report, open, registration, secret, until};
+use crate::test_support::{Caller, DEADLINE, config, empty_report, open, registration, secret, wait_until};
 
 /// An SCM on its own runtime, so that a test can stop it as abruptly as a killed process.
 struct Member {
     runtime: Option<Runtime>,
     scm: Weak<Scm>,
     address: SocketAddr,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Member {
-    async fn start(folder: &Path, bind: &str, members: Vec<String>, beginning: Beginning) -> Self {
+    async fn start(directory: &Path, bind: &str, members: Vec<String>, beginning: StartMode) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let config = Config {
-            data: folder.to_path_buf(),
+            data: directory.to_path_buf(),
             rpc_bind: bind.to_owned(),
             members,
             beginning,
@@ -65,21 +65,21 @@ impl Member {
             }
         });
         let (address, scm) = started.await.unwrap();
-        Self { runtime: Some(runtime), scm, address, folder: folder.to_path_buf() }
+        Self { runtime: Some(runtime), scm, address, directory: directory.to_path_buf() }
     }
 
     fn scm(&self) -> Arc<Scm> {
         self.scm.upgrade().expect("the member is running")
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.scm.upgrade().is_some_and(|scm| scm.log.status().leader)
     }
 
     /// Stops the member abruptly, without a clean shutdown.
     async fn kill(&mut self) {
         self.runtime.take().unwrap().shutdown_background();
-        until("the member has stopped", || async { self.scm.strong_count() == 0 }).await;
+        wait_until("the member has stopped", || async { self.scm.strong_count() == 0 }).await;
     }
 
     fn containers(&self) -> Vec<Container> {
@@ -89,12 +89,12 @@ impl Member {
     }
 
     /// Returns whether this member has the record of, and an open stream from, the given incarnation of datanode `n`.
-    fn knows(&self, n: u8, incarnation: u8) -> bool {
+    fn is_connected_to(&self, n: u8, incarnation: u8) -> bool {
         let (scm, id) = (self.scm(), DatanodeId::from_bytes([n; 16]));
         let recorded =
             node::get(&*scm.log.store(), id).unwrap().is_some_and(|node| node.incarnation == [incarnation; 16]);
-        let seen = scm.seen.lock();
-        recorded && seen.nodes.get(id).is_some_and(|node| node.stream != 0 && node.incarnation == [incarnation; 16])
+        let observed = scm.observed.lock();
+        recorded && observed.nodes.get(id).is_some_and(|node| node.stream != 0 && node.incarnation == [incarnation; 16])
     }
 }
 
@@ -109,22 +109,22 @@ impl Drop for Member {
 struct Group {
     members: Vec<Member>,
     addresses: Vec<String>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Group {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut members: Vec<Member> = Vec::new();
         for name in ["a", "b", "c"] {
-            let known = members.iter().map(|member| member.address.to_string()).collect();
-            let beginning = if members.is_empty() { Beginning::Alone } else { Beginning::Join };
-            members.push(Member::start(&folder.path().join(name), "127.0.0.1:0", known, beginning).await);
+            let peers = members.iter().map(|member| member.address.to_string()).collect();
+            let beginning = if members.is_empty() { StartMode::FoundIfAlone } else { StartMode::Join };
+            members.push(Member::start(&directory.path().join(name), "127.0.0.1:0", peers, beginning).await);
             let all_vote = || async { members.iter().all(|member| member.scm().log.status().voter) };
-            until("all members are voters", all_vote).await;
+            wait_until("all members are voters", all_vote).await;
         }
         let addresses = members.iter().map(|member| member.address.to_string()).collect();
-        Self { members, addresses, _folder: folder }
+        Self { members, addresses, _directory: directory }
     }
 
     fn om(&self) -> Caller {
@@ -137,43 +137,46 @@ impl Group {
 
     async fn datanodes(&self) -> Vec<Datanode> {
         let nodes = (1..=3).map(|n| self.datanode(n, 1)).collect();
-        let all = || async { self.members.iter().all(|member| (1..=3).all(|n| member.knows(n, 1))) };
-        until("every datanode is connected to every member", all).await;
+        let all_connected =
+            || async { self.members.iter().all(|member| (1..=3).all(|n| member.is_connected_to(n, 1))) };
+        wait_until("every datanode is connected to every member", all_connected).await;
         nodes
     }
 
     /// Kills the leader and returns its index.
     async fn kill_leader(&mut self) -> usize {
-        let leader = self.members.iter().position(Member::leads).expect("the group has a leader");
+        let leader = self.members.iter().position(Member::is_leader).expect("the group has a leader");
         self.members[leader].kill().await;
         leader
     }
 
-    async fn restart(&mut self, at: usize) {
-        let others = self.addresses.iter().enumerate().filter(|(other, _)| *other != at);
+    async fn restart(&mut self, index: usize) {
+        let others = self.addresses.iter().enumerate().filter(|(other, _)| *other != index);
         let others = others.map(|(_, address)| address.clone()).collect();
-        let (folder, address) = (self.members[at].folder.clone(), self.addresses[at].clone());
-        self.members[at] = Member::start(&folder, &address, others, Beginning::Alone).await;
+        let (directory, address) = (self.members[index].directory.clone(), self.addresses[index].clone());
+        self.members[index] = Member::start(&directory, &address, others, StartMode::FoundIfAlone).await;
     }
 
-    fn living(&self) -> impl Iterator<Item = &Member> {
+    fn running_members(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.runtime.is_some())
     }
 
     /// Waits until all running members have the same container records, and every container is OPEN or CLOSED.
-    async fn until_settled(&self) {
-        let settled = || async {
-            let mut all = self.living().map(Member::containers);
+    async fn wait_until_converged(&self) {
+        let converged = || async {
+            let mut all = self.running_members().map(Member::containers);
             let first = all.next().unwrap();
             all.all(|other| other == first)
-                && first.iter().all(|one| matches!(one.state, ContainerState::Open | ContainerState::Closed))
+                && first
+                    .iter()
+                    .all(|container| matches!(container.state, ContainerState::Open | ContainerState::Closed))
         };
-        until("containers converge", settled).await;
+        wait_until("containers converge", converged).await;
     }
 }
 
 #[derive(Default)]
-struct Held {
+struct DatanodeState {
     replicas: BTreeMap<u64, ReplicaState>,
     /// Term and transaction id of each delete command received.
     deletes: Vec<(u64, u64)>,
@@ -181,63 +184,69 @@ struct Held {
 
 /// A fake datanode that executes the SCM's commands. It keeps a stream to each member and reopens streams that end.
 struct Datanode {
-    held: Arc<Mutex<Held>>,
+    state: Arc<Mutex<DatanodeState>>,
     /// Whether the datanode acknowledges delete commands.
-    deletes: Arc<AtomicBool>,
+    acks_deletes: Arc<AtomicBool>,
     _streams: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Datanode {
     fn start(n: u8, incarnation: u8, replicas: BTreeMap<u64, ReplicaState>, members: Vec<SocketAddr>) -> Self {
-        let held = Arc::new(Mutex::new(Held { replicas, ..Held::default() }));
-        let deletes = Arc::new(AtomicBool::new(true));
+        let state = Arc::new(Mutex::new(DatanodeState { replicas, ..DatanodeState::default() }));
+        let acks_deletes = Arc::new(AtomicBool::new(true));
         let stream = |address| {
-            let (held, deletes) = (held.clone(), deletes.clone());
+            let (state, acks_deletes) = (state.clone(), acks_deletes.clone());
             AbortOnDropHandle::new(tokio::spawn(async move {
                 loop {
-                    Self::stream(address, n, incarnation, &held, &deletes).await;
+                    Self::run_stream(address, n, incarnation, &state, &acks_deletes).await;
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             }))
         };
         let streams = members.into_iter().map(stream).collect();
-        Self { held, deletes, _streams: streams }
+        Self { state, acks_deletes, _streams: streams }
     }
 
-    async fn stream(address: SocketAddr, n: u8, incarnation: u8, held: &Mutex<Held>, deletes: &AtomicBool) {
-        let Ok((up, mut down)) = open(address, registration(n, incarnation, &secret())).await else { return };
+    async fn run_stream(
+        address: SocketAddr,
+        n: u8,
+        incarnation: u8,
+        shared: &Mutex<DatanodeState>,
+        acks_deletes: &AtomicBool,
+    ) {
+        let Ok((reports, mut commands)) = open(address, registration(n, incarnation, &secret())).await else { return };
         let mut done = BTreeSet::new();
-        let mut beat = tokio::time::interval(Duration::from_millis(20));
+        let mut heartbeat = tokio::time::interval(Duration::from_millis(20));
         loop {
             tokio::select! {
-                command = down.message() => {
+                command = commands.message() => {
                     let Ok(Some(command)) = command else { return };
                     match command.command {
                         Some(node_command::Command::Close(close)) => {
-                            held.lock().replicas.insert(close.container, ReplicaState::Closed);
+                            shared.lock().replicas.insert(close.container, ReplicaState::Closed);
                         }
                         Some(node_command::Command::DeleteBlocks(delete)) => {
-                            held.lock().deletes.push((command.term, delete.transaction));
+                            shared.lock().deletes.push((command.term, delete.transaction));
                             done.insert(delete.transaction);
                         }
                         Some(node_command::Command::Refused(refused)) => panic!("{}", refused.reason),
                         _ => {}
                     }
                 }
-                _ = beat.tick() => {
-                    let done = if deletes.load(Ordering::SeqCst) { std::mem::take(&mut done) } else { BTreeSet::new() };
+                _ = heartbeat.tick() => {
+                    let done = if acks_deletes.load(Ordering::SeqCst) { std::mem::take(&mut done) } else { BTreeSet::new() };
                     let report = |(container, state): (&u64, &ReplicaState)| {
                         let (container, state) = (*container, *state as i32);
                         wire::ContainerReplicaReport { container, state, epoch: 1, used: 1, blocks: 1, ..Default::default() }
                     };
-                    let containers = held.lock().replicas.iter().map(report).collect();
+                    let containers = shared.lock().replicas.iter().map(report).collect();
                     let report = NodeReport {
                         full: true,
                         containers,
                         delete_transactions_done: done.into_iter().collect(),
                         ..empty_report()
                     };
-                    if up.send(report).await.is_err() {
+                    if reports.send(report).await.is_err() {
                         return;
                     }
                 }
@@ -246,16 +255,16 @@ impl Datanode {
     }
 
     fn write(&self, container: u64) {
-        self.held.lock().replicas.entry(container).or_insert(ReplicaState::Open);
+        self.state.lock().replicas.entry(container).or_insert(ReplicaState::Open);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
+async fn allocation_survives_failover_without_duplicate_block_ids() {
     let mut group = Group::start().await;
     let nodes = group.datanodes().await;
     let om = group.om();
-    until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
+    wait_until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
     let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..4)
         .map(|_| {
@@ -263,11 +272,11 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
             tokio::spawn(async move {
                 let (mut blocks, mut longest) = (Vec::new(), Duration::ZERO);
                 while !stop.load(Ordering::SeqCst) {
-                    let began = Instant::now();
+                    let started = Instant::now();
                     for range in om.allocate(3).await.expect("a failover only delays the OM's call") {
                         blocks.extend((0..range.count).map(|n| (range.container, range.first_local + n)));
                     }
-                    longest = longest.max(began.elapsed());
+                    longest = longest.max(started.elapsed());
                 }
                 (blocks, longest)
             })
@@ -275,21 +284,22 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
         .collect();
     for _ in 0..2 {
         let killed = group.kill_leader().await;
-        until("a new leader is elected", || async { group.living().any(Member::leads) }).await;
-        let last = |group: &Group| {
-            group.living().find(|member| member.leads()).map(|member| member.scm().log.status().applied)
+        wait_until("a new leader is elected", || async { group.running_members().any(Member::is_leader) }).await;
+        let leader_applied = |group: &Group| {
+            group.running_members().find(|member| member.is_leader()).map(|member| member.scm().log.status().applied)
         };
-        let then = last(&group);
-        until("allocations continue", || async { last(&group) > then.map(|applied| applied + 10) }).await;
+        let before = leader_applied(&group);
+        wait_until("allocations continue", || async { leader_applied(&group) > before.map(|applied| applied + 10) })
+            .await;
         group.restart(killed).await;
-        until("the datanodes reconnect to the restarted member", || async {
-            (1..=3).all(|n| group.members[killed].knows(n, 1))
+        wait_until("the datanodes reconnect to the restarted member", || async {
+            (1..=3).all(|n| group.members[killed].is_connected_to(n, 1))
         })
         .await;
         // Until it has caught up, a member cannot rule out that it started on older state, and delays its vote.
-        let committed = last(&group);
+        let committed = leader_applied(&group);
         let applied = || Some(group.members[killed].scm().log.status().applied);
-        until("the restarted member has caught up", || async { applied() > committed }).await;
+        wait_until("the restarted member has caught up", || async { applied() > committed }).await;
     }
     stop.store(true, Ordering::SeqCst);
     let (mut seen, mut longest) = (BTreeSet::new(), Duration::ZERO);
@@ -307,24 +317,27 @@ async fn blocks_are_handed_out_on_when_leaders_die_and_none_twice() {
         containers.iter().for_each(|container| node.write(*container));
     }
     om.report_failed(*containers.first().unwrap(), 1, &[3]).await.unwrap();
-    group.until_settled().await;
+    group.wait_until_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_finishes_what_the_last_one_began() {
+async fn new_leader_finishes_pending_deletes_and_keeps_admin_settings() {
     let mut group = Group::start().await;
     let mut nodes = group.datanodes().await;
     let om = group.om();
-    until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
+    wait_until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
     let container = om.allocate(8).await.unwrap()[0].container;
     for node in &nodes {
         node.write(container);
-        node.deletes.store(false, Ordering::SeqCst);
+        node.acks_deletes.store(false, Ordering::SeqCst);
     }
     om.delete(1, container, 1, 2).await.unwrap();
-    let asked = |node: &Datanode| node.held.lock().deletes.last().copied();
-    until("every datanode has received the delete", || async { nodes.iter().all(|node| asked(node).is_some()) }).await;
-    let (old, _) = asked(&nodes[0]).unwrap();
+    let last_delete = |node: &Datanode| node.state.lock().deletes.last().copied();
+    wait_until("every datanode has received the delete", || async {
+        nodes.iter().all(|node| last_delete(node).is_some())
+    })
+    .await;
+    let (old_term, _) = last_delete(&nodes[0]).unwrap();
 
     let admin = Caller::connect(group.addresses.clone(), Identity::User("root".into()));
     admin.set_balancer(true, Some(0.25)).await.unwrap();
@@ -332,20 +345,21 @@ async fn a_new_leader_finishes_what_the_last_one_began() {
 
     // A datanode restarts while the group has no leader, so its replica no longer accepts writes.
     let killed = group.kill_leader().await;
-    let replicas = nodes[2].held.lock().replicas.clone();
+    let replicas = nodes[2].state.lock().replicas.clone();
     drop(nodes.pop());
     let members = group.members.iter().map(|member| member.address).collect();
     nodes.push(Datanode::start(3, 2, replicas, members));
-    until("both remaining members have registered the datanode", || async {
-        group.living().all(|member| member.knows(3, 2))
+    wait_until("both remaining members have registered the datanode", || async {
+        group.running_members().all(|member| member.is_connected_to(3, 2))
     })
     .await;
-    nodes.iter().for_each(|node| node.deletes.store(true, Ordering::SeqCst));
-    let left = |member: &Member| deleted_block::scan(&*member.scm().log.store(), 0).unwrap().count();
-    until("the deletes are done", || async { group.living().all(|member| left(member) == 0) }).await;
+    nodes.iter().for_each(|node| node.acks_deletes.store(true, Ordering::SeqCst));
+    let pending_deletes = |member: &Member| deleted_block::scan(&*member.scm().log.store(), 0).unwrap().count();
+    wait_until("the deletes are done", || async { group.running_members().all(|member| pending_deletes(member) == 0) })
+        .await;
     for node in &nodes {
         assert!(
-            asked(node).is_some_and(|(term, transaction)| term > old && transaction == 1),
+            last_delete(node).is_some_and(|(term, transaction)| term > old_term && transaction == 1),
             "the new leader resent the delete"
         );
     }
@@ -353,29 +367,32 @@ async fn a_new_leader_finishes_what_the_last_one_began() {
     assert_eq!(admin.balancer(wire::ContainerBalancerStatus::default()).await.threshold, 0.25);
     let id = ContainerId::new(container).unwrap();
     let state = |member: &Member| container::get(&*member.scm().log.store(), id).unwrap().unwrap().state;
-    until("the restarted datanode's container closes", || async {
-        group.living().all(|m| state(m) == ContainerState::Closed)
+    wait_until("the restarted datanode's container closes", || async {
+        group.running_members().all(|m| state(m) == ContainerState::Closed)
     })
     .await;
 
     group.restart(killed).await;
-    until("the restarted member has registered the datanode", || async { group.members[killed].knows(3, 2) }).await;
-    group.until_settled().await;
+    wait_until("the restarted member has registered the datanode", || async {
+        group.members[killed].is_connected_to(3, 2)
+    })
+    .await;
+    group.wait_until_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_see_what_the_leader_sees_and_send_callers_to_it() {
+async fn followers_track_datanodes_and_redirect_calls_to_leader() {
     let group = Group::start().await;
     let _nodes = group.datanodes().await;
     for member in &group.members {
         let scm = member.scm();
-        until("safe mode ends on the member", || async { !scm.seen.lock().safe_mode.is_on() }).await;
-        until("the member's leadership state matches its Raft role", || async {
-            scm.leadership.now().is_some() == member.leads()
+        wait_until("safe mode ends on the member", || async { !scm.observed.lock().safe_mode.is_on() }).await;
+        wait_until("the member's leadership state matches its Raft role", || async {
+            scm.leadership.current().is_some() == member.is_leader()
         })
         .await;
     }
-    let follower = group.members.iter().position(|member| !member.leads()).unwrap();
+    let follower = group.members.iter().position(|member| !member.is_leader()).unwrap();
     let caller = Caller::connect(vec![group.addresses[follower].clone()], Identity::User("eve".into()));
     let status = scm_request::Op::Status(wire::Status {});
     match caller.call(status.clone()).await.unwrap() {

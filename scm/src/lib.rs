@@ -17,7 +17,7 @@ pub mod config;
 pub mod core;
 mod execute;
 pub mod executor;
-mod leading;
+mod leadership;
 mod log;
 mod metrics;
 pub mod observe;

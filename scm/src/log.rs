@@ -29,7 +29,7 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     /// Returns the applied state. Call this again for each unit of work instead of keeping the result.
     fn store(&self) -> Arc<dyn Store>;
     /// Reports that the state is corrupt. This member then stops if the rest of the group can continue without it.
-    fn report_damage(&self, found: &str);
+    fn report_corruption(&self, reason: &str);
     /// Returns this member's status. The fields are not read atomically.
     fn status(&self) -> GroupState;
     /// Returns a receiver that is notified whenever this member's term or leadership changes.
@@ -52,12 +52,12 @@ pub trait ReplicatedLog: Send + Sync + 'static {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Leader {
     /// This member is the leader. It may not have applied all entries of earlier terms yet; commands wait until it has.
-    Here {
+    Local {
         /// The Raft term.
         term: u64,
     },
     /// Another member is the leader, or there is no leader.
-    Elsewhere {
+    Remote {
         /// The leader's address, if it is known.
         address: Option<String>,
     },
@@ -68,10 +68,10 @@ impl Leader {
     ///
     /// # Errors
     /// `NotLeader`, with the leader's address if it is known, so that the caller can retry there.
-    pub fn require_here(self) -> Result<()> {
+    pub fn require_local(self) -> Result<()> {
         match self {
-            Self::Here { .. } => Ok(()),
-            Self::Elsewhere { address } => {
+            Self::Local { .. } => Ok(()),
+            Self::Remote { address } => {
                 let mut error = Error::new(ErrorCode::NotLeader, "this SCM is not the leader of its group");
                 error.leader = address;
                 Err(error)
@@ -90,8 +90,8 @@ impl ReplicatedLog for Group<ScmExecutor> {
     fn store(&self) -> Arc<dyn Store> {
         Group::store(self)
     }
-    fn report_damage(&self, found: &str) {
-        Group::report_damage(self, found);
+    fn report_corruption(&self, reason: &str) {
+        Group::report_corruption(self, reason);
     }
     fn status(&self) -> GroupState {
         self.state()
@@ -111,11 +111,11 @@ impl ReplicatedLog for Group<ScmExecutor> {
     fn leader(&self) -> BoxFuture<'_, Result<Leader>> {
         Box::pin(async {
             let group = self.members().await?;
-            Ok(match group.leads {
-                true => Leader::Here { term: group.term },
+            Ok(match group.is_leader {
+                true => Leader::Local { term: group.term },
                 false => {
                     let leader = group.members.into_iter().find(|member| member.leader);
-                    Leader::Elsewhere { address: leader.and_then(|leader| leader.address) }
+                    Leader::Remote { address: leader.and_then(|leader| leader.address) }
                 }
             })
         })
@@ -126,9 +126,9 @@ impl ReplicatedLog for Group<ScmExecutor> {
 #[derive(Default)]
 pub struct Wakeups {
     /// Containers that the closer has to check.
-    containers: Mutex<BTreeSet<ContainerId>>,
+    for_closer: Mutex<BTreeSet<ContainerId>>,
     /// Containers that the replicator has to check.
-    copies: Mutex<BTreeSet<ContainerId>>,
+    for_replicator: Mutex<BTreeSet<ContainerId>>,
     /// Notified when the closer has containers to check. The replicator needs no notification, because it polls.
     pub containers_changed: Notify,
     /// Notified when deletes are queued, are acknowledged, or can be sent.
@@ -137,29 +137,29 @@ pub struct Wakeups {
 
 impl Wakeups {
     /// Wakes the loop that a hint from the core concerns.
-    pub fn hint(&self, hint: Hint) {
-        match hint {
-            Hint::Containers(ids) => self.look_at(ids),
+    pub fn apply_hint(&self, apply_hint: Hint) {
+        match apply_hint {
+            Hint::Containers(ids) => self.mark_changed(ids),
             Hint::Deletes => self.deletes_changed.notify_one(),
         }
     }
 
     /// Queues containers whose record or replicas changed, for both the closer and the replicator.
-    pub fn look_at(&self, ids: Vec<ContainerId>) {
-        self.copies.lock().extend(&ids);
-        self.settle(ids);
+    pub fn mark_changed(&self, ids: Vec<ContainerId>) {
+        self.for_replicator.lock().extend(&ids);
+        self.wake_closer(ids);
     }
 
     /// Queues containers that lost a replica with its datanode, for the replicator only. When a datanode is lost, the
     /// closer checks every container that is not CLOSED anyway.
     pub fn replicas_lost(&self, ids: &[ContainerId]) {
-        self.copies.lock().extend(ids);
+        self.for_replicator.lock().extend(ids);
     }
 
     /// Queues containers for the closer only. Used if the closer missed a change, or this member was not the leader
     /// then.
-    pub fn settle(&self, ids: Vec<ContainerId>) {
-        let mut containers = self.containers.lock();
+    pub fn wake_closer(&self, ids: Vec<ContainerId>) {
+        let mut containers = self.for_closer.lock();
         let before = containers.len();
         containers.extend(ids);
         if containers.len() != before {
@@ -168,13 +168,13 @@ impl Wakeups {
     }
 
     /// Removes and returns the containers that the closer has to check.
-    pub fn take_containers(&self) -> BTreeSet<ContainerId> {
-        std::mem::take(&mut *self.containers.lock())
+    pub fn take_for_closer(&self) -> BTreeSet<ContainerId> {
+        std::mem::take(&mut *self.for_closer.lock())
     }
 
     /// Removes and returns the containers that the replicator has to check.
-    pub fn take_copies(&self) -> BTreeSet<ContainerId> {
-        std::mem::take(&mut *self.copies.lock())
+    pub fn take_for_replicator(&self) -> BTreeSet<ContainerId> {
+        std::mem::take(&mut *self.for_replicator.lock())
     }
 }
 

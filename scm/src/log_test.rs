@@ -30,11 +30,11 @@ pub(crate) struct LocalLog {
 
 impl LocalLog {
     pub(crate) fn new(wakeups: Arc<Wakeups>) -> Self {
-        Self::over(MemStore::new(Arc::new(MemDisk::new()), &TABLES), wakeups)
+        Self::with_store(MemStore::new(Arc::new(MemDisk::new()), &TABLES), wakeups)
     }
 
     /// Creates a log on top of the state that an earlier log left in `store`.
-    pub(crate) fn over(store: MemStore, wakeups: Arc<Wakeups>) -> Self {
+    pub(crate) fn with_store(store: MemStore, wakeups: Arc<Wakeups>) -> Self {
         Self { store, wakeups, state: Mutex::default() }
     }
 
@@ -47,17 +47,17 @@ impl ReplicatedLog for LocalLog {
     fn propose(&self, call: Option<Call>, command: Command) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
             let mut state = self.state.lock();
-            let name = call.map(|call| (call.client, call.sequence));
-            if let Some(known) = name.and_then(|name| state.1.get(&name)) {
-                return known.clone();
+            let call_id = call.map(|call| (call.client, call.sequence));
+            if let Some(stored) = call_id.and_then(|call_id| state.1.get(&call_id)) {
+                return stored.clone();
             }
             state.0 += 1;
             let stamp = Stamp { now_ms: 1_000_000 + state.0, term: 1, sequence: state.0, layout: FIRST_LAYOUT };
             let effects = ScmExecutor.execute(&self.store, stamp, command).unwrap();
             self.store.write(&effects.rows).unwrap();
-            effects.hints.into_iter().for_each(|hint| self.wakeups.hint(hint));
-            if let Some(name) = name {
-                state.1.insert(name, effects.reply.clone());
+            effects.hints.into_iter().for_each(|hint| self.wakeups.apply_hint(hint));
+            if let Some(call_id) = call_id {
+                state.1.insert(call_id, effects.reply.clone());
             }
             effects.reply
         })
@@ -68,11 +68,11 @@ impl ReplicatedLog for LocalLog {
     fn store(&self) -> Arc<dyn Store> {
         Arc::new(self.store.clone())
     }
-    fn report_damage(&self, found: &str) {
-        panic!("the in-memory store is corrupt: {found}");
+    fn report_corruption(&self, reason: &str) {
+        panic!("the in-memory store is corrupt: {reason}");
     }
     fn status(&self) -> GroupState {
-        GroupState { term: 1, applied: self.state.lock().0, leader: true, led: true, voter: true, members: 1 }
+        GroupState { term: 1, applied: self.state.lock().0, leader: true, has_leader: true, voter: true, voters: 1 }
     }
     fn status_changes(&self) -> watch::Receiver<()> {
         watch::channel(()).1
@@ -86,6 +86,6 @@ impl ReplicatedLog for LocalLog {
         })
     }
     fn leader(&self) -> BoxFuture<'_, Result<Leader>> {
-        Box::pin(async { Ok(Leader::Here { term: 1 }) })
+        Box::pin(async { Ok(Leader::Local { term: 1 }) })
     }
 }

@@ -39,7 +39,7 @@ pub struct Metrics {
     /// Number of replicas that were instructed to fetch only the blocks and deletes that their datanode missed.
     pub catch_ups: Counter,
     /// Number of replication tasks sent to datanodes.
-    pub copies_begun: Counter,
+    pub replications_started: Counter,
     /// 1 while the SCM is in safe mode, otherwise 0.
     pub safe_mode: Gauge,
 }
@@ -64,7 +64,7 @@ impl Default for Metrics {
             containers_unhealthy: gauge!("ozone_scm_containers_unhealthy"),
             containers_divergent: gauge!("ozone_scm_containers_divergent"),
             catch_ups: counter!("ozone_scm_replica_catch_ups_total"),
-            copies_begun: counter!("ozone_scm_container_copies_total"),
+            replications_started: counter!("ozone_scm_container_copies_total"),
             safe_mode: gauge!("ozone_scm_safe_mode"),
         }
     }

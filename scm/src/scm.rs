@@ -13,31 +13,31 @@ use tokio::sync::Semaphore;
 
 use crate::config::Config;
 use crate::execute::delete_tracker::DeleteTracker;
+use crate::execute::health_check::HealthReport;
 use crate::execute::queue::Queues;
-use crate::execute::survey::Report;
-use crate::leading::Leadership;
-use crate::leading::Leading;
+use crate::leadership::LeaderTerm;
+use crate::leadership::Leadership;
 use crate::log::{SharedLog, Wakeups};
 use crate::metrics::Metrics;
-use crate::observe::node_health::{Health, Intervals};
+use crate::observe::node_health::{HealthTimeouts, NodeHealth};
 use crate::observe::nodes::Nodes;
 use crate::observe::replica_map::ReplicaMap;
 use crate::observe::safe_mode::SafeMode;
 use crate::observe::topology::Topology;
-use crate::plan::placement::{Candidate, Insufficient, usable};
-use crate::plan::safemode::{self, Limits};
+use crate::plan::placement::{Candidate, InsufficientDatanodes, select_usable};
+use crate::plan::safemode::{self, Thresholds};
 use crate::rollback::Witnesses;
 use crate::tables::container;
 use crate::tables::node::{self, Node};
-use crate::tables::operation;
-use crate::tables::switch::Work;
+use crate::tables::operational_state;
+use crate::tables::switch::BackgroundService;
 
 /// Maximum time that safe mode waits for the containers of datanodes that have not reported.
-const SAFE_MODE_PATIENCE: Duration = Duration::from_secs(30 * 60);
+const SAFE_MODE_WAIT_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// Soft state that is rebuilt from datanode reports after every start. Each member of the group builds its own from its
 /// own heartbeat streams, so that any member can take over as leader immediately.
-pub(crate) struct Seen {
+pub(crate) struct ObservedState {
     pub nodes: Nodes,
     pub replicas: ReplicaMap,
     pub safe_mode: SafeMode,
@@ -46,11 +46,11 @@ pub(crate) struct Seen {
 /// The effective settings of the replication manager and the balancer. An admin's latest command overrides the
 /// configuration.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) struct Steering {
+pub(crate) struct RepairSettings {
     /// Whether the replication manager runs. If it does not, no replica is created, removed or moved.
-    pub repairs: bool,
+    pub repair_enabled: bool,
     /// Whether the balancer moves replicas off datanodes that are too full.
-    pub balances: bool,
+    pub balancer_enabled: bool,
     /// A datanode is too full if its disk utilization exceeds the cluster's mean by this fraction.
     pub threshold: f64,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Scm {
     pub witnesses: Witnesses,
     pub wakeups: Arc<Wakeups>,
     /// Hold this lock only briefly, and never across an await.
-    pub seen: Mutex<Seen>,
+    pub observed: Mutex<ObservedState>,
     /// LIMIT: only one part of a full report is processed at a time.
     pub full_reports: Semaphore,
     pub deletes: Mutex<DeleteTracker>,
@@ -73,7 +73,7 @@ pub(crate) struct Scm {
     /// The most recently loaded topology. Lock it before `observed`.
     pub topology: Mutex<Topology>,
     /// The result of the replication manager's latest scan. Lock it before `topology` and `observed`.
-    pub replication: Mutex<Report>,
+    pub replication_report: Mutex<HealthReport>,
     pub metrics: Metrics,
     /// The boot time at which this process started. Safe mode and the wait for datanodes count from here rather than
     /// from an election, because they depend only on the reports that this process has received.
@@ -82,7 +82,7 @@ pub(crate) struct Scm {
 
 /// Converts a failed read of the SCM's tables to an error for callers. A `Corrupt` error must also be passed to
 /// [`crate::log::ReplicatedLog::report_corruption`].
-pub(crate) fn storage(error: ozone_kvstore::Error) -> Error {
+pub(crate) fn storage_error(error: ozone_kvstore::Error) -> Error {
     let code = match error {
         ozone_kvstore::Error::Corrupt { .. } => ErrorCode::Corrupt,
         _ => ErrorCode::Unavailable,
@@ -104,19 +104,21 @@ impl Scm {
         wakeups: Arc<Wakeups>,
     ) -> Result<Arc<Self>> {
         let mut expected = HashSet::new();
-        for container in container::scan(&*log.store(), 0).map_err(storage)? {
-            let container = container.map_err(storage)?;
-            if safemode::expects(&container) {
+        for container in container::scan(&*log.store(), 0).map_err(storage_error)? {
+            let container = container.map_err(storage_error)?;
+            if safemode::expects_report(&container) {
                 expected.insert(container.id);
             }
         }
-        let limits =
-            Limits { datanodes_min: config.safemode_min_datanodes, reported_min: config.safemode_container_threshold };
+        let thresholds = Thresholds {
+            datanodes_min: config.safemode_min_datanodes,
+            reported_min: config.safemode_container_threshold,
+        };
         let started = env.clock.boot();
-        let seen = Seen {
+        let observed = ObservedState {
             nodes: Nodes::default(),
             replicas: ReplicaMap::default(),
-            safe_mode: SafeMode::new(limits, expected),
+            safe_mode: SafeMode::new(thresholds, expected),
         };
         let scm = Arc::new(Self {
             config,
@@ -126,54 +128,59 @@ impl Scm {
             leadership: Leadership::default(),
             witnesses: Witnesses::default(),
             wakeups,
-            seen: Mutex::new(seen),
+            observed: Mutex::new(observed),
             full_reports: Semaphore::new(1),
             deletes: Mutex::default(),
             queues: Queues::default(),
             topology: Mutex::default(),
-            replication: Mutex::default(),
+            replication_report: Mutex::default(),
             metrics: Metrics::default(),
             started,
         });
-        scm.review_safe_mode();
+        scm.update_safe_mode();
         Ok(scm)
     }
 
-    pub(crate) fn intervals(&self) -> Intervals {
-        Intervals { stale: self.config.stale_after.duration(), dead: self.config.dead_after.duration() }
+    pub(crate) fn health_timeouts(&self) -> HealthTimeouts {
+        HealthTimeouts { stale: self.config.stale_after.duration(), dead: self.config.dead_after.duration() }
     }
 
     /// Returns the datanodes that have sent no heartbeat for `dead_after` while this member was the leader.
     ///
     /// Time as a follower does not count. Otherwise, a member that the datanodes could not reach would drop all of them
     /// as soon as it became the leader.
-    pub(crate) fn lost(&self, leading: Leading, now: Duration) -> Result<BTreeSet<DatanodeId>> {
-        let known = node::all(&*self.log.store()).map_err(storage)?;
-        let seen = self.seen.lock();
-        let last_beat = |id| seen.nodes.get(id).map_or(leading.since, |node| node.last_beat.max(leading.since));
-        let dead = self.intervals().dead;
-        Ok(known.into_iter().map(|node| node.id).filter(|id| now.saturating_sub(last_beat(*id)) >= dead).collect())
+    pub(crate) fn dead_datanodes(&self, leader_term: LeaderTerm, now: Duration) -> Result<BTreeSet<DatanodeId>> {
+        let registered = node::all(&*self.log.store()).map_err(storage_error)?;
+        let observed = self.observed.lock();
+        let last_heartbeat =
+            |id| observed.nodes.get(id).map_or(leader_term.since, |node| node.last_heartbeat.max(leader_term.since));
+        let dead = self.health_timeouts().dead;
+        Ok(registered
+            .into_iter()
+            .map(|node| node.id)
+            .filter(|id| now.saturating_sub(last_heartbeat(*id)) >= dead)
+            .collect())
     }
 
     /// Returns the datanodes that are STALE or DEAD. For a datanode that has not connected, the time without heartbeats
     /// counts from the start of this process.
-    pub(crate) fn stale(&self, now: Duration) -> Result<BTreeSet<DatanodeId>> {
-        let known = node::all(&*self.log.store()).map_err(storage)?;
-        let seen = self.seen.lock();
-        let last_beat = |id| seen.nodes.get(id).map_or(self.started, |node| node.last_beat);
-        let all = known.into_iter().map(|node| node.id).chain(seen.nodes.iter().map(|(id, _)| id));
-        Ok(all.filter(|id| now.saturating_sub(last_beat(*id)) >= self.intervals().stale).collect())
+    pub(crate) fn stale_datanodes(&self, now: Duration) -> Result<BTreeSet<DatanodeId>> {
+        let registered = node::all(&*self.log.store()).map_err(storage_error)?;
+        let observed = self.observed.lock();
+        let last_heartbeat = |id| observed.nodes.get(id).map_or(self.started, |node| node.last_heartbeat);
+        let all = registered.into_iter().map(|node| node.id).chain(observed.nodes.iter().map(|(id, _)| id));
+        Ok(all.filter(|id| now.saturating_sub(last_heartbeat(*id)) >= self.health_timeouts().stale).collect())
     }
 
     /// Returns the current repair settings. The read is linearizable, so it includes admin commands to earlier leaders.
-    pub(crate) async fn steering(&self) -> Result<Steering> {
+    pub(crate) async fn repair_settings(&self) -> Result<RepairSettings> {
         self.log.read_barrier().await?;
         let store = self.log.store();
-        let repair = Work::ReplicationManager.switch(&*store).map_err(storage)?;
-        let balance = Work::ContainerBalancer.switch(&*store).map_err(storage)?;
-        Ok(Steering {
-            repairs: repair.is_none_or(|switch| switch.runs),
-            balances: balance.map_or(self.config.balancer, |switch| switch.runs),
+        let repair = BackgroundService::ReplicationManager.switch(&*store).map_err(storage_error)?;
+        let balance = BackgroundService::ContainerBalancer.switch(&*store).map_err(storage_error)?;
+        Ok(RepairSettings {
+            repair_enabled: repair.is_none_or(|switch| switch.enabled),
+            balancer_enabled: balance.map_or(self.config.balancer, |switch| switch.enabled),
             threshold: balance.and_then(|switch| switch.threshold).unwrap_or(self.config.balancer_threshold),
         })
     }
@@ -183,42 +190,42 @@ impl Scm {
     ///
     /// # Errors
     /// Fails if the tables cannot be read.
-    pub(crate) fn give_up_lost_containers(&self) -> Result<()> {
-        if !self.seen.lock().safe_mode.is_on() {
+    pub(crate) fn stop_awaiting_lost_containers(&self) -> Result<()> {
+        if !self.observed.lock().safe_mode.is_on() {
             return Ok(());
         }
-        let is_patient = self.env.clock.boot().saturating_sub(self.started) < SAFE_MODE_PATIENCE;
-        let nodes = node::all(&*self.log.store()).map_err(storage)?;
-        let mut seen = self.seen.lock();
-        let has_reported = |node: &Node| seen.nodes.get(node.id).is_some_and(|seen| seen.reported);
-        if !is_patient || nodes.iter().all(has_reported) {
-            seen.safe_mode.give_up();
+        let is_within_timeout = self.env.clock.boot().saturating_sub(self.started) < SAFE_MODE_WAIT_MAX;
+        let nodes = node::all(&*self.log.store()).map_err(storage_error)?;
+        let mut observed = self.observed.lock();
+        let has_reported = |node: &Node| observed.nodes.get(node.id).is_some_and(|seen| seen.has_full_report);
+        if !is_within_timeout || nodes.iter().all(has_reported) {
+            observed.safe_mode.stop_waiting();
         }
         Ok(())
     }
 
     /// Leaves safe mode if all its rules are satisfied.
-    pub(crate) fn review_safe_mode(&self) {
+    pub(crate) fn update_safe_mode(&self) {
         let now = self.env.clock.boot();
-        let mut seen = self.seen.lock();
-        let healthy = seen.nodes.count(Health::Healthy, now, &self.intervals());
-        if seen.safe_mode.ends_now(healthy) {
+        let mut observed = self.observed.lock();
+        let healthy = observed.nodes.count(NodeHealth::Healthy, now, &self.health_timeouts());
+        if observed.safe_mode.try_exit(healthy) {
             let after_ms = now.saturating_sub(self.started).as_millis() as u64;
             tracing::info!(after_ms, datanodes = healthy, "safe mode ended");
         }
-        self.metrics.safe_mode.set(if seen.safe_mode.is_on() { 1.0 } else { 0.0 });
+        self.metrics.safe_mode.set(if observed.safe_mode.is_on() { 1.0 } else { 0.0 });
     }
 
     /// Returns the placement candidates: all datanodes that are in service and have registered with this process.
     pub(crate) fn candidates(&self, exclude: &[DatanodeId]) -> Result<Vec<Candidate>> {
         // Placement ignores datanodes that are being decommissioned or are in maintenance.
-        let away = operation::all(&*self.log.store()).map_err(storage)?;
-        let away: BTreeSet<DatanodeId> = away.into_iter().map(|(node, _)| node).collect();
+        let out_of_service = operational_state::all(&*self.log.store()).map_err(storage_error)?;
+        let out_of_service: BTreeSet<DatanodeId> = out_of_service.into_iter().map(|(node, _)| node).collect();
         let now = self.env.clock.boot();
-        let Seen { nodes, replicas, .. } = &*self.seen.lock();
-        let open = |id| replicas.writable(id).len();
-        let mut candidates = nodes.candidates(now, &self.intervals(), exclude, open);
-        candidates.retain(|candidate| !away.contains(&candidate.id));
+        let ObservedState { nodes, replicas, .. } = &*self.observed.lock();
+        let open_replicas = |id| replicas.writable(id).len();
+        let mut candidates = nodes.candidates(now, &self.health_timeouts(), exclude, open_replicas);
+        candidates.retain(|candidate| !out_of_service.contains(&candidate.id));
         Ok(candidates)
     }
 
@@ -226,14 +233,15 @@ impl Scm {
     ///
     /// Shortly after startup, this requires enough datanodes for all replicas, because more are probably about to
     /// register.
-    pub(crate) fn usable(
+    pub(crate) fn usable_datanodes(
         &self,
         replication: Replication,
         exclude: &[DatanodeId],
-    ) -> Result<std::result::Result<Vec<Candidate>, Insufficient>> {
-        let settled = self.env.clock.boot().saturating_sub(self.started) >= self.config.degraded_after.duration();
-        let needed = if settled { replication.min_replicas() } else { replication.replicas() };
+    ) -> Result<std::result::Result<Vec<Candidate>, InsufficientDatanodes>> {
+        let allows_degraded =
+            self.env.clock.boot().saturating_sub(self.started) >= self.config.degraded_after.duration();
+        let needed = if allows_degraded { replication.min_replicas() } else { replication.replicas() };
         let candidates = self.candidates(exclude)?;
-        Ok(usable(replication, needed, self.config.min_free_space.get(), &candidates))
+        Ok(select_usable(replication, needed, self.config.min_free_space.get(), &candidates))
     }
 }

@@ -7,10 +7,10 @@ use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{ErrorCode, Result};
 use ozone_consensus::identity;
 use ozone_consensus::network::{self, Member, MemberConfig, Service};
-use ozone_kvstore::rocks::{Memory, RocksOptions};
+use ozone_kvstore::rocks::{MemoryBudget, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_proto::scm::v1::heartbeats_server::HeartbeatsServer;
-use ozone_rpc::session::hello::Doorkeeper;
+use ozone_rpc::session::hello::PeerAuthenticator;
 use ozone_rpc::session::{SessionConfig, service};
 use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
 use ozone_rpc::{channel, grpc, listener, status_http};
@@ -21,20 +21,20 @@ use tokio_util::task::TaskTracker;
 use crate::config::Config;
 use crate::execute::{closer, deleter, packer, refill, replicator, topology};
 use crate::executor::ScmExecutor;
-use crate::leading;
+use crate::leadership;
 use crate::log::{SharedLog, Wakeups};
 use crate::rollback;
 use crate::scm::Scm;
-use crate::service::calls::Calls;
+use crate::service::calls::RequestHandler;
 use crate::service::heartbeat::{self, HeartbeatService};
 use crate::tables::{LAYOUT, TABLES};
 
 pub use ozone_rpc::startup::ManagerHandle as Handle;
 
 /// The service name that the MAC of a session handshake is bound to.
-const SESSIONS: &str = "scm.Sessions";
+const SESSIONS_SERVICE: &str = "scm.Sessions";
 /// The service name that the MAC of a handshake between group members is bound to.
-const MEMBERS: &str = "scm.Members";
+const MEMBERS_SERVICE: &str = "scm.Members";
 
 /// Initializes the data directory of a new group's first member. A directory that already belongs to a member is left
 /// unchanged. Further members join the group instead (see [`Config::beginning`]).
@@ -42,7 +42,7 @@ const MEMBERS: &str = "scm.Members";
 /// # Errors
 /// Fails if the directory belongs to another cluster or role, or on a disk error.
 pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<()> {
-    identity::found(env, &config.data, "SCM", secret.cluster).map(|_| ())
+    identity::load_or_create(env, &config.data, "SCM", secret.cluster).map(|_| ())
 }
 
 /// Prepares an empty data directory for `--init` without ever creating a second group; see [`network::init`].
@@ -53,7 +53,7 @@ pub async fn init_member(
     config: &Config,
     secret: &ClusterSecret,
     env: &Env,
-    founding: network::Founding,
+    founding: network::FoundingPolicy,
 ) -> Result<String> {
     network::init(&member_config(config, config.rpc_bind.clone()), secret, env, founding).await
 }
@@ -99,7 +99,7 @@ pub(crate) async fn open(
         Ok(served) => Ok(served),
         Err(error) => {
             if error.code == ErrorCode::Corrupt {
-                group.report_damage(&error.message);
+                group.report_corruption(&error.message);
             }
             if let Err(error) = group.close().await {
                 tracing::warn!(%error, "failed to close the SCM's state after a failed startup");
@@ -112,19 +112,19 @@ pub(crate) async fn open(
 /// Returns the RocksDB options for the SCM's tables.
 pub(crate) fn store_options(config: &Config) -> RocksOptions {
     let cache = config.cache.get() as usize;
-    RocksOptions { memory: Memory::new(cache, cache / 2), ..RocksOptions::default() }
+    RocksOptions { memory: MemoryBudget::new(cache, cache / 2), ..RocksOptions::default() }
 }
 
 /// Returns the consensus settings of this member, which the other members reach at `address`.
 pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
     MemberConfig {
         name: "scm",
-        service: MEMBERS,
+        service: MEMBERS_SERVICE,
         role: PeerRole::Scm,
-        folder: config.data.clone(),
+        dir: config.data.clone(),
         address,
         members: config.members.clone(),
-        beginning: config.beginning,
+        start_mode: config.beginning,
         tables: TABLES.to_vec(),
         layout: LAYOUT,
         reserve_bytes: config.disk_reserve.get(),
@@ -154,7 +154,7 @@ async fn open_member_on(
     wakeups: Arc<Wakeups>,
     stopped: CancellationToken,
 ) -> Result<Member<ScmExecutor>> {
-    let on_hint = move |hint| wakeups.hint(hint);
+    let on_hint = move |hint| wakeups.apply_hint(hint);
     let (member, store) = (member_config(config, address), Arc::new(store_options(config)));
     Member::open_on(listener, member, secret.clone(), env, store, ScmExecutor, on_hint, stopped).await
 }
@@ -173,25 +173,25 @@ pub(crate) async fn serve(
 ) -> Result<(Handle, Arc<Scm>)> {
     let (rpc_address, http_address) = listeners.addresses()?;
     let scm = Scm::new(config, secret.cluster, env.clone(), log, wakeups)?;
-    leading::look(&scm).await;
+    leadership::refresh(&scm).await;
     let tasks = TaskTracker::new();
 
     let heartbeats = HeartbeatService {
         scm: scm.clone(),
-        door: Arc::new(Doorkeeper::new(heartbeat::SERVICE, secret.clone(), false)),
+        authenticator: Arc::new(PeerAuthenticator::new(heartbeat::SERVICE, secret.clone(), false)),
         tasks: tasks.clone(),
         shutdown: shutdown.clone(),
     };
-    let mut sessions = SessionConfig::new(SESSIONS, PeerRole::Scm, secret, env, shutdown.clone());
+    let mut sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, secret, env, shutdown.clone());
     sessions.allow_clients = !scm.config.security_enabled;
-    let routes = grpc::Routes::new(service(sessions, Arc::new(Calls(scm.clone())))).add_service(
+    let routes = grpc::Routes::new(service(sessions, Arc::new(RequestHandler(scm.clone())))).add_service(
         HeartbeatsServer::new(heartbeats)
             .max_decoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX)
             .max_encoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX),
     );
     let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
-    spawn_grpc_server("SCM", &tasks, listeners.service, channel::server_of_many(), routes, shutdown.clone());
-    tasks.spawn(leading::run(scm.clone(), shutdown.clone()));
+    spawn_grpc_server("SCM", &tasks, listeners.service, channel::high_fan_in_server(), routes, shutdown.clone());
+    tasks.spawn(leadership::run(scm.clone(), shutdown.clone()));
     tasks.spawn(rollback::monitor::run(scm.clone(), shutdown.clone()));
     tasks.spawn(closer::run(scm.clone(), shutdown.clone()));
     tasks.spawn(deleter::run(scm.clone(), shutdown.clone()));
@@ -199,8 +199,12 @@ pub(crate) async fn serve(
     tasks.spawn(packer::run(scm.clone(), shutdown.clone()));
     tasks.spawn(refill::run(scm.clone(), shutdown.clone()));
     tasks.spawn(topology::run(scm.clone(), shutdown.clone()));
-    let status =
-        status_http::serve_with_warnings(listeners.status, ready(scm.clone()), warnings(scm.clone()), shutdown.clone());
+    let status = status_http::serve_with_warnings(
+        listeners.status,
+        readiness(scm.clone()),
+        warnings(scm.clone()),
+        shutdown.clone(),
+    );
     track_status_server("SCM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, cluster = %scm.cluster, "SCM started");
     Ok((Handle::new(rpc_address, http_address, tasks, shutdown, close), scm))
@@ -208,21 +212,21 @@ pub(crate) async fn serve(
 
 /// Returns the check for problems with the group or the stored data. These do not make the SCM unready, because the SCM
 /// is needed to repair them.
-fn warnings(scm: Arc<Scm>) -> status_http::Ready {
-    Arc::new(move || [scm.log.problems().warnings, scm.replication.lock().warnings()].concat())
+fn warnings(scm: Arc<Scm>) -> status_http::ReadinessCheck {
+    Arc::new(move || [scm.log.problems().warnings, scm.replication_report.lock().warnings()].concat())
 }
 
 /// Returns the readiness check. The SCM is ready if its group has a leader, it is not behind after a rollback, and it
 /// has left safe mode.
-fn ready(scm: Arc<Scm>) -> status_http::Ready {
+fn readiness(scm: Arc<Scm>) -> status_http::ReadinessCheck {
     Arc::new(move || {
-        let mut reasons = scm.log.problems().reasons(scm.log.status());
+        let mut reasons = scm.log.problems().not_ready_reasons(scm.log.status());
         reasons.extend(scm.witnesses.confirmed_behind());
-        let seen = scm.seen.lock();
-        if seen.safe_mode.is_on() {
-            let rules = seen.safe_mode.rules(seen.nodes.iter().count());
-            let waiting = rules.into_iter().filter(|rule| !rule.satisfied);
-            reasons.extend(waiting.map(|rule| format!("safe mode: {}: {}", rule.name, rule.status)));
+        let observed = scm.observed.lock();
+        if observed.safe_mode.is_on() {
+            let rules = observed.safe_mode.rules(observed.nodes.iter().count());
+            let unsatisfied = rules.into_iter().filter(|rule| !rule.satisfied);
+            reasons.extend(unsatisfied.map(|rule| format!("safe mode: {}: {}", rule.name, rule.status)));
         }
         reasons
     })

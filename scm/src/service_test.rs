@@ -26,19 +26,19 @@ use crate::log_test::LocalLog;
 use crate::scm::Scm;
 use crate::server::{self, Handle};
 use crate::tables::deleted_block;
-use crate::test_support::{Caller, DEADLINE, config, empty_report, open, registration, secret, until};
+use crate::test_support::{Caller, DEADLINE, config, empty_report, open, registration, secret, wait_until};
 
-struct Running {
+struct RunningScm {
     handle: Handle,
     scm: Arc<Scm>,
     shutdown: CancellationToken,
     store: MemStore,
 }
 
-async fn start(config: Config, store: Option<MemStore>) -> Running {
+async fn start(config: Config, store: Option<MemStore>) -> RunningScm {
     let wakeups = Arc::new(Wakeups::default());
     let log = match store {
-        Some(store) => LocalLog::over(store, wakeups.clone()),
+        Some(store) => LocalLog::with_store(store, wakeups.clone()),
         None => LocalLog::new(wakeups.clone()),
     };
     let store = log.mem_store();
@@ -47,10 +47,10 @@ async fn start(config: Config, store: Option<MemStore>) -> Running {
     let (log, stop) = (Arc::new(log), shutdown.clone());
     let served = server::serve(config, secret(), Env::system(), listeners, None, log, wakeups, None, stop);
     let (handle, scm) = served.await.unwrap();
-    Running { handle, scm, shutdown, store }
+    RunningScm { handle, scm, shutdown, store }
 }
 
-impl Running {
+impl RunningScm {
     async fn stop(self) {
         self.shutdown.cancel();
         tokio::time::timeout(DEADLINE, self.handle.join())
@@ -72,26 +72,26 @@ impl Running {
 /// The datanode's end of a heartbeat stream.
 struct Datanode {
     n: u8,
-    up: mpsc::Sender<NodeReport>,
-    down: Streaming<wire::NodeCommand>,
+    reports: mpsc::Sender<NodeReport>,
+    commands: Streaming<wire::NodeCommand>,
     replicas: BTreeMap<u64, ReplicaState>,
     /// Free bytes on the datanode's 1 TiB disk.
     available: u64,
 }
 
-async fn refusal(address: SocketAddr, register: wire::Register) -> String {
-    let (_up, mut down) = open(address, register).await.unwrap();
-    let command = tokio::time::timeout(DEADLINE, down.message()).await.unwrap().unwrap().unwrap().command.unwrap();
+async fn rejection_reason(address: SocketAddr, register: wire::Register) -> String {
+    let (_reports, mut commands) = open(address, register).await.unwrap();
+    let command = tokio::time::timeout(DEADLINE, commands.message()).await.unwrap().unwrap().unwrap().command.unwrap();
     let node_command::Command::Refused(refused) = command else { panic!("{command:?}") };
-    assert!(down.message().await.is_err(), "the stream ends with the error");
+    assert!(commands.message().await.is_err(), "the stream ends with the error");
     refused.reason
 }
 
 impl Datanode {
-    async fn join(address: SocketAddr, n: u8, incarnation: u8) -> Self {
-        let (up, down) = open(address, registration(n, incarnation, &secret())).await.unwrap();
-        let mut node = Self { n, up, down, replicas: BTreeMap::new(), available: 1 << 39 };
-        let node_command::Command::Registered(registered) = node.command().await else { panic!("not registered") };
+    async fn connect(address: SocketAddr, n: u8, incarnation: u8) -> Self {
+        let (reports, commands) = open(address, registration(n, incarnation, &secret())).await.unwrap();
+        let mut node = Self { n, reports, commands, replicas: BTreeMap::new(), available: 1 << 39 };
+        let node_command::Command::Registered(registered) = node.next_command().await else { panic!("not registered") };
         assert_eq!((&registered.cluster[..], registered.heartbeat_ms), (&[7; 16][..], 20));
         node
     }
@@ -101,11 +101,11 @@ impl Datanode {
         report
     }
     async fn send(&self, report: NodeReport) {
-        self.up.send(report).await.unwrap();
+        self.reports.send(report).await.unwrap();
     }
-    async fn command(&mut self) -> node_command::Command {
+    async fn next_command(&mut self) -> node_command::Command {
         let command =
-            tokio::time::timeout(DEADLINE, self.down.message()).await.expect("timed out waiting for a command");
+            tokio::time::timeout(DEADLINE, self.commands.message()).await.expect("timed out waiting for a command");
         command.unwrap().expect("the stream ended unexpectedly").command.unwrap()
     }
     async fn report(&mut self, container: u64, state: ReplicaState, used: u64) {
@@ -124,42 +124,42 @@ impl Datanode {
     /// Waits for the commands to close `containers` and reports the replicas as closed. Returns the last command's
     /// epoch.
     async fn close(&mut self, containers: &[u64]) -> u32 {
-        let mut left: BTreeSet<u64> = containers.iter().copied().collect();
+        let mut remaining: BTreeSet<u64> = containers.iter().copied().collect();
         let mut epoch = 0;
-        while !left.is_empty() {
-            if let node_command::Command::Close(close) = self.command().await {
+        while !remaining.is_empty() {
+            if let node_command::Command::Close(close) = self.next_command().await {
                 self.report(close.container, ReplicaState::Closed, 5).await;
-                left.remove(&close.container);
+                remaining.remove(&close.container);
                 epoch = close.epoch;
             }
         }
         epoch
     }
-    async fn deletion(&mut self) -> wire::DeleteBlocks {
+    async fn next_delete(&mut self) -> wire::DeleteBlocks {
         loop {
-            if let node_command::Command::DeleteBlocks(delete) = self.command().await {
+            if let node_command::Command::DeleteBlocks(delete) = self.next_command().await {
                 return delete;
             }
         }
     }
-    async fn answer(&self, transaction: u64) {
+    async fn ack_delete(&self, transaction: u64) {
         self.send(NodeReport { delete_transactions_done: vec![transaction], ..empty_report() }).await;
     }
 }
 
-async fn three_nodes(scm: &Running) -> [Datanode; 3] {
-    let join = |n| Datanode::join(scm.address(), n, 1);
-    [join(1).await, join(2).await, join(3).await]
+async fn three_nodes(scm: &RunningScm) -> [Datanode; 3] {
+    let connect = |n| Datanode::connect(scm.address(), n, 1);
+    [connect(1).await, connect(2).await, connect(3).await]
 }
 
 /// Sends heartbeats for the datanodes in the background until the returned handle is dropped.
-fn beating(nodes: &[Datanode]) -> tokio_util::task::AbortOnDropHandle<()> {
-    let ups: Vec<_> = nodes.iter().map(|node| (node.up.clone(), node.empty_report())).collect();
+fn spawn_heartbeats(nodes: &[Datanode]) -> tokio_util::task::AbortOnDropHandle<()> {
+    let senders: Vec<_> = nodes.iter().map(|node| (node.reports.clone(), node.empty_report())).collect();
     tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
-            for (up, report) in &ups {
+            for (sender, report) in &senders {
                 // The send fails if the datanode's stream has ended, which stops its heartbeats as intended.
-                let _ = up.try_send(report.clone());
+                let _ = sender.try_send(report.clone());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -167,19 +167,19 @@ fn beating(nodes: &[Datanode]) -> tokio_util::task::AbortOnDropHandle<()> {
 }
 
 #[tokio::test]
-async fn safe_mode_holds_allocation_until_nodes_register_and_a_retried_call_gets_the_same_blocks() {
+async fn allocation_waits_for_datanodes_and_returns_unique_block_ids() {
     let scm = start(Config { degraded_after: TimeSpan::secs(60), ..config() }, None).await;
     let om = scm.om();
     let error = om.allocate(1).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::SafeMode);
     assert!(error.message.contains("DataNodeSafeModeRule: 0 datanodes registered, 1 needed"), "{error}");
-    let one = Datanode::join(scm.address(), 1, 1).await;
-    until("safe mode ends", || async { om.allocate(1).await.unwrap_err().code != ErrorCode::SafeMode }).await;
+    let one = Datanode::connect(scm.address(), 1, 1).await;
+    wait_until("safe mode ends", || async { om.allocate(1).await.unwrap_err().code != ErrorCode::SafeMode }).await;
     let error = om.allocate(1).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::InsufficientDatanodes, "shortly after startup, the SCM waits for more datanodes");
     assert!(error.message.contains("needs 3 datanodes; 1 are known, 1 healthy"), "{error}");
-    let nodes = [one, Datanode::join(scm.address(), 2, 1).await, Datanode::join(scm.address(), 3, 1).await];
-    let _beating = beating(&nodes);
+    let nodes = [one, Datanode::connect(scm.address(), 2, 1).await, Datanode::connect(scm.address(), 3, 1).await];
+    let _heartbeats = spawn_heartbeats(&nodes);
     let mut seen = BTreeSet::new();
     for _ in 0..4 {
         for range in om.allocate(8).await.unwrap() {
@@ -201,12 +201,12 @@ async fn safe_mode_holds_allocation_until_nodes_register_and_a_retried_call_gets
 }
 
 #[tokio::test]
-async fn a_refusal_names_the_numbers_and_says_whether_to_wait() {
+async fn allocation_error_has_datanode_counts_and_retry_class() {
     use ozone_common::RetryClass::{Never, Same};
     let scm = start(Config { stale_after: TimeSpan::secs(1), ..config() }, None).await;
     let nodes = three_nodes(&scm).await;
     let om = scm.om();
-    let refusal = async |replication: &str, exclude: &[u8]| {
+    let allocation_error = async |replication: &str, exclude: &[u8]| {
         let request = wire::AllocateBlocks {
             replication: replication.into(),
             count: 1,
@@ -217,14 +217,15 @@ async fn a_refusal_names_the_numbers_and_says_whether_to_wait() {
         om.call(scm_request::Op::AllocateBlocks(request)).await.err()
     };
     let expect = async |replication: &str, exclude: &[u8], retry, text: &str| {
-        let fits = |error: Error| (error.retry, error.retry_after_ms) == (retry, None) && error.message.contains(text);
-        until(text, || async { refusal(replication, exclude).await.is_some_and(fits) }).await;
+        let is_expected =
+            |error: Error| (error.retry, error.retry_after_ms) == (retry, None) && error.message.contains(text);
+        wait_until(text, || async { allocation_error(replication, exclude).await.is_some_and(is_expected) }).await;
     };
-    let all = beating(&nodes);
+    let all = spawn_heartbeats(&nodes);
     expect("rs-3-2-1024k", &[], Never, "needs 5 datanodes; 3 are known, 3 healthy").await;
     expect("THREE", &[1, 2], Same, "needs 2 datanodes; 3 are known, 3 healthy, 2 excluded").await;
     drop(all);
-    let _one = beating(&nodes[..1]);
+    let _one = spawn_heartbeats(&nodes[..1]);
     expect("THREE", &[], Same, "needs 2 datanodes; 3 are known, 1 healthy").await;
     let [_first, second, third] = nodes;
     drop((second, third));
@@ -234,14 +235,15 @@ async fn a_refusal_names_the_numbers_and_says_whether_to_wait() {
 }
 
 #[tokio::test]
-async fn one_allocation_reaches_as_many_replicas_as_there_are_disks() {
+async fn stripes_allocation_over_all_disks() {
     let scm = start(Config { stale_after: TimeSpan::secs(50), ..config() }, None).await;
     let nodes = three_nodes(&scm).await;
     for node in &nodes {
         node.send(NodeReport { volumes: vec![empty_report().volumes.remove(0); 8], ..empty_report() }).await;
     }
     let om = scm.om();
-    until("all disks are reported", || async { om.nodes().await.iter().all(|node| node.volumes.len() == 8) }).await;
+    wait_until("all disks are reported", || async { om.nodes().await.iter().all(|node| node.volumes.len() == 8) })
+        .await;
     let ranges = om.allocate(16).await.unwrap();
     assert_eq!(ranges.iter().map(|range| range.count).collect::<Vec<_>>(), [2; 8]);
     let containers = vec![ranges[0].container, 999];
@@ -254,11 +256,11 @@ async fn one_allocation_reaches_as_many_replicas_as_there_are_disks() {
 
 /// After an SCM restart, a thousand datanodes have gigabytes of full reports to send.
 #[tokio::test]
-async fn a_datanode_that_waits_for_its_turn_keeps_what_it_has_to_tell_and_is_not_silent() {
+async fn queued_full_report_applies_backpressure_and_keeps_datanode_healthy() {
     const PARTS_MAX: u64 = 40;
     let scm = start(Config { stale_after: TimeSpan::millis(500), ..config() }, None).await;
-    let node = Datanode::join(scm.address(), 1, 1).await;
-    let turn = scm.scm.full_reports.acquire().await.unwrap();
+    let node = Datanode::connect(scm.address(), 1, 1).await;
+    let permit = scm.scm.full_reports.acquire().await.unwrap();
     let replica = |container| wire::ContainerReplicaReport {
         container,
         state: ReplicaState::Closed as i32,
@@ -276,21 +278,24 @@ async fn a_datanode_that_waits_for_its_turn_keeps_what_it_has_to_tell_and_is_not
             ..empty_report()
         }
     };
-    let mut told = 0;
-    while let Ok(sent) = tokio::time::timeout(Duration::from_secs(1), node.up.send(part(told))).await {
+    let mut parts_sent = 0;
+    while let Ok(sent) = tokio::time::timeout(Duration::from_secs(1), node.reports.send(part(parts_sent))).await {
         sent.unwrap();
-        told += 1;
-        assert!(told < PARTS_MAX, "the SCM buffers megabytes of reports that it cannot process yet");
+        parts_sent += 1;
+        assert!(parts_sent < PARTS_MAX, "the SCM buffers megabytes of reports that it cannot process yet");
     }
     let om = scm.om();
-    until("the datanode is HEALTHY", || async { om.nodes().await[0].health == "HEALTHY" }).await;
-    drop(turn);
-    until("all replicas are recorded", || async { u64::from(om.nodes().await[0].containers) == told * 1024 }).await;
+    wait_until("the datanode is HEALTHY", || async { om.nodes().await[0].health == "HEALTHY" }).await;
+    drop(permit);
+    wait_until("all replicas are recorded", || async {
+        u64::from(om.nodes().await[0].containers) == parts_sent * 1024
+    })
+    .await;
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn admins_end_safe_mode_whatever_is_missing() {
+async fn admin_can_force_exit_from_safe_mode() {
     let scm = start(Config { safemode_min_datanodes: 9, ..config() }, None).await;
     let exit = |user: &str| {
         let caller = scm.client(Identity::User(user.into()));
@@ -305,12 +310,12 @@ async fn admins_end_safe_mode_whatever_is_missing() {
 }
 
 #[tokio::test]
-async fn an_admin_has_members_take_the_deletes_of_others_at_once() {
+async fn reconcile_makes_members_fetch_deletes_immediately() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;
     let (om, admin) = (scm.om(), scm.client(Identity::User("root".into())));
     let container = om.allocate(1).await.unwrap()[0].container;
-    let _beating = beating(&nodes);
+    let _heartbeats = spawn_heartbeats(&nodes);
     let reconcile =
         || admin.call(scm_request::Op::ReconcileContainers(wire::ReconcileContainers { containers: vec![container] }));
     assert_eq!(reconcile().await.unwrap_err().code, ErrorCode::InvalidArgument, "the container is still open");
@@ -318,37 +323,39 @@ async fn an_admin_has_members_take_the_deletes_of_others_at_once() {
     for node in &mut nodes {
         node.close(&[container]).await;
     }
-    until("the container is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
+    wait_until("the container is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
     reconcile().await.unwrap();
     for node in &mut nodes {
-        let told = loop {
-            if let node_command::Command::Replicate(told) = node.command().await {
-                break told;
+        let task = loop {
+            if let node_command::Command::Replicate(task) = node.next_command().await {
+                break task;
             }
         };
-        assert_eq!((told.container, told.only_deletes, told.sources.len()), (container, true, 2));
+        assert_eq!((task.container, task.only_deletes, task.sources.len()), (container, true, 2));
     }
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn strangers_and_doubles_are_refused_by_name() {
+async fn rejects_unauthorized_peers_and_duplicate_datanode_ids() {
     // A process counts as live for three heartbeat intervals. Use a long interval, because on a loaded machine the test
     // takes longer than three times 20 ms.
-    let rare = Config { heartbeat: TimeSpan::secs(10), stale_after: TimeSpan::secs(30), ..config() };
-    let scm = start(rare, None).await;
+    let slow_heartbeats = Config { heartbeat: TimeSpan::secs(10), stale_after: TimeSpan::secs(30), ..config() };
+    let scm = start(slow_heartbeats, None).await;
     let other = ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32]);
-    assert!(refusal(scm.address(), registration(1, 1, &other)).await.contains("belongs to cluster 08080808-"));
+    assert!(rejection_reason(scm.address(), registration(1, 1, &other)).await.contains("belongs to cluster 08080808-"));
     let forged = ClusterSecret::new(secret().cluster, [2; 32]);
-    assert!(refusal(scm.address(), registration(1, 1, &forged)).await.contains("does not hold this cluster's key"));
+    assert!(
+        rejection_reason(scm.address(), registration(1, 1, &forged)).await.contains("does not hold this cluster's key")
+    );
     let used = registration(1, 1, &secret());
-    let (_up, mut down) = open(scm.address(), used.clone()).await.unwrap();
-    assert!(matches!(down.message().await.unwrap().unwrap().command, Some(node_command::Command::Registered(_))));
-    assert!(refusal(scm.address(), used).await.contains("used before"));
-    let reason = refusal(scm.address(), registration(1, 2, &secret())).await;
+    let (_reports, mut commands) = open(scm.address(), used.clone()).await.unwrap();
+    assert!(matches!(commands.message().await.unwrap().unwrap().command, Some(node_command::Command::Registered(_))));
+    assert!(rejection_reason(scm.address(), used).await.contains("used before"));
+    let reason = rejection_reason(scm.address(), registration(1, 2, &secret())).await;
     assert!(reason.contains("another live process"), "{reason}");
     let broken = wire::Register { incarnation: Bytes::from_static(b"x"), ..registration(2, 1, &secret()) };
-    assert!(refusal(scm.address(), broken).await.contains("incarnation"));
+    assert!(rejection_reason(scm.address(), broken).await.contains("incarnation"));
     let user = scm.client(Identity::User("eve".into()));
     assert_eq!(user.allocate(1).await.unwrap_err().code, ErrorCode::PermissionDenied);
     assert_eq!(user.delete(1, 1, 1, 1).await.unwrap_err().code, ErrorCode::PermissionDenied);
@@ -357,18 +364,18 @@ async fn strangers_and_doubles_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_lost_replica_is_logged_under_a_new_epoch_and_its_container_closes_everywhere() {
+async fn failed_replica_raises_epoch_and_closes_container() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;
-    let _beating = beating(&nodes);
+    let _heartbeats = spawn_heartbeats(&nodes);
     let om = scm.om();
     let container = om.allocate(1).await.unwrap()[0].container;
     for node in &mut nodes {
         node.report(container, ReplicaState::Open, 1).await;
     }
-    let told = om.report_failed(container, 1, &[3]).await.unwrap();
-    assert_eq!((told.epoch, &told.state[..]), (2, "CLOSING"));
-    let members: BTreeSet<u8> = told.members.iter().map(|member| member.datanode[0]).collect();
+    let updated = om.report_failed(container, 1, &[3]).await.unwrap();
+    assert_eq!((updated.epoch, &updated.state[..]), (2, "CLOSING"));
+    let members: BTreeSet<u8> = updated.members.iter().map(|member| member.datanode[0]).collect();
     assert_eq!(members, BTreeSet::from([1, 2]));
     assert_eq!(
         om.report_failed(container, 1, &[3]).await.unwrap().epoch,
@@ -386,7 +393,7 @@ async fn a_lost_replica_is_logged_under_a_new_epoch_and_its_container_closes_eve
             node.n
         );
     }
-    until("the container is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
+    wait_until("the container is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
     let info = om.container(container).await;
     assert_eq!(info.replicas.iter().map(|replica| replica.member).collect::<Vec<_>>(), [true, true, false]);
     assert!(info.replicas.iter().all(|replica| replica.state == "CLOSED"));
@@ -395,22 +402,22 @@ async fn a_lost_replica_is_logged_under_a_new_epoch_and_its_container_closes_eve
 }
 
 #[tokio::test]
-async fn a_container_that_takes_writes_closes_once_a_member_lost_it_with_a_disk() {
+async fn closes_open_container_when_member_loses_its_replica() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;
-    let _beating = beating(&nodes);
+    let _heartbeats = spawn_heartbeats(&nodes);
     let om = scm.om();
     let container = om.allocate(1).await.unwrap()[0].container;
     for node in &mut nodes {
         node.report(container, ReplicaState::Open, 1).await;
     }
     nodes[1].report(container, ReplicaState::Deleted, 0).await;
-    until("the container is no longer OPEN", || async { om.container(container).await.state != "OPEN" }).await;
+    wait_until("the container is no longer OPEN", || async { om.container(container).await.state != "OPEN" }).await;
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn a_full_container_closes_and_so_do_those_of_a_restarted_node() {
+async fn closes_full_containers_and_containers_of_restarted_datanode() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;
     let om = scm.om();
@@ -418,21 +425,21 @@ async fn a_full_container_closes_and_so_do_those_of_a_restarted_node() {
     let second = om.allocate(1).await.unwrap()[0].container;
     assert_ne!(first, second);
     nodes[0].report(first, ReplicaState::Open, 64 << 20).await;
-    until("the full container starts closing", || async { om.container(first).await.state == "CLOSING" }).await;
+    wait_until("the full container starts closing", || async { om.container(first).await.state == "CLOSING" }).await;
     let [one, two, three] = nodes;
     drop(three);
-    let three = Datanode::join(scm.address(), 3, 2).await;
+    let three = Datanode::connect(scm.address(), 3, 2).await;
     assert_eq!(
         om.container(second).await.state,
         "CLOSING",
         "the container starts closing before the restarted datanode is used"
     );
     let mut nodes = [one, two, three];
-    let _beating = beating(&nodes);
+    let _heartbeats = spawn_heartbeats(&nodes);
     for node in &mut nodes {
         node.close(&[first, second]).await;
     }
-    until("both containers are CLOSED", || async {
+    wait_until("both containers are CLOSED", || async {
         om.container(first).await.state == "CLOSED" && om.container(second).await.state == "CLOSED"
     })
     .await;
@@ -440,7 +447,7 @@ async fn a_full_container_closes_and_so_do_those_of_a_restarted_node() {
 }
 
 #[tokio::test]
-async fn deletes_go_to_every_member_until_each_answered() {
+async fn resends_deletes_until_every_member_acknowledges() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;
     let om = scm.om();
@@ -450,52 +457,53 @@ async fn deletes_go_to_every_member_until_each_answered() {
     let error = om.delete(6, container, 8, 2).await.unwrap_err();
     assert!(error.message.contains("never handed out"), "{error}");
     for node in &mut nodes {
-        let delete = node.deletion().await;
+        let delete = node.next_delete().await;
         assert_eq!(delete.transaction, 1);
         assert_eq!(delete.containers[0].ranges, [wire::LocalRange { first: 1, count: 3 }]);
     }
-    let left = || deleted_block::scan(&scm.store, 0).unwrap().count();
-    nodes[0].answer(1).await;
-    nodes[1].answer(1).await;
-    until("two datanodes have acknowledged", || async { scm.scm.deletes.lock().answers(1).len() == 2 }).await;
-    until("the deleter has processed the acknowledgments", || async { scm.scm.deletes.lock().in_flight() == 1 }).await;
+    let pending_deletes = || deleted_block::scan(&scm.store, 0).unwrap().count();
+    nodes[0].ack_delete(1).await;
+    nodes[1].ack_delete(1).await;
+    wait_until("two datanodes have acknowledged", || async { scm.scm.deletes.lock().acked_by(1).len() == 2 }).await;
+    wait_until("the deleter has processed the acknowledgments", || async { scm.scm.deletes.lock().in_flight() == 1 })
+        .await;
     // The third datanode reconnects without having acknowledged, and receives the delete again. The first one also
     // reconnects, but has acknowledged and does not receive it again.
     let [one, two, three] = nodes;
     drop((one, three));
-    let mut one = Datanode::join(scm.address(), 1, 2).await;
-    let mut three = Datanode::join(scm.address(), 3, 2).await;
-    let asked = tokio::time::timeout(Duration::from_secs(5), three.deletion())
+    let mut one = Datanode::connect(scm.address(), 1, 2).await;
+    let mut three = Datanode::connect(scm.address(), 3, 2).await;
+    let resent = tokio::time::timeout(Duration::from_secs(5), three.next_delete())
         .await
         .expect("the delete is resent on reconnect, not at the next periodic check");
-    assert_eq!(asked.transaction, 1);
-    assert_eq!(left(), 1, "the transaction is kept until all members acknowledge it");
-    three.answer(1).await;
-    until("the deletion log is empty", || async { left() == 0 }).await;
+    assert_eq!(resent.transaction, 1);
+    assert_eq!(pending_deletes(), 1, "the transaction is kept until all members acknowledge it");
+    three.ack_delete(1).await;
+    wait_until("the deletion log is empty", || async { pending_deletes() == 0 }).await;
     // The SCM does not wait for a member that was dropped from the container.
     om.delete(7, container, 4, 1).await.unwrap();
-    assert_eq!(one.deletion().await.transaction, 2, "the first transaction was already acknowledged");
-    one.answer(2).await;
-    two.answer(2).await;
-    until("both datanodes have acknowledged", || async { scm.scm.deletes.lock().answers(2).len() == 2 }).await;
-    assert_eq!(left(), 1);
+    assert_eq!(one.next_delete().await.transaction, 2, "the first transaction was already acknowledged");
+    one.ack_delete(2).await;
+    two.ack_delete(2).await;
+    wait_until("both datanodes have acknowledged", || async { scm.scm.deletes.lock().acked_by(2).len() == 2 }).await;
+    assert_eq!(pending_deletes(), 1);
     om.report_failed(container, 1, &[3]).await.unwrap();
-    crate::execute::deleter::turn(&scm.scm, true).await.unwrap();
-    assert_eq!(left(), 0);
+    crate::execute::deleter::tick(&scm.scm, true).await.unwrap();
+    assert_eq!(pending_deletes(), 0);
     scm.stop().await;
 }
 
 /// No member acknowledges the delete, so no acknowledgment makes the deleter notice that the membership has changed.
 #[tokio::test]
-async fn deletes_that_nobody_answered_go_to_those_who_became_members_since() {
+async fn sends_unacknowledged_deletes_to_new_members() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;
     let om = scm.om();
     let container = om.allocate(8).await.unwrap()[0].container;
-    let mut other = Datanode::join(scm.address(), 4, 1).await;
+    let mut other = Datanode::connect(scm.address(), 4, 1).await;
     om.delete(5, container, 1, 3).await.unwrap();
     for node in &mut nodes {
-        node.deletion().await;
+        node.next_delete().await;
     }
     let id = ContainerId::new(container).unwrap();
     let members = |last: u8| [1, 2, last].map(|n| DatanodeId::from_bytes([n; 16])).to_vec();
@@ -506,99 +514,105 @@ async fn deletes_that_nobody_answered_go_to_those_who_became_members_since() {
     ] {
         scm.scm.log.propose(None, command).await.unwrap();
     }
-    crate::execute::deleter::turn(&scm.scm, true).await.unwrap();
-    crate::execute::deleter::turn(&scm.scm, true).await.unwrap();
-    assert_eq!(other.deletion().await.transaction, 1);
+    crate::execute::deleter::tick(&scm.scm, true).await.unwrap();
+    crate::execute::deleter::tick(&scm.scm, true).await.unwrap();
+    assert_eq!(other.next_delete().await.transaction, 1);
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn a_silent_node_goes_stale_then_dead_and_its_containers_go_on_without_it() {
-    let short = Config { stale_after: TimeSpan::millis(500), dead_after: TimeSpan::millis(1000), ..config() };
-    let scm = start(short, None).await;
+async fn drops_datanode_from_containers_after_missed_heartbeats() {
+    let short_timeouts = Config { stale_after: TimeSpan::millis(500), dead_after: TimeSpan::millis(1000), ..config() };
+    let scm = start(short_timeouts, None).await;
     let mut nodes = three_nodes(&scm).await;
     let om = scm.om();
     let container = om.allocate(1).await.unwrap()[0].container;
-    let beating = beating(&nodes[..2]);
+    let heartbeats = spawn_heartbeats(&nodes[..2]);
     let health = || async { om.nodes().await.into_iter().map(|node| node.health).collect::<Vec<_>>() };
-    until("the third datanode is STALE", || async { health().await == ["HEALTHY", "HEALTHY", "STALE"] }).await;
+    wait_until("the third datanode is STALE", || async { health().await == ["HEALTHY", "HEALTHY", "STALE"] }).await;
     let degraded = om.allocate(1).await.unwrap();
     assert!(degraded.iter().all(|range| range.replicas.len() == 2 && range.container != container));
-    until("the third datanode is DEAD", || async { health().await == ["HEALTHY", "HEALTHY", "DEAD"] }).await;
-    until("the DEAD datanode is dropped from the container", || async { om.container(container).await.epoch == 2 })
-        .await;
+    wait_until("the third datanode is DEAD", || async { health().await == ["HEALTHY", "HEALTHY", "DEAD"] }).await;
+    wait_until("the DEAD datanode is dropped from the container", || async {
+        om.container(container).await.epoch == 2
+    })
+    .await;
     let info = om.container(container).await;
     assert_eq!((&info.state[..], info.members.len()), ("CLOSING", 2));
     // The SCM has discarded the DEAD datanode's replicas, so it requests a full report.
     nodes[2].send(empty_report()).await;
-    while !matches!(nodes[2].command().await, node_command::Command::FullReport(_)) {}
-    let _all = self::beating(&nodes);
-    until("all datanodes are HEALTHY again", || async { health().await == ["HEALTHY", "HEALTHY", "HEALTHY"] }).await;
+    while !matches!(nodes[2].next_command().await, node_command::Command::FullReport(_)) {}
+    let _all = self::spawn_heartbeats(&nodes);
+    wait_until("all datanodes are HEALTHY again", || async { health().await == ["HEALTHY", "HEALTHY", "HEALTHY"] })
+        .await;
     let id = degraded[0].container;
-    until("the degraded container closes", || async { om.container(id).await.state != "OPEN" }).await;
-    drop(beating);
+    wait_until("the degraded container closes", || async { om.container(id).await.state != "OPEN" }).await;
+    drop(heartbeats);
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_that_lost_its_replica_is_given_another_although_it_has_an_empty_one() {
+async fn replicates_to_datanode_that_has_only_a_placeholder() {
     let scm = start(Config { replication_interval: TimeSpan::millis(20), ..config() }, None).await;
     let mut nodes = three_nodes(&scm).await;
     let om = scm.om();
     let container = om.allocate(1).await.unwrap()[0].container;
-    let _beating = beating(&nodes);
+    let _heartbeats = spawn_heartbeats(&nodes);
     nodes[0].report(container, ReplicaState::Open, 64 << 20).await;
     for node in &mut nodes[..2] {
         node.close(&[container]).await;
     }
     // The third datanode lost its replica, and then created a placeholder for a delete command and a close command.
-    let left = wire::ContainerReplicaReport {
+    let placeholder = wire::ContainerReplicaReport {
         container,
         state: ReplicaState::Closed as i32,
         delete_sequence: 1,
         digest: vec![3; 32].into(),
         ..Default::default()
     };
-    nodes[2].send(NodeReport { containers: vec![left], ..empty_report() }).await;
-    let copy = loop {
-        if let node_command::Command::Replicate(copy) = nodes[2].command().await {
-            break copy;
+    nodes[2].send(NodeReport { containers: vec![placeholder], ..empty_report() }).await;
+    let task = loop {
+        if let node_command::Command::Replicate(task) = nodes[2].next_command().await {
+            break task;
         }
     };
-    let sources: BTreeSet<u8> = copy.sources.iter().map(|source| source.datanode[0]).collect();
-    assert_eq!((copy.container, sources), (container, BTreeSet::from([1, 2])), "the placeholder is not a source");
+    let sources: BTreeSet<u8> = task.sources.iter().map(|source| source.datanode[0]).collect();
+    assert_eq!((task.container, sources), (container, BTreeSet::from([1, 2])), "the placeholder is not a source");
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_that_is_fuller_than_others_gives_replicas_away() {
+async fn balancer_moves_replica_off_fullest_datanode() {
     let scm = start(Config { replication_interval: TimeSpan::millis(20), ..config() }, None).await;
     let mut nodes = Vec::from(three_nodes(&scm).await);
     // The first datanode is 75 % full, and the others are 50 % full.
     nodes[0].available = 1 << 38;
     let om = scm.om();
     let container = om.allocate(1).await.unwrap()[0].container;
-    let mut empty = Datanode::join(scm.address(), 4, 1).await;
-    let _beating = (beating(&nodes), beating(std::slice::from_ref(&empty)));
+    let mut empty = Datanode::connect(scm.address(), 4, 1).await;
+    let _heartbeats = (spawn_heartbeats(&nodes), spawn_heartbeats(std::slice::from_ref(&empty)));
     nodes[0].report(container, ReplicaState::Open, 64 << 20).await;
     for node in &mut nodes {
         node.close(&[container]).await;
     }
-    let node_command::Command::Replicate(copy) = empty.command().await else { panic!("expected a Replicate command") };
-    assert_eq!((copy.container, copy.sources.len()), (container, 3));
+    let node_command::Command::Replicate(task) = empty.next_command().await else {
+        panic!("expected a Replicate command")
+    };
+    assert_eq!((task.container, task.sources.len()), (container, 3));
     empty.report(container, ReplicaState::Closed, 5).await;
     let members = || async {
         let members = om.container(container).await.members;
         members.iter().map(|member| member.datanode[0]).collect::<BTreeSet<u8>>()
     };
-    until("the new datanode replaces the full one", || async { members().await == BTreeSet::from([2, 3, 4]) }).await;
-    let removed = nodes[0].command().await;
-    assert!(matches!(removed, node_command::Command::DeleteReplica(gone) if gone.container == container));
+    wait_until("the new datanode replaces the full one", || async { members().await == BTreeSet::from([2, 3, 4]) })
+        .await;
+    let removed = nodes[0].next_command().await;
+    assert!(matches!(removed, node_command::Command::DeleteReplica(removal) if removal.container == container));
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn while_the_replication_manager_is_stopped_containers_close_and_are_counted_and_none_is_repaired() {
+async fn stopped_replication_manager_reports_health_but_repairs_nothing() {
     let config = || Config { replication_interval: TimeSpan::millis(20), ..config() };
     let scm = start(config(), None).await;
     let eve = scm.client(Identity::User("eve".into()));
@@ -612,19 +626,20 @@ async fn while_the_replication_manager_is_stopped_containers_close_and_are_count
     let (om, admin) = (scm.om(), scm.client(Identity::User("root".into())));
     assert!(admin.replication().await.stopped, "the setting survives a restart");
     let mut nodes = three_nodes(&scm).await;
-    until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
-    let _beating = beating(&nodes);
-    let leave =
+    wait_until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
+    let _heartbeats = spawn_heartbeats(&nodes);
+    let decommission =
         wire::SetNodeOperation { nodes: vec![vec![1; 16].into()], operation: "DECOMMISSIONING".into(), until_ms: 0 };
-    admin.call(scm_request::Op::SetNodeOperation(leave)).await.unwrap();
+    admin.call(scm_request::Op::SetNodeOperation(decommission)).await.unwrap();
     for node in &mut nodes {
         node.close(&[1, 2]).await;
     }
     // A scan sends its commands before it publishes its report, so any replication task would be visible by now.
-    until("both containers are under-replicated", || async { admin.replication().await.under_replicated == 2 }).await;
+    wait_until("both containers are under-replicated", || async { admin.replication().await.under_replicated == 2 })
+        .await;
     assert_eq!(admin.replication().await.copying, 0);
-    let leaving = || async { om.nodes().await.remove(0) };
-    let found = leaving().await;
+    let decommissioning_node = || async { om.nodes().await.remove(0) };
+    let found = decommissioning_node().await;
     assert_eq!(
         (&found.operation[..], found.containers_left),
         ("DECOMMISSIONING", 2),
@@ -632,47 +647,50 @@ async fn while_the_replication_manager_is_stopped_containers_close_and_are_count
     );
     assert_eq!((found.containers_at_first, found.bytes_at_first), (2, 10));
     let waits = |node: wire::NodeInfo| {
-        let one = |wait: wire::Wait| (wait.reason, wait.needs_admin, wait.containers, wait.some);
-        node.waits.into_iter().map(one).collect::<Vec<_>>()
+        let summarize = |wait: wire::Wait| (wait.reason, wait.needs_admin, wait.containers, wait.some);
+        node.waits.into_iter().map(summarize).collect::<Vec<_>>()
     };
     assert_eq!(waits(found), [("REPLICATION_MANAGER_STOPPED".into(), true, 2, vec![1, 2])]);
     assert!(admin.balancer(wire::ContainerBalancerStatus::default()).await.replication_stopped);
 
     admin.set_repair(true).await.unwrap();
     assert_eq!(
-        waits(leaving().await),
+        waits(decommissioning_node().await),
         [("NO_DATANODE".into(), true, 2, vec![1, 2])],
         "the SCM reports that decommissioning cannot finish"
     );
-    let mut spare = Datanode::join(scm.address(), 4, 1).await;
-    let node_command::Command::Replicate(copy) = spare.command().await else { panic!("expected a Replicate command") };
-    assert_eq!(copy.container, 1);
+    let mut spare = Datanode::connect(scm.address(), 4, 1).await;
+    let node_command::Command::Replicate(task) = spare.next_command().await else {
+        panic!("expected a Replicate command")
+    };
+    assert_eq!(task.container, 1);
     assert!(!admin.replication().await.stopped);
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn admins_start_and_stop_the_balancer_and_see_first_what_it_would_move() {
+async fn admin_can_preview_start_and_stop_balancer() {
     let scm = start(Config { replication_interval: TimeSpan::millis(20), balancer: false, ..config() }, None).await;
     let mut nodes = Vec::from(three_nodes(&scm).await);
     // The first datanode is 75 % full and the others are 50 % full, so the mean of the four is 56.25 %.
     nodes[0].available = 1 << 38;
     let (om, admin) = (scm.om(), scm.client(Identity::User("root".into())));
     let container = om.allocate(1).await.unwrap()[0].container;
-    let mut empty = Datanode::join(scm.address(), 4, 1).await;
-    let _beating = (beating(&nodes), beating(std::slice::from_ref(&empty)));
+    let mut empty = Datanode::connect(scm.address(), 4, 1).await;
+    let _heartbeats = (spawn_heartbeats(&nodes), spawn_heartbeats(std::slice::from_ref(&empty)));
     nodes[0].report(container, ReplicaState::Open, 64 << 20).await;
     for node in &mut nodes {
         node.close(&[container]).await;
     }
     let plan = |threshold| wire::ContainerBalancerStatus { plan: true, threshold };
-    until("a move is planned", || async { !admin.balancer(plan(None)).await.planned.is_empty() }).await;
-    until("the container is checked", || async { admin.replication().await.healthy == 1 }).await;
+    wait_until("a move is planned", || async { !admin.balancer(plan(None)).await.planned.is_empty() }).await;
+    wait_until("the container is checked", || async { admin.replication().await.healthy == 1 }).await;
     let report = admin.balancer(plan(None)).await;
     assert_eq!((report.running, report.threshold, report.moving.len(), report.datanodes), (false, 0.1, 0, 4));
     assert_eq!((report.fullest, report.emptiest, report.mean), (0.75, 0.5, 0.5625));
-    let ends = |moved: &wire::ReplicaMove| [&moved.from, &moved.to].map(|at| at.as_ref().unwrap().datanode[0]);
-    assert_eq!((report.planned[0].container, ends(&report.planned[0])), (container, [1, 4]));
+    let endpoints =
+        |moved: &wire::ReplicaMove| [&moved.from, &moved.to].map(|address| address.as_ref().unwrap().datanode[0]);
+    assert_eq!((report.planned[0].container, endpoints(&report.planned[0])), (container, [1, 4]));
     assert_eq!(admin.balancer(plan(Some(0.2))).await.planned, [], "no datanode exceeds the higher threshold");
 
     for threshold in [0.0, 0.009, 1.01, f64::NAN] {
@@ -680,27 +698,29 @@ async fn admins_start_and_stop_the_balancer_and_see_first_what_it_would_move() {
         assert_eq!(error.message, "the balancer's threshold must be between 1 and 100 %");
     }
     admin.set_balancer(true, Some(0.15)).await.unwrap();
-    let node_command::Command::Replicate(copy) = empty.command().await else { panic!("expected a Replicate command") };
-    assert_eq!(copy.container, container, "the first command is the planned move");
+    let node_command::Command::Replicate(task) = empty.next_command().await else {
+        panic!("expected a Replicate command")
+    };
+    assert_eq!(task.container, container, "the first command is the planned move");
     let status = wire::ContainerBalancerStatus::default();
-    until("the move is in progress", || async { admin.balancer(status).await.moving == report.planned }).await;
+    wait_until("the move is in progress", || async { admin.balancer(status).await.moving == report.planned }).await;
     assert_eq!(admin.balancer(plan(None)).await.planned, [], "only one replica of a container moves at a time");
 
     // A move that is in progress finishes after the balancer is stopped.
     admin.set_balancer(false, None).await.unwrap();
     empty.report(container, ReplicaState::Closed, 5).await;
-    until("the replica has moved", || async {
-        om.container(container).await.members.iter().any(|at| at.datanode[0] == 4)
+    wait_until("the replica has moved", || async {
+        om.container(container).await.members.iter().any(|member| member.datanode[0] == 4)
     })
     .await;
     let report = admin.balancer(status).await;
     assert_eq!((report.running, report.threshold), (false, 0.1), "the configured threshold applies again");
-    until("the move is counted", || async { admin.balancer(status).await.moved == 1 }).await;
+    wait_until("the move is counted", || async { admin.balancer(status).await.moved == 1 }).await;
     scm.stop().await;
 }
 
 #[tokio::test]
-async fn after_a_restart_reported_containers_are_waited_for_and_corrupt_blocks_are_counted() {
+async fn restart_awaits_reported_containers_and_counts_corrupt_blocks() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;
     let om = scm.om();
@@ -713,15 +733,15 @@ async fn after_a_restart_reported_containers_are_waited_for_and_corrupt_blocks_a
         let id = ozone_common::id::ContainerId::new(id).unwrap();
         crate::tables::container::get(store, id).unwrap().unwrap().reported
     };
-    until("the container is recorded as reported", || async { reported(&scm.store, container) }).await;
+    wait_until("the container is recorded as reported", || async { reported(&scm.store, container) }).await;
     assert!(!reported(&scm.store, unused));
     let store = scm.store.clone();
     scm.stop().await;
 
     let scm = start(config(), Some(store)).await;
     let om = scm.om();
-    let node = Datanode::join(scm.address(), 1, 1).await;
-    until("the datanode is HEALTHY", || async { om.nodes().await[0].health == "HEALTHY" }).await;
+    let node = Datanode::connect(scm.address(), 1, 1).await;
+    wait_until("the datanode is HEALTHY", || async { om.nodes().await[0].health == "HEALTHY" }).await;
     let Ok(scm_response::Op::SafeMode(mode)) = om.call(scm_request::Op::SafeModeStatus(wire::SafeModeStatus {})).await
     else {
         panic!("expected a SafeMode response")
@@ -739,10 +759,10 @@ async fn after_a_restart_reported_containers_are_waited_for_and_corrupt_blocks_a
             other => panic!("{other:?}"),
         }
     };
-    until("safe mode ends", || async { !in_safe_mode().await }).await;
+    wait_until("safe mode ends", || async { !in_safe_mode().await }).await;
     let corrupt = vec![wire::CorruptBlock { block: container << 24 | 1, what: "window 3".into() }; 2];
     node.send(NodeReport { corrupt, ..empty_report() }).await;
-    until("the corrupt block is counted once", || async { om.nodes().await[0].corrupt_blocks == 1 }).await;
+    wait_until("the corrupt block is counted once", || async { om.nodes().await[0].corrupt_blocks == 1 }).await;
     let text = str::to_owned;
     for (state, of_type, replication, expected) in [
         ("open", "", "", (1, true, container)),
@@ -772,58 +792,58 @@ async fn after_a_restart_reported_containers_are_waited_for_and_corrupt_blocks_a
 }
 
 #[tokio::test]
-async fn on_its_log_containers_blocks_and_deletes_survive_kill_and_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let (first, killed) = (folder.path().join("scm"), folder.path().join("killed"));
+async fn state_survives_crash_and_restart_on_real_log() {
+    let directory = tempfile::tempdir().unwrap();
+    let (first, killed) = (directory.path().join("scm"), directory.path().join("killed"));
     let start = async |data: &std::path::Path| {
         let shutdown = CancellationToken::new();
         let config = Config { data: data.to_path_buf(), ..config() };
         let handle = crate::start(config, secret(), Env::system(), shutdown.clone()).await.unwrap();
         let address = handle.rpc_address();
         let om = Caller::connect(vec![address.to_string()], Identity::Role(PeerRole::Om, secret()));
-        let nodes = [1, 2, 3].map(|n| Datanode::join(address, n, 1));
+        let nodes = [1, 2, 3].map(|n| Datanode::connect(address, n, 1));
         (handle, om, futures::future::join_all(nodes).await, shutdown)
     };
     let stop = async |handle: Handle, shutdown: CancellationToken| {
         shutdown.cancel();
         tokio::time::timeout(DEADLINE, handle.join()).await.expect("timed out waiting for the SCM to stop").unwrap();
     };
-    let locals = |ranges: &[ozone_proto::common::v1::BlockRange]| -> BTreeSet<(u64, u32)> {
+    let block_ids = |ranges: &[ozone_proto::common::v1::BlockRange]| -> BTreeSet<(u64, u32)> {
         ranges.iter().flat_map(|r| (r.first_local..r.first_local + r.count).map(|local| (r.container, local))).collect()
     };
 
     let (handle, om, nodes, shutdown) = start(&first).await;
-    let _beating = beating(&nodes);
-    let mut given = BTreeSet::new();
+    let _heartbeats = spawn_heartbeats(&nodes);
+    let mut allocated = BTreeSet::new();
     for _ in 0..20 {
-        given.extend(locals(&om.allocate(10).await.unwrap()));
+        allocated.extend(block_ids(&om.allocate(10).await.unwrap()));
     }
-    assert_eq!(given.len(), 200);
-    let (container, local) = *given.first().unwrap();
+    assert_eq!(allocated.len(), 200);
+    let (container, local) = *allocated.first().unwrap();
     let epoch = om.report_failed(container, 1, &[2]).await.unwrap().epoch;
     om.delete(1, container, local, 1).await.unwrap();
     RealDisk.copy_folder(&first, &killed).unwrap();
     stop(handle, shutdown).await;
 
-    for folder in [&first, &killed] {
-        let (handle, om, mut nodes, shutdown) = start(folder).await;
-        let _beating = beating(&nodes);
+    for directory in [&first, &killed] {
+        let (handle, om, mut nodes, shutdown) = start(directory).await;
+        let _heartbeats = spawn_heartbeats(&nodes);
         let found = om.container(container).await;
-        assert_eq!((found.epoch, found.members.len()), (epoch, 2), "{}", folder.display());
+        assert_eq!((found.epoch, found.members.len()), (epoch, 2), "{}", directory.display());
         // Report every container, so that safe mode ends.
         for node in &mut nodes {
-            for id in given.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>() {
+            for id in allocated.iter().map(|(id, _)| *id).collect::<BTreeSet<_>>() {
                 node.report(id, ReplicaState::Open, 5).await;
             }
         }
-        let mut again = None;
-        until("allocation succeeds", || async { om.allocate(10).await.is_ok() }).await;
+        let mut highest = None;
+        wait_until("allocation succeeds", || async { om.allocate(10).await.is_ok() }).await;
         for _ in 0..5 {
-            let more = locals(&om.allocate(10).await.unwrap());
-            assert!(more.is_disjoint(&given), "no block id is allocated twice");
-            again = again.max(more.last().copied());
+            let more = block_ids(&om.allocate(10).await.unwrap());
+            assert!(more.is_disjoint(&allocated), "no block id is allocated twice");
+            highest = highest.max(more.last().copied());
         }
-        assert!(again.is_some());
+        assert!(highest.is_some());
         stop(handle, shutdown).await;
     }
 }

@@ -47,20 +47,20 @@ pub(crate) fn config() -> Config {
 pub(crate) struct Caller {
     session: SessionClient,
     /// Timeout of each call.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Caller {
     pub(crate) fn connect(addresses: Vec<String>, identity: Identity) -> Self {
         let options = SessionOptions::default();
         let session = SessionClient::connect("scm.Sessions", addresses, identity, Env::system(), options).unwrap();
-        Self { session, patience: DEADLINE }
+        Self { session, timeout: DEADLINE }
     }
     pub(crate) async fn call(&self, op: scm_request::Op) -> Result<scm_response::Op> {
-        let deadline = tokio::time::Instant::now() + self.patience;
+        let deadline = tokio::time::Instant::now() + self.timeout;
         let options = CallOptions { deadline, request_id: "test".into(), user: None };
-        let answer = self.session.call(wire::ScmRequest { op: Some(op) }.encode_to_vec().into(), &options).await?;
-        Ok(wire::ScmResponse::decode(answer).unwrap().op.unwrap())
+        let response = self.session.call(wire::ScmRequest { op: Some(op) }.encode_to_vec().into(), &options).await?;
+        Ok(wire::ScmResponse::decode(response).unwrap().op.unwrap())
     }
     pub(crate) async fn allocate(&self, count: u32) -> Result<Vec<ozone_proto::common::v1::BlockRange>> {
         let request = wire::AllocateBlocks {
@@ -123,10 +123,10 @@ impl Caller {
     }
 }
 
-pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
+pub(crate) async fn wait_until<F: Future<Output = bool>>(description: &str, mut condition: impl FnMut() -> F) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
-    while !holds().await {
-        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {what}");
+    while !condition().await {
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -144,7 +144,7 @@ pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &ClusterSe
     env.rng.fill(&mut nonce);
     let time_ms = env.clock.now_ms();
     let peer = address.datanode[..].try_into().unwrap();
-    let proof = ProofClaims {
+    let claims = ProofClaims {
         cluster: secret.cluster,
         peer: &peer,
         role: PeerRole::Datanode,
@@ -157,7 +157,7 @@ pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &ClusterSe
         http_port: 9,
         time_ms,
         nonce: Bytes::copy_from_slice(&nonce),
-        mac: secret.peer_key().prove(&proof).into(),
+        mac: secret.peer_key().prove(&claims).into(),
         version: "0.1.0".into(),
         incarnation: vec![incarnation; 16].into(),
         address: Some(address),
@@ -181,10 +181,10 @@ pub(crate) async fn open_with(
     first: NodeReport,
 ) -> Result<(mpsc::Sender<NodeReport>, Streaming<wire::NodeCommand>)> {
     let channel = ozone_rpc::channel::connect(&address.to_string(), DEADLINE).await?;
-    let (up, reports) = mpsc::channel(REPORTS_MAX);
-    up.send(first).await.unwrap();
-    let down = HeartbeatsClient::new(channel).stream(ReceiverStream::new(reports)).await;
-    Ok((up, down.map_err(|status| ozone_rpc::status::from_status(&status))?.into_inner()))
+    let (sender, reports) = mpsc::channel(REPORTS_MAX);
+    sender.send(first).await.unwrap();
+    let response = HeartbeatsClient::new(channel).stream(ReceiverStream::new(reports)).await;
+    Ok((sender, response.map_err(|status| ozone_rpc::status::from_status(&status))?.into_inner()))
 }
 
 pub(crate) fn empty_report() -> NodeReport {

@@ -8,7 +8,7 @@ use ozone_client::proto::scm::v1::{
 };
 use serde::Serialize;
 
-use crate::connect::{ClusterArgs, Needs};
+use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone admin containerbalancer`.
@@ -33,83 +33,90 @@ pub enum Command {
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Needs::Scm, None, async |at| {
-            let scm = at.client.scm()?;
+        cluster.run(Manager::Scm, None, async |connection| {
+            let scm = connection.client.scm()?;
             let mut status = ContainerBalancerStatus::default();
             match self {
                 Self::Start { threshold, dry_run: true } => {
-                    status = ContainerBalancerStatus { plan: true, threshold: threshold.map(part) };
+                    status = ContainerBalancerStatus { plan: true, threshold: threshold.map(to_fraction) };
                 }
                 Self::Start { threshold, dry_run: false } => {
-                    let request = SetContainerBalancer { running: true, threshold: threshold.map(part) };
-                    scm.set_container_balancer(&at.context(), request).await?;
+                    let request = SetContainerBalancer { running: true, threshold: threshold.map(to_fraction) };
+                    scm.set_container_balancer(&connection.context(), request).await?;
                 }
                 Self::Stop => {
                     let request = SetContainerBalancer { running: false, threshold: None };
-                    scm.set_container_balancer(&at.context(), request).await?;
+                    scm.set_container_balancer(&connection.context(), request).await?;
                 }
                 Self::Status => {}
             }
-            let found = scm.container_balancer_status(&at.context(), status).await?;
-            Ok(output.show(&Status::from(&found), || match self {
-                Self::Start { dry_run: true, .. } => describe_plan(&found),
-                Self::Start { .. } => format!("Container Balancer started successfully.\n{}", held_up(&found)),
+            let report = scm.container_balancer_status(&connection.context(), status).await?;
+            Ok(output.show(&StatusJson::from(&report), || match self {
+                Self::Start { dry_run: true, .. } => describe_plan(&report),
+                Self::Start { .. } => format!("Container Balancer started successfully.\n{}", blocked_notice(&report)),
                 Self::Stop => "Container Balancer stopped.".to_owned(),
-                Self::Status => describe(&found),
+                Self::Status => describe(&report),
             })?)
         })
     }
 }
 
-fn part(percent: f64) -> f64 {
+fn to_fraction(percent: f64) -> f64 {
     percent / 100.0
 }
 
-fn held_up(found: &ContainerBalancerReport) -> &'static str {
-    match found.replication_stopped {
+fn blocked_notice(report: &ContainerBalancerReport) -> &'static str {
+    match report.replication_stopped {
         true => "No replicas will move until the ReplicationManager is started.\n",
         false => "",
     }
 }
 
-fn describe_plan(found: &ContainerBalancerReport) -> String {
-    let moves = match &found.planned[..] {
+fn describe_plan(report: &ContainerBalancerReport) -> String {
+    let moves = match &report.planned[..] {
         [] => "Nothing would be moved now.\n".to_owned(),
         planned => table(planned),
     };
-    format!("{}{moves}", held_up(found))
+    format!("{}{moves}", blocked_notice(report))
 }
 
-fn describe(found: &ContainerBalancerReport) -> String {
-    let state = if found.running { "Running" } else { "Not Running" };
-    let percent = |part: f64| format!("{:.1} %", part * 100.0);
+fn describe(report: &ContainerBalancerReport) -> String {
+    let state = if report.running { "Running" } else { "Not Running" };
+    let percent = |fraction: f64| format!("{:.1} %", fraction * 100.0);
     let pairs = render::pairs([
-        ("threshold", percent(found.threshold)),
-        ("datanodes", found.datanodes.to_string()),
-        ("fullest", percent(found.fullest)),
-        ("mean", percent(found.mean)),
-        ("emptiest", percent(found.emptiest)),
-        ("moves under way", found.moving.len().to_string()),
-        ("moved so far", format!("{} replicas, {}", found.moved, render::bytes(found.moved_bytes))),
+        ("threshold", percent(report.threshold)),
+        ("datanodes", report.datanodes.to_string()),
+        ("fullest", percent(report.fullest)),
+        ("mean", percent(report.mean)),
+        ("emptiest", percent(report.emptiest)),
+        ("moves under way", report.moving.len().to_string()),
+        ("moved so far", format!("{} replicas, {}", report.moved, render::bytes(report.moved_bytes))),
     ]);
-    let moves = if found.moving.is_empty() { String::new() } else { format!("\n{}", table(&found.moving)) };
-    format!("ContainerBalancer is {state}.\n{}{pairs}{moves}", held_up(found))
+    let moves = if report.moving.is_empty() { String::new() } else { format!("\n{}", table(&report.moving)) };
+    format!("ContainerBalancer is {state}.\n{}{pairs}{moves}", blocked_notice(report))
 }
 
 fn table(moves: &[ReplicaMove]) -> String {
     let columns = [Column::Number("CONTAINER"), Column::Number("BYTES"), Column::Text("FROM"), Column::Text("TO")];
-    let row = |of: &ReplicaMove| vec![of.container.to_string(), of.bytes.to_string(), place(&of.from), place(&of.to)];
+    let row = |replica_move: &ReplicaMove| {
+        vec![
+            replica_move.container.to_string(),
+            replica_move.bytes.to_string(),
+            host_and_port(&replica_move.from),
+            host_and_port(&replica_move.to),
+        ]
+    };
     render::table(&columns, moves.iter().map(row))
 }
 
-fn place(node: &Option<NodeAddress>) -> String {
+fn host_and_port(node: &Option<NodeAddress>) -> String {
     node.as_ref().map_or_else(|| "-".into(), |address| format!("{}:{}", address.host, address.data_port))
 }
 
 /// The JSON output for the balancer's status. The threshold and disk usages are fractions from 0 to 1.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Status {
+struct StatusJson {
     running: bool,
     replication_manager_running: bool,
     threshold: f64,
@@ -120,13 +127,13 @@ struct Status {
     /// Number of replicas moved since the current SCM leader was elected. `moved_bytes` is their total size.
     moved: u64,
     moved_bytes: u64,
-    moving: Vec<Move>,
+    moving: Vec<MoveJson>,
     /// The moves that a dry run would start.
-    planned: Vec<Move>,
+    planned: Vec<MoveJson>,
 }
 
 #[derive(Serialize)]
-struct Move {
+struct MoveJson {
     #[serde(rename = "containerID")]
     container: u64,
     bytes: u64,
@@ -134,29 +141,29 @@ struct Move {
     to: String,
 }
 
-impl From<&ContainerBalancerReport> for Status {
-    fn from(found: &ContainerBalancerReport) -> Self {
+impl From<&ContainerBalancerReport> for StatusJson {
+    fn from(report: &ContainerBalancerReport) -> Self {
         let moves = |moves: &[ReplicaMove]| {
-            let one = |of: &ReplicaMove| Move {
-                container: of.container,
-                bytes: of.bytes,
-                from: place(&of.from),
-                to: place(&of.to),
+            let to_json = |replica_move: &ReplicaMove| MoveJson {
+                container: replica_move.container,
+                bytes: replica_move.bytes,
+                from: host_and_port(&replica_move.from),
+                to: host_and_port(&replica_move.to),
             };
-            moves.iter().map(one).collect()
+            moves.iter().map(to_json).collect()
         };
         Self {
-            running: found.running,
-            replication_manager_running: !found.replication_stopped,
-            threshold: found.threshold,
-            datanodes: found.datanodes,
-            fullest: found.fullest,
-            mean: found.mean,
-            emptiest: found.emptiest,
-            moved: found.moved,
-            moved_bytes: found.moved_bytes,
-            moving: moves(&found.moving),
-            planned: moves(&found.planned),
+            running: report.running,
+            replication_manager_running: !report.replication_stopped,
+            threshold: report.threshold,
+            datanodes: report.datanodes,
+            fullest: report.fullest,
+            mean: report.mean,
+            emptiest: report.emptiest,
+            moved: report.moved,
+            moved_bytes: report.moved_bytes,
+            moving: moves(&report.moving),
+            planned: moves(&report.planned),
         }
     }
 }
@@ -166,10 +173,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moves_and_what_holds_them_up_are_shown() {
+    fn shows_moves_and_stopped_replication_manager() {
         let node = |port| Some(NodeAddress { host: "h".into(), data_port: port, ..Default::default() });
         let moved = ReplicaMove { container: 7, bytes: 500, from: node(1), to: node(2) };
-        let mut found = ContainerBalancerReport {
+        let mut report = ContainerBalancerReport {
             running: true,
             threshold: 0.1,
             moving: vec![moved.clone()],
@@ -185,14 +192,14 @@ mod tests {
         let pairs = "threshold        10.0 %\ndatanodes        4\nfullest          75.0 %\n\
                      mean             56.2 %\nemptiest         50.0 %\n";
         let counts = "moves under way  1\nmoved so far     3 replicas, 2.00 KiB\n";
-        assert_eq!(describe(&found), format!("ContainerBalancer is Running.\n{pairs}{counts}\n{moves}"));
-        assert_eq!(describe_plan(&found), "Nothing would be moved now.\n");
-        (found.planned, found.replication_stopped) = (vec![moved], true);
+        assert_eq!(describe(&report), format!("ContainerBalancer is Running.\n{pairs}{counts}\n{moves}"));
+        assert_eq!(describe_plan(&report), "Nothing would be moved now.\n");
+        (report.planned, report.replication_stopped) = (vec![moved], true);
         assert_eq!(
-            describe_plan(&found),
+            describe_plan(&report),
             format!("No replicas will move until the ReplicationManager is started.\n{moves}")
         );
-        let json = serde_json::to_value(Status::from(&found)).unwrap();
+        let json = serde_json::to_value(StatusJson::from(&report)).unwrap();
         assert_eq!((&json["threshold"], &json["planned"][0]["containerID"]), (&0.1.into(), &7.into()));
     }
 }

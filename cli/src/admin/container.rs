@@ -14,8 +14,8 @@ use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
-use super::Ignored;
-use crate::connect::{ClusterArgs, Connection, Needs};
+use super::IgnoredArgs;
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
 use crate::render::{self, Column, JsonList, Output};
 
@@ -29,7 +29,7 @@ pub enum Command {
     /// Show the details and replicas of containers
     Info {
         /// IDs of the containers, such as 42
-        #[arg(required = true, value_parser = container_id)]
+        #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
     /// Accept the permanent loss of a container's missing blocks, and stop reporting them
@@ -40,7 +40,7 @@ pub enum Command {
         #[arg(long, required = true)]
         yes: bool,
         /// IDs of the containers, such as 42
-        #[arg(required = true, value_parser = container_id)]
+        #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
     /// Synchronize blocks and deletes between a container's replicas now
@@ -51,7 +51,7 @@ pub enum Command {
         #[arg(long)]
         status: bool,
         /// IDs of the containers, such as 42
-        #[arg(required = true, value_parser = container_id)]
+        #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
     /// Close containers, so that they accept no new blocks
@@ -59,12 +59,12 @@ pub enum Command {
     /// A container is CLOSING until all of its replicas are closed, and then becomes CLOSED.
     Close {
         /// IDs of the containers, such as 42
-        #[arg(required = true, value_parser = container_id)]
+        #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
     /// Not supported, because the SCM creates containers on demand
     #[command(hide = true)]
-    Create(Ignored),
+    Create(IgnoredArgs),
 }
 
 /// The arguments of `ozone admin container list`.
@@ -84,12 +84,12 @@ pub struct ListArgs {
     #[arg(long, value_enum, ignore_case = true)]
     state: Option<State>,
     #[command(flatten)]
-    of: Of,
+    of: ReplicationFilter,
 }
 
 /// Options that filter containers by replication.
 #[derive(Args, Default, Debug)]
-pub struct Of {
+pub struct ReplicationFilter {
     /// Filter by replication type: RATIS (replicated) or EC (erasure-coded)
     #[arg(short = 't', long = "type", value_name = "TYPE")]
     kind: Option<String>,
@@ -124,7 +124,7 @@ pub enum State {
     Recovering,
 }
 
-fn container_id(text: &str) -> Result<ContainerId, String> {
+fn parse_container_id(text: &str) -> Result<ContainerId, String> {
     let id = text.trim_start_matches('#').parse().ok().and_then(ContainerId::new);
     id.ok_or_else(|| "expected a container ID; containers are numbered from 1".into())
 }
@@ -132,16 +132,18 @@ fn container_id(text: &str) -> Result<ContainerId, String> {
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Needs::Scm, None, async |at| match self {
-            Self::List(args) => list(&at, output, &args).await,
+        cluster.run(Manager::Scm, None, async |connection| match self {
+            Self::List(args) => list(&connection, output, &args).await,
             Self::Create(_) => {
                 let text = "the SCM creates containers on demand; `container list --state OPEN` lists the open ones";
                 Err(Usage(text.into()).into())
             }
-            Self::Reconcile { status: true, containers } => compare(&at, output, &containers).await,
+            Self::Reconcile { status: true, containers } => {
+                print_reconcile_status(&connection, output, &containers).await
+            }
             Self::Reconcile { status: false, containers } => {
                 let request = ReconcileContainers { containers: containers.iter().map(|id| id.get()).collect() };
-                at.client.scm()?.reconcile_containers(&at.context(), request).await?;
+                connection.client.scm()?.reconcile_containers(&connection.context(), request).await?;
                 for id in containers {
                     output.line(format_args!(
                         "reconciliation of container {id} started; check it with `reconcile --status`"
@@ -151,19 +153,23 @@ impl Command {
             }
             Self::AcceptLoss { containers, .. } => {
                 let request = AcceptContainerLoss { containers: containers.iter().map(|id| id.get()).collect() };
-                at.client.scm()?.accept_container_loss(&at.context(), request).await?;
+                connection.client.scm()?.accept_container_loss(&connection.context(), request).await?;
                 for id in containers {
                     output.line(format_args!("loss accepted: container {id} now counts as complete"))?;
                 }
                 Ok(())
             }
-            Self::Report => report(&at, output).await,
-            Self::Info { containers } => info(&at, output, &containers).await,
+            Self::Report => report(&connection, output).await,
+            Self::Info { containers } => info(&connection, output, &containers).await,
             Self::Close { containers } => {
                 let containers = containers.into_iter().map(ContainerId::get).collect();
-                let found = at.client.scm()?.close_containers(&at.context(), CloseContainers { containers }).await?;
-                let json: Vec<_> = found.containers.iter().map(Container::from).collect();
-                Ok(output.show(&json, || summary(&found.containers))?)
+                let found = connection
+                    .client
+                    .scm()?
+                    .close_containers(&connection.context(), CloseContainers { containers })
+                    .await?;
+                let json: Vec<_> = found.containers.iter().map(ContainerJson::from).collect();
+                Ok(output.show(&json, || format_table(&found.containers))?)
             }
         })
     }
@@ -172,81 +178,83 @@ impl Command {
 /// The JSON output of `reconcile --status` for one container.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Alike {
+struct ReconcileStatusJson {
     #[serde(rename = "containerID")]
     id: u64,
     replicas_match: bool,
-    replicas: Vec<Replica>,
+    replicas: Vec<ReplicaJson>,
 }
 
-async fn compare(at: &Connection, output: Output, ids: &[ContainerId]) -> Result<()> {
+async fn print_reconcile_status(connection: &Connection, output: Output, ids: &[ContainerId]) -> Result<()> {
     let request = GetContainers { containers: ids.iter().map(|id| id.get()).collect() };
-    let found = at.client.scm()?.get_containers(&at.context(), request).await?.containers;
-    let all: Vec<Alike> = found
+    let found = connection.client.scm()?.get_containers(&connection.context(), request).await?.containers;
+    let statuses: Vec<ReconcileStatusJson> = found
         .iter()
-        .map(|of| Alike {
-            id: of.id,
-            replicas_match: are_alike(of),
-            replicas: of.replicas.iter().map(Replica::from).collect(),
+        .map(|container| ReconcileStatusJson {
+            id: container.id,
+            replicas_match: replicas_match(container),
+            replicas: container.replicas.iter().map(ReplicaJson::from).collect(),
         })
         .collect();
-    Ok(output.show(&all, || {
+    Ok(output.show(&statuses, || {
         let columns = [Column::Number("CONTAINER"), Column::Text("REPLICAS MATCH"), Column::Text("BLOCKS")];
-        let row = |of: &Alike| {
-            let blocks = of.replicas.iter().map(|replica| replica.number_of_blocks.to_string());
-            let alike = if of.replicas_match { "yes" } else { "no" };
-            vec![of.id.to_string(), alike.to_owned(), blocks.collect::<Vec<_>>().join(", ")]
+        let row = |status: &ReconcileStatusJson| {
+            let blocks = status.replicas.iter().map(|replica| replica.number_of_blocks.to_string());
+            let is_match = if status.replicas_match { "yes" } else { "no" };
+            vec![status.id.to_string(), is_match.to_owned(), blocks.collect::<Vec<_>>().join(", ")]
         };
-        render::table(&columns, all.iter().map(row))
+        render::table(&columns, statuses.iter().map(row))
     })?)
 }
 
 /// Returns whether a container's replicas match. Closed full replicas must have the same digest. Erasure-coded shards
 /// hold different bytes, so only their block counts are compared.
-fn are_alike(container: &ContainerInfo) -> bool {
+fn replicas_match(container: &ContainerInfo) -> bool {
     let members = || container.replicas.iter().filter(|replica| replica.member);
-    let is_coded = members().any(|replica| replica.shard > 0);
+    let is_erasure_coded = members().any(|replica| replica.shard > 0);
     let mut pairs = members().zip(members().skip(1));
     // A member datanode that has not reported its replica counts as a mismatch.
     members().count() == container.members.len()
-        && pairs.all(|(one, other)| if is_coded { one.blocks == other.blocks } else { one.digest == other.digest })
+        && pairs
+            .all(|(one, other)| if is_erasure_coded { one.blocks == other.blocks } else { one.digest == other.digest })
 }
 
 /// Fetches one page of the containers whose ID is greater than `after`.
-pub(super) async fn page(
-    at: &Connection,
+pub(super) async fn fetch_page(
+    connection: &Connection,
     after: u64,
     limit: u32,
     state: Option<State>,
-    of: &Of,
+    filter: &ReplicationFilter,
 ) -> Result<ContainerList> {
     let state = state.and_then(|state| state.to_possible_value()).map(|name| name.get_name().to_owned());
-    let (r#type, replication) = (of.kind.clone().unwrap_or_default(), of.replication.clone().unwrap_or_default());
+    let (r#type, replication) =
+        (filter.kind.clone().unwrap_or_default(), filter.replication.clone().unwrap_or_default());
     let request = ListContainers { after, limit, state: state.unwrap_or_default(), r#type, replication };
-    Ok(at.client.scm()?.list_containers(&at.context(), request).await?)
+    Ok(connection.client.scm()?.list_containers(&connection.context(), request).await?)
 }
 
-async fn list(at: &Connection, output: Output, args: &ListArgs) -> Result<()> {
-    let mut left = if args.all { u64::MAX } else { args.count };
+async fn list(connection: &Connection, output: Output, args: &ListArgs) -> Result<()> {
+    let mut remaining = if args.all { u64::MAX } else { args.count };
     let mut after = args.start;
     let mut out = io::BufWriter::new(io::stdout());
     let mut json = JsonList::default();
     let mut more = true;
     let mut first = true;
-    while more && left > 0 {
-        let limit = left.min(u64::from(LIST_LIMIT_MAX)) as u32;
-        let page = page(at, after, limit, args.state, &args.of).await?;
-        left -= left.min(page.containers.len() as u64);
+    while more && remaining > 0 {
+        let limit = remaining.min(u64::from(LIST_LIMIT_MAX)) as u32;
+        let page = fetch_page(connection, after, limit, args.state, &args.of).await?;
+        remaining -= remaining.min(page.containers.len() as u64);
         (after, more) = (page.last_seen, page.truncated);
         if output.json {
             if first {
                 json.begin(&mut out)?;
             }
             for container in &page.containers {
-                json.item(&mut out, &Container::from(container))?;
+                json.item(&mut out, &ContainerJson::from(container))?;
             }
         } else {
-            let text = summary(&page.containers);
+            let text = format_table(&page.containers);
             // Print the header row only for the first page.
             let rows = if first { text.as_str() } else { text.split_once('\n').map_or("", |(_, rows)| rows) };
             out.write_all(rows.as_bytes())?;
@@ -265,16 +273,16 @@ async fn list(at: &Connection, output: Output, args: &ListArgs) -> Result<()> {
 
 /// The JSON output of `ozone admin container report`.
 #[derive(Serialize)]
-struct Report {
+struct ReportJson {
     stats: BTreeMap<&'static str, u64>,
     copying: u32,
     moving: u32,
-    worst: Vec<Unwell>,
+    worst: Vec<UnhealthyContainerJson>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Unwell {
+struct UnhealthyContainerJson {
     #[serde(rename = "containerID")]
     id: u64,
     health: String,
@@ -285,68 +293,72 @@ struct Unwell {
 
 /// Counts containers by state and by health. OPEN and CLOSING containers count toward a health only if they are not
 /// healthy.
-pub(super) fn stats(found: &ReplicationReport) -> [(&'static str, u64); 11] {
-    let closed = found.healthy + found.under_replicated + found.over_replicated + found.missing + found.unhealthy;
+pub(super) fn stats(status: &ReplicationReport) -> [(&'static str, u64); 11] {
+    let closed = status.healthy + status.under_replicated + status.over_replicated + status.missing + status.unhealthy;
     [
-        ("OPEN", found.open),
-        ("CLOSING", found.closing),
-        ("CLOSED", closed.saturating_sub(found.unclosed)),
-        ("DELETING", found.deleting),
-        ("HEALTHY", found.healthy),
-        ("UNDER_REPLICATED", found.under_replicated),
-        ("OVER_REPLICATED", found.over_replicated),
-        ("UNHEALTHY", found.unhealthy),
-        ("MISSING", found.missing),
-        ("MIS_REPLICATED", found.misplaced),
-        ("ROLLED_BACK", found.rolled_back),
+        ("OPEN", status.open),
+        ("CLOSING", status.closing),
+        ("CLOSED", closed.saturating_sub(status.unclosed)),
+        ("DELETING", status.deleting),
+        ("HEALTHY", status.healthy),
+        ("UNDER_REPLICATED", status.under_replicated),
+        ("OVER_REPLICATED", status.over_replicated),
+        ("UNHEALTHY", status.unhealthy),
+        ("MISSING", status.missing),
+        ("MIS_REPLICATED", status.misplaced),
+        ("ROLLED_BACK", status.rolled_back),
     ]
 }
 
 /// Formats the counts of [`stats`] and the number of replication tasks in progress as text.
-pub(super) fn counts(found: &ReplicationReport) -> String {
-    let copying = ("copies on their way", found.copying.to_string());
-    let moving = ("of these to a better place", found.moving.to_string());
-    let stats = stats(found).map(|(name, count)| (name, count.to_string()));
+pub(super) fn format_counts(status: &ReplicationReport) -> String {
+    let copying = ("copies on their way", status.copying.to_string());
+    let moving = ("of these to a better place", status.moving.to_string());
+    let stats = stats(status).map(|(name, count)| (name, count.to_string()));
     render::pairs(stats.into_iter().chain([copying, moving]))
 }
 
-async fn report(at: &Connection, output: Output) -> Result<()> {
-    let found = at.client.scm()?.replication_status(&at.context(), ReplicationStatus {}).await?;
-    let (counts, stats) = (counts(&found), stats(&found).into());
-    let worst = found.worst.into_iter().map(|of| Unwell {
-        id: of.container,
-        health: of.health,
-        copies: of.copies,
-        cause: of.cause,
+async fn report(connection: &Connection, output: Output) -> Result<()> {
+    let status = connection.client.scm()?.replication_status(&connection.context(), ReplicationStatus {}).await?;
+    let (counts, stats) = (format_counts(&status), stats(&status).into());
+    let worst = status.worst.into_iter().map(|container| UnhealthyContainerJson {
+        id: container.container,
+        health: container.health,
+        copies: container.copies,
+        cause: container.cause,
     });
-    let report = Report { stats, copying: found.copying, moving: found.moving, worst: worst.collect() };
+    let report = ReportJson { stats, copying: status.copying, moving: status.moving, worst: worst.collect() };
     Ok(output.show(&report, || {
         if report.worst.is_empty() {
             return counts;
         }
         let columns =
             [Column::Number("CONTAINER"), Column::Text("HEALTH"), Column::Number("COPIES"), Column::Text("CAUSE")];
-        let rows = report
-            .worst
-            .iter()
-            .map(|of| vec![of.id.to_string(), of.health.clone(), of.copies.to_string(), of.cause.clone()]);
+        let rows = report.worst.iter().map(|container| {
+            vec![
+                container.id.to_string(),
+                container.health.clone(),
+                container.copies.to_string(),
+                container.cause.clone(),
+            ]
+        });
         format!("{counts}\n{}", render::table(&columns, rows))
     })?)
 }
 
-async fn info(at: &Connection, output: Output, ids: &[ContainerId]) -> Result<()> {
+async fn info(connection: &Connection, output: Output, ids: &[ContainerId]) -> Result<()> {
     let request = GetContainers { containers: ids.iter().map(|id| id.get()).collect() };
-    let found = at.client.scm()?.get_containers(&at.context(), request).await?.containers;
+    let found = connection.client.scm()?.get_containers(&connection.context(), request).await?.containers;
     for id in ids {
         if !found.iter().any(|container| container.id == id.get()) {
             return Err(Error::new(ErrorCode::ContainerNotFound, format!("container {id} not found")).into());
         }
     }
-    let json: Vec<_> = found.iter().map(Container::from).collect();
+    let json: Vec<_> = found.iter().map(ContainerJson::from).collect();
     Ok(output.show(&json, || found.iter().map(describe).collect::<Vec<_>>().join("\n"))?)
 }
 
-fn summary(containers: &[ContainerInfo]) -> String {
+fn format_table(containers: &[ContainerInfo]) -> String {
     let columns = [
         Column::Number("ID"),
         Column::Text("STATE"),
@@ -400,13 +412,13 @@ fn describe(container: &ContainerInfo) -> String {
         Column::Text("MEMBER"),
         Column::Text("DIGEST"),
     ];
-    let silent = container.members.iter().filter(|member| {
+    let unreported = container.members.iter().filter(|member| {
         let reported =
-            |replica: &ReplicaInfo| replica.address.as_ref().is_some_and(|at| at.datanode == member.datanode);
+            |replica: &ReplicaInfo| replica.address.as_ref().is_some_and(|address| address.datanode == member.datanode);
         !container.replicas.iter().any(reported)
     });
-    let silent = silent.map(|member| {
-        let mut row = vec![uuid(&member.datanode), format!("{}:{}", member.host, member.data_port)];
+    let unreported = unreported.map(|member| {
+        let mut row = vec![format_datanode_id(&member.datanode), format!("{}:{}", member.host, member.data_port)];
         row.extend(["not reported", "-", "-", "-", "yes", "-"].map(str::to_owned));
         row
     });
@@ -418,7 +430,7 @@ fn describe(container: &ContainerInfo) -> String {
             hex::encode(&replica.digest[..8.min(replica.digest.len())])
         };
         vec![
-            uuid(&address.datanode),
+            format_datanode_id(&address.datanode),
             format!("{}:{}", address.host, address.data_port),
             replica.state.clone(),
             replica.epoch.to_string(),
@@ -428,18 +440,18 @@ fn describe(container: &ContainerInfo) -> String {
             digest,
         ]
     });
-    text.push_str(&render::table(&columns, reported.chain(silent)));
+    text.push_str(&render::table(&columns, reported.chain(unreported)));
     text
 }
 
-fn uuid(bytes: &[u8]) -> String {
+fn format_datanode_id(bytes: &[u8]) -> String {
     DatanodeId::from_slice(bytes).map_or_else(|_| hex::encode(bytes), |id| id.to_string())
 }
 
 /// The JSON output for a container. Fields that Apache Ozone also has use its names.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Container {
+struct ContainerJson {
     #[serde(rename = "containerID")]
     id: u64,
     state: String,
@@ -453,12 +465,12 @@ struct Container {
     #[serde(skip_serializing_if = "Option::is_none")]
     packed_in: Option<u64>,
     members: Vec<String>,
-    replicas: Vec<Replica>,
+    replicas: Vec<ReplicaJson>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Replica {
+struct ReplicaJson {
     datanode: String,
     host: String,
     port: u32,
@@ -470,11 +482,11 @@ struct Replica {
     digest: String,
 }
 
-impl From<&ReplicaInfo> for Replica {
+impl From<&ReplicaInfo> for ReplicaJson {
     fn from(replica: &ReplicaInfo) -> Self {
         let address = replica.address.clone().unwrap_or_default();
         Self {
-            datanode: uuid(&address.datanode),
+            datanode: format_datanode_id(&address.datanode),
             host: address.host,
             port: address.data_port,
             state: replica.state.clone(),
@@ -487,7 +499,7 @@ impl From<&ReplicaInfo> for Replica {
     }
 }
 
-impl From<&ContainerInfo> for Container {
+impl From<&ContainerInfo> for ContainerJson {
     fn from(container: &ContainerInfo) -> Self {
         Self {
             id: container.id,
@@ -499,8 +511,8 @@ impl From<&ContainerInfo> for Container {
             number_of_blocks: container.block_count,
             opened: render::time(container.opened_ms),
             packed_in: container.packed.as_ref().map(|packed| packed.id),
-            members: container.members.iter().map(|member| uuid(&member.datanode)).collect(),
-            replicas: container.replicas.iter().map(Replica::from).collect(),
+            members: container.members.iter().map(|member| format_datanode_id(&member.datanode)).collect(),
+            replicas: container.replicas.iter().map(ReplicaJson::from).collect(),
         }
     }
 }
@@ -512,7 +524,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_that_have_not_reported_are_seen() {
+    fn shows_members_that_have_not_reported() {
         let node = |byte: u8| NodeAddress { datanode: vec![byte; 16].into(), host: "h".into(), data_port: byte.into() };
         let replica = ReplicaInfo {
             address: Some(node(1)),
@@ -537,19 +549,24 @@ mod tests {
             "{text}"
         );
         assert!(rows[1].contains("h:2") && rows[1].contains("not reported"), "{text}");
-        assert!(!are_alike(&container), "an unreported replica is a mismatch");
+        assert!(!replicas_match(&container), "an unreported replica is a mismatch");
         let other = ReplicaInfo { blocks: 1, ..container.replicas[0].clone() };
-        let two = |first: ReplicaInfo, other| ContainerInfo {
+        let with_replicas = |first: ReplicaInfo, other| ContainerInfo {
             replicas: vec![first, other],
             members: container.members.clone(),
             ..Default::default()
         };
-        assert!(are_alike(&two(container.replicas[0].clone(), other.clone())), "full replicas are compared by digest");
+        assert!(
+            replicas_match(&with_replicas(container.replicas[0].clone(), other.clone())),
+            "full replicas are compared by digest"
+        );
         let shard = ReplicaInfo { shard: 1, ..container.replicas[0].clone() };
-        assert!(!are_alike(&two(shard, other)), "shards are compared by block count");
-        assert!(summary(std::slice::from_ref(&container)).lines().nth(1).unwrap().contains(" 1/2"));
-        let json = serde_json::to_value(Container::from(&container)).unwrap();
+        assert!(!replicas_match(&with_replicas(shard, other)), "shards are compared by block count");
+        assert!(format_table(std::slice::from_ref(&container)).lines().nth(1).unwrap().contains(" 1/2"));
+        let json = serde_json::to_value(ContainerJson::from(&container)).unwrap();
         assert_eq!((json["containerID"].as_u64(), json["replicas"][0]["member"].as_bool()), (Some(7), Some(true)));
-        assert!(container_id("0").is_err() && container_id("x").is_err() && container_id("#7").is_ok());
+        assert!(
+            parse_container_id("0").is_err() && parse_container_id("x").is_err() && parse_container_id("#7").is_ok()
+        );
     }
 }

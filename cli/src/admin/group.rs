@@ -13,7 +13,7 @@ use super::time;
 use crate::render::{self, Column, Output};
 
 /// Maximum time to wait for a leadership transfer.
-const TRANSFER_MAX: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The subcommands that apply to both the OM group and the SCM group.
 #[derive(Subcommand, Debug)]
@@ -56,62 +56,62 @@ pub enum Command {
 }
 
 /// Runs a subcommand, using `send` to deliver requests to the group.
-pub async fn run(command: Command, output: Output, ask: impl AsyncFn(GroupCommand) -> Result<Group>) -> Result<()> {
-    let ask = async |command| ask(GroupCommand { command: Some(command) }).await;
-    let mut group = ask(GroupRequest::Describe(Empty {})).await?;
+pub async fn run(command: Command, output: Output, send: impl AsyncFn(GroupCommand) -> Result<Group>) -> Result<()> {
+    let send = async |command| send(GroupCommand { command: Some(command) }).await;
+    let mut group = send(GroupRequest::Describe(Empty {})).await?;
     match command {
         Command::Roles => {}
         Command::Time { command } => {
             if let Some(change) = command.and_then(time::Command::request) {
-                group = ask(change).await?;
+                group = send(change).await?;
             }
             return time::show(&group, output);
         }
-        Command::Finalize => group = ask(GroupRequest::Finalize(Empty {})).await?,
-        Command::Transfer { to: Some(to), .. } => group = transfer(&ask, find(&group, &to)?).await?,
-        Command::Transfer { to: None, .. } => group = transfer(&ask, successor(&group)?).await?,
+        Command::Finalize => group = send(GroupRequest::Finalize(Empty {})).await?,
+        Command::Transfer { to: Some(to), .. } => group = transfer(&send, find_member(&group, &to)?).await?,
+        Command::Transfer { to: None, .. } => group = transfer(&send, choose_successor(&group)?).await?,
         Command::Decommission { member } => {
-            let member = find(&group, &member)?;
+            let member = find_member(&group, &member)?;
             if group.members.iter().any(|other| other.id == member && other.leader) {
                 // Transfer leadership first, because a leader cannot report the outcome of its own removal.
-                let next = successor(&group)?;
-                transfer(&ask, next).await?;
+                let next = choose_successor(&group)?;
+                transfer(&send, next).await?;
             }
-            group = ask(GroupRequest::Remove(member)).await?;
+            group = send(GroupRequest::Remove(member)).await?;
         }
     }
-    Ok(output.show(&Shown::of(&group), || describe(&group))?)
+    Ok(output.show(&GroupJson::new(&group), || describe(&group))?)
 }
 
 /// Chooses the next leader: the reachable voter with the longest log, which can take over soonest.
-fn successor(group: &Group) -> Result<u64> {
+fn choose_successor(group: &Group) -> Result<u64> {
     let others = group.members.iter().filter(|member| member.voter && !member.leader);
     let next = others.max_by_key(|member| (member.health != "UNREACHABLE", member.matched));
     Ok(next.ok_or_else(|| anyhow!("the group has no other voter"))?.id)
 }
 
 /// Transfers leadership to member `to`, and waits until the group reports that member as its leader.
-async fn transfer(ask: &impl AsyncFn(GroupRequest) -> Result<Group>, to: u64) -> Result<Group> {
-    let mut group = ask(GroupRequest::Transfer(to)).await?;
-    let asked = Instant::now();
+async fn transfer(send: &impl AsyncFn(GroupRequest) -> Result<Group>, to: u64) -> Result<Group> {
+    let mut group = send(GroupRequest::Transfer(to)).await?;
+    let started = Instant::now();
     while !group.members.iter().any(|member| member.id == to && member.leader) {
-        if asked.elapsed() > TRANSFER_MAX {
+        if started.elapsed() > TRANSFER_TIMEOUT {
             bail!(
                 "leadership transfer to {} timed out after {} s; check `roles`",
                 format_hex(to),
-                TRANSFER_MAX.as_secs()
+                TRANSFER_TIMEOUT.as_secs()
             );
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
-        group = ask(GroupRequest::Describe(Empty {})).await?;
+        group = send(GroupRequest::Describe(Empty {})).await?;
     }
     Ok(group)
 }
 
 /// Returns the ID of the member whose ID or address is `name`.
-fn find(group: &Group, name: &str) -> Result<u64> {
-    let is = |member: &&Member| member.address == name || format_hex(member.id) == name.to_ascii_lowercase();
-    match group.members.iter().find(is) {
+fn find_member(group: &Group, name: &str) -> Result<u64> {
+    let is_match = |member: &&Member| member.address == name || format_hex(member.id) == name.to_ascii_lowercase();
+    match group.members.iter().find(is_match) {
         Some(member) => Ok(member.id),
         None => bail!("member `{name}` not found; `roles` lists the members' IDs and addresses"),
     }
@@ -139,8 +139,8 @@ fn describe(group: &Group) -> String {
     ];
     let last = group.members.iter().filter_map(|member| member.applied).fold(group.last, u64::max);
     let rows = group.members.iter().map(|member| {
-        let has = member.matched.or(member.applied).filter(|_| member.health != "UNREACHABLE");
-        let behind = has.map_or("?".to_owned(), |has| last.saturating_sub(has).to_string());
+        let position = member.matched.or(member.applied).filter(|_| member.health != "UNREACHABLE");
+        let behind = position.map_or("?".to_owned(), |position| last.saturating_sub(position).to_string());
         vec![format_hex(member.id), member.address.clone(), role(member).to_owned(), behind, member.health.clone()]
     });
     let upgrade = match group.layout_known > group.layout {
@@ -154,7 +154,7 @@ fn describe(group: &Group) -> String {
 /// The JSON output for a group.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown<'a> {
+struct GroupJson<'a> {
     term: u64,
     last: u64,
     /// The applied log index of the member that responded. Members with the same applied index have the same digest.
@@ -162,12 +162,12 @@ struct Shown<'a> {
     digest: String,
     layout: u32,
     layout_known: u32,
-    members: Vec<ShownMember<'a>>,
+    members: Vec<MemberJson<'a>>,
     problems: &'a [String],
 }
 
 #[derive(Serialize)]
-struct ShownMember<'a> {
+struct MemberJson<'a> {
     id: String,
     address: &'a str,
     role: &'static str,
@@ -176,9 +176,9 @@ struct ShownMember<'a> {
     applied: Option<u64>,
 }
 
-impl<'a> Shown<'a> {
-    fn of(group: &'a Group) -> Self {
-        let member = |member: &'a Member| ShownMember {
+impl<'a> GroupJson<'a> {
+    fn new(group: &'a Group) -> Self {
+        let member = |member: &'a Member| MemberJson {
             id: format_hex(member.id),
             address: &member.address,
             role: role(member),

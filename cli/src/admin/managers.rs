@@ -6,8 +6,8 @@ use ozone_client::proto::{om::v1 as om, scm::v1 as scm};
 use ozone_common::id::ClusterId;
 use serde::Serialize;
 
-use super::{group, open};
-use crate::connect::{ClusterArgs, Needs};
+use super::{group, open_files};
+use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Output};
 
 /// The subcommands of `ozone admin om`.
@@ -23,10 +23,10 @@ pub enum Om {
     },
     /// List the files that are open for writing, with their clients
     #[command(name = "list-open-files", visible_alias = "lof")]
-    OpenFiles(open::List),
+    OpenFiles(open_files::List),
     /// Manage the leases of open files
     #[command(subcommand)]
-    Lease(open::Lease),
+    Lease(open_files::Lease),
     #[command(flatten)]
     Group(group::Command),
 }
@@ -43,28 +43,28 @@ pub enum Scm {
 impl Om {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Needs::Om, None, async |at| {
+        cluster.run(Manager::Om, None, async |connection| {
             if let Self::Group(command) = self {
                 return group::run(command, output, async |command| {
-                    Ok(at.client.om_group(&at.context(), command).await?)
+                    Ok(connection.client.om_group(&connection.context(), command).await?)
                 })
                 .await;
             }
             if let Self::Shards { add } = self {
                 let map = match add {
-                    true => at.client.add_shard(&at.context(), om::AddShard {}).await?,
-                    false => at.client.shard_map(&at.context(), om::GetShardMap {}).await?,
+                    true => connection.client.add_shard(&connection.context(), om::AddShard {}).await?,
+                    false => connection.client.shard_map(&connection.context(), om::GetShardMap {}).await?,
                 };
-                let shards = Shards { shards: map.shards, version: map.version };
+                let shards = ShardsJson { shards: map.shards, version: map.version };
                 return Ok(output.show(&shards, || format!("{} (map version {})\n", shards.shards, shards.version))?);
             }
             match self {
-                Self::OpenFiles(list) => return list.run(&at, output).await,
-                Self::Lease(lease) => return lease.run(&at, output).await,
+                Self::OpenFiles(list) => return list.run(&connection, output).await,
+                Self::Lease(lease) => return lease.run(&connection, output).await,
                 _ => {}
             }
-            let reply = at.client.om_status(&at.context(), om::Status {}).await?;
-            let status = Status {
+            let reply = connection.client.om_status(&connection.context(), om::Status {}).await?;
+            let status = GroupStatus {
                 cluster: cluster_id(&reply.cluster),
                 leader: reply.leader,
                 term: reply.term,
@@ -81,15 +81,15 @@ impl Om {
 impl Scm {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Needs::Scm, None, async |at| {
+        cluster.run(Manager::Scm, None, async |connection| {
             if let Self::Group(command) = self {
                 return group::run(command, output, async |command| {
-                    Ok(at.client.scm()?.group(&at.context(), command).await?)
+                    Ok(connection.client.scm()?.group(&connection.context(), command).await?)
                 })
                 .await;
             }
-            let reply = at.client.scm()?.status(&at.context(), scm::Status {}).await?;
-            let status = Status {
+            let reply = connection.client.scm()?.status(&connection.context(), scm::Status {}).await?;
+            let status = GroupStatus {
                 cluster: cluster_id(&reply.cluster),
                 leader: reply.leader,
                 term: reply.term,
@@ -109,7 +109,7 @@ fn cluster_id(bytes: &[u8]) -> String {
 
 /// The JSON output of `ozone admin om shards`.
 #[derive(Serialize)]
-struct Shards {
+struct ShardsJson {
     shards: u32,
     version: u64,
 }
@@ -117,7 +117,7 @@ struct Shards {
 /// The status of a group, which is also its JSON output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Status {
+struct GroupStatus {
     #[serde(rename = "clusterID")]
     cluster: String,
     leader: bool,
@@ -130,7 +130,7 @@ struct Status {
     writable_reason: Option<String>,
 }
 
-impl Status {
+impl GroupStatus {
     fn describe(&self) -> String {
         let role = if self.leader { "LEADER" } else { "FOLLOWER" };
         let mut pairs = vec![
@@ -156,8 +156,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_takes_no_writes_says_why() {
-        let status = Status {
+    fn status_shows_why_group_is_not_writable() {
+        let status = GroupStatus {
             cluster: cluster_id(&[0x11; 16]),
             leader: true,
             term: 3,

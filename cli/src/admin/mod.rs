@@ -5,7 +5,7 @@ mod container;
 mod datanode;
 mod group;
 mod managers;
-mod open;
+mod open_files;
 mod pipeline;
 mod replication;
 mod rollback;
@@ -33,7 +33,7 @@ pub struct Admin {
 
 /// Accepts any arguments, for Apache Ozone commands that O3 does not need and only explains.
 #[derive(Args, Debug)]
-pub struct Ignored {
+pub struct IgnoredArgs {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }
@@ -78,7 +78,7 @@ impl Admin {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let output = self.output;
-        let done = match self.command {
+        let result = match self.command {
             Command::Safemode(command) => command.run(&self.cluster, output),
             Command::Datanode(command) => command.run(&self.cluster, output),
             Command::PrintTopology => datanode::print_topology(&self.cluster, output),
@@ -90,6 +90,6 @@ impl Admin {
             Command::Om(command) => command.run(&self.cluster, output),
             Command::Scm(command) => command.run(&self.cluster, output),
         };
-        done.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     }
 }

@@ -8,9 +8,9 @@ use clap::Subcommand;
 use ozone_common::limits::LIST_LIMIT_MAX;
 use serde::Serialize;
 
-use super::Ignored;
-use super::container::{self, Of, State};
-use crate::connect::{ClusterArgs, Needs};
+use super::IgnoredArgs;
+use super::container::{self, ReplicationFilter, State};
+use crate::connect::{ClusterArgs, Manager};
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
 
@@ -18,10 +18,10 @@ use crate::render::{self, Column, Output};
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// List the sets of datanodes that host open containers
-    List(Of),
+    List(ReplicationFilter),
     /// Not supported, because pipelines are derived from open containers
     #[command(hide = true, aliases = ["close", "activate", "deactivate"])]
-    Create(Ignored),
+    Create(IgnoredArgs),
 }
 
 /// A pipeline and its open containers, which is also the JSON output.
@@ -37,16 +37,17 @@ struct Pipeline {
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        let Self::List(of) = self else {
+        let Self::List(filter) = self else {
             let text = "pipelines cannot be managed directly: use `container close ID` to end a container's pipeline, \
                         or `datanode maintenance` to keep a datanode out of new pipelines";
             return Err(Usage(text.into()).into());
         };
-        cluster.run(Needs::Scm, None, async |at| {
+        cluster.run(Manager::Scm, None, async |connection| {
             let mut found: BTreeMap<(String, Vec<String>), Vec<u64>> = BTreeMap::new();
             let (mut after, mut more) = (0, true);
             while more {
-                let page = container::page(&at, after, LIST_LIMIT_MAX, Some(State::Open), &of).await?;
+                let page =
+                    container::fetch_page(&connection, after, LIST_LIMIT_MAX, Some(State::Open), &filter).await?;
                 (after, more) = (page.last_seen, page.truncated);
                 for container in page.containers {
                     let nodes = container.members.iter().map(|node| format!("{}:{}", node.host, node.data_port));
@@ -55,20 +56,20 @@ impl Command {
             }
             let pipeline =
                 |((replication, nodes), containers)| Pipeline { replication, state: "OPEN", nodes, containers };
-            let all: Vec<Pipeline> = found.into_iter().map(pipeline).collect();
-            Ok(output.show(&all, || describe(&all))?)
+            let pipelines: Vec<Pipeline> = found.into_iter().map(pipeline).collect();
+            Ok(output.show(&pipelines, || describe(&pipelines))?)
         })
     }
 }
 
-fn describe(all: &[Pipeline]) -> String {
+fn describe(pipelines: &[Pipeline]) -> String {
     let columns =
         [Column::Text("REPLICATION"), Column::Text("STATE"), Column::Text("DATANODES"), Column::Text("CONTAINERS")];
-    let row = |of: &Pipeline| {
-        let containers = of.containers.iter().map(|id| format!("#{id}")).collect::<Vec<_>>().join(", ");
-        vec![of.replication.clone(), of.state.to_owned(), of.nodes.join(", "), containers]
+    let row = |pipeline: &Pipeline| {
+        let containers = pipeline.containers.iter().map(|id| format!("#{id}")).collect::<Vec<_>>().join(", ");
+        vec![pipeline.replication.clone(), pipeline.state.to_owned(), pipeline.nodes.join(", "), containers]
     };
-    render::table(&columns, all.iter().map(row))
+    render::table(&columns, pipelines.iter().map(row))
 }
 
 #[cfg(test)]
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipeline_is_its_datanodes() {
+    fn lists_datanodes_and_containers_of_pipeline() {
         let (replication, nodes) = ("RATIS/THREE".to_owned(), ["a:1", "b:1", "c:1"].map(str::to_owned).into());
         let text = describe(&[Pipeline { replication, state: "OPEN", nodes, containers: vec![3, 4] }]);
         assert_eq!(text.lines().nth(1), Some("RATIS/THREE  OPEN   a:1, b:1, c:1  #3, #4"));

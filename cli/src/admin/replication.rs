@@ -8,7 +8,7 @@ use ozone_client::proto::scm::v1::{ReplicationReport, ReplicationStatus, SetRepl
 use serde::Serialize;
 
 use super::container;
-use crate::connect::{ClusterArgs, Needs};
+use crate::connect::{ClusterArgs, Manager};
 use crate::render::Output;
 
 /// The subcommands of `ozone admin replicationmanager`.
@@ -27,46 +27,46 @@ pub enum Command {
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Needs::Scm, None, async |at| {
-            let scm = at.client.scm()?;
+        cluster.run(Manager::Scm, None, async |connection| {
+            let scm = connection.client.scm()?;
             if self != Self::Status {
                 let request = SetReplicationManager { running: self == Self::Start };
-                scm.set_replication_manager(&at.context(), request).await?;
+                scm.set_replication_manager(&connection.context(), request).await?;
             }
-            let found = scm.replication_status(&at.context(), ReplicationStatus {}).await?;
-            Ok(output.show(&Status::from(&found), || match self {
+            let report = scm.replication_status(&connection.context(), ReplicationStatus {}).await?;
+            Ok(output.show(&StatusJson::from(&report), || match self {
                 Self::Start => "Starting ReplicationManager...".to_owned(),
                 Self::Stop => "Stopping ReplicationManager...".to_owned(),
-                Self::Status => describe(&found),
+                Self::Status => describe(&report),
             })?)
         })
     }
 }
 
-fn describe(found: &ReplicationReport) -> String {
-    let state = match found.stopped {
+fn describe(report: &ReplicationReport) -> String {
+    let state = match report.stopped {
         false => "ReplicationManager is Running.",
         true => {
             "ReplicationManager is Not Running.\n\
              No replicas are copied, deleted or moved, and decommissioning is paused."
         }
     };
-    format!("{state}\n{}", container::counts(found))
+    format!("{state}\n{}", container::format_counts(report))
 }
 
 /// The JSON output for the replication manager's status.
 #[derive(Serialize)]
-struct Status {
+struct StatusJson {
     running: bool,
     stats: BTreeMap<&'static str, u64>,
     copying: u32,
     moving: u32,
 }
 
-impl From<&ReplicationReport> for Status {
-    fn from(found: &ReplicationReport) -> Self {
-        let stats = container::stats(found).into();
-        Self { running: !found.stopped, stats, copying: found.copying, moving: found.moving }
+impl From<&ReplicationReport> for StatusJson {
+    fn from(report: &ReplicationReport) -> Self {
+        let stats = container::stats(report).into();
+        Self { running: !report.stopped, stats, copying: report.copying, moving: report.moving }
     }
 }
 
@@ -75,17 +75,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_while_it_is_stopped_is_told() {
-        let mut found = ReplicationReport { healthy: 3, under_replicated: 1, ..Default::default() };
-        let text = describe(&found);
+    fn stopped_status_mentions_paused_decommissioning() {
+        let mut report = ReplicationReport { healthy: 3, under_replicated: 1, ..Default::default() };
+        let text = describe(&report);
         assert!(text.starts_with("ReplicationManager is Running.\nOPEN "), "{text}");
-        found.stopped = true;
-        let text = describe(&found);
+        report.stopped = true;
+        let text = describe(&report);
         assert!(
             text.starts_with("ReplicationManager is Not Running.\n") && text.contains("decommissioning is paused"),
             "{text}"
         );
-        let json = serde_json::to_value(Status::from(&found)).unwrap();
+        let json = serde_json::to_value(StatusJson::from(&report)).unwrap();
         assert_eq!((&json["running"], &json["stats"]["UNDER_REPLICATED"]), (&false.into(), &1.into()));
     }
 }

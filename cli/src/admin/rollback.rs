@@ -7,7 +7,7 @@ use ozone_common::id::DatanodeId;
 use serde::Serialize;
 
 use crate::confirm::confirm;
-use crate::connect::{ClusterArgs, Connection, Needs};
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::{self, Output};
 
 /// The subcommands of `ozone admin rollback`.
@@ -47,18 +47,18 @@ impl Command {
             let effect = value.as_ref().and_then(|value| value.get_help()).map(ToString::to_string);
             confirm(&format!("{}. This cannot be undone", effect.unwrap_or_default()))?;
         }
-        cluster.run(Needs::Scm, None, async |at| {
+        cluster.run(Manager::Scm, None, async |connection| {
             match self {
                 Self::Status => {}
                 Self::Accept { role: Role::Om, .. } => {
-                    at.client.accept_rollback(&at.context(), om::AcceptRollback {}).await?;
+                    connection.client.accept_rollback(&connection.context(), om::AcceptRollback {}).await?;
                 }
                 Self::Accept { role, .. } => {
                     let request = scm::AcceptRollback { scm: role == Role::Scm, datanodes: role == Role::Datanodes };
-                    at.client.scm()?.accept_rollback(&at.context(), request).await?;
+                    connection.client.scm()?.accept_rollback(&connection.context(), request).await?;
                 }
             }
-            let status = Status::fetch(&at).await?;
+            let status = Status::fetch(&connection).await?;
             Ok(output.show(&status, || status.describe())?)
         })
     }
@@ -86,12 +86,13 @@ struct Datanode {
 }
 
 impl Status {
-    async fn fetch(at: &Connection) -> Result<Self> {
-        let report = at.client.scm()?.rollback_status(&at.context(), scm::RollbackStatus {}).await?;
-        let (om_behind, om_error) = match at.client.rollback_status(&at.context(), om::RollbackStatus {}).await {
-            Ok(status) => (status.behind, None),
-            Err(error) => (String::new(), Some(error.to_string())),
-        };
+    async fn fetch(connection: &Connection) -> Result<Self> {
+        let report = connection.client.scm()?.rollback_status(&connection.context(), scm::RollbackStatus {}).await?;
+        let (om_behind, om_error) =
+            match connection.client.rollback_status(&connection.context(), om::RollbackStatus {}).await {
+                Ok(status) => (status.behind, None),
+                Err(error) => (String::new(), Some(error.to_string())),
+            };
         let datanode = |node: scm::RolledBackNode| {
             let address = node.address.unwrap_or_default();
             Ok(Datanode {
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_names_each_role_and_its_cause() {
+    fn status_names_each_role_and_its_cause() {
         assert_eq!(Status::default().describe(), "OM         current\nSCM        current\nDatanodes  current\n");
         let status = Status {
             om_error: Some("no quorum".into()),

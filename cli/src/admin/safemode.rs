@@ -9,11 +9,11 @@ use ozone_common::config::TimeSpan;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::connect::{self, ClusterArgs, Connection, Needs};
+use crate::connect::{self, ClusterArgs, Connection, Manager};
 use crate::render::{self, Column, Output};
 
 /// Interval at which `wait` polls the SCM.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The subcommands of `ozone admin safemode`.
 #[derive(Subcommand, Debug)]
@@ -39,18 +39,18 @@ pub enum Command {
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Needs::Scm, None, async |at| match self {
+        cluster.run(Manager::Scm, None, async |connection| match self {
             Self::Status { verbose } => {
-                let reply = ask(&at).await?;
-                Ok(output.show(&SafeMode::from(&reply), || describe(&reply, verbose))?)
+                let reply = fetch_status(&connection).await?;
+                Ok(output.show(&SafeModeJson::from(&reply), || describe(&reply, verbose))?)
             }
             Self::Exit => {
-                let reply = at.client.scm()?.exit_safe_mode(&at.context(), ExitSafeMode {}).await?;
-                Ok(output.show(&SafeMode::from(&reply), || "SCM exit safe mode successfully.".to_owned())?)
+                let reply = connection.client.scm()?.exit_safe_mode(&connection.context(), ExitSafeMode {}).await?;
+                Ok(output.show(&SafeModeJson::from(&reply), || "SCM exit safe mode successfully.".to_owned())?)
             }
             Self::Wait { limit } => {
-                let reply = wait(&at, connect::deadline(limit)).await?;
-                output.show(&SafeMode::from(&reply), || describe(&reply, false))?;
+                let reply = wait(&connection, connect::deadline(limit)).await?;
+                output.show(&SafeModeJson::from(&reply), || describe(&reply, false))?;
                 if reply.in_safe_mode {
                     bail!("timed out: the SCM is still in safe mode after {limit}");
                 }
@@ -60,17 +60,17 @@ impl Command {
     }
 }
 
-async fn ask(at: &Connection) -> Result<SafeModeReply> {
-    Ok(at.client.scm()?.safe_mode_status(&at.context(), SafeModeStatus {}).await?)
+async fn fetch_status(connection: &Connection) -> Result<SafeModeReply> {
+    Ok(connection.client.scm()?.safe_mode_status(&connection.context(), SafeModeStatus {}).await?)
 }
 
-async fn wait(at: &Connection, until: Instant) -> Result<SafeModeReply> {
+async fn wait(connection: &Connection, deadline: Instant) -> Result<SafeModeReply> {
     loop {
-        let reply = ask(at).await?;
-        if !reply.in_safe_mode || Instant::now() >= until {
+        let reply = fetch_status(connection).await?;
+        if !reply.in_safe_mode || Instant::now() >= deadline {
             return Ok(reply);
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -95,24 +95,24 @@ fn describe(reply: &SafeModeReply, verbose: bool) -> String {
 /// The JSON output for the safe mode status.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct SafeMode<'a> {
+struct SafeModeJson<'a> {
     in_safe_mode: bool,
-    rules: Vec<Rule<'a>>,
+    rules: Vec<RuleJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct Rule<'a> {
+struct RuleJson<'a> {
     name: &'a str,
     satisfied: bool,
     status: &'a str,
 }
 
-impl<'a> From<&'a SafeModeReply> for SafeMode<'a> {
+impl<'a> From<&'a SafeModeReply> for SafeModeJson<'a> {
     fn from(reply: &'a SafeModeReply) -> Self {
         let rules = reply
             .rules
             .iter()
-            .map(|rule| Rule { name: &rule.name, satisfied: rule.satisfied, status: &rule.status })
+            .map(|rule| RuleJson { name: &rule.name, satisfied: rule.satisfied, status: &rule.status })
             .collect();
         Self { in_safe_mode: reply.in_safe_mode, rules }
     }
@@ -125,14 +125,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_holds_it_is_shown() {
+    fn shows_rules_that_keep_safe_mode_on() {
         let rule = SafeModeRule { name: "datanodes".into(), satisfied: false, status: "1 of 3".into() };
-        let held = SafeModeReply { in_safe_mode: true, rules: vec![rule.clone()] };
+        let active = SafeModeReply { in_safe_mode: true, rules: vec![rule.clone()] };
         let text = "SCM is in safe mode.\nRULE       MET  STATE\ndatanodes  no   1 of 3\n";
-        assert_eq!(describe(&held, false), text);
-        let out = SafeModeReply { in_safe_mode: false, rules: vec![SafeModeRule { satisfied: true, ..rule }] };
-        assert_eq!(describe(&out, false), "SCM is out of safe mode.\n");
-        assert!(describe(&out, true).contains("yes"));
-        assert_eq!(serde_json::to_value(SafeMode::from(&held)).unwrap()["inSafeMode"], true);
+        assert_eq!(describe(&active, false), text);
+        let exited = SafeModeReply { in_safe_mode: false, rules: vec![SafeModeRule { satisfied: true, ..rule }] };
+        assert_eq!(describe(&exited, false), "SCM is out of safe mode.\n");
+        assert!(describe(&exited, true).contains("yes"));
+        assert_eq!(serde_json::to_value(SafeModeJson::from(&active)).unwrap()["inSafeMode"], true);
     }
 }

@@ -41,7 +41,7 @@ impl Command {
 /// A group's time, which is also the JSON output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown<'a> {
+struct TimeStatus<'a> {
     state: &'a str,
     date: String,
     expiry_time: String,
@@ -61,17 +61,17 @@ struct Clock<'a> {
 pub fn show(group: &Group, output: Output) -> Result<()> {
     let time = group.time.as_ref().context("the responding member runs a release that does not report its time")?;
     let clocks = group.members.iter().map(|member| Clock { address: &member.address, ahead_ms: member.clock_ahead_ms });
-    let shown = Shown {
+    let status = TimeStatus {
         state: &time.state,
         date: Utc::from_ms(time.now_ms).to_string(),
         expiry_time: Utc::from_ms(time.expiry_ms).to_string(),
         clocks: clocks.collect(),
         problem: &time.problem,
     };
-    Ok(output.show(&shown, || shown.describe())?)
+    Ok(output.show(&status, || status.describe())?)
 }
 
-impl Shown<'_> {
+impl TimeStatus<'_> {
     fn describe(&self) -> String {
         let mut pairs = vec![
             ("State", self.state.to_owned()),

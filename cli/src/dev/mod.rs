@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use ozone_cluster::{Ports, Spec};
+use ozone_cluster::{ClusterSpec, Ports};
 use ozone_server::{DATANODES_MAX, MANAGERS_MAX};
 
 /// The arguments of `ozone dev`.
@@ -131,9 +131,9 @@ impl HomeArgs {
 }
 
 impl StartArgs {
-    fn spec(&self) -> anyhow::Result<Spec> {
+    fn spec(&self) -> anyhow::Result<ClusterSpec> {
         let ports = &self.ports;
-        Ok(Spec {
+        Ok(ClusterSpec {
             data: self.home.path()?,
             oms: self.oms,
             scms: self.scms,

@@ -26,13 +26,13 @@ pub fn detach() -> anyhow::Result<ExitCode> {
         .with_context(|| format!("failed to execute `{}`", program.display()))?;
     // The child prints the summary for the user and closes the pipe once the cluster is ready. If the start fails, the
     // child prints nothing on stdout.
-    let mut told = String::new();
-    child.stdout.take().expect("stdout is piped").read_to_string(&mut told)?;
-    if told.is_empty() {
+    let mut summary = String::new();
+    child.stdout.take().expect("stdout is piped").read_to_string(&mut summary)?;
+    if summary.is_empty() {
         let status = child.wait()?;
         return Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)));
     }
-    show(&told);
+    print_or_warn(&summary);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -51,38 +51,38 @@ pub fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
         runtime::stop_on_signal(&stop)?;
         let starting = async {
             match args.processes {
-                true => Cluster::start_apart(&spec, &env, &stop, &program).await,
-                false => Cluster::start_here(&spec, &env, &stop, begin_logs).await,
+                true => Cluster::start_processes(&spec, &env, &stop, &program).await,
+                false => Cluster::start_in_process(&spec, &env, &stop, init_cluster_logging).await,
             }
         };
         let cluster = starting.await?;
-        show(&describe(&cluster, args));
+        print_or_warn(&startup_summary(&cluster, args));
         if args.detached {
             if args.processes {
                 return Ok(()); // The roles' processes keep running.
             }
-            leave_terminal(cluster.home())?;
+            redirect_output(cluster.home())?;
         }
-        cluster.run(stop, |lost| eprintln!("ozone dev: {lost}; the other roles keep running")).await?;
+        cluster.run(stop, |message| eprintln!("ozone dev: {message}; the other roles keep running")).await?;
         Ok::<_, anyhow::Error>(())
     });
-    runtime::finish(runtime);
+    runtime::shutdown(runtime);
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-fn begin_logs(home: &Home, settings: &Settings) -> Result<(), Error> {
+fn init_cluster_logging(home: &Home, settings: &Settings) -> Result<(), Error> {
     let telemetry = TelemetryConfig {
-        log_file: Some(home.log().join("ozone.log")),
-        audit_file: Some(home.log().join("audit.log")),
+        log_file: Some(home.log_dir().join("ozone.log")),
+        audit_file: Some(home.log_dir().join("audit.log")),
         ..settings.telemetry.clone()
     };
-    runtime::start_logs(&telemetry).map_err(|error| Error::Settings(format!("{error:#}")))
+    runtime::init_logging(&telemetry).map_err(|error| Error::Settings(format!("{error:#}")))
 }
 
 /// Redirects stdout and stderr to a log file, which releases the terminal and the pipe to the parent process.
 #[expect(clippy::disallowed_methods, reason = "log files are not user data and do not go through `Disk`")]
-fn leave_terminal(home: &Home) -> anyhow::Result<()> {
-    let path = home.log().join("ozone.err");
+fn redirect_output(home: &Home) -> anyhow::Result<()> {
+    let path = home.log_dir().join("ozone.err");
     let file = std::fs::OpenOptions::new().append(true).create(true).open(&path);
     let file = file.with_context(|| format!("failed to open `{}`", path.display()))?;
     rustix::stdio::dup2_stdout(&file)?;
@@ -91,7 +91,7 @@ fn leave_terminal(home: &Home) -> anyhow::Result<()> {
 }
 
 /// Writes `text` to stdout. A failure is only logged, because the cluster must keep running if stdout is closed.
-fn show(text: &str) {
+fn print_or_warn(text: &str) {
     let mut out = io::stdout().lock();
     if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         tracing::warn!(%error, "failed to write to stdout");
@@ -99,15 +99,15 @@ fn show(text: &str) {
 }
 
 /// Returns the summary that is printed once the cluster is ready: its endpoints, credentials and next steps.
-fn describe(cluster: &Cluster, args: &StartArgs) -> String {
-    let (access, settings, home) = (cluster.access(), cluster.settings(), cluster.home());
+fn startup_summary(cluster: &Cluster, args: &StartArgs) -> String {
+    let (info, settings, home) = (cluster.connection_info(), cluster.settings(), cluster.home());
     let datanodes = settings.dev.datanodes;
     let mode = if args.processes { "one process per role" } else { "all in one process" };
     let program = std::env::current_exe().map_or("ozone".into(), |path| path.display().to_string());
-    let ozone = |verb: &str| format!("{program} dev {verb} --data {}", home.path().display());
+    let dev_command = |subcommand: &str| format!("{program} dev {subcommand} --data {}", home.path().display());
     let (_, om_status) = settings.addresses(Role::Om(1));
     let env = home.env_file();
-    let tls = access.tls_endpoint.as_ref().filter(|endpoint| **endpoint != access.s3_endpoint);
+    let tls = info.tls_endpoint.as_ref().filter(|endpoint| **endpoint != info.s3_endpoint);
     let tls = tls.map_or_else(String::new, |endpoint| format!("\x20 S3 over TLS {endpoint}\n"));
     format!(
         "O3 is running in {data}: OM, SCM, {datanodes} datanode{s}, S3 and HDFS gateways ({mode})\n\
@@ -131,17 +131,17 @@ fn describe(cluster: &Cluster, args: &StartArgs) -> String {
          stop:   {stop}\n",
         data = home.path().display(),
         s = if datanodes == 1 { "" } else { "s" },
-        s3 = access.s3_endpoint,
-        hdfs = access.hdfs_uri,
-        webhdfs = access.webhdfs_endpoint,
-        om = access.om_address,
-        scm = access.scm_address,
-        access_key = access.access_key,
-        secret_key = access.secret_key,
-        pids = access.pids,
-        log = home.log().display(),
+        s3 = info.s3_endpoint,
+        hdfs = info.hdfs_uri,
+        webhdfs = info.webhdfs_endpoint,
+        om = info.om_address,
+        scm = info.scm_address,
+        access_key = info.access_key,
+        secret_key = info.secret_key,
+        pids = info.pids,
+        log = home.log_dir().display(),
         env = env.display(),
-        status = ozone("status"),
-        stop = ozone("stop") + if args.detached { "" } else { ", or Ctrl-C" },
+        status = dev_command("status"),
+        stop = dev_command("stop") + if args.detached { "" } else { ", or Ctrl-C" },
     )
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use ozone_cluster::{Health, Home, ask};
+use ozone_cluster::{Health, Home, check_health};
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
 use ozone_server::{Role, Settings};
@@ -32,16 +32,16 @@ pub fn run(data: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let env = Env::system();
     let home = Home::open(data, &env)?;
     let running = home.is_running()?;
-    let settings = Settings::load(&Sources { file: Some(home.settings()), ..Sources::default() })?;
+    let settings = Settings::load(&Sources { file: Some(home.settings_file()), ..Sources::default() })?;
     let pids = home.pids()?;
     let runtime = runtime::build()?;
     let mut roles = Vec::new();
     for role in Role::all(settings.dev.counts()) {
-        let process = pids.of(&role.to_string()).filter(|process| running && process.is_alive());
+        let process = pids.get(&role.to_string()).filter(|process| running && process.is_alive());
         let (address, http_address) = settings.addresses(role);
         let health = match process {
-            Some(_) => runtime.block_on(ask(&http_address)),
-            None => Health::Silent("it does not run".into()),
+            Some(_) => runtime.block_on(check_health(&http_address)),
+            None => Health::Unreachable("it does not run".into()),
         };
         roles.push(RoleStatus {
             role: role.to_string(),

@@ -6,14 +6,14 @@ use std::process::ExitCode;
 use ozone_cluster::{Home, stop};
 use ozone_common::env::Env;
 
-use crate::render::PEOPLE;
+use crate::render::TEXT_OUTPUT;
 use crate::runtime;
 
 /// Stops the cluster in the directory `data`. Succeeds if the cluster is already stopped.
 pub fn run(data: &Path) -> anyhow::Result<ExitCode> {
     let home = Home::open(data, &Env::system())?;
     if !home.is_running()? {
-        PEOPLE.line(format_args!("no cluster is running in {}", home.path().display()))?;
+        TEXT_OUTPUT.line(format_args!("no cluster is running in {}", home.path().display()))?;
         return Ok(ExitCode::SUCCESS);
     }
     let pids = home.pids()?;
@@ -24,6 +24,6 @@ pub fn run(data: &Path) -> anyhow::Result<ExitCode> {
         home.path().display()
     );
     runtime::build()?.block_on(stop(&pids))?;
-    PEOPLE.line(format_args!("stopped {}", running.join(" ")))?;
+    TEXT_OUTPUT.line(format_args!("stopped {}", running.join(" ")))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_leads_to_its_own_bucket_or_is_refused() {
+    fn resolves_supported_uris_and_rejects_others() {
         for (address, expected) in [
             ("/v/b/x://y/z", Some("/v/b/x://y/z")),
             ("ofs://host:8021/v/b", Some("/v/b")),

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use glob::Pattern;
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::ResolvedPath;
 use ozone_common::{Error, ErrorCode};
 
-use super::list::{each, pass_over_bucket};
-use super::{Tree, address};
+use super::list::{for_each_entry, skip_unlistable_bucket};
+use super::{FsShell, address};
 use crate::exit::Usage;
 
 /// LIMIT: maximum number of paths that one glob may match, at any of its levels.
@@ -18,52 +18,52 @@ const MATCHES_MAX: usize = 1_000_000;
 const ALTERNATIVES_MAX: usize = 10_000;
 
 /// One path component of a glob.
-enum Part {
+enum Component {
     Name(String),
-    Wild(Pattern),
+    Wildcard(Pattern),
 }
 
 /// Replaces each glob in `paths` with its matches. Fails if a glob matches nothing.
-pub async fn expand(tree: &Tree, paths: &[String]) -> Result<Vec<String>> {
+pub async fn expand(shell: &FsShell, paths: &[String]) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for path in paths {
-        all.extend(expand_one(tree, path, false).await?);
+        all.extend(expand_one(shell, path, false).await?);
     }
     Ok(all)
 }
 
 /// Returns the paths that a glob matches, sorted. A path without wildcards is returned as it is, even if it does not
 /// exist.
-pub async fn expand_one(tree: &Tree, path: &str, may_be_none: bool) -> Result<Vec<String>> {
-    tree.find(path)?;
-    let (origin, below) = address::split(path);
-    if !below.contains(['*', '?', '[', '{', '\\']) {
+pub async fn expand_one(shell: &FsShell, path: &str, allow_no_match: bool) -> Result<Vec<String>> {
+    shell.resolve(path)?;
+    let (origin, glob) = address::split(path);
+    if !glob.contains(['*', '?', '[', '{', '\\']) {
         return Ok(vec![path.to_owned()]);
     }
     let mut all = BTreeSet::new();
-    for parts in parse(below).map_err(|why| Usage(format!("invalid glob `{path}`: {why}")))? {
-        all.extend(walk(tree, origin, &parts).await.with_context(|| format!("`{path}`"))?);
+    for parts in parse(glob).map_err(|reason| Usage(format!("invalid glob `{path}`: {reason}")))? {
+        all.extend(walk(shell, origin, &parts).await.with_context(|| format!("`{path}`"))?);
         ensure!(all.len() <= MATCHES_MAX, "`{path}`: more than {MATCHES_MAX} paths match");
     }
-    if all.is_empty() && !may_be_none {
+    if all.is_empty() && !allow_no_match {
         return Err(Error::new(ErrorCode::KeyNotFound, format!("`{path}`: No such file or directory")).into());
     }
     Ok(all.into_iter().collect())
 }
 
-async fn walk(tree: &Tree, origin: &str, parts: &[Part]) -> Result<Vec<String>> {
+async fn walk(shell: &FsShell, origin: &str, parts: &[Component]) -> Result<Vec<String>> {
     let mut found = vec![origin.to_owned()];
     for (index, part) in parts.iter().enumerate() {
         let is_last = index + 1 == parts.len();
         for parent in std::mem::take(&mut found) {
             match part {
-                Part::Name(name) => {
+                Component::Name(name) => {
                     let path = format!("{parent}/{name}");
-                    if !is_last || tree.fs.look(&tree.context(), &tree.find(&path)?).await?.is_some() {
+                    if !is_last || shell.fs.try_status(&shell.context(), &shell.resolve(&path)?).await?.is_some() {
                         found.push(path);
                     }
                 }
-                Part::Wild(pattern) => gather(tree, &parent, pattern, is_last, &mut found).await?,
+                Component::Wildcard(pattern) => add_matches(shell, &parent, pattern, is_last, &mut found).await?,
             }
         }
     }
@@ -72,22 +72,28 @@ async fn walk(tree: &Tree, origin: &str, parts: &[Part]) -> Result<Vec<String>> 
 
 /// Adds the entries of `parent` that match `pattern` to `found`. Unless `is_last`, adds only directories that can be
 /// listed.
-async fn gather(tree: &Tree, parent: &str, pattern: &Pattern, is_last: bool, found: &mut Vec<String>) -> Result<()> {
-    let place = tree.find(&format!("{parent}/"))?;
-    if tree.fs.look(&tree.context(), &place).await?.is_none_or(|status| !status.is_directory) {
+async fn add_matches(
+    shell: &FsShell,
+    parent: &str,
+    pattern: &Pattern,
+    is_last: bool,
+    found: &mut Vec<String>,
+) -> Result<()> {
+    let location = shell.resolve(&format!("{parent}/"))?;
+    if shell.fs.try_status(&shell.context(), &location).await?.is_none_or(|status| !status.is_directory) {
         return Ok(());
     }
-    each(tree, &place, async |entry| {
+    for_each_entry(shell, &location, async |entry| {
         let name = String::from_utf8_lossy(&entry.name);
-        let fits = (is_last || entry.is_directory) && pattern.matches(&name);
-        if !fits {
+        let is_match = (is_last || entry.is_directory) && pattern.matches(&name);
+        if !is_match {
             return Ok(());
         }
         if !is_last
-            && matches!(place, Place::Volume(_))
-            && let Err(error) = tree.fs.list(&tree.context(), &place.join(&entry.name)?, b"", 1).await
+            && matches!(location, ResolvedPath::Volume(_))
+            && let Err(error) = shell.fs.list(&shell.context(), &location.join(&entry.name)?, b"", 1).await
         {
-            return pass_over_bucket(&place, Err(error.into()));
+            return skip_unlistable_bucket(&location, Err(error.into()));
         }
         ensure!(std::str::from_utf8(&entry.name).is_ok(), "matching name `{name}` is not valid UTF-8");
         ensure!(found.len() < MATCHES_MAX, "more than {MATCHES_MAX} paths match");
@@ -98,13 +104,13 @@ async fn gather(tree: &Tree, parent: &str, pattern: &Pattern, is_last: bool, fou
 }
 
 /// Expands the braces in a glob, and returns the components of each alternative.
-fn parse(path: &str) -> Result<Vec<Vec<Part>>, &'static str> {
+fn parse(path: &str) -> Result<Vec<Vec<Component>>, &'static str> {
     let mut pending = vec![path.split('/').filter(|name| !name.is_empty()).collect::<Vec<_>>().join("/")];
     let mut all = Vec::new();
     while let Some(text) = pending.pop() {
-        match open_braces(&text)? {
+        match expand_first_braces(&text)? {
             Some(alternatives) => pending.extend(alternatives),
-            None => all.push(text.split('/').map(parse_part).collect::<Result<Vec<_>, _>>()?),
+            None => all.push(text.split('/').map(parse_component).collect::<Result<Vec<_>, _>>()?),
         }
         if all.len() + pending.len() > ALTERNATIVES_MAX {
             return Err("the braces expand to too many alternatives");
@@ -114,26 +120,26 @@ fn parse(path: &str) -> Result<Vec<Vec<Part>>, &'static str> {
 }
 
 /// Expands the first pair of braces into one text per alternative. Returns `None` if there are no braces.
-fn open_braces(text: &str) -> Result<Option<Vec<String>>, &'static str> {
+fn expand_first_braces(text: &str) -> Result<Option<Vec<String>>, &'static str> {
     let (mut depth, mut in_class, mut is_escaped) = (0, false, false);
-    let mut cuts: Vec<usize> = Vec::new();
-    for (at, letter) in text.char_indices() {
-        match letter {
+    let mut separators: Vec<usize> = Vec::new();
+    for (index, character) in text.char_indices() {
+        match character {
             _ if is_escaped => is_escaped = false,
             '\\' => is_escaped = true,
-            '[' | ']' => in_class = letter == '[',
+            '[' | ']' => in_class = character == '[',
             _ if in_class => {}
             '{' => {
-                cuts.extend((depth == 0).then_some(at));
+                separators.extend((depth == 0).then_some(index));
                 depth += 1;
             }
-            ',' if depth == 1 => cuts.push(at),
+            ',' if depth == 1 => separators.push(index),
             '}' if depth > 1 => depth -= 1,
             '}' if depth == 1 => {
-                cuts.push(at);
-                let (before, after) = (&text[..cuts[0]], &text[at + 1..]);
+                separators.push(index);
+                let (before, after) = (&text[..separators[0]], &text[index + 1..]);
                 return Ok(Some(
-                    cuts.windows(2).map(|cut| [before, &text[cut[0] + 1..cut[1]], after].concat()).collect(),
+                    separators.windows(2).map(|pair| [before, &text[pair[0] + 1..pair[1]], after].concat()).collect(),
                 ));
             }
             _ => {}
@@ -142,37 +148,42 @@ fn open_braces(text: &str) -> Result<Option<Vec<String>>, &'static str> {
     if depth == 0 { Ok(None) } else { Err("unclosed `{`") }
 }
 
-fn parse_part(text: &str) -> Result<Part, &'static str> {
+fn parse_component(text: &str) -> Result<Component, &'static str> {
     // Otherwise `dir/{a,}` would match `dir` itself.
     if text.is_empty() {
         return Err("an alternative results in an empty path component");
     }
     let (mut name, mut pattern) = (String::new(), String::new());
-    let mut is_wild = false;
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        is_wild |= matches!(letter, '*' | '?' | '[');
-        match letter {
+    let mut has_wildcard = false;
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        has_wildcard |= matches!(character, '*' | '?' | '[');
+        match character {
             // Hadoop treats `**` like `*`.
             '*' if pattern.ends_with('*') => {}
-            '*' | '?' => pattern.push(letter),
+            '*' | '?' => pattern.push(character),
             '[' => {
-                let (class, rest) = letters.as_str().split_once(']').ok_or("unclosed `[`")?;
-                let (not, set) = class.strip_prefix(['^', '!']).map_or(("", class), |set| ("!", set));
+                let (class, rest) = characters.as_str().split_once(']').ok_or("unclosed `[`")?;
+                let (negation, set) = class.strip_prefix(['^', '!']).map_or(("", class), |set| ("!", set));
                 if set.is_empty() || set.contains('\\') {
                     return Err("a character class is empty or contains a backslash");
                 }
-                pattern.extend(["[", not, set, "]"]);
-                letters = rest.chars();
+                pattern.extend(["[", negation, set, "]"]);
+                characters = rest.chars();
             }
             _ => {
-                let plain = if letter == '\\' { letters.next().ok_or("trailing backslash")? } else { letter };
-                name.push(plain);
-                pattern += &Pattern::escape(&plain.to_string());
+                let literal =
+                    if character == '\\' { characters.next().ok_or("trailing backslash")? } else { character };
+                name.push(literal);
+                pattern += &Pattern::escape(&literal.to_string());
             }
         }
     }
-    if is_wild { Pattern::new(&pattern).map(Part::Wild).map_err(|error| error.msg) } else { Ok(Part::Name(name)) }
+    if has_wildcard {
+        Pattern::new(&pattern).map(Component::Wildcard).map_err(|error| error.msg)
+    } else {
+        Ok(Component::Name(name))
+    }
 }
 
 #[cfg(test)]
@@ -183,8 +194,8 @@ mod tests {
         parse(glob).unwrap().iter().any(|parts| {
             parts.len() == path.split('/').count()
                 && parts.iter().zip(path.split('/')).all(|(part, name)| match part {
-                    Part::Name(own) => own == name,
-                    Part::Wild(pattern) => pattern.matches(name),
+                    Component::Name(literal) => literal == name,
+                    Component::Wildcard(pattern) => pattern.matches(name),
                 })
         })
     }
@@ -204,8 +215,8 @@ mod tests {
         ] {
             assert_eq!((is_match(glob, hit), is_match(glob, miss)), (true, false), "{glob}");
         }
-        for wrong in ["[a", "[]", "{a", r"a\", "d/{a,}", "{a,b}".repeat(14).as_str()] {
-            assert!(parse(wrong).is_err(), "{wrong}");
+        for invalid in ["[a", "[]", "{a", r"a\", "d/{a,}", "{a,b}".repeat(14).as_str()] {
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -4,9 +4,9 @@
 //! A path is `/VOLUME/BUCKET/PATH`, or an `ofs://` or `o3fs://` URI, whose host is ignored.
 
 mod address;
-mod bytes;
 mod globs;
 mod list;
+mod transfer;
 mod trash;
 
 use std::ffi::OsString;
@@ -17,11 +17,11 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use ozone_client::CallContext;
 use ozone_client::fs::FileSystem;
-use ozone_client::fs::path::{Place, Root};
+use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::proto::om::v1::{BucketAddress, DeletePath, InfoBucket, SetAttributes};
 use ozone_common::{Error, ErrorCode};
 
-use crate::connect::{ClusterArgs, Connection, Needs};
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::exit::Usage;
 
 /// The arguments of `ozone fs`.
@@ -232,7 +232,7 @@ enum Command {
 
 /// Rewrites the Hadoop syntax in an `ozone fs` command line for clap, such as `-ls` to `ls` and `-skipTrash` to
 /// `--skipTrash`.
-pub fn words(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+pub fn normalize_arguments(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = arguments.collect();
     if arguments.get(1).is_none_or(|command| command != "fs") {
         return arguments;
@@ -257,41 +257,42 @@ pub fn words(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
 }
 
 /// The context of an `ozone fs` command: the connection, and the cluster as a filesystem with all volumes at `/`.
-struct Tree {
-    at: Connection,
+struct FsShell {
+    connection: Connection,
     fs: FileSystem,
     /// The user who runs the command.
     user: String,
 }
 
-impl Tree {
+impl FsShell {
     fn context(&self) -> CallContext {
-        self.at.context()
+        self.connection.context()
     }
 
     /// Resolves a path argument.
-    fn find(&self, path: &str) -> Result<Place> {
+    fn resolve(&self, path: &str) -> Result<ResolvedPath> {
         Ok(self.fs.find(&address::resolve(path)?)?)
     }
 
     /// Resolves the destination of a source called `name`. If `to` is an existing directory, the destination is `name`
     /// within it.
-    async fn target(&self, to: &str, name: &[u8], several: bool) -> Result<Place> {
-        let place = self.find(to)?;
-        match self.fs.look(&self.context(), &place).await? {
-            Some(there) if there.is_directory => Ok(place.join(name)?),
-            _ if several => {
+    async fn resolve_destination(&self, to: &str, name: &[u8], has_several_sources: bool) -> Result<ResolvedPath> {
+        let location = self.resolve(to)?;
+        match self.fs.try_status(&self.context(), &location).await? {
+            Some(status) if status.is_directory => Ok(location.join(name)?),
+            _ if has_several_sources => {
                 Err(Error::new(ErrorCode::NotADirectory, format!("`{to}` must be a directory for multiple sources"))
                     .into())
             }
-            _ => Ok(place),
+            _ => Ok(location),
         }
     }
 
     async fn remove_matches(&self, glob: &str, recursive: bool, force: bool, skip_trash: bool) -> Result<()> {
         for path in globs::expand_one(self, glob, force).await? {
             // `BUCKET/*` also matches the trash. Skip it, because the other matches are being moved there.
-            let is_trash = matches!(self.find(&path)?, Place::In(_, inside) if inside == ".Trash");
+            let is_trash =
+                matches!(self.resolve(&path)?, ResolvedPath::In(_, relative_path) if relative_path == ".Trash");
             if !is_trash || skip_trash || path == glob {
                 self.remove(&path, recursive, force, skip_trash).await?;
             }
@@ -300,11 +301,11 @@ impl Tree {
     }
 
     async fn remove(&self, path: &str, recursive: bool, force: bool, skip_trash: bool) -> Result<()> {
-        let place = self.find(path)?;
-        let missing = || Error::new(ErrorCode::KeyNotFound, format!("`{path}`: No such file or directory"));
-        match &place {
-            Place::In(bucket, inside) if !inside.is_empty() => {
-                let status = self.fs.look(&self.context(), &place).await?;
+        let location = self.resolve(path)?;
+        let not_found = || Error::new(ErrorCode::KeyNotFound, format!("`{path}`: No such file or directory"));
+        match &location {
+            ResolvedPath::In(bucket, relative_path) if !relative_path.is_empty() => {
+                let status = self.fs.try_status(&self.context(), &location).await?;
                 if !recursive && status.is_some_and(|status| status.is_directory) {
                     return Err(Error::new(
                         ErrorCode::NotAFile,
@@ -312,22 +313,22 @@ impl Tree {
                     )
                     .into());
                 }
-                let (bucket, path) = (Some(bucket.clone()), inside.clone());
+                let (bucket, path) = (Some(bucket.clone()), relative_path.clone());
                 let request = DeletePath { bucket, path, recursive, to_trash: !skip_trash, if_closed_at: 0 };
-                match self.at.client.delete_path(&self.context(), request).await {
+                match self.connection.client.delete_path(&self.context(), request).await {
                     Err(error) if error.code == ErrorCode::KeyNotFound && force => Ok(()),
-                    Err(error) if error.code == ErrorCode::KeyNotFound => Err(missing().into()),
+                    Err(error) if error.code == ErrorCode::KeyNotFound => Err(not_found().into()),
                     deleted => deleted.map(drop).map_err(Into::into),
                 }
             }
-            Place::In(bucket, _) if recursive && !skip_trash && self.is_bucket(bucket).await? => {
+            ResolvedPath::In(bucket, _) if recursive && !skip_trash && self.is_bucket(bucket).await? => {
                 let text =
                     format!("cannot move bucket `{path}` to the trash; use --skipTrash to delete it permanently");
                 Err(Error::invalid(text).into())
             }
-            _ => match self.fs.delete(&self.context(), &place, recursive).await? || force {
+            _ => match self.fs.delete(&self.context(), &location, recursive).await? || force {
                 true => Ok(()),
-                false => Err(missing().into()),
+                false => Err(not_found().into()),
             },
         }
     }
@@ -335,15 +336,15 @@ impl Tree {
     /// Returns whether the bucket exists and is not a link to another bucket.
     async fn is_bucket(&self, address: &BucketAddress) -> Result<bool> {
         let request = InfoBucket { address: Some(address.clone()) };
-        match self.at.client.info_bucket(&self.context(), request).await {
+        match self.connection.client.info_bucket(&self.context(), request).await {
             Err(error) if matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound) => Ok(false),
             info => Ok(info?.source.is_none()),
         }
     }
 
-    async fn set(&self, paths: &[String], set: SetAttributes) -> Result<()> {
+    async fn set_attributes(&self, paths: &[String], set_attributes: SetAttributes) -> Result<()> {
         for path in &globs::expand(self, paths).await? {
-            self.fs.set_attributes(&self.context(), &self.find(path)?, set.clone()).await?;
+            self.fs.set_attributes(&self.context(), &self.resolve(path)?, set_attributes.clone()).await?;
         }
         Ok(())
     }
@@ -359,118 +360,125 @@ impl Fs {
     pub fn run(self) -> Result<ExitCode> {
         let Self { command, cluster } = self;
         let user = cluster.user();
-        cluster.run(Needs::Om, None, async |at| {
-            let fs = FileSystem::new(at.client.clone(), Root::Volumes);
-            command.run(&Tree { at, fs, user }).await
+        cluster.run(Manager::Om, None, async |connection| {
+            let fs = FileSystem::new(connection.client.clone(), Root::Volumes);
+            command.run(&FsShell { connection, fs, user }).await
         })
     }
 }
 
 impl Command {
-    async fn run(self, tree: &Tree) -> Result<ExitCode> {
+    async fn run(self, shell: &FsShell) -> Result<ExitCode> {
         match self {
             Self::Ls { recursive, directory, human, paths } => {
-                list::list(tree, &globs::expand(tree, &paths).await?, list::How { recursive, directory, human })
-                    .await?;
+                list::list(
+                    shell,
+                    &globs::expand(shell, &paths).await?,
+                    list::ListOptions { recursive, directory, human },
+                )
+                .await?;
             }
             Self::Mkdir { p, paths } => {
                 for path in &paths {
-                    let place = tree.find(path)?;
-                    if !p && tree.fs.look(&tree.context(), &place).await?.is_some() {
+                    let location = shell.resolve(path)?;
+                    if !p && shell.fs.try_status(&shell.context(), &location).await?.is_some() {
                         return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}`: File exists")).into());
                     }
-                    tree.fs.make_directory(&tree.context(), &place, 0o755, !p).await?;
+                    shell.fs.make_directory(&shell.context(), &location, 0o755, !p).await?;
                 }
             }
-            Self::Touchz { paths } => bytes::touch(tree, &paths).await?,
+            Self::Touchz { paths } => transfer::touch(shell, &paths).await?,
             Self::Put { force, paths } => {
                 let (from, to) = split_last(&paths);
-                bytes::put(tree, &from.iter().map(PathBuf::from).collect::<Vec<_>>(), to, force).await?;
+                transfer::put(shell, &from.iter().map(PathBuf::from).collect::<Vec<_>>(), to, force).await?;
             }
             Self::Get { force, paths } => match &paths[..] {
-                [only] => bytes::get(tree, &globs::expand_one(tree, only, false).await?, ".".as_ref(), force).await?,
+                [only] => {
+                    transfer::get(shell, &globs::expand_one(shell, only, false).await?, ".".as_ref(), force).await?
+                }
                 _ => {
                     let (from, to) = split_last(&paths);
-                    bytes::get(tree, &globs::expand(tree, from).await?, to.as_ref(), force).await?;
+                    transfer::get(shell, &globs::expand(shell, from).await?, to.as_ref(), force).await?;
                 }
             },
             Self::Cat { paths } => {
-                for path in &globs::expand(tree, &paths).await? {
-                    bytes::show(tree, path, None).await?;
+                for path in &globs::expand(shell, &paths).await? {
+                    transfer::cat(shell, path, None).await?;
                 }
             }
             Self::Tail { path } => {
-                for path in &globs::expand_one(tree, &path, false).await? {
-                    bytes::show(tree, path, Some(1024)).await?;
+                for path in &globs::expand_one(shell, &path, false).await? {
+                    transfer::cat(shell, path, Some(1024)).await?;
                 }
             }
-            Self::Checksum { paths } => bytes::checksum(tree, &globs::expand(tree, &paths).await?).await?,
+            Self::Checksum { paths } => transfer::checksum(shell, &globs::expand(shell, &paths).await?).await?,
             Self::Cp { force, paths } => {
                 let (from, to) = split_last(&paths);
-                bytes::copy(tree, &globs::expand(tree, from).await?, to, force).await?;
+                transfer::copy(shell, &globs::expand(shell, from).await?, to, force).await?;
             }
             Self::Mv { paths } => {
                 let (from, to) = split_last(&paths);
-                let from = globs::expand(tree, from).await?;
+                let from = globs::expand(shell, from).await?;
                 for path in &from {
-                    let source = tree.find(path)?;
-                    let target = tree.target(to, source.name(), from.len() > 1).await?;
-                    tree.fs.rename(&tree.context(), &source, &target, false, 0).await?;
+                    let source = shell.resolve(path)?;
+                    let target = shell.resolve_destination(to, source.name(), from.len() > 1).await?;
+                    shell.fs.rename(&shell.context(), &source, &target, false, 0).await?;
                 }
             }
             Self::Rm { recursive, force, skip_trash, paths } => {
                 for path in &paths {
-                    tree.remove_matches(path, recursive, force, skip_trash).await?;
+                    shell.remove_matches(path, recursive, force, skip_trash).await?;
                 }
             }
-            Self::Expunge { immediate, scope } => trash::expunge(tree, &tree.user, &scope, immediate).await?,
+            Self::Expunge { immediate, scope } => trash::expunge(shell, &shell.user, &scope, immediate).await?,
             Self::Rmdir { paths } => {
-                for path in &globs::expand(tree, &paths).await? {
-                    let place = tree.find(path)?;
-                    if !tree.fs.status(&tree.context(), &place).await?.is_directory {
+                for path in &globs::expand(shell, &paths).await? {
+                    let location = shell.resolve(path)?;
+                    if !shell.fs.status(&shell.context(), &location).await?.is_directory {
                         return Err(
                             Error::new(ErrorCode::NotADirectory, format!("`{path}`: Is not a directory")).into()
                         );
                     }
-                    tree.fs.delete(&tree.context(), &place, false).await?;
+                    shell.fs.delete(&shell.context(), &location, false).await?;
                 }
             }
             Self::Du { summary, human, paths } => {
-                list::usage(tree, &globs::expand(tree, &paths).await?, summary, human).await?
+                list::disk_usage(shell, &globs::expand(shell, &paths).await?, summary, human).await?
             }
-            Self::Count { quotas, paths } => list::count(tree, &globs::expand(tree, &paths).await?, quotas).await?,
+            Self::Count { quotas, paths } => list::count(shell, &globs::expand(shell, &paths).await?, quotas).await?,
             Self::Stat { arguments } => {
                 let (format, paths) = match &arguments[..] {
                     [only] => ("%y", std::slice::from_ref(only)),
                     [format, paths @ ..] => (format.as_str(), paths),
                     [] => return Err(Usage("a path is required".into()).into()),
                 };
-                list::describe(tree, format, &globs::expand(tree, paths).await?).await?;
+                list::stat(shell, format, &globs::expand(shell, paths).await?).await?;
             }
             Self::Test { exists, directory, file, empty, path } => {
-                let paths = globs::expand_one(tree, &path, true).await?;
-                let mut holds = !paths.is_empty();
+                let paths = globs::expand_one(shell, &path, true).await?;
+                let mut is_true = !paths.is_empty();
                 for path in &paths {
-                    let status = tree.fs.look(&tree.context(), &tree.find(path)?).await?;
-                    holds &= status.is_some_and(|status| {
+                    let status = shell.fs.try_status(&shell.context(), &shell.resolve(path)?).await?;
+                    is_true &= status.is_some_and(|status| {
                         exists
                             || directory && status.is_directory
                             || file && !status.is_directory
                             || empty && !status.is_directory && status.length == 0
                     });
                 }
-                return Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+                return Ok(if is_true { ExitCode::SUCCESS } else { ExitCode::FAILURE });
             }
             Self::Chmod { mode, paths } => {
                 let bits = u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o1777);
                 let bits = bits.ok_or_else(|| Usage(format!("invalid mode `{mode}`: expected octal, such as 750")))?;
-                tree.set(&paths, SetAttributes { mode: Some(bits), ..SetAttributes::default() }).await?;
+                shell.set_attributes(&paths, SetAttributes { mode: Some(bits), ..SetAttributes::default() }).await?;
             }
             Self::Chown { owner, paths } => {
                 let (owner, group) = owner.split_once(':').unwrap_or((&owner, ""));
-                let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
-                let set = SetAttributes { owner: named(owner), group: named(group), ..SetAttributes::default() };
-                tree.set(&paths, set).await?;
+                let non_empty = |name: &str| (!name.is_empty()).then(|| name.to_owned());
+                let set =
+                    SetAttributes { owner: non_empty(owner), group: non_empty(group), ..SetAttributes::default() };
+                shell.set_attributes(&paths, set).await?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -482,7 +490,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_hadoop_are_understood() {
+    fn rewrites_hadoop_style_arguments() {
         for (line, expected) in [
             ("ozone fs -ls -h /v/b", "ozone fs ls -H /v/b"),
             ("ozone fs -rm -r -skipTrash /v", "ozone fs rm -r --skipTrash /v"),
@@ -492,7 +500,7 @@ mod tests {
             ("ozone sh -h", "ozone sh -h"),
             ("ozone fs", "ozone fs"),
         ] {
-            assert_eq!(words(line.split(' ').map(OsString::from)).join(" ".as_ref()), expected);
+            assert_eq!(normalize_arguments(line.split(' ').map(OsString::from)).join(" ".as_ref()), expected);
         }
     }
 }

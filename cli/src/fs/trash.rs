@@ -7,53 +7,55 @@
 use std::io::{self, Write};
 
 use anyhow::Result;
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::BucketAddress;
 use ozone_common::env::{Clock, SystemClock};
 use ozone_common::name::trash_home;
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 
-use super::Tree;
-use super::list::each;
+use super::FsShell;
+use super::list::for_each_entry;
 use crate::exit::Usage;
 
 /// LIMIT: maximum number of names that are tried for one checkpoint.
 const ATTEMPTS_MAX: u64 = 60;
 
 /// Checkpoints the trash of `user`, or empties it if `immediate`, in each bucket within `scope`.
-pub async fn expunge(tree: &Tree, user: &str, scope: &str, immediate: bool) -> Result<()> {
+pub async fn expunge(shell: &FsShell, user: &str, scope: &str, immediate: bool) -> Result<()> {
     // The OM stores this user's trash under a sanitized name, which may also be the name of another user.
     if trash_home(user) != user {
         return Err(Usage(format!("user `{user}` may share a trash with other users; use -rm -r instead")).into());
     }
-    let place = tree.find(scope)?;
-    if matches!(&place, Place::In(_, path) if !path.is_empty()) {
+    let location = shell.resolve(scope)?;
+    if matches!(&location, ResolvedPath::In(_, path) if !path.is_empty()) {
         return Err(Usage(format!("`{scope}` is neither a volume nor a bucket")).into());
     }
-    for home in homes(tree, &place, user).await? {
-        if immediate { empty(tree, &home).await? } else { make_checkpoint(tree, &home).await? }
+    for trash_dir in find_trash_dirs(shell, &location, user).await? {
+        if immediate { empty_trash(shell, &trash_dir).await? } else { create_checkpoint(shell, &trash_dir).await? }
     }
     Ok(())
 }
 
 /// Returns the user's trash directories within `location`. Below `location`, skips bucket links and anything that the
 /// user may not access.
-async fn homes(tree: &Tree, place: &Place, user: &str) -> Result<Vec<Place>> {
-    if let Place::In(bucket, _) = place {
-        return Ok(home_in(tree, bucket, user).await?.into_iter().collect());
+async fn find_trash_dirs(shell: &FsShell, location: &ResolvedPath, user: &str) -> Result<Vec<ResolvedPath>> {
+    if let ResolvedPath::In(bucket, _) = location {
+        return Ok(trash_dir_in_bucket(shell, bucket, user).await?.into_iter().collect());
     }
     let mut children = Vec::new();
-    each(tree, place, async |entry| {
-        children.push(place.join(&entry.name)?);
+    for_each_entry(shell, location, async |entry| {
+        children.push(location.join(&entry.name)?);
         Ok(())
     })
     .await?;
     let mut found = Vec::new();
     for child in &children {
-        match Box::pin(homes_unless_link(tree, child, user)).await {
+        match Box::pin(find_trash_dirs_unless_link(shell, child, user)).await {
             Ok(more) => found.extend(more),
-            Err(error) if error.downcast_ref::<Error>().is_some_and(|it| it.code == ErrorCode::PermissionDenied) => {
+            Err(error)
+                if error.downcast_ref::<Error>().is_some_and(|cause| cause.code == ErrorCode::PermissionDenied) =>
+            {
                 writeln!(io::stderr(), "skipped: {error}")?;
             }
             Err(error) => return Err(error),
@@ -62,42 +64,46 @@ async fn homes(tree: &Tree, place: &Place, user: &str) -> Result<Vec<Place>> {
     Ok(found)
 }
 
-async fn homes_unless_link(tree: &Tree, place: &Place, user: &str) -> Result<Vec<Place>> {
-    if let Place::In(bucket, _) = place
-        && !tree.is_bucket(bucket).await?
+async fn find_trash_dirs_unless_link(
+    shell: &FsShell,
+    location: &ResolvedPath,
+    user: &str,
+) -> Result<Vec<ResolvedPath>> {
+    if let ResolvedPath::In(bucket, _) = location
+        && !shell.is_bucket(bucket).await?
     {
         return Ok(Vec::new());
     }
-    homes(tree, place, user).await
+    find_trash_dirs(shell, location, user).await
 }
 
-async fn home_in(tree: &Tree, bucket: &BucketAddress, user: &str) -> Result<Option<Place>> {
+async fn trash_dir_in_bucket(shell: &FsShell, bucket: &BucketAddress, user: &str) -> Result<Option<ResolvedPath>> {
     // Other bucket layouts have no trash: `.Trash/…` is an ordinary key there.
-    if tree.fs.bucket(&tree.context(), bucket).await?.layout != "FILE_SYSTEM_OPTIMIZED" {
+    if shell.fs.bucket(&shell.context(), bucket).await?.layout != "FILE_SYSTEM_OPTIMIZED" {
         return Ok(None);
     }
-    let home = Place::In(bucket.clone(), format!(".Trash/{user}").into());
-    let status = tree.fs.look(&tree.context(), &home).await?;
-    Ok(status.is_some_and(|status| status.is_directory).then_some(home))
+    let trash_dir = ResolvedPath::In(bucket.clone(), format!(".Trash/{user}").into());
+    let status = shell.fs.try_status(&shell.context(), &trash_dir).await?;
+    Ok(status.is_some_and(|status| status.is_directory).then_some(trash_dir))
 }
 
 /// Deletes a trash directory in one atomic step, so that a checkpoint that the OM creates concurrently is deleted too.
-async fn empty(tree: &Tree, home: &Place) -> Result<()> {
-    tree.fs.delete(&tree.context(), home, true).await?;
+async fn empty_trash(shell: &FsShell, trash_dir: &ResolvedPath) -> Result<()> {
+    shell.fs.delete(&shell.context(), trash_dir, true).await?;
     Ok(())
 }
 
 /// Renames `Current` to the current time. If that name is taken, tries the following seconds, because the OM would
 /// never delete a checkpoint whose name has a numeric suffix.
-async fn make_checkpoint(tree: &Tree, home: &Place) -> Result<()> {
-    let (current, now_ms) = (home.join(b"Current")?, SystemClock.now_ms());
+async fn create_checkpoint(shell: &FsShell, trash_dir: &ResolvedPath) -> Result<()> {
+    let (current, now_ms) = (trash_dir.join(b"Current")?, SystemClock.now_ms());
     let mut attempts = 0;
     loop {
         let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(now_ms + attempts * 1000);
         let name = format!("{:02}{month:02}{day:02}{hour:02}{minute:02}{second:02}", year % 100);
-        let to = home.join(name.as_bytes())?;
+        let to = trash_dir.join(name.as_bytes())?;
         attempts += 1;
-        match tree.fs.rename(&tree.context(), &current, &to, false, 0).await {
+        match shell.fs.rename(&shell.context(), &current, &to, false, 0).await {
             Err(error) if error.code == ErrorCode::KeyAlreadyExists && attempts < ATTEMPTS_MAX => {}
             Err(error) if error.code == ErrorCode::KeyNotFound => return Ok(()),
             renamed => return Ok(renamed?),

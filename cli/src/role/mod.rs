@@ -11,7 +11,7 @@ use ozone_common::peer::load_secret;
 use ozone_server::{Role, Settings, init_member, recover_group, start_role};
 use tokio_util::sync::CancellationToken;
 
-use crate::render::PEOPLE;
+use crate::render::TEXT_OUTPUT;
 use crate::runtime;
 
 /// The arguments of `ozone om`, `ozone scm`, `ozone datanode`, `ozone s3g` and `ozone httpfs`.
@@ -72,23 +72,23 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
             true => runtime.block_on(init_member(role, &settings, &secret, &env, args.force)),
             false => runtime.block_on(recover_group(role, &settings, &secret, &env)),
         };
-        PEOPLE.line(format_args!("{}", outcome?))?;
+        TEXT_OUTPUT.line(format_args!("{}", outcome?))?;
         return Ok(ExitCode::SUCCESS);
     }
-    settings.begin(args.bootstrap);
-    runtime::start_logs(&settings.telemetry)?;
+    settings.set_bootstrap(args.bootstrap);
+    runtime::init_logging(&settings.telemetry)?;
     let volumes = if matches!(role, Role::Datanode(_)) { settings.datanode.volumes.len() } else { 0 };
     let runtime = runtime::build_for_volumes(volumes)?;
     let outcome = runtime.block_on(async {
-        let asked = CancellationToken::new();
-        runtime::stop_on_signal(&asked)?;
+        let shutdown = CancellationToken::new();
+        runtime::stop_on_signal(&shutdown)?;
         // A role that fails cancels only this child token, which distinguishes a failure from a requested shutdown.
-        let stop = asked.child_token();
-        let ended = start_role(role, settings, secret, Env::system(), stop).await?;
-        ended.await.map_err(|error| anyhow::anyhow!("{role}: {error}"))?;
-        anyhow::ensure!(asked.is_cancelled(), "{role} stopped unexpectedly; see its log for the cause");
+        let stop = shutdown.child_token();
+        let running = start_role(role, settings, secret, Env::system(), stop).await?;
+        running.await.map_err(|error| anyhow::anyhow!("{role}: {error}"))?;
+        anyhow::ensure!(shutdown.is_cancelled(), "{role} stopped unexpectedly; see its log for the cause");
         Ok(ExitCode::SUCCESS)
     });
-    runtime::finish(runtime);
+    runtime::shutdown(runtime);
     outcome
 }

@@ -6,15 +6,15 @@ use ozone_client::proto::om::v1::{self as om, IdentityChange};
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
-use crate::connect::{ClusterArgs, Connection, Needs};
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::{self, Column, Output};
-use crate::sh::list::{Page, Pages, tell_more};
+use crate::sh::list::{Page, Pagination, print_truncation_notice};
 
 /// The name of a user or a group.
 #[derive(Clone, Debug)]
-pub struct Name {
+pub struct IdentityName {
     /// Whether the name is a group's.
-    pub group: bool,
+    pub is_group: bool,
     /// The user or group name.
     pub name: String,
 }
@@ -47,7 +47,7 @@ pub enum Group {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        which: Which,
+        which: ListArgs,
     },
     /// Show a group's users and policies
     Info {
@@ -63,7 +63,7 @@ pub enum User {
     #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
-        which: Which,
+        which: ListArgs,
     },
     /// Show a user's policies, groups and additional access keys
     Info {
@@ -74,7 +74,7 @@ pub enum User {
 
 /// Options that filter and limit a listing of users or groups.
 #[derive(clap::Args, Clone, Debug)]
-pub struct Which {
+pub struct ListArgs {
     /// List only names that start with this prefix
     #[arg(short, long, default_value = "")]
     prefix: String,
@@ -82,18 +82,20 @@ pub struct Which {
     #[arg(short, long, default_value = "")]
     start: String,
     #[command(flatten)]
-    pages: Pages,
+    pages: Pagination,
 }
 
 impl Group {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        let named = |name: String| Name { group: true, name };
+        let group_name = |name: String| IdentityName { is_group: true, name };
         match self {
-            Self::Add { group, users } => change(cluster, output, named(group), IdentityChange::AddUser, users),
-            Self::Remove { group, users } => change(cluster, output, named(group), IdentityChange::RemoveUser, users),
+            Self::Add { group, users } => change(cluster, output, group_name(group), IdentityChange::AddUser, users),
+            Self::Remove { group, users } => {
+                change(cluster, output, group_name(group), IdentityChange::RemoveUser, users)
+            }
             Self::List { which } => list(cluster, output, true, which),
-            Self::Info { group } => info(cluster, output, named(group)),
+            Self::Info { group } => info(cluster, output, group_name(group)),
         }
     }
 }
@@ -103,7 +105,7 @@ impl User {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
             Self::List { which } => list(cluster, output, false, which),
-            Self::Info { user } => info(cluster, output, Name { group: false, name: user }),
+            Self::Info { user } => info(cluster, output, IdentityName { is_group: false, name: user }),
         }
     }
 }
@@ -112,62 +114,69 @@ impl User {
 pub fn change(
     cluster: &ClusterArgs,
     output: Output,
-    of: Name,
+    identity: IdentityName,
     change: IdentityChange,
-    what: Vec<String>,
+    values: Vec<String>,
 ) -> Result<()> {
-    cluster.run(Needs::Om, None, async |at| {
+    cluster.run(Manager::Om, None, async |connection| {
         let mut changed = om::Identity::default();
-        for what in what {
-            let (name, change) = (of.name.clone(), change as i32);
-            let request = om::ChangeIdentity { name, group: of.group, change, what };
-            changed = at.client.change_identity(&at.context(), request).await?;
+        for value in values {
+            let (name, change) = (identity.name.clone(), change as i32);
+            let request = om::ChangeIdentity { name, group: identity.is_group, change, what: value };
+            changed = connection.client.change_identity(&connection.context(), request).await?;
         }
-        Ok(output.show(&Identity::from(&changed), || describe(&changed))?)
+        Ok(output.show(&IdentityJson::from(&changed), || describe(&changed))?)
     })
 }
 
 /// Fetches one page of users or groups.
-pub async fn page(
-    at: &Connection,
+pub async fn fetch_page(
+    connection: &Connection,
     groups: bool,
     prefix: &str,
     start: Vec<u8>,
     limit: u32,
 ) -> Result<Page<om::Identity>> {
     let (prefix, start_after) = (prefix.to_owned(), String::from_utf8(start)?);
-    let list =
-        at.client.list_identities(&at.context(), om::ListIdentities { groups, prefix, start_after, limit }).await?;
+    let list = connection
+        .client
+        .list_identities(&connection.context(), om::ListIdentities { groups, prefix, start_after, limit })
+        .await?;
     let next = list.identities.last().filter(|_| list.truncated).map(|last| last.name.clone().into_bytes());
     Ok(Page { entries: list.identities, next })
 }
 
-fn list(cluster: &ClusterArgs, output: Output, groups: bool, which: Which) -> Result<()> {
-    cluster.run(Needs::Om, None, async |at| {
-        let fetch = async |start, limit| page(&at, groups, &which.prefix, start, limit).await;
-        let (found, next) = which.pages.collect(which.start.clone().into_bytes(), fetch).await?;
-        let json: Vec<_> = found.iter().map(Identity::from).collect();
+fn list(cluster: &ClusterArgs, output: Output, groups: bool, args: ListArgs) -> Result<()> {
+    cluster.run(Manager::Om, None, async |connection| {
+        let fetch = async |start, limit| fetch_page(&connection, groups, &args.prefix, start, limit).await;
+        let (found, next) = args.pages.collect(args.start.clone().into_bytes(), fetch).await?;
+        let json: Vec<_> = found.iter().map(IdentityJson::from).collect();
         output.show(&json, || {
             let others = if groups { Column::Number("USERS") } else { Column::Number("GROUPS") };
             let columns = [Column::Text("NAME"), others, Column::Text("POLICIES")];
-            let row = |one: &om::Identity| {
-                vec![render::name(one.name.as_bytes()), one.others.len().to_string(), one.policies.join(" ")]
+            let row = |identity: &om::Identity| {
+                vec![
+                    render::name(identity.name.as_bytes()),
+                    identity.others.len().to_string(),
+                    identity.policies.join(" "),
+                ]
             };
             render::table(&columns, found.iter().map(row))
         })?;
-        tell_more(next.as_deref());
+        print_truncation_notice(next.as_deref());
         Ok(())
     })
 }
 
-fn info(cluster: &ClusterArgs, output: Output, of: Name) -> Result<()> {
-    cluster.run(Needs::Om, None, async |at| {
-        let first = page(&at, of.group, &of.name, Vec::new(), 1).await?.entries.into_iter().next();
-        let kind = if of.group { "group" } else { "user" };
-        let found = first.filter(|found| found.name == of.name).ok_or_else(|| {
-            Error::new(ErrorCode::EntityNotFound, format!("{kind} `{}` has no policies or memberships", of.name))
+fn info(cluster: &ClusterArgs, output: Output, identity: IdentityName) -> Result<()> {
+    cluster.run(Manager::Om, None, async |connection| {
+        let first =
+            fetch_page(&connection, identity.is_group, &identity.name, Vec::new(), 1).await?.entries.into_iter().next();
+        let kind = if identity.is_group { "group" } else { "user" };
+        let found = first.filter(|found| found.name == identity.name).ok_or_else(|| {
+            Error::new(ErrorCode::EntityNotFound, format!("{kind} `{}` has no policies or memberships", identity.name))
         })?;
-        Ok(output.show(&Identity::from(&found), || describe(&found))?)
+        Ok(output.show(&IdentityJson::from(&found), || describe(&found))?)
     })
 }
 
@@ -188,7 +197,7 @@ fn describe(identity: &om::Identity) -> String {
 /// The JSON output for a user or group.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Identity<'a> {
+struct IdentityJson<'a> {
     name: &'a str,
     policies: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -199,7 +208,7 @@ struct Identity<'a> {
     access_keys: &'a [String],
 }
 
-impl<'a> From<&'a om::Identity> for Identity<'a> {
+impl<'a> From<&'a om::Identity> for IdentityJson<'a> {
     fn from(identity: &'a om::Identity) -> Self {
         let others = Some(&*identity.others);
         Self {

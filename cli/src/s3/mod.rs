@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1 as om;
 use serde::Serialize;
 
-use crate::connect::{ClusterArgs, Needs};
+use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Output};
 
 /// The arguments of `ozone s3`.
@@ -89,35 +89,39 @@ impl S3 {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let output = self.output;
-        let done = match self.command {
+        let result = match self.command {
             Command::Getsecret { user, export } => {
                 let user = user.unwrap_or_else(|| self.cluster.user());
-                self.cluster.run(Needs::Om, None, async |at| {
+                self.cluster.run(Manager::Om, None, async |connection| {
                     let get = om::GetSecret { user, create: true, another: false };
-                    show_secret(output, &at.client.get_secret(&at.context(), get).await?, export)
+                    show_secret(output, &connection.client.get_secret(&connection.context(), get).await?, export)
                 })
             }
             Command::Revokesecret { user, y: _ } => {
                 let user = user.unwrap_or_else(|| self.cluster.user());
-                self.cluster.run(Needs::Om, None, async |at| {
-                    at.client
-                        .revoke_secret(&at.context(), om::RevokeSecret { user: user.clone(), ..Default::default() })
+                self.cluster.run(Manager::Om, None, async |connection| {
+                    connection
+                        .client
+                        .revoke_secret(
+                            &connection.context(),
+                            om::RevokeSecret { user: user.clone(), ..Default::default() },
+                        )
                         .await?;
                     Ok(output.line(format_args!("secret of user {} revoked", render::name(user.as_bytes())))?)
                 })
             }
             Command::AccessKey(AccessKey::Create { user, export }) => {
                 let user = user.unwrap_or_else(|| self.cluster.user());
-                self.cluster.run(Needs::Om, None, async |at| {
+                self.cluster.run(Manager::Om, None, async |connection| {
                     let get = om::GetSecret { user, create: true, another: true };
-                    show_secret(output, &at.client.get_secret(&at.context(), get).await?, export)
+                    show_secret(output, &connection.client.get_secret(&connection.context(), get).await?, export)
                 })
             }
             Command::AccessKey(AccessKey::Delete { access_key, user }) => {
                 let user = user.unwrap_or_else(|| self.cluster.user());
-                self.cluster.run(Needs::Om, None, async |at| {
+                self.cluster.run(Manager::Om, None, async |connection| {
                     let revoke = om::RevokeSecret { user, access_key: access_key.clone() };
-                    at.client.revoke_secret(&at.context(), revoke).await?;
+                    connection.client.revoke_secret(&connection.context(), revoke).await?;
                     let name = render::name(access_key.as_bytes());
                     Ok(output.line(format_args!("access key {name} deleted"))?)
                 })
@@ -126,13 +130,13 @@ impl S3 {
             Command::Group(command) => command.run(&self.cluster, output),
             Command::User(command) => command.run(&self.cluster, output),
         };
-        done.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     }
 }
 
 /// Prints an access key and its secret.
 pub fn show_secret(output: Output, secret: &om::Secret, export: bool) -> Result<()> {
-    Ok(output.show(&Secret::from(secret), || describe(secret, export))?)
+    Ok(output.show(&SecretJson::from(secret), || describe(secret, export))?)
 }
 
 /// Formats credentials as Apache Ozone's two lines or, if `export` is set, as shell commands.
@@ -141,27 +145,27 @@ fn describe(secret: &om::Secret, export: bool) -> String {
     match export {
         true => format!(
             "export AWS_ACCESS_KEY_ID={}\nexport AWS_SECRET_ACCESS_KEY={}\n",
-            quoted(access_key),
-            quoted(secret_key)
+            shell_quote(access_key),
+            shell_quote(secret_key)
         ),
         false => format!("awsAccessKey={}\nawsSecret={}\n", render::name(access_key.as_bytes()), secret_key),
     }
 }
 
 /// Quotes `word` for a POSIX shell.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// The JSON output for an access key and its secret.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Secret<'a> {
+struct SecretJson<'a> {
     access_key: &'a str,
     secret_key: &'a str,
 }
 
-impl<'a> From<&'a om::Secret> for Secret<'a> {
+impl<'a> From<&'a om::Secret> for SecretJson<'a> {
     fn from(secret: &'a om::Secret) -> Self {
         Self { access_key: &secret.access_key, secret_key: &secret.secret_key }
     }
@@ -172,14 +176,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_in_three_forms() {
+    fn formats_secret_as_text_shell_commands_and_json() {
         let secret = om::Secret { access_key: "o'brien".into(), secret_key: "abc/+".into(), ..Default::default() };
         assert_eq!(describe(&secret, false), "awsAccessKey=o'brien\nawsSecret=abc/+\n");
         assert_eq!(
             describe(&secret, true),
             "export AWS_ACCESS_KEY_ID='o'\\''brien'\nexport AWS_SECRET_ACCESS_KEY='abc/+'\n"
         );
-        let json = serde_json::to_string(&Secret::from(&secret)).unwrap();
+        let json = serde_json::to_string(&SecretJson::from(&secret)).unwrap();
         assert_eq!(json, r#"{"accessKey":"o'brien","secretKey":"abc/+"}"#);
     }
 }

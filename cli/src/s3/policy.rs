@@ -9,9 +9,9 @@ use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
 use super::identity::change;
-use crate::connect::{ClusterArgs, Connection, Needs};
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::{self, Column, Output};
-use crate::sh::list::{Page, Pages, tell_more};
+use crate::sh::list::{Page, Pagination, print_truncation_notice};
 
 /// LIMIT: maximum number of bytes that are read from a policy file. The cluster's own limit is lower.
 const DOCUMENT_MAX: u64 = 64 << 10;
@@ -43,7 +43,7 @@ pub enum Command {
         #[arg(short, long, default_value = "")]
         start: String,
         #[command(flatten)]
-        pages: Pages,
+        pages: Pagination,
     },
     /// Print a policy's JSON document
     #[command(visible_aliases = ["info", "get"])]
@@ -56,21 +56,21 @@ pub enum Command {
         /// Name of the policy
         name: String,
         #[command(flatten)]
-        whom: Whom,
+        whom: IdentityArgs,
     },
     /// Detach a policy from a user or group
     Detach {
         /// Name of the policy
         name: String,
         #[command(flatten)]
-        whom: Whom,
+        whom: IdentityArgs,
     },
 }
 
 /// The user or group that a policy is attached to or detached from.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
-pub struct Whom {
+pub struct IdentityArgs {
     /// Name of the user
     #[arg(short, long, value_name = "USER")]
     user: Option<String>,
@@ -79,7 +79,7 @@ pub struct Whom {
     group: Option<String>,
 }
 
-fn read(file: &str) -> Result<String> {
+fn read_document(file: &str) -> Result<String> {
     let mut text = String::new();
     let source: Box<dyn Read> = match file {
         "-" => Box::new(std::io::stdin()),
@@ -89,9 +89,9 @@ fn read(file: &str) -> Result<String> {
     Ok(text)
 }
 
-async fn page(at: &Connection, prefix: &str, start: Vec<u8>, limit: u32) -> Result<Page<om::Policy>> {
+async fn fetch_page(connection: &Connection, prefix: &str, start: Vec<u8>, limit: u32) -> Result<Page<om::Policy>> {
     let request = om::ListPolicies { prefix: prefix.to_owned(), start_after: String::from_utf8(start)?, limit };
-    let list = at.client.list_policies(&at.context(), request).await?;
+    let list = connection.client.list_policies(&connection.context(), request).await?;
     let next = list.policies.last().filter(|_| list.truncated).map(|last| last.name.clone().into_bytes());
     Ok(Page { entries: list.policies, next })
 }
@@ -101,21 +101,24 @@ impl Command {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
             Self::Create { name, file } => {
-                let document = Some(read(&file)?);
-                cluster.run(Needs::Om, None, async |at| {
+                let document = Some(read_document(&file)?);
+                cluster.run(Manager::Om, None, async |connection| {
                     let put = om::PutPolicy { name: name.clone(), document };
-                    at.client.put_policy(&at.context(), put).await?;
+                    connection.client.put_policy(&connection.context(), put).await?;
                     Ok(output.line(format_args!("policy {name} saved"))?)
                 })
             }
-            Self::Delete { name } => cluster.run(Needs::Om, None, async |at| {
-                at.client.put_policy(&at.context(), om::PutPolicy { name: name.clone(), document: None }).await?;
+            Self::Delete { name } => cluster.run(Manager::Om, None, async |connection| {
+                connection
+                    .client
+                    .put_policy(&connection.context(), om::PutPolicy { name: name.clone(), document: None })
+                    .await?;
                 Ok(output.line(format_args!("policy {name} deleted"))?)
             }),
-            Self::List { prefix, start, pages } => cluster.run(Needs::Om, None, async |at| {
-                let fetch = async |start, limit| page(&at, &prefix, start, limit).await;
+            Self::List { prefix, start, pages } => cluster.run(Manager::Om, None, async |connection| {
+                let fetch = async |start, limit| fetch_page(&connection, &prefix, start, limit).await;
                 let (policies, next) = pages.collect(start.into_bytes(), fetch).await?;
-                let json: Vec<_> = policies.iter().map(Policy::from).collect();
+                let json: Vec<_> = policies.iter().map(PolicyJson::from).collect();
                 output.show(&json, || {
                     let columns = [Column::Text("NAME"), Column::Number("ATTACHED"), Column::Text("MODIFIED")];
                     render::table(
@@ -125,37 +128,40 @@ impl Command {
                         }),
                     )
                 })?;
-                tell_more(next.as_deref());
+                print_truncation_notice(next.as_deref());
                 Ok(())
             }),
-            Self::Show { name } => cluster.run(Needs::Om, None, async |at| {
-                let found =
-                    page(&at, &name, Vec::new(), 1).await?.entries.into_iter().find(|policy| policy.name == name);
+            Self::Show { name } => cluster.run(Manager::Om, None, async |connection| {
+                let found = fetch_page(&connection, &name, Vec::new(), 1)
+                    .await?
+                    .entries
+                    .into_iter()
+                    .find(|policy| policy.name == name);
                 let found = found
                     .ok_or_else(|| Error::new(ErrorCode::EntityNotFound, format!("policy `{name}` does not exist")))?;
-                Ok(output.show(&Policy::from(&found), || found.document.clone())?)
+                Ok(output.show(&PolicyJson::from(&found), || found.document.clone())?)
             }),
-            Self::Attach { name, whom } => {
-                change(cluster, output, whom.into(), IdentityChange::AttachPolicy, vec![name])
+            Self::Attach { name, whom: identity } => {
+                change(cluster, output, identity.into(), IdentityChange::AttachPolicy, vec![name])
             }
-            Self::Detach { name, whom } => {
-                change(cluster, output, whom.into(), IdentityChange::DetachPolicy, vec![name])
+            Self::Detach { name, whom: identity } => {
+                change(cluster, output, identity.into(), IdentityChange::DetachPolicy, vec![name])
             }
         }
     }
 }
 
-impl From<Whom> for super::identity::Name {
-    fn from(whom: Whom) -> Self {
+impl From<IdentityArgs> for super::identity::IdentityName {
+    fn from(args: IdentityArgs) -> Self {
         // The argument group guarantees that exactly one of the two options is set.
-        Self { group: whom.group.is_some(), name: whom.user.or(whom.group).unwrap_or_default() }
+        Self { is_group: args.group.is_some(), name: args.user.or(args.group).unwrap_or_default() }
     }
 }
 
 /// The JSON output for a policy.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Policy<'a> {
+struct PolicyJson<'a> {
     name: &'a str,
     document: serde_json::Value,
     attached: u64,
@@ -163,7 +169,7 @@ struct Policy<'a> {
     modification_time: String,
 }
 
-impl<'a> From<&'a om::Policy> for Policy<'a> {
+impl<'a> From<&'a om::Policy> for PolicyJson<'a> {
     fn from(policy: &'a om::Policy) -> Self {
         Self {
             name: &policy.name,

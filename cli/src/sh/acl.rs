@@ -7,7 +7,7 @@ use ozone_client::proto::om::v1::{self as om, AclMode};
 use ozone_common::acl::{Entry, Scope};
 use serde::Serialize;
 
-use super::at;
+use super::with_om;
 use crate::address::{self, Address};
 use crate::connect::ClusterArgs;
 use crate::exit::Usage;
@@ -15,7 +15,7 @@ use crate::render::Output;
 
 /// The type of object that an ACL belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ObjectKind {
     Volume,
     Bucket,
     Key,
@@ -27,13 +27,13 @@ pub enum Kind {
 pub enum Command {
     /// Grant permissions by adding ACL entries
     #[command(name = "addacl")]
-    Add(Change),
+    Add(ChangeArgs),
     /// Revoke the permissions in the given ACL entries
     #[command(name = "removeacl")]
-    Remove(Change),
+    Remove(ChangeArgs),
     /// Replace the ACL, keeping only the owner's permissions
     #[command(name = "setacl")]
-    Set(Change),
+    Set(ChangeArgs),
     /// Show the ACL
     #[command(name = "getacl")]
     Get {
@@ -45,7 +45,7 @@ pub enum Command {
 
 /// The arguments of the subcommands that change an ACL.
 #[derive(Args, Debug)]
-pub struct Change {
+pub struct ChangeArgs {
     /// Address of the object: /VOLUME, /VOLUME/BUCKET, /VOLUME/BUCKET/KEY or /VOLUME/BUCKET/PREFIX/
     #[arg(value_parser = address::parser())]
     object: Address,
@@ -63,40 +63,43 @@ pub struct Change {
 
 impl Command {
     /// Runs the command.
-    pub fn run(self, kind: Kind, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        let (mode, Change { object, acl }) = match self {
+    pub fn run(self, kind: ObjectKind, cluster: &ClusterArgs, output: Output) -> Result<()> {
+        let (mode, ChangeArgs { object, acl }) = match self {
             Self::Add(change) => (AclMode::Add, change),
             Self::Remove(change) => (AclMode::Remove, change),
             Self::Set(change) => (AclMode::Set, change),
             Self::Get { object } => {
-                let named = wire(kind, &object)?;
-                return at(cluster, &object, async |at| {
-                    let acl = at.client.get_acl(&at.context(), om::GetAcl { object: Some(named) }).await?;
+                let acl_object = to_acl_object(kind, &object)?;
+                return with_om(cluster, &object, async |connection| {
+                    let acl = connection
+                        .client
+                        .get_acl(&connection.context(), om::GetAcl { object: Some(acl_object) })
+                        .await?;
                     show(output, &acl)
                 });
             }
         };
         let entries = acl.iter().map(Entry::to_string).collect();
-        let request = om::ChangeAcl { object: Some(wire(kind, &object)?), mode: mode as i32, entries };
-        at(cluster, &object, async |at| {
-            let acl = at.client.change_acl(&at.context(), request).await?;
+        let request = om::ChangeAcl { object: Some(to_acl_object(kind, &object)?), mode: mode as i32, entries };
+        with_om(cluster, &object, async |connection| {
+            let acl = connection.client.change_acl(&connection.context(), request).await?;
             show(output, &acl)
         })
     }
 }
 
-fn wire(kind: Kind, at: &Address) -> Result<om::AclObject> {
-    if kind == Kind::Volume {
-        return Ok(om::AclObject { volume: at.only_volume()?.to_string(), ..Default::default() });
+fn to_acl_object(kind: ObjectKind, address: &Address) -> Result<om::AclObject> {
+    if kind == ObjectKind::Volume {
+        return Ok(om::AclObject { volume: address.require_volume()?.to_string(), ..Default::default() });
     }
-    if kind == Kind::Bucket {
-        let om::BucketAddress { volume, bucket } = at.only_bucket()?;
+    if kind == ObjectKind::Bucket {
+        let om::BucketAddress { volume, bucket } = address.require_bucket()?;
         return Ok(om::AclObject { volume, bucket, ..Default::default() });
     }
-    let (om::BucketAddress { volume, bucket }, key) = at.key()?;
-    let prefix = kind == Kind::Prefix;
+    let (om::BucketAddress { volume, bucket }, key) = address.require_key()?;
+    let prefix = kind == ObjectKind::Prefix;
     if prefix && !key.as_bytes().ends_with(b"/") {
-        return Err(Usage(format!("invalid prefix `{at}`: a prefix must end with `/`")).into());
+        return Err(Usage(format!("invalid prefix `{address}`: a prefix must end with `/`")).into());
     }
     Ok(om::AclObject { volume, bucket, key: key.to_shared(), prefix })
 }
@@ -104,14 +107,14 @@ fn wire(kind: Kind, at: &Address) -> Result<om::AclObject> {
 /// The JSON output for an ACL entry, in Apache Ozone's format.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown {
+struct AclEntryJson {
     r#type: &'static str,
     name: String,
     acl_scope: &'static str,
     acl_list: Vec<&'static str>,
 }
 
-impl From<&Entry> for Shown {
+impl From<&Entry> for AclEntryJson {
     fn from(entry: &Entry) -> Self {
         Self {
             r#type: entry.subject.kind(),
@@ -124,6 +127,6 @@ impl From<&Entry> for Shown {
 
 fn show(output: Output, acl: &om::Acl) -> Result<()> {
     let entries: Vec<Entry> = acl.entries.iter().map(|entry| entry.parse()).collect::<Result<_, _>>()?;
-    let json: Vec<Shown> = entries.iter().map(Shown::from).collect();
+    let json: Vec<AclEntryJson> = entries.iter().map(AclEntryJson::from).collect();
     Ok(output.show(&json, || acl.entries.join("\n"))?)
 }

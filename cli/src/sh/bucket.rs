@@ -9,10 +9,10 @@ use ozone_common::name::S3_VOLUME;
 use ozone_common::replication::Replication;
 use serde::Serialize;
 
-use super::acl::{self, Kind};
-use super::list::{Filter, Page, Pages, tell_more};
+use super::acl::{self, ObjectKind};
+use super::list::{Filter, Page, Pagination, print_truncation_notice};
 use super::quota::{self, ClearQuota, NewQuota, SetQuota};
-use super::{at, delete};
+use super::{delete, with_om};
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
@@ -28,7 +28,7 @@ pub enum Command {
         bucket: Address,
         /// Bucket layout: OBJECT_STORE (OBS) for flat keys, or FILE_SYSTEM_OPTIMIZED (FSO) for real directories
         /// [default: OBS in the S3 volume `s3v`, otherwise FSO]
-        #[arg(short, long, value_parser = layout)]
+        #[arg(short, long, value_parser = parse_layout)]
         layout: Option<&'static str>,
         #[command(flatten)]
         replication: ReplicationArgs,
@@ -105,7 +105,7 @@ pub enum Command {
         #[arg(value_parser = address::parser())]
         bucket: Address,
         #[command(flatten)]
-        recursive: delete::Recursive,
+        recursive: delete::RecursiveArgs,
     },
     #[command(flatten)]
     Acl(acl::Command),
@@ -122,7 +122,7 @@ pub enum DurabilityArg {
 
 impl DurabilityArg {
     /// Converts to the protocol's enum.
-    pub fn wire(self) -> Durability {
+    pub fn to_proto(self) -> Durability {
         match self {
             Self::Disk => Durability::Disk,
             Self::Memory => Durability::Memory,
@@ -143,7 +143,7 @@ pub enum InlineArg {
 
 impl InlineArg {
     /// Converts to the protocol's enum.
-    pub fn wire(self) -> InlinePolicy {
+    pub fn to_proto(self) -> InlinePolicy {
         match self {
             Self::Auto => InlinePolicy::Auto,
             Self::Always => InlinePolicy::Always,
@@ -163,7 +163,7 @@ pub enum VersioningArg {
 
 impl VersioningArg {
     /// Converts to the protocol's enum.
-    pub fn wire(self) -> Versioning {
+    pub fn to_proto(self) -> Versioning {
         match self {
             Self::Enabled => Versioning::Enabled,
             Self::Suspended => Versioning::Suspended,
@@ -171,7 +171,7 @@ impl VersioningArg {
     }
 }
 
-fn layout(text: &str) -> Result<&'static str> {
+fn parse_layout(text: &str) -> Result<&'static str> {
     match text.to_ascii_uppercase().as_str() {
         "OBJECT_STORE" | "OBS" => Ok("OBJECT_STORE"),
         "FILE_SYSTEM_OPTIMIZED" | "FSO" => Ok("FILE_SYSTEM_OPTIMIZED"),
@@ -183,7 +183,7 @@ fn layout(text: &str) -> Result<&'static str> {
 #[derive(Args, Debug)]
 pub struct ReplicationArgs {
     /// Replication type: RATIS (full replicas) or EC (erasure coding) [default: inferred from `--replication`]
-    #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = replication_type)]
+    #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = parse_replication_type)]
     kind: Option<&'static str>,
     /// Replication: ONE, THREE or an erasure code such as rs-6-3-1024k
     ///
@@ -213,7 +213,7 @@ impl ReplicationArgs {
 }
 
 /// Parses a replication type. `STAND_ALONE` and `STANDALONE` are Apache Ozone's old names for full replicas.
-fn replication_type(text: &str) -> Result<&'static str> {
+fn parse_replication_type(text: &str) -> Result<&'static str> {
     match text.to_ascii_uppercase().as_str() {
         "RATIS" | "STANDALONE" | "STAND_ALONE" => Ok("RATIS"),
         "EC" => Ok("EC"),
@@ -225,31 +225,31 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
-            Self::Acl(command) => command.run(Kind::Bucket, cluster, output),
+            Self::Acl(command) => command.run(ObjectKind::Bucket, cluster, output),
             Self::Create { bucket, layout, replication, durability, inline, user, quota } => {
-                let address = bucket.only_bucket()?;
-                let is_of_s3 = address.volume == S3_VOLUME;
-                let default = if is_of_s3 { "OBJECT_STORE" } else { "FILE_SYSTEM_OPTIMIZED" };
+                let address = bucket.require_bucket()?;
+                let is_s3_volume = address.volume == S3_VOLUME;
+                let default = if is_s3_volume { "OBJECT_STORE" } else { "FILE_SYSTEM_OPTIMIZED" };
                 let request = om::CreateBucket {
                     // All users share the S3 volume, which is created together with its first bucket.
-                    create_volume: is_of_s3,
+                    create_volume: is_s3_volume,
                     address: Some(address),
                     owner: user.unwrap_or_default(),
                     replication: replication.get()?.map(|replication| replication.to_string()).unwrap_or_default(),
-                    durability: durability.wire() as i32,
-                    inline: inline.wire() as i32,
+                    durability: durability.to_proto() as i32,
+                    inline: inline.to_proto() as i32,
                     layout: layout.unwrap_or(default).to_owned(),
                     quota_bytes: quota.space.unwrap_or(0),
                     quota_names: quota.names.unwrap_or(0),
                     ..Default::default()
                 };
-                at(cluster, &bucket, async |at| {
-                    let info = at.client.create_bucket(&at.context(), request).await?;
-                    Ok(output.show(&Bucket::from(&info), || format!("bucket {} created", path(&info)))?)
+                with_om(cluster, &bucket, async |connection| {
+                    let info = connection.client.create_bucket(&connection.context(), request).await?;
+                    Ok(output.show(&BucketJson::from(&info), || format!("bucket {} created", path(&info)))?)
                 })
             }
             Self::Link { source, link } => {
-                let (source, address) = (source.only_bucket()?, link.only_bucket()?);
+                let (source, address) = (source.require_bucket()?, link.require_bucket()?);
                 let create_volume = address.volume == S3_VOLUME;
                 let request = om::CreateBucket {
                     address: Some(address),
@@ -257,41 +257,46 @@ impl Command {
                     create_volume,
                     ..Default::default()
                 };
-                at(cluster, &link, async |at| {
-                    let info = at.client.create_bucket(&at.context(), request).await?;
-                    Ok(output.show(&Bucket::from(&info), || format!("link {} created", path(&info)))?)
+                with_om(cluster, &link, async |connection| {
+                    let info = connection.client.create_bucket(&connection.context(), request).await?;
+                    Ok(output.show(&BucketJson::from(&info), || format!("link {} created", path(&info)))?)
                 })
             }
             Self::Info { bucket } => {
-                let address = Some(bucket.only_bucket()?);
-                at(cluster, &bucket, async |at| {
-                    let info = at.client.info_bucket(&at.context(), om::InfoBucket { address }).await?;
-                    Ok(output.show(&Bucket::from(&info), || describe(&info))?)
+                let address = Some(bucket.require_bucket()?);
+                with_om(cluster, &bucket, async |connection| {
+                    let info = connection.client.info_bucket(&connection.context(), om::InfoBucket { address }).await?;
+                    Ok(output.show(&BucketJson::from(&info), || describe(&info))?)
                 })
             }
             Self::Update { bucket, user, versioning } => {
-                let versioning = versioning.map(|versioning| versioning.wire() as i32);
+                let versioning = versioning.map(|versioning| versioning.to_proto() as i32);
                 update(cluster, output, &bucket, om::UpdateBucket { owner: user, versioning, ..Default::default() })
             }
             Self::SetQuota { bucket, quota } => set_quota(cluster, output, &bucket, quota),
             Self::ClearQuota { bucket, quota } => set_quota(cluster, output, &bucket, quota.into()),
             Self::List { volume, filter } => {
                 let request = om::ListBuckets {
-                    volume: volume.only_volume()?.to_string(),
+                    volume: volume.require_volume()?.to_string(),
                     prefix: filter.prefix,
                     owner: filter.user.unwrap_or_default(),
                     ..Default::default()
                 };
-                at(cluster, &volume, async |at| list(&at, output, &request, &filter.start, filter.pages).await)
+                with_om(cluster, &volume, async |connection| {
+                    list(&connection, output, &request, &filter.start, filter.pages).await
+                })
             }
             Self::Delete { bucket, recursive } => {
-                let address = bucket.only_bucket()?;
+                let address = bucket.require_bucket()?;
                 recursive.confirm(&format!("bucket {bucket} and all its keys"))?;
-                at(cluster, &bucket, async |at| {
-                    if recursive.wanted() {
-                        delete::empty_bucket(&at, &address).await?;
+                with_om(cluster, &bucket, async |connection| {
+                    if recursive.is_recursive() {
+                        delete::empty_bucket(&connection, &address).await?;
                     }
-                    at.client.delete_bucket(&at.context(), om::DeleteBucket { address: Some(address) }).await?;
+                    connection
+                        .client
+                        .delete_bucket(&connection.context(), om::DeleteBucket { address: Some(address) })
+                        .await?;
                     Ok(output.line(format_args!("bucket {bucket} deleted"))?)
                 })
             }
@@ -305,30 +310,37 @@ fn set_quota(cluster: &ClusterArgs, output: Output, bucket: &Address, quota: Set
 }
 
 fn update(cluster: &ClusterArgs, output: Output, bucket: &Address, change: om::UpdateBucket) -> Result<()> {
-    let address = Some(bucket.only_bucket()?);
-    at(cluster, bucket, async |at| {
-        let info = at.client.update_bucket(&at.context(), om::UpdateBucket { address, ..change }).await?;
-        Ok(output.show(&Bucket::from(&info), || describe(&info))?)
+    let address = Some(bucket.require_bucket()?);
+    with_om(cluster, bucket, async |connection| {
+        let info =
+            connection.client.update_bucket(&connection.context(), om::UpdateBucket { address, ..change }).await?;
+        Ok(output.show(&BucketJson::from(&info), || describe(&info))?)
     })
 }
 
 /// Fetches one page of the buckets whose names sort after `start`.
-pub async fn page(
-    at: &Connection,
+pub async fn fetch_page(
+    connection: &Connection,
     request: &om::ListBuckets,
     start: Vec<u8>,
     limit: u32,
 ) -> Result<Page<om::BucketInfo>> {
     let request = om::ListBuckets { start_after: String::from_utf8(start)?, limit, ..request.clone() };
-    let list = at.client.list_buckets(&at.context(), request).await?;
+    let list = connection.client.list_buckets(&connection.context(), request).await?;
     let next = list.buckets.last().filter(|_| list.truncated).map(|last| name(last).to_owned().into_bytes());
     Ok(Page { entries: list.buckets, next })
 }
 
-async fn list(at: &Connection, output: Output, request: &om::ListBuckets, start: &str, pages: Pages) -> Result<()> {
-    let fetch = async |start, limit| page(at, request, start, limit).await;
+async fn list(
+    connection: &Connection,
+    output: Output,
+    request: &om::ListBuckets,
+    start: &str,
+    pages: Pagination,
+) -> Result<()> {
+    let fetch = async |start, limit| fetch_page(connection, request, start, limit).await;
     let (buckets, next) = pages.collect(start.as_bytes().to_vec(), fetch).await?;
-    let json: Vec<_> = buckets.iter().map(Bucket::from).collect();
+    let json: Vec<_> = buckets.iter().map(BucketJson::from).collect();
     output.show(&json, || {
         let columns = [
             Column::Text("NAME"),
@@ -343,7 +355,7 @@ async fn list(at: &Connection, output: Output, request: &om::ListBuckets, start:
             &columns,
             buckets.iter().map(|bucket| {
                 let [replication, durability, keys, size] = match &bucket.source {
-                    Some(_) => [format!("-> {}", leads_to(bucket)), String::new(), String::new(), String::new()],
+                    Some(_) => [format!("-> {}", link_target(bucket)), String::new(), String::new(), String::new()],
                     None => [
                         bucket.replication.clone(),
                         durability(bucket).to_owned(),
@@ -356,7 +368,7 @@ async fn list(at: &Connection, output: Output, request: &om::ListBuckets, start:
             }),
         )
     })?;
-    tell_more(next.as_deref());
+    print_truncation_notice(next.as_deref());
     Ok(())
 }
 
@@ -388,7 +400,7 @@ fn inline(info: &om::BucketInfo) -> &'static str {
     }
 }
 
-fn leads_to(info: &om::BucketInfo) -> String {
+fn link_target(info: &om::BucketInfo) -> String {
     info.source.as_ref().map_or_else(|| "itself".to_owned(), |source| format!("/{}/{}", source.volume, source.bucket))
 }
 
@@ -407,7 +419,7 @@ fn describe(info: &om::BucketInfo) -> String {
     };
     render::pairs([
         ("Bucket", path(info)),
-        ("Leads to", leads_to(info)),
+        ("Leads to", link_target(info)),
         ("Owner", render::name(info.owner.as_bytes())),
         ("Layout", info.layout.clone()),
         ("Replication", info.replication.clone()),
@@ -416,8 +428,8 @@ fn describe(info: &om::BucketInfo) -> String {
         ("Versioning", versioning(info).to_owned()),
         ("Keys", info.key_count.to_string()),
         ("Directories", info.directory_count.to_string()),
-        ("Quota", quota::shown(info.quota_bytes, render::bytes)),
-        ("At most", quota::shown(info.quota_names, |count| count.to_string())),
+        ("Quota", quota::format_quota(info.quota_bytes, render::bytes)),
+        ("At most", quota::format_quota(info.quota_names, |count| count.to_string())),
         ("Size", format!("{} ({} bytes)", render::bytes(info.used_bytes), info.used_bytes)),
         ("On disk", format!("{} ({} bytes)", render::bytes(info.used_replicated_bytes), info.used_replicated_bytes)),
         ("Created", render::time(info.created_ms)),
@@ -428,7 +440,7 @@ fn describe(info: &om::BucketInfo) -> String {
 /// The JSON output for a bucket. Fields that Apache Ozone also has use its names.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Bucket<'a> {
+struct BucketJson<'a> {
     volume_name: &'a str,
     name: &'a str,
     /// For a link, the volume of its target. `source_bucket` is the target's name.
@@ -456,7 +468,7 @@ struct Bucket<'a> {
     modification_time: String,
 }
 
-impl<'a> From<&'a om::BucketInfo> for Bucket<'a> {
+impl<'a> From<&'a om::BucketInfo> for BucketJson<'a> {
     fn from(info: &'a om::BucketInfo) -> Self {
         Self {
             volume_name: volume(info),
@@ -466,15 +478,15 @@ impl<'a> From<&'a om::BucketInfo> for Bucket<'a> {
             link: info.source.is_some(),
             owner: &info.owner,
             bucket_layout: &info.layout,
-            replication_config: ReplicationConfig::of(&info.replication),
+            replication_config: ReplicationConfig::from_text(&info.replication),
             versioning: info.versioning() == Versioning::Enabled,
             durability: durability(info),
             inline: inline(info),
             inline_max: info.inline_max,
             used_bytes: info.used_replicated_bytes,
             data_size: info.used_bytes,
-            quota_in_bytes: quota::json(info.quota_bytes),
-            quota_in_namespace: quota::json(info.quota_names),
+            quota_in_bytes: quota::to_json(info.quota_bytes),
+            quota_in_namespace: quota::to_json(info.quota_names),
             used_namespace: info.key_count + info.directory_count,
             creation_time: render::time(info.created_ms),
             modification_time: render::time(info.modified_ms),
@@ -507,11 +519,11 @@ struct CodeJson {
 
 impl ReplicationConfig {
     /// Converts the protocol's text form of a replication. An unknown replication is passed through unchanged.
-    pub fn of(text: &str) -> Self {
-        let (kept, media) = text.split_once('@').unwrap_or((text, ""));
-        let (kind, factor) = kept.split_once('/').unwrap_or((kept, ""));
-        let known = text.parse::<Replication>().ok();
-        let code = known.and_then(Replication::scheme).map(|scheme| CodeJson {
+    pub fn from_text(text: &str) -> Self {
+        let (config, media) = text.split_once('@').unwrap_or((text, ""));
+        let (kind, factor) = config.split_once('/').unwrap_or((config, ""));
+        let parsed = text.parse::<Replication>().ok();
+        let code = parsed.and_then(Replication::scheme).map(|scheme| CodeJson {
             codec: scheme.to_string().split('-').next().unwrap_or_default().to_owned(),
             data: scheme.code().data(),
             parity: scheme.code().parity(),
@@ -521,7 +533,7 @@ impl ReplicationConfig {
             replication_type: kind.to_owned(),
             replication_factor: code.is_none().then(|| factor.to_owned()),
             code,
-            required_nodes: known.map_or(0, Replication::replicas),
+            required_nodes: parsed.map_or(0, Replication::replicas),
             media: (!media.is_empty()).then(|| media.to_owned()),
         }
     }
@@ -532,20 +544,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_ozone_are_known_and_what_is_missing_is_said() {
+    fn parses_ozone_layout_and_replication_type_names() {
         for text in ["OBS", "obs", "OBJECT_STORE"] {
-            assert_eq!(layout(text).unwrap(), "OBJECT_STORE");
+            assert_eq!(parse_layout(text).unwrap(), "OBJECT_STORE");
         }
         for text in ["FSO", "file_system_optimized"] {
-            assert_eq!(layout(text).unwrap(), "FILE_SYSTEM_OPTIMIZED");
+            assert_eq!(parse_layout(text).unwrap(), "FILE_SYSTEM_OPTIMIZED");
         }
-        assert!(layout("x").is_err());
-        assert_eq!((replication_type("ratis").unwrap(), replication_type("ec").unwrap()), ("RATIS", "EC"));
-        assert!(replication_type("x").is_err());
+        assert!(parse_layout("x").is_err());
+        assert_eq!((parse_replication_type("ratis").unwrap(), parse_replication_type("ec").unwrap()), ("RATIS", "EC"));
+        assert!(parse_replication_type("x").is_err());
     }
 
     #[test]
-    fn type_and_config_go_together() {
+    fn type_must_match_replication() {
         let get = |kind, config: Option<&str>| {
             ReplicationArgs { kind, replication: config.map(|config| config.parse().unwrap()) }.get()
         };
@@ -554,17 +566,17 @@ mod tests {
         for (kind, config) in [("EC", None), ("EC", Some("THREE")), ("RATIS", Some("rs-3-2-1024k"))] {
             assert!(get(Some(kind), config).is_err(), "{kind} {config:?}");
         }
-        let json = serde_json::to_value(ReplicationConfig::of("EC/rs-6-3-1024k")).unwrap();
+        let json = serde_json::to_value(ReplicationConfig::from_text("EC/rs-6-3-1024k")).unwrap();
         let expected = serde_json::json!({
             "replicationType": "EC", "codec": "rs", "data": 6, "parity": 3, "ecChunkSize": 1 << 20, "requiredNodes": 9,
         });
         assert_eq!(json, expected);
-        let json = serde_json::to_value(ReplicationConfig::of("RATIS/THREE@SSD")).unwrap();
+        let json = serde_json::to_value(ReplicationConfig::from_text("RATIS/THREE@SSD")).unwrap();
         assert_eq!((&json["replicationFactor"], &json["media"]), (&"THREE".into(), &"SSD".into()));
     }
 
     #[test]
-    fn info_for_people_and_programs() {
+    fn formats_bucket_as_text_and_json() {
         let info = om::BucketInfo {
             address: Some(om::BucketAddress { volume: "vol".into(), bucket: "buck".into() }),
             owner: "alice".into(),
@@ -599,7 +611,7 @@ mod tests {
              Created      1970-01-01T00:00:00.001Z\n\
              Modified     1970-01-01T00:00:00.002Z\n"
         );
-        let json = serde_json::to_value(Bucket::from(&info)).unwrap();
+        let json = serde_json::to_value(BucketJson::from(&info)).unwrap();
         assert_eq!(json["volumeName"], "vol");
         assert_eq!(json["bucketLayout"], "OBJECT_STORE");
         assert_eq!(json["replicationConfig"]["requiredNodes"], 3);

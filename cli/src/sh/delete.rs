@@ -14,7 +14,7 @@ use crate::exit::Usage;
 
 /// The options of a delete that can be recursive.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Recursive {
+pub struct RecursiveArgs {
     /// Permanently delete all contents first, including old versions and incomplete uploads
     #[arg(short, long)]
     recursive: bool,
@@ -23,9 +23,9 @@ pub struct Recursive {
     yes: bool,
 }
 
-impl Recursive {
+impl RecursiveArgs {
     /// Returns whether the contents are to be deleted too.
-    pub fn wanted(self) -> bool {
+    pub fn is_recursive(self) -> bool {
         self.recursive
     }
 
@@ -33,14 +33,14 @@ impl Recursive {
     ///
     /// # Errors
     /// `Usage` if stdin is not a terminal, or another error if the user does not type `yes`.
-    pub fn confirm(self, what: &str) -> Result<()> {
+    pub fn confirm(self, target: &str) -> Result<()> {
         if !self.recursive || self.yes {
             return Ok(());
         }
-        match confirm::ask(&format!("Delete {what}?"))? {
+        match confirm::prompt_yes(&format!("Delete {target}?"))? {
             Some(true) => Ok(()),
             Some(false) => bail!("nothing was deleted"),
-            None => Err(Usage(format!("--recursive deletes {what}; pass --yes to confirm")).into()),
+            None => Err(Usage(format!("--recursive deletes {target}; pass --yes to confirm")).into()),
         }
     }
 }
@@ -49,13 +49,13 @@ impl Recursive {
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
-pub async fn empty_volume(at: &Connection, name: &str) -> Result<()> {
+pub async fn empty_volume(connection: &Connection, name: &str) -> Result<()> {
     let request = om::ListBuckets { volume: name.to_owned(), ..Default::default() };
     let mut start = Vec::new();
     loop {
-        let Page { entries, next } = bucket::page(at, &request, start, LIST_LIMIT_MAX).await?;
+        let Page { entries, next } = bucket::fetch_page(connection, &request, start, LIST_LIMIT_MAX).await?;
         for bucket in entries.iter().filter(|bucket| bucket.source.is_none()) {
-            refuse_snapshots(at, bucket.address.as_ref()).await?;
+            ensure_no_snapshots(connection, bucket.address.as_ref()).await?;
         }
         match next {
             Some(next) => start = next,
@@ -64,10 +64,10 @@ pub async fn empty_volume(at: &Connection, name: &str) -> Result<()> {
     }
     loop {
         // Always fetch the first page, because the previous page's buckets are deleted by now.
-        let Page { entries, next } = bucket::page(at, &request, Vec::new(), LIST_LIMIT_MAX).await?;
+        let Page { entries, next } = bucket::fetch_page(connection, &request, Vec::new(), LIST_LIMIT_MAX).await?;
         for address in entries.into_iter().filter_map(|bucket| bucket.address) {
-            empty_bucket(at, &address).await?;
-            at.client.delete_bucket(&at.context(), om::DeleteBucket { address: Some(address) }).await?;
+            empty_bucket(connection, &address).await?;
+            connection.client.delete_bucket(&connection.context(), om::DeleteBucket { address: Some(address) }).await?;
         }
         if next.is_none() {
             return Ok(());
@@ -76,18 +76,18 @@ pub async fn empty_volume(at: &Connection, name: &str) -> Result<()> {
 }
 
 /// Fails if a bucket has snapshots. Such a bucket cannot be deleted, so emptying it would be pointless.
-async fn refuse_snapshots(at: &Connection, address: Option<&BucketAddress>) -> Result<()> {
+async fn ensure_no_snapshots(connection: &Connection, address: Option<&BucketAddress>) -> Result<()> {
     let request = om::ListSnapshots { bucket: address.cloned(), limit: 1, ..Default::default() };
-    let list = at.client.list_snapshots(&at.context(), request).await?;
+    let list = connection.client.list_snapshots(&connection.context(), request).await?;
     let request = om::GetContentSummary { bucket: address.cloned(), ..Default::default() };
-    let of_directories = at.client.content_summary(&at.context(), request).await?.snapshots;
-    let what = match list.snapshots.first() {
+    let directory_snapshots = connection.client.content_summary(&connection.context(), request).await?.snapshots;
+    let snapshots = match list.snapshots.first() {
         Some(snapshot) => format!("snapshot `{}`", snapshot.name),
-        None if of_directories != 0 => "directory snapshots".to_owned(),
+        None if directory_snapshots != 0 => "directory snapshots".to_owned(),
         None => return Ok(()),
     };
     let BucketAddress { volume, bucket } = address.cloned().unwrap_or_default();
-    let text = format!("bucket `/{volume}/{bucket}` has {what}: delete its snapshots first");
+    let text = format!("bucket `/{volume}/{bucket}` has {snapshots}: delete its snapshots first");
     Err(Error::new(ErrorCode::BucketNotEmpty, text).context("nothing was deleted").into())
 }
 
@@ -96,22 +96,23 @@ async fn refuse_snapshots(at: &Connection, address: Option<&BucketAddress>) -> R
 ///
 /// # Errors
 /// Returns the OM's errors. Deletions that preceded the error are not undone.
-pub async fn empty_bucket(at: &Connection, address: &BucketAddress) -> Result<()> {
-    let info = at.client.info_bucket(&at.context(), om::InfoBucket { address: Some(address.clone()) }).await?;
+pub async fn empty_bucket(connection: &Connection, address: &BucketAddress) -> Result<()> {
+    let info =
+        connection.client.info_bucket(&connection.context(), om::InfoBucket { address: Some(address.clone()) }).await?;
     if info.source.is_some() {
         // Deleting a link must not empty its target.
         return Ok(());
     }
-    refuse_snapshots(at, Some(address)).await?;
+    ensure_no_snapshots(connection, Some(address)).await?;
     let mut request = om::ListVersions { bucket: Some(address.clone()), limit: LIST_LIMIT_MAX, ..Default::default() };
     loop {
-        let page = at.client.list_versions(&at.context(), request.clone()).await?;
+        let page = connection.client.list_versions(&connection.context(), request.clone()).await?;
         let infos = page.versions.into_iter().filter_map(|version| version.info);
         let (keys, versions): (Vec<_>, Vec<_>) = infos.map(|info| (info.key, info.version)).unzip();
         if !keys.is_empty() {
             let delete =
                 om::DeleteKeys { bucket: Some(address.clone()), keys: keys.clone(), versions, ..Default::default() };
-            let reply = at.client.delete_keys(&at.context(), delete).await?;
+            let reply = connection.client.delete_keys(&connection.context(), delete).await?;
             if let Some((key, error)) = keys.iter().zip(&reply.errors).find(|(_, error)| error.code != 0) {
                 let error = Error::new(ErrorCode::from_number(error.code), error.message.clone());
                 return Err(error.context(format_args!("key {}", String::from_utf8_lossy(key))).into());
@@ -122,17 +123,17 @@ pub async fn empty_bucket(at: &Connection, address: &BucketAddress) -> Result<()
         }
         (request.key_marker, request.version_marker) = (page.last_key, page.last_version);
     }
-    abort_uploads(at, address).await
+    abort_uploads(connection, address).await
 }
 
-async fn abort_uploads(at: &Connection, address: &BucketAddress) -> Result<()> {
+async fn abort_uploads(connection: &Connection, address: &BucketAddress) -> Result<()> {
     loop {
         let bucket = Some(address.clone());
         let request = om::ListUploads { bucket: bucket.clone(), limit: LIST_LIMIT_MAX, ..Default::default() };
-        let page = at.client.list_uploads(&at.context(), request).await?;
+        let page = connection.client.list_uploads(&connection.context(), request).await?;
         for om::UploadInfo { key, upload, .. } in page.uploads {
             let request = om::AbortUpload { bucket: bucket.clone(), key, upload };
-            match at.client.abort_upload(&at.context(), request).await {
+            match connection.client.abort_upload(&connection.context(), request).await {
                 Err(error) if error.code != ErrorCode::UploadNotFound => return Err(error.into()),
                 _ => {} // Aborted by this command or by another client.
             }

@@ -16,19 +16,19 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 /// Number of bytes read at once. This equals the chunk size of the data path, so chunks are sent without being copied.
-const PIECE: u64 = 1 << 20;
+const CHUNK_SIZE: u64 = 1 << 20;
 /// LIMIT: maximum number of chunks that are queued between the file and the network.
-const PIECES: usize = 4;
+const QUEUED_CHUNKS_MAX: usize = 4;
 
 /// Reads `from` to its end on a separate thread, and returns the queue of chunks. An error is always the last item.
 pub fn read_ahead(mut from: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Bytes>> {
-    let (sender, receiver) = mpsc::channel(PIECES);
+    let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
     tokio::task::spawn_blocking(move || {
         loop {
-            let mut piece = Vec::with_capacity(PIECE as usize);
-            let (item, last) = match from.by_ref().take(PIECE).read_to_end(&mut piece) {
+            let mut chunk = Vec::with_capacity(CHUNK_SIZE as usize);
+            let (item, last) = match from.by_ref().take(CHUNK_SIZE).read_to_end(&mut chunk) {
                 Ok(0) => return,
-                Ok(_) => (Ok(Bytes::from(piece)), false),
+                Ok(_) => (Ok(Bytes::from(chunk)), false),
                 Err(error) => (Err(error), true),
             };
             // The send fails if the receiver was dropped.
@@ -41,29 +41,29 @@ pub fn read_ahead(mut from: impl Read + Send + 'static) -> mpsc::Receiver<io::Re
 }
 
 /// A writer that runs on a separate thread.
-pub struct Sink<W> {
-    pieces: mpsc::Sender<Bytes>,
+pub struct BackgroundWriter<W> {
+    chunks: mpsc::Sender<Bytes>,
     thread: JoinHandle<io::Result<W>>,
 }
 
-impl<W: Write + Send + 'static> Sink<W> {
+impl<W: Write + Send + 'static> BackgroundWriter<W> {
     /// Starts the thread that writes to `to`.
     pub fn new(mut to: W) -> Self {
-        let (pieces, mut waiting) = mpsc::channel::<Bytes>(PIECES);
+        let (chunks, mut queued) = mpsc::channel::<Bytes>(QUEUED_CHUNKS_MAX);
         let thread = tokio::task::spawn_blocking(move || {
-            while let Some(piece) = waiting.blocking_recv() {
-                to.write_all(&piece)?;
+            while let Some(chunk) = queued.blocking_recv() {
+                to.write_all(&chunk)?;
             }
             to.flush()?;
             Ok(to)
         });
-        Self { pieces, thread }
+        Self { chunks, thread }
     }
 
     /// Queues `bytes`, waiting while the queue is full. Returns `false` if the thread has failed, in which case
     /// [`Self::finish`] returns the error.
-    pub async fn give(&self, bytes: Bytes) -> bool {
-        self.pieces.send(bytes).await.is_ok()
+    pub async fn send(&self, bytes: Bytes) -> bool {
+        self.chunks.send(bytes).await.is_ok()
     }
 
     /// Waits until all queued data is written, and returns the inner writer.
@@ -71,19 +71,19 @@ impl<W: Write + Send + 'static> Sink<W> {
     /// # Errors
     /// Returns the inner writer's first error.
     pub async fn finish(self) -> io::Result<W> {
-        drop(self.pieces);
+        drop(self.chunks);
         self.thread.await.map_err(io::Error::other)?
     }
 }
 
 /// The local destination of a download, which is validated before any data is fetched.
 #[derive(Debug)]
-pub struct Target {
+pub struct DownloadTarget {
     path: PathBuf,
     replace: bool,
 }
 
-impl Target {
+impl DownloadTarget {
     /// Validates `path` as the destination for a key. If `path` is a directory, the file is named after the key's last
     /// component.
     ///
@@ -101,7 +101,7 @@ impl Target {
         }
         match fs::symlink_metadata(&path) {
             Ok(_) if !replace => bail!("`{}` already exists; use --force to overwrite it", path.display()),
-            Ok(there) if !there.is_file() => {
+            Ok(metadata) if !metadata.is_file() => {
                 bail!("`{}` is not a regular file; use `ozone sh key cat` to write to stdout", path.display())
             }
             Ok(_) => {}
@@ -116,7 +116,7 @@ impl Target {
         &self.path
     }
 
-    fn folder(&self) -> &Path {
+    fn directory(&self) -> &Path {
         self.path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
     }
 
@@ -125,14 +125,14 @@ impl Target {
     /// # Errors
     /// Returns the filesystem's errors.
     #[expect(clippy::disallowed_methods, reason = "the file is the user's, not the cluster's")]
-    pub fn begin(&self) -> Result<(Partial, fs::File)> {
-        let path = self.folder().join(format!(".ozone-{:016x}.partial", SystemRng.next_u64()));
+    pub fn create_partial(&self) -> Result<(PartialFile, fs::File)> {
+        let path = self.directory().join(format!(".ozone-{:016x}.partial", SystemRng.next_u64()));
         let file = fs::OpenOptions::new()
             .write(true)
             .create_new(true)
             .open(&path)
             .with_context(|| format!("cannot create `{}`", path.display()))?;
-        Ok((Partial { path, published: false }, file))
+        Ok((PartialFile { path, published: false }, file))
     }
 
     /// Syncs the temporary file and renames it to the destination. This function blocks.
@@ -141,36 +141,36 @@ impl Target {
     /// Returns the filesystem's errors. Also fails if another process has created the destination and `replace` is
     /// false. The temporary file is then removed.
     #[expect(clippy::disallowed_methods, reason = "the file is the user's, not the cluster's")]
-    pub fn publish(&self, mut partial: Partial, file: &fs::File) -> Result<()> {
-        let place = || format!("cannot create `{}`", self.path.display());
-        file.sync_data().with_context(place)?;
+    pub fn publish(&self, mut partial: PartialFile, file: &fs::File) -> Result<()> {
+        let error_context = || format!("cannot create `{}`", self.path.display());
+        file.sync_data().with_context(error_context)?;
         // ORDER: sync the data before the rename, so that a power loss cannot leave an empty file at the destination.
         if self.replace {
-            fs::rename(&partial.path, &self.path).with_context(place)?;
+            fs::rename(&partial.path, &self.path).with_context(error_context)?;
         } else {
             match renameat_with(CWD, &partial.path, CWD, &self.path, RenameFlags::NOREPLACE) {
                 Ok(()) => {}
                 // The filesystem does not support `RENAME_NOREPLACE`. A hard link also fails if the destination exists.
                 Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
-                    fs::hard_link(&partial.path, &self.path).with_context(place)?;
-                    fs::remove_file(&partial.path).with_context(place)?;
+                    fs::hard_link(&partial.path, &self.path).with_context(error_context)?;
+                    fs::remove_file(&partial.path).with_context(error_context)?;
                 }
-                Err(error) => return Err(io::Error::from(error)).with_context(place),
+                Err(error) => return Err(io::Error::from(error)).with_context(error_context),
             }
         }
         partial.published = true;
-        fs::File::open(self.folder()).and_then(|folder| folder.sync_all()).with_context(place)
+        fs::File::open(self.directory()).and_then(|directory| directory.sync_all()).with_context(error_context)
     }
 }
 
 /// The temporary file of a download. Dropping it before it is published removes the file.
 #[derive(Debug)]
-pub struct Partial {
+pub struct PartialFile {
     path: PathBuf,
     published: bool,
 }
 
-impl Drop for Partial {
+impl Drop for PartialFile {
     #[expect(clippy::disallowed_methods, reason = "the file is the user's, not the cluster's")]
     fn drop(&mut self) {
         if !self.published
@@ -195,60 +195,68 @@ fn file_name(key: &[u8]) -> Result<&std::ffi::OsStr> {
 mod tests {
     use super::*;
 
-    fn names(folder: &Path) -> Vec<String> {
+    fn names(dir: &Path) -> Vec<String> {
         let mut names: Vec<_> =
-            fs::read_dir(folder).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+            fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
         names
     }
 
-    fn put(target: &Target, bytes: &[u8]) -> Result<()> {
-        let (partial, mut file) = target.begin()?;
+    fn put(target: &DownloadTarget, bytes: &[u8]) -> Result<()> {
+        let (partial, mut file) = target.create_partial()?;
         file.write_all(bytes)?;
         target.publish(partial, &file)
     }
 
     #[test]
-    fn a_file_appears_whole_and_replaces_only_when_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let place = folder.path().join("a");
-        put(&Target::new(&place, b"k", false).unwrap(), b"one").unwrap();
-        assert!(Target::new(&place, b"k", false).unwrap_err().to_string().contains("--force"));
-        put(&Target::new(&place, b"k", true).unwrap(), b"two").unwrap();
-        assert_eq!((fs::read(&place).unwrap(), names(folder.path())), (b"two".to_vec(), vec!["a".to_owned()]));
+    fn download_is_atomic_and_overwrites_only_with_force() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        put(&DownloadTarget::new(&path, b"k", false).unwrap(), b"one").unwrap();
+        assert!(DownloadTarget::new(&path, b"k", false).unwrap_err().to_string().contains("--force"));
+        put(&DownloadTarget::new(&path, b"k", true).unwrap(), b"two").unwrap();
+        assert_eq!((fs::read(&path).unwrap(), names(dir.path())), (b"two".to_vec(), vec!["a".to_owned()]));
 
         // Another process creates the file during the download.
-        let late = folder.path().join("late");
-        let target = Target::new(&late, b"k", false).unwrap();
-        put(&Target::new(&late, b"k", false).unwrap(), b"theirs").unwrap();
+        let late = dir.path().join("late");
+        let target = DownloadTarget::new(&late, b"k", false).unwrap();
+        put(&DownloadTarget::new(&late, b"k", false).unwrap(), b"theirs").unwrap();
         assert!(put(&target, b"ours").is_err());
-        assert_eq!((fs::read(&late).unwrap(), names(folder.path()).len()), (b"theirs".to_vec(), 2));
+        assert_eq!((fs::read(&late).unwrap(), names(dir.path()).len()), (b"theirs".to_vec(), 2));
 
         // An abandoned download leaves no temporary file.
-        drop(Target::new(&folder.path().join("b"), b"k", false).unwrap().begin().unwrap());
-        assert_eq!(names(folder.path()), ["a", "late"]);
+        drop(DownloadTarget::new(&dir.path().join("b"), b"k", false).unwrap().create_partial().unwrap());
+        assert_eq!(names(dir.path()), ["a", "late"]);
     }
 
     #[test]
-    fn folders_take_the_last_part_and_devices_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let inside = Target::new(folder.path(), b"x/y/name", false).unwrap();
-        assert_eq!(inside.path(), folder.path().join("name"));
+    fn names_file_after_key_in_directory_and_rejects_devices() {
+        let dir = tempfile::tempdir().unwrap();
+        let inside = DownloadTarget::new(dir.path(), b"x/y/name", false).unwrap();
+        assert_eq!(inside.path(), dir.path().join("name"));
         for key in [&b"x/"[..], b"x/..", b".", b"a\0b", &[b'k'; 256]] {
-            assert!(Target::new(folder.path(), key, false).is_err(), "{key:?}");
+            assert!(DownloadTarget::new(dir.path(), key, false).is_err(), "{key:?}");
         }
         assert!(
-            Target::new(Path::new("/dev/null"), b"k", true).unwrap_err().to_string().contains("is not a regular file")
+            DownloadTarget::new(Path::new("/dev/null"), b"k", true)
+                .unwrap_err()
+                .to_string()
+                .contains("is not a regular file")
         );
-        let link = folder.path().join("link");
+        let link = dir.path().join("link");
         std::os::unix::fs::symlink("/dev/null", &link).unwrap();
-        assert!(Target::new(&link, b"k", true).unwrap_err().to_string().contains("`/dev/null` is not a regular file"));
+        assert!(
+            DownloadTarget::new(&link, b"k", true)
+                .unwrap_err()
+                .to_string()
+                .contains("`/dev/null` is not a regular file")
+        );
     }
 
     #[tokio::test]
-    async fn pieces_arrive_in_order_and_errors_last() {
-        struct Broken(usize);
-        impl Read for Broken {
+    async fn chunks_arrive_in_order_and_error_comes_last() {
+        struct FailingReader(usize);
+        impl Read for FailingReader {
             fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
                 if self.0 == 0 {
                     return Err(io::Error::other("injected read error"));
@@ -259,26 +267,26 @@ mod tests {
                 Ok(n)
             }
         }
-        let whole: Vec<u8> = (0..3_500_000u32).map(|i| i as u8).collect();
-        let mut pieces = read_ahead(io::Cursor::new(whole.clone()));
-        let sink = Sink::new(Vec::new());
-        while let Some(piece) = pieces.recv().await {
-            assert!(sink.give(piece.unwrap()).await);
+        let data: Vec<u8> = (0..3_500_000u32).map(|i| i as u8).collect();
+        let mut chunks = read_ahead(io::Cursor::new(data.clone()));
+        let sink = BackgroundWriter::new(Vec::new());
+        while let Some(chunk) = chunks.recv().await {
+            assert!(sink.send(chunk.unwrap()).await);
         }
-        assert_eq!(sink.finish().await.unwrap(), whole);
+        assert_eq!(sink.finish().await.unwrap(), data);
 
-        let mut pieces = read_ahead(Broken(3 << 20));
+        let mut chunks = read_ahead(FailingReader(3 << 20));
         for _ in 0..3 {
-            assert_eq!(pieces.recv().await.unwrap().unwrap().len(), 1 << 20);
+            assert_eq!(chunks.recv().await.unwrap().unwrap().len(), 1 << 20);
         }
-        assert!(pieces.recv().await.unwrap().is_err());
-        assert!(pieces.recv().await.is_none());
+        assert!(chunks.recv().await.unwrap().is_err());
+        assert!(chunks.recv().await.is_none());
     }
 
     #[tokio::test]
-    async fn a_sink_that_fails_says_why() {
-        struct Full;
-        impl Write for Full {
+    async fn background_writer_returns_write_error() {
+        struct FullDisk;
+        impl Write for FullDisk {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {
                 Err(io::ErrorKind::StorageFull.into())
             }
@@ -286,8 +294,8 @@ mod tests {
                 Ok(())
             }
         }
-        let sink = Sink::new(Full);
-        while sink.give(Bytes::from_static(b"x")).await {}
+        let sink = BackgroundWriter::new(FullDisk);
+        while sink.send(Bytes::from_static(b"x")).await {}
         assert_eq!(sink.finish().await.map(|_| ()).unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 }

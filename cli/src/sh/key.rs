@@ -12,12 +12,12 @@ use ozone_common::id::{BlockId, DatanodeId};
 use ozone_common::name::KeyName;
 use serde::Serialize;
 
-use super::acl::{self, Kind};
+use super::acl::{self, ObjectKind};
 use super::bucket::{ReplicationArgs, ReplicationConfig};
-use super::get::Opened;
-use super::list::{Page, Pages, tell_more};
-use super::put::{Destination, Stored};
-use super::{at, get, put};
+use super::get::KeyDownload;
+use super::list::{Page, Pagination, print_truncation_notice};
+use super::put::{Destination, StoredKey};
+use super::{get, put, with_om};
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::exit::Usage;
@@ -37,10 +37,10 @@ pub enum Command {
         #[arg(long, value_name = "TYPE")]
         content_type: Option<String>,
         /// User metadata to store with the key; can be repeated
-        #[arg(short = 'm', long, value_name = "NAME=VALUE", value_parser = pair)]
+        #[arg(short = 'm', long, value_name = "NAME=VALUE", value_parser = parse_metadata)]
         metadata: Vec<(String, String)>,
         #[command(flatten)]
-        when: When,
+        when: PreconditionArgs,
         #[command(flatten)]
         replication: ReplicationArgs,
     },
@@ -74,7 +74,7 @@ pub enum Command {
               value_parser = clap::value_parser!(std::ffi::OsString))]
         places: Vec<std::ffi::OsString>,
         #[command(flatten)]
-        when: When,
+        when: PreconditionArgs,
         #[command(flatten)]
         replication: ReplicationArgs,
     },
@@ -100,7 +100,7 @@ pub enum Command {
         #[arg(short, long, default_value = "", value_parser = address::bytes_parser())]
         delimiter: Bytes,
         #[command(flatten)]
-        pages: Pages,
+        pages: Pagination,
     },
     /// Rename a key or directory within its bucket
     Rename {
@@ -132,7 +132,7 @@ pub enum Command {
 
 /// The preconditions of a write, which the OM checks when it commits the key.
 #[derive(Args, Debug)]
-pub struct When {
+pub struct PreconditionArgs {
     /// Write only if the key does not exist yet
     #[arg(long)]
     if_absent: bool,
@@ -142,7 +142,7 @@ pub struct When {
     expected_generation: Option<u64>,
 }
 
-impl When {
+impl PreconditionArgs {
     fn conditions(&self) -> Option<om::Conditions> {
         (self.if_absent || self.expected_generation.is_some()).then(|| om::Conditions {
             if_absent: self.if_absent,
@@ -152,7 +152,7 @@ impl When {
     }
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
+fn parse_metadata(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_ascii_lowercase(), value.to_owned())),
         _ => Err("expected NAME=VALUE".into()),
@@ -163,61 +163,65 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
-            Self::Acl(command) => command.run(Kind::Key, cluster, output),
+            Self::Acl(command) => command.run(ObjectKind::Key, cluster, output),
             Self::Put { key: address, file, content_type, metadata, when, replication } => {
-                let (bucket, key) = address.key()?;
+                let (bucket, key) = address.require_key()?;
                 let headers = content_type.map(|value| ("content-type".to_owned(), value)).into_iter().collect();
                 let meta = om::ObjectMeta { headers, user: metadata.into_iter().collect(), ..Default::default() };
                 let conditions = when.conditions();
                 let to = Destination { bucket, key: key.clone(), meta, conditions, replication: replication.get()? };
-                at(cluster, &address, async |at| {
+                with_om(cluster, &address, async |connection| {
                     let name = to.to_string();
-                    let stored = put::put_file(&at, &file, to).await?;
-                    Ok(output.show(&StoredJson::from(&stored), || stored_line(&name, &stored))?)
+                    let stored = put::put_file(&connection, &file, to).await?;
+                    Ok(output.show(&StoredJson::from(&stored), || format_stored(&name, &stored))?)
                 })
             }
             Self::Get { key: address, file, force } => {
-                let (bucket, key) = address.key()?;
-                at(cluster, &address, async |at| {
-                    let (path, length) = get::get_file(&at, &bucket, key, file, force).await?;
-                    let json = Fetched { file: path.to_string_lossy().into_owned(), data_size: length };
+                let (bucket, key) = address.require_key()?;
+                with_om(cluster, &address, async |connection| {
+                    let (path, length) = get::get_file(&connection, &bucket, key, file, force).await?;
+                    let json = DownloadJson { file: path.to_string_lossy().into_owned(), data_size: length };
                     Ok(output.show(&json, || format!("{} ({})", path.display(), render::bytes(length)))?)
                 })
             }
             Self::Cat { key: address } => {
-                let (bucket, key) = address.key()?;
-                at(cluster, &address, async |at| get::cat(&at, &bucket, key).await)
+                let (bucket, key) = address.require_key()?;
+                with_om(cluster, &address, async |connection| get::cat(&connection, &bucket, key).await)
             }
             Self::Cp { places, when, replication } => cp(cluster, output, &places, &when, &replication),
             Self::Info { key: address } => {
-                let (bucket, key) = address.key()?;
-                at(cluster, &address, async |at| {
-                    let found = get::find(&at, &bucket, key).await?;
+                let (bucket, key) = address.require_key()?;
+                with_om(cluster, &address, async |connection| {
+                    let found = get::find(&connection, &bucket, key).await?;
                     let info = found.info.clone().unwrap_or_default();
-                    Ok(output.show(&Described::new(&bucket, &info, &found), || describe(&bucket, &info, &found))?)
+                    Ok(output
+                        .show(&KeyDetailsJson::new(&bucket, &info, &found), || describe(&bucket, &info, &found))?)
                 })
             }
             Self::List { bucket: address, prefix, start, delimiter, pages } => {
-                let (bucket, folder) = address.bucket_or_snapshot()?;
-                let [prefix, start] = [prefix, start].map(|name| match (&*folder, &*name) {
+                let (bucket, snapshot_prefix) = address.bucket_or_snapshot()?;
+                let [prefix, start] = [prefix, start].map(|name| match (&*snapshot_prefix, &*name) {
                     ("", _) => name,
-                    _ => [folder.as_bytes(), &name].concat().into(),
+                    _ => [snapshot_prefix.as_bytes(), &name].concat().into(),
                 });
                 let request = om::ListKeys { bucket: Some(bucket.clone()), prefix, delimiter, ..Default::default() };
-                at(cluster, &address, async |at| list(&at, output, &bucket, request, start, pages).await)
+                with_om(cluster, &address, async |connection| {
+                    list(&connection, output, &bucket, request, start, pages).await
+                })
             }
             Self::Rename { bucket: address, from, to } => {
-                let bucket = Some(address.only_bucket()?);
+                let bucket = Some(address.require_bucket()?);
                 let line = format!("{} renamed to {}", render::name(&from), render::name(&to));
-                at(cluster, &address, async |at| {
-                    at.client
-                        .rename_key(&at.context(), om::RenameKey { bucket, from, to, ..Default::default() })
+                with_om(cluster, &address, async |connection| {
+                    connection
+                        .client
+                        .rename_key(&connection.context(), om::RenameKey { bucket, from, to, ..Default::default() })
                         .await?;
                     Ok(output.line(line)?)
                 })
             }
             Self::Delete { key: address, recursive, skip_trash } => {
-                let (bucket, key) = address.key()?;
+                let (bucket, key) = address.require_key()?;
                 let request = om::DeletePath {
                     bucket: Some(bucket),
                     path: key.to_shared(),
@@ -225,10 +229,10 @@ impl Command {
                     to_trash: !skip_trash,
                     if_closed_at: 0,
                 };
-                at(cluster, &address, async |at| {
-                    let gone = at.client.delete_path(&at.context(), request).await?;
+                with_om(cluster, &address, async |connection| {
+                    let deleted = connection.client.delete_path(&connection.context(), request).await?;
                     let name = render::name(address.to_string().as_bytes());
-                    Ok(output.line(match &*gone.trash {
+                    Ok(output.line(match &*deleted.trash {
                         b"" => format!("key {name} deleted"),
                         trash => format!("key {name} moved to the trash as {}", render::name(trash)),
                     })?)
@@ -238,47 +242,47 @@ impl Command {
     }
 }
 
-fn stored_line(name: &str, stored: &Stored) -> String {
+fn format_stored(name: &str, stored: &StoredKey) -> String {
     format!("{name} ({}, generation {})", render::bytes(stored.length), stored.generation)
 }
 
 fn cp(
     cluster: &ClusterArgs,
     output: Output,
-    places: &[std::ffi::OsString],
-    when: &When,
+    arguments: &[std::ffi::OsString],
+    preconditions: &PreconditionArgs,
     replication: &ReplicationArgs,
 ) -> Result<()> {
-    let (from, to) = ends(places)?;
+    let (from, to) = parse_copy_arguments(arguments)?;
     if from.om.is_some() && to.om.is_some() && from.om != to.om {
         return Err(Usage("the source and destination must be in the same cluster".into()).into());
     }
-    let (from_bucket, from_key) = from.key()?;
-    let (bucket, key) = to.key()?;
+    let (from_bucket, from_key) = from.require_key()?;
+    let (bucket, key) = to.require_key()?;
     let om = if from.om.is_some() { &from } else { &to };
-    at(cluster, om, async |at| {
-        let opened = Opened::new(&at, &from_bucket, from_key).await?;
-        let meta = opened.info.meta.clone().unwrap_or_default();
-        let conditions = when.conditions();
+    with_om(cluster, om, async |connection| {
+        let download = KeyDownload::new(&connection, &from_bucket, from_key).await?;
+        let meta = download.info.meta.clone().unwrap_or_default();
+        let conditions = preconditions.conditions();
         let to = Destination { bucket, key: key.clone(), meta, conditions, replication: replication.get()? };
         let name = to.to_string();
-        let stored = put::copy(&at, opened, to).await?;
-        Ok(output.show(&StoredJson::from(&stored), || stored_line(&name, &stored))?)
+        let stored = put::copy(&connection, download, to).await?;
+        Ok(output.show(&StoredJson::from(&stored), || format_stored(&name, &stored))?)
     })
 }
 
 /// Parses the source and destination of a copy, from either of its two argument forms.
-fn ends(places: &[std::ffi::OsString]) -> Result<(Address, Address)> {
+fn parse_copy_arguments(arguments: &[std::ffi::OsString]) -> Result<(Address, Address)> {
     use std::os::unix::ffi::OsStrExt;
-    match places {
+    match arguments {
         [from, to] => Ok((Address::parse(from)?, Address::parse(to)?)),
         [bucket, from, to] => {
             let bucket = Address::parse(bucket)?;
-            bucket.only_bucket()?;
-            let with = |key: &std::ffi::OsString| -> Result<Address> {
+            bucket.require_bucket()?;
+            let key_address = |key: &std::ffi::OsString| -> Result<Address> {
                 Ok(Address { key: Some(KeyName::new(Bytes::copy_from_slice(key.as_bytes()))?), ..bucket.clone() })
             };
-            Ok((with(from)?, with(to)?))
+            Ok((key_address(from)?, key_address(to)?))
         }
         _ => Err(Usage("expected two key addresses, or a bucket and two key names".into()).into()),
     }
@@ -291,16 +295,16 @@ enum Entry {
 }
 
 async fn list(
-    at: &Connection,
+    connection: &Connection,
     output: Output,
     bucket: &BucketAddress,
     request: om::ListKeys,
     start: Bytes,
-    pages: Pages,
+    pages: Pagination,
 ) -> Result<()> {
     let fetch = async |start: Vec<u8>, limit| {
         let request = om::ListKeys { start_after: start.into(), limit, ..request.clone() };
-        let page = at.client.list_keys(&at.context(), request).await?;
+        let page = connection.client.list_keys(&connection.context(), request).await?;
         let next = page.truncated.then(|| page.last.to_vec());
         let mut entries: Vec<Entry> = page.keys.into_iter().map(Entry::Key).collect();
         entries.extend(page.common_prefixes.into_iter().map(Entry::Prefix));
@@ -310,20 +314,20 @@ async fn list(
     // Print each page as it arrives, because a listing may not fit in memory.
     let mut out = io::BufWriter::new(io::stdout());
     let mut json = JsonList::default();
-    let mut begun = false;
+    let mut has_started = false;
     let next = pages
-        .walk(start.to_vec(), fetch, |entries| {
+        .for_each_page(start.to_vec(), fetch, |entries| {
             // Print nothing before the first response, so that an error leaves stdout empty.
-            match (begun, output.json) {
+            match (has_started, output.json) {
                 (true, _) => {}
                 (false, true) => json.begin(&mut out)?,
                 (false, false) => writeln!(out, "{:>10}  {:<24}  KEY", "SIZE", "MODIFIED")?,
             }
-            begun = true;
+            has_started = true;
             for entry in &entries {
                 match (output.json, entry) {
-                    (true, Entry::Key(info)) => json.item(&mut out, &Listed::new(bucket, info))?,
-                    (true, Entry::Prefix(prefix)) => json.item(&mut out, &Prefix::new(prefix))?,
+                    (true, Entry::Key(info)) => json.item(&mut out, &KeyJson::new(bucket, info))?,
+                    (true, Entry::Prefix(prefix)) => json.item(&mut out, &PrefixJson::new(prefix))?,
                     (false, Entry::Key(info)) => {
                         let (size, time) = (render::bytes(info.length), render::time(info.modified_ms));
                         writeln!(out, "{size:>10}  {time}  {}", render::name(&info.key))?;
@@ -340,7 +344,7 @@ async fn list(
         json.end(&mut out)?;
     }
     out.flush()?;
-    tell_more(next.as_deref());
+    print_truncation_notice(next.as_deref());
     Ok(())
 }
 
@@ -363,7 +367,7 @@ fn etag(meta: &om::ObjectMeta) -> Option<String> {
     }
 }
 
-fn datanode(bytes: &[u8]) -> String {
+fn format_datanode_id(bytes: &[u8]) -> String {
     DatanodeId::from_slice(bytes).map_or_else(|_| hex::encode(bytes), |id| id.to_string())
 }
 
@@ -382,9 +386,9 @@ fn describe(bucket: &BucketAddress, info: &om::KeyInfo, found: &om::KeyFound) ->
     if !info.parts.is_empty() {
         pairs.push(("Parts", info.parts.len().to_string()));
     }
-    let listed = |(name, value): (String, String)| format!("{name}={}", render::name(value.as_bytes()));
-    pairs.extend(sorted(meta.headers).into_iter().map(|header| ("Header", listed(header))));
-    pairs.extend(sorted(meta.user).into_iter().map(|user| ("Metadata", listed(user))));
+    let format_pair = |(name, value): (String, String)| format!("{name}={}", render::name(value.as_bytes()));
+    pairs.extend(sorted(meta.headers).into_iter().map(|header| ("Header", format_pair(header))));
+    pairs.extend(sorted(meta.user).into_iter().map(|user| ("Metadata", format_pair(user))));
     let mut text = render::pairs(pairs);
     if found.is_inline {
         text.push_str("\nThe data is stored inline in the OM.\n");
@@ -420,7 +424,7 @@ fn sorted(map: std::collections::HashMap<String, String>) -> std::collections::B
 /// The JSON output for a key in a listing. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Listed<'a> {
+struct KeyJson<'a> {
     volume_name: &'a str,
     bucket_name: &'a str,
     name: std::borrow::Cow<'a, str>,
@@ -436,7 +440,7 @@ struct Listed<'a> {
     etag: Option<String>,
 }
 
-impl<'a> Listed<'a> {
+impl<'a> KeyJson<'a> {
     fn new(bucket: &'a BucketAddress, info: &'a om::KeyInfo) -> Self {
         let (name, name_hex) = render::json_name(&info.key);
         Self {
@@ -448,7 +452,7 @@ impl<'a> Listed<'a> {
             data_size: info.length,
             creation_time: render::time(info.created_ms),
             modification_time: render::time(info.modified_ms),
-            replication_config: ReplicationConfig::of(&info.replication),
+            replication_config: ReplicationConfig::from_text(&info.replication),
             generation: info.generation,
             etag: info.meta.as_ref().and_then(etag),
         }
@@ -458,13 +462,13 @@ impl<'a> Listed<'a> {
 /// The JSON output for a common prefix in a listing.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Prefix<'a> {
+struct PrefixJson<'a> {
     prefix: std::borrow::Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     prefix_hex: Option<String>,
 }
 
-impl<'a> Prefix<'a> {
+impl<'a> PrefixJson<'a> {
     fn new(bytes: &'a [u8]) -> Self {
         let (prefix, prefix_hex) = render::json_name(bytes);
         Self { prefix, prefix_hex }
@@ -474,40 +478,40 @@ impl<'a> Prefix<'a> {
 /// The JSON output of `ozone sh key info`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Described<'a> {
+struct KeyDetailsJson<'a> {
     #[serde(flatten)]
-    listed: Listed<'a>,
+    listed: KeyJson<'a>,
     metadata: std::collections::BTreeMap<String, String>,
     tags: std::collections::BTreeMap<String, String>,
     headers: std::collections::BTreeMap<String, String>,
     #[serde(skip_serializing_if = "is_zero")]
     parts: usize,
     inline: bool,
-    ozone_key_locations: Vec<Location>,
+    ozone_key_locations: Vec<BlockJson>,
 }
 
 fn is_zero(number: &usize) -> bool {
     *number == 0
 }
 
-impl<'a> Described<'a> {
+impl<'a> KeyDetailsJson<'a> {
     fn new(bucket: &'a BucketAddress, info: &'a om::KeyInfo, found: &om::KeyFound) -> Self {
         let meta = info.meta.clone().unwrap_or_default();
         Self {
-            listed: Listed::new(bucket, info),
+            listed: KeyJson::new(bucket, info),
             metadata: sorted(meta.user),
             tags: sorted(meta.tags),
             headers: sorted(meta.headers),
             parts: info.parts.len(),
             inline: found.is_inline,
-            ozone_key_locations: found.blocks.iter().map(Location::from).collect(),
+            ozone_key_locations: found.blocks.iter().map(BlockJson::from).collect(),
         }
     }
 }
 
 /// The JSON output for one block of a key. The field names are Apache Ozone's.
 #[derive(Serialize)]
-struct Location {
+struct BlockJson {
     #[serde(rename = "containerID")]
     container: u64,
     #[serde(rename = "localID")]
@@ -517,17 +521,17 @@ struct Location {
     key_offset: u64,
     epoch: u32,
     crc32c: String,
-    datanodes: Vec<Node>,
+    datanodes: Vec<NodeJson>,
 }
 
 #[derive(Serialize)]
-struct Node {
+struct NodeJson {
     uuid: String,
     host: String,
     port: u32,
 }
 
-impl From<&LocatedBlock> for Location {
+impl From<&LocatedBlock> for BlockJson {
     fn from(located: &LocatedBlock) -> Self {
         let block = located.block.unwrap_or_default();
         let id = BlockId::new(block.id);
@@ -541,7 +545,11 @@ impl From<&LocatedBlock> for Location {
             datanodes: located
                 .replicas
                 .iter()
-                .map(|node| Node { uuid: datanode(&node.datanode), host: node.host.clone(), port: node.data_port })
+                .map(|node| NodeJson {
+                    uuid: format_datanode_id(&node.datanode),
+                    host: node.host.clone(),
+                    port: node.data_port,
+                })
                 .collect(),
         }
     }
@@ -555,8 +563,8 @@ struct StoredJson {
     generation: u64,
 }
 
-impl From<&Stored> for StoredJson {
-    fn from(stored: &Stored) -> Self {
+impl From<&StoredKey> for StoredJson {
+    fn from(stored: &StoredKey) -> Self {
         Self { data_size: stored.length, generation: stored.generation }
     }
 }
@@ -564,7 +572,7 @@ impl From<&Stored> for StoredJson {
 /// The JSON output of `get`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Fetched {
+struct DownloadJson {
     file: String,
     data_size: u64,
 }

@@ -6,7 +6,7 @@ use ozone_common::limits::LIST_LIMIT_MAX;
 
 /// Options that limit the length of a listing.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct Pages {
+pub struct Pagination {
     /// List all entries, without a limit
     #[arg(short, long, conflicts_with = "length")]
     all: bool,
@@ -29,7 +29,7 @@ pub struct Filter {
     pub user: Option<String>,
     /// The limit on the length of the listing.
     #[command(flatten)]
-    pub pages: Pages,
+    pub pages: Pagination,
 }
 
 /// One page of a listing.
@@ -40,7 +40,7 @@ pub struct Page<T> {
     pub next: Option<Vec<u8>>,
 }
 
-impl Pages {
+impl Pagination {
     /// Lists all entries.
     pub const ALL: Self = Self { all: true, length: 1 };
 
@@ -49,21 +49,21 @@ impl Pages {
     ///
     /// # Errors
     /// Returns the errors of `fetch` and `on_page`.
-    pub async fn walk<T>(
+    pub async fn for_each_page<T>(
         self,
         mut start: Vec<u8>,
         mut fetch: impl AsyncFnMut(Vec<u8>, u32) -> Result<Page<T>>,
-        mut each: impl FnMut(Vec<T>) -> Result<()>,
+        mut on_page: impl FnMut(Vec<T>) -> Result<()>,
     ) -> Result<Option<Vec<u8>>> {
-        let mut left = if self.all { u64::MAX } else { self.length };
+        let mut remaining = if self.all { u64::MAX } else { self.length };
         loop {
-            let limit = left.min(u64::from(LIST_LIMIT_MAX)) as u32;
+            let limit = remaining.min(u64::from(LIST_LIMIT_MAX)) as u32;
             let page = fetch(start, limit).await?;
-            left -= left.min(page.entries.len() as u64);
-            each(page.entries)?;
+            remaining -= remaining.min(page.entries.len() as u64);
+            on_page(page.entries)?;
             match page.next {
                 None => return Ok(None),
-                Some(next) if left == 0 => return Ok(Some(next)),
+                Some(next) if remaining == 0 => return Ok(Some(next)),
                 Some(next) => start = next,
             }
         }
@@ -80,7 +80,7 @@ impl Pages {
     ) -> Result<(Vec<T>, Option<Vec<u8>>)> {
         let mut all = Vec::new();
         let next = self
-            .walk(start, fetch, |entries| {
+            .for_each_page(start, fetch, |entries| {
                 all.extend(entries);
                 Ok(())
             })
@@ -90,7 +90,7 @@ impl Pages {
 }
 
 /// If a listing was truncated, prints a notice to stderr that explains how to list the rest.
-pub fn tell_more(next: Option<&[u8]>) {
+pub fn print_truncation_notice(next: Option<&[u8]>) {
     if let Some(next) = next {
         eprintln!("output truncated: use --all, or continue with --start '{}'", crate::render::name(next));
     }
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     /// Lists the numbers between `start` and 2500 from a fake server. Also returns the limit of each request.
-    async fn list(pages: Pages, start: u16) -> (Vec<u16>, Option<Vec<u8>>, Vec<u32>) {
+    async fn list(pages: Pagination, start: u16) -> (Vec<u16>, Option<Vec<u8>>, Vec<u32>) {
         let mut limits = Vec::new();
         let fetch = async |after: Vec<u8>, limit: u32| {
             limits.push(limit);
@@ -115,12 +115,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pages_end_where_they_should() {
-        let (all, next, limits) = list(Pages { all: true, length: 100 }, 0).await;
+    async fn stops_at_limit_or_end_of_listing() {
+        let (all, next, limits) = list(Pagination { all: true, length: 100 }, 0).await;
         assert_eq!((all, next, limits), ((1..2500).collect(), None, vec![1000, 1000, 1000]));
-        let (all, next, limits) = list(Pages { all: false, length: 1500 }, 0).await;
+        let (all, next, limits) = list(Pagination { all: false, length: 1500 }, 0).await;
         assert_eq!((all, next, limits), ((1..1501).collect(), Some(1500u16.to_be_bytes().to_vec()), vec![1000, 500]));
-        let (all, next, _) = list(Pages { all: false, length: 100 }, 2450).await;
+        let (all, next, _) = list(Pagination { all: false, length: 100 }, 2450).await;
         assert_eq!((all, next), ((2451..2500).collect(), None));
     }
 }

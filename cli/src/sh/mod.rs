@@ -22,7 +22,7 @@ pub use bucket::{DurabilityArg, InlineArg};
 use clap::{Args, Subcommand};
 
 use crate::address::Address;
-use crate::connect::{ClusterArgs, Connection, Needs};
+use crate::connect::{ClusterArgs, Connection, Manager};
 use crate::render::Output;
 
 /// The arguments of `ozone sh`.
@@ -64,7 +64,7 @@ impl Shell {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let output = self.output;
-        let done = match self.command {
+        let result = match self.command {
             Command::Volume(command) => command.run(&self.cluster, output),
             Command::Bucket(command) => command.run(&self.cluster, output),
             Command::Key(command) => command.run(&self.cluster, output),
@@ -72,14 +72,14 @@ impl Shell {
             Command::Snapshot(command) => command.run(&self.cluster, output),
             Command::Token(command) => command.run(&self.cluster, output),
         };
-        done.map(|()| ExitCode::SUCCESS)
+        result.map(|()| ExitCode::SUCCESS)
     }
 }
 
 /// Runs `command` with a connection to the OM that `address` names, or else to the configured OM.
-fn at<F, T>(cluster: &ClusterArgs, address: &Address, command: impl FnOnce(Connection) -> F) -> Result<T>
+fn with_om<F, T>(cluster: &ClusterArgs, address: &Address, command: impl FnOnce(Connection) -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
-    cluster.run(Needs::Om, address.om.as_deref(), command)
+    cluster.run(Manager::Om, address.om.as_deref(), command)
 }

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::Subcommand;
 
-use super::acl::{self, Kind};
+use super::acl::{self, ObjectKind};
 use crate::connect::ClusterArgs;
 use crate::render::Output;
 
@@ -18,6 +18,6 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let Self::Acl(command) = self;
-        command.run(Kind::Prefix, cluster, output)
+        command.run(ObjectKind::Prefix, cluster, output)
     }
 }

@@ -11,7 +11,7 @@ use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 
 use super::file::read_ahead;
-use super::get::Opened;
+use super::get::KeyDownload;
 use crate::connect::Connection;
 use crate::progress::Progress;
 
@@ -30,7 +30,7 @@ pub struct Destination {
 }
 
 /// The result of a successful write.
-pub struct Stored {
+pub struct StoredKey {
     /// The key's length in bytes.
     pub length: u64,
     /// The key's new generation.
@@ -49,9 +49,9 @@ impl Source {
         if path == Path::new("-") {
             return Ok(Self::Stream(io::stdin()));
         }
-        let shown = || format!("cannot read `{}`", path.display());
-        let file = File::open(path).with_context(shown)?;
-        let metadata = file.metadata().with_context(shown)?;
+        let error_context = || format!("cannot read `{}`", path.display());
+        let file = File::open(path).with_context(error_context)?;
+        let metadata = file.metadata().with_context(error_context)?;
         if metadata.is_dir() {
             bail!("cannot read `{}`: it is a directory", path.display());
         }
@@ -80,18 +80,18 @@ impl Source {
 ///
 /// # Errors
 /// Returns the errors of the file and of the cluster. Also fails if the file's length changes during the upload.
-pub async fn put_file(at: &Connection, path: &Path, to: Destination) -> Result<Stored> {
+pub async fn put_file(connection: &Connection, path: &Path, to: Destination) -> Result<StoredKey> {
     let source = Source::open(path)?;
     let expected = source.length();
-    let ctx = at.context();
-    let info = bucket_for(at, &ctx, &to).await?;
-    let mut writer = at.client.writer(&ctx, &info, expected)?;
+    let ctx = connection.context();
+    let info = fetch_destination_bucket(connection, &ctx, &to).await?;
+    let mut writer = connection.client.writer(&ctx, &info, expected)?;
     let progress = Progress::bytes(format!("put {to}"), expected);
-    let mut pieces = read_ahead(source.into_read());
-    while let Some(piece) = pieces.recv().await {
-        let piece = piece.with_context(|| format!("cannot read `{}`", path.display()))?;
-        let length = piece.len() as u64;
-        writer.write(piece).await?;
+    let mut chunks = read_ahead(source.into_read());
+    while let Some(chunk) = chunks.recv().await {
+        let chunk = chunk.with_context(|| format!("cannot read `{}`", path.display()))?;
+        let length = chunk.len() as u64;
+        writer.write(chunk).await?;
         progress.add(length);
     }
     if let Some(expected) = expected
@@ -99,47 +99,47 @@ pub async fn put_file(at: &Connection, path: &Path, to: Destination) -> Result<S
     {
         bail!("`{}` changed during the upload: expected {expected} bytes, read {}", path.display(), writer.length());
     }
-    writer.renew(&ctx.renewed(at.timeout()));
+    writer.renew(&ctx.renewed(connection.timeout()));
     let written = writer.finish().await?;
-    commit(at, &ctx, info.id, written, to).await
+    commit(connection, &ctx, info.id, written, to).await
 }
 
 /// Copies the data of an open download to another key.
 ///
 /// # Errors
 /// Returns the cluster's errors.
-pub async fn copy(at: &Connection, mut from: Opened, to: Destination) -> Result<Stored> {
-    let ctx = at.context();
-    let info = bucket_for(at, &ctx, &to).await?;
-    let mut writer = at.client.writer(&ctx, &info, Some(from.length()))?;
+pub async fn copy(connection: &Connection, mut from: KeyDownload, to: Destination) -> Result<StoredKey> {
+    let ctx = connection.context();
+    let info = fetch_destination_bucket(connection, &ctx, &to).await?;
+    let mut writer = connection.client.writer(&ctx, &info, Some(from.length()))?;
     let progress = Progress::bytes(format!("cp {to}"), Some(from.length()));
     while let Some(bytes) = from.next().await? {
         let length = bytes.len() as u64;
         writer.write(bytes).await?;
         progress.add(length);
     }
-    writer.renew(&ctx.renewed(at.timeout()));
+    writer.renew(&ctx.renewed(connection.timeout()));
     let written = writer.finish().await?;
-    commit(at, &ctx, info.id, written, to).await
+    commit(connection, &ctx, info.id, written, to).await
 }
 
-async fn bucket_for(at: &Connection, ctx: &CallContext, to: &Destination) -> Result<BucketInfo> {
-    let info = at.client.info_bucket(ctx, om::InfoBucket { address: Some(to.bucket.clone()) }).await?;
+async fn fetch_destination_bucket(connection: &Connection, ctx: &CallContext, to: &Destination) -> Result<BucketInfo> {
+    let info = connection.client.info_bucket(ctx, om::InfoBucket { address: Some(to.bucket.clone()) }).await?;
     match to.replication {
-        Some(wanted) if info.replication.parse::<Replication>()? != wanted => {
-            bail!("replication {wanted} does not match the bucket's replication {}", info.replication)
+        Some(requested) if info.replication.parse::<Replication>()? != requested => {
+            bail!("replication {requested} does not match the bucket's replication {}", info.replication)
         }
         _ => Ok(info),
     }
 }
 
 async fn commit(
-    at: &Connection,
+    connection: &Connection,
     ctx: &CallContext,
     bucket_id: u64,
     written: Written,
     to: Destination,
-) -> Result<Stored> {
+) -> Result<StoredKey> {
     let length = written.length;
     let (request, _hold) = written.into_commit(om::CommitKey {
         bucket: Some(to.bucket),
@@ -149,8 +149,8 @@ async fn commit(
         bucket_id,
         ..Default::default()
     });
-    let committed = at.client.commit_key(&ctx.renewed(at.timeout()), request).await?;
-    Ok(Stored { length, generation: committed.generation })
+    let committed = connection.client.commit_key(&ctx.renewed(connection.timeout()), request).await?;
+    Ok(StoredKey { length, generation: committed.generation })
 }
 
 impl std::fmt::Display for Destination {

@@ -8,7 +8,7 @@ use clap::Args;
 #[group(id = "quotas", required = true, multiple = true)]
 pub struct SetQuota {
     /// Maximum space after replication, such as 10GB; units are B, KB, MB, GB, TB, PB and EB, in powers of 1024
-    #[arg(long = "space-quota", visible_alias = "quota", value_name = "SIZE", value_parser = size)]
+    #[arg(long = "space-quota", visible_alias = "quota", value_name = "SIZE", value_parser = parse_size)]
     pub space: Option<u64>,
     /// Maximum number of buckets in a volume, or of keys and directories in a bucket
     #[arg(long = "namespace-quota", value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
@@ -19,7 +19,7 @@ pub struct SetQuota {
 #[derive(Args, Clone, Copy, Debug)]
 pub struct NewQuota {
     /// Maximum space after replication, such as 10GB; units are powers of 1024 [default: no limit]
-    #[arg(long = "space-quota", visible_alias = "quota", value_name = "SIZE", value_parser = size)]
+    #[arg(long = "space-quota", visible_alias = "quota", value_name = "SIZE", value_parser = parse_size)]
     pub space: Option<u64>,
     /// Maximum number of buckets in a volume, or of keys and directories in a bucket [default: no limit]
     #[arg(long = "namespace-quota", value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
@@ -45,27 +45,27 @@ impl From<ClearQuota> for SetQuota {
 }
 
 /// Converts a quota for JSON output, in which -1 means no quota.
-pub fn json(quota: u64) -> i64 {
+pub fn to_json(quota: u64) -> i64 {
     if quota == 0 { -1 } else { i64::try_from(quota).unwrap_or(i64::MAX) }
 }
 
 /// Formats a quota for text output.
-pub fn shown(quota: u64, unit: impl Fn(u64) -> String) -> String {
+pub fn format_quota(quota: u64, unit: impl Fn(u64) -> String) -> String {
     if quota == 0 { "none".to_owned() } else { unit(quota) }
 }
 
-fn size(text: &str) -> Result<u64, String> {
-    let wrong =
+fn parse_size(text: &str) -> Result<u64, String> {
+    let invalid =
         || format!("invalid size `{text}`: expected a positive integer with B, KB, MB, GB, TB, PB or EB, such as 10GB");
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let unit = unit.trim().to_ascii_uppercase().replace("IB", "B");
-    let power = ["B", "KB", "MB", "GB", "TB", "PB", "EB"].iter().position(|known| *known == unit);
+    let power = ["B", "KB", "MB", "GB", "TB", "PB", "EB"].iter().position(|candidate| *candidate == unit);
     let power = if unit.is_empty() { Some(0) } else { power };
-    let number: u64 = number.parse().map_err(|_| wrong())?;
+    let number: u64 = number.parse().map_err(|_| invalid())?;
     let bytes = power.and_then(|power| number.checked_mul(1 << (10 * power)));
-    bytes.filter(|bytes| *bytes > 0).ok_or_else(wrong)
+    bytes.filter(|bytes| *bytes > 0).ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -73,13 +73,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_ozones() {
+    fn parses_sizes_like_apache_ozone() {
         for (text, bytes) in [("1", 1), ("10 KB", 10 << 10), ("5gb", 5 << 30), ("2TiB", 2 << 40), ("15EB", 15 << 60)] {
-            assert_eq!(size(text).unwrap(), bytes, "{text}");
+            assert_eq!(parse_size(text).unwrap(), bytes, "{text}");
         }
         for text in ["", "0", "-1", "1.5GB", "10G", "16EB", "GB"] {
-            assert!(size(text).is_err(), "{text}");
+            assert!(parse_size(text).is_err(), "{text}");
         }
-        assert_eq!((json(0), json(5)), (-1, 5));
+        assert_eq!((to_json(0), to_json(5)), (-1, 5));
     }
 }

@@ -8,8 +8,8 @@ use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::time::Utc;
 use serde::Serialize;
 
-use super::at;
-use super::list::{Page, Pages, tell_more};
+use super::list::{Page, Pagination, print_truncation_notice};
+use super::with_om;
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::render::{self, Column, Output};
@@ -48,7 +48,7 @@ pub enum Command {
         #[arg(short, long, default_value = "")]
         start: String,
         #[command(flatten)]
-        pages: Pages,
+        pages: Pagination,
     },
     /// Rename a snapshot
     Rename {
@@ -94,92 +94,105 @@ impl Command {
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
             Self::Create { bucket, name } => {
-                let (address, name) = (Some(bucket.only_bucket()?), name.unwrap_or_else(name_of_now));
-                at(cluster, &bucket, async |at| {
-                    let info =
-                        at.client.create_snapshot(&at.context(), om::CreateSnapshot { bucket: address, name }).await?;
-                    Ok(output.show(&Snapshot::from(&info), || format!("snapshot {} created", info.name))?)
+                let (address, name) = (Some(bucket.require_bucket()?), name.unwrap_or_else(default_snapshot_name));
+                with_om(cluster, &bucket, async |connection| {
+                    let info = connection
+                        .client
+                        .create_snapshot(&connection.context(), om::CreateSnapshot { bucket: address, name })
+                        .await?;
+                    Ok(output.show(&SnapshotJson::from(&info), || format!("snapshot {} created", info.name))?)
                 })
             }
             Self::Info { bucket, name } => {
-                let address = Some(bucket.only_bucket()?);
-                at(cluster, &bucket, async |at| {
-                    let info =
-                        at.client.info_snapshot(&at.context(), om::InfoSnapshot { bucket: address, name }).await?;
-                    Ok(output.show(&Snapshot::from(&info), || describe(&info))?)
+                let address = Some(bucket.require_bucket()?);
+                with_om(cluster, &bucket, async |connection| {
+                    let info = connection
+                        .client
+                        .info_snapshot(&connection.context(), om::InfoSnapshot { bucket: address, name })
+                        .await?;
+                    Ok(output.show(&SnapshotJson::from(&info), || describe(&info))?)
                 })
             }
             Self::List { bucket, prefix, start, pages } => {
-                let request = om::ListSnapshots { bucket: Some(bucket.only_bucket()?), prefix, ..Default::default() };
-                at(cluster, &bucket, async |at| list(&at, output, &request, start, pages).await)
+                let request =
+                    om::ListSnapshots { bucket: Some(bucket.require_bucket()?), prefix, ..Default::default() };
+                with_om(cluster, &bucket, async |connection| list(&connection, output, &request, start, pages).await)
             }
             Self::Rename { bucket, name, to } => {
-                let address = Some(bucket.only_bucket()?);
-                at(cluster, &bucket, async |at| {
+                let address = Some(bucket.require_bucket()?);
+                with_om(cluster, &bucket, async |connection| {
                     let request = om::RenameSnapshot { bucket: address, name: name.clone(), to };
-                    let info = at.client.rename_snapshot(&at.context(), request).await?;
-                    Ok(output.show(&Snapshot::from(&info), || format!("snapshot {name} renamed to {}", info.name))?)
+                    let info = connection.client.rename_snapshot(&connection.context(), request).await?;
+                    Ok(output
+                        .show(&SnapshotJson::from(&info), || format!("snapshot {name} renamed to {}", info.name))?)
                 })
             }
             Self::Delete { bucket, name } => {
-                let address = Some(bucket.only_bucket()?);
-                at(cluster, &bucket, async |at| {
+                let address = Some(bucket.require_bucket()?);
+                with_om(cluster, &bucket, async |connection| {
                     let request = om::DeleteSnapshot { bucket: address, name: name.clone() };
-                    at.client.delete_snapshot(&at.context(), request).await?;
+                    connection.client.delete_snapshot(&connection.context(), request).await?;
                     Ok(output.line(format_args!("snapshot {name} deleted"))?)
                 })
             }
             Self::Diff { bucket, from, to, get_report: _ } => {
-                let request = om::DiffSnapshots { bucket: Some(bucket.only_bucket()?), from, to, ..Default::default() };
-                at(cluster, &bucket, async |at| diff(&at, output, request).await)
+                let request =
+                    om::DiffSnapshots { bucket: Some(bucket.require_bucket()?), from, to, ..Default::default() };
+                with_om(cluster, &bucket, async |connection| diff(&connection, output, request).await)
             }
         }
     }
 }
 
 /// Returns the default snapshot name for the current time, in Apache Ozone's format: `s20261217-093053.123`.
-fn name_of_now() -> String {
+fn default_snapshot_name() -> String {
     let digits: String =
         Utc::from_ms(Env::system().clock.now_ms()).to_string().chars().filter(char::is_ascii_digit).collect();
     let (day, rest) = digits.split_at(8);
     format!("s{day}-{}.{}", &rest[..6], &rest[6..9])
 }
 
-async fn list(at: &Connection, output: Output, request: &om::ListSnapshots, start: String, pages: Pages) -> Result<()> {
+async fn list(
+    connection: &Connection,
+    output: Output,
+    request: &om::ListSnapshots,
+    start: String,
+    pages: Pagination,
+) -> Result<()> {
     let fetch = async |start, limit| {
         let request = om::ListSnapshots { start_after: String::from_utf8(start)?, limit, ..request.clone() };
-        let page = at.client.list_snapshots(&at.context(), request).await?;
+        let page = connection.client.list_snapshots(&connection.context(), request).await?;
         let next = page.snapshots.last().filter(|_| page.truncated).map(|last| last.name.clone().into_bytes());
         Ok(Page { entries: page.snapshots, next })
     };
     let (snapshots, next) = pages.collect(start.into_bytes(), fetch).await?;
-    let json: Vec<_> = snapshots.iter().map(Snapshot::from).collect();
+    let json: Vec<_> = snapshots.iter().map(SnapshotJson::from).collect();
     output.show(&json, || {
         let rows = snapshots.iter().map(|info| vec![info.name.clone(), render::time(info.created_ms)]);
         render::table(&[Column::Text("NAME"), Column::Text("CREATED")], rows)
     })?;
-    tell_more(next.as_deref());
+    print_truncation_notice(next.as_deref());
     Ok(())
 }
 
-async fn diff(at: &Connection, output: Output, request: om::DiffSnapshots) -> Result<()> {
+async fn diff(connection: &Connection, output: Output, request: om::DiffSnapshots) -> Result<()> {
     let mut entries = Vec::new();
     loop {
         let page = om::DiffSnapshots { skip: entries.len() as u64, limit: LIST_LIMIT_MAX, ..request.clone() };
-        let page = at.client.diff_snapshots(&at.context(), page).await?;
+        let page = connection.client.diff_snapshots(&connection.context(), page).await?;
         entries.extend(page.entries);
         if !page.truncated {
             break;
         }
     }
     let address = request.bucket.clone().unwrap_or_default();
-    let report = Report {
-        snapshot_diff_report: Diff {
+    let report = DiffReportJson {
+        snapshot_diff_report: DiffJson {
             volume_name: &address.volume,
             bucket_name: &address.bucket,
             from_snapshot: &request.from,
             to_snapshot: &request.to,
-            diff_list: entries.iter().map(DiffEntry::from).collect(),
+            diff_list: entries.iter().map(DiffEntryJson::from).collect(),
         },
         job_status: "DONE",
     };
@@ -187,7 +200,7 @@ async fn diff(at: &Connection, output: Output, request: om::DiffSnapshots) -> Re
     Ok(output.show(&report, || {
         let mut text = format!("Difference between snapshot: {} and {to}\n", request.from);
         for entry in &entries {
-            text += &format!("{}\t./{}", letter(entry), render::name(&entry.path));
+            text += &format!("{}\t./{}", change_symbol(entry), render::name(&entry.path));
             if entry.kind() == DiffKind::Renamed {
                 text += &format!(" -> ./{}", render::name(&entry.target));
             }
@@ -197,7 +210,7 @@ async fn diff(at: &Connection, output: Output, request: om::DiffSnapshots) -> Re
     })?)
 }
 
-fn letter(entry: &om::DiffEntry) -> &'static str {
+fn change_symbol(entry: &om::DiffEntry) -> &'static str {
     match entry.kind() {
         DiffKind::Deleted => "-",
         DiffKind::Renamed => "R",
@@ -219,7 +232,7 @@ fn describe(info: &om::SnapshotInfo) -> String {
 /// The JSON output for a snapshot. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Snapshot<'a> {
+struct SnapshotJson<'a> {
     volume_name: &'a str,
     bucket_name: &'a str,
     name: &'a str,
@@ -229,9 +242,9 @@ struct Snapshot<'a> {
     snapshot_path: String,
 }
 
-impl<'a> From<&'a om::SnapshotInfo> for Snapshot<'a> {
+impl<'a> From<&'a om::SnapshotInfo> for SnapshotJson<'a> {
     fn from(info: &'a om::SnapshotInfo) -> Self {
-        let (volume, bucket) = info.bucket.as_ref().map_or(("", ""), |at| (&*at.volume, &*at.bucket));
+        let (volume, bucket) = info.bucket.as_ref().map_or(("", ""), |address| (&*address.volume, &*address.bucket));
         Self {
             volume_name: volume,
             bucket_name: bucket,
@@ -245,35 +258,35 @@ impl<'a> From<&'a om::SnapshotInfo> for Snapshot<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Report<'a> {
-    snapshot_diff_report: Diff<'a>,
+struct DiffReportJson<'a> {
+    snapshot_diff_report: DiffJson<'a>,
     job_status: &'static str,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Diff<'a> {
+struct DiffJson<'a> {
     volume_name: &'a str,
     bucket_name: &'a str,
     from_snapshot: &'a str,
     to_snapshot: &'a str,
-    diff_list: Vec<DiffEntry>,
+    diff_list: Vec<DiffEntryJson>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct DiffEntry {
+struct DiffEntryJson {
     diff_type: &'static str,
     source_path: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     target_path: Option<String>,
 }
 
-impl From<&om::DiffEntry> for DiffEntry {
+impl From<&om::DiffEntry> for DiffEntryJson {
     fn from(entry: &om::DiffEntry) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let target_path = (entry.kind() == DiffKind::Renamed).then(|| text(&entry.target));
-        Self { diff_type: letter(entry), source_path: text(&entry.path), target_path }
+        Self { diff_type: change_symbol(entry), source_path: text(&entry.path), target_path }
     }
 }
 
@@ -282,8 +295,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_the_time_is_a_valid_one() {
-        let name = name_of_now();
+    fn default_snapshot_name_is_valid() {
+        let name = default_snapshot_name();
         assert!(ozone_common::name::BucketName::new(&*name).is_ok() && name.len() == 20, "{name}");
     }
 }

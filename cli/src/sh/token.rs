@@ -12,7 +12,7 @@ use ozone_common::delegation::{HDFS_KIND, Identifier, Token, WEBHDFS_KIND, decod
 use ozone_common::peer::write_private;
 use serde_json::json;
 
-use crate::connect::{ClusterArgs, Needs};
+use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Output};
 
 /// The subcommands of `ozone sh token`.
@@ -54,23 +54,29 @@ impl Command {
             Self::Get { gateways, renewer, file } => {
                 let services = services(&gateways)?;
                 let request = om::IssueToken { renewer: renewer.unwrap_or_else(|| cluster.user()) };
-                let issued = cluster.run(Needs::Om, None, |at| async move {
-                    Ok(at.client.issue_token(&at.context(), request).await?)
+                let issued = cluster.run(Manager::Om, None, |connection| async move {
+                    Ok(connection.client.issue_token(&connection.context(), request).await?)
                 })?;
                 file.write(&issued, services)?;
                 file.show_expiry(output, issued.expires_ms)
             }
             Self::Renew(file) => {
                 let Token { identifier, password, .. } = file.read()?;
-                let renewed = cluster.run(Needs::Om, None, |at| async move {
-                    Ok(at.client.renew_token(&at.context(), om::RenewToken { identifier, password }).await?)
+                let renewed = cluster.run(Manager::Om, None, |connection| async move {
+                    Ok(connection
+                        .client
+                        .renew_token(&connection.context(), om::RenewToken { identifier, password })
+                        .await?)
                 })?;
                 file.show_expiry(output, renewed.expires_ms)
             }
             Self::Cancel(file) => {
                 let Token { identifier, password, .. } = file.read()?;
-                cluster.run(Needs::Om, None, |at| async move {
-                    Ok(at.client.cancel_token(&at.context(), om::CancelToken { identifier, password }).await?)
+                cluster.run(Manager::Om, None, |connection| async move {
+                    Ok(connection
+                        .client
+                        .cancel_token(&connection.context(), om::CancelToken { identifier, password })
+                        .await?)
                 })?;
                 Ok(output.line(format!("token in {} canceled", file.path.display()))?)
             }
@@ -93,29 +99,33 @@ impl TokenFile {
 
     /// Reads the first HDFS or WebHDFS token in the file.
     fn read(&self) -> Result<Token> {
-        let failure = || format!("cannot read a delegation token from `{}`", self.path.display());
-        let tokens = decode_credentials(&std::fs::read(&self.path).with_context(failure)?).with_context(failure)?;
-        tokens.into_iter().find(|token| token.kind == HDFS_KIND || token.kind == WEBHDFS_KIND).with_context(failure)
+        let error_context = || format!("cannot read a delegation token from `{}`", self.path.display());
+        let tokens =
+            decode_credentials(&std::fs::read(&self.path).with_context(error_context)?).with_context(error_context)?;
+        tokens
+            .into_iter()
+            .find(|token| token.kind == HDFS_KIND || token.kind == WEBHDFS_KIND)
+            .with_context(error_context)
     }
 
     fn show_expiry(&self, output: Output, expires_ms: u64) -> Result<()> {
         let until = render::time(expires_ms);
-        let people = || format!("the token in {} is valid until {until}", self.path.display());
-        Ok(output.show(&json!({ "expiryDate": until }), people)?)
+        let text = || format!("the token in {} is valid until {until}", self.path.display());
+        Ok(output.show(&json!({ "expiryDate": until }), text)?)
     }
 }
 
 fn print(output: Output, token: &Token) -> Result<()> {
     let identifier = Identifier::decode(&token.identifier)?;
-    let facts = [
+    let fields = [
         ("owner", render::name(identifier.owner.as_bytes())),
         ("renewer", render::name(identifier.renewer.as_bytes())),
         ("issueDate", render::time(identifier.issued_ms)),
         ("maxDate", render::time(identifier.expires_max_ms)),
         ("urlString", token.to_url_string()),
     ];
-    let value: serde_json::Value = facts.iter().cloned().collect();
-    Ok(output.show(&value, || render::pairs(facts))?)
+    let value: serde_json::Value = fields.iter().cloned().collect();
+    Ok(output.show(&value, || render::pairs(fields))?)
 }
 
 /// The pairs of token kind and service name under which Hadoop clients look up a token.
@@ -147,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_are_named_as_clients_look_for_them() {
+    fn service_names_match_client_lookups() {
         for (uri, kind, service) in [
             ("ofs://10.0.0.1:8021/vol1", HDFS_KIND, "10.0.0.1:8021"),
             ("hdfs://lake", HDFS_KIND, "ha-hdfs:lake"),

@@ -5,10 +5,10 @@ use clap::Subcommand;
 use ozone_client::proto::om::v1 as om;
 use serde::Serialize;
 
-use super::acl::{self, Kind};
-use super::list::{Filter, Page, tell_more};
+use super::acl::{self, ObjectKind};
+use super::list::{Filter, Page, print_truncation_notice};
 use super::quota::{self, ClearQuota, NewQuota, SetQuota};
-use super::{at, delete};
+use super::{delete, with_om};
 use crate::address::{self, Address};
 use crate::connect::{ClusterArgs, Connection};
 use crate::render::{self, Column, Output};
@@ -75,7 +75,7 @@ pub enum Command {
         #[arg(value_parser = address::parser())]
         volume: Address,
         #[command(flatten)]
-        recursive: delete::Recursive,
+        recursive: delete::RecursiveArgs,
     },
     #[command(flatten)]
     Acl(acl::Command),
@@ -85,10 +85,10 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         match self {
-            Self::Acl(command) => command.run(Kind::Volume, cluster, output),
+            Self::Acl(command) => command.run(ObjectKind::Volume, cluster, output),
             Self::Create { volume, user, quota } => {
-                let name = volume.only_volume()?.to_string();
-                at(cluster, &volume, async |at| {
+                let name = volume.require_volume()?.to_string();
+                with_om(cluster, &volume, async |connection| {
                     let request = om::CreateVolume {
                         volume: name,
                         owner: user.unwrap_or_default(),
@@ -96,15 +96,16 @@ impl Command {
                         quota_buckets: quota.names.unwrap_or(0),
                         tenant: false,
                     };
-                    let info = at.client.create_volume(&at.context(), request).await?;
-                    Ok(output.show(&Volume::from(&info), || format!("volume {} created", info.name))?)
+                    let info = connection.client.create_volume(&connection.context(), request).await?;
+                    Ok(output.show(&VolumeJson::from(&info), || format!("volume {} created", info.name))?)
                 })
             }
             Self::Info { volume } => {
-                let name = volume.only_volume()?.to_string();
-                at(cluster, &volume, async |at| {
-                    let info = at.client.info_volume(&at.context(), om::InfoVolume { volume: name }).await?;
-                    Ok(output.show(&Volume::from(&info), || describe(&info))?)
+                let name = volume.require_volume()?.to_string();
+                with_om(cluster, &volume, async |connection| {
+                    let info =
+                        connection.client.info_volume(&connection.context(), om::InfoVolume { volume: name }).await?;
+                    Ok(output.show(&VolumeJson::from(&info), || describe(&info))?)
                 })
             }
             Self::Update { volume, user } => {
@@ -112,15 +113,20 @@ impl Command {
             }
             Self::SetQuota { volume, quota } => set_quota(cluster, output, &volume, quota),
             Self::ClearQuota { volume, quota } => set_quota(cluster, output, &volume, quota.into()),
-            Self::List { at: place, filter } => at(cluster, &place, async |at| list(&at, output, &filter).await),
+            Self::List { at: address, filter } => {
+                with_om(cluster, &address, async |connection| list(&connection, output, &filter).await)
+            }
             Self::Delete { volume, recursive } => {
-                let name = volume.only_volume()?.clone();
+                let name = volume.require_volume()?.clone();
                 recursive.confirm(&format!("volume {name} and everything in it"))?;
-                at(cluster, &volume, async |at| {
-                    if recursive.wanted() {
-                        delete::empty_volume(&at, name.as_str()).await?;
+                with_om(cluster, &volume, async |connection| {
+                    if recursive.is_recursive() {
+                        delete::empty_volume(&connection, name.as_str()).await?;
                     }
-                    at.client.delete_volume(&at.context(), om::DeleteVolume { volume: name.to_string() }).await?;
+                    connection
+                        .client
+                        .delete_volume(&connection.context(), om::DeleteVolume { volume: name.to_string() })
+                        .await?;
                     Ok(output.line(format_args!("volume {name} deleted"))?)
                 })
             }
@@ -134,31 +140,37 @@ fn set_quota(cluster: &ClusterArgs, output: Output, volume: &Address, quota: Set
 }
 
 fn update(cluster: &ClusterArgs, output: Output, volume: &Address, change: om::UpdateVolume) -> Result<()> {
-    let name = volume.only_volume()?.to_string();
-    at(cluster, volume, async |at| {
-        let info = at.client.update_volume(&at.context(), om::UpdateVolume { volume: name, ..change }).await?;
-        Ok(output.show(&Volume::from(&info), || describe(&info))?)
+    let name = volume.require_volume()?.to_string();
+    with_om(cluster, volume, async |connection| {
+        let info =
+            connection.client.update_volume(&connection.context(), om::UpdateVolume { volume: name, ..change }).await?;
+        Ok(output.show(&VolumeJson::from(&info), || describe(&info))?)
     })
 }
 
 /// Fetches one page of the volumes whose names sort after `start`.
-pub async fn page(at: &Connection, prefix: &str, start: Vec<u8>, limit: u32) -> Result<Page<om::VolumeInfo>> {
+pub async fn fetch_page(
+    connection: &Connection,
+    prefix: &str,
+    start: Vec<u8>,
+    limit: u32,
+) -> Result<Page<om::VolumeInfo>> {
     let start_after = String::from_utf8(start)?;
     let request = om::ListVolumes { prefix: prefix.to_owned(), start_after, limit };
-    let list = at.client.list_volumes(&at.context(), request).await?;
+    let list = connection.client.list_volumes(&connection.context(), request).await?;
     let next = list.volumes.last().filter(|_| list.truncated).map(|last| last.name.clone().into_bytes());
     Ok(Page { entries: list.volumes, next })
 }
 
-async fn list(at: &Connection, output: Output, filter: &Filter) -> Result<()> {
+async fn list(connection: &Connection, output: Output, filter: &Filter) -> Result<()> {
     let user = filter.user.as_deref();
     let fetch = async |start, limit| {
-        let mut page = page(at, &filter.prefix, start, limit).await?;
+        let mut page = fetch_page(connection, &filter.prefix, start, limit).await?;
         page.entries.retain(|volume| user.is_none_or(|user| volume.owner == user));
         Ok(page)
     };
     let (volumes, next) = filter.pages.collect(filter.start.as_bytes().to_vec(), fetch).await?;
-    let json: Vec<_> = volumes.iter().map(Volume::from).collect();
+    let json: Vec<_> = volumes.iter().map(VolumeJson::from).collect();
     output.show(&json, || {
         let columns = [
             Column::Text("NAME"),
@@ -181,7 +193,7 @@ async fn list(at: &Connection, output: Output, filter: &Filter) -> Result<()> {
             }),
         )
     })?;
-    tell_more(next.as_deref());
+    print_truncation_notice(next.as_deref());
     Ok(())
 }
 
@@ -191,8 +203,8 @@ fn describe(info: &om::VolumeInfo) -> String {
         ("Owner", render::name(info.owner.as_bytes())),
         ("Buckets", info.bucket_count.to_string()),
         ("On disk", format!("{} ({} bytes)", render::bytes(info.used_bytes), info.used_bytes)),
-        ("Quota", quota::shown(info.quota_bytes, render::bytes)),
-        ("At most", quota::shown(info.quota_buckets, |count| count.to_string())),
+        ("Quota", quota::format_quota(info.quota_bytes, render::bytes)),
+        ("At most", quota::format_quota(info.quota_buckets, |count| count.to_string())),
         ("Created", render::time(info.created_ms)),
         ("Modified", render::time(info.modified_ms)),
     ])
@@ -201,7 +213,7 @@ fn describe(info: &om::VolumeInfo) -> String {
 /// The JSON output for a volume. The field names are Apache Ozone's.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Volume<'a> {
+struct VolumeJson<'a> {
     name: &'a str,
     owner: &'a str,
     used_bytes: u64,
@@ -212,14 +224,14 @@ struct Volume<'a> {
     modification_time: String,
 }
 
-impl<'a> From<&'a om::VolumeInfo> for Volume<'a> {
+impl<'a> From<&'a om::VolumeInfo> for VolumeJson<'a> {
     fn from(info: &'a om::VolumeInfo) -> Self {
         Self {
             name: &info.name,
             owner: &info.owner,
             used_bytes: info.used_bytes,
-            quota_in_bytes: quota::json(info.quota_bytes),
-            quota_in_namespace: quota::json(info.quota_buckets),
+            quota_in_bytes: quota::to_json(info.quota_bytes),
+            quota_in_namespace: quota::to_json(info.quota_buckets),
             used_namespace: info.bucket_count,
             creation_time: render::time(info.created_ms),
             modification_time: render::time(info.modified_ms),

@@ -7,12 +7,12 @@ use ozone_common::{Error, ErrorCode};
 const STORE: &str = "ozone";
 
 /// Converts an error that does not concern a particular key.
-pub(crate) fn in_store(error: Error) -> StoreError {
+pub(crate) fn generic_error(error: Error) -> StoreError {
     StoreError::Generic { store: STORE, source: error.into() }
 }
 
 /// Converts the error of an operation on the key `location`.
-pub(crate) fn at(error: Error, location: &Path) -> StoreError {
+pub(crate) fn key_error(error: Error, location: &Path) -> StoreError {
     let path = location.to_string();
     match error.code {
         ErrorCode::KeyNotFound | ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound => {
@@ -24,6 +24,6 @@ pub(crate) fn at(error: Error, location: &Path) -> StoreError {
         }
         ErrorCode::PermissionDenied => StoreError::PermissionDenied { path, source: error.into() },
         ErrorCode::NotSupported => StoreError::NotSupported { source: error.into() },
-        _ => in_store(error.context(path)),
+        _ => generic_error(error.context(path)),
     }
 }

@@ -51,7 +51,7 @@ use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_client::{CallContext, Client};
 use ozone_common::ErrorCode;
 
-use self::error::{at, in_store};
+use self::error::{generic_error, key_error};
 use self::upload::Upload;
 
 // Compiles the examples of the guide as doctests. They live in this crate because they use both client crates.
@@ -60,9 +60,9 @@ use self::upload::Upload;
 struct RustClientGuide;
 
 /// Number of keys per list or delete request.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 /// Timeout of a single operation. A whole transfer may take longer.
-const STEP: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An [`ObjectStore`] that stores its objects as keys in one O3 bucket.
 ///
@@ -140,30 +140,30 @@ impl Bucket {
     }
 
     fn context(&self) -> CallContext {
-        CallContext::new("object-store", None, STEP)
+        CallContext::new("object-store", None, CALL_TIMEOUT)
     }
 
-    async fn info(&self) -> Result<om::BucketInfo> {
+    async fn bucket_info(&self) -> Result<om::BucketInfo> {
         let request = om::InfoBucket { address: Some(self.address.clone()) };
-        self.client.info_bucket(&self.context(), request).await.map_err(in_store)
+        self.client.info_bucket(&self.context(), request).await.map_err(generic_error)
     }
 
     /// Writes a stream of bytes and commits it as the key `location`.
-    async fn store(
+    async fn write_key(
         &self,
         location: &Path,
         length: u64,
-        mut pieces: impl Stream<Item = Result<Bytes>> + Send + Unpin,
+        mut chunks: impl Stream<Item = Result<Bytes>> + Send + Unpin,
         meta: om::ObjectMeta,
         conditions: om::Conditions,
     ) -> Result<PutResult> {
-        let writer = self.client.writer(&self.context(), &self.info().await?, Some(length));
-        let mut writer = writer.map_err(in_store)?;
-        while let Some(piece) = pieces.try_next().await? {
-            writer.write(piece).await.map_err(|error| at(error, location))?;
+        let writer = self.client.writer(&self.context(), &self.bucket_info().await?, Some(length));
+        let mut writer = writer.map_err(generic_error)?;
+        while let Some(chunk) = chunks.try_next().await? {
+            writer.write(chunk).await.map_err(|error| key_error(error, location))?;
         }
         writer.renew(&self.context());
-        let written = writer.finish().await.map_err(|error| at(error, location))?;
+        let written = writer.finish().await.map_err(|error| key_error(error, location))?;
         let commit = om::CommitKey { meta: Some(meta), conditions: Some(conditions), ..om::CommitKey::default() };
         let (commit, _hold) = written.into_commit(commit);
         self.commit(location, commit).await
@@ -172,20 +172,21 @@ impl Bucket {
     async fn commit(&self, location: &Path, commit: om::CommitKey) -> Result<PutResult> {
         let commit =
             om::CommitKey { bucket: Some(self.address.clone()), key: location.as_ref().to_owned().into(), ..commit };
-        let made = self.client.commit_key(&self.context(), commit).await.map_err(|error| at(error, location))?;
-        Ok(PutResult { e_tag: Some(meta::e_tag(made.generation)), version: None, extensions: Default::default() })
+        let committed =
+            self.client.commit_key(&self.context(), commit).await.map_err(|error| key_error(error, location))?;
+        Ok(PutResult { e_tag: Some(meta::e_tag(committed.generation)), version: None, extensions: Default::default() })
     }
 
     /// Copies a key and returns the generation of the source that was copied.
     async fn copy_key(&self, from: &Path, to: &Path, mode: CopyMode) -> Result<u64> {
-        let Opened { meta, more, bytes, generation, .. } = self.open(from, &GetOptions::default()).await?;
+        let OpenedObject { meta, om_meta, bytes, generation, .. } = self.open(from, &GetOptions::default()).await?;
         let conditions = match mode {
             CopyMode::Overwrite => om::Conditions::default(),
             CopyMode::Create => om::Conditions { if_absent: true, ..Default::default() },
         };
-        let om::ObjectMeta { headers, user, tags, .. } = more;
-        let more = om::ObjectMeta { headers, user, tags, ..om::ObjectMeta::default() };
-        self.store(to, meta.size, bytes, more, conditions).await?;
+        let om::ObjectMeta { headers, user, tags, .. } = om_meta;
+        let om_meta = om::ObjectMeta { headers, user, tags, ..om::ObjectMeta::default() };
+        self.write_key(to, meta.size, bytes, om_meta, conditions).await?;
         Ok(generation)
     }
 
@@ -199,18 +200,18 @@ impl Bucket {
         };
         match self.client.delete_key(&self.context(), request).await {
             Err(error) if matches!(error.code, ErrorCode::KeyChanged | ErrorCode::KeyNotFound) => Ok(()),
-            deleted => deleted.map(drop).map_err(|error| at(error, location)),
+            deleted => deleted.map(drop).map_err(|error| key_error(error, location)),
         }
     }
 
     /// Returns a stream of pages of the keys that start with `prefix` and sort after `after`.
-    fn pages(&self, prefix: String, after: String) -> BoxStream<'static, Result<om::KeyList>> {
+    fn list_pages(&self, prefix: String, after: String) -> BoxStream<'static, Result<om::KeyList>> {
         let this = self.clone();
         stream::try_unfold(Some(Bytes::from(after)), move |after| {
             let (this, prefix) = (this.clone(), prefix.clone());
             async move {
                 let Some(start_after) = after else { return Ok(None) };
-                let page = this.page(prefix, "", start_after).await?;
+                let page = this.list_page(prefix, "", start_after).await?;
                 let next = page.truncated.then(|| page.last.clone());
                 Ok(Some((page, next)))
             }
@@ -218,21 +219,21 @@ impl Bucket {
         .boxed()
     }
 
-    async fn page(&self, prefix: String, delimiter: &'static str, start_after: Bytes) -> Result<om::KeyList> {
+    async fn list_page(&self, prefix: String, delimiter: &'static str, start_after: Bytes) -> Result<om::KeyList> {
         let request = om::ListKeys {
             bucket: Some(self.address.clone()),
             prefix: prefix.into(),
             delimiter: delimiter.into(),
             start_after,
-            limit: PAGE as u32,
+            limit: PAGE_SIZE as u32,
             brief: false,
         };
-        self.client.list_keys(&self.context(), request).await.map_err(in_store)
+        self.client.list_keys(&self.context(), request).await.map_err(generic_error)
     }
 
     /// Looks up a key and starts to read it.
-    async fn open(&self, location: &Path, options: &GetOptions) -> Result<Opened> {
-        let wrong = |error| at(error, location);
+    async fn open(&self, location: &Path, options: &GetOptions) -> Result<OpenedObject> {
+        let map_error = |error| key_error(error, location);
         // If the key is overwritten before its first byte arrives, look it up again.
         for attempt in 0.. {
             let request = om::LookupKey {
@@ -241,49 +242,55 @@ impl Bucket {
                 want_data: !options.head,
                 ..om::LookupKey::default()
             };
-            let found = self.client.lookup_key(&self.context(), request).await.map_err(wrong)?;
+            let found = self.client.lookup_key(&self.context(), request).await.map_err(map_error)?;
             let info = found.info.clone().unwrap_or_default();
-            let meta = meta::of_key(&info)?;
+            let meta = meta::from_key_info(&info)?;
             options.check_preconditions(&meta)?;
             let range = match &options.range {
-                Some(range) => range.as_range(meta.size).map_err(|error| in_store_text(error.to_string()))?,
+                Some(range) => range.as_range(meta.size).map_err(|error| invalid_argument(error.to_string()))?,
                 None => 0..meta.size,
             };
             let mut first = None;
             let mut rest = None;
             if !options.head && !range.is_empty() {
                 let reader = self.client.reader(&self.context(), &self.address, &found, range.clone());
-                let mut reader = reader.map_err(wrong)?;
+                let mut reader = reader.map_err(map_error)?;
                 match reader.next().await {
                     Err(error) if error.code == ErrorCode::KeyChanged && attempt < 5 => continue,
-                    Err(error) => return Err(wrong(error)),
+                    Err(error) => return Err(map_error(error)),
                     Ok(bytes) => first = bytes,
                 }
                 rest = Some(reader);
             }
             let rest = stream::try_unfold(rest, |reader| async move {
                 let Some(mut reader) = reader else { return Ok(None) };
-                Ok(reader.next().await.map_err(in_store)?.map(|bytes| (bytes, Some(reader))))
+                Ok(reader.next().await.map_err(generic_error)?.map(|bytes| (bytes, Some(reader))))
             });
             let bytes = stream::iter(first.map(Ok)).chain(rest).boxed();
-            return Ok(Opened { meta, generation: info.generation, more: info.meta.unwrap_or_default(), range, bytes });
+            return Ok(OpenedObject {
+                meta,
+                generation: info.generation,
+                om_meta: info.meta.unwrap_or_default(),
+                range,
+                bytes,
+            });
         }
         unreachable!("the retry loop only ends by returning")
     }
 }
 
 /// A key that is open for reading.
-struct Opened {
+struct OpenedObject {
     meta: ObjectMeta,
     generation: u64,
     /// The key's HTTP headers, user metadata and tags.
-    more: om::ObjectMeta,
+    om_meta: om::ObjectMeta,
     range: Range<u64>,
     bytes: BoxStream<'static, Result<Bytes>>,
 }
 
 /// Returns the common prefix of the keys under a path.
-fn below(prefix: Option<&Path>) -> String {
+fn key_prefix(prefix: Option<&Path>) -> String {
     prefix.filter(|prefix| !prefix.is_root()).map_or_else(String::new, |prefix| format!("{prefix}/"))
 }
 
@@ -302,7 +309,7 @@ impl fmt::Debug for Bucket {
 #[async_trait]
 impl ObjectStore for Bucket {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
-        let meta = meta::to_object(&options.attributes, &options.tags)?;
+        let meta = meta::to_om_meta(&options.attributes, &options.tags)?;
         let (conditions, is_update) = match options.mode {
             PutMode::Overwrite => (om::Conditions::default(), false),
             PutMode::Create => (om::Conditions { if_absent: true, ..Default::default() }, false),
@@ -311,8 +318,8 @@ impl ObjectStore for Bucket {
             }
         };
         let length = payload.content_length() as u64;
-        let pieces = stream::iter(payload).map(Ok);
-        self.store(location, length, pieces, meta, conditions).await.map_err(|error| match error {
+        let chunks = stream::iter(payload).map(Ok);
+        self.write_key(location, length, chunks, meta, conditions).await.map_err(|error| match error {
             // The object was deleted, so it no longer has the version that the caller expects.
             object_store::Error::NotFound { path, source } if is_update => {
                 object_store::Error::Precondition { path, source }
@@ -326,13 +333,13 @@ impl ObjectStore for Bucket {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        let meta = meta::to_object(&options.attributes, &options.tags)?;
-        Ok(Box::new(Upload::new(self.clone(), self.info().await?, location.clone(), meta)))
+        let meta = meta::to_om_meta(&options.attributes, &options.tags)?;
+        Ok(Box::new(Upload::new(self.clone(), self.bucket_info().await?, location.clone(), meta)))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        let Opened { meta, more, range, bytes, .. } = self.open(location, &options).await?;
-        let (payload, attributes) = (GetResultPayload::Stream(bytes), meta::attributes(&more));
+        let OpenedObject { meta, om_meta, range, bytes, .. } = self.open(location, &options).await?;
+        let (payload, attributes) = (GetResultPayload::Stream(bytes), meta::attributes(&om_meta));
         Ok(GetResult { payload, meta, range, attributes, extensions: Default::default() })
     }
 
@@ -348,10 +355,10 @@ impl ObjectStore for Bucket {
                 let outcome = |location: Result<Path>| {
                     let location = location?;
                     if let Err(error) = &deleted {
-                        return Err(at(error.clone(), &location));
+                        return Err(key_error(error.clone(), &location));
                     }
                     match errors.next().filter(|error| error.code != 0) {
-                        Some(error) => Err(at(
+                        Some(error) => Err(key_error(
                             ozone_common::Error::new(ErrorCode::from_number(error.code), error.message),
                             &location,
                         )),
@@ -361,7 +368,7 @@ impl ObjectStore for Bucket {
                 stream::iter(locations.into_iter().map(outcome).collect::<Vec<_>>())
             }
         };
-        locations.chunks(PAGE).then(delete).flatten().boxed()
+        locations.chunks(PAGE_SIZE).then(delete).flatten().boxed()
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
@@ -369,27 +376,27 @@ impl ObjectStore for Bucket {
     }
 
     fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        let pages = self.pages(below(prefix), offset.to_string());
+        let pages = self.list_pages(key_prefix(prefix), offset.to_string());
         let keys = |page: om::KeyList| {
             // Directory markers are not objects.
             let keys = page.keys.into_iter().filter(|info| !info.key.ends_with(b"/"));
-            stream::iter(keys.map(|info| meta::of_key(&info)).collect::<Vec<_>>())
+            stream::iter(keys.map(|info| meta::from_key_info(&info)).collect::<Vec<_>>())
         };
         pages.map_ok(keys).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let prefix = below(prefix);
+        let prefix = key_prefix(prefix);
         let mut result =
             ListResult { common_prefixes: Vec::new(), objects: Vec::new(), extensions: Default::default() };
         let mut after = Bytes::new();
         loop {
-            let page = self.page(prefix.clone(), "/", after).await?;
+            let page = self.list_page(prefix.clone(), "/", after).await?;
             for name in &page.common_prefixes {
                 result.common_prefixes.push(Path::parse(String::from_utf8_lossy(name).trim_end_matches('/'))?);
             }
             for info in page.keys.iter().filter(|info| !info.key.ends_with(b"/")) {
-                result.objects.push(meta::of_key(info)?);
+                result.objects.push(meta::from_key_info(info)?);
             }
             if !page.truncated {
                 return Ok(result);
@@ -425,11 +432,11 @@ impl ObjectStore for Bucket {
                 let copied = self.copy_key(from, to, mode).await?;
                 self.delete_generation(from, copied).await
             }
-            Err(error) => Err(at(error, from)),
+            Err(error) => Err(key_error(error, from)),
         }
     }
 }
 
-fn in_store_text(text: String) -> object_store::Error {
-    in_store(ozone_common::Error::invalid(text))
+fn invalid_argument(text: String) -> object_store::Error {
+    generic_error(ozone_common::Error::invalid(text))
 }

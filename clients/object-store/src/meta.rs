@@ -8,7 +8,7 @@ use object_store::{Attribute, Attributes, Error, ObjectMeta, Result, TagSet, Upd
 use ozone_client::proto::om::v1 as om;
 use percent_encoding::percent_decode_str;
 
-use crate::error::{at, in_store};
+use crate::error::{generic_error, key_error};
 
 /// The HTTP headers that have a corresponding [`Attribute`].
 const HEADERS: [(&str, Attribute); 5] = [
@@ -28,14 +28,18 @@ pub(crate) fn e_tag(generation: u64) -> String {
 /// # Errors
 /// `Precondition` if the ETag is missing or is not a valid generation.
 pub(crate) fn generation(version: &UpdateVersion, location: &Path) -> Result<u64> {
-    let named = version.e_tag.as_deref().and_then(|tag| u64::from_str_radix(tag, 16).ok()).filter(|named| *named != 0);
-    named.ok_or_else(|| {
+    let generation = version
+        .e_tag
+        .as_deref()
+        .and_then(|tag| u64::from_str_radix(tag, 16).ok())
+        .filter(|generation| *generation != 0);
+    generation.ok_or_else(|| {
         let text = format!("conditional update failed: {version:?} has no valid ETag");
-        at(ozone_common::Error::new(ozone_common::ErrorCode::PreconditionFailed, text), location)
+        key_error(ozone_common::Error::new(ozone_common::ErrorCode::PreconditionFailed, text), location)
     })
 }
 
-pub(crate) fn of_key(info: &om::KeyInfo) -> Result<ObjectMeta> {
+pub(crate) fn from_key_info(info: &om::KeyInfo) -> Result<ObjectMeta> {
     let last_modified = DateTime::<Utc>::from_timestamp_millis(info.modified_ms as i64).unwrap_or_default();
     Ok(ObjectMeta {
         location: Path::parse(String::from_utf8_lossy(&info.key))?,
@@ -59,13 +63,14 @@ pub(crate) fn attributes(meta: &om::ObjectMeta) -> Attributes {
     attributes
 }
 
-pub(crate) fn to_object(attributes: &Attributes, tags: &TagSet) -> Result<om::ObjectMeta> {
+pub(crate) fn to_om_meta(attributes: &Attributes, tags: &TagSet) -> Result<om::ObjectMeta> {
     let (mut headers, mut user) = (HashMap::new(), HashMap::new());
     for (attribute, value) in attributes {
         match attribute {
             Attribute::Metadata(name) => drop(user.insert(name.to_string(), value.to_string())),
             other => {
-                let header = HEADERS.iter().find(|(_, known)| known == other).map(|(name, _)| (*name).to_owned());
+                let header =
+                    HEADERS.iter().find(|(_, candidate)| candidate == other).map(|(name, _)| (*name).to_owned());
                 let name = header.ok_or_else(|| Error::NotImplemented {
                     operation: format!("storing the attribute {other:?}"),
                     implementer: "ozone".into(),
@@ -77,7 +82,8 @@ pub(crate) fn to_object(attributes: &Attributes, tags: &TagSet) -> Result<om::Ob
     let decode = |text: &str| {
         let text = text.replace('+', " ");
         let decoded = percent_decode_str(&text).decode_utf8().map(|text| text.into_owned());
-        decoded.map_err(|error| in_store(ozone_common::Error::invalid(format!("a tag is not valid UTF-8: {error}"))))
+        decoded
+            .map_err(|error| generic_error(ozone_common::Error::invalid(format!("a tag is not valid UTF-8: {error}"))))
     };
     let pairs = tags.encoded().split('&').filter(|pair| !pair.is_empty());
     let tags = pairs.map(|pair| {

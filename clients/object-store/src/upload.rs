@@ -13,7 +13,7 @@ use ozone_client::proto::om::v1 as om;
 use parking_lot::Mutex;
 
 use crate::Bucket;
-use crate::error::{at, in_store};
+use crate::error::{generic_error, key_error};
 
 /// A multipart upload in progress. If it is aborted or dropped, its parts are freed when their grants end.
 pub(crate) struct Upload {
@@ -21,21 +21,25 @@ pub(crate) struct Upload {
     info: om::BucketInfo,
     location: Path,
     meta: om::ObjectMeta,
-    begun: usize,
+    parts_started: usize,
     parts: Arc<Mutex<BTreeMap<usize, Written>>>,
 }
 
 impl Upload {
     pub fn new(bucket: Bucket, info: om::BucketInfo, location: Path, meta: om::ObjectMeta) -> Self {
-        Self { bucket, info, location, meta, begun: 0, parts: Arc::default() }
+        Self { bucket, info, location, meta, parts_started: 0, parts: Arc::default() }
     }
 
     /// Builds the request that commits all parts. Fails if a part has not been written completely.
-    fn request(&self) -> Result<om::CommitKey> {
+    fn commit_request(&self) -> Result<om::CommitKey> {
         let parts = self.parts.lock();
-        if parts.len() != self.begun {
-            let text = format!("cannot complete the upload: only {} of {} parts were written", parts.len(), self.begun);
-            return Err(in_store(ozone_common::Error::invalid(text)));
+        if parts.len() != self.parts_started {
+            let text = format!(
+                "cannot complete the upload: only {} of {} parts were written",
+                parts.len(),
+                self.parts_started
+            );
+            return Err(generic_error(ozone_common::Error::invalid(text)));
         }
         let mut commit = om::CommitKey { meta: Some(self.meta.clone()), ..om::CommitKey::default() };
         for written in parts.values() {
@@ -51,25 +55,25 @@ impl Upload {
 
 impl fmt::Debug for Upload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Upload({}/{}, {} parts)", self.bucket, self.location, self.begun)
+        write!(f, "Upload({}/{}, {} parts)", self.bucket, self.location, self.parts_started)
     }
 }
 
 #[async_trait]
 impl MultipartUpload for Upload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let (number, parts) = (self.begun, self.parts.clone());
-        self.begun += 1;
+        let (number, parts) = (self.parts_started, self.parts.clone());
+        self.parts_started += 1;
         let (bucket, info, location) = (self.bucket.clone(), self.info.clone(), self.location.clone());
         async move {
             let writer = bucket.client.writer(&bucket.context(), &info, Some(data.content_length() as u64));
-            let mut writer = writer.map_err(in_store)?;
+            let mut writer = writer.map_err(generic_error)?;
             writer.use_blocks();
-            for piece in data {
-                writer.write(piece).await.map_err(|error| at(error, &location))?;
+            for chunk in data {
+                writer.write(chunk).await.map_err(|error| key_error(error, &location))?;
             }
             writer.renew(&bucket.context());
-            let written = writer.finish().await.map_err(|error| at(error, &location))?;
+            let written = writer.finish().await.map_err(|error| key_error(error, &location))?;
             parts.lock().insert(number, written);
             Ok(())
         }
@@ -79,10 +83,10 @@ impl MultipartUpload for Upload {
     async fn complete(&mut self) -> Result<PutResult> {
         // cancel-safe: the upload keeps its parts, and so their grants, until the commit succeeds. A repeated commit is
         // harmless because the OM accepts each block only once.
-        let commit = self.request()?;
-        let made = self.bucket.commit(&self.location, commit).await?;
+        let commit = self.commit_request()?;
+        let result = self.bucket.commit(&self.location, commit).await?;
         self.parts.lock().clear();
-        Ok(made)
+        Ok(result)
     }
 
     async fn abort(&mut self) -> Result<()> {

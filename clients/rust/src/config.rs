@@ -142,9 +142,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_each_bound_is_checked() {
+    fn accepts_defaults_and_rejects_out_of_range_settings() {
         Tuning::default().validate().unwrap();
-        let broken: [fn(&mut Tuning); 7] = [
+        let invalid_changes: [fn(&mut Tuning); 7] = [
             |t| t.chunk_size = ByteSize(1000),
             |t| t.chunk_size = ByteSize::mib(5),
             |t| t.read_size = ByteSize(0),
@@ -153,7 +153,7 @@ mod tests {
             |t| t.lease_blocks_max = 1025,
             |t| t.hedge_min = TimeSpan::secs(2),
         ];
-        for change in broken {
+        for change in invalid_changes {
             let mut tuning = Tuning::default();
             change(&mut tuning);
             assert!(tuning.validate().is_err(), "{tuning:?}");

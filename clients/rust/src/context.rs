@@ -41,8 +41,14 @@ impl CallContext {
 
     /// Marks the operation as authorized by a gateway under S3's access rules. The OM then skips the native ACLs below
     /// the volume level.
-    pub fn judged(self) -> Self {
+    pub fn authorized(self) -> Self {
         Self { is_judged: true, ..self }
+    }
+
+    /// Former name of [`Self::authorized`].
+    #[deprecated(note = "renamed to `authorized`")]
+    pub fn judged(self) -> Self {
+        self.authorized()
     }
 
     /// Returns a copy whose deadline is `timeout` from now, for example for the commit at the end of a long upload.

@@ -25,18 +25,18 @@ pub(crate) struct Failure {
 
 /// The set of datanodes that writers avoid. Entries expire, so that a datanode that has recovered is used again.
 pub struct Excluded {
-    keep: Duration,
+    ttl: Duration,
     failures: Mutex<HashMap<DatanodeId, Failure>>,
 }
 
 impl Excluded {
     /// Creates an empty set whose entries expire after `ttl`.
-    pub fn new(keep: Duration) -> Self {
-        Self { keep, failures: Mutex::default() }
+    pub fn new(ttl: Duration) -> Self {
+        Self { ttl, failures: Mutex::default() }
     }
 
-    fn lasts(&self, failure: &Failure) -> bool {
-        failure.at.elapsed() < self.keep
+    fn is_active(&self, failure: &Failure) -> bool {
+        failure.at.elapsed() < self.ttl
     }
 
     /// Excludes a datanode until its entry expires.
@@ -51,7 +51,7 @@ impl Excluded {
 
     fn insert(&self, new: Failure) {
         let mut failures = self.failures.lock();
-        failures.retain(|node, failure| *node != new.node && self.lasts(failure));
+        failures.retain(|node, failure| *node != new.node && self.is_active(failure));
         if failures.len() >= NODES_MAX
             && let Some(oldest) = failures.iter().min_by_key(|(_, failure)| failure.at).map(|(node, _)| *node)
         {
@@ -68,7 +68,7 @@ impl Excluded {
     /// Returns whether a datanode is currently excluded.
     pub fn contains(&self, node: DatanodeId) -> bool {
         let failures = self.failures.lock();
-        !failures.is_empty() && failures.get(&node).is_some_and(|failure| self.lasts(failure))
+        !failures.is_empty() && failures.get(&node).is_some_and(|failure| self.is_active(failure))
     }
 
     /// Returns the currently excluded datanodes, sorted by id.
@@ -80,7 +80,8 @@ impl Excluded {
 
     /// Returns the failures of the currently excluded datanodes, most recent first.
     pub(crate) fn failures(&self) -> Vec<Failure> {
-        let mut all: Vec<_> = self.failures.lock().values().filter(|failure| self.lasts(failure)).cloned().collect();
+        let mut all: Vec<_> =
+            self.failures.lock().values().filter(|failure| self.is_active(failure)).cloned().collect();
         all.sort_unstable_by_key(|failure| (Reverse(failure.at), failure.node));
         all
     }
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_age_out() {
+    fn entries_expire() {
         let set = Excluded::new(Duration::from_millis(10));
         set.add(node(1));
         std::thread::sleep(Duration::from_millis(11));

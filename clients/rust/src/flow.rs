@@ -18,45 +18,45 @@ use ozone_common::Error;
 use ozone_rpc::pacing::{Pacing, STALL};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use crate::memory::{Memory, Reservation, Slow, Window};
+use crate::memory::{Memory, Reservation, SlowGuard, Window};
 use crate::write::FileWriter;
 
 /// The window of a narrow transfer. Reads of this size use the datanode's bulk connection, so small requests do not
 /// queue behind them, and they need no shared-memory slot.
 pub const NARROW: u64 = 96 << 10;
 /// Number of bytes over which speed is measured. A transfer of at most this length is too short to measure.
-const SAMPLE: u64 = 1 << 20;
+const SAMPLE_BYTES: u64 = 1 << 20;
 /// Maximum sample size. The sample doubles each time a transfer loses its window, so that bursty clients do not flap.
-const SAMPLE_MAX: u64 = 64 << 20;
+const SAMPLE_BYTES_MAX: u64 = 64 << 20;
 /// Rate, in bytes per second, at or above which a transfer gets a window.
 const RATE_FAST: u64 = 4 << 20;
 /// Rate, in bytes per second, below which a transfer loses its window while memory is scarce.
 const RATE_SLOW: u64 = 2 << 20;
 /// Rate, in bytes per second over [`LONG_WAIT`], below which a transfer always loses its window. At this rate a wide
 /// writer would append to its open block too rarely.
-const RATE_CRAWL: u64 = 512 << 10;
+const RATE_VERY_SLOW: u64 = 512 << 10;
 const LONG_WAIT: Duration = Duration::from_secs(10);
 /// Number of bytes that a formerly narrow transfer must move with a window before its socket gets large buffers.
-const PROBATION: u64 = 16 << 20;
+const PROBATION_BYTES: u64 = 16 << 20;
 /// How long a new transfer waits for another fast transfer to release a window, before it starts narrow.
-const WINDOW_PATIENCE: Duration = Duration::from_secs(1);
+const WINDOW_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often [`Flow::receive`] returns while a narrow transfer waits.
 const NARROW_TICK: Duration = Duration::from_secs(5);
 
 /// The memory allowance of one transfer. The transfer's reader or writer must stay within [`Flow::window`].
 pub struct Flow {
     memory: Memory,
-    _admitted: Reservation,
-    wanted: u64,
+    _transfer_permit: Reservation,
+    desired_window: u64,
     window: Option<Window>,
-    slow: Option<Slow>,
+    slow_guard: Option<SlowGuard>,
     pacing: Option<Arc<Pacing>>,
     /// Bytes transferred, and time spent waiting for the client, in the current sample.
-    moved: u64,
+    transferred: u64,
     waited: Duration,
     /// Number of bytes that the transfer must move at a fast rate to get a window.
-    sample: u64,
-    probation: u64,
+    sample_bytes: u64,
+    probation_bytes: u64,
     /// For a download, the time since which sent bytes have been waiting for the client to receive them.
     sending_since: Option<Instant>,
     recheck: Option<Pin<Box<Sleep>>>,
@@ -68,26 +68,30 @@ impl Memory {
     ///
     /// # Errors
     /// `Overloaded` if the number of open transfers stays at its limit for too long.
-    pub async fn flow(&self, wanted: u64) -> Result<Flow, Error> {
-        let _admitted = self.admit_transfer().await?;
-        let is_crowded = self.is_crowded();
-        let window = match wanted {
+    pub async fn flow(&self, desired_window: u64) -> Result<Flow, Error> {
+        let _transfer_permit = self.admit_transfer().await?;
+        let has_many_slow = self.has_many_slow();
+        let window = match desired_window {
             ..=NARROW => None,
-            _ if wanted <= SAMPLE => self.try_window(wanted),
-            _ if is_crowded => None,
-            _ => self.wait_for_window(wanted, WINDOW_PATIENCE).await,
+            _ if desired_window <= SAMPLE_BYTES => self.try_window(desired_window),
+            _ if has_many_slow => None,
+            _ => self.wait_for_window(desired_window, WINDOW_WAIT_MAX).await,
         };
         let flow = Flow {
             memory: self.clone(),
-            _admitted,
-            wanted,
-            probation: if is_crowded || (window.is_none() && wanted > NARROW) { PROBATION } else { 0 },
+            _transfer_permit,
+            desired_window,
+            probation_bytes: if has_many_slow || (window.is_none() && desired_window > NARROW) {
+                PROBATION_BYTES
+            } else {
+                0
+            },
             window,
-            slow: None,
+            slow_guard: None,
             pacing: Pacing::current(),
-            moved: 0,
+            transferred: 0,
             waited: Duration::ZERO,
-            sample: SAMPLE,
+            sample_bytes: SAMPLE_BYTES,
             sending_since: None,
             recheck: None,
         };
@@ -104,7 +108,7 @@ impl Flow {
 
     /// Returns whether the transfer is limited to one small buffer.
     pub fn is_narrow(&self) -> bool {
-        self.window.is_none() && self.wanted > NARROW
+        self.window.is_none() && self.desired_window > NARROW
     }
 
     /// Waits for the next bytes of an upload. The caller then reports their number with [`Flow::received`].
@@ -113,7 +117,7 @@ impl Flow {
     /// again.
     pub async fn receive<T>(&mut self, next: impl Future<Output = T>) -> Option<T> {
         let since = Instant::now();
-        let outcome = timeout(if self.slow.is_some() { NARROW_TICK } else { STALL }, next).await.ok();
+        let outcome = timeout(if self.slow_guard.is_some() { NARROW_TICK } else { STALL }, next).await.ok();
         self.waited += since.elapsed();
         if outcome.is_none() {
             self.evaluate();
@@ -137,7 +141,7 @@ impl Flow {
 
     /// Records bytes that the client has sent.
     pub fn received(&mut self, bytes: usize) {
-        self.count(bytes);
+        self.record_bytes(bytes);
         self.evaluate();
     }
 
@@ -150,7 +154,7 @@ impl Flow {
             return Poll::Ready(());
         }
         self.still_sending();
-        while self.slow.is_none()
+        while self.slow_guard.is_none()
             && self.recheck.get_or_insert_with(|| Box::pin(sleep(STALL))).as_mut().poll(cx).is_ready()
         {
             self.recheck = None;
@@ -160,7 +164,7 @@ impl Flow {
 
     /// Records bytes that were handed to the connection.
     pub fn sent(&mut self, bytes: usize) {
-        self.count(bytes);
+        self.record_bytes(bytes);
         self.sending_since = Some(Instant::now());
     }
 
@@ -173,58 +177,61 @@ impl Flow {
         }
     }
 
-    fn count(&mut self, bytes: usize) {
-        self.moved += bytes as u64;
+    fn record_bytes(&mut self, bytes: usize) {
+        self.transferred += bytes as u64;
         if self.window.is_some() {
-            self.probation = self.probation.saturating_sub(bytes as u64);
+            self.probation_bytes = self.probation_bytes.saturating_sub(bytes as u64);
         }
     }
 
     fn is_slower_than(&self, rate: u64) -> bool {
-        u128::from(self.moved) * 1_000_000 < u128::from(rate) * self.waited.as_micros()
+        u128::from(self.transferred) * 1_000_000 < u128::from(rate) * self.waited.as_micros()
     }
 
     /// Ends the current sample if it is conclusive.
     fn evaluate(&mut self) {
         let is_wide = self.window.is_some();
-        if self.moved >= (if is_wide { SAMPLE } else { self.sample }) && !self.is_slower_than(RATE_FAST) {
+        if self.transferred >= (if is_wide { SAMPLE_BYTES } else { self.sample_bytes })
+            && !self.is_slower_than(RATE_FAST)
+        {
             self.widen();
         } else if self.waited >= STALL && self.is_slower_than(RATE_SLOW) && (!is_wide || self.memory.is_scarce()) {
             self.narrow();
         } else if self.waited < LONG_WAIT {
             return;
-        } else if self.is_slower_than(RATE_CRAWL) {
+        } else if self.is_slower_than(RATE_VERY_SLOW) {
             self.narrow();
         }
-        (self.moved, self.waited) = (0, Duration::ZERO);
+        (self.transferred, self.waited) = (0, Duration::ZERO);
         self.size_socket_buffers();
     }
 
     fn widen(&mut self) {
-        self.slow = None;
+        self.slow_guard = None;
         if self.is_narrow() {
-            self.window = self.memory.try_window(self.wanted);
+            self.window = self.memory.try_window(self.desired_window);
         }
     }
 
     fn narrow(&mut self) {
         // ORDER: count this transfer as slow before releasing its window, so that the woken waiter sees the new count.
-        self.slow.get_or_insert_with(|| self.memory.count_slow());
+        self.slow_guard.get_or_insert_with(|| self.memory.count_slow());
         if self.window.take().is_some() {
-            (self.sample, self.probation) = ((2 * self.sample).min(SAMPLE_MAX), PROBATION);
+            (self.sample_bytes, self.probation_bytes) =
+                ((2 * self.sample_bytes).min(SAMPLE_BYTES_MAX), PROBATION_BYTES);
         }
     }
 
     fn size_socket_buffers(&self) {
         if let Some(pacing) = &self.pacing {
-            pacing.set_small_buffers(self.probation > 0);
+            pacing.set_small_buffers(self.probation_bytes > 0);
         }
     }
 }
 
 impl Drop for Flow {
     fn drop(&mut self) {
-        self.probation = 0;
+        self.probation_bytes = 0;
         self.size_socket_buffers();
     }
 }
@@ -237,68 +244,68 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const WANTED: u64 = 8 * MIB;
+    const DESIRED: u64 = 8 * MIB;
 
     fn memory(mib: u64) -> Memory {
         Memory::new(ByteSize::mib(mib), Duration::from_millis(1), metrics::Counter::noop())
     }
 
     /// Simulates a client that transfers `bytes` in `ms` milliseconds, and returns the resulting window.
-    fn run(flow: &mut Flow, bytes: u64, ms: u64) -> u64 {
+    fn transfer(flow: &mut Flow, bytes: u64, ms: u64) -> u64 {
         flow.waited += Duration::from_millis(ms);
         flow.received(bytes as usize);
         flow.window()
     }
 
     #[tokio::test]
-    async fn a_pause_costs_the_window_only_if_it_is_long_or_memory_is_scarce() {
+    async fn loses_window_only_after_long_pause_or_if_memory_is_scarce() {
         let memory = memory(512);
-        let mut flow = memory.flow(WANTED).await.unwrap();
-        assert_eq!([run(&mut flow, 0, 9_000), run(&mut flow, 0, 1_000)], [WANTED, NARROW]);
-        let mut flow = memory.flow(WANTED).await.unwrap();
+        let mut flow = memory.flow(DESIRED).await.unwrap();
+        assert_eq!([transfer(&mut flow, 0, 9_000), transfer(&mut flow, 0, 1_000)], [DESIRED, NARROW]);
+        let mut flow = memory.flow(DESIRED).await.unwrap();
         let _others = memory.reserve(200 * MIB).await.unwrap();
-        assert_eq!([run(&mut flow, 3 * MIB, 1_000), run(&mut flow, 0, 1_000)], [WANTED, NARROW]);
+        assert_eq!([transfer(&mut flow, 3 * MIB, 1_000), transfer(&mut flow, 0, 1_000)], [DESIRED, NARROW]);
     }
 
     #[tokio::test]
-    async fn each_loss_of_the_window_doubles_the_bytes_that_earn_it_back() {
-        let mut flow = memory(16).flow(WANTED).await.unwrap();
+    async fn sample_size_doubles_after_each_lost_window() {
+        let mut flow = memory(16).flow(DESIRED).await.unwrap();
         for needed in [2, 4, 8, 16, 32, 64, 64] {
-            assert_eq!(run(&mut flow, 0, 300), NARROW);
-            assert_eq!([run(&mut flow, (needed - 1) * MIB, 1), run(&mut flow, MIB, 1)], [NARROW, WANTED]);
+            assert_eq!(transfer(&mut flow, 0, 300), NARROW);
+            assert_eq!([transfer(&mut flow, (needed - 1) * MIB, 1), transfer(&mut flow, MIB, 1)], [NARROW, DESIRED]);
         }
     }
 
     #[tokio::test]
-    async fn thousands_of_stalled_transfers_hold_none_of_the_budget() {
+    async fn stalled_transfers_hold_no_memory_budget() {
         let memory = memory(512);
         let mut stalled = Vec::new();
         for _ in 0..4000 {
-            let mut flow = memory.flow(WANTED).await.unwrap();
-            run(&mut flow, 0, 10_000);
+            let mut flow = memory.flow(DESIRED).await.unwrap();
+            transfer(&mut flow, 0, 10_000);
             stalled.push(flow);
         }
         drop(memory.reserve(512 * MIB).await.unwrap());
-        let mut fast = memory.flow(WANTED).await.unwrap();
-        assert_eq!([fast.window(), run(&mut fast, MIB, 1)], [NARROW, WANTED]);
+        let mut fast = memory.flow(DESIRED).await.unwrap();
+        assert_eq!([fast.window(), transfer(&mut fast, MIB, 1)], [NARROW, DESIRED]);
         assert_eq!(memory.flow(MIB).await.unwrap().window(), MIB, "a short transfer gets a window without a sample");
         drop(stalled);
-        assert_eq!(memory.flow(WANTED).await.unwrap().window(), WANTED);
+        assert_eq!(memory.flow(DESIRED).await.unwrap().window(), DESIRED);
     }
 
     #[tokio::test]
     async fn windows_leave_memory_for_short_operations_and_open_transfers_are_limited() {
         let memory = memory(32);
         let mut open = Vec::new();
-        let refusal = loop {
-            match memory.flow(WANTED).await {
+        let rejection = loop {
+            match memory.flow(DESIRED).await {
                 Ok(flow) => open.push(flow),
                 Err(error) => break error,
             }
         };
-        assert_eq!((open.len(), refusal.code), (342, ErrorCode::Overloaded));
+        assert_eq!((open.len(), rejection.code), (342, ErrorCode::Overloaded));
         let windows: Vec<u64> = open.iter().take(6).map(Flow::window).collect();
-        assert_eq!(windows, [WANTED, WANTED, 4 * MIB, 4 * MIB, 4 * MIB, NARROW]);
+        assert_eq!(windows, [DESIRED, DESIRED, 4 * MIB, 4 * MIB, 4 * MIB, NARROW]);
         memory.reserve(4 * MIB).await.unwrap();
     }
 }

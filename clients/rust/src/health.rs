@@ -18,8 +18,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves metrics and health checks on `listener` until `shutdown` is cancelled.
 pub async fn serve(listener: TcpListener, client: Client, shutdown: CancellationToken) {
     let reasons = Arc::new(Mutex::new(vec!["waiting for the first response from the OM".to_owned()]));
-    let told = reasons.clone();
-    let status = status_http::serve(listener, Arc::new(move || told.lock().clone()), shutdown.clone());
+    let shared_reasons = reasons.clone();
+    let status = status_http::serve(listener, Arc::new(move || shared_reasons.lock().clone()), shutdown.clone());
     let probe = shutdown.run_until_cancelled(async {
         loop {
             let ctx = CallContext::new("probe", None, PROBE_TIMEOUT);

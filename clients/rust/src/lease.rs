@@ -36,10 +36,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::address::targets;
 use crate::client::{Client, Inner};
 use crate::context::CallContext;
 use crate::exclude::Excluded;
-use crate::locate::targets;
 use crate::placement::is_outage;
 
 /// A token that expires within this time is not used to start a block.
@@ -70,7 +70,7 @@ const OUTAGE_GAP: Duration = Duration::from_secs(10);
 
 /// The size class of a block. Small and large blocks use separate grants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Size {
+pub(crate) enum SizeClass {
     /// Blocks that are sent in one frame.
     Small,
     /// Blocks that are streamed in chunks.
@@ -78,7 +78,7 @@ pub(crate) enum Size {
 }
 
 /// Block ids of the same class are interchangeable.
-type Class = (Replication, Size);
+type GrantClass = (Replication, SizeClass);
 
 struct Grant {
     id: u64,
@@ -86,12 +86,12 @@ struct Grant {
     min_replicas: usize,
     max_length: u64,
     /// Number of [`GrantHold`]s on this grant.
-    held: AtomicUsize,
+    hold_count: AtomicUsize,
     /// Whether an id was taken since the last renewal.
     used: AtomicBool,
 }
 
-struct Range {
+struct IdRange {
     grant: Arc<Grant>,
     container: ContainerId,
     next: u32,
@@ -104,7 +104,7 @@ struct Range {
     forced: bool,
 }
 
-struct Live {
+struct ActiveGrant {
     grant: Arc<Grant>,
     renew_at: Instant,
     /// At the last tick, the grant was exhausted and no writer held it.
@@ -113,14 +113,14 @@ struct Live {
 
 /// A failed attempt to acquire a grant.
 #[derive(Clone)]
-struct Refusal {
+struct AcquireFailure {
     error: Error,
     at: Instant,
     /// The start of the outage, if the error reports one.
     outage_since: Option<Instant>,
 }
 
-impl Refusal {
+impl AcquireFailure {
     fn new(error: Error, previous: Option<&Self>) -> Self {
         let at = Instant::now();
         let since =
@@ -129,27 +129,27 @@ impl Refusal {
     }
 }
 
-type Acquiring = Shared<BoxFuture<'static, Result<(), Refusal>>>;
+type AcquireFuture = Shared<BoxFuture<'static, Result<(), AcquireFailure>>>;
 
 #[derive(Default)]
 struct ClassState {
-    ranges: VecDeque<Range>,
-    grants: Vec<Live>,
+    ranges: VecDeque<IdRange>,
+    grants: Vec<ActiveGrant>,
     /// Number of ids in the latest request, from which the size of the next request is derived.
-    want: u32,
-    acquiring: Option<Acquiring>,
+    grant_size: u32,
+    acquiring: Option<AcquireFuture>,
     /// The start time of the last attempt, and its failure if it failed.
-    asked_at: Option<Instant>,
-    refusal: Option<Refusal>,
+    requested_at: Option<Instant>,
+    last_failure: Option<AcquireFailure>,
 }
 
 /// A client's supply of block ids, which it acquires from the OM in grants.
 pub struct LeasePool {
     small_max: u32,
-    classes: Mutex<BTreeMap<Class, ClassState>>,
+    classes: Mutex<BTreeMap<GrantClass, ClassState>>,
     /// Whether the last attempt of any class failed.
-    has_refusal: AtomicBool,
-    keeper: Mutex<Option<DropGuard>>,
+    has_failure: AtomicBool,
+    renewal_task: Mutex<Option<DropGuard>>,
 }
 
 /// One block id that a writer has taken from the pool, with the container's replicas and a write token.
@@ -176,14 +176,14 @@ impl GrantHold {
 
     /// Returns another hold on the same grant.
     pub(crate) fn share(&self) -> Self {
-        self.0.held.fetch_add(1, Ordering::AcqRel);
+        self.0.hold_count.fetch_add(1, Ordering::AcqRel);
         Self(self.0.clone())
     }
 }
 
 impl Drop for GrantHold {
     fn drop(&mut self) {
-        self.0.held.fetch_sub(1, Ordering::AcqRel);
+        self.0.hold_count.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -199,12 +199,12 @@ impl ClassState {
                 && range.token.expires_ms > now_ms.saturating_add(TOKEN_MARGIN_MS)
         });
         let usable =
-            |range: &Range| range.forced || !range.replicas.iter().any(|replica| excluded.contains(replica.datanode));
-        let at = self.ranges.iter().position(usable)?;
-        let range = &mut self.ranges[at];
+            |range: &IdRange| range.forced || !range.replicas.iter().any(|replica| excluded.contains(replica.datanode));
+        let position = self.ranges.iter().position(usable)?;
+        let range = &mut self.ranges[position];
         let block = range.container.block(range.next)?;
         range.next += 1;
-        range.grant.held.fetch_add(1, Ordering::AcqRel);
+        range.grant.hold_count.fetch_add(1, Ordering::AcqRel);
         range.grant.used.store(true, Ordering::Relaxed);
         let lease = BlockLease {
             block,
@@ -218,8 +218,8 @@ impl ClassState {
             hold: GrantHold(range.grant.clone()),
         };
         // Move the range to the end of its grant's ranges, so that concurrent blocks go to different disks.
-        let others = self.ranges.range(at + 1..).take_while(|range| range.grant.id == lease.hold.id()).count();
-        (at..at + others).for_each(|index| self.ranges.swap(index, index + 1));
+        let others = self.ranges.range(position + 1..).take_while(|range| range.grant.id == lease.hold.id()).count();
+        (position..position + others).for_each(|index| self.ranges.swap(index, index + 1));
         Some(lease)
     }
 }
@@ -227,7 +227,12 @@ impl ClassState {
 impl LeasePool {
     /// Creates an empty pool whose grants for small blocks contain at most `small_max` ids.
     pub fn new(small_max: u32) -> Self {
-        Self { small_max, classes: Mutex::default(), has_refusal: AtomicBool::new(false), keeper: Mutex::default() }
+        Self {
+            small_max,
+            classes: Mutex::default(),
+            has_failure: AtomicBool::new(false),
+            renewal_task: Mutex::default(),
+        }
     }
 
     /// Returns an id for a new block, waiting for one until the context's deadline.
@@ -241,7 +246,7 @@ impl LeasePool {
         client: &Client,
         ctx: &CallContext,
         replication: Replication,
-        size: Size,
+        size: SizeClass,
     ) -> Result<BlockLease, Error> {
         let inner = &client.inner;
         let (mut backoff, mut last_error) = (Backoff::default(), None);
@@ -254,27 +259,28 @@ impl LeasePool {
                 if let Some(lease) = lease {
                     // Prefetch only ids for small blocks. A large block of up to 256 MiB can afford to wait for one
                     // call.
-                    if size == Size::Small && class.acquiring.is_none() && class.ids_left() < class.want / 4 {
+                    if size == SizeClass::Small && class.acquiring.is_none() && class.ids_left() < class.grant_size / 4
+                    {
                         // The task continues in the background, and later callers find its future in the class.
                         drop(self.acquire(client, class, replication, size));
                     }
                     return Ok(lease);
                 }
                 let is_current =
-                    |refusal: &&Refusal| refusal.outage_since.is_some() && refusal.at.elapsed() < OUTAGE_POLL;
-                match (class.refusal.as_ref().filter(is_current), &class.acquiring) {
-                    (Some(refusal), _) => std::future::ready(Err(refusal.clone())).boxed().shared(),
+                    |failure: &&AcquireFailure| failure.outage_since.is_some() && failure.at.elapsed() < OUTAGE_POLL;
+                match (class.last_failure.as_ref().filter(is_current), &class.acquiring) {
+                    (Some(failure), _) => std::future::ready(Err(failure.clone())).boxed().shared(),
                     (None, Some(acquiring)) => acquiring.clone(),
                     (None, None) => self.acquire(client, class, replication, size),
                 }
             };
-            let Refusal { error, at, outage_since } = match timeout_at(ctx.deadline, acquiring).await {
+            let AcquireFailure { error, at, outage_since } = match timeout_at(ctx.deadline, acquiring).await {
                 Ok(Ok(())) => continue,
-                Ok(Err(refusal)) => refusal,
+                Ok(Err(failure)) => failure,
                 Err(_) => {
-                    let late =
+                    let timed_out =
                         || Error::new(ErrorCode::DeadlineExceeded, "timed out waiting for the OM to grant block ids");
-                    return Err(last_error.unwrap_or_else(late));
+                    return Err(last_error.unwrap_or_else(timed_out));
                 }
             };
             last_error = Some(error.clone());
@@ -293,8 +299,8 @@ impl LeasePool {
     }
 
     /// Returns whether the last attempt to acquire a grant failed for any class.
-    pub(crate) fn has_refusal(&self) -> bool {
-        self.has_refusal.load(Ordering::Relaxed)
+    pub(crate) fn has_failure(&self) -> bool {
+        self.has_failure.load(Ordering::Relaxed)
     }
 
     /// Waits like [`LeasePool::take`] if the last attempt to acquire a grant of this class failed. The id that it takes
@@ -304,45 +310,56 @@ impl LeasePool {
         client: &Client,
         ctx: &CallContext,
         replication: Replication,
-        size: Size,
+        size: SizeClass,
     ) -> Result<(), Error> {
-        let is_refused = self.classes.lock().get(&(replication, size)).is_some_and(|class| class.refusal.is_some());
-        if is_refused { self.take(client, ctx, replication, size).await.map(drop) } else { Ok(()) }
+        let has_failed =
+            self.classes.lock().get(&(replication, size)).is_some_and(|class| class.last_failure.is_some());
+        if has_failed { self.take(client, ctx, replication, size).await.map(drop) } else { Ok(()) }
     }
 
     /// Starts to acquire a grant. This runs in its own task, because the writers that wait for it may be cancelled.
-    fn acquire(&self, client: &Client, class: &mut ClassState, replication: Replication, size: Size) -> Acquiring {
-        let previous = class.asked_at.replace(Instant::now());
-        let is_busy = class.refusal.is_none() && previous.is_some_and(|at| at.elapsed() < LARGE_GROW_WITHIN);
-        class.want = match size {
-            Size::Small => (class.want * 2).clamp(SMALL_FIRST, self.small_max.max(SMALL_FIRST)).min(self.small_max),
-            Size::Large if is_busy || class.want < LARGE_STEADY => (class.want * 2).clamp(LARGE_FIRST, LARGE_MAX),
-            Size::Large => (class.want / 2).max(LARGE_STEADY),
+    fn acquire(
+        &self,
+        client: &Client,
+        class: &mut ClassState,
+        replication: Replication,
+        size: SizeClass,
+    ) -> AcquireFuture {
+        let previous = class.requested_at.replace(Instant::now());
+        let is_busy = class.last_failure.is_none() && previous.is_some_and(|at| at.elapsed() < LARGE_GROW_WITHIN);
+        class.grant_size = match size {
+            SizeClass::Small => {
+                (class.grant_size * 2).clamp(SMALL_FIRST, self.small_max.max(SMALL_FIRST)).min(self.small_max)
+            }
+            SizeClass::Large if is_busy || class.grant_size < LARGE_STEADY => {
+                (class.grant_size * 2).clamp(LARGE_FIRST, LARGE_MAX)
+            }
+            SizeClass::Large => (class.grant_size / 2).max(LARGE_STEADY),
         };
-        let count = class.want;
-        let owned = client.clone();
+        let count = class.grant_size;
+        let task_client = client.clone();
         let task = tokio::spawn(async move {
-            let outcome = owned.acquire_blocks(replication, size, count).await;
-            let pool = &owned.inner.leases;
+            let outcome = task_client.acquire_blocks(replication, size, count).await;
+            let pool = &task_client.inner.leases;
             let mut classes = pool.classes.lock();
             let class = classes.entry((replication, size)).or_default();
             class.acquiring = None;
             let outcome = match outcome {
-                Ok((live, ranges)) => {
-                    class.grants.push(live);
+                Ok((active, ranges)) => {
+                    class.grants.push(active);
                     class.ranges.extend(ranges);
                     Ok(())
                 }
-                Err(error) => Err(Refusal::new(error, class.refusal.as_ref())),
+                Err(error) => Err(AcquireFailure::new(error, class.last_failure.as_ref())),
             };
-            class.refusal = outcome.clone().err();
-            pool.has_refusal.store(classes.values().any(|class| class.refusal.is_some()), Ordering::Relaxed);
+            class.last_failure = outcome.clone().err();
+            pool.has_failure.store(classes.values().any(|class| class.last_failure.is_some()), Ordering::Relaxed);
             drop(classes);
-            pool.keep(&owned);
+            pool.ensure_renewal_task(&task_client);
             outcome
         });
         let interrupted = |error| {
-            Err(Refusal::new(Error::internal(format!("the task that acquires block ids failed: {error}")), None))
+            Err(AcquireFailure::new(Error::internal(format!("the task that acquires block ids failed: {error}")), None))
         };
         let acquiring = task.map(move |joined| joined.unwrap_or_else(interrupted)).boxed().shared();
         class.acquiring = Some(acquiring.clone());
@@ -350,58 +367,58 @@ impl LeasePool {
     }
 
     /// Discards the unused ids of a container, because it was closed or has lost a replica.
-    pub(crate) fn forget(&self, container: ContainerId) {
+    pub(crate) fn discard_container(&self, container: ContainerId) {
         for class in self.classes.lock().values_mut() {
             class.ranges.retain(|range| range.container != container);
         }
     }
 
     /// Starts the renewal task unless it is already running.
-    fn keep(&self, client: &Client) {
-        let mut keeper = self.keeper.lock();
-        if keeper.is_none() {
+    fn ensure_renewal_task(&self, client: &Client) {
+        let mut renewal_task = self.renewal_task.lock();
+        if renewal_task.is_none() {
             let token = CancellationToken::new();
             let inner = Arc::downgrade(&client.inner);
-            tokio::spawn(token.clone().run_until_cancelled_owned(keep_grants(inner)));
-            *keeper = Some(token.drop_guard());
+            tokio::spawn(token.clone().run_until_cancelled_owned(run_grant_renewal(inner)));
+            *renewal_task = Some(token.drop_guard());
         }
     }
 
     /// Returns the grants to renew (`true`), followed by the grants to release (`false`). Removes the ids of the latter
     /// from the pool.
-    fn due(&self, now: Instant) -> Vec<(Class, u64, bool)> {
+    fn take_due_grants(&self, now: Instant) -> Vec<(GrantClass, u64, bool)> {
         let mut due = Vec::new();
         for (key, ClassState { ranges, grants, .. }) in self.classes.lock().iter_mut() {
             let mut unspent: HashSet<u64> =
                 ranges.iter().filter(|range| range.next < range.end).map(|range| range.grant.id).collect();
-            for live in grants {
-                let id = live.grant.id;
-                let (is_held, has_ids) = (live.grant.held.load(Ordering::Acquire) > 0, unspent.contains(&id));
+            for active in grants {
+                let id = active.grant.id;
+                let (is_held, has_ids) = (active.grant.hold_count.load(Ordering::Acquire) > 0, unspent.contains(&id));
                 if !is_held && !has_ids {
                     // Wait one more tick, because a commit may still be in flight after its caller timed out.
-                    if std::mem::replace(&mut live.was_idle, true) {
+                    if std::mem::replace(&mut active.was_idle, true) {
                         due.push((*key, id, false));
                     }
-                } else if live.renew_at <= now {
-                    let is_wanted = live.grant.used.swap(false, Ordering::Relaxed) || is_held;
-                    live.renew_at = now + RENEW_RETRY;
-                    due.push((*key, id, is_wanted));
-                    if !is_wanted {
+                } else if active.renew_at <= now {
+                    let should_renew = active.grant.used.swap(false, Ordering::Relaxed) || is_held;
+                    active.renew_at = now + RENEW_RETRY;
+                    due.push((*key, id, should_renew));
+                    if !should_renew {
                         unspent.remove(&id);
                     }
                 }
             }
             ranges.retain(|range| unspent.contains(&range.grant.id));
         }
-        due.sort_by_key(|(.., is_wanted)| !is_wanted);
+        due.sort_by_key(|(.., should_renew)| !should_renew);
         due
     }
 
     /// Stores the next renewal time and the new tokens of a renewed grant.
-    fn renewed(&self, key: Class, grant: &om::Grant, renew_at: Instant) {
+    fn apply_renewal(&self, key: GrantClass, grant: &om::Grant, renew_at: Instant) {
         if let Some(class) = self.classes.lock().get_mut(&key) {
-            for live in class.grants.iter_mut().filter(|live| live.grant.id == grant.id) {
-                live.renew_at = renew_at;
+            for active in class.grants.iter_mut().filter(|active| active.grant.id == grant.id) {
+                active.renew_at = renew_at;
             }
             for range in class.ranges.iter_mut().filter(|range| range.grant.id == grant.id) {
                 let fresh = grant.ranges.iter().find(|fresh| fresh.container == range.container.get());
@@ -414,44 +431,44 @@ impl LeasePool {
         }
     }
 
-    fn ended(&self, key: Class, grant: u64) {
+    fn remove_grant(&self, key: GrantClass, grant: u64) {
         if let Some(class) = self.classes.lock().get_mut(&key) {
-            class.grants.retain(|live| live.grant.id != grant);
+            class.grants.retain(|active| active.grant.id != grant);
             class.ranges.retain(|range| range.grant.id != grant);
         }
     }
 
     /// Releases all grants. Blocks that were written under them must already be committed.
     pub(crate) async fn release_all(&self, client: &Client) {
-        self.keeper.lock().take();
+        self.renewal_task.lock().take();
         let classes = std::mem::take(&mut *self.classes.lock());
-        let ids = classes.values().flat_map(|class| &class.grants).map(|live| live.grant.id);
+        let ids = classes.values().flat_map(|class| &class.grants).map(|active| active.grant.id);
         let ctx = CallContext::new("shutdown", None, ACQUIRE_TIMEOUT);
         futures::future::join_all(ids.map(|grant| client.release(&ctx, grant))).await;
     }
 }
 
 /// Returns the time at which to renew or release a grant: halfway between now and `expires_ms`.
-fn half_life(expires_ms: u64, now_ms: u64) -> Instant {
-    let left = Duration::from_millis(expires_ms.saturating_sub(now_ms).min(24 * 3600 * 1000));
-    Instant::now() + (left / 2).max(TICK)
+fn renewal_time(expires_ms: u64, now_ms: u64) -> Instant {
+    let remaining = Duration::from_millis(expires_ms.saturating_sub(now_ms).min(24 * 3600 * 1000));
+    Instant::now() + (remaining / 2).max(TICK)
 }
 
 impl Client {
     async fn acquire_blocks(
         &self,
         replication: Replication,
-        size: Size,
+        size: SizeClass,
         blocks: u32,
-    ) -> Result<(Live, Vec<Range>), Error> {
+    ) -> Result<(ActiveGrant, Vec<IdRange>), Error> {
         let inner = &self.inner;
         let ctx = CallContext::new("block-ids", None, ACQUIRE_TIMEOUT);
         let request = om::AcquireGrant {
             replication: replication.to_string(),
             blocks,
             max_block_length: match size {
-                Size::Small => SMALL_BLOCK_MAX as u64,
-                Size::Large => inner.tuning.block_size.get(),
+                SizeClass::Small => SMALL_BLOCK_MAX as u64,
+                SizeClass::Large => inner.tuning.block_size.get(),
             },
             exclude: Vec::new(),
         };
@@ -462,16 +479,16 @@ impl Client {
             holder,
             min_replicas: usize::try_from(grant.min_replicas).unwrap_or(usize::MAX).max(1),
             max_length: grant.max_block_length,
-            held: AtomicUsize::new(0),
+            hold_count: AtomicUsize::new(0),
             used: AtomicBool::new(true),
         });
-        let ranges = grant.ranges.into_iter().map(|range| range_of(range, &shared, forced));
-        let ranges = ranges.collect::<Result<Vec<Range>, Error>>()?;
+        let ranges = grant.ranges.into_iter().map(|range| parse_range(range, &shared, forced));
+        let ranges = ranges.collect::<Result<Vec<IdRange>, Error>>()?;
         if ranges.is_empty() {
             return Err(Error::internal("the OM returned a grant without block ids"));
         }
-        let renew_at = half_life(grant.expires_ms, inner.env.clock.now_ms());
-        Ok((Live { grant: shared, renew_at, was_idle: false }, ranges))
+        let renew_at = renewal_time(grant.expires_ms, inner.env.clock.now_ms());
+        Ok((ActiveGrant { grant: shared, renew_at, was_idle: false }, ranges))
     }
 
     async fn release(&self, ctx: &CallContext, grant: u64) {
@@ -481,28 +498,28 @@ impl Client {
         }
     }
 
-    async fn look_after(&self, key: Class, grant: u64, wanted: bool) {
+    async fn renew_or_release(&self, key: GrantClass, grant: u64, should_renew: bool) {
         let ctx = CallContext::new("block-ids", None, ACQUIRE_TIMEOUT);
-        if !wanted {
+        if !should_renew {
             self.release(&ctx, grant).await;
-            return self.inner.leases.ended(key, grant);
+            return self.inner.leases.remove_grant(key, grant);
         }
         match self.renew_grant(&ctx, om::RenewGrant { grant }).await {
             Ok(renewed) => {
-                let renew_at = half_life(renewed.expires_ms, self.inner.env.clock.now_ms());
-                self.inner.leases.renewed(key, &renewed, renew_at);
+                let renew_at = renewal_time(renewed.expires_ms, self.inner.env.clock.now_ms());
+                self.inner.leases.apply_renewal(key, &renewed, renew_at);
             }
             Err(error) => {
                 tracing::warn!(grant, error = %error, "failed to renew a grant; writes that use it fail if it expires");
                 if error.code == ErrorCode::GrantExpired {
-                    self.inner.leases.ended(key, grant);
+                    self.inner.leases.remove_grant(key, grant);
                 }
             }
         }
     }
 }
 
-fn range_of(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<Range, Error> {
+fn parse_range(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<IdRange, Error> {
     let replicas = targets(&range.replicas)?;
     if replicas.len() < grant.min_replicas {
         return Err(Error::new(
@@ -516,7 +533,7 @@ fn range_of(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<Range
         ));
     }
     let end = range.first_local.checked_add(range.count).filter(|end| *end <= LOCAL_MAX + 1);
-    Ok(Range {
+    Ok(IdRange {
         grant: grant.clone(),
         container: container_id(range.container)?,
         next: range.first_local,
@@ -530,13 +547,13 @@ fn range_of(range: BlockRange, grant: &Arc<Grant>, forced: bool) -> Result<Range
 }
 
 /// Renews and releases grants until the client is dropped.
-async fn keep_grants(inner: Weak<Inner>) {
+async fn run_grant_renewal(inner: Weak<Inner>) {
     loop {
         tokio::time::sleep(TICK).await;
         let Some(inner) = inner.upgrade() else { return };
         let client = Client { inner };
-        let due = client.inner.leases.due(Instant::now());
-        let look_after = |(key, grant, wanted)| client.look_after(key, grant, wanted);
-        futures::stream::iter(due).for_each_concurrent(CALLS_MAX, look_after).await;
+        let due = client.inner.leases.take_due_grants(Instant::now());
+        let renew_or_release = |(key, grant, should_renew)| client.renew_or_release(key, grant, should_renew);
+        futures::stream::iter(due).for_each_concurrent(CALLS_MAX, renew_or_release).await;
     }
 }

@@ -67,6 +67,7 @@
 //! Operations fail with an [`ozone_common::Error`]. Match on its `code`, because messages can change. The client
 //! retries overload and safe mode errors until the deadline of the [`CallContext`].
 
+mod address;
 pub mod client;
 pub mod config;
 pub mod context;
@@ -75,7 +76,6 @@ pub mod flow;
 pub mod fs;
 pub mod health;
 pub mod lease;
-mod locate;
 pub mod memory;
 pub mod meta;
 mod placement;

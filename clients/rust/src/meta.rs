@@ -42,7 +42,7 @@ impl Client {
     pub async fn om_group(&self, ctx: &CallContext, command: GroupCommand) -> Result<Group, Error> {
         match self.om(ctx, om_request::Op::Group(command)).await? {
             om_response::Op::Group(group) => Ok(group),
-            _ => Err(unexpected("Group")),
+            _ => Err(unexpected_response("Group")),
         }
     }
 
@@ -92,8 +92,8 @@ impl Client {
         if matches!(request.op, Some(om_request::Op::Group(_))) {
             // Fetching the shard map moves the session to a member that has a leader, and away from a removed member.
             // Without a quorum the fetch fails, and the current member describes the group instead.
-            let patience = LEADER_SEARCH_MAX.min(ctx.deadline.saturating_duration_since(Instant::now()) / 2);
-            let _found = tokio::time::timeout(patience, self.shard_map_version(ctx)).await;
+            let search_timeout = LEADER_SEARCH_MAX.min(ctx.deadline.saturating_duration_since(Instant::now()) / 2);
+            let _found = tokio::time::timeout(search_timeout, self.shard_map_version(ctx)).await;
         } else {
             request.shard_map_version = self.shard_map_version(ctx).await?;
         }
@@ -106,9 +106,9 @@ impl Client {
 
     /// Returns the version of the shard map, and fetches it from the OM if it is not cached.
     async fn shard_map_version(&self, ctx: &CallContext) -> Result<u64, Error> {
-        let known = self.inner.shard_map.load(Ordering::Relaxed);
-        if known != 0 {
-            return Ok(known);
+        let cached = self.inner.shard_map.load(Ordering::Relaxed);
+        if cached != 0 {
+            return Ok(cached);
         }
         let op = Some(om_request::Op::GetShardMap(om::GetShardMap {}));
         let request = OmRequest { op, ..OmRequest::default() };
@@ -117,7 +117,7 @@ impl Client {
                 self.inner.shard_map.store(map.version, Ordering::Relaxed);
                 Ok(map.version)
             }
-            _ => Err(unexpected("GetShardMap")),
+            _ => Err(unexpected_response("GetShardMap")),
         }
     }
 
@@ -139,7 +139,7 @@ impl Client {
         let mut request = OmRequest { op: Some(om_request::Op::AcquireGrant(request)), ..OmRequest::default() };
         match self.om_once(ctx, &mut request).await? {
             om_response::Op::Grant(grant) => Ok(grant),
-            _ => Err(unexpected("AcquireGrant")),
+            _ => Err(unexpected_response("AcquireGrant")),
         }
     }
 }
@@ -158,7 +158,7 @@ fn verify_inline(response: &om_response::Op) -> Result<(), Error> {
     Ok(())
 }
 
-fn unexpected(op: &str) -> Error {
+fn unexpected_response(op: &str) -> Error {
     Error::internal(format!("the OM's response to {op} has an unexpected type"))
 }
 
@@ -174,7 +174,7 @@ macro_rules! operations {
                 pub async fn $method(&self, ctx: &CallContext, request: om::$request) -> Result<$response, Error> {
                     match self.om(ctx, om_request::Op::$request(request)).await? {
                         om_response::Op::$variant(response) => Ok(response),
-                        _ => Err(unexpected(stringify!($request))),
+                        _ => Err(unexpected_response(stringify!($request))),
                     }
                 }
             )*
@@ -510,7 +510,7 @@ mod tests {
     use crate::Written;
 
     #[test]
-    fn inline_bytes_are_sent_and_received_under_their_checksum() {
+    fn inline_bytes_are_checksummed_in_both_directions() {
         let (bytes, crc) = (Bytes::from("value"), crc32c(b"value"));
         let written = Written { length: 5, inline: Some(bytes), crc32c: crc, ..Written::default() };
         let (commit, _hold) = written.into_commit(om::CommitKey::default());

@@ -17,13 +17,13 @@ use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::om::v1::{self as om, BucketInfo};
-use ozone_rpc::data::{Lane, Target};
+use ozone_rpc::data::{ConnectionClass, Target};
 use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::exclude::Failure;
-use crate::lease::Size;
+use crate::lease::SizeClass;
 
 /// How long a probe waits. The connection attempt continues, so a later probe finds a slow datanode connected.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -46,7 +46,7 @@ fn may_be_due_to_exclusions(error: &Error) -> bool {
 }
 
 /// Returns how many suspect datanodes the next request excludes, after a request that excluded `count` failed.
-const fn fewer(count: usize) -> usize {
+const fn reduce_exclusions(count: usize) -> usize {
     if count > 8 { count / 2 } else { count - 1 }
 }
 
@@ -74,7 +74,7 @@ impl Client {
         bucket: &BucketInfo,
         size_hint: Option<u64>,
     ) -> Result<(), Error> {
-        if !self.inner.leases.has_refusal() {
+        if !self.inner.leases.has_failure() {
             return Ok(());
         }
         match size_hint {
@@ -97,11 +97,11 @@ impl Client {
         let leases = &self.inner.leases;
         let replication: Replication = bucket.replication.parse()?;
         if length <= SMALL_BLOCK_MAX as u64 {
-            return leases.await_ids(self, ctx, replication.small(), Size::Small).await;
+            return leases.await_ids(self, ctx, replication.small(), SizeClass::Small).await;
         }
-        match leases.await_ids(self, ctx, replication, Size::Large).await {
+        match leases.await_ids(self, ctx, replication, SizeClass::Large).await {
             Err(error) if replication.scheme().is_some() && is_outage(&error) => {
-                leases.await_ids(self, ctx, replication.small(), Size::Large).await
+                leases.await_ids(self, ctx, replication.small(), SizeClass::Large).await
             }
             outcome => outcome,
         }
@@ -115,63 +115,63 @@ impl Client {
         request: om::AcquireGrant,
     ) -> Result<(om::Grant, bool), Error> {
         let excluded = &self.inner.excluded;
-        let ask = |blocks: u32, nodes: Vec<DatanodeId>| {
+        let try_acquire = |blocks: u32, nodes: Vec<DatanodeId>| {
             let exclude = nodes.iter().map(|node| Bytes::copy_from_slice(node.as_bytes())).collect();
             self.acquire_grant_once(ctx, om::AcquireGrant { blocks, exclude, ..request.clone() })
         };
         let failures = excluded.failures();
-        let refusal = match ask(request.blocks, failures.iter().map(|failure| failure.node).collect()).await {
-            Err(error) if may_be_due_to_exclusions(&error) => error,
-            outcome => return Ok((outcome?, false)),
-        };
+        let placement_error =
+            match try_acquire(request.blocks, failures.iter().map(|failure| failure.node).collect()).await {
+                Err(error) if may_be_due_to_exclusions(&error) => error,
+                outcome => return Ok((outcome?, false)),
+            };
         let usable = join_all(failures.iter().map(|failure| self.is_worth_trying(failure, replication))).await;
-        let (mut down, mut doubtful, mut is_any_back) = (Vec::new(), Vec::new(), false);
+        let (mut down, mut suspect, mut any_restarted) = (Vec::new(), Vec::new(), false);
         for (failure, is_usable) in failures.iter().zip(usable) {
             let node = failure.node;
             if !is_usable {
                 down.push(node);
             } else if failure.is_disconnect {
                 excluded.remove(node);
-                is_any_back = true;
+                any_restarted = true;
             } else {
-                doubtful.push(node);
+                suspect.push(node);
             }
         }
-        let mut count = match doubtful.len() {
-            all if is_any_back => all,
-            0 if down.is_empty() => return Err(refusal),
+        let mut count = match suspect.len() {
+            all if any_restarted => all,
+            0 if down.is_empty() => return Err(placement_error),
             0 => {
-                return Err(
-                    refusal.context(format_args!("{} datanodes failed writes and have not recovered", down.len()))
-                );
+                return Err(placement_error
+                    .context(format_args!("{} datanodes failed writes and have not recovered", down.len())));
             }
-            all => fewer(all),
+            all => reduce_exclusions(all),
         };
         loop {
-            let is_forced = count < doubtful.len();
+            let is_forced = count < suspect.len();
             let blocks = if is_forced { request.blocks.min(FORCED_BLOCKS_MAX) } else { request.blocks };
-            match ask(blocks, [&down[..], &doubtful[..count]].concat()).await {
-                Err(error) if count > 0 && may_be_due_to_exclusions(&error) => count = fewer(count),
+            match try_acquire(blocks, [&down[..], &suspect[..count]].concat()).await {
+                Err(error) if count > 0 && may_be_due_to_exclusions(&error) => count = reduce_exclusions(count),
                 outcome => return Ok((outcome?, is_forced)),
             }
         }
     }
 
     async fn is_worth_trying(&self, failure: &Failure, replication: Replication) -> bool {
-        let rest = if failure.is_disconnect { SHARD_RETRY_DISCONNECTED } else { SHARD_RETRY_OTHER };
-        let is_too_recent = replication.scheme().is_some() && failure.at.elapsed() < rest;
+        let cooldown = if failure.is_disconnect { SHARD_RETRY_DISCONNECTED } else { SHARD_RETRY_OTHER };
+        let is_too_recent = replication.scheme().is_some() && failure.at.elapsed() < cooldown;
         match &failure.target {
             _ if is_too_recent => false,
-            Some(target) => self.connects(target).await,
+            Some(target) => self.can_connect(target).await,
             None => true,
         }
     }
 
     /// Returns whether both connection classes reach the datanode. One is not enough, because a connection can still
     /// look open after the datanode's host has gone down.
-    async fn connects(&self, target: &Target) -> bool {
+    async fn can_connect(&self, target: &Target) -> bool {
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        let connect = |lane| self.inner.data.connection(target, lane, deadline);
-        matches!(join(connect(Lane::Small), connect(Lane::Bulk)).await, (Ok(_), Ok(_)))
+        let connect = |class| self.inner.data.connection(target, class, deadline);
+        matches!(join(connect(ConnectionClass::Small), connect(ConnectionClass::Bulk)).await, (Ok(_), Ok(_)))
     }
 }

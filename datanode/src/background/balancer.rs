@@ -19,29 +19,29 @@ use crate::throttle::BandwidthLimiter;
 use crate::volume::DiskVolume;
 
 /// Interval between checks for work while the balancer is idle.
-const TICK: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause between the steps of a move, in which the segment writers do their part. It is short because deletes wait
 /// during a move.
-const NEXT: Duration = Duration::from_millis(10);
+const MOVE_STEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Capacity and free space of a healthy disk volume, in bytes.
 #[derive(Clone, Copy, Debug)]
-struct Space {
+struct VolumeSpace {
     volume: usize,
     capacity: u64,
     available: u64,
 }
 
-impl Space {
+impl VolumeSpace {
     /// Returns the used fraction of the file system, including other users' files, after adding `bytes`.
-    fn fullness(&self, bytes: i64) -> f64 {
+    fn utilization(&self, bytes: i64) -> f64 {
         1.0 - (self.available as f64 - bytes as f64) / self.capacity as f64
     }
 }
 
 /// A replica that may be moved.
 #[derive(Clone, Copy, Debug)]
-struct Movable {
+struct MovableReplica {
     container: ContainerId,
     volume: usize,
     bytes: u64,
@@ -51,48 +51,49 @@ struct Movable {
 ///
 /// A move is needed if a volume's utilization differs from the overall utilization by more than `threshold`. The move
 /// takes the largest replica from the fullest volume that does not make the emptiest volume the fuller of the two.
-fn plan(volumes: &[Space], replicas: &[Movable], threshold: f64) -> Option<(ContainerId, usize)> {
-    let by_fullness = |a: &&Space, b: &&Space| a.fullness(0).total_cmp(&b.fullness(0));
-    let (emptiest, fullest) = (volumes.iter().min_by(by_fullness)?, volumes.iter().max_by(by_fullness)?);
-    let sum = |of: fn(&Space) -> u64| volumes.iter().map(of).sum();
-    let all = Space { volume: 0, capacity: sum(|space| space.capacity), available: sum(|space| space.available) };
-    let off = (fullest.fullness(0) - all.fullness(0)).max(all.fullness(0) - emptiest.fullness(0));
-    if off <= threshold {
+fn plan_move(volumes: &[VolumeSpace], replicas: &[MovableReplica], threshold: f64) -> Option<(ContainerId, usize)> {
+    let by_utilization = |a: &&VolumeSpace, b: &&VolumeSpace| a.utilization(0).total_cmp(&b.utilization(0));
+    let (emptiest, fullest) = (volumes.iter().min_by(by_utilization)?, volumes.iter().max_by(by_utilization)?);
+    let sum = |field: fn(&VolumeSpace) -> u64| volumes.iter().map(field).sum();
+    let total =
+        VolumeSpace { volume: 0, capacity: sum(|space| space.capacity), available: sum(|space| space.available) };
+    let deviation = (fullest.utilization(0) - total.utilization(0)).max(total.utilization(0) - emptiest.utilization(0));
+    if deviation <= threshold {
         return None;
     }
-    let evens = |replica: &&Movable| {
+    let improves_balance = |replica: &&MovableReplica| {
         let bytes = replica.bytes as i64;
-        replica.volume == fullest.volume && bytes > 0 && fullest.fullness(-bytes) >= emptiest.fullness(bytes)
+        replica.volume == fullest.volume && bytes > 0 && fullest.utilization(-bytes) >= emptiest.utilization(bytes)
     };
-    let largest = replicas.iter().filter(evens).max_by_key(|replica| (replica.bytes, replica.container))?;
+    let largest = replicas.iter().filter(improves_balance).max_by_key(|replica| (replica.bytes, replica.container))?;
     Some((largest.container, emptiest.volume))
 }
 
 /// Moves replicas between the disk volumes of this datanode, one at a time.
 pub(crate) struct Balancer {
     shared: Arc<Shared>,
-    pace: BandwidthLimiter,
+    limiter: BandwidthLimiter,
     /// Replicas that failed to move. They are retried only after all other candidates.
-    passed_over: BTreeSet<ContainerId>,
+    skipped: BTreeSet<ContainerId>,
 }
 
 impl Balancer {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let pace = BandwidthLimiter::new(shared.options.balancer_bandwidth);
-        Self { shared, pace, passed_over: BTreeSet::new() }
+        let limiter = BandwidthLimiter::new(shared.options.balancer_bandwidth);
+        Self { shared, limiter, skipped: BTreeSet::new() }
     }
 
     /// Runs until the store stops.
     pub(crate) fn run(mut self) {
         loop {
-            let pause = if relocate::go_on(&self.shared) {
-                NEXT
+            let pause = if relocate::advance(&self.shared) {
+                MOVE_STEP_INTERVAL
             } else if self.step() {
                 Duration::ZERO
             } else {
-                TICK
+                IDLE_INTERVAL
             };
-            if self.shared.pause(pause) {
+            if self.shared.sleep_or_stop(pause) {
                 return;
             }
         }
@@ -100,45 +101,45 @@ impl Balancer {
 
     /// Copies the next replica that should move. Returns `false` if there is nothing to do for now.
     pub(crate) fn step(&mut self) -> bool {
-        let Self { shared, pace, passed_over } = self;
+        let Self { shared, limiter, skipped } = self;
         if shared.relocation.lock().is_some() {
             return false;
         }
-        let spaces = |media| -> Vec<Space> {
-            let of_it = shared.volumes().filter(|volume| volume.media == media);
+        let spaces = |media| -> Vec<VolumeSpace> {
+            let same_media = shared.volumes().filter(|volume| volume.media == media);
             let space = |volume: &Arc<DiskVolume>| {
                 let report = volume.report();
-                let is_used = report.failed.is_none() && report.capacity_bytes > 0;
-                is_used.then_some(Space {
+                let is_healthy = report.failed.is_none() && report.capacity_bytes > 0;
+                is_healthy.then_some(VolumeSpace {
                     volume: volume.number,
                     capacity: report.capacity_bytes,
                     available: report.available_bytes,
                 })
             };
-            of_it.filter_map(space).collect()
+            same_media.filter_map(space).collect()
         };
-        let replicas: Vec<Movable> = shared
-            .all()
+        let replicas: Vec<MovableReplica> = shared
+            .all_replicas()
             .iter()
-            .filter(|replica| relocate::is_movable(replica) && !passed_over.contains(&replica.id))
-            .map(|replica| Movable {
+            .filter(|replica| relocate::is_movable(replica) && !skipped.contains(&replica.id))
+            .map(|replica| MovableReplica {
                 container: replica.id,
                 volume: replica.volume,
                 bytes: replica.totals.lock().counts.used,
             })
             .collect();
         let threshold = shared.options.balancer_threshold;
-        let planned = Media::ALL.into_iter().find_map(|media| plan(&spaces(media), &replicas, threshold));
+        let planned = Media::ALL.into_iter().find_map(|media| plan_move(&spaces(media), &replicas, threshold));
         let Some((container, target)) = planned else {
-            passed_over.clear();
+            skipped.clear();
             return false;
         };
         let target = shared.volumes().find(|volume| volume.number == target);
-        let mut pace = |bytes| pace.pause_after(bytes).is_some_and(|pause| shared.pause(pause));
+        let mut throttle = |bytes| limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause));
         let found = shared.get(container).zip(target);
-        let is_copied = found.is_some_and(|(replica, target)| relocate::begin(shared, &replica, target, &mut pace));
+        let is_copied = found.is_some_and(|(replica, target)| relocate::start(shared, &replica, target, &mut throttle));
         if !is_copied {
-            passed_over.insert(container);
+            skipped.insert(container);
         }
         is_copied
     }
@@ -150,17 +151,17 @@ mod tests {
 
     use super::*;
 
-    fn movable(container: u64, volume: usize, bytes: u64) -> Movable {
-        Movable { container: ContainerId::new(container).unwrap(), volume, bytes }
+    fn movable(container: u64, volume: usize, bytes: u64) -> MovableReplica {
+        MovableReplica { container: ContainerId::new(container).unwrap(), volume, bytes }
     }
 
     #[test]
-    fn the_largest_replica_that_evens_the_disks_goes_to_the_emptiest() {
-        let space = |volume, available| Space { volume, capacity: 1000, available };
+    fn moves_largest_fitting_replica_to_emptiest_volume() {
+        let space = |volume, available| VolumeSpace { volume, capacity: 1000, available };
         let volumes = [space(0, 100), space(1, 900), space(3, 800)];
         let replicas = [movable(1, 0, 50), movable(2, 0, 400), movable(3, 0, 500), movable(4, 1, 90), movable(5, 0, 0)];
-        let check = |volumes: &[Space], replicas: &[Movable], expected: Option<(u64, usize)>| {
-            let planned = plan(volumes, replicas, 0.1).map(|(container, target)| (container.get(), target));
+        let check = |volumes: &[VolumeSpace], replicas: &[MovableReplica], expected: Option<(u64, usize)>| {
+            let planned = plan_move(volumes, replicas, 0.1).map(|(container, target)| (container.get(), target));
             assert_eq!(planned, expected, "{volumes:?} {replicas:?}");
         };
         check(&volumes, &replicas, Some((2, 1)));
@@ -175,23 +176,23 @@ mod tests {
     proptest! {
         /// Balancing terminates, and leaves no disk further from the average than the threshold plus one replica.
         #[test]
-        fn disks_become_even(sizes in proptest::collection::vec((0..4_usize, 1..50_u64), 1..60), capacities in proptest::collection::vec(1..4_u64, 4)) {
-            let mut replicas: Vec<Movable> =
+        fn balancing_converges(sizes in proptest::collection::vec((0..4_usize, 1..50_u64), 1..60), capacities in proptest::collection::vec(1..4_u64, 4)) {
+            let mut replicas: Vec<MovableReplica> =
                 sizes.iter().zip(1..).map(|((volume, bytes), id)| movable(id, *volume, *bytes)).collect();
-            let spaces = |replicas: &[Movable]| {
+            let spaces = |replicas: &[MovableReplica]| {
                 let used = |volume| replicas.iter().filter(|replica| replica.volume == volume).map(|replica| replica.bytes).sum::<u64>();
-                let space = |(volume, size): (usize, &u64)| Space { volume, capacity: size * 3000, available: size * 3000 - used(volume) };
+                let space = |(volume, size): (usize, &u64)| VolumeSpace { volume, capacity: size * 3000, available: size * 3000 - used(volume) };
                 capacities.iter().enumerate().map(space).collect::<Vec<_>>()
             };
             for _ in 0..10 * sizes.len() {
-                let Some((container, target)) = plan(&spaces(&replicas), &replicas, 0.01) else { break };
+                let Some((container, target)) = plan_move(&spaces(&replicas), &replicas, 0.01) else { break };
                 replicas.iter_mut().find(|replica| replica.container == container).unwrap().volume = target;
             }
             let spaces = spaces(&replicas);
-            prop_assert_eq!(plan(&spaces, &replicas, 0.01), None, "balancing must terminate");
-            let fullness: Vec<f64> = spaces.iter().map(|space| space.fullness(0)).collect();
-            let off = fullness.iter().copied().fold(0.0, f64::max) - fullness.iter().copied().fold(1.0, f64::min);
-            prop_assert!(off <= 0.02 + 2.0 * 50.0 / 3000.0, "{fullness:?}");
+            prop_assert_eq!(plan_move(&spaces, &replicas, 0.01), None, "balancing must terminate");
+            let utilization: Vec<f64> = spaces.iter().map(|space| space.utilization(0)).collect();
+            let spread = utilization.iter().copied().fold(0.0, f64::max) - utilization.iter().copied().fold(1.0, f64::min);
+            prop_assert!(spread <= 0.02 + 2.0 * 50.0 / 3000.0, "{utilization:?}");
         }
     }
 }

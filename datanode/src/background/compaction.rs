@@ -12,27 +12,27 @@ use ozone_common::Error;
 use ozone_common::env::DiskFile;
 use ozone_common::id::ContainerId;
 
-use crate::disk_error::{is_unreadable, will_pass};
-use crate::format::manifest::Damage;
-use crate::format::record::{HEADER_BYTES, Header, Kind, SEGMENT_HEAD_BYTES, SegmentHead};
-use crate::format::row::{Body, Place};
+use crate::disk_error::{is_transient, is_unreadable};
+use crate::format::manifest::Corruption;
+use crate::format::record::{HEADER_BYTES, Header, Kind, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::format::row::{BlockLayout, RecordLocation};
 use crate::replica::registry::Shared;
-use crate::replica_state::{Leaving, Phase, Replica, Segment};
-use crate::segment::scan::{Expected, scan};
+use crate::replica_state::{Phase, Removal, Replica, Segment};
+use crate::segment::scan::{ExpectedSegment, scan};
 use crate::segment::write_end;
 use crate::volume::DiskVolume;
 use crate::volume::pressure::{Action, Pressure};
-use crate::volume::write_queue::{Done, Job, Refused};
+use crate::volume::write_queue::{Callback, Job, Rejected};
 
 /// Maximum number of holes punched in one batch.
-const HOLES_STEP: usize = 256;
+const HOLE_BATCH_MAX: usize = 256;
 /// Size of the write buffer for a rewritten segment.
-const WRITE_BYTES: usize = 1 << 20;
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
 /// Maximum number of records relocated in one index update. Writers wait during each update.
-const MOVE_STEP: usize = 512;
+const RELOCATE_BATCH_MAX: usize = 512;
 
 /// A segment that is waiting to be removed.
-pub(crate) struct Doomed {
+pub(crate) struct ObsoleteSegment {
     pub replica: Arc<Replica>,
     pub segment: u32,
     /// The time since which the index no longer refers to the segment, in UTC milliseconds.
@@ -41,21 +41,21 @@ pub(crate) struct Doomed {
 
 /// The segments from which space can be reclaimed.
 #[derive(Default)]
-pub(crate) struct Sparse {
+pub(crate) struct Reclaimable {
     /// Segments without live records.
-    pub dead: Vec<Doomed>,
+    pub dead: Vec<ObsoleteSegment>,
     /// Segments that are worth rewriting.
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<RewriteCandidate>,
 }
 
 /// A segment that is worth rewriting.
-pub(crate) struct Candidate {
+pub(crate) struct RewriteCandidate {
     pub replica: Arc<Replica>,
     pub number: u32,
     pub segment: Segment,
 }
 
-impl Candidate {
+impl RewriteCandidate {
     /// The live part in millionths: the lower, the more space a rewrite frees per copied byte.
     pub(crate) fn live_ppm(&self) -> u64 {
         self.segment.row.live * 1_000_000 / self.segment.row.applied.max(1)
@@ -67,8 +67,8 @@ impl Candidate {
 ///
 /// # Errors
 /// `VolumeFailed`, `DiskFull`.
-pub(crate) fn punch(shared: &Shared, volume: &DiskVolume, held: Option<ContainerId>) -> Result<bool, Error> {
-    let holes = volume.index.holes(held, HOLES_STEP)?;
+pub(crate) fn punch_holes(shared: &Shared, volume: &DiskVolume, moving: Option<ContainerId>) -> Result<bool, Error> {
+    let holes = volume.index.holes(moving, HOLE_BATCH_MAX)?;
     if holes.is_empty() {
         return Ok(false);
     }
@@ -87,22 +87,22 @@ pub(crate) fn punch(shared: &Shared, volume: &DiskVolume, held: Option<Container
         }
     }
     let mut edit = volume.index.edit();
-    edit.punched(&holes);
+    edit.remove_holes(&holes);
     edit.commit()?;
     // Count the space only after the commit, because after an error all these holes are punched again.
-    volume.gave_back(punched);
-    Ok(holes.len() == HOLES_STEP)
+    volume.subtract_used(punched);
+    Ok(holes.len() == HOLE_BATCH_MAX)
 }
 
 /// Adds a replica's dead and sparse segments to `found`. If an active segment would be dead or sparse once ended, asks
 /// its segment writer to end it. `obsolete` lists the segments that are already waiting for removal.
-pub(crate) fn survey(
+pub(crate) fn find_reclaimable(
     shared: &Arc<Shared>,
     volume: &DiskVolume,
     replica: &Arc<Replica>,
     pressure: Pressure,
-    doomed: &[Doomed],
-    found: &mut Sparse,
+    obsolete: &[ObsoleteSegment],
+    found: &mut Reclaimable,
 ) {
     let (segments, overhead) = {
         let totals = replica.totals.lock();
@@ -110,14 +110,18 @@ pub(crate) fn survey(
     };
     for (number, segment) in segments {
         // An obsolete segment is marked active although no segment writer appends to it.
-        let is_doomed = || doomed.iter().any(|old| old.segment == number && Arc::ptr_eq(&old.replica, replica));
+        let is_obsolete = || obsolete.iter().any(|old| old.segment == number && Arc::ptr_eq(&old.replica, replica));
         match pressure.action(&segment, overhead.get(&number).copied().unwrap_or(0)) {
-            Action::End if !is_doomed() => end_active(shared, volume, replica, segment.paged),
+            Action::End if !is_obsolete() => end_active(shared, volume, replica, segment.paged),
             Action::End | Action::Keep => {}
             Action::Remove => {
-                found.dead.push(Doomed { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() });
+                found.dead.push(ObsoleteSegment {
+                    replica: replica.clone(),
+                    segment: number,
+                    since_ms: shared.clock.now_ms(),
+                });
             }
-            Action::Rewrite => found.candidates.push(Candidate { replica: replica.clone(), number, segment }),
+            Action::Rewrite => found.candidates.push(RewriteCandidate { replica: replica.clone(), number, segment }),
         }
     }
 }
@@ -125,22 +129,22 @@ pub(crate) fn survey(
 /// Asks a segment writer to end its active segment of a replica. The writer then schedules the replica for another
 /// compaction check.
 fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>, paged: bool) {
-    let is_settled = {
+    let is_stable = {
         let state = replica.state.lock();
-        !state.importing && !state.moving && state.leaving == Leaving::No
+        !state.importing && !state.moving && state.removal == Removal::NotRequested
     };
-    if !is_settled {
+    if !is_stable {
         return;
     }
     let (shared, container) = (shared.clone(), replica.id);
-    let done: Done = Box::new(move |ended| match ended {
-        Err(error) if will_pass(&error) => shared.note_sparse(container),
+    let done: Callback = Box::new(move |ended| match ended {
+        Err(error) if is_transient(&error) => shared.schedule_reclaim(container),
         Err(error) => tracing::debug!(%container, %error, "failed to end a sparse segment"),
         Ok(()) => {}
     });
-    let queue = if paged { &volume.bulk } else { &volume.small };
-    if let Err(Refused(job, error)) = queue.push(Job::End { replica: replica.clone(), done }) {
-        job.refuse(error);
+    let queue = if paged { &volume.bulk_queue } else { &volume.small_queue };
+    if let Err(Rejected(job, error)) = queue.push(Job::End { replica: replica.clone(), done }) {
+        job.reject(error);
     }
 }
 
@@ -149,8 +153,8 @@ fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>,
 /// # Errors
 /// `VolumeFailed`. `DiskFull` if the index or a manifest could not be written; after a failed manifest write, the
 /// segments of other replicas are still removed.
-pub(crate) fn remove(shared: &Shared, volume: &DiskVolume, doomed: &[Doomed]) -> Result<(), Error> {
-    if doomed.is_empty() {
+pub(crate) fn remove_segments(shared: &Shared, volume: &DiskVolume, obsolete: &[ObsoleteSegment]) -> Result<(), Error> {
+    if obsolete.is_empty() {
         return Ok(());
     }
     // ORDER: flush the index before removing any segment. The index has no write-ahead log, so after a crash a state
@@ -158,9 +162,9 @@ pub(crate) fn remove(shared: &Shared, volume: &DiskVolume, doomed: &[Doomed]) ->
     // those counts (a known tombstone changes nothing), so recovery would report the segment as missing.
     volume.flush_index(shared.clock.boot())?;
     let mut outcome = Ok(());
-    for doomed in doomed {
-        match remove_one(shared, volume, &doomed.replica, doomed.segment) {
-            Err(error) if will_pass(&error) => outcome = Err(error),
+    for segment in obsolete {
+        match remove_segment(shared, volume, &segment.replica, segment.segment) {
+            Err(error) if is_transient(&error) => outcome = Err(error),
             removed => removed?,
         }
     }
@@ -168,7 +172,7 @@ pub(crate) fn remove(shared: &Shared, volume: &DiskVolume, doomed: &[Doomed]) ->
 }
 
 /// Removes one segment. The caller must have flushed the index.
-fn remove_one(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, number: u32) -> Result<(), Error> {
+fn remove_segment(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, number: u32) -> Result<(), Error> {
     let segment = {
         let mut totals = replica.totals.lock();
         let Some(segment) = totals.segments.get_mut(&number).filter(|segment| segment.row.live == 0) else {
@@ -188,17 +192,17 @@ fn remove_one(shared: &Shared, volume: &DiskVolume, replica: &Arc<Replica>, numb
     edit.remove_segment(replica, number);
     edit.commit()?;
     replica.totals.lock().overhead.remove(&number);
-    volume.files.forget(replica.id, number);
+    volume.files.evict(replica.id, number);
     let path = replica.segment_path(number, segment.paged);
     let removed = volume.disk.remove_file(&path).and_then(|()| volume.disk.sync_dir(&replica.dir));
     removed.map_err(|error| volume.error(format_args!("failed to remove a segment: {error}")))?;
-    volume.gave_back(segment.row.applied);
+    volume.subtract_used(segment.row.applied);
     metrics::counter!("ozone_datanode_segments_removed_total").increment(1);
     Ok(())
 }
 
 /// Buffers the records that are written to a new segment.
-struct Output<'a> {
+struct SegmentBuilder<'a> {
     file: &'a dyn DiskFile,
     number: u32,
     bytes: Vec<u8>,
@@ -207,14 +211,14 @@ struct Output<'a> {
     end: u64,
 }
 
-impl Output<'_> {
+impl SegmentBuilder<'_> {
     fn add(&mut self, header: &Header, payload: &[u8]) -> std::io::Result<Header> {
         let moved = Header { paged: false, durable_to: 0, position: self.end, segment: self.number, ..header.clone() };
         self.bytes.resize((self.end - self.start) as usize, 0);
         moved.encode(&mut self.bytes);
         self.bytes.extend_from_slice(payload);
         self.end = moved.end();
-        if self.bytes.len() >= WRITE_BYTES {
+        if self.bytes.len() >= WRITE_BUFFER_BYTES {
             self.flush()?;
         }
         Ok(moved)
@@ -236,35 +240,35 @@ impl Output<'_> {
 pub(crate) fn rewrite(
     shared: &Shared,
     volume: &DiskVolume,
-    candidate: &Candidate,
-    doomed: &mut Vec<Doomed>,
+    candidate: &RewriteCandidate,
+    obsolete: &mut Vec<ObsoleteSegment>,
 ) -> Result<(), Error> {
     let (replica, number) = (&candidate.replica, candidate.number);
     let (now, live) = (shared.clock.boot(), candidate.segment.row.live);
-    if volume.make_room(now, live).is_err() {
+    if volume.ensure_space(now, live).is_err() {
         // Unflushed index rows count as used space, and nothing else flushes them while writes are refused.
         volume.flush_index(now)?;
-        volume.make_room(now, live)?;
+        volume.ensure_space(now, live)?;
     }
     let failed = |error: std::io::Error| volume.write_error("rewrite a segment", &error);
     let file = volume.files.get(replica, number, false).map_err(failed)?;
-    let expected = Expected { container: replica.id, segment: number, paged: false };
+    let expected = ExpectedSegment { container: replica.id, segment: number, paged: false };
     let found = match scan::<std::io::Error>(&*file, expected, 0, |_| Ok(false)) {
         Err(error) if is_unreadable(&error) => {
-            let damage = Damage::of_bytes(format!("segment {number} cannot be read: {error}"));
-            shared.quarantine(volume, replica, damage);
+            let corruption = Corruption::in_data(format!("segment {number} cannot be read: {error}"));
+            shared.quarantine(volume, replica, corruption);
             return Ok(());
         }
         found => found.map_err(failed)?,
     };
-    if let Some(what) = found.damage.first() {
-        shared.quarantine(volume, replica, Damage::of_bytes(what.clone()));
+    if let Some(problem) = found.corruptions.first() {
+        shared.quarantine(volume, replica, Corruption::in_data(problem.clone()));
         return Ok(());
     }
     // The new segment is marked active, which hides it from compaction and from the manifest.
-    let target = replica.totals.lock().allocate(false, true);
+    let target = replica.totals.lock().add_segment(false, true);
     let path = replica.segment_path(target, false);
-    let outcome = copy(shared, volume, replica, &*file, found.records, target);
+    let outcome = copy_live_records(shared, volume, replica, &*file, found.records, target);
     let moved = match outcome {
         Ok(Some((moved, end))) => (moved, end),
         Ok(None) | Err(_) => {
@@ -277,16 +281,16 @@ pub(crate) fn rewrite(
         }
     };
     // The index counts only the header of a record without payload as live.
-    let live = |(header, _): &Moved| match header.kind {
+    let live = |(header, _): &MovedRecord| match header.kind {
         Kind::Put => header.end() - header.position,
         _ => HEADER_BYTES as u64,
     };
     let overhead = moved.1.saturating_sub(moved.0.iter().map(live).sum());
     replica.totals.lock().overhead.insert(target, overhead);
-    switch(volume, replica, number, target, moved.0, moved.1)?;
+    switch_to_copies(volume, replica, number, target, moved.0, moved.1)?;
     // ORDER: record this before writing the manifest, which can fail on a full disk. The removal writes the manifest
     // again.
-    doomed.push(Doomed { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() });
+    obsolete.push(ObsoleteSegment { replica: replica.clone(), segment: number, since_ms: shared.clock.now_ms() });
     if replica.state.lock().phase == Phase::Closed {
         shared.save_closed(volume, replica)?;
     }
@@ -296,60 +300,65 @@ pub(crate) fn rewrite(
 }
 
 /// The header of a copied record, and the record's position in the old segment.
-type Moved = (Header, u64);
+type MovedRecord = (Header, u64);
 
-fn copy(
+fn copy_live_records(
     shared: &Shared,
     volume: &DiskVolume,
     replica: &Arc<Replica>,
     from: &dyn DiskFile,
     records: Vec<Header>,
     target: u32,
-) -> Result<Option<(Vec<Moved>, u64)>, Error> {
+) -> Result<Option<(Vec<MovedRecord>, u64)>, Error> {
     let failed = |error: std::io::Error| volume.write_error("rewrite a segment", &error);
     let file = volume.disk.open(&replica.segment_path(target, false), true).map_err(failed)?;
     volume.disk.sync_dir(&replica.dir).map_err(failed)?;
-    let head = SegmentHead { container: replica.id, segment: target, paged: false };
-    let mut output =
-        Output { file: &*file, number: target, bytes: head.encode().to_vec(), start: 0, end: SEGMENT_HEAD_BYTES };
+    let head = SegmentHeader { container: replica.id, segment: target, paged: false };
+    let mut builder = SegmentBuilder {
+        file: &*file,
+        number: target,
+        bytes: head.encode().to_vec(),
+        start: 0,
+        end: SEGMENT_HEADER_BYTES,
+    };
     let mut moved = Vec::new();
     for header in records {
-        if !matters(volume, &header)? {
+        if !is_live(volume, &header)? {
             continue;
         }
         let mut payload = vec![0; header.payload_bytes() as usize];
         match from.read_exact_at(&mut payload, header.payload_start()) {
             Err(error) if is_unreadable(&error) => {
-                let damage = Damage::of_bytes(format!("block {} cannot be read: {error}", header.block));
-                shared.quarantine(volume, replica, damage);
+                let corruption = Corruption::in_data(format!("block {} cannot be read: {error}", header.block));
+                shared.quarantine(volume, replica, corruption);
                 return Ok(None);
             }
             read => read.map_err(failed)?,
         }
         if header.kind.has_payload() && !header.payload_matches(&payload) {
-            shared.changes.corrupt(crate::store::CorruptBlock {
+            shared.changes.record_corrupt_block(crate::store::CorruptBlock {
                 block: header.block,
-                what: "checksum mismatch, found during compaction".into(),
+                description: "checksum mismatch, found during compaction".into(),
             });
-            shared.quarantine(volume, replica, Damage::of_bytes(format!("block {} is corrupt", header.block)));
+            shared.quarantine(volume, replica, Corruption::in_data(format!("block {} is corrupt", header.block)));
             return Ok(None);
         }
-        let copied = output.add(&header, &payload).map_err(failed)?;
+        let copied = builder.add(&header, &payload).map_err(failed)?;
         moved.push((copied, header.position));
     }
-    output.flush().map_err(failed)?;
-    let end = output.end;
+    builder.flush().map_err(failed)?;
+    let end = builder.end;
     file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a rewritten segment: {error}")))?;
     let end = write_end(&*file, replica.id, target, end).map_err(failed)?;
-    volume.took(end);
+    volume.add_used(end);
     Ok(Some((moved, end)))
 }
 
 /// Returns whether a record must be kept in the rewritten segment.
-fn matters(volume: &DiskVolume, header: &Header) -> Result<bool, Error> {
-    let here = Place { segment: header.segment, position: header.position };
+fn is_live(volume: &DiskVolume, header: &Header) -> Result<bool, Error> {
+    let location = RecordLocation { segment: header.segment, position: header.position };
     Ok(match header.kind {
-        Kind::Put => volume.index.block(header.block)?.is_some_and(|row| row.body == Body::Whole(here)),
+        Kind::Put => volume.index.block(header.block)?.is_some_and(|row| row.layout == BlockLayout::Whole(location)),
         Kind::Finish | Kind::Seal | Kind::Promise => {
             volume.index.block(header.block)?.is_some_and(|row| row.ended_in == Some(header.segment))
         }
@@ -360,19 +369,19 @@ fn matters(volume: &DiskVolume, header: &Header) -> Result<bool, Error> {
 }
 
 /// Points the index at the copied records, unless a row no longer refers to the original record.
-fn switch(
+fn switch_to_copies(
     volume: &DiskVolume,
     replica: &Arc<Replica>,
     from: u32,
     target: u32,
-    moved: Vec<Moved>,
+    moved: Vec<MovedRecord>,
     end: u64,
 ) -> Result<(), Error> {
-    for step in moved.chunks(MOVE_STEP) {
+    for batch in moved.chunks(RELOCATE_BATCH_MAX) {
         let mut edit = volume.index.edit();
-        for (header, position) in step {
+        for (header, position) in batch {
             if header.kind == Kind::Put {
-                edit.relocate(replica, header, Place { segment: from, position: *position })?;
+                edit.relocate(replica, header, RecordLocation { segment: from, position: *position })?;
             } else {
                 edit.relocate_record(replica, header, from)?;
             }
@@ -380,8 +389,8 @@ fn switch(
         edit.commit()?;
     }
     let mut edit = volume.index.edit();
-    edit.cover(replica, target, end, end);
-    edit.forget_live(replica, from);
+    edit.set_coverage(replica, target, end, end);
+    edit.clear_live_bytes(replica, from);
     edit.commit()?;
     let segments = &mut replica.totals.lock().segments;
     if let Some(segment) = segments.get_mut(&target) {

@@ -17,41 +17,42 @@ use crate::volume::DiskVolume;
 const TICK: Duration = Duration::from_secs(1);
 /// A gap of this length between checks means that the process or the machine was suspended. That time does not count as
 /// a hang.
-const STANDSTILL: Duration = Duration::from_secs(10);
+const SUSPEND_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Runs until the store stops.
 pub(crate) fn run(shared: &Shared) {
-    let mut looked = shared.clock.boot();
-    while !shared.pause(TICK) {
-        looked = look(shared, looked);
+    let mut last_check = shared.clock.boot();
+    while !shared.sleep_or_stop(TICK) {
+        last_check = check_volumes(shared, last_check);
     }
 }
 
 /// Checks all volumes for hung accesses. `last_check` is when the previous check ended. Returns when this one ended.
-pub(crate) fn look(shared: &Shared, last: Duration) -> Duration {
+pub(crate) fn check_volumes(shared: &Shared, last_check: Duration) -> Duration {
     let now = shared.clock.boot();
-    let excuse = |volume: &DiskVolume| volume.excused_until_ms.store(now.as_millis() as u64, Ordering::Relaxed);
-    if now.saturating_sub(last) > STANDSTILL {
-        shared.volumes().for_each(|volume| excuse(volume));
+    let reset_timeout =
+        |volume: &DiskVolume| volume.ignore_delays_until_ms.store(now.as_millis() as u64, Ordering::Relaxed);
+    if now.saturating_sub(last_check) > SUSPEND_THRESHOLD {
+        shared.volumes().for_each(|volume| reset_timeout(volume));
     }
     // An index that waits for free space is not hung, and neither are the accesses queued behind it. Refreshing the
     // space releases reserved space to them.
-    for volume in shared.volumes().filter(|volume| volume.index.waits_for_space()) {
-        excuse(volume);
+    for volume in shared.volumes().filter(|volume| volume.index.is_waiting_for_space()) {
+        reset_timeout(volume);
         if let Err(error) = volume.refresh_space(now) {
             tracing::debug!(volume = %volume.path.display(), %error, "failed to query the free space of a full disk");
         }
     }
-    let hangs = |volume: &&Arc<DiskVolume>| {
-        let excused_until = Duration::from_millis(volume.excused_until_ms.load(Ordering::Relaxed));
-        volume.accesses.longest().min(now.saturating_sub(excused_until)) >= shared.options.disk_timeout
+    let is_hung = |volume: &&Arc<DiskVolume>| {
+        let excused_until = Duration::from_millis(volume.ignore_delays_until_ms.load(Ordering::Relaxed));
+        volume.io_tracker.longest_in_progress().min(now.saturating_sub(excused_until)) >= shared.options.disk_timeout
     };
-    for volume in shared.volumes().filter(|volume| volume.failure().is_none()).filter(hangs) {
-        let seconds = volume.accesses.longest().as_secs();
+    for volume in shared.volumes().filter(|volume| volume.failure().is_none()).filter(is_hung) {
+        let seconds = volume.io_tracker.longest_in_progress().as_secs();
         let error = volume.error(format_args!("timeout: a disk access has been hanging for {seconds} s"));
-        shared.fail(volume, &error);
-        volume.reads.close();
-        [&volume.small, &volume.bulk].into_iter().for_each(|queue| queue.refuse_all(&error));
+        shared.handle_disk_error(volume, &error);
+        volume.read_permits.close();
+        [&volume.small_queue, &volume.bulk_queue].into_iter().for_each(|queue| queue.reject_all(&error));
     }
     shared.clock.boot()
 }

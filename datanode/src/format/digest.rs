@@ -47,9 +47,9 @@ impl Digest {
     pub(crate) fn add(&mut self, other: &Self) {
         let mut carry = false;
         for (to, from) in self.0.iter_mut().zip(other.0) {
-            let (sum, over) = to.overflowing_add(from);
-            let (sum, more) = sum.overflowing_add(u64::from(carry));
-            (*to, carry) = (sum, over || more);
+            let (sum, overflowed) = to.overflowing_add(from);
+            let (sum, carry_overflowed) = sum.overflowing_add(u64::from(carry));
+            (*to, carry) = (sum, overflowed || carry_overflowed);
         }
     }
     /// Returns the little-endian encoding, which is used in reports and in the index.
@@ -100,26 +100,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_and_history_do_not_matter(
+        fn digest_is_independent_of_order_and_history(
             mut locals in proptest::collection::vec(0..1000u32, 0..20),
-            gone in 0..1000u32,
+            deleted in 0..1000u32,
         ) {
             let mut one = Digest::default();
-            one.add_block(item(gone));
+            one.add_block(item(deleted));
             locals.iter().for_each(|local| one.add_block(item(*local)));
-            one.remove_block(item(gone));
+            one.remove_block(item(deleted));
             locals.reverse();
             let mut other = Digest::default();
             locals.iter().for_each(|local| other.add_block(item(*local)));
             prop_assert_eq!(one, other);
             prop_assert_eq!(Digest::from_bytes(&one.to_bytes()), one);
-            other.add_tombstone(item(gone).block);
+            other.add_tombstone(item(deleted).block);
             prop_assert_ne!(one, other);
         }
     }
 
     #[test]
-    fn every_field_counts() {
+    fn every_block_field_changes_the_digest() {
         let base = item(5);
         let others = [
             BlockItem { epoch: 2, ..base },

@@ -16,21 +16,21 @@ const MAGIC: &[u8; 8] = b"O3REPL\0\x01";
 
 /// The corruption for which a replica is quarantined.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Damage {
-    pub why: String,
+pub(crate) struct Corruption {
+    pub reason: String,
     /// Whether the index still lists every block, although some are unreadable.
-    pub lists_all: bool,
+    pub index_complete: bool,
 }
 
-impl Damage {
+impl Corruption {
     /// Describes corrupt or unreadable data in blocks that the index still lists.
-    pub(crate) fn of_bytes(why: String) -> Self {
-        Self { why, lists_all: true }
+    pub(crate) fn in_data(reason: String) -> Self {
+        Self { reason, index_complete: true }
     }
 
     /// Describes corruption after which blocks may be missing from the index.
-    pub(crate) fn of_index(why: String) -> Self {
-        Self { why, lists_all: false }
+    pub(crate) fn in_index(reason: String) -> Self {
+        Self { reason, index_complete: false }
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Manifest {
     pub importing: bool,
     /// For a quarantined replica, whether the index still lists every block, although some are unreadable.
     #[prost(bool, tag = "7")]
-    pub lists_all: bool,
+    pub index_complete: bool,
 }
 
 /// The segments that a replica had when it closed.
@@ -80,10 +80,10 @@ pub(crate) struct ClosedSegment {
 impl Manifest {
     /// Writes the manifest to `dir`, atomically and durably.
     pub(crate) fn save(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        disk.write_atomic(&dir.join(FILE), &self.bytes())
+        disk.write_atomic(&dir.join(FILE), &self.to_bytes())
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         let body = self.encode_to_vec();
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&crc32c(&body).to_le_bytes());
@@ -101,8 +101,8 @@ impl Manifest {
             return Ok(None);
         }
         let bytes = disk.read(&path)?;
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("`{}` is corrupt", path.display()));
-        Self::parse(&bytes).map(Some).ok_or_else(damaged)
+        let corrupt = || io::Error::new(io::ErrorKind::InvalidData, format!("`{}` is corrupt", path.display()));
+        Self::parse(&bytes).map(Some).ok_or_else(corrupt)
     }
 
     fn parse(bytes: &[u8]) -> Option<Self> {
@@ -120,8 +120,9 @@ impl Manifest {
     }
 
     /// Returns the corruption for which the replica is quarantined, if any.
-    pub(crate) fn damage(&self) -> Option<Damage> {
-        (!self.unhealthy.is_empty()).then(|| Damage { why: self.unhealthy.clone(), lists_all: self.lists_all })
+    pub(crate) fn corruption(&self) -> Option<Corruption> {
+        (!self.unhealthy.is_empty())
+            .then(|| Corruption { reason: self.unhealthy.clone(), index_complete: self.index_complete })
     }
 
     /// Returns the member datanodes, skipping invalid IDs.
@@ -144,13 +145,13 @@ mod tests {
             closed: Some(Closed { segments: vec![ClosedSegment { number: 1, length: 4096 }] }),
             unhealthy: "a bad byte".into(),
             importing: true,
-            lists_all: true,
+            index_complete: true,
         }
     }
 
     #[test]
-    fn round_trip_and_every_flipped_bit_is_found() {
-        let bytes = manifest().bytes();
+    fn round_trips_and_detects_every_flipped_bit() {
+        let bytes = manifest().to_bytes();
         assert_eq!(Manifest::parse(&bytes), Some(manifest()));
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();

@@ -104,7 +104,7 @@ pub(crate) struct Header {
 
 impl Header {
     /// Creates a record that applies to the segment and not to a block: `End` or `Fill`.
-    pub(crate) fn of_segment(
+    pub(crate) fn for_segment(
         kind: Kind,
         container: ContainerId,
         segment: u32,
@@ -171,7 +171,7 @@ impl Header {
 
     /// Returns the combined length of the header and its words, given the first [`HEADER_BYTES`] of a record. Returns
     /// `None` if `bytes` is not the start of a record.
-    pub(crate) fn needed(bytes: &[u8]) -> Option<usize> {
+    pub(crate) fn encoded_length(bytes: &[u8]) -> Option<usize> {
         if u32_at(bytes, 0)? != MAGIC {
             return None;
         }
@@ -182,7 +182,7 @@ impl Header {
     /// Decodes the record at the start of `bytes`, which were read at `position` of the given segment. Ignores trailing
     /// bytes. Returns `None` if the record is incomplete or corrupt, or belongs to another location.
     pub(crate) fn decode(bytes: &[u8], container: ContainerId, segment: u32, position: u64) -> Option<Self> {
-        let bytes = bytes.get(..Self::needed(bytes)?)?;
+        let bytes = bytes.get(..Self::encoded_length(bytes)?)?;
         if u32_at(bytes, 4)? != crc32c(&bytes[8..]) {
             return None;
         }
@@ -200,15 +200,16 @@ impl Header {
             segment: u32_at(bytes, 44)?,
             words: bytes[HEADER_BYTES..].chunks_exact(4).filter_map(|word| u32_at(word, 0)).collect(),
         };
-        let here = header.position == position && header.segment == segment && block.container() == container;
-        (here && bytes[9] & !FLAG_PAGED == 0 && header.makes_sense()).then_some(header)
+        let location_matches =
+            header.position == position && header.segment == segment && block.container() == container;
+        (location_matches && bytes[9] & !FLAG_PAGED == 0 && header.is_valid()).then_some(header)
     }
 
     /// Returns whether the fields satisfy the invariants of the format.
-    fn makes_sense(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let windows = (self.length as usize).div_ceil(BYTES_PER_CHECKSUM);
         let (offset, length) = (u64::from(self.offset), u64::from(self.length));
-        let within = match self.kind {
+        let valid_for_kind = match self.kind {
             Kind::Put => self.words.len() == windows && offset == 0,
             Kind::Chunk => self.words.len() == windows && offset + length <= BLOCK_LENGTH_MAX && windows > 0,
             Kind::Finish => self.words.is_empty() && length <= BLOCK_LENGTH_MAX,
@@ -221,7 +222,7 @@ impl Header {
                     && u64::from(self.block.local()) + length <= 1 << ozone_common::id::LOCAL_BITS
             }
         };
-        within && self.durable_to <= self.position && (self.kind.has_payload() || !self.paged)
+        valid_for_kind && self.durable_to <= self.position && (self.kind.has_payload() || !self.paged)
     }
 
     /// Returns whether `payload` has the expected length and matches the checksums in the words.
@@ -239,8 +240,8 @@ impl Header {
 }
 
 fn payload_start(paged: bool, position: u64, words: usize) -> u64 {
-    let after = position + (HEADER_BYTES + 4 * words) as u64;
-    if paged { after.next_multiple_of(PAGE) } else { after }
+    let header_end = position + (HEADER_BYTES + 4 * words) as u64;
+    if paged { header_end.next_multiple_of(PAGE) } else { header_end }
 }
 
 /// Returns the length of a [`Kind::Fill`] at `position` that ends at a page boundary, or `None` if `position` is
@@ -260,7 +261,7 @@ pub(crate) struct Extent {
 
 impl Extent {
     /// Computes the extent of the record at `position` with `length` bytes of payload.
-    pub(crate) fn of(paged: bool, position: u64, length: u32) -> Self {
+    pub(crate) fn new(paged: bool, position: u64, length: u32) -> Self {
         let payload_start = payload_start(paged, position, (length as usize).div_ceil(BYTES_PER_CHECKSUM));
         Self { payload_start, end: (payload_start + u64::from(length)).next_multiple_of(RECORD_ALIGN) }
     }
@@ -278,19 +279,19 @@ pub(crate) fn transaction_words(transaction: u64) -> Vec<u32> {
 
 /// The header of a segment file. It identifies the segment, so that a file in the wrong directory is detected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct SegmentHead {
+pub(crate) struct SegmentHeader {
     pub container: ContainerId,
     pub segment: u32,
     pub paged: bool,
 }
 
 /// Length of a [`SegmentHeader`] in bytes. The first record follows it.
-pub(crate) const SEGMENT_HEAD_BYTES: u64 = 32;
+pub(crate) const SEGMENT_HEADER_BYTES: u64 = 32;
 const SEGMENT_MAGIC: &[u8; 8] = b"O3SEGM\0\x01";
 
-impl SegmentHead {
-    pub(crate) fn encode(&self) -> [u8; SEGMENT_HEAD_BYTES as usize] {
-        let mut bytes = [0; SEGMENT_HEAD_BYTES as usize];
+impl SegmentHeader {
+    pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES as usize] {
+        let mut bytes = [0; SEGMENT_HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(SEGMENT_MAGIC);
         bytes[8..16].copy_from_slice(&self.container.get().to_le_bytes());
         bytes[16..20].copy_from_slice(&self.segment.to_le_bytes());
@@ -301,7 +302,7 @@ impl SegmentHead {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let bytes = bytes.get(..SEGMENT_HEAD_BYTES as usize)?;
+        let bytes = bytes.get(..SEGMENT_HEADER_BYTES as usize)?;
         if &bytes[..8] != SEGMENT_MAGIC || u32_at(bytes, 28)? != crc32c(&bytes[..28]) {
             return None;
         }
@@ -341,7 +342,7 @@ mod tests {
         }
     }
 
-    fn image(header: &Header, payload: &[u8]) -> Vec<u8> {
+    fn encode_record(header: &Header, payload: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
         header.encode(&mut bytes);
         bytes.extend_from_slice(payload);
@@ -349,19 +350,19 @@ mod tests {
     }
 
     /// Returns whether `bytes` contains a complete, valid record, including its payload.
-    fn whole(bytes: &[u8], position: u64) -> bool {
+    fn is_valid_record(bytes: &[u8], position: u64) -> bool {
         let Some(header) = Header::decode(bytes, container(), 2, position) else { return false };
         let start = (header.payload_start() - position) as usize;
         bytes.get(start..start + header.payload_bytes() as usize).is_some_and(|p| header.payload_matches(p))
     }
 
     #[test]
-    fn a_flipped_bit_anywhere_is_found() {
+    fn detects_every_flipped_bit() {
         for paged in [false, true] {
             let payload: Vec<u8> = (0..300u32).map(|i| i as u8).collect();
             let header = put(&payload, paged);
-            let bytes = image(&header, &payload);
-            assert!(whole(&bytes, header.position));
+            let bytes = encode_record(&header, &payload);
+            assert!(is_valid_record(&bytes, header.position));
             let padding = HEADER_BYTES + 4 * header.words.len()..(header.payload_start() - header.position) as usize;
             for bit in 0..bytes.len() * 8 {
                 if padding.contains(&(bit / 8)) {
@@ -369,15 +370,15 @@ mod tests {
                 }
                 let mut flipped = bytes.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                assert!(!whole(&flipped, header.position), "bit {bit}");
+                assert!(!is_valid_record(&flipped, header.position), "bit {bit}");
             }
         }
     }
 
     #[test]
-    fn a_record_elsewhere_is_not_taken() {
+    fn rejects_record_at_wrong_location() {
         let header = put(b"abc", false);
-        let bytes = image(&header, b"abc");
+        let bytes = encode_record(&header, b"abc");
         assert!(Header::decode(&bytes, container(), 2, 4160).is_some());
         assert!(Header::decode(&bytes, container(), 2, 4168).is_none());
         assert!(Header::decode(&bytes, container(), 3, 4160).is_none());
@@ -385,13 +386,13 @@ mod tests {
     }
 
     #[test]
-    fn a_small_object_costs_few_bytes() {
+    fn small_object_has_56_bytes_of_overhead() {
         let header = put(&[0; 4096], false);
         assert_eq!(header.end() - header.position, 4096 + 56);
     }
 
     #[test]
-    fn the_documented_example() {
+    fn encoding_matches_documented_example() {
         let text = include_str!("../../../docs/internals/formats/segment.md");
         let hex: String = text
             .split("```hex\n")
@@ -404,18 +405,19 @@ mod tests {
         let digits: Vec<u8> = hex.bytes().filter(u8::is_ascii_hexdigit).collect();
         let value = |digit: u8| (digit as char).to_digit(16).unwrap() as u8;
         let bytes: Vec<u8> = digits.chunks(2).map(|pair| value(pair[0]) << 4 | value(pair[1])).collect();
-        let head = SegmentHead { container: container(), segment: 2, paged: false };
+        let head = SegmentHeader { container: container(), segment: 2, paged: false };
         let header = Header { position: 32, durable_to: 32, ..put(b"123456789", false) };
         let mut expected = head.encode().to_vec();
         header.encode(&mut expected);
         expected.extend_from_slice(b"123456789");
         expected.resize(header.end() as usize, 0);
-        let shown: Vec<String> = expected.chunks(8).map(|c| c.iter().map(|b| format!("{b:02x} ")).collect()).collect();
-        assert_eq!(bytes, expected, "\n{}", shown.join("\n"));
-        assert_eq!(SegmentHead::decode(&bytes), Some(head));
+        let hex_dump: Vec<String> =
+            expected.chunks(8).map(|c| c.iter().map(|b| format!("{b:02x} ")).collect()).collect();
+        assert_eq!(bytes, expected, "\n{}", hex_dump.join("\n"));
+        assert_eq!(SegmentHeader::decode(&bytes), Some(head));
     }
 
-    fn kinds() -> impl Strategy<Value = Header> {
+    fn arbitrary_header() -> impl Strategy<Value = Header> {
         let fields = (1..=9u8, any::<bool>(), any::<u32>(), 0..1u32 << 24, any::<u32>(), any::<u64>(), any::<u32>());
         fields.prop_map(|(kind, paged, epoch, local, crc, transaction, segment)| {
             let kind = Kind::from_number(kind).unwrap();
@@ -448,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fill_ends_at_a_page() {
+    fn fill_ends_at_page_boundary() {
         for position in (0..2 * PAGE).step_by(RECORD_ALIGN as usize) {
             let Some(length) = fill_length(position) else {
                 assert!(position.is_multiple_of(PAGE));
@@ -461,18 +463,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(header in kinds()) {
+        fn round_trip(header in arbitrary_header()) {
             let mut bytes = Vec::new();
             header.encode(&mut bytes);
             prop_assert_eq!(bytes.len() as u64, header.payload_start() - header.position);
             prop_assert!(header.position + (HEADER_BYTES + 4 * header.words.len()) as u64 <= header.payload_start());
             prop_assert!(header.end().is_multiple_of(RECORD_ALIGN));
             if header.kind.has_payload() {
-                let extent = Extent::of(header.paged, header.position, header.length);
+                let extent = Extent::new(header.paged, header.position, header.length);
                 prop_assert_eq!((extent.payload_start, extent.end), (header.payload_start(), header.end()));
             }
-            let back = Header::decode(&bytes, container(), header.segment, header.position);
-            prop_assert_eq!(back, Some(header));
+            let decoded = Header::decode(&bytes, container(), header.segment, header.position);
+            prop_assert_eq!(decoded, Some(header));
         }
 
         #[test]
@@ -481,12 +483,12 @@ mod tests {
                 bytes[..4].copy_from_slice(&MAGIC.to_le_bytes());
                 bytes[11] = 0;
                 // Store a valid checksum, so that decoding goes on to validate the fields.
-                if let Some(needed) = Header::needed(&bytes).filter(|needed| *needed <= bytes.len()) {
+                if let Some(needed) = Header::encoded_length(&bytes).filter(|needed| *needed <= bytes.len()) {
                     let crc = crc32c(&bytes[8..needed]);
                     bytes[4..8].copy_from_slice(&crc.to_le_bytes());
                 }
             }
-            let _ = SegmentHead::decode(&bytes);
+            let _ = SegmentHeader::decode(&bytes);
             if let Some(header) = Header::decode(&bytes, container(), 1, 8) {
                 prop_assert!(header.end() > 8);
             }

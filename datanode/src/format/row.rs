@@ -13,7 +13,7 @@ use super::record::{RECORD_ALIGN, SEGMENT_BYTES_MAX};
 /// Block id → [`BlockRow`].
 pub(crate) const BLOCKS: Table = Table("block");
 /// Block id ‖ offset (u32) → [`ChunkRow`], for blocks that were written in chunks.
-pub(crate) const PIECES: Table = Table("piece");
+pub(crate) const CHUNKS: Table = Table("piece");
 /// Block id → empty value, for each block that is not final.
 pub(crate) const UNFINISHED: Table = Table("unfinished");
 /// First deleted block id → count (u32). The ranges of a container neither overlap nor adjoin.
@@ -28,7 +28,7 @@ pub(crate) const HOLES: Table = Table("hole");
 /// All tables of the index, with their options.
 pub(crate) const TABLES: &[(Table, TableOptions)] = &[
     (BLOCKS, TableOptions::Rows),
-    (PIECES, TableOptions::Rows),
+    (CHUNKS, TableOptions::Rows),
     (UNFINISHED, TableOptions::Rows),
     (TOMBSTONES, TableOptions::Rows),
     (SEGMENTS, TableOptions::Rows),
@@ -38,7 +38,7 @@ pub(crate) const TABLES: &[(Table, TableOptions)] = &[
 
 /// The location of a record within a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Place {
+pub(crate) struct RecordLocation {
     pub segment: u32,
     /// Position in the segment, a multiple of 8.
     pub position: u64,
@@ -46,21 +46,21 @@ pub(crate) struct Place {
 
 /// Describes how a seal truncated a block, which may then end in the middle of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Cut {
+pub(crate) struct Truncation {
     /// Length of the block before the truncation. For a [`BlockLayout::Whole`], this is the payload length of its
     /// record.
-    pub stored: u32,
+    pub stored_length: u32,
     /// CRC32C of the remainder of the last checksum window, or `None` if the block ends at a window boundary.
-    pub last_window: Option<u32>,
+    pub last_window_crc: Option<u32>,
 }
 
 /// How a block's data is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Body {
+pub(crate) enum BlockLayout {
     /// In a single record.
-    Whole(Place),
+    Whole(RecordLocation),
     /// In the chunk records that [`CHUNKS`] lists.
-    Pieces,
+    Chunks,
 }
 
 /// The index row of a block.
@@ -75,16 +75,16 @@ pub(crate) struct BlockRow {
     pub length: u32,
     /// CRC32C of the block's `length` bytes.
     pub crc: u32,
-    pub body: Body,
-    pub cut: Option<Cut>,
+    pub layout: BlockLayout,
+    pub truncation: Option<Truncation>,
     /// The segment with the block's latest `Finish`, `Seal` or `Promise` record, if there is one.
     pub ended_in: Option<u32>,
 }
 
 const FINAL: u8 = 1;
 const WHOLE: u8 = 2;
-const CUT: u8 = 4;
-const CUT_WINDOW: u8 = 8;
+const TRUNCATED: u8 = 4;
+const TRUNCATED_WINDOW: u8 = 8;
 const ENDED: u8 = 16;
 const PROMISED: u8 = 32;
 
@@ -96,8 +96,8 @@ impl BlockRow {
         promised: 0,
         length: 0,
         crc: 0,
-        body: Body::Pieces,
-        cut: None,
+        layout: BlockLayout::Chunks,
+        truncation: None,
         ended_in: None,
     };
 
@@ -108,15 +108,15 @@ impl BlockRow {
         for field in [self.epoch, self.length, self.crc] {
             bytes.extend_from_slice(&field.to_le_bytes());
         }
-        if let Body::Whole(place) = self.body {
+        if let BlockLayout::Whole(location) = self.layout {
             flags |= WHOLE;
-            put_place(&mut bytes, place);
+            encode_location(&mut bytes, location);
         }
-        if let Some(cut) = self.cut {
-            flags |= CUT;
-            bytes.extend_from_slice(&cut.stored.to_le_bytes());
-            if let Some(crc) = cut.last_window {
-                flags |= CUT_WINDOW;
+        if let Some(truncation) = self.truncation {
+            flags |= TRUNCATED;
+            bytes.extend_from_slice(&truncation.stored_length.to_le_bytes());
+            if let Some(crc) = truncation.last_window_crc {
+                flags |= TRUNCATED_WINDOW;
                 bytes.extend_from_slice(&crc.to_le_bytes());
             }
         }
@@ -134,51 +134,51 @@ impl BlockRow {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (flags, rest) = bytes.split_first()?;
-        let mut fields = Fields(rest);
+        let mut fields = FieldReader(rest);
         let (epoch, length, crc) = (fields.u32()?, fields.u32()?, fields.u32()?);
-        let body = if flags & WHOLE != 0 { Body::Whole(fields.place()?) } else { Body::Pieces };
-        let cut = match flags & CUT {
+        let layout = if flags & WHOLE != 0 { BlockLayout::Whole(fields.location()?) } else { BlockLayout::Chunks };
+        let truncation = match flags & TRUNCATED {
             0 => None,
             _ => {
-                let stored = fields.u32()?;
-                let last_window = if flags & CUT_WINDOW != 0 { Some(fields.u32()?) } else { None };
-                Some(Cut { stored, last_window })
+                let stored_length = fields.u32()?;
+                let last_window_crc = if flags & TRUNCATED_WINDOW != 0 { Some(fields.u32()?) } else { None };
+                Some(Truncation { stored_length, last_window_crc })
             }
         };
         let ended_in = if flags & ENDED != 0 { Some(fields.u32()?) } else { None };
         let promised = if flags & PROMISED != 0 { fields.u32()? } else { epoch };
         fields.end()?;
-        Some(Self { is_final: flags & FINAL != 0, epoch, promised, length, crc, body, cut, ended_in })
+        Some(Self { is_final: flags & FINAL != 0, epoch, promised, length, crc, layout, truncation, ended_in })
     }
 
     /// Returns the payload length on disk of a single-record block, including any bytes that a seal truncated.
-    pub(crate) fn stored(&self) -> u32 {
-        self.cut.map_or(self.length, |cut| cut.stored)
+    pub(crate) fn stored_length(&self) -> u32 {
+        self.truncation.map_or(self.length, |truncation| truncation.stored_length)
     }
 }
 
 /// The index row of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PieceRow {
-    pub place: Place,
+pub(crate) struct ChunkRow {
+    pub location: RecordLocation,
     /// Length of the chunk's payload on disk, in bytes.
     pub length: u32,
     /// CRC32C of the block up to the end of this chunk.
     pub block_crc: u32,
 }
 
-impl PieceRow {
+impl ChunkRow {
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(16);
-        put_place(&mut bytes, self.place);
+        encode_location(&mut bytes, self.location);
         bytes.extend_from_slice(&self.length.to_le_bytes());
         bytes.extend_from_slice(&self.block_crc.to_le_bytes());
         bytes.into()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut fields = Fields(bytes);
-        let row = Self { place: fields.place()?, length: fields.u32()?, block_crc: fields.u32()? };
+        let mut fields = FieldReader(bytes);
+        let row = Self { location: fields.location()?, length: fields.u32()?, block_crc: fields.u32()? };
         fields.end()?;
         Some(row)
     }
@@ -202,7 +202,7 @@ impl SegmentRow {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut fields = Fields(bytes);
+        let mut fields = FieldReader(bytes);
         let row = Self { synced: fields.u64()?, applied: fields.u64()?, live: fields.u64()? };
         fields.end()?;
         Some(row)
@@ -248,10 +248,10 @@ impl CountsRow {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut fields = Fields(bytes);
+        let mut fields = FieldReader(bytes);
         let (used, blocks, delete_sequence) = (fields.u64()?, fields.u64()?, fields.u64()?);
         let (digest, mut fields) = match fields.0.split_first_chunk::<32>() {
-            Some((digest, rest)) => (Some(*digest), Fields(rest)),
+            Some((digest, rest)) => (Some(*digest), FieldReader(rest)),
             None => (None, fields),
         };
         let needs_recount = fields.0.is_empty();
@@ -261,15 +261,15 @@ impl CountsRow {
     }
 }
 
-fn put_place(bytes: &mut Vec<u8>, place: Place) {
-    debug_assert!(place.position < SEGMENT_BYTES_MAX);
-    bytes.extend_from_slice(&place.segment.to_le_bytes());
-    bytes.extend_from_slice(&((place.position / RECORD_ALIGN) as u32).to_le_bytes());
+fn encode_location(bytes: &mut Vec<u8>, location: RecordLocation) {
+    debug_assert!(location.position < SEGMENT_BYTES_MAX);
+    bytes.extend_from_slice(&location.segment.to_le_bytes());
+    bytes.extend_from_slice(&((location.position / RECORD_ALIGN) as u32).to_le_bytes());
 }
 
-struct Fields<'a>(&'a [u8]);
+struct FieldReader<'a>(&'a [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     fn u32(&mut self) -> Option<u32> {
         let (field, rest) = self.0.split_first_chunk::<4>()?;
         self.0 = rest;
@@ -278,8 +278,8 @@ impl Fields<'_> {
     fn u64(&mut self) -> Option<u64> {
         Some(u64::from(self.u32()?) | u64::from(self.u32()?) << 32)
     }
-    fn place(&mut self) -> Option<Place> {
-        Some(Place { segment: self.u32()?, position: u64::from(self.u32()?) * RECORD_ALIGN })
+    fn location(&mut self) -> Option<RecordLocation> {
+        Some(RecordLocation { segment: self.u32()?, position: u64::from(self.u32()?) * RECORD_ALIGN })
     }
     fn end(&self) -> Option<()> {
         self.0.is_empty().then_some(())
@@ -292,12 +292,12 @@ pub(crate) fn block_key(block: BlockId) -> [u8; 8] {
 }
 
 /// Returns the block id at the start of a key.
-pub(crate) fn block_of(key: &[u8]) -> Option<BlockId> {
+pub(crate) fn parse_block_id(key: &[u8]) -> Option<BlockId> {
     BlockId::new(u64::from_be_bytes(*key.first_chunk()?))
 }
 
 /// Returns the key of a chunk's row.
-pub(crate) fn piece_key(block: BlockId, offset: u32) -> [u8; 12] {
+pub(crate) fn chunk_key(block: BlockId, offset: u32) -> [u8; 12] {
     let mut key = [0; 12];
     key[..8].copy_from_slice(&block_key(block));
     key[8..].copy_from_slice(&offset.to_be_bytes());
@@ -305,7 +305,7 @@ pub(crate) fn piece_key(block: BlockId, offset: u32) -> [u8; 12] {
 }
 
 /// Returns the offset stored in a chunk's key.
-pub(crate) fn piece_offset(key: &[u8]) -> Option<u32> {
+pub(crate) fn parse_chunk_offset(key: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(key.get(8..12)?.try_into().ok()?))
 }
 
@@ -321,14 +321,14 @@ pub(crate) fn container_span(container: ContainerId) -> ([u8; 8], [u8; 8]) {
 }
 
 /// Returns the half-open key range of a container in every table.
-pub(crate) fn container_rows(container: ContainerId) -> [(Table, Vec<u8>, Vec<u8>); 7] {
+pub(crate) fn container_key_ranges(container: ContainerId) -> [(Table, Vec<u8>, Vec<u8>); 7] {
     let (blocks, blocks_end) = container_span(container);
-    let (own, own_end) = (container.get().to_be_bytes(), (container.get() + 1).to_be_bytes());
+    let (container_start, container_end) = (container.get().to_be_bytes(), (container.get() + 1).to_be_bytes());
     let by_block = |table| (table, blocks.to_vec(), blocks_end.to_vec());
-    let by_container = |table| (table, own.to_vec(), own_end.to_vec());
+    let by_container = |table| (table, container_start.to_vec(), container_end.to_vec());
     [
         by_block(BLOCKS),
-        by_block(PIECES),
+        by_block(CHUNKS),
         by_block(UNFINISHED),
         by_block(TOMBSTONES),
         by_container(SEGMENTS),
@@ -359,7 +359,7 @@ pub(crate) fn hole_key(container: ContainerId, segment: u32, start: u64) -> [u8;
 }
 
 /// Splits a hole's key into container, segment and start position.
-pub(crate) fn hole_of(key: &[u8]) -> Option<(ContainerId, u32, u64)> {
+pub(crate) fn parse_hole_key(key: &[u8]) -> Option<(ContainerId, u32, u64)> {
     let (container, rest) = key.split_first_chunk::<8>()?;
     let (segment, start) = rest.split_first_chunk::<4>()?;
     Some((
@@ -375,24 +375,25 @@ mod tests {
 
     use super::*;
 
-    fn places() -> impl Strategy<Value = Place> {
+    fn arbitrary_location() -> impl Strategy<Value = RecordLocation> {
         (any::<u32>(), any::<u32>())
-            .prop_map(|(segment, units)| Place { segment, position: u64::from(units) * RECORD_ALIGN })
+            .prop_map(|(segment, units)| RecordLocation { segment, position: u64::from(units) * RECORD_ALIGN })
     }
 
-    fn rows() -> impl Strategy<Value = BlockRow> {
-        let cut = proptest::option::of((any::<u32>(), proptest::option::of(any::<u32>())));
+    fn arbitrary_block_row() -> impl Strategy<Value = BlockRow> {
+        let truncation = proptest::option::of((any::<u32>(), proptest::option::of(any::<u32>())));
         let numbers = (any::<u32>(), 0..3u32, any::<u32>(), any::<u32>());
         let ended = proptest::option::of(any::<u32>());
-        (any::<bool>(), numbers, proptest::option::of(places()), cut, ended).prop_map(
-            |(is_final, (epoch, more, length, crc), place, cut, ended_in)| BlockRow {
+        (any::<bool>(), numbers, proptest::option::of(arbitrary_location()), truncation, ended).prop_map(
+            |(is_final, (epoch, epoch_increase, length, crc), location, truncation, ended_in)| BlockRow {
                 is_final,
                 epoch,
-                promised: epoch.saturating_add(more),
+                promised: epoch.saturating_add(epoch_increase),
                 length,
                 crc,
-                body: place.map_or(Body::Pieces, Body::Whole),
-                cut: cut.map(|(stored, last_window)| Cut { stored, last_window }),
+                layout: location.map_or(BlockLayout::Chunks, BlockLayout::Whole),
+                truncation: truncation
+                    .map(|(stored_length, last_window_crc)| Truncation { stored_length, last_window_crc }),
                 ended_in,
             },
         )
@@ -400,10 +401,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(row in rows(), place in places(), numbers: (u64, u64, u64), digest: Option<[u8; 32]>) {
+        fn round_trip(row in arbitrary_block_row(), place in arbitrary_location(), numbers: (u64, u64, u64), digest: Option<[u8; 32]>) {
             prop_assert_eq!(BlockRow::decode(&row.encode()), Some(row));
-            let piece = PieceRow { place, length: row.length, block_crc: row.crc };
-            prop_assert_eq!(PieceRow::decode(&piece.encode()), Some(piece));
+            let chunk = ChunkRow { location: place, length: row.length, block_crc: row.crc };
+            prop_assert_eq!(ChunkRow::decode(&chunk.encode()), Some(chunk));
             let segment = SegmentRow { synced: numbers.0, applied: numbers.1, live: numbers.2 };
             prop_assert_eq!(SegmentRow::decode(&segment.encode()), Some(segment));
             let (used, blocks, delete_sequence) = (numbers.0, numbers.1, numbers.2);
@@ -416,35 +417,35 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
-            let _ = (BlockRow::decode(&bytes), PieceRow::decode(&bytes), SegmentRow::decode(&bytes));
-            let _ = (CountsRow::decode(&bytes), hole_of(&bytes), block_of(&bytes), piece_offset(&bytes));
+            let _ = (BlockRow::decode(&bytes), ChunkRow::decode(&bytes), SegmentRow::decode(&bytes));
+            let _ = (CountsRow::decode(&bytes), parse_hole_key(&bytes), parse_block_id(&bytes), parse_chunk_offset(&bytes));
         }
     }
 
     #[test]
-    fn keys_keep_containers_together() {
+    fn keys_stay_within_container_range() {
         let container = ContainerId::new(5).unwrap();
         let (start, end) = container_span(container);
         for local in [0, 1, ozone_common::id::LOCAL_MAX] {
             let block = container.block(local).unwrap();
-            assert!(block_key(block)[..] >= start[..] && piece_key(block, u32::MAX)[..] < end[..]);
-            assert_eq!(block_of(&piece_key(block, 9)), Some(block));
-            assert_eq!(piece_offset(&piece_key(block, 9)), Some(9));
+            assert!(block_key(block)[..] >= start[..] && chunk_key(block, u32::MAX)[..] < end[..]);
+            assert_eq!(parse_block_id(&chunk_key(block, 9)), Some(block));
+            assert_eq!(parse_chunk_offset(&chunk_key(block, 9)), Some(9));
         }
-        assert_eq!(hole_of(&hole_key(container, 3, 4096)), Some((container, 3, 4096)));
+        assert_eq!(parse_hole_key(&hole_key(container, 3, 4096)), Some((container, 3, 4096)));
     }
 
     #[test]
-    fn a_small_block_has_a_small_row() {
-        let place = Place { segment: 1, position: 8 };
+    fn small_block_row_takes_21_bytes() {
+        let location = RecordLocation { segment: 1, position: 8 };
         let row = BlockRow {
             is_final: true,
             epoch: 1,
             promised: 1,
             length: 4096,
             crc: 5,
-            body: Body::Whole(place),
-            cut: None,
+            layout: BlockLayout::Whole(location),
+            truncation: None,
             ended_in: None,
         };
         assert_eq!(row.encode().len(), 21);

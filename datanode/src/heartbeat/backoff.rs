@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_attempts_are_quick_and_the_pauses_bounded() {
+    fn pauses_start_short_and_are_capped() {
         let rng = SeededRng::new(1);
         let mut backoff = Backoff::new(RECONNECT);
         let pauses: Vec<Duration> = (0..60).map(|_| backoff.next_pause(None, &rng)).collect();

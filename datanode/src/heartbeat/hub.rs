@@ -12,116 +12,120 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::pending::{Pending, REPLICAS_MAX};
-use crate::replication::Copier;
+use super::pending::{PendingReport, REPLICAS_MAX};
+use crate::replication::Replicator;
 use crate::store::Store;
 
 /// Delay after a change, so that changes that happen close together are sent in one report.
-const GATHER: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// LIMIT: maximum number of corrupt blocks that are kept for an SCM that reconnects.
 const CORRUPT_MAX: usize = 10_000;
 
 /// The state that the hub keeps for one heartbeat stream.
 #[derive(Default)]
-pub(crate) struct Listener {
-    pending: Mutex<Pending>,
+pub(crate) struct Subscriber {
+    pending: Mutex<PendingReport>,
     /// Notified when there is something to report.
     pub changed: Notify,
 }
 
 struct State {
-    listeners: Vec<Arc<Listener>>,
+    subscribers: Vec<Arc<Subscriber>>,
     /// All corrupt blocks found since startup.
     corrupt: BTreeMap<BlockId, String>,
 }
 
 /// Passes the store's changes to all heartbeat streams.
-pub(crate) struct Hub {
+pub(crate) struct ReportHub {
     store: Arc<Store>,
-    copier: Arc<Copier>,
+    replicator: Arc<Replicator>,
     state: Mutex<State>,
 }
 
-impl Hub {
+impl ReportHub {
     /// Creates a hub without subscribers.
-    pub fn new(store: Arc<Store>, copier: Arc<Copier>) -> Arc<Self> {
-        Arc::new(Self { store, copier, state: Mutex::new(State { listeners: Vec::new(), corrupt: BTreeMap::new() }) })
+    pub fn new(store: Arc<Store>, replicator: Arc<Replicator>) -> Arc<Self> {
+        Arc::new(Self {
+            store,
+            replicator,
+            state: Mutex::new(State { subscribers: Vec::new(), corrupt: BTreeMap::new() }),
+        })
     }
 
     /// Distributes the store's changes until shutdown.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
-        let taking = async {
+        let work = async {
             loop {
                 self.store.changed().await;
-                tokio::time::sleep(GATHER).await;
-                self.take();
+                tokio::time::sleep(BATCH_DELAY).await;
+                self.distribute_changes();
             }
         };
-        shutdown.run_until_cancelled(taking).await;
+        shutdown.run_until_cancelled(work).await;
     }
 
-    fn take(&self) {
+    fn distribute_changes(&self) {
         // ORDER: hold the lock while taking and distributing the changes. Otherwise a concurrent full report could be
         // followed by an older state.
         let mut state = self.state.lock();
         let changes = self.store.take_changes();
         for corrupt in &changes.corrupt {
             if state.corrupt.len() < CORRUPT_MAX {
-                state.corrupt.insert(corrupt.block, corrupt.what.clone());
+                state.corrupt.insert(corrupt.block, corrupt.description.clone());
             }
         }
-        for listener in &state.listeners {
-            let mut pending = listener.pending.lock();
-            pending.change(&changes.replicas);
-            pending.corrupt.extend(changes.corrupt.iter().map(|corrupt| (corrupt.block, corrupt.what.clone())));
-            pending.volumes |= changes.volumes;
+        for subscriber in &state.subscribers {
+            let mut pending = subscriber.pending.lock();
+            pending.add_changes(&changes.replicas);
+            pending.corrupt.extend(changes.corrupt.iter().map(|corrupt| (corrupt.block, corrupt.description.clone())));
+            pending.volumes_changed |= changes.volumes_changed;
             drop(pending);
-            listener.changed.notify_one();
+            subscriber.changed.notify_one();
         }
     }
 
     /// Subscribes a stream to all changes from now on, until the subscription is dropped.
-    pub fn listen(self: &Arc<Self>) -> Listening {
-        let listener = Arc::new(Listener::default());
-        self.state.lock().listeners.push(listener.clone());
-        Listening { hub: self.clone(), listener }
+    pub fn subscribe(self: &Arc<Self>) -> Subscription {
+        let subscriber = Arc::new(Subscriber::default());
+        self.state.lock().subscribers.push(subscriber.clone());
+        Subscription { hub: self.clone(), subscriber }
     }
 }
 
 /// A heartbeat stream's subscription to the hub.
-pub(crate) struct Listening {
-    hub: Arc<Hub>,
+pub(crate) struct Subscription {
+    hub: Arc<ReportHub>,
     /// The stream's pending changes.
-    pub listener: Arc<Listener>,
+    pub subscriber: Arc<Subscriber>,
 }
 
-impl Drop for Listening {
+impl Drop for Subscription {
     fn drop(&mut self) {
-        self.hub.state.lock().listeners.retain(|other| !Arc::ptr_eq(other, &self.listener));
+        self.hub.state.lock().subscribers.retain(|other| !Arc::ptr_eq(other, &self.subscriber));
     }
 }
 
-impl Listening {
+impl Subscription {
     /// Starts a full report, which includes all known corrupt blocks.
-    pub fn tell_all(&self) {
+    pub fn start_full_report(&self) {
         let state = self.hub.state.lock();
-        let mut pending = self.listener.pending.lock();
-        pending.tell_all();
+        let mut pending = self.subscriber.pending.lock();
+        pending.start_full_report();
         pending.corrupt.clone_from(&state.corrupt);
-        self.listener.changed.notify_one();
+        self.subscriber.changed.notify_one();
     }
 
     /// Builds the next report. If more replicas remain to be reported, notifies the subscriber again immediately.
-    pub fn next(&self) -> NodeReport {
+    pub fn next_report(&self) -> NodeReport {
         // ORDER: hold the lock while reading the store; see `ReportHub::distribute_changes`.
         let state = self.hub.state.lock();
-        let mut pending = self.listener.pending.lock();
-        let replicas = pending.next(REPLICAS_MAX, |after, most| self.hub.store.report_after(after, most));
+        let mut pending = self.subscriber.pending.lock();
+        let replicas = pending.next_report(REPLICAS_MAX, |after, limit| self.hub.store.report_after(after, limit));
         drop(state);
-        let (corrupt, answers) = (std::mem::take(&mut pending.corrupt), std::mem::take(&mut pending.answers));
-        pending.volumes = false;
-        if !pending.has_told_replicas() {
-            self.listener.changed.notify_one();
+        let (corrupt, delete_acks) = (std::mem::take(&mut pending.corrupt), std::mem::take(&mut pending.delete_acks));
+        pending.volumes_changed = false;
+        if !pending.all_replicas_sent() {
+            self.subscriber.changed.notify_one();
         }
         drop(pending);
         let volumes = self.hub.store.usage().into_iter().map(|volume| wire::DiskVolumeReport {
@@ -134,24 +138,27 @@ impl Listening {
         });
         NodeReport {
             volumes: volumes.collect(),
-            delete_transactions_done: answers.into_iter().collect(),
-            corrupt: corrupt.into_iter().map(|(block, what)| wire::CorruptBlock { block: block.get(), what }).collect(),
-            copying: self.hub.copier.under_way().into_iter().map(ContainerId::get).collect(),
-            packed: self.hub.copier.packed().into_iter().map(ContainerId::get).collect(),
+            delete_transactions_done: delete_acks.into_iter().collect(),
+            corrupt: corrupt
+                .into_iter()
+                .map(|(block, description)| wire::CorruptBlock { block: block.get(), what: description })
+                .collect(),
+            copying: self.hub.replicator.in_progress().into_iter().map(ContainerId::get).collect(),
+            packed: self.hub.replicator.packed().into_iter().map(ContainerId::get).collect(),
             ..replicas
         }
     }
 
     /// Returns whether there is anything to report before the next regular heartbeat.
-    pub fn has_news(&self) -> bool {
-        !self.listener.pending.lock().is_empty()
+    pub fn has_pending(&self) -> bool {
+        !self.subscriber.pending.lock().is_empty()
     }
 }
 
-impl Listener {
+impl Subscriber {
     /// Queues the acknowledgement of a delete transaction that is durable.
-    pub fn answer(&self, transaction: u64) {
-        self.pending.lock().answers.insert(transaction);
+    pub fn acknowledge_delete(&self, transaction: u64) {
+        self.pending.lock().delete_acks.insert(transaction);
         self.changed.notify_one();
     }
 }

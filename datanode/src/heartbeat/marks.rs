@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use super::term::TermGuard;
 
 const FILE: &str = "MARKS";
-const HEAD: &str = "ozone-marks 1";
+const HEADER: &str = "ozone-marks 1";
 
 /// The stored marks.
 pub(crate) struct MarkFile {
@@ -74,34 +74,34 @@ impl MarkFile {
     pub fn update(&self, offered: Marks, term: u64, guard: &TermGuard) -> Result<()> {
         let _writing = self.writing.lock();
         let before = *self.stored.borrow();
-        let known = before.marks.unwrap_or_default();
+        let current = before.marks.unwrap_or_default();
         let marks = Marks {
-            scm: later(known.scm, offered.scm),
-            om: later(known.om, offered.om),
-            container: known.container.max(offered.container),
-            delete_transaction: known.delete_transaction.max(offered.delete_transaction),
+            scm: later(current.scm, offered.scm),
+            om: later(current.om, offered.om),
+            container: current.container.max(offered.container),
+            delete_transaction: current.delete_transaction.max(offered.delete_transaction),
         };
         if Some(marks) == before.marks {
             return Ok(());
         }
         // ORDER: the term first. With new marks and the old term, the SCM would appear to be behind again.
-        if marks.scm.unwrap_or_default().recovery > known.scm.unwrap_or_default().recovery {
+        if marks.scm.unwrap_or_default().recovery > current.scm.unwrap_or_default().recovery {
             guard.reset(term)?;
         }
         let next = NodeMarks { marks: Some(marks), saves: before.saves + 1, ..before };
-        let written = self.env.disk.write_atomic(&self.path, text(&next).as_bytes());
+        let written = self.env.disk.write_atomic(&self.path, encode(&next).as_bytes());
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", self.path.display())))?;
         self.stored.send_replace(next);
         Ok(())
     }
 }
 
-fn later(known: Option<LogMark>, offered: Option<LogMark>) -> Option<LogMark> {
-    let (known, offered) = (known.unwrap_or_default(), offered.unwrap_or_default());
-    Some(if (offered.recovery, offered.sequence) > (known.recovery, known.sequence) { offered } else { known })
+fn later(current: Option<LogMark>, offered: Option<LogMark>) -> Option<LogMark> {
+    let (current, offered) = (current.unwrap_or_default(), offered.unwrap_or_default());
+    Some(if (offered.recovery, offered.sequence) > (current.recovery, current.sequence) { offered } else { current })
 }
 
-fn text(stored: &NodeMarks) -> String {
+fn encode(stored: &NodeMarks) -> String {
     let Marks { scm, om, container, delete_transaction } = stored.marks.unwrap_or_default();
     let [scm, om] = [scm, om].map(|mark| {
         let LogMark { recovery, term, since_ms, sequence } = mark.unwrap_or_default();
@@ -109,13 +109,13 @@ fn text(stored: &NodeMarks) -> String {
     });
     let saves = stored.saves;
     format!(
-        "{HEAD}\nsaves {saves}\nscm {scm}\nom {om}\ncontainer {container}\ndelete-transaction {delete_transaction}\n"
+        "{HEADER}\nsaves {saves}\nscm {scm}\nom {om}\ncontainer {container}\ndelete-transaction {delete_transaction}\n"
     )
 }
 
 fn parse(bytes: &[u8]) -> Option<NodeMarks> {
     // The final newline shows that the last number is complete.
-    let mut lines = std::str::from_utf8(bytes).ok()?.strip_prefix(HEAD)?.strip_suffix('\n')?.lines().skip(1);
+    let mut lines = std::str::from_utf8(bytes).ok()?.strip_prefix(HEADER)?.strip_suffix('\n')?.lines().skip(1);
     let [saves] = numbers(lines.next()?, "saves")?;
     let mut mark = |name| {
         let [recovery, term, since_ms, sequence] = numbers(lines.next()?, name)?;
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn a_file_truncated_anywhere_counts_as_empty() {
         let env = env();
-        let whole = text(&NodeMarks { marks: Some(marks(0, 10, 20)), saves: 5, ..NodeMarks::default() });
+        let whole = encode(&NodeMarks { marks: Some(marks(0, 10, 20)), saves: 5, ..NodeMarks::default() });
         for length in 0..whole.len() {
             env.disk.write_atomic(&Path::new(DATA).join(FILE), &whole.as_bytes()[..length]).unwrap();
             assert_eq!(*open(&env).0.subscribe().borrow(), NodeMarks::default(), "{length}");

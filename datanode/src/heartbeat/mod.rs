@@ -21,9 +21,9 @@ mod register;
 mod session;
 mod term;
 
-pub(crate) use commands::Orders;
-pub(crate) use hub::Hub;
+pub(crate) use commands::CommandExecutor;
+pub(crate) use hub::ReportHub;
 pub(crate) use marks::MarkFile;
-pub(crate) use register::Presence;
+pub(crate) use register::NodeInstance;
 pub(crate) use session::Reporter;
 pub(crate) use term::TermGuard;

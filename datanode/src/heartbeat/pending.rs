@@ -18,34 +18,34 @@ pub(super) const REPLICAS_MAX: usize = 1024;
 
 /// The changes that have not yet been sent on one stream.
 #[derive(Default)]
-pub(super) struct Pending {
+pub(super) struct PendingReport {
     replicas: BTreeMap<ContainerId, ReplicaReport>,
     pub corrupt: BTreeMap<BlockId, String>,
-    pub answers: BTreeSet<u64>,
-    pub volumes: bool,
+    pub delete_acks: BTreeSet<u64>,
+    pub volumes_changed: bool,
     /// During a full report, the last container ID that was sent, or 0 at the start.
-    all_after: Option<u64>,
+    full_report_cursor: Option<u64>,
 }
 
-impl Pending {
+impl PendingReport {
     /// Records the new state of changed replicas.
-    pub fn change(&mut self, replicas: &[ReplicaReport]) {
+    pub fn add_changes(&mut self, replicas: &[ReplicaReport]) {
         self.replicas.extend(replicas.iter().map(|replica| (replica.container, replica.clone())));
     }
 
     /// Starts a full report, or restarts the one in progress.
-    pub fn tell_all(&mut self) {
-        self.all_after = Some(0);
+    pub fn start_full_report(&mut self) {
+        self.full_report_cursor = Some(0);
     }
 
     /// Returns whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
-        self.has_told_replicas() && self.corrupt.is_empty() && self.answers.is_empty() && !self.volumes
+        self.all_replicas_sent() && self.corrupt.is_empty() && self.delete_acks.is_empty() && !self.volumes_changed
     }
 
     /// Returns whether no replicas remain to be reported.
-    pub fn has_told_replicas(&self) -> bool {
-        self.replicas.is_empty() && self.all_after.is_none()
+    pub fn all_replicas_sent(&self) -> bool {
+        self.replicas.is_empty() && self.full_report_cursor.is_none()
     }
 
     /// Builds the replica part of the next message: at most `limit` changed replicas, plus the next page of a full
@@ -53,28 +53,28 @@ impl Pending {
     ///
     /// `read(after, limit)` must return the current state of the next `limit` containers, and the last ID of that page
     /// if more may follow. It must not return a state older than one passed to [`PendingReport::add_changes`].
-    pub fn next(
+    pub fn next_report(
         &mut self,
-        most: usize,
+        limit: usize,
         read: impl FnOnce(Option<ContainerId>, usize) -> (Vec<ReplicaReport>, Option<ContainerId>),
     ) -> NodeReport {
         let mut report = NodeReport::default();
-        if let Some(after) = self.all_after {
-            let (replicas, last) = read(ContainerId::new(after), most);
-            report.containers = replicas.iter().map(wire_replica).collect();
+        if let Some(after) = self.full_report_cursor {
+            let (replicas, last) = read(ContainerId::new(after), limit);
+            report.containers = replicas.iter().map(replica_to_proto).collect();
             // Drop the pending changes of this page, because they are older than the state that was just read.
             self.replicas.retain(|id, _| id.get() <= after || last.is_some_and(|last| *id > last));
-            self.all_after = last.map(ContainerId::get);
-            (report.full, report.after, report.up_to) = (true, after, self.all_after.unwrap_or(0));
+            self.full_report_cursor = last.map(ContainerId::get);
+            (report.full, report.after, report.up_to) = (true, after, self.full_report_cursor.unwrap_or(0));
         }
-        let rest = self.replicas.keys().nth(most).copied().map(|first| self.replicas.split_off(&first));
+        let rest = self.replicas.keys().nth(limit).copied().map(|first| self.replicas.split_off(&first));
         let changed = std::mem::replace(&mut self.replicas, rest.unwrap_or_default());
-        report.containers.extend(changed.values().map(wire_replica));
+        report.containers.extend(changed.values().map(replica_to_proto));
         report
     }
 }
 
-fn wire_replica(replica: &ReplicaReport) -> wire::ContainerReplicaReport {
+fn replica_to_proto(replica: &ReplicaReport) -> wire::ContainerReplicaReport {
     let state = match replica.state {
         ReplicaState::Open => wire::ReplicaState::Open,
         ReplicaState::Closing => wire::ReplicaState::Closing,
@@ -90,7 +90,7 @@ fn wire_replica(replica: &ReplicaReport) -> wire::ContainerReplicaReport {
         blocks: replica.block_count,
         delete_sequence: replica.delete_sequence,
         digest: replica.digest.map(|digest| Bytes::copy_from_slice(&digest)).unwrap_or_default(),
-        place: replica.place,
+        place: replica.member_position,
         deleted_blocks: Some(replica.deleted_count),
         block_ids: replica.block_ids,
         merged: replica.merged,
@@ -106,12 +106,12 @@ mod tests {
 
     use super::*;
 
-    const MOST: usize = 3;
+    const PAGE_SIZE: usize = 3;
 
     /// Returns a replica report whose `used_bytes` holds the version of its state.
     fn replica(id: u64, version: u64) -> ReplicaReport {
         let (container, state) = (ContainerId::new(id).unwrap(), ReplicaState::Closed);
-        let (digest, place) = (None, 1);
+        let (digest, member_position) = (None, 1);
         ReplicaReport {
             deleted_count: 0,
             block_ids: 0,
@@ -124,7 +124,7 @@ mod tests {
             block_count: 1,
             delete_sequence: 0,
             digest,
-            place,
+            member_position,
         }
     }
 
@@ -133,62 +133,62 @@ mod tests {
         Change(u64),
         Remove(u64),
         /// Passes the changes so far to the stream.
-        HandOn,
+        Distribute,
         Send,
-        TellAll,
+        FullReport,
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
             3 => (1..15u64).prop_map(Step::Change),
             2 => (1..15u64).prop_map(Step::Remove),
-            3 => Just(Step::HandOn),
+            3 => Just(Step::Distribute),
             5 => Just(Step::Send),
-            1 => Just(Step::TellAll),
+            1 => Just(Step::FullReport),
         ];
         prop::collection::vec(step, 0..80)
     }
 
     /// A model of a datanode's replicas, and of the SCM's view of them.
     #[derive(Default)]
-    struct World {
+    struct Model {
         store: BTreeMap<u64, u64>,
         changed: BTreeSet<u64>,
-        pending: Pending,
-        known: BTreeMap<u64, u64>,
+        pending: PendingReport,
+        scm_view: BTreeMap<u64, u64>,
         versions: u64,
     }
 
-    impl World {
-        fn hand_on(&mut self) {
+    impl Model {
+        fn distribute(&mut self) {
             let state = |id: u64| match self.store.get(&id) {
                 Some(version) => replica(id, *version),
                 None => ReplicaReport { state: ReplicaState::Deleted, ..replica(id, 0) },
             };
             let changes: Vec<_> = std::mem::take(&mut self.changed).into_iter().map(state).collect();
-            self.pending.change(&changes);
+            self.pending.add_changes(&changes);
         }
 
         /// Builds the next message and applies it as the SCM does.
         fn send(&mut self) {
             let store = &self.store;
-            let report = self.pending.next(MOST, |after, most| {
+            let report = self.pending.next_report(PAGE_SIZE, |after, limit| {
                 let after = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.get()));
                 let found: Vec<_> =
-                    store.range((after, Bound::Unbounded)).take(most).map(|(id, v)| replica(*id, *v)).collect();
-                let last = found.last().filter(|_| found.len() == most).map(|last| last.container);
+                    store.range((after, Bound::Unbounded)).take(limit).map(|(id, v)| replica(*id, *v)).collect();
+                let last = found.last().filter(|_| found.len() == limit).map(|last| last.container);
                 (found, last)
             });
-            assert!(report.containers.len() <= 2 * MOST);
+            assert!(report.containers.len() <= 2 * PAGE_SIZE);
             if report.full {
                 let up_to = if report.up_to == 0 { u64::MAX } else { report.up_to };
                 let is_named = |id: &u64| report.containers.iter().any(|replica| replica.container == *id);
-                self.known.retain(|id, _| *id <= report.after || *id > up_to || is_named(id));
+                self.scm_view.retain(|id, _| *id <= report.after || *id > up_to || is_named(id));
             }
             for replica in &report.containers {
                 let before = match replica.state() {
-                    wire::ReplicaState::Deleted => self.known.remove(&replica.container),
-                    _ => self.known.insert(replica.container, replica.used),
+                    wire::ReplicaState::Deleted => self.scm_view.remove(&replica.container),
+                    _ => self.scm_view.insert(replica.container, replica.used),
                 };
                 assert!(replica.used == 0 || before <= Some(replica.used), "a report went back to an older state");
             }
@@ -198,35 +198,35 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
         #[test]
-        fn whatever_changes_between_two_messages_all_is_known_in_the_end(steps in steps(), lost: bool) {
-            let mut world = World::default();
+        fn scm_view_converges_despite_concurrent_changes(steps in steps(), reconnects: bool) {
+            let mut model = Model::default();
             for step in steps {
-                world.versions += 1;
+                model.versions += 1;
                 match step {
                     Step::Change(id) => {
-                        world.store.insert(id, world.versions);
-                        world.changed.insert(id);
+                        model.store.insert(id, model.versions);
+                        model.changed.insert(id);
                     }
                     Step::Remove(id) => {
-                        world.store.remove(&id);
-                        world.changed.insert(id);
+                        model.store.remove(&id);
+                        model.changed.insert(id);
                     }
-                    Step::HandOn => world.hand_on(),
-                    Step::Send => world.send(),
-                    Step::TellAll => world.pending.tell_all(),
+                    Step::Distribute => model.distribute(),
+                    Step::Send => model.send(),
+                    Step::FullReport => model.pending.start_full_report(),
                 }
             }
-            if lost {
+            if reconnects {
                 // A new stream starts without pending changes, and the SCM's view can be arbitrarily old.
-                world.pending = Pending::default();
-                world.known.extend([(3, 0), (20, 0)]);
-                world.pending.tell_all();
+                model.pending = PendingReport::default();
+                model.scm_view.extend([(3, 0), (20, 0)]);
+                model.pending.start_full_report();
             }
-            world.hand_on();
-            while !world.pending.is_empty() {
-                world.send();
+            model.distribute();
+            while !model.pending.is_empty() {
+                model.send();
             }
-            prop_assert_eq!(world.known, world.store);
+            prop_assert_eq!(model.scm_view, model.store);
         }
     }
 }

@@ -13,7 +13,7 @@ const SERVICE: &str = "scm.Heartbeats";
 
 /// Identifies one run of this datanode to the SCM.
 #[derive(Clone, Debug)]
-pub(crate) struct Presence {
+pub(crate) struct NodeInstance {
     /// The datanode's ID.
     pub datanode: DatanodeId,
     /// A random value generated at each startup. A new value tells the SCM that the open replicas accept no more
@@ -27,13 +27,13 @@ pub(crate) struct Presence {
     pub http_port: u16,
 }
 
-impl Presence {
+impl NodeInstance {
     /// Builds a registration with a new nonce and MAC. Each registration is valid only once.
-    pub fn register(&self, secret: &ClusterSecret, env: &Env) -> Register {
+    pub fn registration(&self, secret: &ClusterSecret, env: &Env) -> Register {
         let mut nonce = [0; 16];
         env.rng.fill(&mut nonce);
         let time_ms = env.clock.now_ms();
-        let proof = secret.peer_key().prove(&ProofClaims {
+        let mac = secret.peer_key().prove(&ProofClaims {
             cluster: secret.cluster,
             peer: self.datanode.as_bytes(),
             role: PeerRole::Datanode,
@@ -51,7 +51,7 @@ impl Presence {
             http_port: u32::from(self.http_port),
             time_ms,
             nonce: Bytes::copy_from_slice(&nonce),
-            mac: proof.into(),
+            mac: mac.into(),
             version: ozone_rpc::VERSION.to_owned(),
             incarnation: Bytes::copy_from_slice(&self.incarnation),
         }

@@ -22,10 +22,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::backoff::RECONNECT;
-use super::commands::Orders;
-use super::hub::{Hub, Listening};
-use super::register::Presence;
-use crate::metrics::ReportMetrics;
+use super::commands::CommandExecutor;
+use super::hub::{ReportHub, Subscription};
+use super::register::NodeInstance;
+use crate::metrics::HeartbeatMetrics;
 
 /// Timeout for connecting to an SCM.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,19 +39,19 @@ const HEARTBEAT_MAX: Duration = Duration::from_secs(10);
 
 /// Sends this datanode's heartbeats and reports to the SCMs.
 pub(crate) struct Reporter {
-    presence: Presence,
+    instance: NodeInstance,
     secret: ClusterSecret,
     env: Env,
-    hub: Arc<Hub>,
-    orders: Arc<Orders>,
-    metrics: Arc<ReportMetrics>,
+    hub: Arc<ReportHub>,
+    executor: Arc<CommandExecutor>,
+    metrics: Arc<HeartbeatMetrics>,
     registered: AtomicUsize,
 }
 
 /// Counts a stream as registered until it is dropped.
-struct Standing<'a>(&'a Reporter);
+struct RegistrationGuard<'a>(&'a Reporter);
 
-impl Drop for Standing<'_> {
+impl Drop for RegistrationGuard<'_> {
     fn drop(&mut self) {
         self.0.registered.fetch_sub(1, Ordering::Relaxed);
         self.0.metrics.registered.decrement(1.0);
@@ -61,14 +61,14 @@ impl Drop for Standing<'_> {
 impl Reporter {
     /// Creates a reporter. [`Reporter::run`] opens its streams.
     pub fn new(
-        presence: Presence,
+        instance: NodeInstance,
         secret: ClusterSecret,
         env: Env,
-        hub: Arc<Hub>,
-        orders: Arc<Orders>,
-        metrics: Arc<ReportMetrics>,
+        hub: Arc<ReportHub>,
+        executor: Arc<CommandExecutor>,
+        metrics: Arc<HeartbeatMetrics>,
     ) -> Arc<Self> {
-        Arc::new(Self { presence, secret, env, hub, orders, metrics, registered: AtomicUsize::new(0) })
+        Arc::new(Self { instance, secret, env, hub, executor, metrics, registered: AtomicUsize::new(0) })
     }
 
     /// Returns whether the datanode has a registered stream to at least one SCM.
@@ -79,24 +79,24 @@ impl Reporter {
     /// Keeps a stream to one SCM open until shutdown.
     pub async fn run(self: Arc<Self>, address: String, shutdown: CancellationToken) {
         let warnings = RateLimit::every_ms(30_000);
-        let trying = async {
+        let reconnect_loop = async {
             let mut backoff = Backoff::new(RECONNECT);
             let started = Instant::now();
             loop {
                 self.metrics.attempts.increment(1);
                 let registered = AtomicBool::new(false);
-                let error = self.stream(&address, &registered).await;
+                let error = self.run_stream(&address, &registered).await;
                 if registered.into_inner() {
                     backoff = Backoff::new(RECONNECT);
                 }
                 // When a whole cluster starts at once, the SCM may not be up yet. Do not warn during the first seconds.
-                let patient = error.code == ErrorCode::Unavailable && started.elapsed() < CONNECT_TIMEOUT * 3;
-                match if patient { None } else { warnings.pass() } {
-                    Some(held_back) => {
+                let is_starting = error.code == ErrorCode::Unavailable && started.elapsed() < CONNECT_TIMEOUT * 3;
+                match if is_starting { None } else { warnings.pass() } {
+                    Some(suppressed) => {
                         tracing::warn!(
                             scm = address,
                             %error,
-                            held_back,
+                            suppressed,
                             "the heartbeat stream to the SCM failed; retrying"
                         )
                     }
@@ -105,20 +105,21 @@ impl Reporter {
                 tokio::time::sleep(backoff.next_pause(None, &*self.env.rng)).await;
             }
         };
-        shutdown.run_until_cancelled::<_>(trying).await;
+        shutdown.run_until_cancelled::<_>(reconnect_loop).await;
     }
 
     /// Runs one stream from its registration to its end. Returns the error that ended it.
-    async fn stream(&self, address: &str, registered: &AtomicBool) -> Error {
+    async fn run_stream(&self, address: &str, registered: &AtomicBool) -> Error {
         match self.open(address).await {
-            Ok((reports, mut commands, listening, greeting)) => {
+            Ok((reports, mut commands, subscription, handshake)) => {
                 registered.store(true, Ordering::Relaxed);
                 self.registered.fetch_add(1, Ordering::Relaxed);
                 self.metrics.registered.increment(1.0);
-                let _standing = Standing(self);
-                tracing::info!(scm = address, datanode = %self.presence.datanode, "registered with the SCM");
-                let heartbeat = Duration::from_millis(greeting.heartbeat_ms.into()).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
-                match self.beat(reports, &mut commands, &listening, heartbeat).await {
+                let _guard = RegistrationGuard(self);
+                tracing::info!(scm = address, datanode = %self.instance.datanode, "registered with the SCM");
+                let heartbeat =
+                    Duration::from_millis(handshake.heartbeat_ms.into()).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
+                match self.heartbeat_loop(reports, &mut commands, &subscription, heartbeat).await {
                     Ok(never) => match never {},
                     Err(error) => error,
                 }
@@ -130,39 +131,39 @@ impl Reporter {
     async fn open(
         &self,
         address: &str,
-    ) -> Result<(mpsc::Sender<NodeReport>, Streaming<NodeCommand>, Listening, Registered)> {
+    ) -> Result<(mpsc::Sender<NodeReport>, Streaming<NodeCommand>, Subscription, Registered)> {
         let channel = channel::connect(address, CONNECT_TIMEOUT).await?;
-        let listening = self.hub.listen();
-        listening.tell_all();
+        let subscription = self.hub.subscribe();
+        subscription.start_full_report();
         let (reports, queue) = mpsc::channel(REPORTS_MAX);
         let first = NodeReport {
-            register: Some(self.presence.register(&self.secret, &self.env)),
+            register: Some(self.instance.registration(&self.secret, &self.env)),
             sequence: 1,
-            marks: Some(self.orders.marks_to_report(&mut self.orders.watch_marks())),
-            ..listening.next()
+            marks: Some(self.executor.marks_to_report(&mut self.executor.watch_marks())),
+            ..subscription.next_report()
         };
         reports.try_send(first).map_err(|_| Error::internal("failed to queue the first report of a new stream"))?;
         let mut client = HeartbeatsClient::new(channel)
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX);
         let opening = async {
-            let mut commands = client.stream(ReceiverStream::new(queue)).await.map_err(ended)?.into_inner();
-            let greeting = next(&mut commands).await?;
-            Ok((commands, greeting))
+            let mut commands = client.stream(ReceiverStream::new(queue)).await.map_err(stream_error)?.into_inner();
+            let first_command = next_command(&mut commands).await?;
+            Ok((commands, first_command))
         };
         let opened: Result<_> = timeout(REGISTER_TIMEOUT, opening).await.unwrap_or_else(|_| {
             Err(Error::new(ErrorCode::Unavailable, "timeout waiting for the SCM to accept the registration"))
         });
-        let (commands, greeting) = opened?;
-        match greeting.command {
-            Some(Command::Registered(greeting)) => {
-                let theirs = cluster_id(&greeting.cluster)?;
-                if theirs != Some(self.secret.cluster) {
-                    let theirs = theirs.map(|id| id.to_string()).unwrap_or_default();
-                    let text = format!("the SCM belongs to cluster `{theirs}`, not to {}", self.secret.cluster);
+        let (commands, first_command) = opened?;
+        match first_command.command {
+            Some(Command::Registered(handshake)) => {
+                let scm_cluster = cluster_id(&handshake.cluster)?;
+                if scm_cluster != Some(self.secret.cluster) {
+                    let scm_cluster = scm_cluster.map(|id| id.to_string()).unwrap_or_default();
+                    let text = format!("the SCM belongs to cluster `{scm_cluster}`, not to {}", self.secret.cluster);
                     return Err(Error::new(ErrorCode::Unauthenticated, text));
                 }
-                Ok((reports, commands, listening, greeting))
+                Ok((reports, commands, subscription, handshake))
             }
             Some(Command::Refused(refused)) => Err(Error::new(
                 ErrorCode::Unauthenticated,
@@ -173,11 +174,11 @@ impl Reporter {
     }
 
     /// Sends a report at least once per `heartbeat` interval and dispatches commands, until the stream ends.
-    async fn beat(
+    async fn heartbeat_loop(
         &self,
         reports: mpsc::Sender<NodeReport>,
         commands: &mut Streaming<NodeCommand>,
-        listening: &Listening,
+        subscription: &Subscription,
         heartbeat: Duration,
     ) -> Result<std::convert::Infallible> {
         let mut sequence = 1;
@@ -186,42 +187,42 @@ impl Reporter {
             self.metrics.reports.increment(1);
             slot.send(NodeReport { sequence, ..report });
         };
-        let mut next_beat = Instant::now() + heartbeat;
-        let (mut marks, mut has_new_marks) = (self.orders.watch_marks(), false);
+        let mut next_heartbeat = Instant::now() + heartbeat;
+        let (mut marks, mut has_new_marks) = (self.executor.watch_marks(), false);
         loop {
             let due = async {
                 tokio::select! {
                     // The sender lives as long as `self.executor`.
                     Ok(()) = marks.changed() => has_new_marks = true,
-                    () = listening.listener.changed.notified() => {}
-                    () = sleep_until(next_beat) => {}
+                    () = subscription.subscriber.changed.notified() => {}
+                    () = sleep_until(next_heartbeat) => {}
                 }
                 // While the SCM accepts no reports, changes accumulate in the hub.
                 reports.reserve().await
             };
-            let order = async { (self.orders.place().await, next(commands).await) };
+            let incoming = async { (self.executor.acquire_permit().await, next_command(commands).await) };
             tokio::select! {
                 slot = due => {
-                    let slot = slot.map_err(|_| lost())?;
+                    let slot = slot.map_err(|_| stream_closed())?;
                     // The notification may be for a change that the previous report already included.
-                    if has_new_marks || listening.has_news() || Instant::now() >= next_beat {
-                        let marks = std::mem::take(&mut has_new_marks).then(|| self.orders.marks_to_report(&mut marks));
-                        send(NodeReport { marks, ..listening.next() }, slot);
-                        next_beat = Instant::now() + heartbeat;
+                    if has_new_marks || subscription.has_pending() || Instant::now() >= next_heartbeat {
+                        let marks = std::mem::take(&mut has_new_marks).then(|| self.executor.marks_to_report(&mut marks));
+                        send(NodeReport { marks, ..subscription.next_report() }, slot);
+                        next_heartbeat = Instant::now() + heartbeat;
                     }
                 }
-                (place, command) = order => {
+                (permit, command) = incoming => {
                     let NodeCommand { term, command } = command?;
                     match command {
-                        Some(Command::Close(close)) => self.orders.close(term, close, place),
+                        Some(Command::Close(close)) => self.executor.close(term, close, permit),
                         Some(Command::DeleteBlocks(delete)) => {
-                            self.orders.delete(term, delete, listening.listener.clone(), place);
+                            self.executor.delete(term, delete, subscription.subscriber.clone(), permit);
                         }
-                        Some(Command::Replicate(replicate)) => self.orders.replicate(term, replicate),
-                        Some(Command::Pack(pack)) => self.orders.pack(term, pack),
-                        Some(Command::DeleteReplica(delete)) => self.orders.remove(term, delete, place),
-                        Some(Command::Marks(marks)) => self.orders.store_marks(term, marks, place),
-                        Some(Command::FullReport(_)) => listening.tell_all(),
+                        Some(Command::Replicate(replicate)) => self.executor.replicate(term, replicate),
+                        Some(Command::Pack(pack)) => self.executor.pack(term, pack),
+                        Some(Command::DeleteReplica(delete)) => self.executor.remove(term, delete, permit),
+                        Some(Command::Marks(marks)) => self.executor.store_marks(term, marks, permit),
+                        Some(Command::FullReport(_)) => subscription.start_full_report(),
                         Some(Command::Refused(refused)) => {
                             let text = format!("the SCM closed the heartbeat stream: {}", refused.reason);
                             return Err(Error::new(ErrorCode::Unauthenticated, text));
@@ -236,14 +237,14 @@ impl Reporter {
     }
 }
 
-async fn next(commands: &mut Streaming<NodeCommand>) -> Result<NodeCommand> {
-    commands.message().await.map_err(ended)?.ok_or_else(lost)
+async fn next_command(commands: &mut Streaming<NodeCommand>) -> Result<NodeCommand> {
+    commands.message().await.map_err(stream_error)?.ok_or_else(stream_closed)
 }
 
-fn ended(status: tonic::Status) -> Error {
+fn stream_error(status: tonic::Status) -> Error {
     Error::new(ErrorCode::Unavailable, format!("heartbeat stream failed: {}", status.message()))
 }
 
-fn lost() -> Error {
+fn stream_closed() -> Error {
     Error::new(ErrorCode::Unavailable, "the SCM closed the heartbeat stream")
 }

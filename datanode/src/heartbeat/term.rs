@@ -10,7 +10,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
 
 const FILE: &str = "SCM_TERM";
-const HEAD: &str = "ozone-scm-term 1\n";
+const HEADER: &str = "ozone-scm-term 1\n";
 
 /// Rejects destructive commands from an SCM with a stale term.
 pub(crate) struct TermGuard {
@@ -27,11 +27,10 @@ impl TermGuard {
     pub fn load(env: &Env, data: &Path) -> Result<Self> {
         let path = data.join(FILE);
         let highest = if env.disk.exists(&path) {
-            let refuse = |why: &dyn std::fmt::Display| Error::internal(format!("file `{}`: {why}", path.display()));
-            let bytes = env.disk.read(&path).map_err(|error| refuse(&error))?;
-            parse(&bytes).ok_or_else(|| {
-                refuse(&"is corrupt; check that no replaced SCM is still running, then delete the file")
-            })?
+            let fail = |reason: &dyn std::fmt::Display| Error::internal(format!("file `{}`: {reason}", path.display()));
+            let bytes = env.disk.read(&path).map_err(|error| fail(&error))?;
+            parse(&bytes)
+                .ok_or_else(|| fail(&"is corrupt; check that no replaced SCM is still running, then delete the file"))?
         } else {
             0
         };
@@ -66,7 +65,7 @@ impl TermGuard {
     }
 
     fn store(&self, highest: &mut u64, term: u64) -> Result<()> {
-        let written = self.env.disk.write_atomic(&self.path, format!("{HEAD}{term}\n").as_bytes());
+        let written = self.env.disk.write_atomic(&self.path, format!("{HEADER}{term}\n").as_bytes());
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", self.path.display())))?;
         *highest = term;
         Ok(())
@@ -78,13 +77,13 @@ impl TermGuard {
     }
 
     /// Returns whether `term` is the highest term so far, in which case [`TermGuard::admit`] needs no disk write.
-    pub fn is_obeyed(&self, term: u64) -> bool {
+    pub fn is_current(&self, term: u64) -> bool {
         *self.highest.lock() == term
     }
 }
 
 fn parse(bytes: &[u8]) -> Option<u64> {
-    std::str::from_utf8(bytes).ok()?.strip_prefix(HEAD)?.strip_suffix('\n')?.parse().ok()
+    std::str::from_utf8(bytes).ok()?.strip_prefix(HEADER)?.strip_suffix('\n')?.parse().ok()
 }
 
 #[cfg(test)]
@@ -96,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_term_once_obeyed_outlives_a_restart_and_refuses_older_ones() {
+    fn rejects_older_terms_also_after_a_restart() {
         let env = Env { disk: Arc::new(MemDisk::new()), ..Env::system() };
         let data = Path::new("/dn");
         env.disk.create_dir_all(data).unwrap();
@@ -107,7 +106,7 @@ mod tests {
         let error = guard.admit(6).unwrap_err();
         assert!(error.code == ErrorCode::NotLeader && error.message.contains("term 7 was already accepted"), "{error}");
         let guard = TermGuard::load(&env, data).unwrap();
-        assert!(guard.is_obeyed(7) && !guard.is_obeyed(8));
+        assert!(guard.is_current(7) && !guard.is_current(8));
         assert!(guard.admit(6).is_err());
         env.disk.write_atomic(&data.join("SCM_TERM"), b"ozone-scm-term 1\n7x\n").unwrap();
         assert!(TermGuard::load(&env, data).is_err());

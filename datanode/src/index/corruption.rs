@@ -12,79 +12,79 @@ use ozone_kvstore::{Batch, Direction, Error, Read, Result, Rows, Store, Table};
 
 /// Records whether corruption was detected. Once set, the flag is never cleared.
 #[derive(Default)]
-pub(crate) struct Rot(AtomicBool);
+pub(crate) struct CorruptionFlag(AtomicBool);
 
-impl Rot {
-    pub(super) fn note(&self) {
+impl CorruptionFlag {
+    pub(super) fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_found(&self) -> bool {
+    pub(super) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
     /// Sets the flag if `outcome` is a corruption error, and passes `outcome` through.
-    fn look<T>(&self, outcome: Result<T>) -> Result<T> {
+    fn observe<T>(&self, outcome: Result<T>) -> Result<T> {
         outcome.inspect_err(|error| {
             if matches!(error, Error::Corrupt { .. }) {
-                self.note();
+                self.set();
             }
         })
     }
 }
 
 /// A store that sets a flag whenever the wrapped store reports corruption.
-pub(super) struct NotingStore {
+pub(super) struct CorruptionTrackingStore {
     pub store: Arc<dyn Store>,
-    pub rot: Arc<Rot>,
+    pub corruption: Arc<CorruptionFlag>,
 }
 
 fn scan<'a>(
     view: &'a (impl Read + ?Sized),
-    rot: &'a Rot,
+    corruption: &'a CorruptionFlag,
     table: Table,
     span: (Bound<&[u8]>, Bound<&[u8]>),
     direction: Direction,
 ) -> Result<Rows<'a>> {
-    let rows = rot.look(view.scan(table, span.0, span.1, direction))?;
-    Ok(Box::new(rows.map(|row| rot.look(row))))
+    let rows = corruption.observe(view.scan(table, span.0, span.1, direction))?;
+    Ok(Box::new(rows.map(|row| corruption.observe(row))))
 }
 
 struct Snapshot<'a> {
     view: Box<dyn Read + 'a>,
-    rot: &'a Rot,
+    corruption: &'a CorruptionFlag,
 }
 
 impl Read for Snapshot<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        self.rot.look(self.view.get(table, key))
+        self.corruption.observe(self.view.get(table, key))
     }
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        scan(&*self.view, self.rot, table, (start, end), direction)
+        scan(&*self.view, self.corruption, table, (start, end), direction)
     }
 }
 
-impl Read for NotingStore {
+impl Read for CorruptionTrackingStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        self.rot.look(self.store.get(table, key))
+        self.corruption.observe(self.store.get(table, key))
     }
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        scan(&*self.store, &self.rot, table, (start, end), direction)
+        scan(&*self.store, &self.corruption, table, (start, end), direction)
     }
 }
 
-impl Store for NotingStore {
+impl Store for CorruptionTrackingStore {
     fn write(&self, batch: &Batch) -> Result<()> {
-        self.rot.look(self.store.write(batch))
+        self.corruption.observe(self.store.write(batch))
     }
     fn flush(&self) -> Result<()> {
-        self.rot.look(self.store.flush())
+        self.corruption.observe(self.store.flush())
     }
     fn snapshot(&self) -> Box<dyn Read + '_> {
-        Box::new(Snapshot { view: self.store.snapshot(), rot: &self.rot })
+        Box::new(Snapshot { view: self.store.snapshot(), corruption: &self.corruption })
     }
     fn checkpoint(&self, path: &Path) -> Result<()> {
-        self.rot.look(self.store.checkpoint(path))
+        self.corruption.observe(self.store.checkpoint(path))
     }
     fn unflushed_bytes(&self) -> u64 {
         self.store.unflushed_bytes()

@@ -6,7 +6,7 @@ use ozone_common::Error;
 use ozone_common::id::BlockId;
 
 use super::Index;
-use super::edit::item;
+use super::edit::digest_item;
 use crate::format::digest::Digest;
 use crate::replica_state::Replica;
 
@@ -14,7 +14,7 @@ use crate::replica_state::Replica;
 ///
 /// # Errors
 /// `VolumeFailed` if the index cannot be read or written.
-pub(crate) fn make_digest(index: &Index, replica: &Arc<Replica>) -> Result<(), Error> {
+pub(crate) fn compute_digest(index: &Index, replica: &Arc<Replica>) -> Result<(), Error> {
     let mut edit = index.edit();
     edit.begin_digest(replica);
     // ORDER: take the snapshot while holding the edit, so that each change is either in the snapshot or in the digest
@@ -24,7 +24,7 @@ pub(crate) fn make_digest(index: &Index, replica: &Arc<Replica>) -> Result<(), E
     let mut digest = Digest::default();
     index.visit_blocks(&*snapshot, replica.id, |block, row| {
         if row.is_final {
-            digest.add_block(item(block, &row));
+            digest.add_block(digest_item(block, &row));
         }
         Ok(())
     })?;

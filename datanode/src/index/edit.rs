@@ -22,17 +22,17 @@ use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_kvstore::Batch;
 use parking_lot::MutexGuard;
 
-use super::{Hole, Index, Piece};
+use super::{Hole, Index, IndexedChunk};
 use crate::format::digest::{BlockItem, Digest};
 use crate::format::record::{Extent, HEADER_BYTES, Header, Kind};
 use crate::format::row::{
-    BLOCKS, BlockRow, Body, COUNTS, Cut, HOLES, PIECES, PieceRow, Place, SEGMENTS, TOMBSTONES, UNFINISHED, block_key,
-    container_key, hole_key, id_hash, piece_key, segment_key,
+    BLOCKS, BlockLayout, BlockRow, CHUNKS, COUNTS, ChunkRow, HOLES, RecordLocation, SEGMENTS, TOMBSTONES, Truncation,
+    UNFINISHED, block_key, chunk_key, container_key, hole_key, id_hash, segment_key,
 };
 use crate::replica_state::Replica;
 
 /// The changes that an edit makes to one replica's totals.
-struct Touched {
+struct TotalsDelta {
     replica: Arc<Replica>,
     /// Whether each segment, by number, has page-aligned payloads.
     paged: BTreeMap<u32, bool>,
@@ -48,7 +48,7 @@ struct Touched {
     digest: Option<Digest>,
 }
 
-impl Touched {
+impl TotalsDelta {
     fn new(replica: Arc<Replica>) -> Self {
         let totals = replica.totals.lock();
         let digest = (totals.counts.digest.is_some() || totals.digest_delta.is_some()).then(Digest::default);
@@ -72,60 +72,60 @@ impl Touched {
         *self.live.entry(segment).or_default() += bytes;
     }
 
-    fn count(&mut self, block: BlockId, row: &BlockRow) {
+    fn add_block(&mut self, block: BlockId, row: &BlockRow) {
         self.used += i64::from(row.length);
         self.blocks += 1;
         self.ids = self.ids.wrapping_add(id_hash(block));
         if let Some(digest) = &mut self.digest {
-            digest.add_block(item(block, row));
+            digest.add_block(digest_item(block, row));
         }
     }
 
-    fn uncount(&mut self, block: BlockId, row: &BlockRow) {
+    fn remove_block(&mut self, block: BlockId, row: &BlockRow) {
         self.used -= i64::from(row.length);
         self.blocks -= 1;
         self.ids = self.ids.wrapping_sub(id_hash(block));
         if let Some(digest) = &mut self.digest {
-            digest.remove_block(item(block, row));
+            digest.remove_block(digest_item(block, row));
         }
     }
 
-    fn extent(&self, place: Place, length: u32) -> Extent {
-        Extent::of(self.paged.get(&place.segment).copied().unwrap_or(false), place.position, length)
+    fn extent(&self, location: RecordLocation, length: u32) -> Extent {
+        Extent::new(self.paged.get(&location.segment).copied().unwrap_or(false), location.position, length)
     }
 }
 
 /// Returns the fields of a block that the digest covers.
-pub(crate) fn item(block: BlockId, row: &BlockRow) -> BlockItem {
+pub(crate) fn digest_item(block: BlockId, row: &BlockRow) -> BlockItem {
     BlockItem { block, epoch: row.epoch, length: row.length, crc: row.crc }
 }
 
 /// Live bytes counted for a record without a payload.
-const RECORD: i64 = HEADER_BYTES as i64;
+const CONTROL_RECORD_BYTES: i64 = HEADER_BYTES as i64;
 
 /// A set of changes to the index. Dropping it without [`Edit::commit`] discards the pending changes.
 pub(crate) struct Edit<'a> {
     index: &'a Index,
-    _apply: MutexGuard<'a, ()>,
+    _guard: MutexGuard<'a, ()>,
     batch: Batch,
     rows: BTreeMap<BlockId, Option<BlockRow>>,
     /// Changed deleted ranges by first block. `None` removes the row. The remaining ranges do not overlap.
     tombstones: BTreeMap<BlockId, Option<u32>>,
     /// Blocks whose chunks changed in this edit.
-    pieces_of: BTreeSet<BlockId>,
-    touched: BTreeMap<ContainerId, Touched>,
+    changed_chunks: BTreeSet<BlockId>,
+    deltas: BTreeMap<ContainerId, TotalsDelta>,
 }
 
 impl<'a> Edit<'a> {
-    pub(super) fn new(index: &'a Index, apply: MutexGuard<'a, ()>) -> Self {
+    pub(super) fn new(index: &'a Index, guard: MutexGuard<'a, ()>) -> Self {
         Self {
             index,
-            _apply: apply,
+            _guard: guard,
             batch: Batch::new(),
             rows: BTreeMap::new(),
             tombstones: BTreeMap::new(),
-            pieces_of: BTreeSet::new(),
-            touched: BTreeMap::new(),
+            changed_chunks: BTreeSet::new(),
+            deltas: BTreeMap::new(),
         }
     }
 
@@ -134,8 +134,8 @@ impl<'a> Edit<'a> {
         self.batch.ops.len() + self.rows.len() + self.tombstones.len()
     }
 
-    fn touch(&mut self, replica: &Arc<Replica>) -> &mut Touched {
-        self.touched.entry(replica.id).or_insert_with(|| Touched::new(replica.clone()))
+    fn delta_for(&mut self, replica: &Arc<Replica>) -> &mut TotalsDelta {
+        self.deltas.entry(replica.id).or_insert_with(|| TotalsDelta::new(replica.clone()))
     }
 
     /// Returns a block's row, including the changes of this edit.
@@ -152,19 +152,19 @@ impl<'a> Edit<'a> {
     }
 
     /// Records that the index covers segment `number` up to `applied`, and that the segment is durable up to `synced`.
-    pub(crate) fn cover(&mut self, replica: &Arc<Replica>, number: u32, synced: u64, applied: u64) {
-        self.touch(replica).covered.insert(number, (synced, applied));
+    pub(crate) fn set_coverage(&mut self, replica: &Arc<Replica>, number: u32, synced: u64, applied: u64) {
+        self.delta_for(replica).covered.insert(number, (synced, applied));
     }
 
     /// Applies a record that recovery read from a segment.
     pub(crate) fn replay(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         match header.kind {
             Kind::Put => match self.row_after_superseding(replica, header)? {
-                Some(row) if row.is_final => self.move_copy(replica, header, row),
+                Some(row) if row.is_final => self.point_to_copy(replica, header, row),
                 Some(row) if row.epoch > header.epoch => {}
                 before => drop(self.put_unless_deleted(replica, header, before)?),
             },
-            Kind::Chunk if header.offset > 0 && self.has_later_pieces(header)? => {}
+            Kind::Chunk if header.offset > 0 && self.has_later_chunks(header)? => {}
             Kind::Chunk => drop(self.chunk(replica, header)?),
             Kind::Finish => drop(self.finish(replica, header)?),
             Kind::Seal => drop(self.seal(replica, header)?),
@@ -185,7 +185,7 @@ impl<'a> Edit<'a> {
         let before = self.row(header.block)?;
         let Some(row) = before.filter(|row| header.offset == 0 && row.length > 0) else { return Ok(before) };
         let is_retry = !row.is_final && header.epoch == row.epoch;
-        if header.epoch > row.epoch || is_retry && (header.kind == Kind::Put || !self.has_later_pieces(header)?) {
+        if header.epoch > row.epoch || is_retry && (header.kind == Kind::Put || !self.has_later_chunks(header)?) {
             self.drop_block(replica, header.block, &row)?;
             return Ok(None);
         }
@@ -194,15 +194,15 @@ impl<'a> Edit<'a> {
 
     /// Returns whether the stored attempt at an unfinished block starts at or after this chunk, which makes the chunk
     /// obsolete.
-    fn has_later_pieces(&mut self, header: &Header) -> Result<bool, Error> {
+    fn has_later_chunks(&mut self, header: &Header) -> Result<bool, Error> {
         if self.row(header.block)?.is_none_or(|row| row.is_final) {
             return Ok(false);
         }
-        if self.pieces_of.contains(&header.block) {
+        if self.changed_chunks.contains(&header.block) {
             self.flush()?;
         }
-        let first = self.index.piece_at(header.block, 0)?.map(|piece| piece.row.place);
-        Ok(first.is_some_and(|place| (place.segment, place.position) >= (header.segment, header.position)))
+        let first = self.index.chunk_at(header.block, 0)?.map(|chunk| chunk.row.location);
+        Ok(first.is_some_and(|location| (location.segment, location.position) >= (header.segment, header.position)))
     }
 
     /// Applies a `Put` like [`Edit::put`], unless the block has been deleted in the meantime. Returns false if it has.
@@ -213,7 +213,7 @@ impl<'a> Edit<'a> {
         before: Option<BlockRow>,
     ) -> Result<bool, Error> {
         if before.is_none() && self.is_deleted(header.block)? {
-            self.hole(replica, header.segment, Extent::of(header.paged, header.position, header.length));
+            self.add_hole(replica, header.segment, Extent::new(header.paged, header.position, header.length));
             return Ok(false);
         }
         self.put(replica, header, before);
@@ -222,23 +222,23 @@ impl<'a> Edit<'a> {
 
     /// Applies a `Put` record. `before` is the block's current row, which is absent or contains only a promise.
     pub(crate) fn put(&mut self, replica: &Arc<Replica>, header: &Header, before: Option<BlockRow>) {
-        let place = Place { segment: header.segment, position: header.position };
+        let location = RecordLocation { segment: header.segment, position: header.position };
         let row = BlockRow {
             is_final: true,
             epoch: header.epoch,
             promised: header.epoch.max(before.map_or(0, |row| row.promised)),
             length: header.length,
             crc: header.block_crc,
-            body: Body::Whole(place),
-            cut: None,
+            layout: BlockLayout::Whole(location),
+            truncation: None,
             ended_in: None,
         };
-        let touched = self.touch(replica);
-        touched.add_live(header.segment, (header.end() - header.position) as i64);
+        let delta = self.delta_for(replica);
+        delta.add_live(header.segment, (header.end() - header.position) as i64);
         if let Some(ended) = before.and_then(|row| row.ended_in) {
-            touched.add_live(ended, -RECORD);
+            delta.add_live(ended, -CONTROL_RECORD_BYTES);
         }
-        touched.count(header.block, &row);
+        delta.add_block(header.block, &row);
         if before.is_some() {
             self.batch.delete(UNFINISHED, block_key(header.block).to_vec());
         }
@@ -246,25 +246,30 @@ impl<'a> Edit<'a> {
     }
 
     /// Points a block's row to the copy of its record that compaction wrote. The copy in the later segment wins.
-    fn move_copy(&mut self, replica: &Arc<Replica>, header: &Header, mut row: BlockRow) {
-        let Body::Whole(old) = row.body else { return };
-        if old.segment >= header.segment || header.length != row.stored() {
+    fn point_to_copy(&mut self, replica: &Arc<Replica>, header: &Header, mut row: BlockRow) {
+        let BlockLayout::Whole(old) = row.layout else { return };
+        if old.segment >= header.segment || header.length != row.stored_length() {
             return;
         }
         let size = (header.end() - header.position) as i64;
-        let touched = self.touch(replica);
-        let old_extent = touched.extent(old, row.stored());
-        touched.add_live(old.segment, -((old_extent.end - old.position) as i64));
-        touched.add_live(header.segment, size);
-        row.body = Body::Whole(Place { segment: header.segment, position: header.position });
+        let delta = self.delta_for(replica);
+        let old_extent = delta.extent(old, row.stored_length());
+        delta.add_live(old.segment, -((old_extent.end - old.position) as i64));
+        delta.add_live(header.segment, size);
+        row.layout = BlockLayout::Whole(RecordLocation { segment: header.segment, position: header.position });
         self.rows.insert(header.block, Some(row));
     }
 
     /// Records that compaction copied a block from `from` to the location in `header`. Does nothing if the block is no
     /// longer at `from`.
-    pub(crate) fn relocate(&mut self, replica: &Arc<Replica>, header: &Header, from: Place) -> Result<(), Error> {
-        if let Some(row) = self.row(header.block)?.filter(|row| row.body == Body::Whole(from)) {
-            self.move_copy(replica, header, row);
+    pub(crate) fn relocate(
+        &mut self,
+        replica: &Arc<Replica>,
+        header: &Header,
+        from: RecordLocation,
+    ) -> Result<(), Error> {
+        if let Some(row) = self.row(header.block)?.filter(|row| row.layout == BlockLayout::Whole(from)) {
+            self.point_to_copy(replica, header, row);
         }
         Ok(())
     }
@@ -272,10 +277,10 @@ impl<'a> Edit<'a> {
     /// Records that compaction copied a live record without a payload from segment `from`.
     pub(crate) fn relocate_record(&mut self, replica: &Arc<Replica>, header: &Header, from: u32) -> Result<(), Error> {
         if matches!(header.kind, Kind::Tombstone | Kind::Discard) {
-            self.touch(replica).add_live(header.segment, RECORD);
+            self.delta_for(replica).add_live(header.segment, CONTROL_RECORD_BYTES);
         } else if let Some(mut row) = self.row(header.block)?.filter(|row| row.ended_in == Some(from)) {
-            self.touch(replica).add_live(from, -RECORD);
-            self.touch(replica).add_live(header.segment, RECORD);
+            self.delta_for(replica).add_live(from, -CONTROL_RECORD_BYTES);
+            self.delta_for(replica).add_live(header.segment, CONTROL_RECORD_BYTES);
             row.ended_in = Some(header.segment);
             self.rows.insert(header.block, Some(row));
         }
@@ -287,7 +292,7 @@ impl<'a> Edit<'a> {
     pub(crate) fn chunk(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<bool, Error> {
         let before = self.row_after_superseding(replica, header)?;
         if before.is_none() && self.is_deleted(header.block)? {
-            self.hole(replica, header.segment, Extent::of(header.paged, header.position, header.length));
+            self.add_hole(replica, header.segment, Extent::new(header.paged, header.position, header.length));
             return Ok(false);
         }
         let mut row = before.unwrap_or(BlockRow::EMPTY);
@@ -298,14 +303,14 @@ impl<'a> Edit<'a> {
         row.crc = header.block_crc;
         row.epoch = row.epoch.max(header.epoch);
         row.promised = row.promised.max(row.epoch);
-        let place = Place { segment: header.segment, position: header.position };
-        let piece = PieceRow { place, length: header.length, block_crc: header.block_crc };
-        self.batch.put(PIECES, piece_key(header.block, header.offset).to_vec(), piece.encode());
-        self.pieces_of.insert(header.block);
+        let location = RecordLocation { segment: header.segment, position: header.position };
+        let chunk = ChunkRow { location, length: header.length, block_crc: header.block_crc };
+        self.batch.put(CHUNKS, chunk_key(header.block, header.offset).to_vec(), chunk.encode());
+        self.changed_chunks.insert(header.block);
         if before.is_none() {
             self.batch.put(UNFINISHED, block_key(header.block).to_vec(), &b""[..]);
         }
-        self.touch(replica).add_live(header.segment, (header.end() - header.position) as i64);
+        self.delta_for(replica).add_live(header.segment, (header.end() - header.position) as i64);
         self.rows.insert(header.block, Some(row));
         Ok(true)
     }
@@ -335,18 +340,18 @@ impl<'a> Edit<'a> {
             return Ok(false);
         }
         if row.is_final {
-            self.touch(replica).uncount(header.block, &row);
+            self.delta_for(replica).remove_block(header.block, &row);
         }
         let was_final = row.is_final;
         let mut sealed = BlockRow { is_final: true, epoch: header.epoch, promised: header.epoch, ..row };
         if header.length < row.length {
-            self.cut(replica, header, &row, &mut sealed)?;
+            self.truncate(replica, header, &row, &mut sealed)?;
         }
         self.end_block(replica, header, sealed, was_final);
         Ok(true)
     }
 
-    fn cut(
+    fn truncate(
         &mut self,
         replica: &Arc<Replica>,
         header: &Header,
@@ -355,11 +360,12 @@ impl<'a> Edit<'a> {
     ) -> Result<(), Error> {
         sealed.length = header.length;
         sealed.crc = header.block_crc;
-        sealed.cut = Some(Cut { stored: row.stored(), last_window: header.words.first().copied() });
-        if row.body == Body::Pieces {
-            for piece in self.pieces(header.block)? {
-                if piece.offset >= header.length {
-                    self.drop_piece(replica, header.block, &piece);
+        sealed.truncation =
+            Some(Truncation { stored_length: row.stored_length(), last_window_crc: header.words.first().copied() });
+        if row.layout == BlockLayout::Chunks {
+            for chunk in self.chunks(header.block)? {
+                if chunk.offset >= header.length {
+                    self.drop_chunk(replica, header.block, &chunk);
                 }
             }
         }
@@ -367,12 +373,12 @@ impl<'a> Edit<'a> {
     }
 
     fn end_block(&mut self, replica: &Arc<Replica>, header: &Header, mut row: BlockRow, was_final: bool) {
-        let touched = self.touch(replica);
+        let delta = self.delta_for(replica);
         if let Some(before) = row.ended_in.replace(header.segment) {
-            touched.add_live(before, -RECORD);
+            delta.add_live(before, -CONTROL_RECORD_BYTES);
         }
-        touched.add_live(header.segment, RECORD);
-        touched.count(header.block, &row);
+        delta.add_live(header.segment, CONTROL_RECORD_BYTES);
+        delta.add_block(header.block, &row);
         if !was_final {
             self.batch.delete(UNFINISHED, block_key(header.block).to_vec());
         }
@@ -390,11 +396,11 @@ impl<'a> Edit<'a> {
             return Ok(());
         }
         row.promised = header.epoch;
-        let touched = self.touch(replica);
+        let delta = self.delta_for(replica);
         if let Some(before) = row.ended_in.replace(header.segment) {
-            touched.add_live(before, -RECORD);
+            delta.add_live(before, -CONTROL_RECORD_BYTES);
         }
-        touched.add_live(header.segment, RECORD);
+        delta.add_live(header.segment, CONTROL_RECORD_BYTES);
         self.batch.put(UNFINISHED, block_key(header.block).to_vec(), &b""[..]);
         self.rows.insert(header.block, Some(row));
         Ok(())
@@ -404,7 +410,7 @@ impl<'a> Edit<'a> {
     pub(crate) fn discard(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         match self.row(header.block)? {
             Some(row) if !row.is_final => {
-                self.touch(replica).add_live(header.segment, RECORD);
+                self.delta_for(replica).add_live(header.segment, CONTROL_RECORD_BYTES);
                 self.drop_block(replica, header.block, &row)
             }
             _ => Ok(()),
@@ -414,44 +420,50 @@ impl<'a> Edit<'a> {
     /// Applies a `Tombstone` record, which permanently deletes `header.length` blocks starting at `header.block`.
     pub(crate) fn tombstone(&mut self, replica: &Arc<Replica>, header: &Header) -> Result<(), Error> {
         let (first, count) = (header.block, header.length);
-        let mut doomed: BTreeMap<BlockId, Option<BlockRow>> =
+        let mut to_delete: BTreeMap<BlockId, Option<BlockRow>> =
             self.index.blocks(first, count)?.into_iter().map(|(block, row)| (block, Some(row))).collect();
         let last = BlockId::new(first.get() + u64::from(count) - 1).unwrap_or(first);
-        doomed.extend(self.rows.range(first..=last).map(|(block, row)| (*block, *row)));
-        for (block, row) in doomed {
+        to_delete.extend(self.rows.range(first..=last).map(|(block, row)| (*block, *row)));
+        for (block, row) in to_delete {
             if let Some(row) = row {
                 self.drop_block(replica, block, &row)?;
             }
         }
-        let touched = self.touch(replica);
-        touched.delete_sequence = touched.delete_sequence.max(header.transaction());
-        self.bury(replica, first, count, header.segment)
+        let delta = self.delta_for(replica);
+        delta.delete_sequence = delta.delete_sequence.max(header.transaction());
+        self.add_deleted_range(replica, first, count, header.segment)
     }
 
     /// Adds a deleted range, merging it with overlapping and adjacent ranges.
-    fn bury(&mut self, replica: &Arc<Replica>, first: BlockId, count: u32, segment: u32) -> Result<(), Error> {
+    fn add_deleted_range(
+        &mut self,
+        replica: &Arc<Replica>,
+        first: BlockId,
+        count: u32,
+        segment: u32,
+    ) -> Result<(), Error> {
         let (mut start, mut end) = (first.get(), first.get() + u64::from(count));
         let (low, high) = (first.local().saturating_sub(1), (u64::from(first.local()) + u64::from(count) + 1));
         let from = first.container().block(low).unwrap_or(first);
         let span = high.min(1 << ozone_common::id::LOCAL_BITS) as u32 - low;
         let others = self.tombstones(from, span)?;
-        let touched = self.touch(replica);
+        let delta = self.delta_for(replica);
         let mut next = start;
-        let mut fresh = 0;
+        let mut newly_deleted = 0;
         let others_then_end = others.iter().map(|(id, count)| (id.get(), id.get() + u64::from(*count)));
         for (other_start, other_end) in others_then_end.chain([(end, end)]) {
             let gap = next..other_start.min(end);
-            fresh += gap.end.saturating_sub(gap.start);
-            if let Some(digest) = &mut touched.digest {
+            newly_deleted += gap.end.saturating_sub(gap.start);
+            if let Some(digest) = &mut delta.digest {
                 gap.filter_map(BlockId::new).for_each(|block| digest.add_tombstone(block));
             }
             next = next.max(other_end);
         }
-        if fresh == 0 {
+        if newly_deleted == 0 {
             return Ok(());
         }
-        touched.deleted += fresh;
-        touched.add_live(segment, RECORD);
+        delta.deleted += newly_deleted;
+        delta.add_live(segment, CONTROL_RECORD_BYTES);
         for (id, count) in others {
             start = start.min(id.get());
             end = end.max(id.get() + u64::from(count));
@@ -482,25 +494,25 @@ impl<'a> Edit<'a> {
     }
 
     fn drop_block(&mut self, replica: &Arc<Replica>, block: BlockId, row: &BlockRow) -> Result<(), Error> {
-        match row.body {
-            Body::Whole(place) => {
-                let touched = self.touch(replica);
-                let extent = touched.extent(place, row.stored());
-                touched.add_live(place.segment, -((extent.end - place.position) as i64));
-                self.hole(replica, place.segment, extent);
+        match row.layout {
+            BlockLayout::Whole(location) => {
+                let delta = self.delta_for(replica);
+                let extent = delta.extent(location, row.stored_length());
+                delta.add_live(location.segment, -((extent.end - location.position) as i64));
+                self.add_hole(replica, location.segment, extent);
             }
-            Body::Pieces => {
-                for piece in self.pieces(block)? {
-                    self.drop_piece(replica, block, &piece);
+            BlockLayout::Chunks => {
+                for chunk in self.chunks(block)? {
+                    self.drop_chunk(replica, block, &chunk);
                 }
             }
         }
-        let touched = self.touch(replica);
+        let delta = self.delta_for(replica);
         if let Some(segment) = row.ended_in {
-            touched.add_live(segment, -RECORD);
+            delta.add_live(segment, -CONTROL_RECORD_BYTES);
         }
         if row.is_final {
-            touched.uncount(block, row);
+            delta.remove_block(block, row);
         } else {
             self.batch.delete(UNFINISHED, block_key(block).to_vec());
         }
@@ -508,28 +520,28 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    fn pieces(&mut self, block: BlockId) -> Result<Vec<Piece>, Error> {
-        if self.pieces_of.contains(&block) {
+    fn chunks(&mut self, block: BlockId) -> Result<Vec<IndexedChunk>, Error> {
+        if self.changed_chunks.contains(&block) {
             self.flush()?;
         }
-        self.index.pieces(block)
+        self.index.chunks(block)
     }
 
-    fn drop_piece(&mut self, replica: &Arc<Replica>, block: BlockId, piece: &Piece) {
-        let place = piece.row.place;
-        let touched = self.touch(replica);
-        let extent = touched.extent(place, piece.row.length);
-        touched.add_live(place.segment, -((extent.end - place.position) as i64));
-        self.hole(replica, place.segment, extent);
-        self.batch.delete(PIECES, piece_key(block, piece.offset).to_vec());
-        self.pieces_of.insert(block);
+    fn drop_chunk(&mut self, replica: &Arc<Replica>, block: BlockId, chunk: &IndexedChunk) {
+        let location = chunk.row.location;
+        let delta = self.delta_for(replica);
+        let extent = delta.extent(location, chunk.row.length);
+        delta.add_live(location.segment, -((extent.end - location.position) as i64));
+        self.add_hole(replica, location.segment, extent);
+        self.batch.delete(CHUNKS, chunk_key(block, chunk.offset).to_vec());
+        self.changed_chunks.insert(block);
     }
 
     /// Schedules the pages of a dead record for hole punching. Does nothing if the segment's payloads are not
     /// page-aligned.
-    fn hole(&mut self, replica: &Arc<Replica>, segment: u32, extent: Extent) {
+    fn add_hole(&mut self, replica: &Arc<Replica>, segment: u32, extent: Extent) {
         let pages = extent.pages();
-        let paged = self.touch(replica).paged.get(&segment).copied().unwrap_or(false);
+        let paged = self.delta_for(replica).paged.get(&segment).copied().unwrap_or(false);
         if paged && !pages.is_empty() {
             let key = hole_key(replica.id, segment, pages.start).to_vec();
             self.batch.put(HOLES, key, (pages.end - pages.start).to_le_bytes().to_vec());
@@ -537,13 +549,13 @@ impl<'a> Edit<'a> {
     }
 
     /// Sets a segment's live bytes to zero, after all its live records have been copied elsewhere.
-    pub(crate) fn forget_live(&mut self, replica: &Arc<Replica>, number: u32) {
+    pub(crate) fn clear_live_bytes(&mut self, replica: &Arc<Replica>, number: u32) {
         let live = replica.totals.lock().segments.get(&number).map_or(0, |segment| segment.row.live);
-        self.touch(replica).add_live(number, -(live as i64));
+        self.delta_for(replica).add_live(number, -(live as i64));
     }
 
     /// Removes the rows of holes that have been punched.
-    pub(crate) fn punched(&mut self, holes: &[Hole]) {
+    pub(crate) fn remove_holes(&mut self, holes: &[Hole]) {
         for hole in holes {
             self.batch.delete(HOLES, hole_key(hole.container, hole.segment, hole.start).to_vec());
         }
@@ -560,17 +572,17 @@ impl<'a> Edit<'a> {
 
     /// Replaces the rows of an existing final block and commits the edit. The totals stay unchanged, because they were
     /// never wrong. Returns false if the block has no row or its rows are already correct.
-    pub(crate) fn mend(mut self, block: BlockId, row: BlockRow, pieces: &[Piece]) -> Result<bool, Error> {
+    pub(crate) fn repair(mut self, block: BlockId, row: BlockRow, chunks: &[IndexedChunk]) -> Result<bool, Error> {
         let Some(before) = self.row(block)? else { return Ok(false) };
-        let pieces_before = self.index.pieces(block)?;
+        let chunks_before = self.index.chunks(block)?;
         // Once a block is final, differences in `ended_in` and `promised` do not matter, so keep the stored values.
         let row = BlockRow { promised: before.promised.max(row.epoch), ended_in: before.ended_in, ..row };
-        if before == row && pieces_before == pieces {
+        if before == row && chunks_before == chunks {
             return Ok(false);
         }
-        pieces_before.iter().for_each(|piece| self.batch.delete(PIECES, piece_key(block, piece.offset).to_vec()));
-        for piece in pieces {
-            self.batch.put(PIECES, piece_key(block, piece.offset).to_vec(), piece.row.encode());
+        chunks_before.iter().for_each(|chunk| self.batch.delete(CHUNKS, chunk_key(block, chunk.offset).to_vec()));
+        for chunk in chunks {
+            self.batch.put(CHUNKS, chunk_key(block, chunk.offset).to_vec(), chunk.row.encode());
         }
         self.rows.insert(block, Some(row));
         self.commit()?;
@@ -592,7 +604,7 @@ impl<'a> Edit<'a> {
         }
         totals.counts.digest = Some(digest.to_bytes());
         drop(totals);
-        self.touch(replica);
+        self.delta_for(replica);
     }
 
     /// Writes all pending changes in one batch.
@@ -605,7 +617,7 @@ impl<'a> Edit<'a> {
     }
 
     fn flush(&mut self) -> Result<(), Error> {
-        self.pieces_of.clear();
+        self.changed_chunks.clear();
         for (block, row) in std::mem::take(&mut self.rows) {
             let row = row.as_ref();
             let key = block_key(block).to_vec();
@@ -621,16 +633,16 @@ impl<'a> Edit<'a> {
                 None => self.batch.delete(TOMBSTONES, key),
             }
         }
-        for (container, touched) in std::mem::take(&mut self.touched) {
-            let mut totals = touched.replica.totals.lock();
+        for (container, changes) in std::mem::take(&mut self.deltas) {
+            let mut totals = changes.replica.totals.lock();
             let totals = &mut *totals;
             let counts = &mut totals.counts;
-            counts.used = counts.used.saturating_add_signed(touched.used);
-            counts.blocks = counts.blocks.saturating_add_signed(touched.blocks);
-            counts.deleted += touched.deleted;
-            counts.ids = counts.ids.wrapping_add(touched.ids);
-            counts.delete_sequence = counts.delete_sequence.max(touched.delete_sequence);
-            if let Some(change) = &touched.digest {
+            counts.used = counts.used.saturating_add_signed(changes.used);
+            counts.blocks = counts.blocks.saturating_add_signed(changes.blocks);
+            counts.deleted += changes.deleted;
+            counts.ids = counts.ids.wrapping_add(changes.ids);
+            counts.delete_sequence = counts.delete_sequence.max(changes.delete_sequence);
+            if let Some(change) = &changes.digest {
                 if let Some(delta) = &mut totals.digest_delta {
                     delta.add(change);
                 } else if let Some(digest) = &mut counts.digest {
@@ -640,17 +652,17 @@ impl<'a> Edit<'a> {
                 }
             }
             self.batch.put(COUNTS, container_key(container).to_vec(), counts.encode());
-            for (number, bytes) in &touched.live {
+            for (number, bytes) in &changes.live {
                 if let Some(segment) = totals.segments.get_mut(number) {
                     segment.row.live = segment.row.live.saturating_add_signed(*bytes);
                 }
             }
-            for (number, (synced, applied)) in &touched.covered {
+            for (number, (synced, applied)) in &changes.covered {
                 if let Some(segment) = totals.segments.get_mut(number) {
                     (segment.row.synced, segment.row.applied) = (*synced, *applied);
                 }
             }
-            for number in touched.live.keys().chain(touched.covered.keys()) {
+            for number in changes.live.keys().chain(changes.covered.keys()) {
                 if let Some(segment) = totals.segments.get(number) {
                     self.batch.put(SEGMENTS, segment_key(container, *number).to_vec(), segment.row.encode());
                 }
@@ -665,6 +677,6 @@ impl<'a> Edit<'a> {
 }
 
 /// Returns whether truncating a block to `length` splits a checksum window.
-pub(crate) fn cuts_window(length: u64) -> bool {
+pub(crate) fn splits_window(length: u64) -> bool {
     !length.is_multiple_of(BYTES_PER_CHECKSUM as u64)
 }

@@ -19,26 +19,27 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Batch, Direction, Read, Rows, Store, Table};
 use parking_lot::Mutex;
 
-use self::corruption::NotingStore;
+use self::corruption::CorruptionTrackingStore;
 use self::edit::Edit;
 use crate::disk_error::is_full;
 use crate::format::row::{
-    BLOCKS, BlockRow, COUNTS, CountsRow, HOLES, PIECES, PieceRow, SEGMENTS, SegmentRow, TOMBSTONES, UNFINISHED,
-    block_key, block_of, block_span, container_key, container_span, hole_of, piece_key, piece_offset, segment_key,
+    BLOCKS, BlockRow, CHUNKS, COUNTS, ChunkRow, CountsRow, HOLES, SEGMENTS, SegmentRow, TOMBSTONES, UNFINISHED,
+    block_key, block_span, chunk_key, container_key, container_span, parse_block_id, parse_chunk_offset,
+    parse_hole_key, segment_key,
 };
 use crate::types::LocalRange;
 
 /// Interval between retries of an index write while the disk is full.
-const SPACE_PAUSE: Duration = Duration::from_millis(100);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A chunk's row and its offset within the block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Piece {
+pub(crate) struct IndexedChunk {
     pub offset: u32,
-    pub row: PieceRow,
+    pub row: ChunkRow,
 }
 
-impl Piece {
+impl IndexedChunk {
     pub(crate) fn end(&self) -> u64 {
         u64::from(self.offset) + u64::from(self.row.length)
     }
@@ -55,22 +56,22 @@ pub(crate) struct Hole {
 
 /// The block index of a disk volume.
 pub(crate) struct Index {
-    store: NotingStore,
+    store: CorruptionTrackingStore,
     /// Serializes edits. An edit holds this lock from reading rows until it has written them.
-    apply: Mutex<()>,
+    edit_lock: Mutex<()>,
     /// Whether the volume has finished opening. Until then, no thread frees space, so a write must not wait for it.
-    serves: AtomicBool,
+    serving: AtomicBool,
     /// Whether a write is waiting for free space.
-    waits: AtomicBool,
+    waiting_for_space: AtomicBool,
     /// Whether the store is shutting down, in which case writes no longer wait for space.
     stopping: AtomicBool,
 }
 
 impl Index {
     pub(crate) fn new(store: Arc<dyn Store>) -> Self {
-        let store = NotingStore { store, rot: Arc::default() };
-        let (serves, waits, stopping) = Default::default();
-        Self { store, apply: Mutex::new(()), serves, waits, stopping }
+        let store = CorruptionTrackingStore { store, corruption: Arc::default() };
+        let (serving, waiting_for_space, stopping) = Default::default();
+        Self { store, edit_lock: Mutex::new(()), serving, waiting_for_space, stopping }
     }
 
     /// Returns the underlying key-value store.
@@ -79,12 +80,12 @@ impl Index {
     }
 
     /// Returns whether corruption was detected in the index, which must then be rebuilt.
-    pub(crate) fn is_rotten(&self) -> bool {
-        self.store.rot.is_found()
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.store.corruption.is_set()
     }
 
-    fn unreadable(&self, table: Table, key: &[u8]) -> Error {
-        self.store.rot.note();
+    fn corrupt_row(&self, table: Table, key: &[u8]) -> Error {
+        self.store.corruption.set();
         Error::new(
             ErrorCode::VolumeFailed,
             format!("the block index has a corrupt row in table `{}` at key {key:02x?}", table.0),
@@ -92,29 +93,29 @@ impl Index {
     }
 
     fn block_row(&self, (key, value): &(Bytes, Bytes)) -> Result<(BlockId, BlockRow), Error> {
-        block_of(key).zip(BlockRow::decode(value)).ok_or_else(|| self.unreadable(BLOCKS, key))
+        parse_block_id(key).zip(BlockRow::decode(value)).ok_or_else(|| self.corrupt_row(BLOCKS, key))
     }
 
-    fn piece_row(&self, (key, value): &(Bytes, Bytes)) -> Result<Piece, Error> {
+    fn chunk_row(&self, (key, value): &(Bytes, Bytes)) -> Result<IndexedChunk, Error> {
         let (offset, row) =
-            piece_offset(key).zip(PieceRow::decode(value)).ok_or_else(|| self.unreadable(PIECES, key))?;
-        Ok(Piece { offset, row })
+            parse_chunk_offset(key).zip(ChunkRow::decode(value)).ok_or_else(|| self.corrupt_row(CHUNKS, key))?;
+        Ok(IndexedChunk { offset, row })
     }
 
     fn tombstone_row(&self, (key, value): &(Bytes, Bytes)) -> Result<(BlockId, u32), Error> {
         let count = value[..].try_into().ok().map(u32::from_le_bytes);
-        block_of(key).zip(count).ok_or_else(|| self.unreadable(TOMBSTONES, key))
+        parse_block_id(key).zip(count).ok_or_else(|| self.corrupt_row(TOMBSTONES, key))
     }
 
     /// Starts an edit. Other edits block until this one is committed or dropped.
     pub(crate) fn edit(&self) -> Edit<'_> {
-        Edit::new(self, self.apply.lock())
+        Edit::new(self, self.edit_lock.lock())
     }
 
     /// Calls `read` to read state that changes together with the rows. Returns `None` while an edit is in progress,
     /// because the rows and that state may then be inconsistent.
-    pub(crate) fn settled<T>(&self, look: impl FnOnce() -> T) -> Option<T> {
-        self.apply.try_lock().map(|_turn| look())
+    pub(crate) fn try_read_consistent<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        self.edit_lock.try_lock().map(|_guard| read())
     }
 
     /// Writes a batch of rows, blocking for as long as the disk is full.
@@ -127,9 +128,9 @@ impl Index {
     /// [`Index::start_serving`].
     pub(crate) fn write(&self, batch: &Batch) -> Result<(), Error> {
         loop {
-            let written = self.store.write(batch).map_err(failed);
+            let written = self.store.write(batch).map_err(index_error);
             let is_full = written.as_ref().is_err_and(|error| error.code == ErrorCode::DiskFull);
-            if !self.serves.load(Ordering::Relaxed) {
+            if !self.serving.load(Ordering::Relaxed) {
                 return written;
             }
             if is_full && self.stopping.load(Ordering::Relaxed) {
@@ -137,7 +138,7 @@ impl Index {
                             the next startup recovers the missing rows from the segments";
                 return Err(Error::new(ErrorCode::VolumeFailed, text));
             }
-            if self.waits.swap(is_full, Ordering::Relaxed) != is_full {
+            if self.waiting_for_space.swap(is_full, Ordering::Relaxed) != is_full {
                 match is_full {
                     true => tracing::warn!("disk full; block index updates are blocked until space is freed"),
                     false => tracing::info!("disk space is available again; block index updates resumed"),
@@ -146,18 +147,18 @@ impl Index {
             if !is_full {
                 return written;
             }
-            std::thread::sleep(SPACE_PAUSE);
+            std::thread::sleep(DISK_FULL_RETRY_INTERVAL);
         }
     }
 
     /// Returns whether a write is waiting for free space. Such a delay does not mean that the disk is hung.
-    pub(crate) fn waits_for_space(&self) -> bool {
-        self.waits.load(Ordering::Relaxed)
+    pub(crate) fn is_waiting_for_space(&self) -> bool {
+        self.waiting_for_space.load(Ordering::Relaxed)
     }
 
     /// Makes later writes wait for free space instead of failing with `DiskFull`.
-    pub(crate) fn serve(&self) {
-        self.serves.store(true, Ordering::Relaxed);
+    pub(crate) fn start_serving(&self) {
+        self.serving.store(true, Ordering::Relaxed);
     }
 
     /// Makes writes stop waiting for free space, so that the store can shut down.
@@ -166,12 +167,12 @@ impl Index {
     }
 
     fn get<T>(&self, table: Table, key: &[u8], decode: impl Fn(&[u8]) -> Option<T>) -> Result<Option<T>, Error> {
-        let Some(value) = self.store.get(table, key).map_err(failed)? else { return Ok(None) };
-        decode(&value).map(Some).ok_or_else(|| self.unreadable(table, key))
+        let Some(value) = self.store.get(table, key).map_err(index_error)? else { return Ok(None) };
+        decode(&value).map(Some).ok_or_else(|| self.corrupt_row(table, key))
     }
 
     fn scan<'a>(&self, view: &'a dyn Read, table: Table, start: &[u8], end: &[u8]) -> Result<Rows<'a>, Error> {
-        view.scan(table, Bound::Included(start), Bound::Excluded(end), Direction::Forward).map_err(failed)
+        view.scan(table, Bound::Included(start), Bound::Excluded(end), Direction::Forward).map_err(index_error)
     }
 
     /// Returns the row of a block.
@@ -187,7 +188,7 @@ impl Index {
             return ids.filter_map(|id| Some(self.block(id).transpose()?.map(|row| (id, row)))).collect();
         }
         let (start, end) = block_span(first, count);
-        self.scan(&self.store, BLOCKS, &start, &end)?.map(|row| self.block_row(&row.map_err(failed)?)).collect()
+        self.scan(&self.store, BLOCKS, &start, &end)?.map(|row| self.block_row(&row.map_err(index_error)?)).collect()
     }
 
     /// Returns up to `limit` final blocks of a container in order, starting at local number `first`.
@@ -199,7 +200,7 @@ impl Index {
     ) -> Result<Vec<(BlockId, BlockRow)>, Error> {
         let (start, end) = container_span(container);
         let start = container.block(first).map_or_else(|| start.to_vec(), |block| block_key(block).to_vec());
-        let rows = self.scan(&self.store, BLOCKS, &start, &end)?.map(|row| self.block_row(&row.map_err(failed)?));
+        let rows = self.scan(&self.store, BLOCKS, &start, &end)?.map(|row| self.block_row(&row.map_err(index_error)?));
         rows.filter(|row| row.as_ref().map_or(true, |(_, row)| row.is_final)).take(limit).collect()
     }
 
@@ -212,39 +213,39 @@ impl Index {
     ) -> Result<(), Error> {
         let (start, end) = container_span(container);
         for row in self.scan(view, BLOCKS, &start, &end)? {
-            let (block, row) = self.block_row(&row.map_err(failed)?)?;
+            let (block, row) = self.block_row(&row.map_err(index_error)?)?;
             visit(block, row)?;
         }
         Ok(())
     }
 
     /// Returns the chunks of a block in order.
-    pub(crate) fn pieces(&self, block: BlockId) -> Result<Vec<Piece>, Error> {
+    pub(crate) fn chunks(&self, block: BlockId) -> Result<Vec<IndexedChunk>, Error> {
         let (first, end) = block_span(block, 1);
-        self.scan(&self.store, PIECES, &first, &end)?.map(|row| self.piece_row(&row.map_err(failed)?)).collect()
+        self.scan(&self.store, CHUNKS, &first, &end)?.map(|row| self.chunk_row(&row.map_err(index_error)?)).collect()
     }
 
     /// Returns the chunks that contain bytes `from..=last` of a block, in reverse order. Reads no other rows, because a
     /// block can have hundreds of chunks.
-    pub(crate) fn pieces_back(&self, block: BlockId, from: u64, last: u64) -> Result<Vec<Piece>, Error> {
+    pub(crate) fn chunks_reversed(&self, block: BlockId, from: u64, last: u64) -> Result<Vec<IndexedChunk>, Error> {
         let (first, _) = block_span(block, 1);
-        let last = piece_key(block, u32::try_from(last).unwrap_or(u32::MAX));
-        let rows = self.store.scan(PIECES, Bound::Included(&first), Bound::Included(&last), Direction::Reverse);
-        let mut pieces = Vec::new();
-        for row in rows.map_err(failed)? {
-            let piece = self.piece_row(&row.map_err(failed)?)?;
-            let is_first = u64::from(piece.offset) <= from;
-            pieces.push(piece);
+        let last = chunk_key(block, u32::try_from(last).unwrap_or(u32::MAX));
+        let rows = self.store.scan(CHUNKS, Bound::Included(&first), Bound::Included(&last), Direction::Reverse);
+        let mut chunks = Vec::new();
+        for row in rows.map_err(index_error)? {
+            let chunk = self.chunk_row(&row.map_err(index_error)?)?;
+            let is_first = u64::from(chunk.offset) <= from;
+            chunks.push(chunk);
             if is_first {
                 break;
             }
         }
-        Ok(pieces)
+        Ok(chunks)
     }
 
     /// Returns the chunk that contains byte `at` of a block.
-    pub(crate) fn piece_at(&self, block: BlockId, at: u64) -> Result<Option<Piece>, Error> {
-        Ok(self.pieces_back(block, at, at)?.pop())
+    pub(crate) fn chunk_at(&self, block: BlockId, at: u64) -> Result<Option<IndexedChunk>, Error> {
+        Ok(self.chunks_reversed(block, at, at)?.pop())
     }
 
     /// Returns whether a block has a tombstone.
@@ -260,10 +261,10 @@ impl Index {
         let rows = self
             .store
             .scan(TOMBSTONES, Bound::Included(&span), Bound::Excluded(&end), Direction::Reverse)
-            .map_err(failed)?;
+            .map_err(index_error)?;
         let mut found = Vec::new();
         for row in rows {
-            let (id, length) = self.tombstone_row(&row.map_err(failed)?)?;
+            let (id, length) = self.tombstone_row(&row.map_err(index_error)?)?;
             if id.get() + u64::from(length) <= first.get() {
                 break;
             }
@@ -282,14 +283,14 @@ impl Index {
     ) -> Result<(), Error> {
         let (start, end) = container_span(container);
         for row in self.scan(view, TOMBSTONES, &start, &end)? {
-            let (first, count) = self.tombstone_row(&row.map_err(failed)?)?;
+            let (first, count) = self.tombstone_row(&row.map_err(index_error)?)?;
             visit(first, count);
         }
         Ok(())
     }
 
     /// Returns all deleted ranges of a container.
-    pub(crate) fn deleted(&self, container: ContainerId) -> Result<Vec<LocalRange>, Error> {
+    pub(crate) fn deleted_ranges(&self, container: ContainerId) -> Result<Vec<LocalRange>, Error> {
         let mut deleted = Vec::new();
         let visit = |first: BlockId, count| deleted.push(LocalRange { first: first.local(), count });
         self.visit_tombstones(&self.store, container, visit)?;
@@ -301,8 +302,8 @@ impl Index {
         let (start, end) = container_span(container);
         self.scan(&self.store, UNFINISHED, &start, &end)?
             .map(|row| {
-                let (key, _) = row.map_err(failed)?;
-                block_of(&key).ok_or_else(|| self.unreadable(UNFINISHED, &key))
+                let (key, _) = row.map_err(index_error)?;
+                parse_block_id(&key).ok_or_else(|| self.corrupt_row(UNFINISHED, &key))
             })
             .collect()
     }
@@ -312,9 +313,9 @@ impl Index {
         let end = container_key(container).iter().copied().chain([0xff; 5]).collect::<Vec<u8>>();
         self.scan(&self.store, SEGMENTS, &segment_key(container, 0), &end)?
             .map(|row| {
-                let (key, value) = row.map_err(failed)?;
+                let (key, value) = row.map_err(index_error)?;
                 let number = key.get(8..12).and_then(|n| n.try_into().ok()).map(u32::from_be_bytes);
-                number.zip(SegmentRow::decode(&value)).ok_or_else(|| self.unreadable(SEGMENTS, &key))
+                number.zip(SegmentRow::decode(&value)).ok_or_else(|| self.corrupt_row(SEGMENTS, &key))
             })
             .collect()
     }
@@ -325,23 +326,24 @@ impl Index {
     }
 
     /// Returns up to `limit` holes that await punching, skipping the container `excluded`.
-    pub(crate) fn holes(&self, held: Option<ContainerId>, limit: usize) -> Result<Vec<Hole>, Error> {
-        let rows = self.store.scan(HOLES, Bound::Unbounded, Bound::Unbounded, Direction::Forward).map_err(failed)?;
+    pub(crate) fn holes(&self, excluded: Option<ContainerId>, limit: usize) -> Result<Vec<Hole>, Error> {
+        let rows =
+            self.store.scan(HOLES, Bound::Unbounded, Bound::Unbounded, Direction::Forward).map_err(index_error)?;
         let holes = rows.map(|row| {
-            let (key, value) = row.map_err(failed)?;
+            let (key, value) = row.map_err(index_error)?;
             let length = value[..].try_into().ok().map(u64::from_le_bytes);
-            let (container, segment, start) = hole_of(&key).ok_or_else(|| self.unreadable(HOLES, &key))?;
-            let length = length.ok_or_else(|| self.unreadable(HOLES, &key))?;
+            let (container, segment, start) = parse_hole_key(&key).ok_or_else(|| self.corrupt_row(HOLES, &key))?;
+            let length = length.ok_or_else(|| self.corrupt_row(HOLES, &key))?;
             Ok(Hole { container, segment, start, length })
         });
-        let is_held = |hole: &Result<Hole, Error>| hole.as_ref().is_ok_and(|hole| Some(hole.container) == held);
-        holes.filter(|hole| !is_held(hole)).take(limit).collect()
+        let is_excluded = |hole: &Result<Hole, Error>| hole.as_ref().is_ok_and(|hole| Some(hole.container) == excluded);
+        holes.filter(|hole| !is_excluded(hole)).take(limit).collect()
     }
 }
 
 /// Converts an error of the key-value store to `DiskFull` or `VolumeFailed`. The caller decides whether to take the
 /// volume out of use.
-pub(crate) fn failed(error: ozone_kvstore::Error) -> Error {
+pub(crate) fn index_error(error: ozone_kvstore::Error) -> Error {
     let is_full = matches!(&error, ozone_kvstore::Error::Io { source, .. } if is_full(source));
     let code = if is_full { ErrorCode::DiskFull } else { ErrorCode::VolumeFailed };
     Error::new(code, format!("failed to access the block index: {error}"))

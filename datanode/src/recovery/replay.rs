@@ -9,26 +9,26 @@ use ozone_common::env::DiskFile;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_kvstore::Batch;
 
-use crate::format::manifest::{Damage, Manifest};
-use crate::format::record::{Header, Kind, SEGMENT_HEAD_BYTES};
-use crate::format::row::{CountsRow, SegmentRow, container_rows, id_hash};
-use crate::index::digest::make_digest;
-use crate::index::failed;
+use crate::format::manifest::{Corruption, Manifest};
+use crate::format::record::{Header, Kind, SEGMENT_HEADER_BYTES};
+use crate::format::row::{CountsRow, SegmentRow, container_key_ranges, id_hash};
+use crate::index::digest::compute_digest;
+use crate::index::index_error;
 use crate::replica_state::{Phase, Replica, Segment};
-use crate::segment::scan::{Expected, Scan, is_ended, scan};
+use crate::segment::scan::{ExpectedSegment, ScanResult, is_ended, scan};
 use crate::segment::write_end;
 use crate::volume::DiskVolume;
 
 /// Number of pending changes at which recovery commits an edit.
-const STEP: usize = 4096;
+const COMMIT_BATCH_SIZE: usize = 4096;
 
 /// Deletes all index rows of a container.
-pub(crate) fn forget_rows(volume: &DiskVolume, id: ContainerId) -> Result<(), Error> {
+pub(crate) fn delete_rows(volume: &DiskVolume, id: ContainerId) -> Result<(), Error> {
     let mut batch = Batch::new();
-    for (table, start, end) in container_rows(id) {
+    for (table, start, end) in container_key_ranges(id) {
         batch.delete_range(table, start, end);
     }
-    volume.index.store().write(&batch).map_err(failed)
+    volume.index.store().write(&batch).map_err(index_error)
 }
 
 /// Opens and recovers a replica. `files` maps the number of each segment file to whether it is a bulk segment.
@@ -41,29 +41,35 @@ pub(super) fn open_replica(
     now_ms: u64,
 ) -> Result<Arc<Replica>, Error> {
     let replica = Arc::new(Replica::new(id, volume.number, dir, manifest.epoch, manifest.members()));
-    let mut recovery =
-        Recovery { volume, replica: &replica, manifest, files, damage: Vec::new(), ends: Ends::default() };
+    let mut recovery = Recovery {
+        volume,
+        replica: &replica,
+        manifest,
+        files,
+        corruptions: Vec::new(),
+        deferred: DeferredRecords::default(),
+    };
     if !recovery.run()? {
         tracing::warn!(container = %id, "block index is ahead of the segments; rebuilding the replica's rows");
-        forget_rows(volume, id)?;
-        (recovery.damage, recovery.ends) = (Vec::new(), Ends::default());
+        delete_rows(volume, id)?;
+        (recovery.corruptions, recovery.deferred) = (Vec::new(), DeferredRecords::default());
         if !recovery.run()? {
             return Err(volume.error(format_args!("segments of container {id} changed during recovery")));
         }
     }
     recovery.check_missing()?;
     let manifest = recovery.manifest;
-    let unhealthy = manifest.damage();
+    let unhealthy = manifest.corruption();
     {
         let mut state = replica.state.lock();
-        state.made = true;
-        state.since_ms = now_ms;
-        let told = unhealthy.is_some();
-        state.phase = if manifest.closed.is_some() { Phase::Closed } else { Phase::Closing { told } };
-        state.unhealthy = unhealthy;
+        state.on_disk = true;
+        state.recovered_ms = now_ms;
+        let requested = unhealthy.is_some();
+        state.phase = if manifest.closed.is_some() { Phase::Closed } else { Phase::Closing { requested } };
+        state.corruption = unhealthy;
     }
     if manifest.closed.is_some() && replica.totals.lock().counts.digest.is_none() {
-        make_digest(&volume.index, &replica)?;
+        compute_digest(&volume.index, &replica)?;
     }
     Ok(replica)
 }
@@ -86,14 +92,14 @@ fn counts(volume: &DiskVolume, id: ContainerId) -> Result<CountsRow, Error> {
 
 /// Records that finalize or drop blocks. Recovery applies them after all data records.
 #[derive(Default)]
-pub(super) struct Ends {
+pub(super) struct DeferredRecords {
     /// `Finish`, `Seal` and `Promise` records.
     ends: Vec<Header>,
     discards: Vec<Header>,
     tombstones: Vec<Header>,
 }
 
-impl Ends {
+impl DeferredRecords {
     pub(super) fn add(&mut self, header: Header) {
         match header.kind {
             Kind::Finish | Kind::Seal | Kind::Promise => self.ends.push(header),
@@ -104,15 +110,15 @@ impl Ends {
     }
 
     /// Returns the blocks that these records discard or delete.
-    fn dead(&self) -> Dead {
+    fn dropped_blocks(&self) -> DroppedBlocks {
         let range = |header: &Header| (header.block.get(), header.block.get() + u64::from(header.length));
-        Dead {
+        DroppedBlocks {
             discarded: self.discards.iter().map(|header| header.block).collect(),
             ranges: self.tombstones.iter().map(range).collect(),
         }
     }
 
-    pub(super) fn in_order(&mut self) -> impl Iterator<Item = Header> {
+    pub(super) fn drain_in_order(&mut self) -> impl Iterator<Item = Header> {
         // The sort is stable, so records of the same epoch stay in write order.
         self.ends.sort_by_key(|header| header.epoch);
         let Self { ends, discards, tombstones } = std::mem::take(self);
@@ -120,12 +126,12 @@ impl Ends {
     }
 }
 
-struct Dead {
+struct DroppedBlocks {
     discarded: BTreeSet<BlockId>,
     ranges: Vec<(u64, u64)>,
 }
 
-impl Dead {
+impl DroppedBlocks {
     fn contains(&self, block: BlockId) -> bool {
         let id = block.get();
         self.discarded.contains(&block) || self.ranges.iter().any(|(start, end)| (*start..*end).contains(&id))
@@ -139,14 +145,14 @@ struct Recovery<'a> {
     manifest: Manifest,
     /// The segment files that exist, by number, and whether each is a bulk segment.
     files: BTreeMap<u32, bool>,
-    damage: Vec<String>,
-    ends: Ends,
+    corruptions: Vec<String>,
+    deferred: DeferredRecords,
 }
 
 /// An error that aborts a segment scan. Both I/O errors and index errors take the volume out of use.
-struct Stop(Error);
+struct ScanError(Error);
 
-impl From<std::io::Error> for Stop {
+impl From<std::io::Error> for ScanError {
     fn from(error: std::io::Error) -> Self {
         Self(Error::new(ozone_common::ErrorCode::VolumeFailed, format!("failed to scan a segment: {error}")))
     }
@@ -174,21 +180,21 @@ impl Recovery<'_> {
         // Scan the small-record segments first, because their tombstones show which pages of the bulk segments may have
         // been punched.
         for paged in [false, true] {
-            let of_lane = self.files.iter().filter(|(_, lane)| **lane == paged);
-            for number in of_lane.map(|(number, _)| *number).collect::<Vec<_>>() {
+            let matching = self.files.iter().filter(|(_, is_paged)| **is_paged == paged);
+            for number in matching.map(|(number, _)| *number).collect::<Vec<_>>() {
                 let row = rows.get(&number).copied().unwrap_or_default();
-                match self.segment(number, paged, row)? {
+                match self.recover_segment(number, paged, row)? {
                     Some(end) => covered.push((number, end)),
                     None => return Ok(false),
                 }
             }
         }
-        let ends: Vec<Header> = self.ends.in_order().collect();
-        self.apply(ends)?;
+        let deferred: Vec<Header> = self.deferred.drain_in_order().collect();
+        self.apply(deferred)?;
         self.quarantine()?;
         let mut edit = index.edit();
         for (number, end) in covered {
-            edit.cover(self.replica, number, end, end);
+            edit.set_coverage(self.replica, number, end, end);
         }
         edit.commit()?;
         Ok(true)
@@ -199,103 +205,111 @@ impl Recovery<'_> {
     /// ORDER: call this before the index advances past corrupt or missing data. Otherwise, a restarted recovery would
     /// consider the replica healthy.
     fn quarantine(&mut self) -> Result<(), Error> {
-        let is_news = self.manifest.damage().is_none_or(|known| known.lists_all);
-        let Some(first) = self.damage.first().filter(|_| is_news) else { return Ok(()) };
-        for what in &self.damage {
+        let is_more_severe = self.manifest.corruption().is_none_or(|recorded| recorded.index_complete);
+        let Some(first) = self.corruptions.first().filter(|_| is_more_severe) else { return Ok(()) };
+        for reason in &self.corruptions {
             tracing::error!(
                 container = %self.replica.id,
                 volume = %self.volume.path.display(),
-                what,
+                reason,
                 "quarantined a corrupt replica"
             );
         }
-        let Damage { why, lists_all } = Damage::of_index(first.clone());
-        (self.manifest.unhealthy, self.manifest.lists_all) = (why, lists_all);
+        let Corruption { reason, index_complete } = Corruption::in_index(first.clone());
+        (self.manifest.unhealthy, self.manifest.index_complete) = (reason, index_complete);
         let saved = self.manifest.save(&*self.volume.disk, &self.replica.dir);
         saved.map_err(|error| self.volume.write_error("quarantine a replica", &error))
     }
 
     /// Scans one segment, makes it durable and applies its data records. Returns the segment's end position, or `None`
     /// if the index covers more than the segment contains.
-    fn segment(&mut self, number: u32, paged: bool, row: SegmentRow) -> Result<Option<u64>, Error> {
+    fn recover_segment(&mut self, number: u32, paged: bool, row: SegmentRow) -> Result<Option<u64>, Error> {
         let (volume, replica) = (self.volume, self.replica);
-        let io = |attempted: &str, error: std::io::Error| volume.write_error(attempted, &error);
+        let io_error = |attempted: &str, error: std::io::Error| volume.write_error(attempted, &error);
         let path = replica.segment_path(number, paged);
-        let file = volume.disk.open(&path, false).map_err(|error| io("open a segment", error))?;
-        let expected = Expected { container: replica.id, segment: number, paged };
-        let dead = self.ends.dead();
-        let is_dead = |block| Ok(dead.contains(block) || volume.index.is_deleted(block).map_err(Stop)?);
-        let found = scan(&*file, expected, row.synced, is_dead).map_err(|Stop(error)| {
+        let file = volume.disk.open(&path, false).map_err(|error| io_error("open a segment", error))?;
+        let expected = ExpectedSegment { container: replica.id, segment: number, paged };
+        let dropped = self.deferred.dropped_blocks();
+        let is_dead = |block| Ok(dropped.contains(block) || volume.index.is_deleted(block).map_err(ScanError)?);
+        let scanned = scan(&*file, expected, row.synced, is_dead).map_err(|ScanError(error)| {
             volume.error(format_args!("failed to recover segment {number} of container {}: {error}", replica.id))
         })?;
-        if found.is_unreadable {
+        if scanned.is_unreadable {
             // Leave the segment unchanged, and keep the rest of the volume in use.
-            self.damage.extend(found.damage);
-            volume.took(file.allocated().map_err(|error| io("get the size of a segment", error))?);
-            self.take(found.records)?;
-            return Ok(Some(found.valid_end.max(row.applied)));
+            self.corruptions.extend(scanned.corruptions);
+            volume.add_used(file.allocated().map_err(|error| io_error("get the size of a segment", error))?);
+            self.apply_or_defer(scanned.records)?;
+            return Ok(Some(scanned.valid_end.max(row.applied)));
         }
-        if found.valid_end < row.applied {
+        if scanned.valid_end < row.applied {
             if row.synced < row.applied {
                 return Ok(None);
             }
-            self.damage.push(format!("segment {number} has {} bytes, but {} were durable", found.length, row.applied));
+            self.corruptions
+                .push(format!("segment {number} has {} bytes, but {} were durable", scanned.length, row.applied));
         }
-        let nothing = found.records.iter().all(|header| header.kind == Kind::Fill) && row == SegmentRow::default();
-        if nothing && found.damage.is_empty() {
+        let is_empty = scanned.records.iter().all(|header| header.kind == Kind::Fill) && row == SegmentRow::default();
+        if is_empty && scanned.corruptions.is_empty() {
             // A crash interrupted the creation of this segment.
-            volume.disk.remove_file(&path).map_err(|error| io("remove an empty segment", error))?;
+            volume.disk.remove_file(&path).map_err(|error| io_error("remove an empty segment", error))?;
             replica.totals.lock().segments.remove(&number);
             self.files.remove(&number);
             return Ok(Some(0));
         }
-        let end = self.end(&*file, expected, &found, row)?;
-        volume.took(file.allocated().map_err(|error| io("get the size of a segment", error))?);
-        self.damage.extend(found.damage);
-        if !found.records.is_empty() {
+        let end = self.end_segment(&*file, expected, &scanned, row)?;
+        volume.add_used(file.allocated().map_err(|error| io_error("get the size of a segment", error))?);
+        self.corruptions.extend(scanned.corruptions);
+        if !scanned.records.is_empty() {
             tracing::info!(
                 container = %replica.id,
                 segment = number,
-                records = found.records.len(),
+                records = scanned.records.len(),
                 from = row.synced,
                 end,
                 "replaying segment records into the block index"
             );
         }
-        self.take(found.records)?;
+        self.apply_or_defer(scanned.records)?;
         Ok(Some(end))
     }
 
     /// Applies data records immediately, and defers the other records until all data has been applied.
-    fn take(&mut self, records: Vec<Header>) -> Result<(), Error> {
+    fn apply_or_defer(&mut self, records: Vec<Header>) -> Result<(), Error> {
         let (data, ends): (Vec<_>, Vec<_>) = records.into_iter().partition(|header| header.kind.has_payload());
-        ends.into_iter().for_each(|header| self.ends.add(header));
+        ends.into_iter().for_each(|header| self.deferred.add(header));
         self.apply(data)
     }
 
     /// Truncates a torn tail, syncs the segment and appends an `End` record. Returns the segment's end position.
-    fn end(&self, file: &dyn DiskFile, expected: Expected, found: &Scan, row: SegmentRow) -> Result<u64, Error> {
+    fn end_segment(
+        &self,
+        file: &dyn DiskFile,
+        expected: ExpectedSegment,
+        scanned: &ScanResult,
+        row: SegmentRow,
+    ) -> Result<u64, Error> {
         let volume = self.volume;
         // Hide the error kind, so that a failed sync is never treated as a full disk and retried. A second sync would
         // succeed without the dirty pages that the first one dropped.
         let sync = || file.sync_data().map_err(std::io::Error::other);
-        let make = || -> std::io::Result<u64> {
-            let covered = found.records.is_empty() && found.valid_end == row.applied && found.length == row.applied;
-            if found.ended {
+        let truncate_and_end = || -> std::io::Result<u64> {
+            let covered =
+                scanned.records.is_empty() && scanned.valid_end == row.applied && scanned.length == row.applied;
+            if scanned.ended {
                 // The `End` record may have been written just before the process was killed, and the index is about to
                 // record it as durable.
                 sync()?;
-                return Ok(found.valid_end);
+                return Ok(scanned.valid_end);
             }
-            if covered && is_ended(file, expected, found.length)? {
-                return Ok(found.valid_end);
+            if covered && is_ended(file, expected, scanned.length)? {
+                return Ok(scanned.valid_end);
             }
-            let end = found.valid_end.max(SEGMENT_HEAD_BYTES);
-            if found.length > end {
+            let end = scanned.valid_end.max(SEGMENT_HEADER_BYTES);
+            if scanned.length > end {
                 tracing::warn!(
                     container = %expected.container,
                     segment = expected.segment,
-                    bytes = found.length - end,
+                    bytes = scanned.length - end,
                     "truncating the torn tail of a segment"
                 );
                 file.set_len(end)?;
@@ -303,7 +317,8 @@ impl Recovery<'_> {
             sync()?;
             write_end(file, expected.container, expected.segment, end)
         };
-        let end = make().map_err(|error| volume.write_error(&format!("end segment {}", expected.segment), &error))?;
+        let end = truncate_and_end()
+            .map_err(|error| volume.write_error(&format!("end segment {}", expected.segment), &error))?;
         // A crash may have left the segment's directory entry unsynced.
         let dir = volume.disk.sync_dir(&self.replica.dir);
         dir.map_err(|error| volume.write_error("sync a replica's directory", &error))?;
@@ -313,7 +328,7 @@ impl Recovery<'_> {
     fn apply(&self, records: Vec<Header>) -> Result<(), Error> {
         let mut edit = self.volume.index.edit();
         for header in records {
-            if edit.len() >= STEP {
+            if edit.len() >= COMMIT_BATCH_SIZE {
                 edit.commit()?;
                 edit = self.volume.index.edit();
             }
@@ -328,16 +343,16 @@ impl Recovery<'_> {
         let segments = self.replica.totals.lock().segments.clone();
         let missing: Vec<_> = segments.iter().filter(|(number, _)| !self.files.contains_key(number)).collect();
         for (number, _) in missing.iter().filter(|(_, segment)| segment.row.live > 0) {
-            self.damage.push(format!("segment {number} is missing"));
+            self.corruptions.push(format!("segment {number} is missing"));
         }
         for closed in self.manifest.closed.iter().flat_map(|closed| &closed.segments) {
             match segments.get(&closed.number) {
                 Some(segment) if segment.row.applied >= closed.length => {}
-                Some(segment) => self.damage.push(format!(
+                Some(segment) => self.corruptions.push(format!(
                     "segment {} has {} bytes, but had {} when the replica closed",
                     closed.number, segment.row.applied, closed.length
                 )),
-                None => self.damage.push(format!("segment {}, listed in the manifest, is missing", closed.number)),
+                None => self.corruptions.push(format!("segment {}, listed in the manifest, is missing", closed.number)),
             }
         }
         self.quarantine()?;

@@ -15,7 +15,7 @@ const CORRUPT_MAX: usize = 1024;
 
 /// The replicas, corrupt blocks and volume changes to include in the next report.
 #[derive(Default, Debug)]
-pub(crate) struct Pending {
+pub(crate) struct PendingChanges {
     pub containers: BTreeSet<ContainerId>,
     pub corrupt: Vec<CorruptBlock>,
     pub volumes: bool,
@@ -24,30 +24,30 @@ pub(crate) struct Pending {
 /// Collects unreported changes and wakes the task that reports them.
 #[derive(Default)]
 pub(crate) struct ChangeLog {
-    pending: Mutex<Pending>,
+    pending: Mutex<PendingChanges>,
     notify: Notify,
 }
 
 impl ChangeLog {
     /// Records that a replica changed.
-    pub(crate) fn replica(&self, container: ContainerId) {
+    pub(crate) fn record_replica(&self, container: ContainerId) {
         if self.pending.lock().containers.insert(container) {
             self.notify.notify_one();
         }
     }
 
     /// Records a corrupt block.
-    pub(crate) fn corrupt(&self, corrupt: CorruptBlock) {
+    pub(crate) fn record_corrupt_block(&self, record_corrupt_block: CorruptBlock) {
         let mut pending = self.pending.lock();
-        if pending.corrupt.len() < CORRUPT_MAX && !pending.corrupt.contains(&corrupt) {
-            pending.corrupt.push(corrupt);
+        if pending.corrupt.len() < CORRUPT_MAX && !pending.corrupt.contains(&record_corrupt_block) {
+            pending.corrupt.push(record_corrupt_block);
         }
         drop(pending);
         self.notify.notify_one();
     }
 
     /// Records that a disk volume failed and that its replicas are lost.
-    pub(crate) fn volume(&self, replicas: impl Iterator<Item = ContainerId>) {
+    pub(crate) fn record_volume_failure(&self, replicas: impl Iterator<Item = ContainerId>) {
         let mut pending = self.pending.lock();
         pending.volumes = true;
         pending.containers.extend(replicas);
@@ -56,7 +56,7 @@ impl ChangeLog {
     }
 
     /// Returns and clears all pending changes.
-    pub(crate) fn take(&self) -> Pending {
+    pub(crate) fn take(&self) -> PendingChanges {
         std::mem::take(&mut self.pending.lock())
     }
 

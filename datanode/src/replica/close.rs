@@ -16,43 +16,43 @@ use ozone_common::id::BlockId;
 use ozone_common::{Error, ErrorCode};
 
 use super::registry::Shared;
-use crate::index::digest::make_digest;
-use crate::replica_state::{Leaving, Phase, Replica, WriterState};
+use crate::index::digest::compute_digest;
+use crate::replica_state::{Phase, Removal, Replica, WriterState};
 use crate::volume::DiskVolume;
-use crate::volume::write_queue::{Done, Job, Refused};
+use crate::volume::write_queue::{Callback, Job, Rejected};
 
 /// Multiplier of the grace period for a client that is still connected. The client may be a gateway that waits for an
 /// S3 client, which can pause for a minute.
-const PATIENCE: u64 = 3;
+const CONNECTED_GRACE_FACTOR: u64 = 3;
 
 /// The result of an attempt to close a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Look {
+pub(crate) enum CloseAttempt {
     /// The close has started, or there is nothing to do.
     Done,
     /// The close must be retried, for example because a client may still finish or seal a block.
-    Later,
+    RetryLater,
 }
 
 /// Starts closing a replica, unless jobs are in flight or an open block is within its grace period.
-pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
+pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> CloseAttempt {
     let volume = match shared.volume_of(replica) {
         Ok(volume) => volume.clone(),
-        Err(_) => return Look::Done,
+        Err(_) => return CloseAttempt::Done,
     };
-    if let Err(error) = shared.make(&volume, replica) {
+    if let Err(error) = shared.ensure_on_disk(&volume, replica) {
         tracing::warn!(
             container = %replica.id,
             %error,
             "failed to create a replica on disk in order to close it; will retry"
         );
-        return Look::Later;
+        return CloseAttempt::RetryLater;
     }
     let unfinished = match volume.index.unfinished(replica.id) {
         Ok(unfinished) => unfinished,
         Err(error) => {
-            shared.fail(&volume, &error);
-            return Look::Done;
+            shared.handle_disk_error(&volume, &error);
+            return CloseAttempt::Done;
         }
     };
     let now = shared.clock.now_ms();
@@ -60,22 +60,22 @@ pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
     {
         let mut state = replica.state.lock();
         // A replica that is being removed has its segments ended by the removal, and is about to lose its directory.
-        if state.phase != (Phase::Closing { told: true }) || state.leaving != Leaving::No {
-            return Look::Done;
+        if state.phase != (Phase::Closing { requested: true }) || state.removal != Removal::NotRequested {
+            return CloseAttempt::Done;
         }
-        let silent = |grown_ms: u64| now.abs_diff(grown_ms);
-        let written = state.writing.values().any(|open| {
+        let idle_ms = |last_write_ms: u64| now.abs_diff(last_write_ms);
+        let has_active_writer = state.writing.values().any(|open| {
             let open = open.state.lock();
             match open.writer {
-                WriterState::Present => silent(open.grown_ms) < grace * PATIENCE,
-                WriterState::Gone => silent(open.grown_ms) < grace,
+                WriterState::Connected => idle_ms(open.last_write_ms) < grace * CONNECTED_GRACE_FACTOR,
+                WriterState::Disconnected => idle_ms(open.last_write_ms) < grace,
                 WriterState::Abandoned => false,
             }
         });
-        let ours = |block: &BlockId| state.writing.contains_key(&block.local());
-        let recovered = silent(state.since_ms) < grace && unfinished.iter().any(|block| !ours(block));
-        if state.in_flight > 0 || !state.is_dropped && (written || recovered) {
-            return Look::Later;
+        let is_open_block = |block: &BlockId| state.writing.contains_key(&block.local());
+        let awaits_seal = idle_ms(state.recovered_ms) < grace && unfinished.iter().any(|block| !is_open_block(block));
+        if state.in_flight > 0 || !state.is_dropped && (has_active_writer || awaits_seal) {
+            return CloseAttempt::RetryLater;
         }
         state.phase = Phase::Finishing;
         let closed = || Error::new(ErrorCode::ContainerNotOpen, format!("container {} is closed", replica.id));
@@ -84,7 +84,7 @@ pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Look {
         }
     }
     discard(shared, &volume, replica, unfinished);
-    Look::Done
+    CloseAttempt::Done
 }
 
 fn discard(shared: &Arc<Shared>, volume: &Arc<DiskVolume>, replica: &Arc<Replica>, blocks: Vec<BlockId>) {
@@ -95,48 +95,48 @@ fn discard(shared: &Arc<Shared>, volume: &Arc<DiskVolume>, replica: &Arc<Replica
             "closing a replica; discarding blocks that were neither finished nor sealed"
         );
     }
-    let done = step(shared, replica, {
+    let done = on_success(shared, replica, {
         let (shared, volume, replica) = (shared.clone(), volume.clone(), replica.clone());
         move || {
-            let (todo, of) = (shared.clone(), replica.clone());
-            let ended = step(&shared, &replica, move || {
-                todo.with_todo(&of, |todo| todo.ended.insert(of.id));
+            let (scheduler, ended_replica) = (shared.clone(), replica.clone());
+            let ended = on_success(&shared, &replica, move || {
+                scheduler.update_tasks(&ended_replica, |tasks| tasks.ended.insert(ended_replica.id));
             });
             end_segments(&volume, &replica, ended);
         }
     });
-    push(&volume.small, Job::Discard { replica: replica.clone(), blocks, done });
+    push_or_reject(&volume.small_queue, Job::Discard { replica: replica.clone(), blocks, done });
 }
 
 /// Ends the replica's segments on both writer threads, one after the other. When `done` is called, all jobs queued
 /// earlier have completed.
-pub(crate) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, done: Done) {
-    let (small, next) = (volume.clone(), replica.clone());
-    let end_small: Done = Box::new(move |ended| match ended {
-        Ok(()) => push(&small.small, Job::End { replica: next, done }),
+pub(crate) fn end_segments(volume: &Arc<DiskVolume>, replica: &Arc<Replica>, done: Callback) {
+    let (same_volume, same_replica) = (volume.clone(), replica.clone());
+    let end_small: Callback = Box::new(move |ended| match ended {
+        Ok(()) => push_or_reject(&same_volume.small_queue, Job::End { replica: same_replica, done }),
         Err(error) => done(Err(error)),
     });
-    push(&volume.bulk, Job::End { replica: replica.clone(), done: end_small });
+    push_or_reject(&volume.bulk_queue, Job::End { replica: replica.clone(), done: end_small });
 }
 
 /// Returns a callback that runs `next` on success, and returns the replica to Closing on failure.
-fn step(shared: &Arc<Shared>, replica: &Arc<Replica>, next: impl FnOnce() + Send + 'static) -> Done {
+fn on_success(shared: &Arc<Shared>, replica: &Arc<Replica>, next: impl FnOnce() + Send + 'static) -> Callback {
     let (shared, replica) = (shared.clone(), replica.clone());
     Box::new(move |outcome| match outcome {
         Ok(()) => next(),
-        Err(error) => back(&shared, &replica, &error),
+        Err(error) => retry_close(&shared, &replica, &error),
     })
 }
 
-fn back(shared: &Shared, replica: &Replica, error: &Error) {
+fn retry_close(shared: &Shared, replica: &Replica, error: &Error) {
     tracing::warn!(container = %replica.id, %error, "failed to close a replica; will retry");
-    replica.state.lock().phase = Phase::Closing { told: true };
-    shared.with_todo(replica, |todo| todo.closing.insert(replica.id));
+    replica.state.lock().phase = Phase::Closing { requested: true };
+    shared.update_tasks(replica, |tasks| tasks.closing.insert(replica.id));
 }
 
-fn push(queue: &crate::volume::write_queue::Queue, job: Job) {
-    if let Err(Refused(job, error)) = queue.push(job) {
-        job.refuse(error);
+fn push_or_reject(queue: &crate::volume::write_queue::WriteQueue, job: Job) {
+    if let Err(Rejected(job, error)) = queue.push(job) {
+        job.reject(error);
     }
 }
 
@@ -144,12 +144,12 @@ fn push(queue: &crate::volume::write_queue::Queue, job: Job) {
 /// CLOSED.
 pub(crate) fn finish(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let Ok(volume) = shared.volume_of(replica) else { return };
-    let outcome = make_digest(&volume.index, replica).inspect_err(|error| shared.fail(volume, error));
+    let outcome = compute_digest(&volume.index, replica).inspect_err(|error| shared.handle_disk_error(volume, error));
     let outcome = outcome.and_then(|()| shared.save_closed(volume, replica));
     if let Err(error) = outcome {
-        return back(shared, replica, &error);
+        return retry_close(shared, replica, &error);
     }
     replica.state.lock().close();
     tracing::info!(container = %replica.id, "closed a replica");
-    shared.changes.replica(replica.id);
+    shared.changes.record_replica(replica.id);
 }

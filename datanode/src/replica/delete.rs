@@ -6,9 +6,9 @@ use ozone_common::id::{ContainerId, LOCAL_BITS};
 use ozone_common::{Error, ErrorCode};
 
 use super::registry::Shared;
-use crate::replica_state::Leaving;
+use crate::replica_state::Removal;
 use crate::types::{LocalRange, NewReplica};
-use crate::volume::write_queue::{Done, Job, Refused};
+use crate::volume::write_queue::{Callback, Job, Rejected};
 
 /// Queues the deletion of block ranges. [`crate::store::Store::delete`] documents the guarantees and errors.
 pub(crate) fn delete(
@@ -20,57 +20,58 @@ pub(crate) fn delete(
 ) {
     // A removal or a move may fail, and the replica would then still have these blocks. The caller must therefore
     // retry.
-    let busy = |what: &str| {
-        let text = format!("cannot delete blocks of container {container}: the replica is {what}; retry later");
+    let busy = |activity: &str| {
+        let text = format!("cannot delete blocks of container {container}: the replica is {activity}; retry later");
         Err(Error::new(ErrorCode::Overloaded, text))
     };
     if shared.get(container).is_none() && shared.removals.lock().contains_key(&container) {
         return done(busy("being removed"));
     }
-    if shared.is_gone(container) {
+    if shared.is_fully_removed(container) {
         return done(Ok(()));
     }
-    let judge = || {
-        let ranges = joined(container, ranges)?;
-        let replica = shared.get_or_empty(container, 0, NewReplica::default())?;
+    let validate = || {
+        let ranges = merge_ranges(container, ranges)?;
+        let replica = shared.get_or_create_empty(container, 0, NewReplica::default())?;
         let volume = shared.volume_of(&replica)?.clone();
         Ok((replica, volume, ranges))
     };
-    let (replica, volume, ranges) = match judge() {
-        Ok(judged) => judged,
+    let (replica, volume, ranges) = match validate() {
+        Ok(validated) => validated,
         Err(error) => return done(Err(error)),
     };
     let shared = shared.clone();
-    let told: Done = Box::new(move |outcome| {
+    let on_deleted: Callback = Box::new(move |outcome| {
         if outcome.is_ok() {
-            shared.note_sparse(container);
-            shared.changes.replica(container);
+            shared.schedule_reclaim(container);
+            shared.changes.record_replica(container);
         }
         done(outcome);
     });
     let mut state = replica.state.lock();
-    if state.leaving != Leaving::No || state.moving {
-        let what = if state.moving { "moving to another disk volume" } else { "being removed" };
+    if state.removal != Removal::NotRequested || state.moving {
+        let activity = if state.moving { "moving to another disk volume" } else { "being removed" };
         drop(state);
-        return told(busy(what));
+        return on_deleted(busy(activity));
     }
     for range in &ranges {
         state.delete_ids(range.first, range.count);
     }
     // ORDER: queue the job under the same lock that marked the ids as deleted. A put of one of these blocks is then
     // either ahead in the queue or rejected.
-    let queued = volume.small.push(Job::Delete { replica: replica.clone(), ranges, transaction, done: told });
+    let queued =
+        volume.small_queue.push(Job::Delete { replica: replica.clone(), ranges, transaction, done: on_deleted });
     drop(state);
-    if let Err(Refused(job, error)) = queued {
-        job.refuse(error);
+    if let Err(Rejected(job, error)) = queued {
+        job.reject(error);
     }
 }
 
 /// Validates and sorts the ranges, and merges overlapping and adjacent ones.
-fn joined(container: ContainerId, ranges: &[LocalRange]) -> Result<Vec<LocalRange>, Error> {
+fn merge_ranges(container: ContainerId, ranges: &[LocalRange]) -> Result<Vec<LocalRange>, Error> {
     let mut sorted: Vec<LocalRange> = ranges.to_vec();
     sorted.sort_unstable_by_key(|range| range.first);
-    let mut joined: Vec<LocalRange> = Vec::with_capacity(sorted.len());
+    let mut merged: Vec<LocalRange> = Vec::with_capacity(sorted.len());
     for range in sorted {
         let end = u64::from(range.first) + u64::from(range.count);
         if range.count == 0 || end > 1 << LOCAL_BITS {
@@ -79,12 +80,12 @@ fn joined(container: ContainerId, ranges: &[LocalRange]) -> Result<Vec<LocalRang
                 range.first, range.count
             )));
         }
-        match joined.last_mut() {
+        match merged.last_mut() {
             Some(last) if last.first + last.count >= range.first => {
                 last.count = last.count.max(end as u32 - last.first);
             }
-            _ => joined.push(range),
+            _ => merged.push(range),
         }
     }
-    Ok(joined)
+    Ok(merged)
 }

@@ -18,13 +18,13 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use super::changes::ChangeLog;
 use super::relocate::Relocation;
 use super::remove;
-use crate::disk_error::{is_unreadable, will_pass};
-use crate::format::manifest::{Closed, ClosedSegment, Damage, Manifest};
-use crate::replica_state::{Leaving, Phase, Replica, members};
+use crate::disk_error::{is_transient, is_unreadable};
+use crate::format::manifest::{Closed, ClosedSegment, Corruption, Manifest};
+use crate::replica_state::{Phase, Removal, Replica, parse_members};
 use crate::types::{NewReplica, Options, VolumeReport};
 use crate::volume::DiskVolume;
-use crate::volume::tasks::Todo;
-use crate::volume::write_queue::Done;
+use crate::volume::tasks::PendingTasks;
+use crate::volume::write_queue::Callback;
 
 /// LIMIT: maximum number of blocks per disk volume that await verification.
 const SUSPECTS_MAX: usize = 1024;
@@ -35,17 +35,17 @@ const SUSPECTS_MAX: usize = 1024;
 ///
 /// LIMIT: if no SCM hears from this datanode in that time, a late write may create a replica that contains only that
 /// client's blocks.
-const SETTLING: Duration = Duration::from_secs(30);
+const MISSING_VOLUME_GRACE: Duration = Duration::from_secs(30);
 /// A replica is reported again once its size has changed by this many bytes.
-const USED_STEP: u64 = 16 << 20;
+const REPORT_THRESHOLD_BYTES: u64 = 16 << 20;
 
 /// A configured disk volume.
-pub(crate) enum Slot {
+pub(crate) enum VolumeSlot {
     InUse(Arc<DiskVolume>),
     /// The volume could not be opened.
     Failed {
         path: PathBuf,
-        why: String,
+        reason: String,
     },
 }
 
@@ -55,11 +55,11 @@ pub(crate) struct Shared {
     pub datanode: DatanodeId,
     pub clock: Arc<dyn Clock>,
     pub options: Options,
-    pub slots: Vec<Slot>,
+    pub slots: Vec<VolumeSlot>,
     pub changes: ChangeLog,
     pub sync_seconds: Histogram,
     /// Callbacks that wait for the removal of a replica, by container.
-    pub removals: Mutex<HashMap<ContainerId, Vec<Done>>>,
+    pub removals: Mutex<HashMap<ContainerId, Vec<Callback>>>,
     /// The move to another disk volume that is in progress, if any.
     pub relocation: Mutex<Option<Relocation>>,
     replicas: RwLock<BTreeMap<ContainerId, Arc<Replica>>>,
@@ -70,7 +70,7 @@ pub(crate) struct Shared {
     /// The startup time, by the monotonic boot clock.
     started: Duration,
     /// The time since which all disk volumes have been in use together, in UTC milliseconds, or `u64::MAX` if unknown.
-    pub complete_since: AtomicU64,
+    pub all_volumes_since_ms: AtomicU64,
 }
 
 impl Shared {
@@ -78,7 +78,7 @@ impl Shared {
         datanode: DatanodeId,
         clock: Arc<dyn Clock>,
         options: Options,
-        slots: Vec<Slot>,
+        slots: Vec<VolumeSlot>,
         replicas: BTreeMap<ContainerId, Arc<Replica>>,
     ) -> Self {
         Self {
@@ -95,7 +95,7 @@ impl Shared {
             lost: Mutex::default(),
             stopping: Mutex::new(false),
             stopped: Condvar::new(),
-            complete_since: AtomicU64::new(u64::MAX),
+            all_volumes_since_ms: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -104,8 +104,8 @@ impl Shared {
     /// Returns the volumes that opened successfully. They may have failed since.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = &Arc<DiskVolume>> {
         self.slots.iter().filter_map(|slot| match slot {
-            Slot::InUse(volume) => Some(volume),
-            Slot::Failed { .. } => None,
+            VolumeSlot::InUse(volume) => Some(volume),
+            VolumeSlot::Failed { .. } => None,
         })
     }
 
@@ -115,76 +115,76 @@ impl Shared {
     /// `VolumeFailed` if the volume is out of use.
     pub(crate) fn volume_of(&self, replica: &Replica) -> Result<&Arc<DiskVolume>, Error> {
         match self.slots.get(replica.volume) {
-            Some(Slot::InUse(volume)) => volume.check().map(|()| volume),
+            Some(VolumeSlot::InUse(volume)) => volume.check().map(|()| volume),
             _ => Err(Error::internal("a replica refers to a disk volume that is not open")),
         }
     }
 
     /// Returns a report for every configured volume.
     pub(crate) fn usage(&self) -> Vec<VolumeReport> {
-        let report = |slot: &Slot| match slot {
-            Slot::InUse(volume) => volume.report(),
-            Slot::Failed { path, why } => VolumeReport {
+        let report = |slot: &VolumeSlot| match slot {
+            VolumeSlot::InUse(volume) => volume.report(),
+            VolumeSlot::Failed { path, reason } => VolumeReport {
                 id: DiskVolumeId::from_bytes([0; 16]),
                 path: path.clone(),
                 media: None,
                 capacity_bytes: 0,
                 used_bytes: 0,
                 available_bytes: 0,
-                failed: Some(why.clone()),
+                failed: Some(reason.clone()),
             },
         };
         self.slots.iter().map(report).collect()
     }
 
     /// Unregisters the replicas of a volume that was taken out of use. They may later be replicated to other volumes.
-    pub(crate) fn volume_failed(&self, number: usize) {
+    pub(crate) fn handle_volume_failure(&self, number: usize) {
         let mut replicas = self.replicas.write();
-        let of_volume = replicas.values().filter(|replica| replica.volume == number);
-        let lost: Vec<ContainerId> = of_volume.map(|replica| replica.id).collect();
+        let on_volume = replicas.values().filter(|replica| replica.volume == number);
+        let lost: Vec<ContainerId> = on_volume.map(|replica| replica.id).collect();
         // ORDER: mark the replicas as lost before unregistering them. Otherwise a late write could find neither entry
         // and create a new replica.
         self.lost.lock().extend(lost.iter().map(|id| (*id, number)));
         lost.iter().for_each(|id| drop(replicas.remove(id)));
         drop(replicas);
         // Complete any pending removals of these replicas.
-        lost.iter().for_each(|id| remove::told(self, *id, &Ok(())));
-        self.changes.volume(lost.into_iter());
+        lost.iter().for_each(|id| remove::notify_waiters(self, *id, &Ok(())));
+        self.changes.record_volume_failure(lost.into_iter());
     }
 
     /// Returns the volume's error if the container's replica was lost because its volume failed.
-    pub(crate) fn lost_volume(&self, container: ContainerId) -> Option<Error> {
+    pub(crate) fn lost_replica_error(&self, container: ContainerId) -> Option<Error> {
         let number = *self.lost.lock().get(&container)?;
         match self.slots.get(number) {
-            Some(Slot::InUse(volume)) => volume.check().err(),
+            Some(VolumeSlot::InUse(volume)) => volume.check().err(),
             _ => None,
         }
     }
 
     /// Records that a container whose replica was lost with its disk volume has a complete replica again.
-    pub(crate) fn is_back(&self, container: ContainerId) {
+    pub(crate) fn clear_lost(&self, container: ContainerId) {
         self.lost.lock().remove(&container);
     }
 
     /// Takes a volume out of use after a disk error, unless the error is transient (a full disk or too many open
     /// files). Operations that hit a transient error are retried.
-    pub(crate) fn fail(&self, volume: &DiskVolume, error: &Error) {
-        if will_pass(error) {
+    pub(crate) fn handle_disk_error(&self, volume: &DiskVolume, error: &Error) {
+        if is_transient(error) {
             tracing::debug!(%error, "disk operation failed: disk full or too many open files");
         } else if volume.fail(&error.message) {
-            self.volume_failed(volume.number);
+            self.handle_volume_failure(volume.number);
         }
     }
 
     /// Returns whether all volumes that this datanode had at `then_ms` are still in use. The time is in UTC
     /// milliseconds by another node's clock.
-    pub(crate) fn was_complete(&self, then_ms: u64) -> bool {
-        let since = self.complete_since.load(Ordering::Relaxed).saturating_add(CLOCK_SKEW_MS);
+    pub(crate) fn has_all_volumes_since(&self, then_ms: u64) -> bool {
+        let since = self.all_volumes_since_ms.load(Ordering::Relaxed).saturating_add(CLOCK_SKEW_MS);
         since <= then_ms && self.has_all_volumes()
     }
 
     fn has_all_volumes(&self) -> bool {
-        self.slots.iter().all(|slot| matches!(slot, Slot::InUse(volume) if volume.failure().is_none()))
+        self.slots.iter().all(|slot| matches!(slot, VolumeSlot::InUse(volume) if volume.failure().is_none()))
     }
 
     // ---- replicas
@@ -196,13 +196,13 @@ impl Shared {
 
     /// Returns whether this datanode certainly has no data of a container: the replica was removed, and no offline disk
     /// could hold another.
-    pub(crate) fn is_gone(&self, container: ContainerId) -> bool {
-        self.get(container).is_none() && self.has_removed(container) && self.has_all_volumes()
+    pub(crate) fn is_fully_removed(&self, container: ContainerId) -> bool {
+        self.get(container).is_none() && self.was_recently_removed(container) && self.has_all_volumes()
     }
 
     /// Returns whether a replica of the container was recently removed from this datanode.
-    pub(crate) fn has_removed(&self, container: ContainerId) -> bool {
-        self.volumes().any(|volume| volume.removed.has(container))
+    pub(crate) fn was_recently_removed(&self, container: ContainerId) -> bool {
+        self.volumes().any(|volume| volume.removed.contains(container))
     }
 
     /// Returns the replica for a write, creating it like [`Shared::get_or_create`] if that is safe.
@@ -210,19 +210,24 @@ impl Shared {
     /// # Errors
     /// `ContainerNotOpen` if the replica was removed, may be on an offline volume, or is being imported. Otherwise, the
     /// same as [`Shared::get_or_create`].
-    pub(crate) fn for_writer(&self, id: ContainerId, epoch: u32, new: NewReplica<'_>) -> Result<Arc<Replica>, Error> {
+    pub(crate) fn replica_for_write(
+        &self,
+        id: ContainerId,
+        epoch: u32,
+        new: NewReplica<'_>,
+    ) -> Result<Arc<Replica>, Error> {
         let replica = match self.get(id) {
             Some(replica) => replica,
-            None if let Some(error) = self.lost_volume(id) => return Err(error),
-            None if self.has_removed(id) => {
+            None if let Some(error) = self.lost_replica_error(id) => return Err(error),
+            None if self.was_recently_removed(id) => {
                 let text = format!("the replica of container {id} was removed from this datanode");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }
-            None if self.may_be_away() => {
+            None if self.may_be_on_offline_volume() => {
                 let text = format!("container {id} may be on a disk volume that could not be opened");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }
-            None => self.get_or_new(id, epoch, new)?,
+            None => self.get_or_create(id, epoch, new)?,
         };
         // Only client writes list members; replication does not.
         if !new.members.is_empty() {
@@ -233,21 +238,21 @@ impl Shared {
             }
             if state.members.is_empty() && state.phase == Phase::Open {
                 // A delete or a promise created this replica without members. The manifest stores them at the close.
-                state.members = members(new.members)?;
+                state.members = parse_members(new.members)?;
             }
         }
         Ok(replica)
     }
 
     /// Removes a replica from the registry.
-    pub(crate) fn forget(&self, container: ContainerId) {
+    pub(crate) fn unregister(&self, container: ContainerId) {
         self.replicas.write().remove(&container);
     }
 
     /// Registers a replica, replacing any previous replica of its container.
-    pub(crate) fn put(&self, replica: &Arc<Replica>) {
+    pub(crate) fn register(&self, replica: &Arc<Replica>) {
         self.replicas.write().insert(replica.id, replica.clone());
-        self.changes.replica(replica.id);
+        self.changes.record_replica(replica.id);
     }
 
     /// Returns whether `replica` is the registered replica of its container.
@@ -257,36 +262,36 @@ impl Shared {
 
     /// Creates the directory for a copy of `original` on another disk volume. Returns false if `original` is no longer
     /// registered, or if the directory is already in use or cannot be created.
-    pub(crate) fn take_place(&self, volume: &DiskVolume, original: &Replica, copy: &Replica) -> bool {
-        if !self.is_current(original) || !volume.has_place(copy.id) {
+    pub(crate) fn create_copy_dir(&self, volume: &DiskVolume, original: &Replica, copy: &Replica) -> bool {
+        if !self.is_current(original) || !volume.can_create_replica(copy.id) {
             return false;
         }
-        let made = volume.disk.create_dir_all(&copy.dir);
+        let created = volume.disk.create_dir_all(&copy.dir);
         // ORDER: check the original again after creating the directory, so that no new replica can use this directory.
         // While the original is registered, no replica is created; afterwards, the existing directory prevents it.
-        self.written(volume, "create a replica", made).is_ok() && self.is_current(original)
+        self.check_write_result(volume, "create a replica", created).is_ok() && self.is_current(original)
     }
 
     /// Returns all replicas, ordered by container.
-    pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
+    pub(crate) fn all_replicas(&self) -> Vec<Arc<Replica>> {
         self.replicas.read().values().cloned().collect()
     }
 
     /// Returns up to `limit` replicas in container order, starting after the container `after`.
-    pub(crate) fn some_after(&self, after: Option<ContainerId>, most: usize) -> Vec<Arc<Replica>> {
+    pub(crate) fn replicas_after(&self, after: Option<ContainerId>, limit: usize) -> Vec<Arc<Replica>> {
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.replicas.read().range((after, Bound::Unbounded)).take(most).map(|(_, replica)| replica.clone()).collect()
+        self.replicas.read().range((after, Bound::Unbounded)).take(limit).map(|(_, replica)| replica.clone()).collect()
     }
 
     /// Returns whether an unknown container may have a replica from before the startup on a disk volume that failed to
     /// open.
-    fn may_be_away(&self) -> bool {
-        self.began_without_one() && self.clock.boot().saturating_sub(self.started) < SETTLING
+    fn may_be_on_offline_volume(&self) -> bool {
+        self.started_with_offline_volume() && self.clock.boot().saturating_sub(self.started) < MISSING_VOLUME_GRACE
     }
 
     /// Returns whether any disk volume failed to open at startup.
-    fn began_without_one(&self) -> bool {
-        self.slots.iter().any(|slot| matches!(slot, Slot::Failed { .. }))
+    fn started_with_offline_volume(&self) -> bool {
+        self.slots.iter().any(|slot| matches!(slot, VolumeSlot::Failed { .. }))
     }
 
     /// Returns a container's replica, creating it in memory if needed. Its first record creates it on disk.
@@ -294,8 +299,13 @@ impl Shared {
     /// # Errors
     /// `DiskFull` if no healthy volume has free space, `VolumeFailed` if all volumes have failed, and `InvalidArgument`
     /// if a member ID is invalid.
-    pub(crate) fn get_or_new(&self, id: ContainerId, epoch: u32, new: NewReplica<'_>) -> Result<Arc<Replica>, Error> {
-        self.get(id).map_or_else(|| self.begin(id, epoch, new, self.places(id)), Ok)
+    pub(crate) fn get_or_create(
+        &self,
+        id: ContainerId,
+        epoch: u32,
+        new: NewReplica<'_>,
+    ) -> Result<Arc<Replica>, Error> {
+        self.get(id).map_or_else(|| self.create_replica(id, epoch, new, self.candidate_volumes(id)), Ok)
     }
 
     /// Works like [`Shared::get_or_create`] for a replica that will only receive deletes or be closed. Such a replica
@@ -303,18 +313,23 @@ impl Shared {
     ///
     /// # Errors
     /// `VolumeFailed` if all volumes have failed, and `InvalidArgument` if a member ID is invalid.
-    pub(crate) fn get_or_empty(&self, id: ContainerId, epoch: u32, new: NewReplica<'_>) -> Result<Arc<Replica>, Error> {
-        self.get(id).map_or_else(|| self.begin(id, epoch, new, self.sound_places(id).collect()), Ok)
+    pub(crate) fn get_or_create_empty(
+        &self,
+        id: ContainerId,
+        epoch: u32,
+        new: NewReplica<'_>,
+    ) -> Result<Arc<Replica>, Error> {
+        self.get(id).map_or_else(|| self.create_replica(id, epoch, new, self.healthy_volumes_for(id).collect()), Ok)
     }
 
     /// Returns the disk volumes that have space for a new replica. Call this before taking any lock, because it
     /// accesses disks that may hang.
-    pub(crate) fn places(&self, id: ContainerId) -> Vec<&Arc<DiskVolume>> {
-        self.sound_places(id).filter(|volume| volume.available() > 0).collect()
+    pub(crate) fn candidate_volumes(&self, id: ContainerId) -> Vec<&Arc<DiskVolume>> {
+        self.healthy_volumes_for(id).filter(|volume| volume.available() > 0).collect()
     }
 
-    fn sound_places(&self, id: ContainerId) -> impl Iterator<Item = &Arc<DiskVolume>> {
-        self.volumes().filter(move |volume| volume.failure().is_none() && volume.has_place(id))
+    fn healthy_volumes_for(&self, id: ContainerId) -> impl Iterator<Item = &Arc<DiskVolume>> {
+        self.volumes().filter(move |volume| volume.failure().is_none() && volume.can_create_replica(id))
     }
 
     /// Creates a replica in memory on the best of the `candidates`, or returns the existing replica if there is one by
@@ -322,28 +337,29 @@ impl Shared {
     ///
     /// # Errors
     /// The same as [`Shared::get_or_create`].
-    pub(crate) fn begin(
+    pub(crate) fn create_replica(
         &self,
         id: ContainerId,
         epoch: u32,
         new: NewReplica<'_>,
-        mut places: Vec<&Arc<DiskVolume>>,
+        mut candidates: Vec<&Arc<DiskVolume>>,
     ) -> Result<Arc<Replica>, Error> {
-        let members = members(new.members)?;
+        let members = parse_members(new.members)?;
         let mut replicas = self.replicas.write();
         if let Some(replica) = replicas.get(&id) {
             return Ok(replica.clone());
         }
         // ORDER: check for failures while holding the registry lock, so that a volume that fails later also unregisters
         // this replica.
-        places.retain(|volume| volume.failure().is_none());
-        let open = |volume: &DiskVolume| {
-            let here = replicas.values().filter(|replica| replica.volume == volume.number);
-            here.filter(|replica| replica.state.lock().phase == Phase::Open).count()
+        candidates.retain(|volume| volume.failure().is_none());
+        let open_replicas = |volume: &DiskVolume| {
+            let on_volume = replicas.values().filter(|replica| replica.volume == volume.number);
+            on_volume.filter(|replica| replica.state.lock().phase == Phase::Open).count()
         };
-        let is_other = |volume: &DiskVolume| new.media.is_some_and(|media| media != volume.media);
-        let rank = |volume: &&Arc<DiskVolume>| (is_other(volume), open(volume), u64::MAX - volume.available());
-        let best = places.into_iter().min_by_key(rank).ok_or_else(|| {
+        let has_other_media = |volume: &DiskVolume| new.media.is_some_and(|media| media != volume.media);
+        let rank =
+            |volume: &&Arc<DiskVolume>| (has_other_media(volume), open_replicas(volume), u64::MAX - volume.available());
+        let best = candidates.into_iter().min_by_key(rank).ok_or_else(|| {
             if self.volumes().all(|volume| volume.failure().is_some()) {
                 return Error::new(ErrorCode::VolumeFailed, "all disk volumes have failed");
             }
@@ -352,9 +368,9 @@ impl Shared {
         let replica = Arc::new(Replica::new(id, best.number, best.container_dir(id), epoch, members));
         // A replica that stands in for an offline, lost or removed one exists only for deletes and replication. It must
         // not be open, so that late writes are rejected.
-        let may_be_away = new.members.is_empty() && self.began_without_one();
-        if may_be_away || self.lost.lock().contains_key(&id) || self.has_removed(id) {
-            replica.state.lock().phase = Phase::Closing { told: false };
+        let may_be_offline = new.members.is_empty() && self.started_with_offline_volume();
+        if may_be_offline || self.lost.lock().contains_key(&id) || self.was_recently_removed(id) {
+            replica.state.lock().phase = Phase::Closing { requested: false };
         }
         replicas.insert(id, replica.clone());
         Ok(replica)
@@ -364,41 +380,42 @@ impl Shared {
     ///
     /// # Errors
     /// `DiskFull`, in which case no data is lost, or `VolumeFailed`, in which case the volume is out of use.
-    pub(crate) fn make(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
-        if replica.state.lock().made {
+    pub(crate) fn ensure_on_disk(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
+        if replica.state.lock().on_disk {
             return Ok(());
         }
-        let _one = replica.manifest.lock();
-        if replica.state.lock().made {
+        let _guard = replica.manifest_lock.lock();
+        if replica.state.lock().on_disk {
             return Ok(());
         }
         let manifest = self.manifest(replica, None);
-        let made = volume.disk.create_dir_all(&replica.dir).and_then(|()| manifest.save(&*volume.disk, &replica.dir));
-        self.written(volume, "create a replica", made)?;
-        replica.state.lock().made = true;
-        self.changes.replica(replica.id);
+        let created =
+            volume.disk.create_dir_all(&replica.dir).and_then(|()| manifest.save(&*volume.disk, &replica.dir));
+        self.check_write_result(volume, "create a replica", created)?;
+        replica.state.lock().on_disk = true;
+        self.changes.record_replica(replica.id);
         Ok(())
     }
 
     /// Converts the result of a disk write, and takes the volume out of use if the error is not transient.
-    fn written(&self, volume: &DiskVolume, attempted: &str, outcome: io::Result<()>) -> Result<(), Error> {
+    fn check_write_result(&self, volume: &DiskVolume, attempted: &str, outcome: io::Result<()>) -> Result<(), Error> {
         outcome.map_err(|error| {
             let error = volume.write_error(attempted, &error);
-            self.fail(volume, &error);
+            self.handle_disk_error(volume, &error);
             error
         })
     }
 
     fn manifest(&self, replica: &Replica, closed: Option<Closed>) -> Manifest {
         let state = replica.state.lock();
-        let damage = state.unhealthy.as_ref();
+        let corruption = state.corruption.as_ref();
         Manifest {
             container: replica.id.get(),
             epoch: state.epoch,
             members: state.members.iter().map(|member| member.as_bytes().to_vec()).collect(),
-            unhealthy: damage.map(|damage| damage.why.clone()).unwrap_or_default(),
+            unhealthy: corruption.map(|corruption| corruption.reason.clone()).unwrap_or_default(),
             importing: state.importing,
-            lists_all: damage.is_some_and(|damage| damage.lists_all),
+            index_complete: corruption.is_some_and(|corruption| corruption.index_complete),
             closed,
         }
     }
@@ -408,7 +425,7 @@ impl Shared {
     /// # Errors
     /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn check_manifest(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
-        let _one = replica.manifest.lock();
+        let _guard = replica.manifest_lock.lock();
         let is_closed = || {
             let state = replica.state.lock();
             state.phase == Phase::Closed && !state.importing
@@ -416,20 +433,20 @@ impl Shared {
         if !self.is_current(replica) || !is_closed() {
             return Ok(());
         }
-        let what = match Manifest::load(&*volume.disk, &replica.dir) {
+        let reason = match Manifest::load(&*volume.disk, &replica.dir) {
             Ok(Some(found)) if found.container() == Some(replica.id) && found.closed.is_some() => return Ok(()),
             Ok(_) => "the manifest is missing, stale or belongs to another container".to_owned(),
             Err(error) if error.kind() == io::ErrorKind::InvalidData || is_unreadable(&error) => error.to_string(),
-            Err(error) => return Err(volume.access_error("read a manifest", &error)),
+            Err(error) => return Err(volume.io_error("read a manifest", &error)),
         };
         tracing::error!(
             container = %replica.id,
             volume = %volume.path.display(),
-            what,
+            reason,
             "replica manifest is corrupt; rewriting it"
         );
         let manifest = self.manifest(replica, Some(closed_segments(replica)));
-        self.written(volume, "rewrite a manifest", manifest.save(&*volume.disk, &replica.dir))
+        self.check_write_result(volume, "rewrite a manifest", manifest.save(&*volume.disk, &replica.dir))
     }
 
     /// Writes a manifest that marks the replica as CLOSED and lists its segments.
@@ -437,10 +454,10 @@ impl Shared {
     /// # Errors
     /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn save_closed(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
-        let _one = replica.manifest.lock();
+        let _guard = replica.manifest_lock.lock();
         let closed = closed_segments(replica);
         let manifest = self.manifest(replica, Some(closed));
-        self.written(volume, "close a replica", manifest.save(&*volume.disk, &replica.dir))
+        self.check_write_result(volume, "close a replica", manifest.save(&*volume.disk, &replica.dir))
     }
 
     /// Adds the segments that a merge wrote to the manifest, unless the replica is being moved or removed.
@@ -448,12 +465,12 @@ impl Shared {
     /// # Errors
     /// `DiskFull` or `VolumeFailed`.
     pub(crate) fn save_merged(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
-        let _one = replica.manifest.lock();
+        let _guard = replica.manifest_lock.lock();
         if !self.is_current(replica) || replica.state.lock().check_restore(replica.id).is_err() {
             return Ok(());
         }
         let manifest = self.manifest(replica, Some(closed_segments(replica)));
-        self.written(volume, "record merged segments", manifest.save(&*volume.disk, &replica.dir))
+        self.check_write_result(volume, "record merged segments", manifest.save(&*volume.disk, &replica.dir))
     }
 
     /// Marks a CLOSED replica as superseded by its copy on another disk volume, so that recovery discards it after a
@@ -461,104 +478,104 @@ impl Shared {
     ///
     /// # Errors
     /// `DiskFull` or `VolumeFailed`.
-    pub(crate) fn save_worthless(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
-        let _one = replica.manifest.lock();
+    pub(crate) fn save_superseded(&self, volume: &DiskVolume, replica: &Replica) -> Result<(), Error> {
+        let _guard = replica.manifest_lock.lock();
         let manifest = Manifest { importing: true, ..self.manifest(replica, Some(closed_segments(replica))) };
-        self.written(volume, "mark a replica as moved", manifest.save(&*volume.disk, &replica.dir))
+        self.check_write_result(volume, "mark a replica as moved", manifest.save(&*volume.disk, &replica.dir))
     }
 
     /// Quarantines a corrupt replica: rejects further writes, records the corruption in the manifest and logs an error.
     ///
     /// The intact blocks remain readable. The replica closes automatically, and can then serve as a replication source.
-    pub(crate) fn quarantine(&self, volume: &DiskVolume, replica: &Replica, damage: Damage) {
-        let _one = replica.manifest.lock();
+    pub(crate) fn quarantine(&self, volume: &DiskVolume, replica: &Replica, corruption: Corruption) {
+        let _guard = replica.manifest_lock.lock();
         let phase = {
             let mut state = replica.state.lock();
-            if state.unhealthy.as_ref().is_some_and(|known| damage.lists_all || !known.lists_all) {
+            if state.corruption.as_ref().is_some_and(|recorded| corruption.index_complete || !recorded.index_complete) {
                 return;
             }
-            state.unhealthy = Some(damage.clone());
-            if matches!(state.phase, Phase::Open | Phase::Closing { told: false }) && !state.importing {
-                state.phase = Phase::Closing { told: true };
+            state.corruption = Some(corruption.clone());
+            if matches!(state.phase, Phase::Open | Phase::Closing { requested: false }) && !state.importing {
+                state.phase = Phase::Closing { requested: true };
             }
             state.phase
         };
         tracing::error!(
             container = %replica.id,
             volume = %volume.path.display(),
-            reason = damage.why,
+            reason = corruption.reason,
             "quarantined a corrupt replica"
         );
         metrics::counter!("ozone_datanode_replicas_quarantined_total").increment(1);
         let closed = (phase == Phase::Closed).then(|| closed_segments(replica));
         let saved = self.manifest(replica, closed).save(&*volume.disk, &replica.dir);
-        if let Err(error) = self.written(volume, "quarantine a replica", saved) {
+        if let Err(error) = self.check_write_result(volume, "quarantine a replica", saved) {
             tracing::error!(container = %replica.id, %error, "failed to record the quarantine in the manifest");
         }
-        self.may_close(replica);
-        self.changes.replica(replica.id);
+        self.schedule_close_or_removal(replica);
+        self.changes.record_replica(replica.id);
     }
 
     // ---- background tasks
 
     /// Schedules the next step of a replica's pending close or removal, for example after its last job has completed.
-    pub(crate) fn may_close(&self, replica: &Replica) {
-        let (phase, leaving) = {
+    pub(crate) fn schedule_close_or_removal(&self, replica: &Replica) {
+        let (phase, removal) = {
             let state = replica.state.lock();
-            (state.phase, state.leaving)
+            (state.phase, state.removal)
         };
-        match leaving {
-            Leaving::No if phase == (Phase::Closing { told: true }) => {
-                self.with_todo(replica, |todo| todo.closing.insert(replica.id));
+        match removal {
+            Removal::NotRequested if phase == (Phase::Closing { requested: true }) => {
+                self.update_tasks(replica, |tasks| tasks.closing.insert(replica.id));
             }
-            Leaving::Asked => self.with_todo(replica, |todo| todo.leaving.insert(replica.id)),
-            Leaving::No | Leaving::Ending => {}
+            Removal::Requested => self.update_tasks(replica, |tasks| tasks.removing.insert(replica.id)),
+            Removal::NotRequested | Removal::EndingSegments => {}
         }
     }
 
     /// Schedules a report if the replica's size changed significantly or the replica received its first block. From
     /// that first report on, the SCM notices if the replica is lost.
-    pub(crate) fn note_used(&self, replica: &Replica) {
+    pub(crate) fn report_if_resized(&self, replica: &Replica) {
         let totals = replica.totals.lock();
         let (used, reported) = (totals.counts.used, totals.reported_used);
-        let grown = used.abs_diff(reported) >= USED_STEP || reported == 0 && used > 0;
+        let should_report = used.abs_diff(reported) >= REPORT_THRESHOLD_BYTES || reported == 0 && used > 0;
         drop(totals);
-        if grown {
-            self.changes.replica(replica.id);
+        if should_report {
+            self.changes.record_replica(replica.id);
         }
     }
 
     /// Queues a block for verification in the background.
-    pub(crate) fn suspect(&self, block: BlockId, offset: u64) {
+    pub(crate) fn schedule_verification(&self, block: BlockId, offset: u64) {
         let Some(replica) = self.get(block.container()) else { return };
-        self.with_todo(&replica, |todo| {
-            let known = todo.suspects.iter().any(|(other, _)| *other == block);
-            if !known && todo.suspects.len() < SUSPECTS_MAX {
-                todo.suspects.push_back((block, offset));
+        self.update_tasks(&replica, |tasks| {
+            let is_queued = tasks.suspects.iter().any(|(other, _)| *other == block);
+            if !is_queued && tasks.suspects.len() < SUSPECTS_MAX {
+                tasks.suspects.push_back((block, offset));
             }
         });
     }
 
     /// Marks a replica as having dead space to reclaim. The maintenance thread handles it at its next tick.
-    pub(crate) fn note_sparse(&self, container: ContainerId) {
+    pub(crate) fn schedule_reclaim(&self, container: ContainerId) {
         if let Some(replica) = self.get(container)
             && let Ok(volume) = self.volume_of(&replica)
         {
-            volume.todo.change_quietly(|todo| todo.sparse.insert(container));
+            volume.tasks.update_without_waking(|tasks| tasks.reclaimable.insert(container));
         }
     }
 
     /// Updates the pending tasks of the replica's disk volume and wakes its maintenance thread. Does nothing if the
     /// volume is out of use.
-    pub(crate) fn with_todo<T>(&self, replica: &Replica, change: impl FnOnce(&mut Todo) -> T) {
+    pub(crate) fn update_tasks<T>(&self, replica: &Replica, change: impl FnOnce(&mut PendingTasks) -> T) {
         if let Ok(volume) = self.volume_of(replica) {
-            volume.todo.change(change);
+            volume.tasks.update(change);
         }
     }
 
     /// Schedules the deletion of an unregistered replica's files, no earlier than `from_ms` (UTC milliseconds).
     pub(crate) fn discard(&self, replica: &Arc<Replica>, from_ms: u64) {
-        self.with_todo(replica, |todo| todo.discarded.push((replica.clone(), from_ms)));
+        self.update_tasks(replica, |tasks| tasks.discarded.push((replica.clone(), from_ms)));
     }
 
     /// Signals the background threads to stop.
@@ -567,12 +584,12 @@ impl Shared {
         self.stopped.notify_all();
         self.volumes().for_each(|volume| {
             volume.index.stop();
-            volume.todo.change(|todo| todo.stop = true);
+            volume.tasks.update(|tasks| tasks.stop = true);
         });
     }
 
     /// Sleeps for `time` or until the store stops. Returns true if the store is stopping.
-    pub(crate) fn pause(&self, time: Duration) -> bool {
+    pub(crate) fn sleep_or_stop(&self, time: Duration) -> bool {
         let mut stopping = self.stopping.lock();
         if !*stopping && !time.is_zero() {
             self.stopped.wait_for(&mut stopping, time);

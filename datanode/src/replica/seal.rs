@@ -5,11 +5,11 @@ use std::sync::Arc;
 use ozone_common::{Error, ErrorCode};
 
 use crate::format::record::{Header, Kind};
-use crate::format::row::{BlockRow, Body};
+use crate::format::row::{BlockLayout, BlockRow};
 use crate::index::Index;
-use crate::index::edit::cuts_window;
+use crate::index::edit::splits_window;
 use crate::replica_state::{Phase, Replica};
-use crate::segment::read::{Source, cut_checksum};
+use crate::segment::read::{RecordReader, truncated_checksums};
 use crate::types::Seal;
 use crate::volume::DiskVolume;
 
@@ -23,8 +23,9 @@ pub(super) type SealPlan = (u64, Option<Header>);
 pub(super) fn plan(volume: &DiskVolume, replica: &Arc<Replica>, seal: &Seal) -> Result<SealPlan, Error> {
     let index: &Index = &volume.index;
     let block = seal.block;
-    let missing = |why: String| Err(Error::new(ErrorCode::BlockNotFound, format!("cannot seal block {block}: {why}")));
-    let stale = |why: String| Err(Error::new(ErrorCode::StaleEpoch, format!("cannot seal block {block}: {why}")));
+    let missing =
+        |reason: String| Err(Error::new(ErrorCode::BlockNotFound, format!("cannot seal block {block}: {reason}")));
+    let stale = |reason: String| Err(Error::new(ErrorCode::StaleEpoch, format!("cannot seal block {block}: {reason}")));
     let row = match index.block(block)? {
         Some(row) => row,
         None if index.is_deleted(block)? => {
@@ -32,20 +33,20 @@ pub(super) fn plan(volume: &DiskVolume, replica: &Arc<Replica>, seal: &Seal) -> 
         }
         None => BlockRow::EMPTY,
     };
-    let held = u64::from(row.length);
+    let stored_length = u64::from(row.length);
     let promised = row.promised.max(row.epoch);
     if promised > seal.epoch {
         return stale(format!("the seal's epoch {} is lower than the promised epoch {promised}", seal.epoch));
     }
-    let length = seal.length.unwrap_or(held);
+    let length = seal.length.unwrap_or(stored_length);
     if row.is_final && row.epoch == seal.epoch {
-        return match length == held {
-            true => Ok((held, None)),
-            false => stale(format!("it is already final at {held} bytes under epoch {}", row.epoch)),
+        return match length == stored_length {
+            true => Ok((stored_length, None)),
+            false => stale(format!("it is already final at {stored_length} bytes under epoch {}", row.epoch)),
         };
     }
-    if length > held {
-        return missing(format!("the seal's length is {length}, but this replica has only {held} bytes"));
+    if length > stored_length {
+        return missing(format!("the seal's length is {length}, but this replica has only {stored_length} bytes"));
     }
     let phase = replica.state.lock().phase;
     if !row.is_final && phase >= Phase::Finishing {
@@ -53,17 +54,17 @@ pub(super) fn plan(volume: &DiskVolume, replica: &Arc<Replica>, seal: &Seal) -> 
     }
     if !row.is_final && seal.length.is_none() {
         if promised == seal.epoch && row != BlockRow::EMPTY {
-            return Ok((held, None));
+            return Ok((stored_length, None));
         }
-        return Ok((held, Some(template(Kind::Promise, seal, 0, row.crc, None))));
+        return Ok((stored_length, Some(template(Kind::Promise, seal, 0, row.crc, None))));
     }
     make_durable(volume, replica, &row)?;
-    let (crc, last_window) = if length == held {
+    let (crc, last_window) = if length == stored_length {
         // The length is unchanged, so keep the checksum of any earlier truncation.
-        (row.crc, row.cut.and_then(|cut| cut.last_window))
+        (row.crc, row.truncation.and_then(|cut| cut.last_window_crc))
     } else {
-        let (crc, window) = cut_checksum(&Source { volume, replica }, block, &row, length as u32)?;
-        (crc, cuts_window(length).then_some(window))
+        let (crc, window) = truncated_checksums(&RecordReader { volume, replica }, block, &row, length as u32)?;
+        (crc, splits_window(length).then_some(window))
     };
     Ok((length, Some(template(Kind::Seal, seal, length as u32, crc, last_window))))
 }
@@ -71,10 +72,10 @@ pub(super) fn plan(volume: &DiskVolume, replica: &Arc<Replica>, seal: &Seal) -> 
 /// Syncs the record of a single-record block if needed. The record may be in the other writer thread's segment, and may
 /// not have been synced yet.
 fn make_durable(volume: &DiskVolume, replica: &Arc<Replica>, row: &BlockRow) -> Result<(), Error> {
-    let Body::Whole(place) = row.body else { return Ok(()) };
-    let segment = replica.totals.lock().segments.get(&place.segment).copied();
-    let Some(segment) = segment.filter(|segment| segment.row.synced <= place.position) else { return Ok(()) };
-    let file = volume.files.get(replica, place.segment, segment.paged);
+    let BlockLayout::Whole(location) = row.layout else { return Ok(()) };
+    let segment = replica.totals.lock().segments.get(&location.segment).copied();
+    let Some(segment) = segment.filter(|segment| segment.row.synced <= location.position) else { return Ok(()) };
+    let file = volume.files.get(replica, location.segment, segment.paged);
     let synced = file.and_then(|file| file.sync_data());
     synced.map_err(|error| volume.error(format_args!("failed to sync a segment: {error}")))
 }

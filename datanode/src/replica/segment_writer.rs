@@ -21,9 +21,9 @@ use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode};
 
 use super::registry::Shared;
-use super::write_batch::{Answer, Entry, Group};
+use super::write_batch::{BatchEntry, JobCallback, SegmentBatch};
 use crate::disk_error::is_full;
-use crate::format::record::{Header, Kind, SEGMENT_BYTES_MAX, SEGMENT_HEAD_BYTES, SegmentHead, fill_length};
+use crate::format::record::{Header, Kind, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentHeader, fill_length};
 use crate::index::edit::Edit;
 use crate::replica_state::{OpenBlock, Replica};
 use crate::segment::write_end;
@@ -45,7 +45,7 @@ const FILES_MAX: usize = 64;
 const _: () = assert!(BULK_SEGMENT_BYTES + 2 * BATCH_BYTES_MAX as u64 <= SEGMENT_BYTES_MAX);
 
 /// The segment to which a writer thread appends a replica's records.
-struct Tail {
+struct ActiveSegment {
     number: u32,
     /// `None` while the file is closed to save file descriptors. The whole segment is durable in that case.
     file: Option<Arc<dyn DiskFile>>,
@@ -54,45 +54,45 @@ struct Tail {
     /// Number of bytes that are durable.
     synced: u64,
     /// The value of [`SegmentWriter::tick`] at the last use, for closing the least recently used files.
-    used: u64,
+    last_used: u64,
 }
 
 /// One of a volume's two writer threads: one writes small records, the other bulk data. It is the only appender of the
 /// segments in `active`.
-pub(crate) struct Lane {
+pub(crate) struct SegmentWriter {
     shared: Arc<Shared>,
     pub(crate) volume: Arc<DiskVolume>,
     /// Whether this is the bulk writer thread, whose payloads are page-aligned.
     paged: bool,
-    tails: HashMap<ContainerId, Tail>,
+    active: HashMap<ContainerId, ActiveSegment>,
     tick: u64,
 }
 
-impl Lane {
+impl SegmentWriter {
     pub(crate) fn new(shared: Arc<Shared>, volume: Arc<DiskVolume>, paged: bool) -> Self {
-        Self { shared, volume, paged, tails: HashMap::new(), tick: 0 }
+        Self { shared, volume, paged, active: HashMap::new(), tick: 0 }
     }
 
     /// Processes batches until the queue is closed and empty, and then ends all active segments.
     pub(crate) fn run(mut self) {
         let volume = self.volume.clone();
-        let queue = if self.paged { &volume.bulk } else { &volume.small };
+        let queue = if self.paged { &volume.bulk_queue } else { &volume.small_queue };
         while let Some(jobs) = queue.take(BATCH_BYTES_MAX, BATCH_JOBS_MAX) {
-            self.batch(jobs);
+            self.process_batch(jobs);
         }
         self.end_all();
     }
 
     /// Processes one batch on the calling test's thread. Returns false if the queue was empty.
     #[cfg(test)]
-    pub(crate) fn turn(&mut self) -> bool {
-        let queue = if self.paged { &self.volume.bulk } else { &self.volume.small };
+    pub(crate) fn run_once(&mut self) -> bool {
+        let queue = if self.paged { &self.volume.bulk_queue } else { &self.volume.small_queue };
         let jobs = queue.take_now(BATCH_BYTES_MAX, BATCH_JOBS_MAX);
-        let some = !jobs.is_empty();
-        if some {
-            self.batch(jobs);
+        let has_jobs = !jobs.is_empty();
+        if has_jobs {
+            self.process_batch(jobs);
         }
-        some
+        has_jobs
     }
 
     /// Ends all active segments, so that the next startup has nothing to recover.
@@ -100,51 +100,51 @@ impl Lane {
         if self.volume.check().is_err() {
             return;
         }
-        let mut containers: Vec<ContainerId> = self.tails.keys().copied().collect();
+        let mut containers: Vec<ContainerId> = self.active.keys().copied().collect();
         containers.sort_unstable();
         for container in containers {
             let Some(replica) = self.shared.get(container) else { continue };
-            if let Err(error) = self.end_tail(&replica) {
+            if let Err(error) = self.end_segment(&replica) {
                 tracing::error!(%container, %error, "failed to end a segment; the next startup will recover it");
             }
         }
     }
 
-    fn batch(&mut self, jobs: Vec<Job>) {
+    fn process_batch(&mut self, jobs: Vec<Job>) {
         let volume = self.volume.clone();
         // Track the whole batch as one disk operation, so that a hang in the index is detected too.
-        let access = volume.accesses.begin();
-        let (mut groups, mut entries) = (BTreeMap::new(), Vec::with_capacity(jobs.len()));
+        let io_guard = volume.io_tracker.begin();
+        let (mut batches, mut entries) = (BTreeMap::new(), Vec::with_capacity(jobs.len()));
         for job in jobs {
-            self.plan(&mut groups, &mut entries, job);
+            self.plan(&mut batches, &mut entries, job);
         }
-        let outcome = self.commit(&mut groups, &mut entries);
+        let outcome = self.commit(&mut batches, &mut entries);
         if let Err(error) = outcome {
-            self.shared.fail(&self.volume, &error);
+            self.shared.handle_disk_error(&self.volume, &error);
             for entry in entries.iter_mut().filter(|entry| entry.outcome.is_ok() && entry.planned) {
                 entry.outcome = Err(error.clone());
             }
         }
-        drop(access);
+        drop(io_guard);
         for entry in entries {
-            self.settle(entry);
+            self.complete_job(entry);
         }
     }
 
     // ---- planning
 
-    fn plan(&mut self, groups: &mut BTreeMap<ContainerId, Group>, entries: &mut Vec<Entry>, job: Job) {
+    fn plan(&mut self, batches: &mut BTreeMap<ContainerId, SegmentBatch>, entries: &mut Vec<BatchEntry>, job: Job) {
         let index = entries.len();
         if let Err(error) = self.volume.check() {
-            return entries.push(Entry::refused(job, error));
+            return entries.push(BatchEntry::rejected(job, error));
         }
         let replica = job.replica().clone();
         if let Job::End { .. } = job {
-            let outcome = self.end_tail(&replica);
+            let outcome = self.end_segment(&replica);
             if let Err(error) = &outcome {
-                self.shared.fail(&self.volume, error);
+                self.shared.handle_disk_error(&self.volume, error);
             }
-            let mut entry = Entry::of(job);
+            let mut entry = BatchEntry::new(job);
             entry.outcome = outcome.map(|()| 0);
             return entries.push(entry);
         }
@@ -152,79 +152,79 @@ impl Lane {
             Job::Seal { seal, .. } => match super::seal::plan(&self.volume, &replica, seal) {
                 // Nothing to write.
                 Ok((length, None)) => {
-                    let mut entry = Entry::of(job);
+                    let mut entry = BatchEntry::new(job);
                     entry.outcome = Ok(length);
                     return entries.push(entry);
                 }
                 Ok((length, Some(header))) => Some((length, header)),
-                Err(error) => return entries.push(Entry::refused(job, error)),
+                Err(error) => return entries.push(BatchEntry::rejected(job, error)),
             },
             Job::Chunk { open, .. } | Job::Finish { open, .. } => {
                 let failed = open.state.lock().failed.clone();
                 match failed {
-                    Some(error) => return entries.push(Entry::refused(job, error)),
+                    Some(error) => return entries.push(BatchEntry::rejected(job, error)),
                     None => None,
                 }
             }
             _ => None,
         };
-        let group = match groups.entry(replica.id) {
-            std::collections::btree_map::Entry::Occupied(group) => group.into_mut(),
-            std::collections::btree_map::Entry::Vacant(place) => match self.group(&replica) {
-                Ok(group) => place.insert(group),
+        let batch = match batches.entry(replica.id) {
+            std::collections::btree_map::Entry::Occupied(batch) => batch.into_mut(),
+            std::collections::btree_map::Entry::Vacant(vacant) => match self.start_segment_batch(&replica) {
+                Ok(batch) => vacant.insert(batch),
                 Err(error) => {
                     if let Job::Chunk { open, .. } = &job {
                         open.state.lock().failed = Some(error.clone());
                     }
-                    return entries.push(Entry::refused(job, error));
+                    return entries.push(BatchEntry::rejected(job, error));
                 }
             },
         };
-        entries.push(group.add_job(index, job, seal));
+        entries.push(batch.add_job(index, job, seal));
     }
 
     /// Prepares the replica and its active segment for appending, and returns an empty batch for that segment.
-    fn group(&mut self, replica: &Arc<Replica>) -> Result<Group, Error> {
-        self.shared.make(&self.volume, replica)?;
+    fn start_segment_batch(&mut self, replica: &Arc<Replica>) -> Result<SegmentBatch, Error> {
+        self.shared.ensure_on_disk(&self.volume, replica)?;
         let limit = if self.paged { BULK_SEGMENT_BYTES } else { small_segment_bytes(self.volume.capacity()) };
-        if self.tails.get(&replica.id).is_some_and(|tail| tail.length >= limit) {
-            self.end_tail(replica).inspect_err(|error| self.shared.fail(&self.volume, error))?;
+        if self.active.get(&replica.id).is_some_and(|segment| segment.length >= limit) {
+            self.end_segment(replica).inspect_err(|error| self.shared.handle_disk_error(&self.volume, error))?;
         }
         self.tick += 1;
         let tick = self.tick;
-        if !self.tails.contains_key(&replica.id) {
-            let tail = self.new_segment(replica)?;
-            self.tails.insert(replica.id, tail);
-            self.close_files();
+        if !self.active.contains_key(&replica.id) {
+            let segment = self.new_segment(replica)?;
+            self.active.insert(replica.id, segment);
+            self.close_idle_files();
         }
         let (volume, paged) = (&self.volume, self.paged);
-        let tail = self.tails.get_mut(&replica.id).ok_or_else(|| Error::internal("active segment not found"))?;
-        tail.used = tick;
-        let file = match &tail.file {
+        let segment = self.active.get_mut(&replica.id).ok_or_else(|| Error::internal("active segment not found"))?;
+        segment.last_used = tick;
+        let file = match &segment.file {
             Some(file) => file.clone(),
             None => {
-                let open = open_tail(volume, replica, tail.number, paged);
+                let open = open_for_append(volume, replica, segment.number, paged);
                 let file = open.map_err(|error| volume.write_error("reopen a segment", &error))?;
-                tail.file.insert(file).clone()
+                segment.file.insert(file).clone()
             }
         };
-        Ok(Group::new(replica.clone(), tail.number, paged, file, tail.length, tail.synced))
+        Ok(SegmentBatch::new(replica.clone(), segment.number, paged, file, segment.length, segment.synced))
     }
 
-    fn new_segment(&self, replica: &Arc<Replica>) -> Result<Tail, Error> {
-        let number = replica.totals.lock().allocate(self.paged, true);
+    fn new_segment(&self, replica: &Arc<Replica>) -> Result<ActiveSegment, Error> {
+        let number = replica.totals.lock().add_segment(self.paged, true);
         let path = replica.segment_path(number, self.paged);
-        let head = first_bytes(replica.id, number, self.paged);
-        let make = || -> io::Result<Arc<dyn DiskFile>> {
+        let head = initial_bytes(replica.id, number, self.paged);
+        let create = || -> io::Result<Arc<dyn DiskFile>> {
             self.volume.disk.open(&path, true)?.write_all_at(&mut [IoSlice::new(&head)], 0)?;
             // The directory entry must be durable before any write to the file is acknowledged.
             self.volume.disk.sync_dir(&replica.dir)?;
-            open_tail(&self.volume, replica, number, self.paged)
+            open_for_append(&self.volume, replica, number, self.paged)
         };
-        let file = make().map_err(|error| {
+        let file = create().map_err(|error| {
             replica.totals.lock().segments.remove(&number);
             let error = self.volume.write_error("create a segment", &error);
-            self.shared.fail(&self.volume, &error);
+            self.shared.handle_disk_error(&self.volume, &error);
             // At worst, an empty file remains, which recovery removes.
             if error.code == ErrorCode::DiskFull
                 && let Err(error) = self.volume.disk.remove_file(&path)
@@ -233,28 +233,29 @@ impl Lane {
             }
             error
         })?;
-        Ok(Tail { number, file: Some(file), length: head.len() as u64, synced: 0, used: self.tick })
+        Ok(ActiveSegment { number, file: Some(file), length: head.len() as u64, synced: 0, last_used: self.tick })
     }
 
     /// Syncs and closes the least recently used files if more than [`FILES_MAX`] are open.
-    fn close_files(&mut self) {
-        let open = self.tails.iter().filter(|(_, tail)| tail.file.is_some());
-        let mut idle: Vec<(u64, ContainerId)> = open.map(|(container, tail)| (tail.used, *container)).collect();
+    fn close_idle_files(&mut self) {
+        let open = self.active.iter().filter(|(_, segment)| segment.file.is_some());
+        let mut idle: Vec<(u64, ContainerId)> =
+            open.map(|(container, segment)| (segment.last_used, *container)).collect();
         if idle.len() <= FILES_MAX {
             return;
         }
         idle.sort_unstable();
         for (_, container) in idle.into_iter().take(FILES_MAX / 4) {
-            let Some(tail) = self.tails.get_mut(&container) else { continue };
-            let Some(file) = &tail.file else { continue };
-            if tail.synced < tail.length {
+            let Some(segment) = self.active.get_mut(&container) else { continue };
+            let Some(file) = &segment.file else { continue };
+            if segment.synced < segment.length {
                 if let Err(error) = file.sync_data() {
                     let error = self.volume.error(format_args!("failed to sync a segment: {error}"));
-                    return self.shared.fail(&self.volume, &error);
+                    return self.shared.handle_disk_error(&self.volume, &error);
                 }
-                tail.synced = tail.length;
+                segment.synced = segment.length;
             }
-            tail.file = None;
+            segment.file = None;
         }
     }
 
@@ -265,85 +266,94 @@ impl Lane {
     /// # Errors
     /// Fails if the volume must be taken out of use. Jobs that are rejected because the disk is full get their error in
     /// `entries` instead.
-    fn commit(&mut self, groups: &mut BTreeMap<ContainerId, Group>, entries: &mut [Entry]) -> Result<(), Error> {
-        groups.retain(|_, group| !group.records.is_empty());
-        for group in groups.values_mut() {
-            self.write(group, entries)?;
+    fn commit(
+        &mut self,
+        batches: &mut BTreeMap<ContainerId, SegmentBatch>,
+        entries: &mut [BatchEntry],
+    ) -> Result<(), Error> {
+        batches.retain(|_, batch| !batch.records.is_empty());
+        for batch in batches.values_mut() {
+            self.write(batch, entries)?;
         }
-        groups.retain(|_, group| !group.refused);
-        for group in groups.values_mut() {
-            self.sync(group)?;
+        batches.retain(|_, batch| !batch.rejected);
+        for batch in batches.values_mut() {
+            self.sync(batch)?;
         }
-        if groups.is_empty() {
+        if batches.is_empty() {
             return Ok(());
         }
         let mut edit = self.volume.index.edit();
-        for group in groups.values() {
-            for (header, entry) in &group.records {
+        for batch in batches.values() {
+            for (header, entry) in &batch.records {
                 let Some(entry) = entries.get_mut(*entry) else { continue };
-                if let Err(error) = Self::apply(&mut edit, group, header, entry)? {
+                if let Err(error) = Self::apply(&mut edit, batch, header, entry)? {
                     entry.outcome = Err(error);
                 }
             }
-            let tail = self.tails.get(&group.replica.id);
-            let synced = tail.map_or(group.start, |tail| tail.synced);
-            edit.cover(&group.replica, group.number, synced.min(group.end), group.end);
+            let segment = self.active.get(&batch.replica.id);
+            let synced = segment.map_or(batch.start, |segment| segment.synced);
+            edit.set_coverage(&batch.replica, batch.number, synced.min(batch.end), batch.end);
         }
         edit.commit()
     }
 
-    fn write(&mut self, group: &mut Group, entries: &mut [Entry]) -> Result<(), Error> {
-        let written = group.write();
-        let taken = group.end - group.start;
+    fn write(&mut self, batch: &mut SegmentBatch, entries: &mut [BatchEntry]) -> Result<(), Error> {
+        let written = batch.write();
+        let appended_bytes = batch.end - batch.start;
         match written {
             Ok(()) => {
-                self.volume.took(taken);
-                if let Some(tail) = self.tails.get_mut(&group.replica.id) {
-                    tail.length = group.end;
+                self.volume.add_used(appended_bytes);
+                if let Some(segment) = self.active.get_mut(&batch.replica.id) {
+                    segment.length = batch.end;
                 }
-                metrics::counter!("ozone_datanode_written_bytes_total").increment(taken);
+                metrics::counter!("ozone_datanode_written_bytes_total").increment(appended_bytes);
                 Ok(())
             }
             Err(error) if is_full(&error) => {
-                let refusal = self.volume.write_error("append to a segment", &error);
+                let disk_full = self.volume.write_error("append to a segment", &error);
                 // Truncate the partial write, so that the batch leaves no trace.
-                if let Err(error) = group.file.set_len(group.start) {
+                if let Err(error) = batch.file.set_len(batch.start) {
                     return Err(self
                         .volume
                         .error(format_args!("failed to truncate a segment on a full disk: {error}")));
                 }
-                for (_, entry) in &group.records {
+                for (_, entry) in &batch.records {
                     if let Some(entry) = entries.get_mut(*entry) {
-                        entry.outcome = Err(refusal.clone());
+                        entry.outcome = Err(disk_full.clone());
                     }
                 }
-                group.refused = true;
+                batch.rejected = true;
                 Ok(())
             }
             Err(error) => Err(self.volume.error(format_args!("failed to append to a segment: {error}"))),
         }
     }
 
-    fn sync(&mut self, group: &Group) -> Result<(), Error> {
-        let Some(tail) = self.tails.get_mut(&group.replica.id) else { return Ok(()) };
-        if group.sync || group.end - tail.synced >= UNSYNCED_MAX {
-            let timer = self.shared.clock.boot();
-            group
+    fn sync(&mut self, batch: &SegmentBatch) -> Result<(), Error> {
+        let Some(segment) = self.active.get_mut(&batch.replica.id) else { return Ok(()) };
+        if batch.needs_sync || batch.end - segment.synced >= UNSYNCED_MAX {
+            let started = self.shared.clock.boot();
+            batch
                 .file
                 .sync_data()
                 .map_err(|error| self.volume.error(format_args!("failed to sync a segment: {error}")))?;
-            self.shared.sync_seconds.record(self.shared.clock.boot().saturating_sub(timer));
-            tail.synced = group.end;
+            self.shared.sync_seconds.record(self.shared.clock.boot().saturating_sub(started));
+            segment.synced = batch.end;
         }
         Ok(())
     }
 
     /// Applies a record to the index. The inner error fails only the job; the outer error fails the volume.
-    fn apply(edit: &mut Edit<'_>, group: &Group, header: &Header, entry: &Entry) -> Result<Result<(), Error>, Error> {
-        let replica = &group.replica;
+    fn apply(
+        edit: &mut Edit<'_>,
+        batch: &SegmentBatch,
+        header: &Header,
+        entry: &BatchEntry,
+    ) -> Result<Result<(), Error>, Error> {
+        let replica = &batch.replica;
         let block = header.block;
-        let taken = match header.kind {
-            Kind::Put if entry.known => {
+        let applied = match header.kind {
+            Kind::Put if entry.seen_before => {
                 let before = edit.row_after_superseding(replica, header)?;
                 match before {
                     Some(row) if row.is_final || row.promised > header.epoch => false,
@@ -351,7 +361,7 @@ impl Lane {
                 }
             }
             // Deletes go through the other writer thread, so the block may have been deleted since it was queued.
-            Kind::Put if group.paged => edit.put_unless_deleted(replica, header, None)?,
+            Kind::Put if batch.paged => edit.put_unless_deleted(replica, header, None)?,
             Kind::Put => {
                 edit.put(replica, header, None);
                 true
@@ -373,92 +383,92 @@ impl Lane {
             }
             Kind::End | Kind::Fill => true,
         };
-        let gone = || Error::new(ErrorCode::BlockDeleted, format!("block {block} was deleted during the write"));
-        Ok(if taken { Ok(()) } else { Err(gone()) })
+        let deleted = || Error::new(ErrorCode::BlockDeleted, format!("block {block} was deleted during the write"));
+        Ok(if applied { Ok(()) } else { Err(deleted()) })
     }
 
     /// Updates the state of the job's block and replica according to its outcome, and calls its callback.
-    fn settle(&self, entry: Entry) {
-        let Entry { replica, answer, outcome, open, ends, written_to, in_flight, .. } = entry;
-        let used = {
+    fn complete_job(&self, entry: BatchEntry) {
+        let BatchEntry { replica, callback, outcome, open, finished_block, written_to, in_flight, .. } = entry;
+        let is_idle = {
             let mut state = replica.state.lock();
             if in_flight {
                 state.in_flight -= 1;
             }
-            if let (Some(block), true) = (ends, outcome.is_ok()) {
+            if let (Some(block), true) = (finished_block, outcome.is_ok()) {
                 state.writing.remove(&block.local());
             }
-            if let (Some(block), Err(_)) = (entry.put, &outcome) {
-                state.give_id_back(block);
+            if let (Some(block), Err(_)) = (entry.reserved_id, &outcome) {
+                state.release_id(block);
             }
             state.in_flight == 0
         };
         if let Some(open) = open {
-            settle_open(&open, &outcome, written_to);
+            update_open_block(&open, &outcome, written_to);
         }
-        if used {
-            self.shared.may_close(&replica);
+        if is_idle {
+            self.shared.schedule_close_or_removal(&replica);
         }
-        self.shared.note_used(&replica);
-        match answer {
-            Answer::Unit(done) => done(outcome.map(|_| ())),
-            Answer::Length(done) => {
+        self.shared.report_if_resized(&replica);
+        match callback {
+            JobCallback::Unit(done) => done(outcome.map(|_| ())),
+            JobCallback::Length(done) => {
                 // Reclaim the space of any data that the seal truncated.
-                self.shared.note_sparse(replica.id);
+                self.shared.schedule_reclaim(replica.id);
                 done(outcome);
             }
         }
     }
 
     /// Syncs a replica's active segment and appends an `End` record.
-    fn end_tail(&mut self, replica: &Arc<Replica>) -> Result<(), Error> {
-        let Some(tail) = self.tails.get_mut(&replica.id) else { return Ok(()) };
+    fn end_segment(&mut self, replica: &Arc<Replica>) -> Result<(), Error> {
+        let Some(active) = self.active.get_mut(&replica.id) else { return Ok(()) };
         let volume = &self.volume;
-        let failed = |error: io::Error| volume.write_error("end a segment", &error);
-        let file = match &tail.file {
+        let write_error = |error: io::Error| volume.write_error("end a segment", &error);
+        let file = match &active.file {
             Some(file) if !self.paged => file.clone(),
             // An `End` record is not a whole page, so it cannot be written with direct I/O.
-            _ => volume.disk.open(&replica.segment_path(tail.number, self.paged), false).map_err(failed)?,
+            _ => volume.disk.open(&replica.segment_path(active.number, self.paged), false).map_err(write_error)?,
         };
-        if tail.synced < tail.length {
+        if active.synced < active.length {
             file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a segment: {error}")))?;
-            tail.synced = tail.length;
+            active.synced = active.length;
         }
-        let end = write_end(&*file, replica.id, tail.number, tail.length).map_err(failed)?;
-        let number = tail.number;
+        let end = write_end(&*file, replica.id, active.number, active.length).map_err(write_error)?;
+        let number = active.number;
         if let Some(segment) = replica.totals.lock().segments.get_mut(&number) {
             segment.active = false;
         }
         let mut edit = volume.index.edit();
-        edit.cover(replica, number, end, end);
+        edit.set_coverage(replica, number, end, end);
         edit.commit()?;
-        self.tails.remove(&replica.id);
-        self.volume.files.forget(replica.id, number);
+        self.active.remove(&replica.id);
+        self.volume.files.evict(replica.id, number);
         // The segment's dead space can be reclaimed from now on.
-        self.shared.note_sparse(replica.id);
+        self.shared.schedule_reclaim(replica.id);
         Ok(())
     }
 }
 
 /// Opens a segment for appending. Bulk segments use direct I/O, so that large payloads do not evict frequently read
 /// data from the page cache.
-fn open_tail(volume: &DiskVolume, replica: &Replica, number: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
+fn open_for_append(volume: &DiskVolume, replica: &Replica, number: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
     let path = replica.segment_path(number, paged);
     if paged { volume.disk.open_direct(&path) } else { volume.disk.open(&path, false) }
 }
 
 /// Returns the initial bytes of a segment: its header, padded to a full page for a bulk segment.
-fn first_bytes(container: ContainerId, segment: u32, paged: bool) -> Vec<u8> {
-    let mut bytes = SegmentHead { container, segment, paged }.encode().to_vec();
-    if paged && let Some(length) = fill_length(SEGMENT_HEAD_BYTES) {
-        let fill = Header::of_segment(Kind::Fill, container, segment, SEGMENT_HEAD_BYTES, 0, length);
+fn initial_bytes(container: ContainerId, segment: u32, paged: bool) -> Vec<u8> {
+    let mut bytes = SegmentHeader { container, segment, paged }.encode().to_vec();
+    if paged && let Some(length) = fill_length(SEGMENT_HEADER_BYTES) {
+        let fill = Header::for_segment(Kind::Fill, container, segment, SEGMENT_HEADER_BYTES, 0, length);
         fill.encode(&mut bytes);
         bytes.resize(fill.end() as usize, 0);
     }
     bytes
 }
 
-fn settle_open(open: &OpenBlock, outcome: &Result<u64, Error>, written_to: Option<u64>) {
+fn update_open_block(open: &OpenBlock, outcome: &Result<u64, Error>, written_to: Option<u64>) {
     let mut state = open.state.lock();
     match (outcome, written_to) {
         (Ok(_), Some(written)) => state.written = written,

@@ -13,18 +13,18 @@ use ozone_common::id::BlockId;
 use crate::format::record::{Header, Kind, fill_length, transaction_words};
 use crate::replica_state::{OpenBlock, Replica};
 use crate::types::Durability;
-use crate::volume::write_queue::{Done, Job};
+use crate::volume::write_queue::{Callback, Job};
 
 /// The callback of a job. A seal returns the block length; other jobs return no value.
-pub(super) enum Answer {
-    Unit(Done),
-    Length(Done<u64>),
+pub(super) enum JobCallback {
+    Unit(Callback),
+    Length(Callback<u64>),
 }
 
 /// The state of a job while its batch is processed.
-pub(super) struct Entry {
+pub(super) struct BatchEntry {
     pub replica: Arc<Replica>,
-    pub answer: Answer,
+    pub callback: JobCallback,
     /// The job's result: the block length for a seal, and 0 for other jobs.
     pub outcome: Result<u64, Error>,
     /// Whether the job's records were added to the batch.
@@ -32,58 +32,58 @@ pub(super) struct Entry {
     /// Whether the job is counted in the replica's `in_flight`.
     pub in_flight: bool,
     /// The block that becomes final if the job succeeds.
-    pub ends: Option<BlockId>,
+    pub finished_block: Option<BlockId>,
     /// The block of a `Put` whose id is released for reuse if the job fails.
-    pub put: Option<BlockId>,
+    pub reserved_id: Option<BlockId>,
     /// Whether the id of a `Put` was seen before, so that the block may already have a row.
-    pub known: bool,
+    pub seen_before: bool,
     pub open: Option<Arc<OpenBlock>>,
     /// For a chunk, the length of the block after a successful write.
     pub written_to: Option<u64>,
 }
 
-impl Entry {
+impl BatchEntry {
     /// Creates the entry of a job, dropping its payload.
-    pub(super) fn of(job: Job) -> Self {
+    pub(super) fn new(job: Job) -> Self {
         let replica = job.replica().clone();
         let mut entry = Self {
             replica,
-            answer: Answer::Unit(Box::new(|_| ())),
+            callback: JobCallback::Unit(Box::new(|_| ())),
             outcome: Ok(0),
             planned: false,
             in_flight: true,
-            ends: None,
-            put: None,
-            known: false,
+            finished_block: None,
+            reserved_id: None,
+            seen_before: false,
             open: None,
             written_to: None,
         };
         match job {
-            Job::Put { block, known, done, .. } => {
-                (entry.answer, entry.known) = (Answer::Unit(done), known);
-                entry.put = (!known).then_some(block);
+            Job::Put { block, seen_before, done, .. } => {
+                (entry.callback, entry.seen_before) = (JobCallback::Unit(done), seen_before);
+                entry.reserved_id = (!seen_before).then_some(block);
             }
             Job::Chunk { open, offset, data, done, .. } => {
-                entry.answer = Answer::Unit(done);
+                entry.callback = JobCallback::Unit(done);
                 entry.written_to = Some(offset + data.len() as u64);
                 entry.open = Some(open);
             }
             Job::Finish { open, done, .. } => {
-                (entry.answer, entry.ends) = (Answer::Unit(done), Some(open.id));
+                (entry.callback, entry.finished_block) = (JobCallback::Unit(done), Some(open.id));
             }
             Job::Seal { seal, done, .. } => {
-                (entry.answer, entry.ends) = (Answer::Length(done), seal.length.map(|_| seal.block));
+                (entry.callback, entry.finished_block) = (JobCallback::Length(done), seal.length.map(|_| seal.block));
             }
             Job::Delete { done, .. } | Job::Discard { done, .. } | Job::End { done, .. } => {
-                (entry.answer, entry.in_flight) = (Answer::Unit(done), false);
+                (entry.callback, entry.in_flight) = (JobCallback::Unit(done), false);
             }
         }
         entry
     }
 
     /// Creates the entry of a job that is rejected with `error`.
-    pub(super) fn refused(job: Job, error: Error) -> Self {
-        Self { outcome: Err(error), ..Self::of(job) }
+    pub(super) fn rejected(job: Job, error: Error) -> Self {
+        Self { outcome: Err(error), ..Self::new(job) }
     }
 }
 
@@ -93,7 +93,7 @@ enum Part {
 }
 
 /// The records that one batch appends to one segment.
-pub(super) struct Group {
+pub(super) struct SegmentBatch {
     pub replica: Arc<Replica>,
     pub number: u32,
     pub paged: bool,
@@ -110,14 +110,14 @@ pub(super) struct Group {
     /// The records, each with the index of its [`BatchEntry`].
     pub records: Vec<(Header, usize)>,
     /// Whether any job requires a sync.
-    pub sync: bool,
+    pub needs_sync: bool,
     /// Whether the batch was rejected because the disk is full.
-    pub refused: bool,
+    pub rejected: bool,
     /// Position at which the last part ends. It can be less than `end`, because records start at multiples of 8.
     filled: u64,
 }
 
-impl Group {
+impl SegmentBatch {
     pub(super) fn new(
         replica: Arc<Replica>,
         number: u32,
@@ -137,18 +137,18 @@ impl Group {
             arena: Vec::new(),
             parts: Vec::new(),
             records: Vec::new(),
-            sync: false,
-            refused: false,
+            needs_sync: false,
+            rejected: false,
             filled: start,
         }
     }
 
     /// Adds the records of a job and returns its entry. For a seal, `seal` contains the resulting length and the
     /// record.
-    pub(super) fn add_job(&mut self, index: usize, job: Job, seal: Option<(u64, Header)>) -> Entry {
+    pub(super) fn add_job(&mut self, index: usize, job: Job, seal: Option<(u64, Header)>) -> BatchEntry {
         match &job {
             Job::Put { block, epoch, crcs, data, durability, .. } => {
-                self.sync |= *durability == Durability::Disk;
+                self.needs_sync |= *durability == Durability::Disk;
                 let crc = combine_windows(crcs, data.len() as u64);
                 let header = self.data_header(Kind::Put, *epoch, *block, 0, data, crcs.clone(), crc);
                 self.add(index, header, Some(data));
@@ -159,14 +159,14 @@ impl Group {
                 self.add(index, header, Some(data));
             }
             Job::Finish { open, length, .. } => {
-                self.sync |= open.durability == Durability::Disk;
+                self.needs_sync |= open.durability == Durability::Disk;
                 let mut header = self.header(Kind::Finish, open.epoch, open.id, *length as u32);
                 header.block_crc = open.state.lock().crc;
                 self.add(index, header, None);
             }
-            Job::Seal { .. } => self.sync = true,
+            Job::Seal { .. } => self.needs_sync = true,
             Job::Delete { ranges, transaction, .. } => {
-                self.sync = true;
+                self.needs_sync = true;
                 for range in ranges {
                     let Some(first) = self.replica.id.block(range.first) else { continue };
                     let mut header = self.header(Kind::Tombstone, 0, first, range.count);
@@ -175,7 +175,7 @@ impl Group {
                 }
             }
             Job::Discard { blocks, .. } => {
-                self.sync = true;
+                self.needs_sync = true;
                 for block in blocks {
                     let header = self.header(Kind::Discard, 0, *block, 0);
                     self.add(index, header, None);
@@ -183,7 +183,7 @@ impl Group {
             }
             Job::End { .. } => {}
         }
-        let mut entry = Entry { planned: true, ..Entry::of(job) };
+        let mut entry = BatchEntry { planned: true, ..BatchEntry::new(job) };
         if let Some((length, template)) = seal {
             let header = Header { segment: self.number, position: self.end, durable_to: self.durable_to, ..template };
             self.add(index, header, None);
@@ -231,14 +231,17 @@ impl Group {
     fn fill_page(&mut self) {
         if let Some(length) = fill_length(self.end) {
             let (replica, position) = (self.replica.id, self.end);
-            self.append(&Header::of_segment(Kind::Fill, replica, self.number, position, self.durable_to, length), None);
+            self.append(
+                &Header::for_segment(Kind::Fill, replica, self.number, position, self.durable_to, length),
+                None,
+            );
         }
         // Add the zeros of the `Fill` record, or the alignment after a payload that ends just before the page boundary.
-        self.zeros_to(self.end);
+        self.pad_to(self.end);
     }
 
     fn append(&mut self, header: &Header, payload: Option<&Bytes>) {
-        self.zeros_to(header.position);
+        self.pad_to(header.position);
         let from = self.arena.len();
         header.encode(&mut self.arena);
         self.add_arena(from);
@@ -250,7 +253,7 @@ impl Group {
         self.end = header.end();
     }
 
-    fn zeros_to(&mut self, position: u64) {
+    fn pad_to(&mut self, position: u64) {
         let from = self.arena.len();
         self.arena.resize(from + (position - self.filled) as usize, 0);
         self.add_arena(from);

@@ -59,7 +59,7 @@ impl LocalSet {
     }
 
     fn in_range(&self, local: u32) -> bool {
-        self.ranges.iter().any(|(first, count)| local.checked_sub(*first).is_some_and(|past| past < *count))
+        self.ranges.iter().any(|(first, count)| local.checked_sub(*first).is_some_and(|offset| offset < *count))
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn as_a_plain_set(steps in proptest::collection::vec((any::<bool>(), 0..9000u32), 0..200)) {
+        fn matches_btree_set_model(steps in proptest::collection::vec((any::<bool>(), 0..9000u32), 0..200)) {
             let (mut set, mut model) = (LocalSet::default(), BTreeSet::new());
             for (insert, local) in steps {
                 if insert {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_number_fits() {
+    fn supports_highest_number_and_long_ranges() {
         let mut set = LocalSet::default();
         assert!(set.insert(LOCAL_MAX) && !set.insert(LOCAL_MAX) && set.contains(LOCAL_MAX) && !set.contains(0));
         set.insert_range(10, 5);

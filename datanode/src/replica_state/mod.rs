@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use self::local_set::LocalSet;
 use crate::format::digest::Digest;
-use crate::format::manifest::Damage;
+use crate::format::manifest::Corruption;
 use crate::format::row::{CountsRow, SegmentRow};
 use crate::types::{Durability, ReplicaReport, ReplicaState};
 
@@ -33,7 +33,7 @@ pub(crate) enum Phase {
     Open,
     /// Rejects new blocks. `requested` is true if the SCM or a quarantine asked for the close, and false if, for
     /// example, the datanode only restarted.
-    Closing { told: bool },
+    Closing { requested: bool },
     /// Open blocks are being discarded and segments ended. This takes milliseconds.
     Finishing,
     /// Accepts deletes, and seals of final blocks.
@@ -42,13 +42,13 @@ pub(crate) enum Phase {
 
 /// The progress of a replica's removal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Leaving {
+pub(crate) enum Removal {
     /// The replica is not being removed.
-    No,
+    NotRequested,
     /// The replica rejects new jobs and waits for the jobs in flight.
-    Asked,
+    Requested,
     /// The writer threads are ending the replica's segments.
-    Ending,
+    EndingSegments,
 }
 
 /// The state that determines which writes a replica accepts.
@@ -56,14 +56,14 @@ pub(crate) enum Leaving {
 pub(crate) struct State {
     pub phase: Phase,
     /// Whether the replica's directory and manifest exist. The first record creates them.
-    pub made: bool,
+    pub on_disk: bool,
     pub epoch: u32,
     pub members: Vec<DatanodeId>,
     /// The corruption for which the replica is quarantined, if any.
-    pub unhealthy: Option<Damage>,
+    pub corruption: Option<Corruption>,
     /// Whether the replica is still being copied here. It is not reported to the SCM until the copy is complete.
     pub importing: bool,
-    pub leaving: Leaving,
+    pub removal: Removal,
     /// Whether the replica is about to switch to another disk volume. Deletes and seals are rejected and must be
     /// retried.
     pub moving: bool,
@@ -77,7 +77,7 @@ pub(crate) struct State {
     /// Blocks being written in chunks, by local number.
     pub writing: BTreeMap<u32, Arc<OpenBlock>>,
     /// The time of recovery, which counts as the last write to the unfinished blocks from before the restart.
-    pub since_ms: u64,
+    pub recovered_ms: u64,
     /// Whether the SCM closed the container without listing this datanode as a member. In that case, no client will
     /// return to finish or seal an open block.
     pub is_dropped: bool,
@@ -114,7 +114,7 @@ pub(crate) struct Totals {
 
 impl Totals {
     /// Registers a new segment and returns its number.
-    pub(crate) fn allocate(&mut self, paged: bool, active: bool) -> u32 {
+    pub(crate) fn add_segment(&mut self, paged: bool, active: bool) -> u32 {
         let number = self.next_segment;
         self.next_segment += 1;
         self.segments.insert(number, Segment { paged, active, row: SegmentRow::default() });
@@ -132,7 +132,7 @@ pub(crate) struct Replica {
     pub state: Mutex<State>,
     pub totals: Mutex<Totals>,
     /// Held while the replica is created on disk or its manifest is rewritten.
-    pub manifest: Mutex<()>,
+    pub manifest_lock: Mutex<()>,
 }
 
 impl Replica {
@@ -140,28 +140,28 @@ impl Replica {
     pub(crate) fn new(id: ContainerId, volume: usize, dir: PathBuf, epoch: u32, members: Vec<DatanodeId>) -> Self {
         let state = State {
             phase: Phase::Open,
-            made: false,
+            on_disk: false,
             epoch,
             members,
-            unhealthy: None,
+            corruption: None,
             importing: false,
-            leaving: Leaving::No,
+            removal: Removal::NotRequested,
             moving: false,
             in_flight: 0,
             seen: LocalSet::default(),
             deleted: LocalSet::default(),
             writing: BTreeMap::new(),
-            since_ms: 0,
+            recovered_ms: 0,
             is_dropped: false,
             merged: 0,
             revision: 0,
         };
         let totals = Totals { next_segment: 1, ..Totals::default() };
-        Self { id, volume, dir, state: Mutex::new(state), totals: Mutex::new(totals), manifest: Mutex::new(()) }
+        Self { id, volume, dir, state: Mutex::new(state), totals: Mutex::new(totals), manifest_lock: Mutex::new(()) }
     }
 
     /// Creates an empty, importing replica as the target for a copy of this one on another disk volume.
-    pub(crate) fn copy_on(&self, volume: usize, dir: PathBuf) -> Self {
+    pub(crate) fn new_copy_target(&self, volume: usize, dir: PathBuf) -> Self {
         let copy = {
             let state = self.state.lock();
             Self::new(self.id, volume, dir, state.epoch, state.members.clone())
@@ -175,36 +175,36 @@ impl Replica {
 
     /// Returns whether this is a placeholder: an empty replica that a close or a delete created without knowing whether
     /// an earlier replica existed.
-    pub(crate) fn is_hollow(&self) -> bool {
+    pub(crate) fn is_placeholder(&self) -> bool {
         let is_empty = self.totals.lock().counts.blocks == 0;
         is_empty && self.state.lock().members.is_empty()
     }
 
     /// Returns a sort key for duplicate replicas of a container. The datanode uses the replica with the higher rank.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
-        let is_hollow = self.is_hollow();
+        let is_placeholder = self.is_placeholder();
         let state = self.state.lock();
-        let (is_closed, is_sound) = (state.phase == Phase::Closed, state.unhealthy.is_none());
-        (!is_hollow, is_closed, state.epoch, is_sound, self.totals.lock().counts.delete_sequence)
+        let (is_closed, is_healthy) = (state.phase == Phase::Closed, state.corruption.is_none());
+        (!is_placeholder, is_closed, state.epoch, is_healthy, self.totals.lock().counts.delete_sequence)
     }
 
     /// Returns the 1-based position of `datanode` among the replica's members, or 0 if unknown. In an erasure-coded
     /// container, this is the shard number.
-    pub(crate) fn place(&self, datanode: DatanodeId) -> u32 {
-        self.state.lock().place(datanode)
+    pub(crate) fn member_position(&self, datanode: DatanodeId) -> u32 {
+        self.state.lock().member_position(datanode)
     }
 
     /// Returns the report that `datanode` sends to the SCM, or `None` if the replica is not on disk yet, or is being
     /// imported or removed.
     pub(crate) fn report(&self, datanode: DatanodeId) -> Option<ReplicaReport> {
         let state = self.state.lock();
-        if !state.made || state.importing || state.leaving != Leaving::No {
+        if !state.on_disk || state.importing || state.removal != Removal::NotRequested {
             return None;
         }
         let mut totals = self.totals.lock();
         totals.reported_used = totals.counts.used;
         let reported = match state.phase {
-            _ if state.is_damaged(&totals.counts) => ReplicaState::Unhealthy,
+            _ if state.is_unhealthy(&totals.counts) => ReplicaState::Unhealthy,
             Phase::Open => ReplicaState::Open,
             Phase::Closing { .. } | Phase::Finishing => ReplicaState::Closing,
             Phase::Closed => ReplicaState::Closed,
@@ -217,7 +217,7 @@ impl Replica {
             block_count: totals.counts.blocks,
             delete_sequence: totals.counts.delete_sequence,
             digest: totals.counts.digest.filter(|_| state.phase == Phase::Closed),
-            place: state.place(datanode),
+            member_position: state.member_position(datanode),
             deleted_count: totals.counts.deleted,
             block_ids: totals.counts.ids,
             merged: state.merged,
@@ -238,8 +238,8 @@ pub(crate) fn segment_name(number: u32, paged: bool) -> String {
 
 /// Parses a segment's file name into its number and whether it is a bulk segment.
 pub(crate) fn parse_segment_name(name: &str) -> Option<(u32, bool)> {
-    let (number, lane) = name.split_once('.')?;
-    let paged = match lane {
+    let (number, extension) = name.split_once('.')?;
+    let paged = match extension {
         "bulk" => true,
         "small" => false,
         _ => return None,
@@ -249,17 +249,19 @@ pub(crate) fn parse_segment_name(name: &str) -> Option<(u32, bool)> {
 }
 
 impl State {
-    fn place(&self, datanode: DatanodeId) -> u32 {
+    fn member_position(&self, datanode: DatanodeId) -> u32 {
         self.members.iter().position(|member| *member == datanode).map_or(0, |at| at as u32 + 1)
     }
 
     /// Returns whether blocks may be corrupt or missing. This is false for a quarantined, closed replica whose index
     /// listed all its blocks, once all of them have been deleted.
-    fn is_damaged(&self, counts: &CountsRow) -> bool {
+    fn is_unhealthy(&self, counts: &CountsRow) -> bool {
         let is_emptied =
             self.phase == Phase::Closed && counts.delete_sequence > 0 && counts.blocks == 0 && counts.used == 0;
         // A placeholder replica has no members, and does not know which blocks the container had.
-        self.unhealthy.as_ref().is_some_and(|damage| !is_emptied || !damage.lists_all || self.members.is_empty())
+        self.corruption
+            .as_ref()
+            .is_some_and(|corruption| !is_emptied || !corruption.index_complete || self.members.is_empty())
     }
 
     /// Checks that the replica accepts a write under `epoch`: a new block if `is_new_block`, or else more data for an
@@ -267,23 +269,23 @@ impl State {
     ///
     /// # Errors
     /// `ContainerNotOpen` or `StaleEpoch`.
-    pub(crate) fn check_write(&self, container: ContainerId, epoch: u32, new: bool) -> Result<(), Error> {
-        let not_open = |why: String| Err(Error::new(ErrorCode::ContainerNotOpen, why));
-        if let Some(damage) = &self.unhealthy {
-            return not_open(format!("the replica of container {container} is quarantined: {}", damage.why));
+    pub(crate) fn check_write(&self, container: ContainerId, epoch: u32, is_new_block: bool) -> Result<(), Error> {
+        let not_open = |reason: String| Err(Error::new(ErrorCode::ContainerNotOpen, reason));
+        if let Some(corruption) = &self.corruption {
+            return not_open(format!("the replica of container {container} is quarantined: {}", corruption.reason));
         }
-        if self.leaving != Leaving::No {
+        if self.removal != Removal::NotRequested {
             return not_open(format!("the replica of container {container} is being removed"));
         }
         match self.phase {
             Phase::Open => {}
-            Phase::Closing { .. } if !new => {}
+            Phase::Closing { .. } if !is_new_block => {}
             Phase::Closing { .. } => {
                 return not_open(format!("container {container} is closing and accepts no new blocks"));
             }
             Phase::Finishing | Phase::Closed => return not_open(format!("container {container} is closed")),
         }
-        if new && epoch < self.epoch {
+        if is_new_block && epoch < self.epoch {
             return Err(Error::new(
                 ErrorCode::StaleEpoch,
                 format!("stale epoch {epoch}: container {container} is at epoch {}", self.epoch),
@@ -297,24 +299,24 @@ impl State {
     /// # Errors
     /// `ContainerNotOpen`.
     pub(crate) fn check_restore(&self, container: ContainerId) -> Result<(), Error> {
-        let why = match self.phase {
-            _ if self.unhealthy.is_some() => "is quarantined",
-            _ if self.leaving != Leaving::No => "is being removed",
+        let reason = match self.phase {
+            _ if self.corruption.is_some() => "is quarantined",
+            _ if self.removal != Removal::NotRequested => "is being removed",
             _ if self.moving => "is moving to another disk volume",
             Phase::Closed => return Ok(()),
             _ => "is not closed yet",
         };
-        let text = format!("cannot add blocks to the replica of container {container}: it {why}");
+        let text = format!("cannot add blocks to the replica of container {container}: it {reason}");
         Err(Error::new(ErrorCode::ContainerNotOpen, text))
     }
 
     /// Reserves a block id for a write. Returns false if the id was already reserved or deleted.
-    pub(crate) fn take_id(&mut self, block: BlockId) -> bool {
+    pub(crate) fn reserve_id(&mut self, block: BlockId) -> bool {
         !self.deleted.contains(block.local()) && self.seen.insert(block.local())
     }
 
     /// Releases a block id after a failed write, so that it can be used again.
-    pub(crate) fn give_id_back(&mut self, block: BlockId) {
+    pub(crate) fn release_id(&mut self, block: BlockId) {
         self.seen.remove(block.local());
     }
 
@@ -343,9 +345,9 @@ impl State {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriterState {
     /// The client is connected.
-    Present,
+    Connected,
     /// The connection was lost. A client may still seal the data written so far.
-    Gone,
+    Disconnected,
     /// The client abandoned the block.
     Abandoned,
 }
@@ -356,13 +358,13 @@ pub(crate) struct OpenBlock {
     pub id: BlockId,
     pub epoch: u32,
     pub durability: Durability,
-    pub state: Mutex<OpenState>,
+    pub state: Mutex<OpenBlockState>,
 }
 
 /// The progress of an [`OpenBlock`]. The client's request handler updates `submitted`, `crc` and `ended`; the writer
 /// thread updates `written`.
 #[derive(Debug)]
-pub(crate) struct OpenState {
+pub(crate) struct OpenBlockState {
     /// Number of bytes submitted to the writer thread.
     pub submitted: u64,
     /// CRC32C of the submitted bytes.
@@ -377,14 +379,23 @@ pub(crate) struct OpenState {
     pub fenced: Option<Error>,
     pub writer: WriterState,
     /// The time at which the last chunk was submitted, in UTC milliseconds.
-    pub grown_ms: u64,
+    pub last_write_ms: u64,
 }
 
-impl OpenState {
+impl OpenBlockState {
     /// Returns the state of an empty block whose client is connected.
     pub(crate) fn new(now_ms: u64) -> Self {
-        let writer = WriterState::Present;
-        Self { submitted: 0, crc: 0, ended: false, written: 0, failed: None, fenced: None, writer, grown_ms: now_ms }
+        let writer = WriterState::Connected;
+        Self {
+            submitted: 0,
+            crc: 0,
+            ended: false,
+            written: 0,
+            failed: None,
+            fenced: None,
+            writer,
+            last_write_ms: now_ms,
+        }
     }
 }
 
@@ -392,7 +403,7 @@ impl OpenState {
 ///
 /// # Errors
 /// `InvalidArgument` if an ID is not 16 bytes long.
-pub(crate) fn members(wire: &[Bytes]) -> Result<Vec<DatanodeId>, Error> {
+pub(crate) fn parse_members(wire: &[Bytes]) -> Result<Vec<DatanodeId>, Error> {
     wire.iter().map(|bytes| DatanodeId::from_slice(bytes)).collect()
 }
 
@@ -401,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn segment_names_parse_and_nothing_else_does() {
+    fn parses_only_valid_segment_names() {
         for (number, paged) in [(1, false), (u32::MAX, true), (0xab, true)] {
             assert_eq!(parse_segment_name(&segment_name(number, paged)), Some((number, paged)));
         }

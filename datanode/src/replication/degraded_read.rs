@@ -25,8 +25,8 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::Copier;
-use super::groups::of_parity;
+use super::Replicator;
+use super::groups::read_group_trailer;
 use super::reconstruct_packed::Members;
 use super::source::Source;
 use crate::store::StoredBlock;
@@ -37,37 +37,37 @@ const READS_MAX: usize = 32;
 const GROUPS_MAX: usize = 64;
 const CONTAINERS_MAX: usize = 1024;
 /// Timeout for fetching a container's members from the SCM.
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const SCM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a container's cached members are used.
-const MEMBERS_GOOD_FOR: Duration = Duration::from_secs(10);
+const MEMBERS_TTL: Duration = Duration::from_secs(10);
 /// The shorter TTL that applies after a failed read, because members may have been replaced.
-const MEMBERS_DOUBTED_AFTER: Duration = Duration::from_secs(1);
+const MEMBERS_TTL_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 /// A container's erasure coding scheme, and its member datanodes in shard order.
-type Known = (Scheme, Vec<NodeAddress>);
+type ContainerLayout = (Scheme, Vec<NodeAddress>);
 
 /// Serves degraded reads, and caches the container layouts and group trailers that they need.
-pub(crate) struct Decoder {
-    copier: Arc<Copier>,
+pub(crate) struct DegradedReader {
+    replicator: Arc<Replicator>,
     /// `None` if no SCM address is configured.
     scm: Option<SessionClient>,
-    members: Mutex<HashMap<ContainerId, (Instant, Arc<Known>)>>,
+    layouts: Mutex<HashMap<ContainerId, (Instant, Arc<ContainerLayout>)>>,
     groups: Mutex<VecDeque<(BlockId, Arc<Group>)>>,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
-impl Decoder {
+impl DegradedReader {
     /// Creates a reader that looks up container members from the SCM at `addresses`.
     ///
     /// # Errors
     /// Fails if an address is malformed.
-    pub fn new(copier: Arc<Copier>, addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self> {
+    pub fn new(replicator: Arc<Replicator>, addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self> {
         let identity = Identity::Role(PeerRole::Datanode, secret);
         let connect =
             || SessionClient::connect("scm.Sessions", addresses.clone(), identity, env, SessionOptions::default());
         let scm = if addresses.is_empty() { None } else { Some(connect()?) };
-        let (members, groups) = Default::default();
-        Ok(Self { copier, scm, members, groups, places: Semaphore::new(READS_MAX) })
+        let (layouts, groups) = Default::default();
+        Ok(Self { replicator, scm, layouts, groups, permits: Semaphore::new(READS_MAX) })
     }
 
     /// Reconstructs the requested range of a block, extended to whole checksum windows. Returns the start offset and
@@ -77,36 +77,36 @@ impl Decoder {
     /// `BlockNotFound` if the block's parity is not on this datanode, or if its length or epoch does not match the
     /// request. Also the errors of reading from the other members.
     pub async fn read(&self, block: BlockId, read: &ReadBlock) -> Result<(u64, Bytes)> {
-        let _place = self.places.acquire().await.expect("the semaphore is never closed");
+        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let container = block.container();
-        let store = self.copier.store.clone();
+        let store = self.replicator.store.clone();
         let listing = tokio::task::spawn_blocking(move || store.list_blocks(container, block.local(), 1));
         let page = listing.await.map_err(|error| Error::internal(format!("failed to list blocks: {error}")))??;
-        let parity = page.blocks.first().ok_or_else(|| missing(block))?;
-        let known = self.members_of(container, MEMBERS_GOOD_FOR).await?;
-        let outcome = self.compute(block, &known, parity, read).await;
+        let parity = page.blocks.first().ok_or_else(|| parity_not_found(block))?;
+        let layout = self.container_layout(container, MEMBERS_TTL).await?;
+        let outcome = self.reconstruct(block, &layout, parity, read).await;
         if outcome.is_ok() {
             return outcome;
         }
-        match self.members_of(container, MEMBERS_DOUBTED_AFTER).await {
-            Ok(now) if now != known => self.compute(block, &now, parity, read).await,
+        match self.container_layout(container, MEMBERS_TTL_AFTER_FAILURE).await {
+            Ok(refreshed) if refreshed != layout => self.reconstruct(block, &refreshed, parity, read).await,
             _ => outcome,
         }
     }
 
-    async fn compute(
+    async fn reconstruct(
         &self,
         block: BlockId,
-        known: &Known,
+        layout: &ContainerLayout,
         parity: &StoredBlock,
         read: &ReadBlock,
     ) -> Result<(u64, Bytes)> {
-        let (scheme, members) = known;
+        let (scheme, members) = layout;
         let container = block.container();
         let group = self.group(parity, members).await?;
-        let is_meant = |length: u32, epoch: u32| u64::from(length) == read.block_length && epoch >= read.epoch;
-        let found = group.find(block.local()).filter(|(_, member)| is_meant(member.length, member.epoch));
-        let (at, member) = found.ok_or_else(|| missing(block))?;
+        let matches_request = |length: u32, epoch: u32| u64::from(length) == read.block_length && epoch >= read.epoch;
+        let found = group.find(block.local()).filter(|(_, member)| matches_request(member.length, member.epoch));
+        let (offset, member) = found.ok_or_else(|| parity_not_found(block))?;
         let window = BYTES_PER_CHECKSUM as u64;
         let end = read.offset.checked_add(read.length).filter(|end| read.length > 0 && *end <= read.block_length);
         let end = end.ok_or_else(|| {
@@ -118,7 +118,7 @@ impl Decoder {
         let others = Members::new(container, *scheme, sources.collect::<Result<_>>()?);
         let column = scheme.code().column(block.local());
         // Reconstruct the whole block, because only its checksum shows whether the other shards are consistent.
-        let whole = others.compute(&group, column, at..at + member.length).await?;
+        let whole = others.reconstruct(&group, column, offset..offset + member.length).await?;
         if combine_windows(&windows(&whole), whole.len() as u64) != member.crc32c {
             let text = format!("block {block}: checksum mismatch after reconstruction");
             return Err(Error::new(ErrorCode::Corrupt, text));
@@ -130,21 +130,22 @@ impl Decoder {
 
     /// Returns a source without a bandwidth limit, because a client is waiting for the read.
     fn source(&self, container: ContainerId, address: &NodeAddress) -> Result<Source<'_>> {
-        Ok(Source { background: false, ..self.copier.source(container, address)? })
+        Ok(Source { background: false, ..self.replicator.source(container, address)? })
     }
 
     async fn group(&self, parity: &StoredBlock, members: &[NodeAddress]) -> Result<Arc<Group>> {
-        let known = self.groups.lock().iter().find(|(block, _)| *block == parity.block).map(|(_, group)| group.clone());
-        if let Some(group) = known {
+        let cached =
+            self.groups.lock().iter().find(|(block, _)| *block == parity.block).map(|(_, group)| group.clone());
+        if let Some(group) = cached {
             return Ok(group);
         }
-        let is_here = |address: &&NodeAddress| address.datanode[..] == self.copier.datanode.as_bytes()[..];
-        let here = members.iter().find(is_here);
-        let here = here.ok_or_else(|| {
+        let is_local = |address: &&NodeAddress| address.datanode[..] == self.replicator.datanode.as_bytes()[..];
+        let local = members.iter().find(is_local);
+        let local = local.ok_or_else(|| {
             Error::new(ErrorCode::BlockNotFound, "this datanode is no longer a member of the container")
         })?;
-        let source = self.source(parity.block.container(), here)?;
-        let group = Arc::new(of_parity(&source, parity).await?);
+        let source = self.source(parity.block.container(), local)?;
+        let group = Arc::new(read_group_trailer(&source, parity).await?);
         let mut groups = self.groups.lock();
         groups.push_back((parity.block, group.clone()));
         if groups.len() > GROUPS_MAX {
@@ -154,20 +155,20 @@ impl Decoder {
     }
 
     /// Returns a container's layout, from the cache if the entry is younger than `ttl` and otherwise from the SCM.
-    async fn members_of(&self, container: ContainerId, good_for: Duration) -> Result<Arc<Known>> {
+    async fn container_layout(&self, container: ContainerId, ttl: Duration) -> Result<Arc<ContainerLayout>> {
         let now = Instant::now();
-        if let Some((at, known)) = self.members.lock().get(&container)
-            && now.duration_since(*at) < good_for
+        if let Some((fetched_at, layout)) = self.layouts.lock().get(&container)
+            && now.duration_since(*fetched_at) < ttl
         {
-            return Ok(known.clone());
+            return Ok(layout.clone());
         }
         let scm =
             self.scm.as_ref().ok_or_else(|| Error::new(ErrorCode::Unavailable, "no SCM address is configured"))?;
         let op = Some(scm_request::Op::GetContainers(GetContainers { containers: vec![container.get()] }));
-        let options = CallOptions { deadline: now + ASK_TIMEOUT, request_id: "decode".into(), user: None };
-        let answer = scm.call(ScmRequest { op }.encode_to_vec().into(), &options).await?;
-        let answer = ScmResponse::decode(answer).ok().and_then(|answer| answer.op);
-        let Some(scm_response::Op::Containers(list)) = answer else {
+        let options = CallOptions { deadline: now + SCM_TIMEOUT, request_id: "decode".into(), user: None };
+        let response = scm.call(ScmRequest { op }.encode_to_vec().into(), &options).await?;
+        let response = ScmResponse::decode(response).ok().and_then(|response| response.op);
+        let Some(scm_response::Op::Containers(list)) = response else {
             return Err(Error::internal("unexpected response to GetContainers from the SCM"));
         };
         let info =
@@ -176,16 +177,16 @@ impl Decoder {
         let Redundancy::EcPacked(scheme) = replication.redundancy else {
             return Err(Error::invalid(format!("container {container} is not a packed container")));
         };
-        let known = Arc::new((scheme, info.members));
-        let mut members = self.members.lock();
-        if members.len() >= CONTAINERS_MAX {
-            members.clear();
+        let layout = Arc::new((scheme, info.members));
+        let mut layouts = self.layouts.lock();
+        if layouts.len() >= CONTAINERS_MAX {
+            layouts.clear();
         }
-        members.insert(container, (now, known.clone()));
-        Ok(known)
+        layouts.insert(container, (now, layout.clone()));
+        Ok(layout)
     }
 }
 
-fn missing(block: BlockId) -> Error {
+fn parity_not_found(block: BlockId) -> Error {
     Error::new(ErrorCode::BlockNotFound, format!("block {block}: parity not found on this datanode"))
 }

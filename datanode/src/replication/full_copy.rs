@@ -16,30 +16,30 @@ use futures::StreamExt;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::scm::v1::ReplicateContainer;
 
-use super::incoming::Incoming;
-use super::source::{Source, check_gone};
-use super::{Copier, READS_MAX, REST};
+use super::incoming::IncomingBlock;
+use super::source::{Source, check_missing_were_deleted};
+use super::{READS_MAX, Replicator, SOURCE_RETRY_DELAY};
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// The copy fails once every source has failed this many times without any progress in between.
-const ROUNDS: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 /// The same limit if the sources become unreachable while a block is read. It is enough for a datanode to restart.
-const ROUNDS_AWAY: usize = 30;
+const UNREACHABLE_ATTEMPTS_MAX: usize = 30;
 
 /// Copies the replica, or the shard, that each of `sources` has. There is at least one source.
-pub(super) async fn copy(copier: &Copier, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
-    let copy = Copy { copier, sources, turn: AtomicUsize::new(0) };
+pub(super) async fn copy(replicator: &Replicator, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
+    let copy = CopyTask { replicator, sources, cursor: AtomicUsize::new(0) };
     let container = sources[0].container;
     // The import first removes the local replica, so check beforehand that a source can supply a new one.
     copy.list(0).await?;
-    copier.import(container, command, copy.import()).await
+    replicator.import(container, command, copy.import()).await
 }
 
-struct Copy<'a> {
-    copier: &'a Copier,
+struct CopyTask<'a> {
+    replicator: &'a Replicator,
     sources: &'a [&'a Source<'a>],
     /// Selects the current source. It is incremented when that source fails.
-    turn: AtomicUsize,
+    cursor: AtomicUsize,
 }
 
 /// The failures since the last progress.
@@ -50,25 +50,25 @@ struct Failures {
     is_interrupted: bool,
 }
 
-impl<'a> Copy<'a> {
+impl<'a> CopyTask<'a> {
     /// Returns the current source and the cursor value that selected it.
-    fn source(&self) -> (&'a Source<'a>, usize) {
-        let turn = self.turn.load(Ordering::Relaxed);
-        (self.sources[turn % self.sources.len()], turn)
+    fn current_source(&self) -> (&'a Source<'a>, usize) {
+        let cursor = self.cursor.load(Ordering::Relaxed);
+        (self.sources[cursor % self.sources.len()], cursor)
     }
 
     /// Switches to the next source. Returns `error` if all sources have failed too often.
-    async fn pass_on(&self, turn: usize, failures: &mut Failures, error: Error) -> Result<()> {
+    async fn fail_over(&self, cursor: usize, failures: &mut Failures, error: Error) -> Result<()> {
         failures.count += 1;
         failures.is_interrupted &= matches!(error.code, ErrorCode::Unavailable | ErrorCode::ShuttingDown);
-        let rounds = if failures.is_interrupted { ROUNDS_AWAY } else { ROUNDS };
+        let attempts_max = if failures.is_interrupted { UNREACHABLE_ATTEMPTS_MAX } else { ATTEMPTS_MAX };
         let count = self.sources.len();
-        if failures.count >= rounds * count {
+        if failures.count >= attempts_max * count {
             return Err(error);
         }
         // A concurrent read may already have switched.
-        if self.turn.compare_exchange(turn, turn + 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
-            let source = self.sources[turn % count];
+        if self.cursor.compare_exchange(cursor, cursor + 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+            let source = self.sources[cursor % count];
             tracing::warn!(
                 container = %source.container,
                 source = %source.target,
@@ -77,7 +77,7 @@ impl<'a> Copy<'a> {
             );
         }
         if failures.count.is_multiple_of(count) {
-            tokio::time::sleep(REST).await;
+            tokio::time::sleep(SOURCE_RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -86,34 +86,34 @@ impl<'a> Copy<'a> {
     async fn list(&self, first: u32) -> Result<BlockPage> {
         let mut failures = Failures::default();
         loop {
-            let (source, turn) = self.source();
+            let (source, cursor) = self.current_source();
             let error = match source.list(first).await {
-                Ok(page) if !page.is_damaged => return Ok(page),
+                Ok(page) if !page.may_have_lost_blocks => return Ok(page),
                 Ok(_) => {
                     let text = format!("the source replica of container {} may have lost blocks", source.container);
                     Error::new(ErrorCode::Corrupt, text)
                 }
                 Err(error) => error,
             };
-            self.pass_on(turn, &mut failures, error).await?;
+            self.fail_over(cursor, &mut failures, error).await?;
         }
     }
 
     /// Returns the container's current deleted ranges, from any source.
-    async fn deleted(&self) -> Result<Vec<LocalRange>> {
+    async fn deleted_ranges(&self) -> Result<Vec<LocalRange>> {
         let mut failures = Failures::default();
         loop {
-            let (source, turn) = self.source();
-            match source.deleted().await {
+            let (source, cursor) = self.current_source();
+            match source.deleted_ranges().await {
                 Ok(deleted) => return Ok(deleted),
-                Err(error) => self.pass_on(turn, &mut failures, error).await?,
+                Err(error) => self.fail_over(cursor, &mut failures, error).await?,
             }
         }
     }
 
     async fn import(&self) -> Result<Option<String>> {
         let container = self.sources[0].container;
-        let (mut next, mut gone) = (Some(0), Vec::new());
+        let (mut next, mut missing) = (Some(0), Vec::new());
         while let Some(first) = next {
             let page = self.list(first).await?;
             let blocks = page.blocks.into_iter().map(|block| async move {
@@ -127,30 +127,30 @@ impl<'a> Copy<'a> {
             });
             let mut fetched = futures::stream::iter(blocks).buffer_unordered(READS_MAX);
             while let Some(outcome) = fetched.next().await {
-                gone.extend(outcome?);
+                missing.extend(outcome?);
             }
             next = page.next;
         }
-        let deleted = self.deleted().await?;
-        check_gone(container, &gone, &deleted)?;
-        self.copier.delete(container, &deleted).await?;
+        let deleted = self.deleted_ranges().await?;
+        check_missing_were_deleted(container, &missing, &deleted)?;
+        self.replicator.apply_deletes(container, &deleted).await?;
         Ok(None)
     }
 
     /// Reads a block from the sources and stores it locally.
     async fn fetch(&self, stored: &StoredBlock) -> Result<()> {
         let (mut failures, mut incoming) =
-            (Failures { count: 0, is_interrupted: true }, Incoming::new(self.copier, *stored));
+            (Failures { count: 0, is_interrupted: true }, IncomingBlock::new(self.replicator, *stored));
         loop {
-            let ((source, turn), before) = (self.source(), incoming.at);
-            let Some(error) = incoming.take_from(source).await? else { return incoming.finish().await };
-            if incoming.at > before {
+            let ((source, cursor), before) = (self.current_source(), incoming.received);
+            let Some(error) = incoming.receive_from(source).await? else { return incoming.finish().await };
+            if incoming.received > before {
                 failures.count = 0;
             }
             if matches!(error.code, ErrorCode::BlockNotFound | ErrorCode::BlockDeleted) {
                 return Err(error);
             }
-            self.pass_on(turn, &mut failures, error).await?;
+            self.fail_over(cursor, &mut failures, error).await?;
         }
     }
 }

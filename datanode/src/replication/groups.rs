@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_ec::{Group, Member, Scheme};
+use ozone_ec::{Group, PackedBlock, Scheme};
 
 use super::source::Source;
 use crate::store::{LocalRange, StoredBlock};
@@ -22,12 +22,12 @@ impl<'a> Listing<'a> {
         Self { source, page: VecDeque::new(), next: Some(0) }
     }
 
-    async fn first(&mut self) -> Result<Option<StoredBlock>> {
+    async fn peek(&mut self) -> Result<Option<StoredBlock>> {
         while self.page.is_empty()
             && let Some(first) = self.next
         {
             let page = self.source.list(first).await?;
-            if page.is_damaged {
+            if page.may_have_lost_blocks {
                 let text = format!("container {}: {} may have lost blocks", self.source.container, self.source.target);
                 return Err(Error::new(ErrorCode::Corrupt, text));
             }
@@ -40,86 +40,86 @@ impl<'a> Listing<'a> {
 /// An iterator over the groups of a packed container.
 pub(super) enum Groups<'a> {
     /// Existing groups, read from a member with parity.
-    Known {
+    FromParity {
         /// The member's parity blocks.
         listing: Listing<'a>,
         /// The parity block whose trailer could not be read, if that is why the last call to `next` failed.
-        unread: Option<StoredBlock>,
+        unreadable: Option<StoredBlock>,
     },
     /// New groups, formed from the blocks of the sources.
-    New {
+    FromBlocks {
         /// The erasure coding scheme of the groups.
         scheme: Scheme,
         /// Each block is in exactly one of these listings.
         listings: Vec<Listing<'a>>,
         /// Blocks to leave out.
-        without: &'a [LocalRange],
+        excluded: &'a [LocalRange],
     },
 }
 
 impl<'a> Groups<'a> {
     /// Iterates over the groups that a member's parity blocks describe.
-    pub fn known(source: &'a Source<'a>) -> Self {
-        Self::Known { listing: Listing::new(source), unread: None }
+    pub fn from_parity(source: &'a Source<'a>) -> Self {
+        Self::FromParity { listing: Listing::new(source), unreadable: None }
     }
 
     /// Returns the parity block if the last call to `next` failed only because its trailer was unreadable. Another
     /// member may have that trailer, and the iteration can continue with the following groups.
-    pub fn take_unread(&mut self) -> Option<StoredBlock> {
+    pub fn take_unreadable(&mut self) -> Option<StoredBlock> {
         match self {
-            Self::Known { unread, .. } => unread.take(),
-            Self::New { .. } => None,
+            Self::FromParity { unreadable, .. } => unreadable.take(),
+            Self::FromBlocks { .. } => None,
         }
     }
 
     /// Returns the next group, or `None` after the last one.
     pub async fn next(&mut self) -> Result<Option<Group>> {
         match self {
-            Self::Known { listing, unread } => {
-                let Some(parity) = listing.first().await? else { return Ok(None) };
+            Self::FromParity { listing, unreadable } => {
+                let Some(parity) = listing.peek().await? else { return Ok(None) };
                 listing.page.pop_front();
-                let group = of_parity(listing.source, &parity).await;
-                *unread = group.is_err().then_some(parity);
+                let group = read_group_trailer(listing.source, &parity).await;
+                *unreadable = group.is_err().then_some(parity);
                 group.map(Some)
             }
-            Self::New { scheme, listings, without } => new(*scheme, listings, without).await,
+            Self::FromBlocks { scheme, listings, excluded } => form_group(*scheme, listings, excluded).await,
         }
     }
 }
 
-async fn new(scheme: Scheme, listings: &mut [Listing<'_>], without: &[LocalRange]) -> Result<Option<Group>> {
+async fn form_group(scheme: Scheme, listings: &mut [Listing<'_>], excluded: &[LocalRange]) -> Result<Option<Group>> {
     let mut group = Group::new(scheme);
     loop {
-        let mut first: Option<(usize, StoredBlock)> = None;
-        for (at, listing) in listings.iter_mut().enumerate() {
-            if let Some(stored) = listing.first().await?
-                && first.is_none_or(|(_, other)| stored.block < other.block)
+        let mut lowest: Option<(usize, StoredBlock)> = None;
+        for (index, listing) in listings.iter_mut().enumerate() {
+            if let Some(stored) = listing.peek().await?
+                && lowest.is_none_or(|(_, other)| stored.block < other.block)
             {
-                first = Some((at, stored));
+                lowest = Some((index, stored));
             }
         }
-        let Some((at, stored)) = first else { return Ok((!group.members().is_empty()).then_some(group)) };
+        let Some((index, stored)) = lowest else { return Ok((!group.blocks().is_empty()).then_some(group)) };
         let local = stored.block.local();
-        let before = without.partition_point(|range| range.first <= local);
-        let is_left_out = before.checked_sub(1).is_some_and(|at| without[at].contains(local));
+        let before = excluded.partition_point(|range| range.first <= local);
+        let is_excluded = before.checked_sub(1).is_some_and(|index| excluded[index].contains(local));
         let StoredBlock { epoch, length, crc32c, .. } = stored;
-        if !is_left_out && !group.add(Member { local, epoch, length, crc32c }) {
-            if group.members().is_empty() {
+        if !is_excluded && !group.add(PackedBlock { local, epoch, length, crc32c }) {
+            if group.blocks().is_empty() {
                 let text = format!("block {} of {length} bytes cannot be packed", stored.block);
                 return Err(Error::invalid(text));
             }
             return Ok(Some(group));
         }
-        listings[at].page.pop_front();
+        listings[index].page.pop_front();
     }
 }
 
 /// Reads a group's description from the trailer of its parity block.
-pub(super) async fn of_parity(source: &Source<'_>, parity: &StoredBlock) -> Result<Group> {
+pub(super) async fn read_group_trailer(source: &Source<'_>, parity: &StoredBlock) -> Result<Group> {
     let corrupt = || Error::new(ErrorCode::Corrupt, format!("block {} has no valid parity trailer", parity.block));
-    let foot = Group::FOOT_BYTES as u32;
-    let foot = source.read(parity, parity.length.checked_sub(foot).ok_or_else(corrupt)?, foot).await?;
-    let length = Group::trailer_length(&foot).map(|length| length as u32).ok_or_else(corrupt)?;
+    let footer = Group::FOOTER_BYTES as u32;
+    let footer = source.read(parity, parity.length.checked_sub(footer).ok_or_else(corrupt)?, footer).await?;
+    let length = Group::trailer_length(&footer).map(|length| length as u32).ok_or_else(corrupt)?;
     let trailer = source.read(parity, parity.length.checked_sub(length).ok_or_else(corrupt)?, length).await?;
     Group::decode(&trailer).filter(|group| group.stored_length() == parity.length).ok_or_else(corrupt)
 }

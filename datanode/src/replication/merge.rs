@@ -20,19 +20,19 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_ec::{Code, Scheme};
 use ozone_proto::scm::v1::ReplicateContainer;
 
-use super::incoming::Incoming;
-use super::source::{PAGE, Source};
-use super::{Copier, READS_MAX, answered, is_lost, reconstruct};
+use super::incoming::IncomingBlock;
+use super::source::{PAGE_SIZE, Source};
+use super::{READS_MAX, Replicator, call_store, is_lost, reconstruct};
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// LIMIT: maximum number of blocks whose shard is reconstructed at a time. Each holds 1 MiB from every source.
-const COMPUTED_MAX: usize = 4;
+const RECONSTRUCTIONS_MAX: usize = 4;
 
 /// The versions of one block, each with the index of the source that listed it.
 type Versions = Vec<(usize, StoredBlock)>;
 
 struct Merge<'a> {
-    copier: &'a Copier,
+    replicator: &'a Replicator,
     container: ContainerId,
     /// The code, if the container is erasure-coded.
     code: Option<Code>,
@@ -53,21 +53,22 @@ struct Merge<'a> {
 /// # Errors
 /// The first error of a source or of a block; the merge continues past it. Errors of the local replica end it.
 pub(super) async fn merge(
-    copier: &Copier,
+    replicator: &Replicator,
     container: ContainerId,
     shard: u32,
     sources: &[(u32, Source<'_>)],
     command: &ReplicateContainer,
 ) -> Result<()> {
     let scheme: Option<Scheme> = (!command.scheme.is_empty()).then(|| command.scheme.parse()).transpose()?;
-    let here = copier.store.shard(container);
-    if scheme.is_some() && (shard == 0 || ![0, shard].contains(&here)) {
-        let text = format!("cannot merge into shard {shard} of container {container}: this datanode has shard {here}");
+    let local_shard = replicator.store.shard(container);
+    if scheme.is_some() && (shard == 0 || ![0, shard].contains(&local_shard)) {
+        let text =
+            format!("cannot merge into shard {shard} of container {container}: this datanode has shard {local_shard}");
         return Err(Error::invalid(text));
     }
     let (code, skips_lost) = (scheme.map(|scheme| scheme.code()), command.partial);
     let (attempts, added) = Default::default();
-    let merge = Merge { copier, container, code, shard, sources, skips_lost, attempts, added };
+    let merge = Merge { replicator, container, code, shard, sources, skips_lost, attempts, added };
     let outcome = merge.run().await;
     let blocks = merge.added.into_inner();
     if blocks > 0 {
@@ -75,13 +76,13 @@ pub(super) async fn merge(
         tracing::info!(%container, blocks, complete = outcome.is_ok(), "merged missing blocks into a replica");
     }
     if merge.attempts.into_inner() > 0 {
-        answered(|done| copier.store.end_restore(container, blocks > 0, done)).await?;
-        let store = copier.store.clone();
+        call_store(|done| replicator.store.end_restore(container, blocks > 0, done)).await?;
+        let store = replicator.store.clone();
         let saved = tokio::task::spawn_blocking(move || store.save_merge(container)).await;
         saved.map_err(|error| Error::internal(format!("failed to save the manifest after a merge: {error}")))??;
     }
     outcome.map_err(|error| error.context(format_args!("merge replicas of container {container}")))?;
-    copier.store.report_merged(container, command.merge);
+    replicator.store.report_merged(container, command.merge);
     Ok(())
 }
 
@@ -90,22 +91,22 @@ impl Merge<'_> {
         let mut reachable: Vec<usize> = (0..self.sources.len()).collect();
         let (mut next, mut outcome) = (Some(0), Ok(()));
         while let Some(first) = next {
-            let listed = join_all(reachable.iter().map(|at| self.sources[*at].1.list(first))).await;
+            let listed = join_all(reachable.iter().map(|index| self.sources[*index].1.list(first))).await;
             let mut pages = Vec::with_capacity(listed.len());
-            for (at, page) in reachable.iter().zip(listed) {
+            for (index, page) in reachable.iter().zip(listed) {
                 match page {
-                    Ok(page) => pages.push((*at, page)),
+                    Ok(page) => pages.push((*index, page)),
                     Err(error) => outcome = outcome.and(Err(error)),
                 }
             }
-            reachable = pages.iter().map(|(at, _)| *at).collect();
-            let local = self.copier.store.list_blocks(self.container, first, PAGE as usize)?;
+            reachable = pages.iter().map(|(index, _)| *index).collect();
+            let local = self.replicator.store.list_blocks(self.container, first, PAGE_SIZE as usize)?;
             next = pages.iter().filter_map(|(_, page)| page.next).chain(local.next).min();
             let Difference { deletes, blocks } =
-                difference(&local, &pages, next, |at| self.sources[at].0 == self.shard);
-            self.copier.delete(self.container, &deletes).await?;
+                difference(&local, &pages, next, |index| self.sources[index].0 == self.shard);
+            self.replicator.apply_deletes(self.container, &deletes).await?;
             let adds = blocks.into_iter().map(|(block, (local, versions))| self.add(block, local, versions));
-            let in_flight = if self.code.is_some() { COMPUTED_MAX } else { READS_MAX };
+            let in_flight = if self.code.is_some() { RECONSTRUCTIONS_MAX } else { READS_MAX };
             let mut adds = futures::stream::iter(adds).buffer_unordered(in_flight);
             while let Some(added) = adds.next().await {
                 match added {
@@ -125,35 +126,39 @@ impl Merge<'_> {
     async fn add(&self, block: BlockId, local: Option<StoredBlock>, versions: Versions) -> Result<()> {
         let Err(error) = self.obtain(block, local, &versions).await else { return Ok(()) };
         let has_tombstone = |page: BlockPage| page.deleted.iter().any(|range| range.contains(block.local()));
-        if has_tombstone(self.copier.store.list_blocks(self.container, block.local(), 1)?) {
+        if has_tombstone(self.replicator.store.list_blocks(self.container, block.local(), 1)?) {
             return Ok(());
         }
-        for (at, _) in versions.iter().filter(|_| is_lost(&error)) {
-            if has_tombstone(self.sources[*at].1.list(block.local()).await?) {
-                return self.copier.delete(self.container, &[LocalRange { first: block.local(), count: 1 }]).await;
+        for (index, _) in versions.iter().filter(|_| is_lost(&error)) {
+            if has_tombstone(self.sources[*index].1.list(block.local()).await?) {
+                return self
+                    .replicator
+                    .apply_deletes(self.container, &[LocalRange { first: block.local(), count: 1 }])
+                    .await;
             }
         }
         Err(error)
     }
 
     async fn obtain(&self, block: BlockId, local: Option<StoredBlock>, versions: &Versions) -> Result<()> {
-        let same_shard = || versions.iter().filter(|(at, _)| self.sources[*at].0 == self.shard);
+        let same_shard = || versions.iter().filter(|(index, _)| self.sources[*index].0 == self.shard);
         let mut outcome = Ok(());
         if let Some((_, newest)) = same_shard().max_by_key(|(_, stored)| stored.epoch) {
             if local.is_some_and(|local| local.epoch == newest.epoch) {
                 let text = format!("replicas hold different bytes for block {block} under epoch {}", newest.epoch);
                 return Err(Error::new(ErrorCode::Corrupt, text));
             }
-            let from: Vec<usize> = same_shard().filter(|(_, stored)| stored == newest).map(|(at, _)| *at).collect();
-            outcome = self.fetch(*newest, &from).await;
+            let holders: Vec<usize> =
+                same_shard().filter(|(_, stored)| stored == newest).map(|(index, _)| *index).collect();
+            outcome = self.fetch(*newest, &holders).await;
             if outcome.is_ok() {
                 return Ok(());
             }
         }
         let Some(code) = self.code.filter(|_| local.is_none()) else { return outcome };
         let mut parts = BTreeMap::new();
-        for (at, stored) in versions {
-            let (number, source) = &self.sources[*at];
+        for (index, stored) in versions {
+            let (number, source) = &self.sources[*index];
             if *number != self.shard && (1..=code.shards() as u32).contains(number) {
                 parts.entry(*number).or_insert_with(|| (*number, source.clone(), *stored));
             }
@@ -161,25 +166,25 @@ impl Merge<'_> {
         if parts.len() < code.data() {
             return outcome;
         }
-        self.begin(block).await?;
-        reconstruct::restore(self.copier, code, self.shard, block, parts.into_values().collect()).await?;
+        self.begin_attempt(block).await?;
+        reconstruct::restore(self.replicator, code, self.shard, block, parts.into_values().collect()).await?;
         self.added.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    async fn begin(&self, block: BlockId) -> Result<()> {
+    async fn begin_attempt(&self, block: BlockId) -> Result<()> {
         self.attempts.fetch_add(1, Ordering::Relaxed);
-        answered(|done| self.copier.store.discard_attempt(block, done)).await
+        call_store(|done| self.replicator.store.discard_attempt(block, done)).await
     }
 
     /// Copies a block. If a source fails, the next one continues at the same byte.
-    async fn fetch(&self, stored: StoredBlock, from: &[usize]) -> Result<()> {
-        self.begin(stored.block).await?;
-        let mut incoming = Incoming::restoring(self.copier, stored);
+    async fn fetch(&self, stored: StoredBlock, holders: &[usize]) -> Result<()> {
+        self.begin_attempt(stored.block).await?;
+        let mut incoming = IncomingBlock::restoring(self.replicator, stored);
         let mut failure: Option<Error> = None;
         // Try each source twice, because each may be corrupt in a different part of the block.
-        for at in from.iter().chain(from) {
-            let Some(error) = incoming.take_from(&self.sources[*at].1).await? else {
+        for index in holders.iter().chain(holders) {
+            let Some(error) = incoming.receive_from(&self.sources[*index].1).await? else {
                 incoming.finish().await?;
                 self.added.fetch_add(1, Ordering::Relaxed);
                 return Ok(());
@@ -211,21 +216,22 @@ fn difference(
     // The ranges of one page are sorted and do not touch.
     let covers = |page: &BlockPage, first: u32, last: u32| {
         let before = page.deleted.partition_point(|range| range.first <= first);
-        before.checked_sub(1).is_some_and(|at| page.deleted[at].contains(last))
+        before.checked_sub(1).is_some_and(|index| page.deleted[index].contains(last))
     };
     let is_new = |range: &LocalRange| !covers(local, range.first, range.first.saturating_add(range.count.max(1) - 1));
     let mut deletes: Vec<_> = pages.iter().flat_map(|(_, page)| page.deleted.iter().copied()).filter(is_new).collect();
     deletes.sort_unstable_by_key(|range| (range.first, range.count));
     deletes.dedup();
     let mut blocks = BTreeMap::<BlockId, (Option<StoredBlock>, Versions)>::new();
-    for (at, page) in pages {
+    for (index, page) in pages {
         for stored in page.blocks.iter().take_while(|stored| end.is_none_or(|end| stored.block.local() < end)) {
             let number = stored.block.local();
-            let own = local.blocks.binary_search_by_key(&stored.block, |own| own.block).ok().map(|at| local.blocks[at]);
-            let is_needed = own.is_none_or(|own| is_same_shard(*at) && own.epoch <= stored.epoch && own != *stored);
+            let own =
+                local.blocks.binary_search_by_key(&stored.block, |own| own.block).ok().map(|index| local.blocks[index]);
+            let is_needed = own.is_none_or(|own| is_same_shard(*index) && own.epoch <= stored.epoch && own != *stored);
             let mut all = pages.iter().map(|(_, page)| page).chain([local]);
             if is_needed && !all.any(|page| covers(page, number, number)) {
-                blocks.entry(stored.block).or_insert_with(|| (own, Vec::new())).1.push((*at, *stored));
+                blocks.entry(stored.block).or_insert_with(|| (own, Vec::new())).1.push((*index, *stored));
             }
         }
     }

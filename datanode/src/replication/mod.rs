@@ -43,13 +43,13 @@ use ozone_rpc::data::{DataClient, DataOptions, Target};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
-pub(crate) use self::degraded_read::Decoder;
+pub(crate) use self::degraded_read::DegradedReader;
 use self::source::Source;
-use crate::store::{LocalRange, NewReplica, Standing, Store};
+use crate::store::{LocalRange, NewReplica, ReplicaCondition, Store};
 use crate::throttle::BandwidthLimiter;
 
 /// LIMIT: lower and upper bound for concurrent replication tasks. Within them, the limit is one task per disk volume.
-const COPIES: [usize; 2] = [2, 16];
+const TASK_LIMIT_BOUNDS: [usize; 2] = [2, 16];
 /// LIMIT: maximum number of concurrent merges. Most merges are short, so they do not queue behind replication tasks.
 const MERGES_MAX: usize = 8;
 /// LIMIT: maximum number of recently packed containers that are kept for reports to the SCM.
@@ -57,46 +57,57 @@ const PACKED_MAX: usize = 64;
 /// LIMIT: maximum number of blocks in flight for one task that copies blocks without decoding them.
 const READS_MAX: usize = 16;
 /// Delay before retrying sources that failed.
-const REST: Duration = Duration::from_secs(1);
+const SOURCE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a write that an overloaded disk refused.
-const PAUSE: Duration = Duration::from_millis(50);
+const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs this datanode's replication, merge and packing tasks.
-pub(crate) struct Copier {
+pub(crate) struct Replicator {
     store: Arc<Store>,
     datanode: DatanodeId,
-    data: DataClient,
-    key: TokenKey,
+    client: DataClient,
+    token_key: TokenKey,
     env: Env,
-    places: Semaphore,
-    merges: Semaphore,
+    task_permits: Semaphore,
+    merge_permits: Semaphore,
     /// Containers with a running or queued task.
-    under_way: Mutex<BTreeSet<ContainerId>>,
+    in_progress: Mutex<BTreeSet<ContainerId>>,
     /// Packed containers that this datanode has recently finished writing.
     packed: Mutex<VecDeque<ContainerId>>,
-    pace: BandwidthLimiter,
+    limiter: BandwidthLimiter,
 }
 
-impl Copier {
+impl Replicator {
     /// Creates a replicator. `datanode` is the ID of this datanode.
     pub fn new(
         store: Arc<Store>,
         (cluster, datanode): (ClusterId, DatanodeId),
-        key: TokenKey,
+        token_key: TokenKey,
         env: Env,
-        pace: BandwidthLimiter,
+        limiter: BandwidthLimiter,
     ) -> Self {
         let mut id = [0; 16];
         env.rng.fill(&mut id);
-        let data = DataClient::new(Some(cluster), ClientId::from_bytes(id), DataOptions::default());
-        let (under_way, packed) = Default::default();
-        let places = Semaphore::new(store.usage().len().clamp(COPIES[0], COPIES[1]));
-        Self { store, datanode, data, key, env, places, merges: Semaphore::new(MERGES_MAX), under_way, packed, pace }
+        let client = DataClient::new(Some(cluster), ClientId::from_bytes(id), DataOptions::default());
+        let (in_progress, packed) = Default::default();
+        let task_permits = Semaphore::new(store.usage().len().clamp(TASK_LIMIT_BOUNDS[0], TASK_LIMIT_BOUNDS[1]));
+        Self {
+            store,
+            datanode,
+            client,
+            token_key,
+            env,
+            task_permits,
+            merge_permits: Semaphore::new(MERGES_MAX),
+            in_progress,
+            packed,
+            limiter,
+        }
     }
 
     /// Returns the containers that this datanode is replicating, merging or packing.
-    pub fn under_way(&self) -> Vec<ContainerId> {
-        self.under_way.lock().iter().copied().collect()
+    pub fn in_progress(&self) -> Vec<ContainerId> {
+        self.in_progress.lock().iter().copied().collect()
     }
 
     /// Creates a local replica, or merges the sources into the existing one. Does nothing if a task for the container
@@ -104,13 +115,13 @@ impl Copier {
     ///
     /// # Errors
     /// The last source's error if all sources failed, or an error of the local disks. A partial import is removed.
-    pub async fn copy(&self, command: &ReplicateContainer) -> Result<()> {
+    pub async fn replicate(&self, command: &ReplicateContainer) -> Result<()> {
         let container = ozone_proto::convert::container_id(command.container)?;
-        if !self.under_way.lock().insert(container) {
+        if !self.in_progress.lock().insert(container) {
             return Ok(());
         }
-        let outcome = self.copy_from_any(container, command).await;
-        self.under_way.lock().remove(&container);
+        let outcome = self.run_task(container, command).await;
+        self.in_progress.lock().remove(&container);
         outcome
     }
 
@@ -125,11 +136,11 @@ impl Copier {
     /// The error of the first datanode that fails. The target container is then unusable.
     pub async fn pack(&self, command: &PackContainer) -> Result<()> {
         let into = ozone_proto::convert::container_id(command.into)?;
-        if self.packed.lock().contains(&into) || !self.under_way.lock().insert(into) {
+        if self.packed.lock().contains(&into) || !self.in_progress.lock().insert(into) {
             return Ok(());
         }
         let outcome = async {
-            let _place = self.places.acquire().await.expect("the semaphore is never closed");
+            let _permit = self.task_permits.acquire().await.expect("the semaphore is never closed");
             pack::pack(self, command).await
         };
         let outcome = outcome.await;
@@ -142,13 +153,13 @@ impl Copier {
                 packed.pop_front();
             }
         }
-        self.under_way.lock().remove(&into);
+        self.in_progress.lock().remove(&into);
         outcome
     }
 
     /// Returns a handle for reading a container's replica from the datanode at `address`.
     fn source(&self, container: ContainerId, address: &NodeAddress) -> Result<Source<'_>> {
-        Ok(Source { copier: self, container, target: target(address)?, background: true })
+        Ok(Source { replicator: self, container, target: to_target(address)?, background: true })
     }
 
     /// Replaces any local replica of the container with a new one, whose blocks `fill` writes. `fill` returns a
@@ -161,7 +172,7 @@ impl Copier {
     ) -> Result<()> {
         let store = &self.store;
         // ORDER: check for space before the existing replica is removed.
-        if !store.has_room_for(container, command.bytes) {
+        if !store.has_space_for(container, command.bytes) {
             return Err(Error::new(
                 ErrorCode::DiskFull,
                 format!("no disk volume has {} bytes of free space", command.bytes),
@@ -175,9 +186,9 @@ impl Copier {
         }
         // Keep the local deletes. The sources may not have them yet, and the SCM will not resend deletes that this
         // datanode has acknowledged.
-        let deleted = store.deleted(container)?;
-        if store.standing(container) != Standing::Absent {
-            answered(|done| store.remove(container, done)).await?;
+        let deleted = store.deleted_ranges(container)?;
+        if store.replica_condition(container) != ReplicaCondition::Absent {
+            call_store(|done| store.remove(container, done)).await?;
         }
         store.begin_import(
             container,
@@ -185,67 +196,71 @@ impl Copier {
             NewReplica { members: &command.members, media: command.media().into() },
         )?;
         let filled = async {
-            let flaw = fill.await?;
-            self.delete(container, &deleted).await?;
-            Ok(flaw)
+            let defect = fill.await?;
+            self.apply_deletes(container, &deleted).await?;
+            Ok(defect)
         };
         match filled.await {
-            Ok(flaw) => {
-                if let Some(why) = &flaw {
-                    tracing::error!(%container, why, "created an incomplete replica; blocks may be lost");
+            Ok(defect) => {
+                if let Some(reason) = &defect {
+                    tracing::error!(%container, reason, "created an incomplete replica; blocks may be lost");
                 }
-                store.end_import(container, command.epoch, flaw)
+                store.end_import(container, command.epoch, defect)
             }
             Err(error) => {
-                answered(|done| store.remove(container, done)).await?;
+                call_store(|done| store.remove(container, done)).await?;
                 Err(error)
             }
         }
     }
 
-    async fn copy_from_any(&self, container: ContainerId, command: &ReplicateContainer) -> Result<()> {
-        let permits = if command.only_deletes { &self.merges } else { &self.places };
+    async fn run_task(&self, container: ContainerId, command: &ReplicateContainer) -> Result<()> {
+        let permits = if command.only_deletes { &self.merge_permits } else { &self.task_permits };
         let _permit = permits.acquire().await.expect("the semaphore is never closed");
         let mut sources = Vec::with_capacity(command.sources.len());
-        for (at, source) in command.sources.iter().enumerate() {
-            let shard = command.shards.get(at).copied().unwrap_or(0);
+        for (index, source) in command.sources.iter().enumerate() {
+            let shard = command.shards.get(index).copied().unwrap_or(0);
             sources.push((shard, self.source(container, source)?));
         }
         if command.only_deletes && command.merge == 0 {
-            return self.catch_up(container, &sources).await;
+            return self.sync_deletes(container, &sources).await;
         }
-        let place = command.members.iter().position(|member| member[..] == self.datanode.as_bytes()[..]);
-        let shard = if command.scheme.is_empty() { 0 } else { place.map_or(0, |place| place as u32 + 1) };
+        let position = command.members.iter().position(|member| member[..] == self.datanode.as_bytes()[..]);
+        let shard = if command.scheme.is_empty() { 0 } else { position.map_or(0, |position| position as u32 + 1) };
         // Never replace a healthy replica with another of the same shard, because it may hold blocks that the sources
         // lack.
-        let has_blocks = self.store.standing(container) == Standing::Closed && self.store.block_count(container) > 0;
-        let is_same_kind = shard == 0 || shard == self.store.shard(container);
-        if command.merge != 0 || has_blocks && is_same_kind && !command.packed {
+        let has_blocks = self.store.replica_condition(container) == ReplicaCondition::Closed
+            && self.store.block_count(container) > 0;
+        let is_same_shard = shard == 0 || shard == self.store.shard(container);
+        if command.merge != 0 || has_blocks && is_same_shard && !command.packed {
             return merge::merge(self, container, shard, &sources, command).await;
         }
-        let same: Vec<_> = sources.iter().filter(|(of, _)| *of == shard).map(|(_, source)| source).collect();
+        let same_shard: Vec<_> =
+            sources.iter().filter(|(number, _)| *number == shard).map(|(_, source)| source).collect();
         let mut outcome = Err(Error::invalid(format!("the command has no source for container {container}")));
-        if !same.is_empty() {
+        if !same_shard.is_empty() {
             outcome = match command.partial && shard == 0 {
-                true => salvage::copy(self, &same, command).await,
-                false => full_copy::copy(self, &same, command).await,
+                true => salvage::copy(self, &same_shard, command).await,
+                false => full_copy::copy(self, &same_shard, command).await,
             };
         }
         match shard {
             _ if outcome.is_ok() => Ok(()),
             0 => outcome,
-            _ if command.packed => reconstruct_packed::make(self, container, shard, sources, command).await,
-            _ => reconstruct::make(self, container, shard, sources, command).await,
+            _ if command.packed => {
+                reconstruct_packed::reconstruct_shard(self, container, shard, sources, command).await
+            }
+            _ => reconstruct::reconstruct_shard(self, container, shard, sources, command).await,
         }
     }
 
     /// Applies the deletes of all sources to the local replica. An unreachable source is queried again by a later
     /// command.
-    async fn catch_up(&self, container: ContainerId, sources: &[(u32, Source<'_>)]) -> Result<()> {
+    async fn sync_deletes(&self, container: ContainerId, sources: &[(u32, Source<'_>)]) -> Result<()> {
         let mut outcome = Ok(());
         for (_, source) in sources {
-            match source.deleted().await {
-                Ok(deleted) => self.delete(container, &deleted).await?,
+            match source.deleted_ranges().await {
+                Ok(deleted) => self.apply_deletes(container, &deleted).await?,
                 Err(error) => outcome = Err(error),
             }
         }
@@ -253,11 +268,11 @@ impl Copier {
     }
 
     /// Applies deletes to the local replica.
-    async fn delete(&self, container: ContainerId, deleted: &[LocalRange]) -> Result<()> {
+    async fn apply_deletes(&self, container: ContainerId, deleted: &[LocalRange]) -> Result<()> {
         if deleted.is_empty() {
             return Ok(());
         }
-        answered(|done| self.store.delete(container, deleted, 0, done)).await
+        call_store(|done| self.store.delete(container, deleted, 0, done)).await
     }
 }
 
@@ -268,13 +283,13 @@ fn is_lost(error: &Error) -> bool {
 }
 
 /// Describes the defect of a replica that was created without the `lost` blocks. Returns `None` if there are none.
-fn flaw(lost: &[u32]) -> Option<String> {
+fn describe_lost_blocks(lost: &[u32]) -> Option<String> {
     let first = lost.iter().min()?;
     Some(format!("{} blocks could not be recovered from any source; the first is block {first}", lost.len()))
 }
 
 /// Converts a datanode's address to a target of the block transport.
-fn target(address: &NodeAddress) -> Result<Target> {
+fn to_target(address: &NodeAddress) -> Result<Target> {
     Ok(Target {
         datanode: DatanodeId::from_slice(&address.datanode)?,
         host: address.host.as_str().into(),
@@ -283,17 +298,17 @@ fn target(address: &NodeAddress) -> Result<Target> {
 }
 
 /// Runs a store operation that takes a callback, and waits for its result.
-async fn answered(ask: impl FnOnce(Box<dyn FnOnce(Result<()>) + Send>)) -> Result<()> {
-    let (sender, answer) = oneshot::channel();
-    ask(Box::new(move |outcome| drop(sender.send(outcome))));
-    answer.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::ShuttingDown, "the store stopped")))
+async fn call_store(operation: impl FnOnce(Box<dyn FnOnce(Result<()>) + Send>)) -> Result<()> {
+    let (sender, receiver) = oneshot::channel();
+    operation(Box::new(move |outcome| drop(sender.send(outcome))));
+    receiver.await.unwrap_or_else(|_| Err(Error::new(ErrorCode::ShuttingDown, "the store stopped")))
 }
 
 /// Like [`call_store`], but retries while the disk is overloaded.
-async fn patiently(mut ask: impl FnMut(Box<dyn FnOnce(Result<()>) + Send>)) -> Result<()> {
+async fn call_store_with_retry(mut operation: impl FnMut(Box<dyn FnOnce(Result<()>) + Send>)) -> Result<()> {
     loop {
-        match answered(&mut ask).await {
-            Err(error) if error.code == ErrorCode::Overloaded => tokio::time::sleep(PAUSE).await,
+        match call_store(&mut operation).await {
+            Err(error) if error.code == ErrorCode::Overloaded => tokio::time::sleep(OVERLOAD_RETRY_DELAY).await,
             outcome => return outcome,
         }
     }

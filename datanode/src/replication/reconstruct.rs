@@ -26,15 +26,15 @@ use ozone_ec::{Codec, Layout, Trailer};
 use ozone_proto::scm::v1::ReplicateContainer;
 
 use super::source::Source;
-use super::{Copier, answered, flaw, is_lost};
+use super::{Replicator, call_store, describe_lost_blocks, is_lost};
 use crate::store::{Durability, LocalRange, OpenBlock, StoredBlock, Writer};
 
 /// LIMIT: maximum number of blocks reconstructed at a time.
 const BLOCKS_MAX: usize = 4;
 /// Number of bytes read from each shard at a time.
-const STRETCH: u64 = 1 << 20;
+const RANGE_BYTES: u64 = 1 << 20;
 
-const _: () = assert!(STRETCH.is_multiple_of(BYTES_PER_CHECKSUM as u64));
+const _: () = assert!(RANGE_BYTES.is_multiple_of(BYTES_PER_CHECKSUM as u64));
 
 /// A reachable source with its shard index, counted from 0, and its blocks.
 struct Shard<'a> {
@@ -44,75 +44,75 @@ struct Shard<'a> {
 }
 
 /// One shard of one block.
-type Part<'a> = (&'a Shard<'a>, &'a StoredBlock);
+type BlockShard<'a> = (&'a Shard<'a>, &'a StoredBlock);
 
-struct Maker<'a> {
-    copier: &'a Copier,
+struct Reconstructor<'a> {
+    replicator: &'a Replicator,
     container: ContainerId,
     codec: Codec,
     /// Index of the shard to reconstruct, counted from 0.
-    wanted: usize,
+    target_index: usize,
     shards: Vec<Shard<'a>>,
     /// Whether some sources could not be listed.
-    is_unsure: bool,
+    has_unlisted_source: bool,
     /// Whether some sources may have lost blocks.
-    has_damaged: bool,
+    has_incomplete_source: bool,
     /// Whether a source became unreachable during the reconstruction.
-    has_failed: AtomicBool,
+    has_failed_source: AtomicBool,
     /// Whether blocks with too few surviving shards may be left out.
-    is_partial: bool,
+    allows_partial: bool,
     /// Whether blocks are added to a closed replica instead of one that is being imported.
-    restores: bool,
+    is_restore: bool,
 }
 
 /// Reconstructs shard number `target_shard`, counted from 1, as a new local replica.
-pub(super) async fn make(
-    copier: &Copier,
+pub(super) async fn reconstruct_shard(
+    replicator: &Replicator,
     container: ContainerId,
-    wanted: u32,
+    target_shard: u32,
     sources: Vec<(u32, Source<'_>)>,
     command: &ReplicateContainer,
 ) -> Result<()> {
     let scheme: ozone_ec::Scheme = command.scheme.parse()?;
-    let (mut shards, mut deleted, mut last, mut has_damaged) = (Vec::new(), Vec::new(), None, false);
-    for (number, source) in sources.into_iter().filter(|(number, _)| *number != 0 && *number != wanted) {
+    let (mut shards, mut deleted, mut last_error, mut has_incomplete_source) = (Vec::new(), Vec::new(), None, false);
+    for (number, source) in sources.into_iter().filter(|(number, _)| *number != 0 && *number != target_shard) {
         match source.list_all().await {
             Ok(all) => {
-                has_damaged |= all.is_damaged;
+                has_incomplete_source |= all.may_have_lost_blocks;
                 let blocks = all.blocks.into_iter().map(|stored| (stored.block.local(), stored)).collect();
                 shards.push(Shard { index: number as usize - 1, source, blocks });
                 deleted.extend(all.deleted);
             }
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    let (there, needed) = (shards.len(), scheme.code().data());
-    if there < needed {
-        let text = format!("cannot reconstruct container {container}: {there} shards available, {needed} needed");
-        return Err(last.map_or_else(|| Error::new(ErrorCode::Unavailable, &*text), |error| error.context(&text)));
+    let (available, needed) = (shards.len(), scheme.code().data());
+    if available < needed {
+        let text = format!("cannot reconstruct container {container}: {available} shards available, {needed} needed");
+        return Err(last_error.map_or_else(|| Error::new(ErrorCode::Unavailable, &*text), |error| error.context(&text)));
     }
-    let maker = Maker {
-        copier,
+    let reconstructor = Reconstructor {
+        replicator,
         container,
         codec: Codec::new(scheme.code()),
-        wanted: wanted as usize - 1,
+        target_index: target_shard as usize - 1,
         shards,
-        is_unsure: last.is_some(),
-        has_damaged,
-        has_failed: AtomicBool::new(false),
-        is_partial: command.partial,
-        restores: false,
+        has_unlisted_source: last_error.is_some(),
+        has_incomplete_source,
+        has_failed_source: AtomicBool::new(false),
+        allows_partial: command.partial,
+        is_restore: false,
     };
-    copier.import(container, command, maker.all(&deleted)).await
+    replicator.import(container, command, reconstructor.reconstruct_all(&deleted)).await
 }
 
 /// Reconstructs shard `target_shard`, counted from 1, of one block and adds it to the closed replica.
 ///
 /// `parts` must hold at least as many different shards of the block as the code needs, each with its number.
 pub(super) async fn restore(
-    copier: &Copier,
+    replicator: &Replicator,
     code: ozone_ec::Code,
-    wanted: u32,
+    target_shard: u32,
     block: BlockId,
     parts: Vec<(u32, Source<'_>, StoredBlock)>,
 ) -> Result<()> {
@@ -121,80 +121,85 @@ pub(super) async fn restore(
         source,
         blocks: [(block.local(), stored)].into(),
     });
-    let maker = Maker {
-        copier,
+    let reconstructor = Reconstructor {
+        replicator,
         container: block.container(),
         codec: Codec::new(code),
-        wanted: wanted as usize - 1,
+        target_index: target_shard as usize - 1,
         shards: shards.collect(),
-        is_unsure: true,
-        has_damaged: false,
-        has_failed: AtomicBool::new(false),
-        is_partial: false,
-        restores: true,
+        has_unlisted_source: true,
+        has_incomplete_source: false,
+        has_failed_source: AtomicBool::new(false),
+        allows_partial: false,
+        is_restore: true,
     };
-    maker.block(block.local()).await
+    reconstructor.reconstruct_block(block.local()).await
 }
 
-impl Maker<'_> {
+impl Reconstructor<'_> {
     /// Reconstructs every block that is not in `deleted`, and then applies the sources' latest deletes. Returns a
     /// description of the shard's defect if blocks were lost.
-    async fn all(&self, deleted: &[LocalRange]) -> Result<Option<String>> {
+    async fn reconstruct_all(&self, deleted: &[LocalRange]) -> Result<Option<String>> {
         let mut locals: Vec<u32> = self.shards.iter().flat_map(|shard| shard.blocks.keys().copied()).collect();
         locals.sort_unstable();
         locals.dedup();
         locals.retain(|local| !deleted.iter().any(|range| range.contains(*local)));
         let blocks = locals.into_iter().map(|local| async move {
-            match self.block(local).await {
-                Err(error) if !self.deleted().await?.iter().any(|range| range.contains(local)) => {
-                    let is_unsure = self.is_unsure || self.has_failed.load(Ordering::Relaxed);
-                    if self.is_partial && is_lost(&error) && !is_unsure { Ok(Some(local)) } else { Err(error) }
+            match self.reconstruct_block(local).await {
+                Err(error) if !self.deleted_ranges().await?.iter().any(|range| range.contains(local)) => {
+                    let may_exist_elsewhere =
+                        self.has_unlisted_source || self.has_failed_source.load(Ordering::Relaxed);
+                    if self.allows_partial && is_lost(&error) && !may_exist_elsewhere {
+                        Ok(Some(local))
+                    } else {
+                        Err(error)
+                    }
                 }
                 _ => Ok(None),
             }
         });
         let lost: Vec<_> = futures::stream::iter(blocks).buffer_unordered(BLOCKS_MAX).try_collect().await?;
-        self.copier.delete(self.container, &self.deleted().await?).await?;
-        Ok(flaw(&lost.into_iter().flatten().collect::<Vec<u32>>()))
+        self.replicator.apply_deletes(self.container, &self.deleted_ranges().await?).await?;
+        Ok(describe_lost_blocks(&lost.into_iter().flatten().collect::<Vec<u32>>()))
     }
 
     /// Returns the current deleted ranges from the first source that responds. One source is enough, because a
     /// completed delete was acknowledged by all members.
-    async fn deleted(&self) -> Result<Vec<LocalRange>> {
-        let mut last = Error::invalid(format!("the command has no source for container {}", self.container));
+    async fn deleted_ranges(&self) -> Result<Vec<LocalRange>> {
+        let mut last_error = Error::invalid(format!("the command has no source for container {}", self.container));
         for shard in &self.shards {
-            match shard.source.deleted().await {
+            match shard.source.deleted_ranges().await {
                 Ok(deleted) => return Ok(deleted),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    async fn block(&self, local: u32) -> Result<()> {
-        let mut from: Vec<Part<'_>> =
+    async fn reconstruct_block(&self, local: u32) -> Result<()> {
+        let mut parts: Vec<BlockShard<'_>> =
             self.shards.iter().filter_map(|shard| Some((shard, shard.blocks.get(&local)?))).collect();
-        if from.len() < self.codec.code().data() {
-            let why = format!("block {local} of container {}: too few shards", self.container);
-            if self.is_unsure {
-                return Err(Error::new(ErrorCode::Unavailable, format!("{why} are reachable")));
+        if parts.len() < self.codec.code().data() {
+            let reason = format!("block {local} of container {}: too few shards", self.container);
+            if self.has_unlisted_source {
+                return Err(Error::new(ErrorCode::Unavailable, format!("{reason} are reachable")));
             }
-            if self.has_damaged {
-                return Err(Error::new(ErrorCode::Corrupt, format!("{why} survive")));
+            if self.has_incomplete_source {
+                return Err(Error::new(ErrorCode::Corrupt, format!("{reason} survive")));
             }
             tracing::info!(container = %self.container, local, "skipping a block that was never completely written");
             return Ok(());
         }
         // Start at a different source for each block, to spread the load.
-        let turn = local as usize % from.len();
-        from.rotate_left(turn);
-        let (bytes, trailer) = self.trailer(&mut from).await?;
-        let (block, epoch) = (from[0].1.block, from[0].1.epoch);
-        let open = OpenBlock { block, epoch, new: Default::default(), durability: Durability::Memory };
-        let store = &self.copier.store;
-        let mut writer = if self.restores { store.restore_block(block, epoch)? } else { store.open_block(open)? };
-        match self.fill(&mut writer, &mut from, &trailer, bytes).await {
-            Ok(()) => answered(|done| writer.finish(trailer.layout.stored_length(self.wanted), done)).await,
+        let rotation = local as usize % parts.len();
+        parts.rotate_left(rotation);
+        let (bytes, trailer) = self.read_trailer(&mut parts).await?;
+        let (block, epoch) = (parts[0].1.block, parts[0].1.epoch);
+        let open = OpenBlock { block, epoch, new_replica: Default::default(), durability: Durability::Memory };
+        let store = &self.replicator.store;
+        let mut writer = if self.is_restore { store.restore_block(block, epoch)? } else { store.open_block(open)? };
+        match self.write_shard(&mut writer, &mut parts, &trailer, bytes).await {
+            Ok(()) => call_store(|done| writer.finish(trailer.layout.stored_length(self.target_index), done)).await,
             Err(error) => {
                 writer.abandon();
                 Err(error)
@@ -203,20 +208,20 @@ impl Maker<'_> {
     }
 
     /// Finds a trailer that matches the lengths of enough shards, and drops the other shards from `parts`.
-    async fn trailer(&self, from: &mut Vec<Part<'_>>) -> Result<(Bytes, Trailer)> {
+    async fn read_trailer(&self, parts: &mut Vec<BlockShard<'_>>) -> Result<(Bytes, Trailer)> {
         let code = self.codec.code();
         loop {
-            let (shard, stored) = from[0];
-            let why = match trailer_bytes(&shard.source, code, stored).await {
+            let (shard, stored) = parts[0];
+            let error = match trailer_bytes(&shard.source, code, stored).await {
                 Ok(bytes) => {
                     let trailer = Trailer::decode(&bytes).filter(|trailer| trailer.layout.scheme().code() == code);
-                    let fits = |(shard, stored): &Part<'_>, layout: Layout| {
+                    let fits = |(shard, stored): &BlockShard<'_>, layout: Layout| {
                         u64::from(stored.length) == layout.stored_length(shard.index)
                     };
                     if let Some(trailer) = trailer
-                        && from.iter().filter(|part| fits(part, trailer.layout)).count() >= code.data()
+                        && parts.iter().filter(|part| fits(part, trailer.layout)).count() >= code.data()
                     {
-                        from.retain(|part| fits(part, trailer.layout));
+                        parts.retain(|part| fits(part, trailer.layout));
                         return Ok((bytes, trailer));
                     }
                     Error::new(
@@ -226,19 +231,19 @@ impl Maker<'_> {
                 }
                 Err(error) => error,
             };
-            self.give_up(from, 0, why)?;
+            self.drop_source(parts, 0, error)?;
         }
     }
 
     /// Drops a source from `parts`. Returns `error` if too few sources would remain.
-    fn give_up(&self, from: &mut Vec<Part<'_>>, at: usize, error: Error) -> Result<()> {
+    fn drop_source(&self, parts: &mut Vec<BlockShard<'_>>, index: usize, error: Error) -> Result<()> {
         if !is_lost(&error) {
-            self.has_failed.store(true, Ordering::Relaxed);
+            self.has_failed_source.store(true, Ordering::Relaxed);
         }
-        if from.len() <= self.codec.code().data() {
+        if parts.len() <= self.codec.code().data() {
             return Err(error);
         }
-        let (shard, _) = from.remove(at);
+        let (shard, _) = parts.remove(index);
         tracing::warn!(
             source = %shard.source.target,
             %error,
@@ -247,29 +252,35 @@ impl Maker<'_> {
         Ok(())
     }
 
-    async fn fill(&self, writer: &mut Writer, from: &mut Vec<Part<'_>>, trailer: &Trailer, end: Bytes) -> Result<()> {
-        let length = trailer.layout.shard_length(self.wanted);
-        let (mut at, mut crc) = (0, 0);
-        while at < length {
-            let count = STRETCH.min(length - at);
-            let made = self.stretch(from, trailer.layout, at, count).await?;
-            let crcs = windows(&made);
+    async fn write_shard(
+        &self,
+        writer: &mut Writer,
+        parts: &mut Vec<BlockShard<'_>>,
+        trailer: &Trailer,
+        encoded_trailer: Bytes,
+    ) -> Result<()> {
+        let length = trailer.layout.shard_length(self.target_index);
+        let (mut offset, mut crc) = (0, 0);
+        while offset < length {
+            let count = RANGE_BYTES.min(length - offset);
+            let decoded = self.decode_range(parts, trailer.layout, offset, count).await?;
+            let crcs = windows(&decoded);
             crc = crc32c_combine(crc, combine_windows(&crcs, count), count);
             // No chunk may follow a partial checksum window, so the trailer is appended together with it.
             if count.is_multiple_of(BYTES_PER_CHECKSUM as u64) {
-                answered(|done| writer.append(at, crcs, made.freeze(), done)).await?;
+                call_store(|done| writer.append(offset, crcs, decoded.freeze(), done)).await?;
             } else {
-                let mut last = BytesMut::from(&made[..]);
-                last.extend_from_slice(&end);
+                let mut last = BytesMut::from(&decoded[..]);
+                last.extend_from_slice(&encoded_trailer);
                 let last = last.freeze();
-                answered(|done| writer.append(at, windows(&last), last, done)).await?;
+                call_store(|done| writer.append(offset, windows(&last), last, done)).await?;
             }
-            at += count;
+            offset += count;
         }
         if length.is_multiple_of(BYTES_PER_CHECKSUM as u64) {
-            answered(|done| writer.append(length, windows(&end), end, done)).await?;
+            call_store(|done| writer.append(length, windows(&encoded_trailer), encoded_trailer, done)).await?;
         }
-        if trailer.crcs.get(self.wanted) != Some(&crc) {
+        if trailer.crcs.get(self.target_index) != Some(&crc) {
             let text = format!("block {}: checksum mismatch after reconstruction", writer.block());
             return Err(Error::new(ErrorCode::Corrupt, text));
         }
@@ -277,21 +288,27 @@ impl Maker<'_> {
     }
 
     /// Reconstructs `count` bytes of the shard, starting at `offset`.
-    async fn stretch(&self, from: &mut Vec<Part<'_>>, layout: Layout, at: u64, count: u64) -> Result<Buffer> {
+    async fn decode_range(
+        &self,
+        parts: &mut Vec<BlockShard<'_>>,
+        layout: Layout,
+        offset: u64,
+        count: u64,
+    ) -> Result<Buffer> {
         loop {
-            let reads = from.iter().take(self.codec.code().data()).enumerate().map(|(number, part)| async move {
+            let reads = parts.iter().take(self.codec.code().data()).enumerate().map(|(number, part)| async move {
                 let (shard, stored) = *part;
-                let there = layout.shard_length(shard.index).saturating_sub(at).min(count);
-                let read = read_padded(&shard.source, stored, at as u32, there as u32, count as usize).await;
+                let available = layout.shard_length(shard.index).saturating_sub(offset).min(count);
+                let read = read_padded(&shard.source, stored, offset as u32, available as u32, count as usize).await;
                 read.map(|bytes| (shard.index, bytes)).map_err(|error| (number, error))
             });
             match futures::future::try_join_all(reads).await {
                 Ok(present) => {
-                    let mut made = PAYLOADS.take(count as usize);
-                    self.codec.reconstruct(&present, &mut [(self.wanted, &mut made[..])])?;
-                    return Ok(made);
+                    let mut decoded = PAYLOADS.take(count as usize);
+                    self.codec.reconstruct(&present, &mut [(self.target_index, &mut decoded[..])])?;
+                    return Ok(decoded);
                 }
-                Err((failed, error)) => self.give_up(from, failed, error)?,
+                Err((failed, error)) => self.drop_source(parts, failed, error)?,
             }
         }
     }
@@ -299,18 +316,24 @@ impl Maker<'_> {
 
 async fn trailer_bytes(source: &Source<'_>, code: ozone_ec::Code, stored: &StoredBlock) -> Result<Bytes> {
     let size = Trailer::size(code) as u32;
-    let at = stored.length.checked_sub(size).ok_or_else(|| {
+    let offset = stored.length.checked_sub(size).ok_or_else(|| {
         Error::new(
             ErrorCode::Corrupt,
             format!("block {}: a shard of {} bytes is too short", stored.block, stored.length),
         )
     })?;
-    source.read(stored, at, size).await
+    source.read(stored, offset, size).await
 }
 
 /// Reads `available` bytes at `offset` and pads them with zeros to `count` bytes.
-async fn read_padded(source: &Source<'_>, stored: &StoredBlock, at: u32, there: u32, count: usize) -> Result<Bytes> {
-    let bytes = if there == 0 { Bytes::new() } else { source.read(stored, at, there).await? };
+async fn read_padded(
+    source: &Source<'_>,
+    stored: &StoredBlock,
+    offset: u32,
+    available: u32,
+    count: usize,
+) -> Result<Bytes> {
+    let bytes = if available == 0 { Bytes::new() } else { source.read(stored, offset, available).await? };
     if bytes.len() == count {
         return Ok(bytes);
     }

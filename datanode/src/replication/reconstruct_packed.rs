@@ -8,12 +8,12 @@ use futures::{StreamExt, TryStreamExt};
 use ozone_common::checksum::{combine_windows, windows};
 use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_ec::{Codec, Group, Member, Scheme};
+use ozone_ec::{Codec, Group, PackedBlock, Scheme};
 use ozone_proto::scm::v1::ReplicateContainer;
 
-use super::groups::{Groups, Listing, of_parity};
+use super::groups::{Groups, Listing, read_group_trailer};
 use super::source::Source;
-use super::{Copier, flaw, is_lost, patiently};
+use super::{Replicator, call_store_with_retry, describe_lost_blocks, is_lost};
 use crate::store::{Durability, PutSmall, StoredBlock};
 
 /// LIMIT: maximum number of concurrent block reads per column.
@@ -35,7 +35,7 @@ impl<'a> Members<'a> {
     /// later error that shows that a member was merely unreachable.
     async fn group_of(&self, parity: &StoredBlock, mut error: Error) -> Result<Group> {
         for (_, source) in self.sources.iter().filter(|(shard, _)| *shard >= self.codec.code().data()) {
-            match of_parity(source, parity).await {
+            match read_group_trailer(source, parity).await {
                 Ok(group) => return Ok(group),
                 // Prefer the error of an unreachable member, because that member may still have the trailer.
                 Err(other) if is_lost(&error) => error = other,
@@ -47,67 +47,67 @@ impl<'a> Members<'a> {
 
     /// Reconstructs `range` of shard `target_index` of a group from as many other shards as the code needs. A member
     /// that fails is replaced by another as long as enough remain.
-    pub async fn compute(&self, group: &Group, wanted: usize, range: Range<u32>) -> Result<Bytes> {
+    pub async fn reconstruct(&self, group: &Group, target_index: usize, range: Range<u32>) -> Result<Bytes> {
         let needed = self.codec.code().data();
-        let mut from: Vec<_> = self.sources.iter().filter(|(shard, _)| *shard != wanted).collect();
+        let mut candidates: Vec<_> = self.sources.iter().filter(|(shard, _)| *shard != target_index).collect();
         // Start at a different member for each group, to spread the load.
-        let turn = group.members().first().map_or(0, |first| first.local as usize) % from.len().max(1);
-        from.rotate_left(turn);
-        let mut last = None;
-        while from.len() >= needed {
-            let reads = from[..needed].iter().enumerate().map(|(at, (shard, source))| {
+        let rotation = group.blocks().first().map_or(0, |first| first.local as usize) % candidates.len().max(1);
+        candidates.rotate_left(rotation);
+        let mut last_error = None;
+        while candidates.len() >= needed {
+            let reads = candidates[..needed].iter().enumerate().map(|(index, (shard, source))| {
                 let range = range.clone();
                 async move {
                     let read = self.read(source, group, *shard, range).await;
-                    read.map(|bytes| (*shard, bytes)).map_err(|error| (at, error))
+                    read.map(|bytes| (*shard, bytes)).map_err(|error| (index, error))
                 }
             });
             match futures::future::try_join_all(reads).await {
                 Ok(present) => {
-                    let mut made = vec![0; range.len()];
-                    self.codec.reconstruct(&present, &mut [(wanted, &mut made[..])])?;
-                    return Ok(made.into());
+                    let mut decoded = vec![0; range.len()];
+                    self.codec.reconstruct(&present, &mut [(target_index, &mut decoded[..])])?;
+                    return Ok(decoded.into());
                 }
-                Err((at, error)) => {
-                    let (_, source) = from.remove(at);
+                Err((index, error)) => {
+                    let (_, source) = candidates.remove(index);
                     tracing::debug!(
                         source = %source.target,
                         %error,
                         "failed to read from a member to reconstruct packed blocks"
                     );
                     // Prefer the error of an unreachable member, because it may have the data that the others lost.
-                    last = last.filter(|before| !is_lost(before)).or(Some(error));
+                    last_error = last_error.filter(|before| !is_lost(before)).or(Some(error));
                 }
             }
         }
         let text = format!(
             "cannot reconstruct container {}: {} members available, {needed} needed",
             self.container,
-            from.len()
+            candidates.len()
         );
-        Err(last.map_or_else(|| Error::new(ErrorCode::Unavailable, &*text), |error| error.context(&text)))
+        Err(last_error.map_or_else(|| Error::new(ErrorCode::Unavailable, &*text), |error| error.context(&text)))
     }
 
     /// Reads `range` of one member's shard of a group. A short column is padded with zeros.
     async fn read(&self, source: &Source<'_>, group: &Group, shard: usize, range: Range<u32>) -> Result<Vec<u8>> {
-        let stored = |Member { local, epoch, length, crc32c }: Member| {
+        let stored = |PackedBlock { local, epoch, length, crc32c }: PackedBlock| {
             let block = self.container.block(local);
             let block = block
                 .ok_or_else(|| Error::invalid(format!("invalid block {local} of container {}", self.container)))?;
             Ok::<_, Error>(StoredBlock { block, epoch, length, crc32c })
         };
         if shard >= self.codec.code().data() {
-            let last = group.members().last().ok_or_else(|| Error::invalid("the group has no blocks"))?;
-            let parity = stored(Member { length: group.stored_length(), ..*last })?;
+            let last = group.blocks().last().ok_or_else(|| Error::invalid("the group has no blocks"))?;
+            let parity = stored(PackedBlock { length: group.stored_length(), ..*last })?;
             return source.read(&parity, range.start, range.len() as u32).await.map(Vec::from);
         }
         let mut column = vec![0; range.len()];
-        let wanted = group.of_column(shard).filter_map(|(at, member)| {
-            let (from, to) = (at.max(range.start), (at + member.length).min(range.end));
-            (from < to).then_some((member, from, to, at))
+        let overlapping = group.column_blocks(shard).filter_map(|(offset, member)| {
+            let (from, to) = (offset.max(range.start), (offset + member.length).min(range.end));
+            (from < to).then_some((member, from, to, offset))
         });
-        let reads = wanted.map(|(member, from, to, at)| async move {
-            source.read(&stored(member)?, from - at, to - from).await.map(|bytes| (from, bytes))
+        let reads = overlapping.map(|(member, from, to, offset)| async move {
+            source.read(&stored(member)?, from - offset, to - from).await.map(|bytes| (from, bytes))
         });
         let mut reads = futures::stream::iter(reads).buffer_unordered(READS_MAX);
         while let Some((from, bytes)) = reads.try_next().await? {
@@ -119,20 +119,20 @@ impl<'a> Members<'a> {
 }
 
 /// Reconstructs the part of the member at `position`, counted from 1. Each source comes with its own position.
-pub(super) async fn make(
-    copier: &Copier,
+pub(super) async fn reconstruct_shard(
+    replicator: &Replicator,
     container: ContainerId,
-    place: u32,
+    position: u32,
     sources: Vec<(u32, Source<'_>)>,
     command: &ReplicateContainer,
 ) -> Result<()> {
     let scheme: Scheme = command.scheme.parse()?;
-    let (data, wanted) = (scheme.code().data(), place as usize - 1);
-    let others = sources.into_iter().filter(|(other, _)| *other != 0 && *other != place);
+    let (data, target_index) = (scheme.code().data(), position as usize - 1);
+    let others = sources.into_iter().filter(|(other, _)| *other != 0 && *other != position);
     let others: Vec<_> = others.map(|(other, source)| (other as usize - 1, source)).collect();
     let members = Members::new(container, scheme, others);
     let mut groups = match members.sources.iter().find(|(shard, _)| *shard >= data) {
-        Some((_, source)) => Groups::known(source),
+        Some((_, source)) => Groups::from_parity(source),
         // If all parity is lost, every column must still exist, and the groups can be formed again.
         None => {
             let listings: Vec<_> = members.sources.iter().map(|(_, source)| Listing::new(source)).collect();
@@ -143,7 +143,7 @@ pub(super) async fn make(
                 );
                 return Err(Error::new(ErrorCode::Unavailable, text));
             }
-            Groups::New { scheme, listings, without: &[] }
+            Groups::FromBlocks { scheme, listings, excluded: &[] }
         }
     };
     let fill = async {
@@ -153,7 +153,7 @@ pub(super) async fn make(
                 Ok(Some(group)) => group,
                 Ok(None) => break,
                 Err(error) => {
-                    let Some(parity) = groups.take_unread().filter(|_| is_lost(&error)) else { return Err(error) };
+                    let Some(parity) = groups.take_unreadable().filter(|_| is_lost(&error)) else { return Err(error) };
                     match members.group_of(&parity, error).await {
                         Err(error) if command.partial && is_lost(&error) => {
                             lost.push(parity.block.local());
@@ -163,33 +163,40 @@ pub(super) async fn make(
                     }
                 }
             };
-            let made = match members.compute(&group, wanted, 0..group.cell()).await {
+            let decoded = match members.reconstruct(&group, target_index, 0..group.parity_length()).await {
                 Err(error) if command.partial && is_lost(&error) => {
-                    match wanted < data {
-                        true => lost.extend(group.of_column(wanted).map(|(_, member)| member.local)),
-                        false => lost.extend(group.members().last().map(|member| member.local)),
+                    match target_index < data {
+                        true => lost.extend(group.column_blocks(target_index).map(|(_, member)| member.local)),
+                        false => lost.extend(group.blocks().last().map(|member| member.local)),
                     }
                     continue;
                 }
-                made => made?,
+                decoded => decoded?,
             };
-            if wanted < data {
-                for (at, member) in group.of_column(wanted) {
-                    put(copier, container, member, made.slice(at as usize..(at + member.length) as usize)).await?;
+            if target_index < data {
+                for (offset, member) in group.column_blocks(target_index) {
+                    put(
+                        replicator,
+                        container,
+                        member,
+                        decoded.slice(offset as usize..(offset + member.length) as usize),
+                    )
+                    .await?;
                 }
-            } else if let Some(last) = group.members().last() {
-                let parity: Bytes = [&made[..], &group.trailer()].concat().into();
+            } else if let Some(last) = group.blocks().last() {
+                let parity: Bytes = [&decoded[..], &group.trailer()].concat().into();
                 let crc32c = combine_windows(&windows(&parity), parity.len() as u64);
-                put(copier, container, Member { length: parity.len() as u32, crc32c, ..*last }, parity).await?;
+                put(replicator, container, PackedBlock { length: parity.len() as u32, crc32c, ..*last }, parity)
+                    .await?;
             }
         }
-        Ok(flaw(&lost))
+        Ok(describe_lost_blocks(&lost))
     };
-    copier.import(container, command, fill).await
+    replicator.import(container, command, fill).await
 }
 
 /// Verifies a reconstructed block against its checksum and stores it locally.
-async fn put(copier: &Copier, container: ContainerId, member: Member, bytes: Bytes) -> Result<()> {
+async fn put(replicator: &Replicator, container: ContainerId, member: PackedBlock, bytes: Bytes) -> Result<()> {
     let block = container
         .block(member.local)
         .ok_or_else(|| Error::invalid(format!("invalid local block ID {}", member.local)))?;
@@ -201,9 +208,9 @@ async fn put(copier: &Copier, container: ContainerId, member: Member, bytes: Byt
     let put = || PutSmall {
         block,
         epoch: member.epoch,
-        new: Default::default(),
+        new_replica: Default::default(),
         durability: Durability::Memory,
         crcs: crcs.clone(),
     };
-    patiently(|done| copier.store.put_small(put(), bytes.clone(), done)).await
+    call_store_with_retry(|done| replicator.store.put_small(put(), bytes.clone(), done)).await
 }

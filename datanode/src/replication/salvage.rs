@@ -21,63 +21,63 @@ use ozone_proto::scm::v1::ReplicateContainer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::incoming::Incoming;
+use super::incoming::IncomingBlock;
 use super::source::Source;
-use super::{Copier, READS_MAX, REST, flaw, is_lost};
+use super::{READS_MAX, Replicator, SOURCE_RETRY_DELAY, describe_lost_blocks, is_lost};
 use crate::store::{LocalRange, StoredBlock};
 
 /// How long to wait for an unreachable source. It is longer than the SCM waits for a datanode.
-const AWAY_MAX: Duration = Duration::from_secs(600);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Creates a local replica from the union of the blocks of `sources`.
-pub(super) async fn copy(copier: &Copier, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
+pub(super) async fn copy(replicator: &Replicator, sources: &[&Source<'_>], command: &ReplicateContainer) -> Result<()> {
     let (mut blocks, mut deleted, mut is_complete) = (BTreeMap::<u32, StoredBlock>::new(), Vec::new(), false);
     for source in sources {
         let all = source.list_all().await?;
         for stored in all.blocks {
-            let known = blocks.entry(stored.block.local()).or_insert(stored);
+            let newest = blocks.entry(stored.block.local()).or_insert(stored);
             // A replica that missed a seal may have bytes that were never committed.
-            if known.epoch < stored.epoch {
-                *known = stored;
+            if newest.epoch < stored.epoch {
+                *newest = stored;
             }
         }
         deleted.extend(all.deleted);
         // A source with a complete listing names every block that the container had.
-        is_complete |= !all.is_damaged;
+        is_complete |= !all.may_have_lost_blocks;
     }
-    leave_out(&mut blocks, &deleted);
+    remove_deleted(&mut blocks, &deleted);
     let container = sources[0].container;
-    let sources = sources.iter().map(|source| Left { source, away_since: Mutex::default() }).collect();
-    let rest = Rest { copier, sources };
-    copier.import(container, command, rest.import(blocks, deleted, is_complete)).await
+    let sources = sources.iter().map(|source| TrackedSource { source, unreachable_since: Mutex::default() }).collect();
+    let task = SalvageTask { replicator, sources };
+    replicator.import(container, command, task.import(blocks, deleted, is_complete)).await
 }
 
 /// Removes the deleted ranges from `blocks`. Both can be large.
-fn leave_out<T>(blocks: &mut BTreeMap<u32, T>, deleted: &[LocalRange]) {
+fn remove_deleted<T>(blocks: &mut BTreeMap<u32, T>, deleted: &[LocalRange]) {
     for LocalRange { first, count } in deleted {
         blocks.extract_if(first..&first.saturating_add(*count), |_, _| true).for_each(drop);
     }
 }
 
 /// A source and its reachability.
-struct Left<'a> {
+struct TrackedSource<'a> {
     source: &'a Source<'a>,
     /// Since when the source has been unreachable.
-    away_since: Mutex<Option<Instant>>,
+    unreachable_since: Mutex<Option<Instant>>,
 }
 
-impl Left<'_> {
-    fn away(&self) -> Option<Duration> {
-        self.away_since.lock().map(|since| since.elapsed())
+impl TrackedSource<'_> {
+    fn unreachable_for(&self) -> Option<Duration> {
+        self.unreachable_since.lock().map(|since| since.elapsed())
     }
 }
 
-struct Rest<'a> {
-    copier: &'a Copier,
-    sources: Vec<Left<'a>>,
+struct SalvageTask<'a> {
+    replicator: &'a Replicator,
+    sources: Vec<TrackedSource<'a>>,
 }
 
-impl Rest<'_> {
+impl SalvageTask<'_> {
     /// Copies all readable blocks. Returns a description of the replica's defect if blocks are, or may be, lost.
     async fn import(
         &self,
@@ -86,58 +86,61 @@ impl Rest<'_> {
         is_complete: bool,
     ) -> Result<Option<String>> {
         let fetched = blocks.into_iter().map(|(local, stored)| async move {
-            let is_here = self.fetch(stored).await?;
-            Ok::<_, ozone_common::Error>((!is_here).then_some((local, ())))
+            let is_stored = self.fetch(stored).await?;
+            Ok::<_, ozone_common::Error>((!is_stored).then_some((local, ())))
         });
         let fetched: Vec<_> = futures::stream::iter(fetched).buffer_unordered(READS_MAX).try_collect().await?;
         let mut lost: BTreeMap<u32, ()> = fetched.into_iter().flatten().collect();
-        for left in &self.sources {
+        for tracked in &self.sources {
             // Ignore failures: another source may list the deletes, and the SCM sends them to the members again anyway.
-            deleted.extend(left.source.deleted().await.unwrap_or_default());
+            deleted.extend(tracked.source.deleted_ranges().await.unwrap_or_default());
         }
-        leave_out(&mut lost, &deleted);
-        self.copier.delete(self.sources[0].source.container, &deleted).await?;
+        remove_deleted(&mut lost, &deleted);
+        self.replicator.apply_deletes(self.sources[0].source.container, &deleted).await?;
         let unknown = || (!is_complete).then(|| "all source replicas may have lost blocks".to_owned());
-        Ok(flaw(&lost.into_keys().collect::<Vec<_>>()).or_else(unknown))
+        Ok(describe_lost_blocks(&lost.into_keys().collect::<Vec<_>>()).or_else(unknown))
     }
 
     /// Reads a block and stores it locally. Returns `false` if the sources together do not have all of it.
     async fn fetch(&self, stored: StoredBlock) -> Result<bool> {
         let (count, first) = (self.sources.len(), stored.block.local() as usize);
-        let mut incoming = Incoming::new(self.copier, stored);
+        let mut incoming = IncomingBlock::new(self.replicator, stored);
         // Marks the sources that lack the next bytes of the block.
         let mut lacks = vec![false; count];
         loop {
-            let in_turn = (0..count).map(|n| (first + n) % count);
-            let may_have = |n: &usize| !lacks[*n] && self.sources[*n].away().is_none_or(|time| time < AWAY_MAX);
-            let Some(next) = in_turn.filter(may_have).min_by_key(|n| self.sources[*n].away().is_some()) else {
+            let rotation = (0..count).map(|n| (first + n) % count);
+            let may_have = |n: &usize| {
+                !lacks[*n] && self.sources[*n].unreachable_for().is_none_or(|time| time < UNREACHABLE_TIMEOUT)
+            };
+            let Some(next) = rotation.filter(may_have).min_by_key(|n| self.sources[*n].unreachable_for().is_some())
+            else {
                 return Ok(false);
             };
-            let (left, before) = (&self.sources[next], incoming.at);
-            let failed = incoming.take_from(left.source).await?;
-            if incoming.at > before {
+            let (tracked, before) = (&self.sources[next], incoming.received);
+            let failed = incoming.receive_from(tracked.source).await?;
+            if incoming.received > before {
                 lacks.fill(false);
             }
             match failed {
                 None => {
-                    *left.away_since.lock() = None;
+                    *tracked.unreachable_since.lock() = None;
                     return incoming.finish().await.map(|()| true);
                 }
                 Some(error) if is_lost(&error) => {
-                    *left.away_since.lock() = None;
+                    *tracked.unreachable_since.lock() = None;
                     lacks[next] = true;
                 }
                 Some(error) => {
-                    left.away_since.lock().get_or_insert_with(|| {
+                    tracked.unreachable_since.lock().get_or_insert_with(|| {
                         tracing::warn!(
-                            container = %left.source.container,
-                            source = %left.source.target,
+                            container = %tracked.source.container,
+                            source = %tracked.source.target,
                             %error,
                             "waiting for an unreachable source to salvage a replica"
                         );
                         Instant::now()
                     });
-                    tokio::time::sleep(REST).await;
+                    tokio::time::sleep(SOURCE_RETRY_DELAY).await;
                 }
             }
         }

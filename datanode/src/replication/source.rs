@@ -11,22 +11,22 @@ use ozone_common::token::{Claims, Operations};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1::Token;
 use ozone_proto::datanode::v1::{ListBlocks, ReadBlock, ReportCorrupt, Request, request, response};
-use ozone_rpc::data::{Connection, Lane, ResponseStream, Target};
+use ozone_rpc::data::{Connection, ConnectionClass, ResponseStream, Target};
 use tokio::time::Instant;
 
-use super::Copier;
+use super::Replicator;
 use crate::store::{BlockPage, LocalRange, StoredBlock};
 
 /// Number of blocks requested per page of a listing. The source returns fewer if they do not fit into a response.
-pub(super) const PAGE: u32 = 4096;
+pub(super) const PAGE_SIZE: u32 = 4096;
 /// A request to another datanode fails if there is no response within this time.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-pub(super) const TOKEN_LIFE_MS: u64 = 3_600_000;
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const TOKEN_TTL_MS: u64 = 3_600_000;
 
 /// A container's replica on another datanode.
 #[derive(Clone)]
 pub(super) struct Source<'a> {
-    pub copier: &'a Copier,
+    pub replicator: &'a Replicator,
     pub container: ContainerId,
     pub target: Target,
     /// Whether reads are subject to the replication bandwidth limit. Reads for a waiting client are not.
@@ -35,15 +35,16 @@ pub(super) struct Source<'a> {
 
 impl Source<'_> {
     async fn connection(&self) -> Result<Arc<Connection>> {
-        self.copier.data.connection(&self.target, Lane::Bulk, Instant::now() + PATIENCE).await
+        self.replicator.client.connection(&self.target, ConnectionClass::Bulk, Instant::now() + REQUEST_TIMEOUT).await
     }
 
     /// Lists one page of blocks, starting at local ID `first`.
     pub async fn list(&self, first: u32) -> Result<BlockPage> {
-        let list = ListBlocks { container: self.container.get(), first, limit: PAGE, token: Some(self.token()) };
+        let list = ListBlocks { container: self.container.get(), first, limit: PAGE_SIZE, token: Some(self.token()) };
         let request = Request { request_id: "copy".into(), op: Some(request::Op::ListBlocks(list)) };
-        let (answer, _) = self.connection().await?.call(&request, Bytes::new(), Instant::now() + PATIENCE).await?;
-        let Some(response::Op::BlockList(list)) = answer.op else {
+        let (reply, _) =
+            self.connection().await?.call(&request, Bytes::new(), Instant::now() + REQUEST_TIMEOUT).await?;
+        let Some(response::Op::BlockList(list)) = reply.op else {
             return Err(Error::internal("unexpected response to ListBlocks"));
         };
         let block = |stored: ozone_proto::datanode::v1::StoredBlock| {
@@ -55,16 +56,16 @@ impl Source<'_> {
             blocks: list.blocks.into_iter().map(block).collect::<Result<_>>()?,
             deleted: list.deleted.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect(),
             next: (list.next != 0).then_some(list.next),
-            is_damaged: list.damaged,
+            may_have_lost_blocks: list.damaged,
         })
     }
 
-    async fn each_page(&self, mut take: impl FnMut(BlockPage)) -> Result<()> {
+    async fn for_each_page(&self, mut visit: impl FnMut(BlockPage)) -> Result<()> {
         let mut next = Some(0);
         while let Some(first) = next {
             let page = self.list(first).await?;
             next = page.next;
-            take(page);
+            visit(page);
         }
         Ok(())
     }
@@ -72,19 +73,19 @@ impl Source<'_> {
     /// Lists all blocks and deleted ranges as a single page.
     pub async fn list_all(&self) -> Result<BlockPage> {
         let mut all = BlockPage::default();
-        self.each_page(|page| {
+        self.for_each_page(|page| {
             all.blocks.extend(page.blocks);
             all.deleted.extend(page.deleted);
-            all.is_damaged |= page.is_damaged;
+            all.may_have_lost_blocks |= page.may_have_lost_blocks;
         })
         .await?;
         Ok(all)
     }
 
     /// Returns all deleted ranges of the source replica.
-    pub async fn deleted(&self) -> Result<Vec<LocalRange>> {
+    pub async fn deleted_ranges(&self) -> Result<Vec<LocalRange>> {
         let mut deleted = Vec::new();
-        self.each_page(|page| deleted.extend(page.deleted)).await?;
+        self.for_each_page(|page| deleted.extend(page.deleted)).await?;
         Ok(deleted)
     }
 
@@ -96,14 +97,14 @@ impl Source<'_> {
             first_local: 0,
             count: u32::MAX,
             epoch: 0,
-            expires_ms: self.copier.env.clock.now_ms() + TOKEN_LIFE_MS,
+            expires_ms: self.replicator.env.clock.now_ms() + TOKEN_TTL_MS,
             max_length: 0,
         };
-        Token::from_claims(&claims, &self.copier.key.sign(&claims))
+        Token::from_claims(&claims, &self.replicator.token_key.sign(&claims))
     }
 
     /// Starts to read a range of a block.
-    pub async fn begin(&self, stored: &StoredBlock, offset: u32, length: u32) -> Result<Pieces<'_>> {
+    pub async fn start_read(&self, stored: &StoredBlock, offset: u32, length: u32) -> Result<ChunkStream<'_>> {
         let read = ReadBlock {
             block: stored.block.get(),
             epoch: stored.epoch,
@@ -118,24 +119,24 @@ impl Source<'_> {
         let request = Request { request_id: "copy".into(), op: Some(request::Op::ReadBlock(read)) };
         let bytes = length as usize + 2 * BYTES_PER_CHECKSUM;
         let connection = self.connection().await?;
-        let stream = connection.stream(&request, Bytes::new(), bytes, Instant::now() + PATIENCE * 10).await?;
-        Ok(Pieces { source: self, block: stored.block, connection, stream })
+        let stream = connection.stream(&request, Bytes::new(), bytes, Instant::now() + REQUEST_TIMEOUT * 10).await?;
+        Ok(ChunkStream { source: self, block: stored.block, connection, stream })
     }
 
     /// Reads a range of a block into memory.
     pub async fn read(&self, stored: &StoredBlock, offset: u32, length: u32) -> Result<Bytes> {
-        let wanted = u64::from(offset)..u64::from(offset) + u64::from(length);
-        let (mut pieces, mut read, mut end) =
-            (self.begin(stored, offset, length).await?, BytesMut::new(), wanted.start);
-        while end < wanted.end {
-            let piece = pieces.next().await?;
-            end = piece.offset + piece.data.len() as u64;
-            let from = wanted.start.saturating_sub(piece.offset).min(piece.data.len() as u64) as usize;
-            let to = wanted.end.saturating_sub(piece.offset).min(piece.data.len() as u64) as usize;
+        let range = u64::from(offset)..u64::from(offset) + u64::from(length);
+        let (mut chunks, mut read, mut end) =
+            (self.start_read(stored, offset, length).await?, BytesMut::new(), range.start);
+        while end < range.end {
+            let chunk = chunks.next().await?;
+            end = chunk.offset + chunk.data.len() as u64;
+            let from = range.start.saturating_sub(chunk.offset).min(chunk.data.len() as u64) as usize;
+            let to = range.end.saturating_sub(chunk.offset).min(chunk.data.len() as u64) as usize;
             if read.is_empty() && to - from == length as usize {
-                return Ok(piece.data.slice(from..to));
+                return Ok(chunk.data.slice(from..to));
             }
-            read.extend_from_slice(&piece.data[from..to]);
+            read.extend_from_slice(&chunk.data[from..to]);
         }
         if read.len() != length as usize {
             let text = format!("block {}: {} returned {} of {length} bytes", stored.block, self.target, read.len());
@@ -149,8 +150,12 @@ impl Source<'_> {
 ///
 /// # Errors
 /// `BlockNotFound` if a block has no tombstone: the source replica is being removed, or has lost the block.
-pub(super) fn check_gone(container: ContainerId, gone: &[u32], deleted: &[LocalRange]) -> Result<()> {
-    match gone.iter().find(|local| !deleted.iter().any(|range| range.contains(**local))) {
+pub(super) fn check_missing_were_deleted(
+    container: ContainerId,
+    missing: &[u32],
+    deleted: &[LocalRange],
+) -> Result<()> {
+    match missing.iter().find(|local| !deleted.iter().any(|range| range.contains(**local))) {
         None => Ok(()),
         Some(local) => {
             let text = format!("block {local} of container {container} was listed but not found on the source");
@@ -160,7 +165,7 @@ pub(super) fn check_gone(container: ContainerId, gone: &[u32], deleted: &[LocalR
 }
 
 /// The chunks that a read from a source returns.
-pub(super) struct Pieces<'a> {
+pub(super) struct ChunkStream<'a> {
     source: &'a Source<'a>,
     block: BlockId,
     connection: Arc<Connection>,
@@ -168,23 +173,23 @@ pub(super) struct Pieces<'a> {
 }
 
 /// A part of a block that consists of whole checksum windows.
-pub(super) struct Piece {
+pub(super) struct Chunk {
     pub offset: u64,
     pub crcs: Vec<u32>,
     pub data: Bytes,
 }
 
-impl Pieces<'_> {
+impl ChunkStream<'_> {
     /// Receives and verifies the next chunk. Reports a corrupt chunk to the source, which then verifies its replica.
-    pub async fn next(&mut self) -> Result<Piece> {
+    pub async fn next(&mut self) -> Result<Chunk> {
         let (source, block) = (self.source, self.block);
-        let Some((answer, data)) = self.stream.next().await? else {
+        let Some((reply, data)) = self.stream.next().await? else {
             return Err(Error::internal(format!(
                 "block {block}: {} returned fewer bytes than requested",
                 source.target
             )));
         };
-        let Some(response::Op::ReadData(read)) = answer.op else {
+        let Some(response::Op::ReadData(read)) = reply.op else {
             return Err(Error::internal("unexpected response to ReadBlock"));
         };
         if first_mismatch(&data, &read.crcs).is_some() {
@@ -195,8 +200,8 @@ impl Pieces<'_> {
             return Err(Error::new(ErrorCode::Corrupt, text));
         }
         if source.background {
-            source.copier.pace.acquire(data.len()).await;
+            source.replicator.limiter.acquire(data.len()).await;
         }
-        Ok(Piece { offset: read.offset, crcs: read.crcs, data })
+        Ok(Chunk { offset: read.offset, crcs: read.crcs, data })
     }
 }

@@ -16,7 +16,7 @@ use crate::format::record::{Header, Kind, RECORD_ALIGN};
 /// `length` must already be durable.
 pub(crate) fn write_end(file: &dyn DiskFile, container: ContainerId, segment: u32, length: u64) -> io::Result<u64> {
     debug_assert!(length.is_multiple_of(RECORD_ALIGN));
-    let header = Header::of_segment(Kind::End, container, segment, length, length, 0);
+    let header = Header::for_segment(Kind::End, container, segment, length, length, 0);
     let mut bytes = Vec::new();
     header.encode(&mut bytes);
     file.write_all_at(&mut [IoSlice::new(&bytes)], length)?;

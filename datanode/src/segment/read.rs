@@ -21,24 +21,24 @@ use ozone_common::{Error, ErrorCode};
 
 use crate::disk_error::is_unreadable;
 use crate::format::record::{Extent, HEADER_BYTES, Header};
-use crate::format::row::{BlockRow, Body, PieceRow, Place};
+use crate::format::row::{BlockLayout, BlockRow, ChunkRow, RecordLocation};
 use crate::index;
 use crate::replica_state::Replica;
-use crate::types::{Piece, Read};
+use crate::types::{Read, ReadChunk};
 use crate::volume::DiskVolume;
 
 const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
 /// Maximum size of a block's first record, including its header, that is fetched with a single read.
 const WHOLE_READ_MAX: u64 = 128 << 10;
 /// LIMIT: maximum number of bytes in one fragment of a read.
-const PIECE_MAX: u64 = 1 << 20;
+const FRAGMENT_BYTES_MAX: u64 = 1 << 20;
 
 /// A record that contains data of a block, as the index describes it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Record {
+pub(crate) struct DataRecord {
     /// Offset of the payload within the block.
     pub offset: u64,
-    pub place: Place,
+    pub location: RecordLocation,
     /// Length of the payload in bytes.
     pub length: u32,
     /// CRC32C of the block up to the end of the payload. Unknown for a truncated single-record block.
@@ -46,24 +46,24 @@ pub(crate) struct Record {
 }
 
 /// Reads records from the segments of a replica on a disk volume.
-pub(crate) struct Source<'a> {
+pub(crate) struct RecordReader<'a> {
     pub volume: &'a DiskVolume,
     pub replica: &'a Replica,
 }
 
-impl Source<'_> {
-    fn corrupt(&self, block: BlockId, what: &str) -> Error {
-        Error::new(ErrorCode::Corrupt, format!("block {block} is corrupt: {what}"))
+impl RecordReader<'_> {
+    fn corrupt_error(&self, block: BlockId, reason: &str) -> Error {
+        Error::new(ErrorCode::Corrupt, format!("block {block} is corrupt: {reason}"))
     }
 
     fn file(&self, segment: u32) -> Result<(Arc<dyn DiskFile>, bool), Error> {
         let paged = self.replica.totals.lock().segments.get(&segment).map(|segment| segment.paged);
-        let gone =
+        let not_found =
             || Error::new(ErrorCode::Corrupt, format!("segment {segment} of container {} not found", self.replica.id));
-        let paged = paged.ok_or_else(gone)?;
+        let paged = paged.ok_or_else(not_found)?;
         match self.volume.files.get(self.replica, segment, paged) {
             Ok(file) => Ok((file, paged)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(gone()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(not_found()),
             Err(error) => Err(self.read_error(&error)),
         }
     }
@@ -72,7 +72,7 @@ impl Source<'_> {
     ///
     /// # Errors
     /// `Corrupt` if the segment is missing, or `VolumeFailed`.
-    pub(super) fn direct(&self, segment: u32) -> Result<Arc<dyn DiskFile>, Error> {
+    pub(super) fn direct_file(&self, segment: u32) -> Result<Arc<dyn DiskFile>, Error> {
         let (_, paged) = self.file(segment)?;
         self.volume.files.get_direct(self.replica, segment, paged).map_err(|error| self.read_error(&error))
     }
@@ -82,38 +82,46 @@ impl Source<'_> {
     pub(super) fn read_error(&self, error: &io::Error) -> Error {
         match is_unreadable(error) {
             true => Error::new(ErrorCode::Corrupt, format!("failed to read container {}: {error}", self.replica.id)),
-            false => self.volume.access_error(&format!("read container {}", self.replica.id), error),
+            false => self.volume.io_error(&format!("read container {}", self.replica.id), error),
         }
     }
 
     /// Reads and validates the header of the record of `block` at `location`. Blocks on disk I/O.
-    pub(crate) fn header(&self, block: BlockId, place: Place, length: u32) -> Result<Header, Error> {
-        let (file, _) = self.file(place.segment)?;
+    pub(crate) fn read_header(&self, block: BlockId, location: RecordLocation, length: u32) -> Result<Header, Error> {
+        let (file, _) = self.file(location.segment)?;
         let mut bytes = vec![0; HEADER_BYTES + 4 * (length as usize).div_ceil(BYTES_PER_CHECKSUM)];
-        match file.read_exact_at(&mut bytes, place.position) {
-            Ok(()) => self.decode(&bytes, block, place),
+        match file.read_exact_at(&mut bytes, location.position) {
+            Ok(()) => self.decode_header(&bytes, block, location),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.corrupt(block, "the segment ends before the record"))
+                Err(self.corrupt_error(block, "the segment ends before the record"))
             }
             Err(error) => Err(self.read_error(&error)),
         }
     }
 
-    pub(super) fn decode(&self, bytes: &[u8], block: BlockId, place: Place) -> Result<Header, Error> {
-        let header = Header::decode(bytes, self.replica.id, place.segment, place.position);
+    pub(super) fn decode_header(
+        &self,
+        bytes: &[u8],
+        block: BlockId,
+        location: RecordLocation,
+    ) -> Result<Header, Error> {
+        let header = Header::decode(bytes, self.replica.id, location.segment, location.position);
         header.filter(|header| header.block == block && header.kind.has_payload()).ok_or_else(|| {
-            self.corrupt(block, &format!("no valid record at position {} of segment {}", place.position, place.segment))
+            self.corrupt_error(
+                block,
+                &format!("no valid record at position {} of segment {}", location.position, location.segment),
+            )
         })
     }
 
     /// Reads bytes `from..to` of a record's payload. Blocks on disk I/O.
-    fn payload(&self, header: &Header, from: u64, to: u64) -> Result<Vec<u8>, Error> {
+    fn read_payload(&self, header: &Header, from: u64, to: u64) -> Result<Vec<u8>, Error> {
         let (file, _) = self.file(header.segment)?;
         let mut bytes = vec![0; (to - from) as usize];
         match file.read_exact_at(&mut bytes, header.payload_start() + from) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.corrupt(header.block, "the segment ends within the payload"))
+                Err(self.corrupt_error(header.block, "the segment ends within the payload"))
             }
             Err(error) => Err(self.read_error(&error)),
         }
@@ -123,11 +131,11 @@ impl Source<'_> {
     ///
     /// # Errors
     /// Fails if the payload cannot be read.
-    pub(crate) fn first_bad_window(&self, header: &Header) -> Result<Option<u64>, Error> {
+    pub(crate) fn first_corrupt_window(&self, header: &Header) -> Result<Option<u64>, Error> {
         for (number, crc) in header.words.iter().enumerate() {
             let from = number as u64 * WINDOW;
             let to = (from + WINDOW).min(header.payload_bytes());
-            if crc32c(&self.payload(header, from, to)?) != *crc {
+            if crc32c(&self.read_payload(header, from, to)?) != *crc {
                 return Ok(Some(from));
             }
         }
@@ -138,31 +146,33 @@ impl Source<'_> {
     ///
     /// # Errors
     /// `Corrupt` if the records do not match the block's row, or `VolumeFailed`.
-    pub(crate) fn records(&self, block: BlockId, row: &BlockRow) -> Result<Vec<Record>, Error> {
-        let crc = row.cut.is_none().then_some(row.crc);
-        let records = match row.body {
-            Body::Whole(place) => vec![Record { offset: 0, place, length: row.stored(), block_crc: crc }],
-            Body::Pieces => {
-                let record = |piece: &index::Piece| {
-                    let PieceRow { place, length, block_crc } = piece.row;
-                    Record { offset: piece.offset.into(), place, length, block_crc: Some(block_crc) }
+    pub(crate) fn records(&self, block: BlockId, row: &BlockRow) -> Result<Vec<DataRecord>, Error> {
+        let crc = row.truncation.is_none().then_some(row.crc);
+        let records = match row.layout {
+            BlockLayout::Whole(place) => {
+                vec![DataRecord { offset: 0, location: place, length: row.stored_length(), block_crc: crc }]
+            }
+            BlockLayout::Chunks => {
+                let record = |chunk: &index::IndexedChunk| {
+                    let ChunkRow { location, length, block_crc } = chunk.row;
+                    DataRecord { offset: chunk.offset.into(), location, length, block_crc: Some(block_crc) }
                 };
-                self.volume.index.pieces(block)?.iter().map(record).collect()
+                self.volume.index.chunks(block)?.iter().map(record).collect()
             }
         };
         let mut end = 0;
         for record in &records {
             if record.offset != end {
-                return Err(self.corrupt(block, &format!("the index has no chunk at offset {end}")));
+                return Err(self.corrupt_error(block, &format!("the index has no chunk at offset {end}")));
             }
             end += u64::from(record.length);
         }
-        let ends_there = crc.is_none() || end == u64::from(row.length);
+        let length_matches = crc.is_none() || end == u64::from(row.length);
         if end < row.length.into()
-            || !ends_there
+            || !length_matches
             || records.last().is_some_and(|last| crc.is_some() && last.block_crc != crc)
         {
-            return Err(self.corrupt(block, "its chunks do not match the length or checksum in the index"));
+            return Err(self.corrupt_error(block, "its chunks do not match the length or checksum in the index"));
         }
         Ok(records)
     }
@@ -170,8 +180,8 @@ impl Source<'_> {
 
 /// Computes the checksums of a block truncated to `length` bytes: the CRC32C of the whole block, and that of its last
 /// window. Verifies the window that the truncation splits.
-pub(crate) fn cut_checksum(
-    source: &Source<'_>,
+pub(crate) fn truncated_checksums(
+    reader: &RecordReader<'_>,
     block: BlockId,
     row: &BlockRow,
     length: u32,
@@ -180,55 +190,55 @@ pub(crate) fn cut_checksum(
         return Ok((0, 0));
     }
     let at = u64::from(length) - 1;
-    let (offset, place, stored, before) = match row.body {
-        Body::Whole(place) => (0, place, row.stored(), 0),
-        Body::Pieces => {
-            let index = &source.volume.index;
-            let missing = || source.corrupt(block, "a chunk is missing from the index");
-            let piece = index.piece_at(block, at)?.filter(|piece| piece.end() > at).ok_or_else(missing)?;
-            let before = match piece.offset {
+    let (offset, location, stored_length, prefix_crc) = match row.layout {
+        BlockLayout::Whole(place) => (0, place, row.stored_length(), 0),
+        BlockLayout::Chunks => {
+            let index = &reader.volume.index;
+            let missing = || reader.corrupt_error(block, "a chunk is missing from the index");
+            let chunk = index.chunk_at(block, at)?.filter(|chunk| chunk.end() > at).ok_or_else(missing)?;
+            let prefix_crc = match chunk.offset {
                 0 => 0,
-                offset => index.piece_at(block, u64::from(offset) - 1)?.ok_or_else(missing)?.row.block_crc,
+                offset => index.chunk_at(block, u64::from(offset) - 1)?.ok_or_else(missing)?.row.block_crc,
             };
-            (piece.offset, piece.row.place, piece.row.length, before)
+            (chunk.offset, chunk.row.location, chunk.row.length, prefix_crc)
         }
     };
-    let header = source.header(block, place, stored)?;
-    let kept = u64::from(length - offset);
-    let whole = kept / WINDOW;
-    let mut words: Vec<u32> = header.words.iter().take(whole as usize).copied().collect();
+    let header = reader.read_header(block, location, stored_length)?;
+    let kept_bytes = u64::from(length - offset);
+    let full_windows = kept_bytes / WINDOW;
+    let mut words: Vec<u32> = header.words.iter().take(full_windows as usize).copied().collect();
     let mut last = words.last().copied().unwrap_or(0);
-    if whole * WINDOW < kept {
-        let from = whole * WINDOW;
-        let window = source.payload(&header, from, (from + WINDOW).min(header.payload_bytes()))?;
-        if header.words.get(whole as usize) != Some(&crc32c(&window)) {
-            return Err(source.corrupt(block, "checksum mismatch in the window to be truncated"));
+    if full_windows * WINDOW < kept_bytes {
+        let from = full_windows * WINDOW;
+        let window = reader.read_payload(&header, from, (from + WINDOW).min(header.payload_bytes()))?;
+        if header.words.get(full_windows as usize) != Some(&crc32c(&window)) {
+            return Err(reader.corrupt_error(block, "checksum mismatch in the window to be truncated"));
         }
-        last = crc32c(window.get(..(kept - from) as usize).unwrap_or_default());
+        last = crc32c(window.get(..(kept_bytes - from) as usize).unwrap_or_default());
         words.push(last);
     }
-    let crc = combine_windows(&words, kept);
-    Ok((if offset == 0 { crc } else { crc32c_combine(before, crc, kept) }, last))
+    let crc = combine_windows(&words, kept_bytes);
+    Ok((if offset == 0 { crc } else { crc32c_combine(prefix_crc, crc, kept_bytes) }, last))
 }
 
 /// The record that a [`BlockReader`] is currently reading.
-struct Current {
+struct CurrentRecord {
     /// Offset of the payload within the block.
     offset: u64,
     header: Header,
 }
 
 /// Reads a range of a block as a sequence of fragments. See [`crate::store::ReadPlan`].
-pub(crate) struct Plan {
+pub(crate) struct BlockReader {
     volume: Arc<DiskVolume>,
     replica: Arc<Replica>,
     block: BlockId,
     row: BlockRow,
     /// The remaining records in reverse order, as (offset in the block, location, payload length).
-    records: Vec<(u64, Place, u32)>,
-    current: Option<Current>,
+    records: Vec<(u64, RecordLocation, u32)>,
+    current: Option<CurrentRecord>,
     /// Offset of the next fragment, at a checksum window boundary.
-    at: u64,
+    offset: u64,
     /// Offset at which the read ends: a window boundary or the end of the block.
     end: u64,
     /// The committed length of the block.
@@ -243,19 +253,19 @@ enum Wait {
 }
 
 /// The reason why a read returned no fragment.
-enum Stop {
+enum ReadError {
     /// The data is not in the page cache, or must be read with direct I/O.
     NotCached,
     Failed(Error),
 }
 
-impl From<Error> for Stop {
+impl From<Error> for ReadError {
     fn from(error: Error) -> Self {
         Self::Failed(error)
     }
 }
 
-impl Plan {
+impl BlockReader {
     /// Returns the disk volume of the replica.
     pub(crate) fn volume(&self) -> &Arc<DiskVolume> {
         &self.volume
@@ -264,7 +274,8 @@ impl Plan {
     /// Validates a read against the block's row, and looks up the records to read.
     pub(crate) fn new(volume: Arc<DiskVolume>, replica: Arc<Replica>, read: &Read) -> Result<Self, Error> {
         let Read { block, epoch, block_length, offset, length, .. } = *read;
-        let missing = |why: String| Error::new(ErrorCode::BlockNotFound, format!("cannot read block {block}: {why}"));
+        let missing =
+            |reason: String| Error::new(ErrorCode::BlockNotFound, format!("cannot read block {block}: {reason}"));
         let end = offset.checked_add(length).filter(|end| length > 0 && *end <= block_length);
         let end = end.ok_or_else(|| {
             Error::invalid(format!("range {offset}+{length} is empty or outside block {block} ({block_length} bytes)"))
@@ -279,194 +290,218 @@ impl Plan {
         if u64::from(row.length) < block_length {
             return Err(missing(format!("this replica has only {} of {block_length} bytes", row.length)));
         }
-        let at = offset / WINDOW * WINDOW;
+        let start = offset / WINDOW * WINDOW;
         let end = end.next_multiple_of(WINDOW).min(block_length);
-        let records = match row.body {
-            Body::Whole(place) => vec![(0, place, row.stored())],
-            Body::Pieces => {
-                let record = |piece: &index::Piece| (u64::from(piece.offset), piece.row.place, piece.row.length);
-                volume.index.pieces_back(block, at, end - 1)?.iter().map(record).collect()
+        let records = match row.layout {
+            BlockLayout::Whole(location) => vec![(0, location, row.stored_length())],
+            BlockLayout::Chunks => {
+                let record =
+                    |chunk: &index::IndexedChunk| (u64::from(chunk.offset), chunk.row.location, chunk.row.length);
+                volume.index.chunks_reversed(block, start, end - 1)?.iter().map(record).collect()
             }
         };
-        Ok(Self { volume, replica, block, row, records, current: None, at, end, block_length })
+        Ok(Self { volume, replica, block, row, records, current: None, offset: start, end, block_length })
     }
 
     /// Returns the next fragment if it is in the page cache, and `None` otherwise.
-    pub(crate) fn next_cached(&mut self, given: Option<&mut [u8]>) -> Result<Option<Piece>, Error> {
-        match self.next(Wait::No, given) {
-            Ok(piece) => Ok(Some(piece)),
-            Err(Stop::NotCached) => Ok(None),
-            Err(Stop::Failed(error)) => Err(error),
+    pub(crate) fn next_cached(&mut self, buffer: Option<&mut [u8]>) -> Result<Option<ReadChunk>, Error> {
+        match self.next(Wait::No, buffer) {
+            Ok(fragment) => Ok(Some(fragment)),
+            Err(ReadError::NotCached) => Ok(None),
+            Err(ReadError::Failed(error)) => Err(error),
         }
     }
 
     /// Returns the next fragment, blocking on disk I/O if needed.
-    pub(crate) fn next_piece(&mut self, given: Option<&mut [u8]>) -> Result<Piece, Error> {
-        self.next(Wait::Yes, given).map_err(|stop| match stop {
-            Stop::NotCached => Error::internal("a blocking read reported a page cache miss"),
-            Stop::Failed(error) => error,
+    pub(crate) fn next_blocking(&mut self, buffer: Option<&mut [u8]>) -> Result<ReadChunk, Error> {
+        self.next(Wait::Yes, buffer).map_err(|error| match error {
+            ReadError::NotCached => Error::internal("a blocking read reported a page cache miss"),
+            ReadError::Failed(error) => error,
         })
     }
 
-    fn source(&self) -> Source<'_> {
-        Source { volume: &self.volume, replica: &self.replica }
+    fn record_reader(&self) -> RecordReader<'_> {
+        RecordReader { volume: &self.volume, replica: &self.replica }
     }
 
-    fn next(&mut self, wait: Wait, given: Option<&mut [u8]>) -> Result<Piece, Stop> {
+    fn next(&mut self, wait: Wait, buffer: Option<&mut [u8]>) -> Result<ReadChunk, ReadError> {
         self.volume.check()?;
-        if self.at >= self.end {
+        if self.offset >= self.end {
             return Err(Error::internal("the read has already returned all its data").into());
         }
-        let ended = |current: &Current| current.offset + current.header.payload_bytes() <= self.at;
+        let ended = |current: &CurrentRecord| current.offset + current.header.payload_bytes() <= self.offset;
         if self.current.as_ref().is_some_and(ended) {
             self.current = None;
         }
         if self.current.is_some() {
-            return self.continue_record(wait, given);
+            return self.continue_record(wait, buffer);
         }
-        let missing = || Stop::Failed(self.source().corrupt(self.block, "a chunk is missing from the index"));
-        let (offset, place, stored) = *self.records.last().ok_or_else(missing)?;
-        if offset > self.at || offset + u64::from(stored) <= self.at {
+        let missing =
+            || ReadError::Failed(self.record_reader().corrupt_error(self.block, "a chunk is missing from the index"));
+        let (offset, location, stored_length) = *self.records.last().ok_or_else(missing)?;
+        if offset > self.offset || offset + u64::from(stored_length) <= self.offset {
             return Err(missing());
         }
-        let (file, paged) = self.source().file(place.segment)?;
-        let extent = Extent::of(paged, place.position, stored);
-        let payload_end = extent.payload_start + u64::from(stored);
-        if offset == 0 && self.at == 0 && payload_end - place.position <= WHOLE_READ_MAX {
-            return self.whole(&*file, wait, place, extent, stored);
+        let (file, paged) = self.record_reader().file(location.segment)?;
+        let extent = Extent::new(paged, location.position, stored_length);
+        let payload_end = extent.payload_start + u64::from(stored_length);
+        if offset == 0 && self.offset == 0 && payload_end - location.position <= WHOLE_READ_MAX {
+            return self.read_small_record(&*file, wait, location, extent, stored_length);
         }
-        let is_whole = offset == self.at && offset + u64::from(stored) <= self.end;
-        if paged && is_whole && u64::from(stored) <= PIECE_MAX && matches!(self.row.body, Body::Pieces) {
+        let reads_whole_chunk = offset == self.offset && offset + u64::from(stored_length) <= self.end;
+        if paged
+            && reads_whole_chunk
+            && u64::from(stored_length) <= FRAGMENT_BYTES_MAX
+            && matches!(self.row.layout, BlockLayout::Chunks)
+        {
             return match wait {
-                Wait::Yes => self.chunk(offset, place, extent, stored, given),
-                Wait::No => Err(Stop::NotCached),
+                Wait::Yes => self.read_chunk_direct(offset, location, extent, stored_length, buffer),
+                Wait::No => Err(ReadError::NotCached),
             };
         }
-        let mut head = vec![0; HEADER_BYTES + 4 * (stored as usize).div_ceil(BYTES_PER_CHECKSUM)];
-        self.read(&*file, &mut head, place.position, wait)?;
-        self.current = Some(self.begin(offset, place, stored, &head)?);
-        self.continue_record(wait, given)
+        let mut head = vec![0; HEADER_BYTES + 4 * (stored_length as usize).div_ceil(BYTES_PER_CHECKSUM)];
+        self.read(&*file, &mut head, location.position, wait)?;
+        self.current = Some(self.start_record(offset, location, stored_length, &head)?);
+        self.continue_record(wait, buffer)
     }
 
     /// Advances to the next record, whose header is at the start of `bytes`.
-    fn begin(&mut self, offset: u64, place: Place, stored: u32, bytes: &[u8]) -> Result<Current, Error> {
-        let header = self.source().decode(bytes, self.block, place)?;
-        if header.length != stored {
-            return Err(self.source().corrupt(self.block, "the record's length differs from the index"));
+    fn start_record(
+        &mut self,
+        offset: u64,
+        location: RecordLocation,
+        stored_length: u32,
+        bytes: &[u8],
+    ) -> Result<CurrentRecord, Error> {
+        let header = self.record_reader().decode_header(bytes, self.block, location)?;
+        if header.length != stored_length {
+            return Err(self.record_reader().corrupt_error(self.block, "the record's length differs from the index"));
         }
         self.records.pop();
-        Ok(Current { offset, header })
+        Ok(CurrentRecord { offset, header })
     }
 
     /// Reads the header and payload of a small record with a single read.
-    fn whole(
+    fn read_small_record(
         &mut self,
         file: &dyn DiskFile,
         wait: Wait,
-        place: Place,
+        location: RecordLocation,
         extent: Extent,
-        stored: u32,
-    ) -> Result<Piece, Stop> {
-        let end = self.end.min(u64::from(stored));
-        let skip = (extent.payload_start - place.position) as usize;
+        stored_length: u32,
+    ) -> Result<ReadChunk, ReadError> {
+        let end = self.end.min(u64::from(stored_length));
+        let skip = (extent.payload_start - location.position) as usize;
         let mut bytes = vec![0; skip + end as usize];
-        self.read(file, &mut bytes, place.position, wait)?;
-        let record = self.begin(0, place, stored, &bytes)?;
-        self.piece(&record, Bytes::from(bytes).slice(skip..).into(), 0, end)
+        self.read(file, &mut bytes, location.position, wait)?;
+        let record = self.start_record(0, location, stored_length, &bytes)?;
+        self.build_fragment(&record, Bytes::from(bytes).slice(skip..).into(), 0, end)
     }
 
     /// Reads the header and payload of a chunk with a single direct read.
-    fn chunk(
+    fn read_chunk_direct(
         &mut self,
         offset: u64,
-        place: Place,
+        location: RecordLocation,
         extent: Extent,
-        stored: u32,
-        given: Option<&mut [u8]>,
-    ) -> Result<Piece, Stop> {
-        let (page, length) = (DIRECT_ALIGN as u64, stored as usize);
-        let from = place.position / page * page;
-        let file = self.volume.files.get_direct(&self.replica, place.segment, true);
-        let file = file.map_err(|error| self.source().read_error(&error))?;
+        stored_length: u32,
+        buffer: Option<&mut [u8]>,
+    ) -> Result<ReadChunk, ReadError> {
+        let (page, length) = (DIRECT_ALIGN as u64, stored_length as usize);
+        let from = location.position / page * page;
+        let file = self.volume.files.get_direct(&self.replica, location.segment, true);
+        let file = file.map_err(|error| self.record_reader().read_error(&error))?;
         // The chunk shares its first and last pages with adjacent records, which may belong to other users. Read these
         // pages into a separate buffer, so that the client sees only the chunk's bytes.
-        let mut payload = Room::new(given, length);
-        let (whole, rest) = payload.split_at_mut(length / DIRECT_ALIGN * DIRECT_ALIGN);
+        let mut payload = Room::new(buffer, length);
+        let (full_pages, rest) = payload.split_at_mut(length / DIRECT_ALIGN * DIRECT_ALIGN);
         let before = (extent.payload_start - from) as usize;
         let mut edges = PAYLOADS.take(before + rest.len().next_multiple_of(DIRECT_ALIGN));
         let (head, tail) = edges.split_at_mut(before);
-        let mut parts = [IoSliceMut::new(head), IoSliceMut::new(whole), IoSliceMut::new(tail)];
-        self.filled(file.read_vectored_at(&mut parts, from).map(|()| true))?;
+        let mut parts = [IoSliceMut::new(head), IoSliceMut::new(full_pages), IoSliceMut::new(tail)];
+        self.check_read(file.read_vectored_at(&mut parts, from).map(|()| true))?;
         rest.copy_from_slice(&tail[..rest.len()]);
-        let record = self.begin(offset, place, stored, &head[(place.position - from) as usize..])?;
-        self.piece(&record, payload.freeze(), 0, u64::from(stored))
+        let record =
+            self.start_record(offset, location, stored_length, &head[(location.position - from) as usize..])?;
+        self.build_fragment(&record, payload.freeze(), 0, u64::from(stored_length))
     }
 
-    fn continue_record(&mut self, wait: Wait, given: Option<&mut [u8]>) -> Result<Piece, Stop> {
+    fn continue_record(&mut self, wait: Wait, buffer: Option<&mut [u8]>) -> Result<ReadChunk, ReadError> {
         let Some(current) = self.current.take() else {
             return Err(Error::internal("the read has no current record").into());
         };
-        let outcome = self.read_current(&current, wait, given);
+        let outcome = self.read_current(&current, wait, buffer);
         self.current = Some(current);
         outcome
     }
 
-    fn read_current(&mut self, current: &Current, wait: Wait, given: Option<&mut [u8]>) -> Result<Piece, Stop> {
-        let from = self.at - current.offset;
-        let to = (self.end - current.offset).min(current.header.payload_bytes()).min(from + PIECE_MAX);
-        let (file, _) = self.source().file(current.header.segment)?;
+    fn read_current(
+        &mut self,
+        current: &CurrentRecord,
+        wait: Wait,
+        buffer: Option<&mut [u8]>,
+    ) -> Result<ReadChunk, ReadError> {
+        let from = self.offset - current.offset;
+        let to = (self.end - current.offset).min(current.header.payload_bytes()).min(from + FRAGMENT_BYTES_MAX);
+        let (file, _) = self.record_reader().file(current.header.segment)?;
         let position = current.header.payload_start() + from;
-        let mut data = Room::new(given, (to - from) as usize);
+        let mut data = Room::new(buffer, (to - from) as usize);
         self.read(&*file, &mut data, position, wait)?;
-        self.piece(current, data.freeze(), from, to)
+        self.build_fragment(current, data.freeze(), from, to)
     }
 
     /// Builds a fragment from bytes `from..to` of the current record's payload and their checksums, and advances the
     /// read.
-    fn piece(&mut self, current: &Current, data: Placed, from: u64, to: u64) -> Result<Piece, Stop> {
+    fn build_fragment(
+        &mut self,
+        current: &CurrentRecord,
+        data: Placed,
+        from: u64,
+        to: u64,
+    ) -> Result<ReadChunk, ReadError> {
         let first = (from / WINDOW) as usize;
         let count = (to - from).div_ceil(WINDOW) as usize;
         let mut crcs: Vec<u32> = current.header.words.iter().skip(first).take(count).copied().collect();
-        let cut = current.offset + to == self.block_length
+        let splits_window = current.offset + to == self.block_length
             && to < current.header.payload_bytes()
             && !to.is_multiple_of(WINDOW);
-        if cut && let Some(last) = crcs.last_mut() {
-            let stored = self.row.cut.and_then(|cut| cut.last_window);
-            *last = match stored.filter(|_| self.block_length == u64::from(self.row.length)) {
+        if splits_window && let Some(last) = crcs.last_mut() {
+            let stored_crc = self.row.truncation.and_then(|truncation| truncation.last_window_crc);
+            *last = match stored_crc.filter(|_| self.block_length == u64::from(self.row.length)) {
                 Some(crc) => crc,
                 None => self.last_window_crc()?,
             };
         }
-        let piece = Piece { offset: self.at, crcs, last: current.offset + to >= self.end, data };
-        self.at = current.offset + to;
-        Ok(piece)
+        let fragment = ReadChunk { offset: self.offset, crcs, last: current.offset + to >= self.end, data };
+        self.offset = current.offset + to;
+        Ok(fragment)
     }
 
     /// Computes the checksum of the last window of a block whose committed length is less than its stored length. Reads
     /// and verifies the whole window.
-    fn last_window_crc(&self) -> Result<u32, Stop> {
-        Ok(cut_checksum(&self.source(), self.block, &self.row, self.block_length as u32)?.1)
+    fn last_window_crc(&self) -> Result<u32, ReadError> {
+        Ok(truncated_checksums(&self.record_reader(), self.block, &self.row, self.block_length as u32)?.1)
     }
 
-    fn read(&self, file: &dyn DiskFile, bytes: &mut [u8], position: u64, wait: Wait) -> Result<(), Stop> {
+    fn read(&self, file: &dyn DiskFile, bytes: &mut [u8], position: u64, wait: Wait) -> Result<(), ReadError> {
         let outcome = match wait {
             Wait::Yes => file.read_exact_at(bytes, position).map(|()| true),
             // A short read means that the data is only partly cached or the file ends early. The blocking read will
             // tell which.
             Wait::No => file.read_at_cached(bytes, position).map(|read| read == Some(bytes.len())),
         };
-        self.filled(outcome)
+        self.check_read(outcome)
     }
 
     /// Converts the result of a file read, in which `Ok(false)` means a page cache miss.
-    fn filled(&self, outcome: io::Result<bool>) -> Result<(), Stop> {
+    fn check_read(&self, outcome: io::Result<bool>) -> Result<(), ReadError> {
         match outcome {
             Ok(true) => Ok(()),
-            Ok(false) => Err(Stop::NotCached),
+            Ok(false) => Err(ReadError::NotCached),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.source().corrupt(self.block, "the segment ends before the block does").into())
+                Err(self.record_reader().corrupt_error(self.block, "the segment ends before the block does").into())
             }
-            Err(error) => Err(self.source().read_error(&error).into()),
+            Err(error) => Err(self.record_reader().read_error(&error).into()),
         }
     }
 

@@ -13,7 +13,7 @@ use ozone_common::env::DiskFile;
 use ozone_common::id::{BlockId, ContainerId};
 
 use crate::disk_error::is_unreadable;
-use crate::format::record::{HEADER_BYTES, Header, Kind, RECORD_ALIGN, SEGMENT_HEAD_BYTES, SegmentHead, WORDS_MAX};
+use crate::format::record::{HEADER_BYTES, Header, Kind, RECORD_ALIGN, SEGMENT_HEADER_BYTES, SegmentHeader, WORDS_MAX};
 
 /// Number of bytes read from the file at a time.
 const READ_BYTES: usize = 64 << 10;
@@ -25,7 +25,7 @@ const _: () = assert!(RECORD_HEAD_MAX <= READ_BYTES);
 
 /// The result of scanning a segment.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Scan {
+pub(crate) struct ScanResult {
     /// The valid records from the scan's start position on, in order.
     pub records: Vec<Header>,
     /// End position of the last valid record. Recovery truncates the segment there.
@@ -35,14 +35,14 @@ pub(crate) struct Scan {
     /// Whether the last record is an `End` record.
     pub ended: bool,
     /// Human-readable descriptions of the corruption found.
-    pub damage: Vec<String>,
+    pub corruptions: Vec<String>,
     /// Whether part of the file is unreadable. The missing data is not a torn tail, so the file must not be truncated.
     pub is_unreadable: bool,
 }
 
 /// The identity that a segment file's header and records must match.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Expected {
+pub(crate) struct ExpectedSegment {
     pub container: ContainerId,
     pub segment: u32,
     pub paged: bool,
@@ -55,29 +55,29 @@ pub(crate) struct Expected {
 /// Fails on any disk error except unreadable sectors, and if `is_dead` fails.
 pub(crate) fn scan<E: From<io::Error>>(
     file: &dyn DiskFile,
-    expected: Expected,
+    expected: ExpectedSegment,
     from: u64,
     mut is_dead: impl FnMut(BlockId) -> Result<bool, E>,
-) -> Result<Scan, E> {
+) -> Result<ScanResult, E> {
     let length = file.len()?;
-    let mut window = Window { file, bytes: Vec::new(), start: 0, length, lost: None };
-    let mut scan = Scan { length, ..Scan::default() };
-    let from = from.max(SEGMENT_HEAD_BYTES);
-    if let Some(what) = check_head(&mut window, expected)? {
-        scan.damage.push(what);
+    let mut reader = ScanReader { file, bytes: Vec::new(), start: 0, length, first_unreadable: None };
+    let mut scan = ScanResult { length, ..ScanResult::default() };
+    let from = from.max(SEGMENT_HEADER_BYTES);
+    if let Some(reason) = check_segment_header(&mut reader, expected)? {
+        scan.corruptions.push(reason);
     }
     // For each run of invalid bytes, its position and the number of records before it.
-    let mut breaks = Vec::new();
+    let mut invalid_runs = Vec::new();
     let mut at = from;
     while at < length {
-        match window.record(expected, at)? {
+        match reader.record_at(expected, at)? {
             Some(header) => {
                 at = header.end();
                 scan.records.push(header);
             }
             None => {
-                breaks.push((at, scan.records.len()));
-                match window.find(expected, at + RECORD_ALIGN)? {
+                invalid_runs.push((at, scan.records.len()));
+                match reader.find_next_record(expected, at + RECORD_ALIGN)? {
                     Some(found) => at = found,
                     None => break,
                 }
@@ -85,39 +85,40 @@ pub(crate) fn scan<E: From<io::Error>>(
         }
     }
     let durable = scan.records.iter().map(|header| header.durable_to).max().unwrap_or(0);
-    for (position, before) in breaks {
+    for (position, records_before) in invalid_runs {
         if position < durable {
-            scan.damage.push(format!("invalid record at position {position} of segment {}", expected.segment));
+            scan.corruptions.push(format!("invalid record at position {position} of segment {}", expected.segment));
         } else {
-            scan.records.truncate(before);
+            scan.records.truncate(records_before);
             break;
         }
     }
-    if let Some(torn) = first_torn(&mut window, &scan.records, durable, &mut is_dead)? {
+    if let Some(torn) = first_torn(&mut reader, &scan.records, durable, &mut is_dead)? {
         scan.records.truncate(torn);
     }
     scan.valid_end = scan.records.last().map_or(from.min(length.next_multiple_of(RECORD_ALIGN)), Header::end);
     scan.ended = scan.records.last().is_some_and(|header| header.kind == Kind::End);
-    if scan.records.is_empty() && from == SEGMENT_HEAD_BYTES {
+    if scan.records.is_empty() && from == SEGMENT_HEADER_BYTES {
         // No write to this segment was ever acknowledged, so an invalid header is not corruption.
-        scan.damage.clear();
+        scan.corruptions.clear();
     }
-    if let Some(at) = window.lost {
+    if let Some(at) = reader.first_unreadable {
         scan.is_unreadable = true;
-        scan.damage.push(format!("unreadable sector at position {at} of segment {}", expected.segment));
+        scan.corruptions.push(format!("unreadable sector at position {at} of segment {}", expected.segment));
     }
     Ok(scan)
 }
 
-fn check_head(window: &mut Window<'_>, expected: Expected) -> io::Result<Option<String>> {
-    let right = SegmentHead { container: expected.container, segment: expected.segment, paged: expected.paged };
-    let found = window.bytes(0, SEGMENT_HEAD_BYTES as usize)?.and_then(SegmentHead::decode);
-    Ok((found != Some(right)).then(|| format!("segment {} has an invalid header", expected.segment)))
+fn check_segment_header(reader: &mut ScanReader<'_>, expected: ExpectedSegment) -> io::Result<Option<String>> {
+    let expected_header =
+        SegmentHeader { container: expected.container, segment: expected.segment, paged: expected.paged };
+    let found = reader.bytes(0, SEGMENT_HEADER_BYTES as usize)?.and_then(SegmentHeader::decode);
+    Ok((found != Some(expected_header)).then(|| format!("segment {} has an invalid header", expected.segment)))
 }
 
 /// Returns the index of the first record at or after position `durable` whose payload does not match its checksums.
 fn first_torn<E: From<io::Error>>(
-    window: &mut Window<'_>,
+    reader: &mut ScanReader<'_>,
     records: &[Header],
     durable: u64,
     is_dead: &mut impl FnMut(BlockId) -> Result<bool, E>,
@@ -125,16 +126,16 @@ fn first_torn<E: From<io::Error>>(
     // Chunks that a seal truncated may have been hole-punched. If such chunks were not durable before the seal, the
     // seal follows them in the same segment.
     let seals = records.iter().filter(|header| header.kind == Kind::Seal);
-    let ends: BTreeMap<BlockId, u32> = seals.map(|seal| (seal.block, seal.length)).collect();
-    let is_cut_off = |header: &Header| {
-        header.kind == Kind::Chunk && ends.get(&header.block).is_some_and(|end| header.offset >= *end)
+    let sealed_lengths: BTreeMap<BlockId, u32> = seals.map(|seal| (seal.block, seal.length)).collect();
+    let is_truncated = |header: &Header| {
+        header.kind == Kind::Chunk && sealed_lengths.get(&header.block).is_some_and(|end| header.offset >= *end)
     };
     for (index, header) in records.iter().enumerate() {
-        if header.position < durable || !header.kind.has_payload() || is_cut_off(header) {
+        if header.position < durable || !header.kind.has_payload() || is_truncated(header) {
             continue;
         }
         let mut payload = vec![0; header.payload_bytes() as usize];
-        if !window.read(header.payload_start(), &mut payload)? {
+        if !reader.read(header.payload_start(), &mut payload)? {
             continue;
         }
         if !header.payload_matches(&payload) && !is_dead(header.block)? {
@@ -145,8 +146,8 @@ fn first_torn<E: From<io::Error>>(
 }
 
 /// Returns whether the record that ends at `length` is an `End` record.
-pub(crate) fn is_ended(file: &dyn DiskFile, expected: Expected, length: u64) -> io::Result<bool> {
-    let Some(at) = length.checked_sub(HEADER_BYTES as u64).filter(|at| *at >= SEGMENT_HEAD_BYTES) else {
+pub(crate) fn is_ended(file: &dyn DiskFile, expected: ExpectedSegment, length: u64) -> io::Result<bool> {
+    let Some(at) = length.checked_sub(HEADER_BYTES as u64).filter(|at| *at >= SEGMENT_HEADER_BYTES) else {
         return Ok(false);
     };
     let mut bytes = [0; HEADER_BYTES];
@@ -160,16 +161,16 @@ pub(crate) fn is_ended(file: &dyn DiskFile, expected: Expected, length: u64) -> 
 }
 
 /// A buffered reader for a segment file that tolerates unreadable sectors.
-struct Window<'a> {
+struct ScanReader<'a> {
     file: &'a dyn DiskFile,
     bytes: Vec<u8>,
     start: u64,
     length: u64,
     /// Position of the first unreadable page, if any.
-    lost: Option<u64>,
+    first_unreadable: Option<u64>,
 }
 
-impl Window<'_> {
+impl ScanReader<'_> {
     /// Fills `into` from position `at`. Returns false if some pages are unreadable, and fills those pages with zeros.
     fn read(&mut self, at: u64, into: &mut [u8]) -> io::Result<bool> {
         match self.file.read_exact_at(into, at) {
@@ -180,7 +181,7 @@ impl Window<'_> {
             match self.file.read_exact_at(page, start) {
                 Err(error) if is_unreadable(&error) => {
                     page.fill(0);
-                    self.lost.get_or_insert(start);
+                    self.first_unreadable.get_or_insert(start);
                 }
                 read => read?,
             }
@@ -195,8 +196,9 @@ impl Window<'_> {
         if count == 0 {
             return Ok(None);
         }
-        let held = |window: &Self| at >= window.start && at + count as u64 <= window.start + window.bytes.len() as u64;
-        if !held(self) {
+        let is_buffered =
+            |reader: &Self| at >= reader.start && at + count as u64 <= reader.start + reader.bytes.len() as u64;
+        if !is_buffered(self) {
             let mut bytes = std::mem::take(&mut self.bytes);
             bytes.resize(READ_BYTES.min((self.length - at) as usize), 0);
             self.read(at, &mut bytes)?;
@@ -207,7 +209,7 @@ impl Window<'_> {
     }
 
     /// Returns the record at `at` if its header is valid and its payload is within the file.
-    fn record(&mut self, expected: Expected, at: u64) -> io::Result<Option<Header>> {
+    fn record_at(&mut self, expected: ExpectedSegment, at: u64) -> io::Result<Option<Header>> {
         let length = self.length;
         let Some(bytes) = self.bytes(at, RECORD_HEAD_MAX)? else { return Ok(None) };
         let header = Header::decode(bytes, expected.container, expected.segment, at);
@@ -215,10 +217,10 @@ impl Window<'_> {
     }
 
     /// Returns the position of the first valid record at or after `at`.
-    fn find(&mut self, expected: Expected, mut at: u64) -> io::Result<Option<u64>> {
+    fn find_next_record(&mut self, expected: ExpectedSegment, mut at: u64) -> io::Result<Option<u64>> {
         while at < self.length {
-            let maybe = self.bytes(at, HEADER_BYTES)?.is_some_and(|bytes| Header::needed(bytes).is_some());
-            if maybe && self.record(expected, at)?.is_some() {
+            let has_magic = self.bytes(at, HEADER_BYTES)?.is_some_and(|bytes| Header::encoded_length(bytes).is_some());
+            if has_magic && self.record_at(expected, at)?.is_some() {
                 return Ok(Some(at));
             }
             at += RECORD_ALIGN;
@@ -240,11 +242,11 @@ mod tests {
 
     use super::*;
 
-    fn expected() -> Expected {
-        Expected { container: ContainerId::new(7).unwrap(), segment: 3, paged: false }
+    fn expected() -> ExpectedSegment {
+        ExpectedSegment { container: ContainerId::new(7).unwrap(), segment: 3, paged: false }
     }
 
-    fn scan_all(file: &Arc<dyn DiskFile>) -> Scan {
+    fn scan_all(file: &Arc<dyn DiskFile>) -> ScanResult {
         scan::<io::Error>(&**file, expected(), 0, |_| Ok(false)).unwrap()
     }
 
@@ -253,7 +255,7 @@ mod tests {
     fn segment(count: u32, durable_every: u32) -> (MemDisk, Arc<dyn DiskFile>, Vec<Header>) {
         let disk = MemDisk::new();
         let file = disk.open(Path::new("/s"), true).unwrap();
-        let head = SegmentHead { container: expected().container, segment: 3, paged: false };
+        let head = SegmentHeader { container: expected().container, segment: 3, paged: false };
         let mut bytes = head.encode().to_vec();
         let mut headers = Vec::new();
         let mut durable_to = 0;
@@ -286,31 +288,31 @@ mod tests {
     }
 
     #[test]
-    fn all_records_of_a_good_segment_are_found_from_any_on() {
+    fn finds_all_records_from_any_start_position() {
         let (_, file, headers) = segment(10, 3);
         let found = scan_all(&file);
-        assert_eq!((found.records, found.damage.len()), (headers.clone(), 0));
+        assert_eq!((found.records, found.corruptions.len()), (headers.clone(), 0));
         assert_eq!(found.valid_end, headers[9].end());
         let tail = scan::<io::Error>(&*file, expected(), headers[6].position, |_| Ok(false)).unwrap();
         assert_eq!(tail.records, headers[6..]);
-        let nothing = scan::<io::Error>(&*file, expected(), headers[9].end(), |_| Ok(false)).unwrap();
-        assert_eq!((nothing.records.len(), nothing.valid_end), (0, headers[9].end()));
+        let empty = scan::<io::Error>(&*file, expected(), headers[9].end(), |_| Ok(false)).unwrap();
+        assert_eq!((empty.records.len(), empty.valid_end), (0, headers[9].end()));
     }
 
     #[test]
-    fn a_tail_cut_anywhere_is_cut_at_a_record() {
+    fn truncated_segment_keeps_only_complete_records() {
         let (_, file, headers) = segment(4, 2);
-        for length in (SEGMENT_HEAD_BYTES..=headers[3].end()).rev() {
+        for length in (SEGMENT_HEADER_BYTES..=headers[3].end()).rev() {
             file.set_len(length).unwrap();
             let found = scan_all(&file);
-            let whole = headers.iter().take_while(|h| h.payload_start() + h.payload_bytes() <= length).count();
-            assert_eq!(found.records, headers[..whole], "{length}");
-            assert!(found.damage.is_empty());
+            let complete = headers.iter().take_while(|h| h.payload_start() + h.payload_bytes() <= length).count();
+            assert_eq!(found.records, headers[..complete], "{length}");
+            assert!(found.corruptions.is_empty());
         }
     }
 
     #[test]
-    fn bad_bytes_are_damage_below_what_was_durable_and_else_a_torn_tail() {
+    fn distinguishes_corruption_from_torn_tail() {
         for number in 0..10u32 {
             for in_payload in [false, true] {
                 let (disk, file, headers) = segment(10, 3);
@@ -322,16 +324,16 @@ mod tests {
                 let durable = number < 9;
                 match (durable, in_payload) {
                     // The scan skips durable payloads. A client or the background scanner detects this corruption.
-                    (true, true) => assert_eq!((found.records.len(), found.damage.len()), (10, 0)),
-                    (true, false) => assert_eq!((found.records.len(), found.damage.len()), (9, 1), "{number}"),
-                    (false, _) => assert_eq!((found.records.len(), found.damage.len()), (9, 0)),
+                    (true, true) => assert_eq!((found.records.len(), found.corruptions.len()), (10, 0)),
+                    (true, false) => assert_eq!((found.records.len(), found.corruptions.len()), (9, 1), "{number}"),
+                    (false, _) => assert_eq!((found.records.len(), found.corruptions.len()), (9, 0)),
                 }
             }
         }
     }
 
     #[test]
-    fn payload_of_a_dead_block_is_not_looked_at() {
+    fn ignores_payload_of_deleted_block() {
         let (disk, file, headers) = segment(10, 100);
         disk.corrupt(Path::new("/s"), headers[4].payload_start(), 4);
         assert_eq!(scan_all(&file).records.len(), 4);
@@ -341,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_seen() {
+    fn detects_end_record() {
         let (_, file, headers) = segment(2, 2);
         let end = headers[1].end();
         assert!(!is_ended(&*file, expected(), end).unwrap());

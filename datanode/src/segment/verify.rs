@@ -13,23 +13,24 @@ use ozone_common::id::{BlockId, ContainerId, LOCAL_MAX};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode};
 
-use super::read::{Record, Source};
+use super::read::{DataRecord, RecordReader};
 use crate::format::record::{HEADER_BYTES, WORDS_MAX};
 
 /// Read size in bytes when payloads are verified.
 const READ_BYTES: usize = 1 << 20;
 /// Read size in bytes when only headers are verified.
-const READ_HEADERS: usize = 64 << 10;
+const HEADER_READ_BYTES: usize = 64 << 10;
 /// Number of blocks whose records are sorted by location and verified together.
-const PAGE: usize = 4096;
+const BLOCKS_PER_PAGE: usize = 4096;
 
 const _: () = assert!(READ_BYTES.is_multiple_of(DIRECT_ALIGN) && READ_BYTES > 2 * BYTES_PER_CHECKSUM);
-const _: () =
-    assert!(READ_HEADERS.is_multiple_of(DIRECT_ALIGN) && READ_HEADERS > DIRECT_ALIGN + HEADER_BYTES + 4 * WORDS_MAX);
+const _: () = assert!(
+    HEADER_READ_BYTES.is_multiple_of(DIRECT_ALIGN) && HEADER_READ_BYTES > DIRECT_ALIGN + HEADER_BYTES + 4 * WORDS_MAX
+);
 
 /// The parts of a record to verify.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Depth {
+pub(crate) enum VerifyDepth {
     /// Verify that the header is valid and matches the index.
     Header,
     /// Verify the header and the payload.
@@ -37,28 +38,28 @@ pub(crate) enum Depth {
 }
 
 /// An open segment file, and the range of it that is in the buffer.
-struct Held {
-    of: (ContainerId, u32),
+struct BufferedRange {
+    segment: (ContainerId, u32),
     file: Arc<dyn DiskFile>,
     start: u64,
     length: usize,
 }
 
 /// Verifies records and replicas through one reusable read buffer.
-pub(crate) struct Checker {
-    depth: Depth,
-    bytes: Buffer,
-    held: Option<Held>,
+pub(crate) struct Verifier {
+    depth: VerifyDepth,
+    buffer: Buffer,
+    buffered: Option<BufferedRange>,
     /// Number of bytes read from disk since the last call of the throttling callback.
-    read: u64,
+    unpaced_bytes: u64,
     /// The number and total length of the final blocks in the last verified replica.
-    pub seen: (u64, u64),
+    pub verified: (u64, u64),
 }
 
-impl Checker {
-    pub(crate) fn new(depth: Depth) -> Self {
-        let bytes = PAYLOADS.take(if depth == Depth::All { READ_BYTES } else { READ_HEADERS });
-        Self { depth, bytes, held: None, read: 0, seen: (0, 0) }
+impl Verifier {
+    pub(crate) fn new(depth: VerifyDepth) -> Self {
+        let buffer = PAYLOADS.take(if depth == VerifyDepth::All { READ_BYTES } else { HEADER_READ_BYTES });
+        Self { depth, buffer, buffered: None, unpaced_bytes: 0, verified: (0, 0) }
     }
 
     /// Verifies one record of `block`. Returns a human-readable description of the corruption, or `None` if the record
@@ -66,34 +67,34 @@ impl Checker {
     ///
     /// # Errors
     /// `Corrupt` if the payload is unreadable, or `VolumeFailed`.
-    pub(crate) fn record(
+    pub(crate) fn verify_record(
         &mut self,
-        source: &Source<'_>,
+        reader: &RecordReader<'_>,
         block: BlockId,
-        record: &Record,
+        record: &DataRecord,
     ) -> Result<Option<String>, Error> {
-        let Record { offset, place, length, block_crc } = *record;
-        let head = HEADER_BYTES + 4 * (length as usize).div_ceil(BYTES_PER_CHECKSUM);
-        let header = match self.read(source, place.segment, place.position, head) {
-            Ok(Some(bytes)) => source.decode(bytes, block, place),
-            Ok(None) => return Ok(Some(format!("segment {} ends before the record", place.segment))),
+        let DataRecord { offset, location, length, block_crc } = *record;
+        let header_length = HEADER_BYTES + 4 * (length as usize).div_ceil(BYTES_PER_CHECKSUM);
+        let header = match self.read(reader, location.segment, location.position, header_length) {
+            Ok(Some(bytes)) => reader.decode_header(bytes, block, location),
+            Ok(None) => return Ok(Some(format!("segment {} ends before the record", location.segment))),
             Err(error) => Err(error),
         };
         let header = match header {
             Err(error) if error.code == ErrorCode::Corrupt => return Ok(Some(error.message)),
             header => header?,
         };
-        let is_same = (u64::from(header.offset), header.length) == (offset, length);
-        if !is_same || block_crc.is_some_and(|crc| crc != header.block_crc) {
+        let range_matches = (u64::from(header.offset), header.length) == (offset, length);
+        if !range_matches || block_crc.is_some_and(|crc| crc != header.block_crc) {
             return Ok(Some("the index row does not match the record".into()));
         }
-        if self.depth == Depth::Header {
+        if self.depth == VerifyDepth::Header {
             return Ok(None);
         }
         for (window, crc) in header.words.iter().enumerate() {
             let from = (window * BYTES_PER_CHECKSUM) as u64;
             let count = (header.payload_bytes() - from).min(BYTES_PER_CHECKSUM as u64) as usize;
-            let bytes = self.read(source, place.segment, header.payload_start() + from, count)?;
+            let bytes = self.read(reader, location.segment, header.payload_start() + from, count)?;
             if bytes.is_none_or(|bytes| crc32c(bytes) != *crc) {
                 return Ok(Some(format!("checksum mismatch at offset {from} of the record's payload")));
             }
@@ -108,32 +109,32 @@ impl Checker {
     ///
     /// # Errors
     /// `VolumeFailed` if the index cannot be read.
-    pub(crate) fn replica(
+    pub(crate) fn verify_replica(
         &mut self,
-        rows: &Source<'_>,
-        bytes: &Source<'_>,
+        index_source: &RecordReader<'_>,
+        data_source: &RecordReader<'_>,
         pace: &mut dyn FnMut(u64) -> bool,
-        mut wrong: impl FnMut(BlockId, u64),
+        mut on_corrupt: impl FnMut(BlockId, u64),
     ) -> Result<bool, Error> {
-        (self.seen, self.held) = ((0, 0), None);
+        (self.verified, self.buffered) = ((0, 0), None);
         let mut next = Some(0);
         while let Some(first) = next {
-            let page = rows.volume.index.final_blocks(rows.replica.id, first, PAGE)?;
+            let page = index_source.volume.index.final_blocks(index_source.replica.id, first, BLOCKS_PER_PAGE)?;
             let mut records = Vec::with_capacity(page.len());
             for (block, row) in &page {
-                self.seen = (self.seen.0 + 1, self.seen.1 + u64::from(row.length));
-                match rows.records(*block, row) {
+                self.verified = (self.verified.0 + 1, self.verified.1 + u64::from(row.length));
+                match index_source.records(*block, row) {
                     Ok(found) => records.extend(found.into_iter().map(|record| (*block, record))),
-                    Err(error) if error.code == ErrorCode::Corrupt => wrong(*block, 0),
+                    Err(error) if error.code == ErrorCode::Corrupt => on_corrupt(*block, 0),
                     Err(error) => return Err(error),
                 }
             }
-            records.sort_unstable_by_key(|(_, record)| record.place);
+            records.sort_unstable_by_key(|(_, record)| record.location);
             for (block, record) in records {
-                if !matches!(self.record(bytes, block, &record), Ok(None)) {
-                    wrong(block, record.offset);
+                if !matches!(self.verify_record(data_source, block, &record), Ok(None)) {
+                    on_corrupt(block, record.offset);
                 }
-                if pace(std::mem::take(&mut self.read)) {
+                if pace(std::mem::take(&mut self.unpaced_bytes)) {
                     return Ok(false);
                 }
             }
@@ -144,29 +145,29 @@ impl Checker {
     }
 
     /// Returns `count` bytes of a segment starting at `at`, or `None` if the file ends earlier.
-    fn read(&mut self, source: &Source<'_>, segment: u32, at: u64, count: usize) -> Result<Option<&[u8]>, Error> {
-        let of = (source.replica.id, segment);
-        let range = |held: &Held| {
-            let from = usize::try_from(at.checked_sub(held.start)?).ok()?;
-            (from + count <= held.length).then_some(from..from + count)
+    fn read(&mut self, reader: &RecordReader<'_>, segment: u32, at: u64, count: usize) -> Result<Option<&[u8]>, Error> {
+        let key = (reader.replica.id, segment);
+        let range = |buffered: &BufferedRange| {
+            let from = usize::try_from(at.checked_sub(buffered.start)?).ok()?;
+            (from + count <= buffered.length).then_some(from..from + count)
         };
-        if let Some(range) = self.held.as_ref().filter(|held| held.of == of).and_then(range) {
-            return Ok(self.bytes.get(range));
+        if let Some(range) = self.buffered.as_ref().filter(|buffered| buffered.segment == key).and_then(range) {
+            return Ok(self.buffer.get(range));
         }
-        let file = match self.held.take() {
-            Some(held) if held.of == of => held.file,
-            _ => source.direct(segment)?,
+        let file = match self.buffered.take() {
+            Some(buffered) if buffered.segment == key => buffered.file,
+            _ => reader.direct_file(segment)?,
         };
         let start = at - at % DIRECT_ALIGN as u64;
-        let length = fill(&*file, &mut self.bytes, start).map_err(|error| source.read_error(&error))?;
-        self.read += length as u64;
-        let held = self.held.insert(Held { of, file, start, length });
-        Ok(range(held).and_then(|range| self.bytes.get(range)))
+        let length = read_full(&*file, &mut self.buffer, start).map_err(|error| reader.read_error(&error))?;
+        self.unpaced_bytes += length as u64;
+        let buffered = self.buffered.insert(BufferedRange { segment: key, file, start, length });
+        Ok(range(buffered).and_then(|range| self.buffer.get(range)))
     }
 }
 
 /// Reads until the buffer is full or the file ends, and returns the number of bytes read.
-pub(super) fn fill(file: &dyn DiskFile, bytes: &mut [u8], start: u64) -> io::Result<usize> {
+pub(super) fn read_full(file: &dyn DiskFile, bytes: &mut [u8], start: u64) -> io::Result<usize> {
     let mut length = 0;
     while length < bytes.len() {
         let n = file.read_at(&mut bytes[length..], start + length as u64)?;

@@ -16,13 +16,13 @@ use ozone_proto::common::v1::Token;
 const MEMBERS_MAX: usize = 32;
 
 /// Verifies block tokens and member lists.
-pub(crate) struct Access {
+pub(crate) struct Authorizer {
     key: TokenKey,
     clock: Arc<dyn Clock>,
     datanode: DatanodeId,
 }
 
-impl Access {
+impl Authorizer {
     /// Creates an authorizer with the cluster's token key.
     pub fn new(key: TokenKey, clock: Arc<dyn Clock>, datanode: DatanodeId) -> Self {
         Self { key, clock, datanode }
@@ -33,9 +33,9 @@ impl Access {
     /// # Errors
     /// `InvalidToken`, with the reason in its message.
     pub fn check(&self, token: Option<&Token>, operations: Operations, block: BlockId, epoch: u32) -> Result<Claims> {
-        let refuse = |why: &str| Error::new(ErrorCode::InvalidToken, format!("token for block {block}: {why}"));
-        let token = token.ok_or_else(|| refuse("missing from the request"))?;
-        let claims = token.claims().map_err(|error| refuse(&error.message))?;
+        let reject = |reason: &str| Error::new(ErrorCode::InvalidToken, format!("token for block {block}: {reason}"));
+        let token = token.ok_or_else(|| reject("missing from the request"))?;
+        let claims = token.claims().map_err(|error| reject(&error.message))?;
         self.key.check(&claims, &token.mac, operations, block, epoch, self.clock.now_ms())?;
         Ok(claims)
     }
@@ -69,8 +69,8 @@ mod tests {
 
     use super::*;
 
-    fn access() -> Access {
-        Access::new(TokenKey::new(b"key"), Arc::new(ManualClock::at(1000)), DatanodeId::from_bytes([1; 16]))
+    fn access() -> Authorizer {
+        Authorizer::new(TokenKey::new(b"key"), Arc::new(ManualClock::at(1000)), DatanodeId::from_bytes([1; 16]))
     }
 
     fn block(local: u32) -> BlockId {
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_needed_and_must_be_for_this() {
+    fn rejects_missing_or_mismatched_tokens() {
         let access = access();
         let claims = Claims {
             operations: Operations::WRITE,
@@ -93,12 +93,12 @@ mod tests {
         assert_eq!(access.check(Some(&token), Operations::WRITE, block(2), 3).unwrap(), claims);
         let other_key = Token::from_claims(&claims, &TokenKey::new(b"other").sign(&claims));
         let no_container = Token { container: 0, ..token.clone() };
-        let stretched = Token { count: 3, ..token.clone() };
+        let tampered = Token { count: 3, ..token.clone() };
         for (token, operations, local, epoch) in [
             (None, Operations::WRITE, 1, 3),
             (Some(&other_key), Operations::WRITE, 1, 3),
             (Some(&no_container), Operations::WRITE, 1, 3),
-            (Some(&stretched), Operations::WRITE, 1, 3),
+            (Some(&tampered), Operations::WRITE, 1, 3),
             (Some(&token), Operations::READ, 1, 3),
             (Some(&token), Operations::WRITE, 3, 3),
             (Some(&token), Operations::WRITE, 1, 2),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn members_hold_this_datanode() {
+    fn members_must_include_this_datanode() {
         let access = access();
         let member = |n: u8, length: usize| Bytes::from(vec![n; length]);
         access.check_members(&[member(2, 16), member(1, 16)]).unwrap();

@@ -26,14 +26,14 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use super::access::Access;
+use super::access::Authorizer;
 use super::window::{InFlight, Window, Windows};
-use super::write_session::Session;
+use super::write_session::WriteSession;
 use crate::config::Config;
 use crate::metrics::{Op, ServiceMetrics};
-use crate::replication::Decoder;
+use crate::replication::DegradedReader;
 use crate::store::{self, Durability, NewReplica, Seal, Store, Writer};
-use crate::throttle::{BandwidthLimiter, Foreground, Kind};
+use crate::throttle::{BandwidthLimiter, ClientLatency, WaitKind};
 
 /// LIMIT: maximum number of reads per connection that hold a chunk in memory at a time.
 pub(super) const READS_PER_CONNECTION: usize = 8;
@@ -48,21 +48,21 @@ const _: () = assert!(LIST_MAX * LISTED_BYTES_MAX + 1024 <= FRAME_HEADER_MAX);
 /// The state shared by all requests.
 pub(crate) struct DataService {
     pub(super) store: Arc<Store>,
-    pub(super) access: Access,
-    pub(super) decoder: Arc<Decoder>,
+    pub(super) authorizer: Authorizer,
+    pub(super) degraded_reader: Arc<DegradedReader>,
     pub(super) metrics: Arc<ServiceMetrics>,
     /// Limits the bandwidth of replication reads by other datanodes.
-    pub(super) pace: Arc<BandwidthLimiter>,
+    pub(super) limiter: Arc<BandwidthLimiter>,
     /// Reads that run outside their connection's task. They keep the store open.
     pub(super) tasks: TaskTracker,
     windows: Arc<Windows>,
-    open_max: usize,
+    open_blocks_max: usize,
 }
 
 /// The state of one client connection.
 pub(crate) struct Connection {
     peer: PeerInfo,
-    session: Session<OpenBlockWriter>,
+    session: WriteSession<OpenBlockWriter>,
     pub(super) reads: Arc<Semaphore>,
 }
 
@@ -70,13 +70,13 @@ pub(crate) struct Connection {
 struct OpenBlockWriter {
     writer: Writer,
     window: Arc<Window>,
-    _counted: Counted,
+    _gauge_guard: GaugeGuard,
 }
 
 /// Decrements the gauge of open blocks when it is dropped.
-struct Counted(Gauge);
+struct GaugeGuard(Gauge);
 
-impl Drop for Counted {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.decrement(1.0);
     }
@@ -87,21 +87,21 @@ impl DataService {
     /// datanodes, and adapts to the waits that the service records in `client_latency`.
     pub fn new(
         store: Arc<Store>,
-        access: Access,
-        decoder: Decoder,
-        (pace, foreground): (BandwidthLimiter, Arc<Foreground>),
+        authorizer: Authorizer,
+        degraded_reader: DegradedReader,
+        (limiter, client_latency): (BandwidthLimiter, Arc<ClientLatency>),
         config: &Config,
         tasks: TaskTracker,
     ) -> Self {
         Self {
             tasks,
             store,
-            access,
-            decoder: Arc::new(decoder),
-            metrics: Arc::new(ServiceMetrics::new(foreground)),
-            pace: Arc::new(pace),
+            authorizer,
+            degraded_reader: Arc::new(degraded_reader),
+            metrics: Arc::new(ServiceMetrics::new(client_latency)),
+            limiter: Arc::new(limiter),
             windows: Windows::new(config.open_blocks_memory.as_usize()),
-            open_max: config.open_blocks_per_connection,
+            open_blocks_max: config.open_blocks_per_connection,
         }
     }
 }
@@ -111,7 +111,7 @@ impl DataHandler for DataService {
 
     fn open(&self, peer: PeerInfo) -> Connection {
         let reads = Arc::new(Semaphore::new(READS_PER_CONNECTION));
-        Connection { peer, session: Session::new(self.open_max), reads }
+        Connection { peer, session: WriteSession::new(self.open_blocks_max), reads }
     }
 
     fn poll_ready(&self, connection: &Connection, cx: &mut Context<'_>) -> Poll<()> {
@@ -123,7 +123,7 @@ impl DataHandler for DataService {
 
     fn handle(&self, connection: &mut Connection, request: Request, payload: Bytes, reply: Responder) {
         let (op, block) = describe(request.op.as_ref());
-        let answer = Answer {
+        let call = PendingCall {
             reply,
             op,
             block,
@@ -135,35 +135,37 @@ impl DataHandler for DataService {
         if matches!(op, Op::PutSmall | Op::WriteChunk) {
             self.metrics.received_bytes.increment(payload.len() as u64);
         } else if !payload.is_empty() {
-            return answer.refuse(Error::invalid("this operation does not accept a payload"));
+            return call.fail(Error::invalid("this operation does not accept a payload"));
         }
         match request.op {
-            Some(request::Op::PutSmall(put)) => self.put_small(put, payload, answer),
+            Some(request::Op::PutSmall(put)) => self.put_small(put, payload, call),
             Some(request::Op::OpenBlock(open)) => {
                 let opened = self.open_block(connection, &open);
-                answer.end(opened.map(|window_bytes| respond(response::Op::BlockOpened(BlockOpened { window_bytes }))));
+                call.complete(
+                    opened.map(|window_bytes| respond(response::Op::BlockOpened(BlockOpened { window_bytes }))),
+                );
             }
-            Some(request::Op::WriteChunk(chunk)) => write_chunk(connection, chunk, payload, answer),
-            Some(request::Op::FinishBlock(finish)) => finish_block(connection, &finish, answer),
-            Some(request::Op::SealBlock(seal)) => self.seal_block(&seal, answer),
-            Some(request::Op::ReadBlock(read)) => self.read_block(connection, &read, answer),
+            Some(request::Op::WriteChunk(chunk)) => write_chunk(connection, chunk, payload, call),
+            Some(request::Op::FinishBlock(finish)) => finish_block(connection, &finish, call),
+            Some(request::Op::SealBlock(seal)) => self.seal_block(&seal, call),
+            Some(request::Op::ReadBlock(read)) => self.read_block(connection, &read, call),
             Some(request::Op::ReportCorrupt(report)) => {
-                let taken = self.report_corrupt(&report, &answer.request_id);
-                answer.end(taken.map(|()| done()));
+                let result = self.report_corrupt(&report, &call.request_id);
+                call.complete(result.map(|()| done()));
             }
             Some(request::Op::AbandonBlock(abandon)) => {
-                let given_up = abandon_block(connection, &abandon);
-                answer.end(given_up.map(|()| done()));
+                let result = abandon_block(connection, &abandon);
+                call.complete(result.map(|()| done()));
             }
             Some(request::Op::ListBlocks(list)) => {
                 let service = (self.store.clone(), self.check_list(&list));
                 // Listing reads the index, which may block on the disk.
                 self.tasks.spawn_blocking(move || {
                     let (store, checked) = service;
-                    answer.end(checked.and_then(|container| list_blocks(&store, container, &list)));
+                    call.complete(checked.and_then(|container| list_blocks(&store, container, &list)));
                 });
             }
-            None => answer.refuse(Error::new(ErrorCode::NotSupported, "unknown operation")),
+            None => call.fail(Error::new(ErrorCode::NotSupported, "unknown operation")),
         }
     }
 
@@ -174,20 +176,20 @@ impl DataHandler for DataService {
 }
 
 impl DataService {
-    fn put_small(&self, put: PutSmall, payload: Bytes, answer: Answer) {
+    fn put_small(&self, put: PutSmall, payload: Bytes, call: PendingCall) {
         let (block, durability) = match self.check_put(&put, payload.len()) {
             Ok(checked) => checked,
-            Err(error) => return answer.refuse(error),
+            Err(error) => return call.fail(error),
         };
-        let new = NewReplica { members: &put.members, media: put.media().into() };
-        let put = store::PutSmall { block, epoch: put.epoch, new, durability, crcs: put.crcs };
-        self.store.put_small(put, payload, move |outcome| answer.end(outcome.map(|()| done())));
+        let new_replica = NewReplica { members: &put.members, media: put.media().into() };
+        let put = store::PutSmall { block, epoch: put.epoch, new_replica, durability, crcs: put.crcs };
+        self.store.put_small(put, payload, move |outcome| call.complete(outcome.map(|()| done())));
     }
 
     fn check_put(&self, put: &PutSmall, length: usize) -> Result<(BlockId, Durability)> {
         let block = block_id(put.block)?;
-        let claims = self.access.check(put.token.as_ref(), Operations::WRITE, block, put.epoch)?;
-        self.access.check_members(&put.members)?;
+        let claims = self.authorizer.check(put.token.as_ref(), Operations::WRITE, block, put.epoch)?;
+        self.authorizer.check_members(&put.members)?;
         let length_max = claims.max_length.min(SMALL_BLOCK_MAX as u64);
         if length == 0 || length as u64 > length_max {
             let text = format!("block {block} has {length} bytes; the length must be between 1 and {length_max}");
@@ -199,46 +201,46 @@ impl DataService {
     /// Opens a block and returns the size of the writer's flow control window.
     fn open_block(&self, connection: &mut Connection, open: &OpenBlock) -> Result<u32> {
         let block = block_id(open.block)?;
-        let claims = self.access.check(open.token.as_ref(), Operations::WRITE, block, open.epoch)?;
-        self.access.check_members(&open.members)?;
-        connection.session.may_open(block)?;
+        let claims = self.authorizer.check(open.token.as_ref(), Operations::WRITE, block, open.epoch)?;
+        self.authorizer.check_members(&open.members)?;
+        connection.session.check_open(block)?;
         let durability = durability(open.durability)?;
         let window = self.windows.open()?;
-        let new = NewReplica { members: &open.members, media: open.media().into() };
-        let open = store::OpenBlock { block, epoch: open.epoch, new, durability };
+        let new_replica = NewReplica { members: &open.members, media: open.media().into() };
+        let open = store::OpenBlock { block, epoch: open.epoch, new_replica, durability };
         let writer = self.store.open_block(open)?;
         self.metrics.open_blocks.increment(1.0);
         let window_bytes = window.bytes();
-        let writer = OpenBlockWriter { writer, window, _counted: Counted(self.metrics.open_blocks.clone()) };
-        connection.session.opened(block, claims.max_length, writer);
+        let writer = OpenBlockWriter { writer, window, _gauge_guard: GaugeGuard(self.metrics.open_blocks.clone()) };
+        connection.session.insert(block, claims.max_length, writer);
         Ok(window_bytes)
     }
 
-    fn seal_block(&self, seal: &SealBlock, answer: Answer) {
+    fn seal_block(&self, seal: &SealBlock, call: PendingCall) {
         let check = || {
             let block = block_id(seal.block)?;
-            self.access.check(seal.token.as_ref(), Operations::SEAL, block, seal.epoch)?;
+            self.authorizer.check(seal.token.as_ref(), Operations::SEAL, block, seal.epoch)?;
             Ok(Seal { block, epoch: seal.epoch, length: seal.length })
         };
         match check() {
             Ok(seal) => self.store.seal(seal, move |outcome| {
-                answer.end(outcome.map(|length| respond(response::Op::BlockSealed(BlockSealed { length }))));
+                call.complete(outcome.map(|length| respond(response::Op::BlockSealed(BlockSealed { length }))));
             }),
-            Err(error) => answer.refuse(error),
+            Err(error) => call.fail(error),
         }
     }
 
     fn check_list(&self, list: &ListBlocks) -> Result<ContainerId> {
         let container = container_id(list.container)?;
         let first = container.block(1).ok_or_else(|| Error::invalid("the container has no valid block IDs"))?;
-        self.access.check(list.token.as_ref(), Operations::READ, first, u32::MAX)?;
+        self.authorizer.check(list.token.as_ref(), Operations::READ, first, u32::MAX)?;
         Ok(container)
     }
 
     fn report_corrupt(&self, report: &ReportCorrupt, request_id: &str) -> Result<()> {
         let block = block_id(report.block)?;
         // A read token for any epoch is enough to report the block as corrupt.
-        self.access.check(report.token.as_ref(), Operations::READ, block, u32::MAX)?;
+        self.authorizer.check(report.token.as_ref(), Operations::READ, block, u32::MAX)?;
         tracing::warn!(%block, offset = report.offset, request_id, "a reader reported a corrupt block; verifying it");
         self.store.report_corrupt(block, report.offset);
         Ok(())
@@ -259,39 +261,39 @@ fn list_blocks(store: &Store, container: ContainerId, list: &ListBlocks) -> Resu
         blocks: page.blocks.into_iter().map(block).collect(),
         deleted: deleted.collect(),
         next: page.next.unwrap_or(0),
-        damaged: page.is_damaged,
+        damaged: page.may_have_lost_blocks,
     })))
 }
 
-fn write_chunk(connection: &mut Connection, chunk: WriteChunk, payload: Bytes, answer: Answer) {
+fn write_chunk(connection: &mut Connection, chunk: WriteChunk, payload: Bytes, call: PendingCall) {
     let length = payload.len();
-    match take_chunk(connection, &chunk, length) {
+    match accept_chunk(connection, &chunk, length) {
         Ok((open, in_flight)) => {
             open.writer.append(chunk.offset, chunk.crcs, payload, move |outcome| {
                 // ORDER: release the window first, because the writer may send its next chunk as soon as it has the
                 // acknowledgment.
                 drop(in_flight);
-                answer.end(outcome.map(|()| done()));
+                call.complete(outcome.map(|()| done()));
             });
         }
-        Err(error) => answer.refuse(error),
+        Err(error) => call.fail(error),
     }
 }
 
-fn take_chunk<'a>(
+fn accept_chunk<'a>(
     connection: &'a mut Connection,
     chunk: &WriteChunk,
     length: usize,
 ) -> Result<(&'a mut OpenBlockWriter, InFlight)> {
-    let open = connection.session.chunk(block_id(chunk.block)?, chunk.offset, length)?;
-    let in_flight = open.window.arrived(length)?;
+    let open = connection.session.accept_chunk(block_id(chunk.block)?, chunk.offset, length)?;
+    let in_flight = open.window.accept_chunk(length)?;
     Ok((open, in_flight))
 }
 
-fn finish_block(connection: &mut Connection, finish: &FinishBlock, answer: Answer) {
+fn finish_block(connection: &mut Connection, finish: &FinishBlock, call: PendingCall) {
     match block_id(finish.block).and_then(|block| connection.session.finish(block, finish.length)) {
-        Ok(open) => open.writer.finish(finish.length, move |outcome| answer.end(outcome.map(|()| done()))),
-        Err(error) => answer.refuse(error),
+        Ok(open) => open.writer.finish(finish.length, move |outcome| call.complete(outcome.map(|()| done()))),
+        Err(error) => call.fail(error),
     }
 }
 
@@ -338,7 +340,7 @@ fn done() -> Response {
 
 /// A request that is waiting for its response. Any thread can complete it, which also updates the metrics and logs the
 /// request.
-pub(super) struct Answer {
+pub(super) struct PendingCall {
     pub reply: Responder,
     op: Op,
     block: u64,
@@ -348,30 +350,30 @@ pub(super) struct Answer {
     metrics: Arc<ServiceMetrics>,
 }
 
-impl Answer {
+impl PendingCall {
     /// Completes the request with a response without payload, or with an error.
-    pub fn end(self, outcome: Result<Response>) {
+    pub fn complete(self, outcome: Result<Response>) {
         match outcome {
             Ok(response) => self.finish(&response, Bytes::new()),
-            Err(error) => self.refuse(error),
+            Err(error) => self.fail(error),
         }
     }
 
     /// Completes the request successfully, with a payload.
     pub fn finish(self, response: &Response, payload: impl Into<Placed>) {
-        self.note(None);
+        self.record(None);
         self.reply.finish(response, payload);
     }
 
     /// Completes the request with an error. Authorization failures, and writes that no correct client would send, are
     /// recorded in the audit log.
-    pub fn refuse(self, error: Error) {
-        self.note(Some(&error));
+    pub fn fail(self, error: Error) {
+        self.record(Some(&error));
         if error.code == ErrorCode::InvalidToken {
-            self.metrics.denied.increment(1);
+            self.metrics.rejected_tokens.increment(1);
         }
         let is_write = matches!(self.op, Op::PutSmall | Op::OpenBlock | Op::WriteChunk | Op::FinishBlock);
-        let is_bad = matches!(
+        let is_invalid = matches!(
             error.code,
             ErrorCode::Corrupt
                 | ErrorCode::TooLarge
@@ -379,12 +381,12 @@ impl Answer {
                 | ErrorCode::InvalidBlock
                 | ErrorCode::BlockNotFound
         );
-        if error.code == ErrorCode::InvalidToken || is_write && is_bad {
+        if error.code == ErrorCode::InvalidToken || is_write && is_invalid {
             audit(&Record {
                 role: "datanode",
                 who: &self.peer.client.to_string(),
                 op: self.op.name(),
-                resource: &format_args!("block {} from {}", Hex(self.block), self.peer.origin),
+                resource: &format_args!("block {} from {}", RawBlockId(self.block), self.peer.origin),
                 outcome: Outcome::Failure(&error),
                 request_id: &self.request_id,
             });
@@ -392,34 +394,34 @@ impl Answer {
         self.reply.fail(error);
     }
 
-    fn note(&self, error: Option<&Error>) {
+    fn record(&self, error: Option<&Error>) {
         let op = self.metrics.op(self.op);
         let elapsed = self.started.elapsed();
         op.seconds.record(elapsed.as_secs_f64());
-        let waited = |kind| self.metrics.foreground.waited(kind, self.started, self.started + elapsed);
+        let record_wait = |kind| self.metrics.client_latency.record_wait(kind, self.started, self.started + elapsed);
         match self.op {
-            Op::PutSmall => waited(Kind::Put),
-            Op::WriteChunk => waited(Kind::Chunk),
+            Op::PutSmall => record_wait(WaitKind::Put),
+            Op::WriteChunk => record_wait(WaitKind::Chunk),
             _ => {}
         }
         match error {
-            None => op.done.increment(1),
+            None => op.succeeded.increment(1),
             Some(_) => op.failed.increment(1),
         }
         if error.is_some_and(|e| e.code == ErrorCode::Corrupt) && matches!(self.op, Op::PutSmall | Op::WriteChunk) {
-            self.metrics.damaged.increment(1);
+            self.metrics.corrupt_payloads.increment(1);
         }
         tracing::debug!(
-            op = self.op.name(), block = %Hex(self.block), request_id = self.request_id,
+            op = self.op.name(), block = %RawBlockId(self.block), request_id = self.request_id,
             elapsed_us = elapsed.as_micros() as u64, error = error.map(tracing::field::display), "request completed"
         );
     }
 }
 
 /// Displays a raw block ID, in hexadecimal if it is invalid.
-struct Hex(u64);
+struct RawBlockId(u64);
 
-impl std::fmt::Display for Hex {
+impl std::fmt::Display for RawBlockId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match BlockId::new(self.0) {
             Some(block) => block.fmt(f),

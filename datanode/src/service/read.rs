@@ -20,138 +20,138 @@ use ozone_proto::datanode::v1::{ReadBlock, ReadData, response};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::data::{Answer, Connection, DataService, respond};
+use super::data::{Connection, DataService, PendingCall, respond};
 use crate::metrics::ServiceMetrics;
-use crate::store::{Piece, Read, ReadPlan};
-use crate::throttle::{BandwidthLimiter, Kind};
+use crate::store::{Read, ReadChunk, ReadPlan};
+use crate::throttle::{BandwidthLimiter, WaitKind};
 
 /// LIMIT: maximum number of chunks that a client's read gets per disk permit. Reading several at once saves thread
 /// switches, each of which costs as much as reading a chunk.
-const PIECES_PER_TURN: u32 = 4;
+const CHUNKS_PER_PERMIT: u32 = 4;
 
 /// A read that continues in its own task.
-struct Rest {
+struct ReadTask {
     plan: ReadPlan,
-    answer: Answer,
+    call: PendingCall,
     /// The connection's permits for reads that hold a chunk in memory.
     reads: Arc<Semaphore>,
     metrics: Arc<ServiceMetrics>,
     /// The bandwidth limit of a replication read. Client reads have none.
-    pace: Option<Arc<BandwidthLimiter>>,
+    limiter: Option<Arc<BandwidthLimiter>>,
 }
 
 impl DataService {
     /// Serves a read, or starts a task that does.
-    pub(super) fn read_block(&self, connection: &Connection, read: &ReadBlock, mut answer: Answer) {
+    pub(super) fn read_block(&self, connection: &Connection, read: &ReadBlock, mut call: PendingCall) {
         if read.decode {
-            return self.decode_block(read.clone(), answer);
+            return self.read_degraded(read.clone(), call);
         }
         let check = || {
             let block = block_id(read.block)?;
-            self.access.check(read.token.as_ref(), Operations::READ, block, read.epoch)?;
+            self.authorizer.check(read.token.as_ref(), Operations::READ, block, read.epoch)?;
             let ReadBlock { epoch, block_length, offset, length, shard, .. } = *read;
             self.store.read(Read { block, epoch, block_length, offset, length, shard })
         };
         let mut plan = match check() {
             Ok(plan) => plan,
-            Err(error) => return answer.refuse(error),
+            Err(error) => return call.fail(error),
         };
-        if !read.background && answer.reply.has_room() {
-            match plan.next_cached(answer.reply.lent()) {
-                Ok(Some(piece)) if piece.last => return finish(piece, answer, &self.metrics),
-                Ok(Some(piece)) => send(piece, &mut answer, &self.metrics),
+        if !read.background && call.reply.has_capacity() {
+            match plan.next_cached(call.reply.shared_buffer()) {
+                Ok(Some(chunk)) if chunk.last => return finish(chunk, call, &self.metrics),
+                Ok(Some(chunk)) => send(chunk, &mut call, &self.metrics),
                 Ok(None) => {}
-                Err(error) => return answer.refuse(error),
+                Err(error) => return call.fail(error),
             }
         }
-        let rest = Rest {
+        let task = ReadTask {
             plan,
-            answer,
+            call,
             reads: connection.reads.clone(),
             metrics: self.metrics.clone(),
-            pace: read.background.then(|| self.pace.clone()),
+            limiter: read.background.then(|| self.limiter.clone()),
         };
         // The task ends after the last chunk, or when the connection closes, which also ends its wait for queue space.
-        self.tasks.spawn(rest.run());
+        self.tasks.spawn(task.run());
     }
 
     /// Serves a degraded read: reconstructs a packed block that is stored on another datanode.
-    fn decode_block(&self, read: ReadBlock, answer: Answer) {
+    fn read_degraded(&self, read: ReadBlock, call: PendingCall) {
         let check = || {
             let block = block_id(read.block)?;
-            self.access.check(read.token.as_ref(), Operations::READ, block, read.epoch)?;
+            self.authorizer.check(read.token.as_ref(), Operations::READ, block, read.epoch)?;
             Ok(block)
         };
         let block = match check() {
             Ok(block) => block,
-            Err(error) => return answer.refuse(error),
+            Err(error) => return call.fail(error),
         };
-        let (decoder, metrics) = (self.decoder.clone(), self.metrics.clone());
+        let (degraded_reader, metrics) = (self.degraded_reader.clone(), self.metrics.clone());
         self.tasks.spawn(async move {
-            match decoder.read(block, &read).await {
+            match degraded_reader.read(block, &read).await {
                 Ok((offset, data)) => {
-                    finish(Piece { offset, crcs: windows(&data), data: data.into(), last: true }, answer, &metrics)
+                    finish(ReadChunk { offset, crcs: windows(&data), data: data.into(), last: true }, call, &metrics)
                 }
-                Err(error) => answer.refuse(error),
+                Err(error) => call.fail(error),
             }
         });
     }
 }
 
-impl Rest {
+impl ReadTask {
     async fn run(mut self) {
         loop {
-            let turn = self.reads.clone().acquire_owned().await.expect("the semaphore is never closed");
-            self.answer.reply.room().await;
-            if self.answer.reply.is_closed() {
+            let permit = self.reads.clone().acquire_owned().await.expect("the semaphore is never closed");
+            self.call.reply.wait_for_capacity().await;
+            if self.call.reply.is_closed() {
                 return;
             }
-            let piece = match self.plan.next_cached(self.answer.reply.lent()) {
-                Ok(Some(piece)) => Ok(piece),
-                Ok(None) => match self.wait_for_disk().await {
-                    Ok((rest, piece)) => {
-                        self = rest;
-                        piece
+            let chunk = match self.plan.next_cached(self.call.reply.shared_buffer()) {
+                Ok(Some(chunk)) => Ok(chunk),
+                Ok(None) => match self.read_from_disk().await {
+                    Ok((task, chunk)) => {
+                        self = task;
+                        chunk
                     }
                     // The blocking task failed and dropped the responder, which sends an error to the client by itself.
                     Err(_) => return,
                 },
                 Err(error) => Err(error),
             };
-            if let (Some(pace), Ok(piece)) = (&self.pace, &piece) {
-                pace.acquire(piece.data.len()).await;
+            if let (Some(limiter), Ok(chunk)) = (&self.limiter, &chunk) {
+                limiter.acquire(chunk.data.len()).await;
             }
-            match piece {
-                Ok(piece) if piece.last => return finish(piece, self.answer, &self.metrics),
-                Ok(piece) => send(piece, &mut self.answer, &self.metrics),
-                Err(error) => return self.answer.refuse(error),
+            match chunk {
+                Ok(chunk) if chunk.last => return finish(chunk, self.call, &self.metrics),
+                Ok(chunk) => send(chunk, &mut self.call, &self.metrics),
+                Err(error) => return self.call.fail(error),
             }
-            drop(turn);
+            drop(permit);
         }
     }
 
     /// Reads chunks on a blocking thread. Sends all but the last one from that thread, and returns the last one.
-    async fn wait_for_disk(mut self) -> Result<(Self, Result<Piece>), tokio::task::JoinError> {
+    async fn read_from_disk(mut self) -> Result<(Self, Result<ReadChunk>), tokio::task::JoinError> {
         self.metrics.uncached_reads.increment(1);
-        let mut began = Instant::now();
-        let _turn = match self.plan.turn().await {
-            Ok(turn) => turn,
+        let mut started = Instant::now();
+        let _permit = match self.plan.acquire_disk_permit().await {
+            Ok(permit) => permit,
             Err(error) => return Ok((self, Err(error))),
         };
         tokio::task::spawn_blocking(move || {
-            let mut left = PIECES_PER_TURN;
+            let mut remaining = CHUNKS_PER_PERMIT;
             loop {
-                let piece = self.plan.next_piece(self.answer.reply.lent());
-                if self.pace.is_some() {
-                    return (self, piece);
+                let chunk = self.plan.next_blocking(self.call.reply.shared_buffer());
+                if self.limiter.is_some() {
+                    return (self, chunk);
                 }
                 let now = Instant::now();
-                self.metrics.foreground.waited(Kind::Read, std::mem::replace(&mut began, now), now);
-                left -= 1;
-                let goes_on = left > 0 && self.answer.reply.has_room() && !self.answer.reply.is_closed();
-                match piece {
-                    Ok(piece) if goes_on && !piece.last => send(piece, &mut self.answer, &self.metrics),
-                    piece => return (self, piece),
+                self.metrics.client_latency.record_wait(WaitKind::Read, std::mem::replace(&mut started, now), now);
+                remaining -= 1;
+                let can_continue = remaining > 0 && self.call.reply.has_capacity() && !self.call.reply.is_closed();
+                match chunk {
+                    Ok(chunk) if can_continue && !chunk.last => send(chunk, &mut self.call, &self.metrics),
+                    chunk => return (self, chunk),
                 }
             }
         })
@@ -159,14 +159,14 @@ impl Rest {
     }
 }
 
-fn send(piece: Piece, answer: &mut Answer, metrics: &ServiceMetrics) {
-    metrics.sent_bytes.increment(piece.data.len() as u64);
-    let data = ReadData { offset: piece.offset, crcs: piece.crcs, last: false };
-    answer.reply.send(&respond(response::Op::ReadData(data)), piece.data);
+fn send(chunk: ReadChunk, call: &mut PendingCall, metrics: &ServiceMetrics) {
+    metrics.sent_bytes.increment(chunk.data.len() as u64);
+    let data = ReadData { offset: chunk.offset, crcs: chunk.crcs, last: false };
+    call.reply.send(&respond(response::Op::ReadData(data)), chunk.data);
 }
 
-fn finish(piece: Piece, answer: Answer, metrics: &ServiceMetrics) {
-    metrics.sent_bytes.increment(piece.data.len() as u64);
-    let data = ReadData { offset: piece.offset, crcs: piece.crcs, last: true };
-    answer.finish(&respond(response::Op::ReadData(data)), piece.data);
+fn finish(chunk: ReadChunk, call: PendingCall, metrics: &ServiceMetrics) {
+    metrics.sent_bytes.increment(chunk.data.len() as u64);
+    let data = ReadData { offset: chunk.offset, crcs: chunk.crcs, last: true };
+    call.finish(&respond(response::Op::ReadData(data)), chunk.data);
 }

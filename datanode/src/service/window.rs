@@ -17,9 +17,9 @@ const WINDOW_MAX: usize = 4 << 20;
 /// The smallest window: one chunk.
 const WINDOW_MIN: usize = 1 << 20;
 /// A new window gets the unused budget divided by this number.
-const SHARE: usize = 64;
+const BUDGET_DIVISOR: usize = 64;
 /// LIMIT: maximum number of open blocks across all connections. Each takes less than 1 KiB.
-const OPEN_MAX: usize = 1 << 17;
+const OPEN_BLOCKS_MAX: usize = 1 << 17;
 
 /// The memory budget shared by all writers.
 pub(crate) struct Windows {
@@ -66,11 +66,11 @@ impl Windows {
     /// # Errors
     /// `Overloaded` if too many blocks are open.
     pub fn open(self: &Arc<Self>) -> Result<Arc<Window>> {
-        let bytes = (self.free() / SHARE).clamp(WINDOW_MIN, WINDOW_MAX);
+        let bytes = (self.free() / BUDGET_DIVISOR).clamp(WINDOW_MIN, WINDOW_MAX);
         let open = self.open.fetch_add(1, Ordering::Relaxed);
         let window = Window { windows: self.clone(), bytes, in_flight: AtomicUsize::new(0) };
-        if open >= OPEN_MAX {
-            let text = format!("cannot open a block: {OPEN_MAX} are open on this datanode; try again later");
+        if open >= OPEN_BLOCKS_MAX {
+            let text = format!("cannot open a block: {OPEN_BLOCKS_MAX} are open on this datanode; try again later");
             return Err(Error::new(ErrorCode::Overloaded, text));
         }
         Ok(Arc::new(window))
@@ -99,7 +99,7 @@ impl Window {
     ///
     /// # Errors
     /// `Overloaded` if the writer exceeds its window.
-    pub fn arrived(self: &Arc<Self>, length: usize) -> Result<InFlight> {
+    pub fn accept_chunk(self: &Arc<Self>, length: usize) -> Result<InFlight> {
         let before = self.in_flight.fetch_add(length, Ordering::Relaxed);
         self.windows.in_flight.fetch_add(length, Ordering::SeqCst);
         let chunk = InFlight { window: self.clone(), length };
@@ -155,7 +155,7 @@ mod tests {
         let cx = Context::from_waker(&waker);
         let mut chunks = Vec::new();
         while windows.poll_free(1, &cx).is_ready() {
-            chunks.push(open[chunks.len()].arrived(4 << 20).unwrap());
+            chunks.push(open[chunks.len()].accept_chunk(4 << 20).unwrap());
         }
         assert_eq!((chunks.len(), windows.open().unwrap().bytes()), (64, 1 << 20));
         assert!(!woken.0.load(Ordering::SeqCst));
@@ -168,20 +168,20 @@ mod tests {
     #[test]
     fn the_open_blocks_of_a_datanode_are_limited() {
         let windows = Windows::new(8 << 20);
-        let mut open: Vec<Arc<Window>> = (0..OPEN_MAX).map(|_| windows.open().unwrap()).collect();
+        let mut open: Vec<Arc<Window>> = (0..OPEN_BLOCKS_MAX).map(|_| windows.open().unwrap()).collect();
         assert_eq!(windows.open().err().unwrap().code, ErrorCode::Overloaded);
         open.pop();
         assert!(windows.open().is_ok());
     }
 
     #[test]
-    fn a_writer_keeps_to_its_window_but_may_always_send_one_chunk() {
+    fn enforces_window_but_always_allows_one_chunk() {
         let window = Windows::new(8 << 20).open().unwrap();
         assert_eq!(window.bytes(), 1 << 20);
-        let large = window.arrived(3 << 20).unwrap();
-        assert_eq!(window.arrived(1).err().unwrap().code, ErrorCode::Overloaded);
+        let large = window.accept_chunk(3 << 20).unwrap();
+        assert_eq!(window.accept_chunk(1).err().unwrap().code, ErrorCode::Overloaded);
         drop(large);
-        let _halves = [window.arrived(1 << 19).unwrap(), window.arrived(1 << 19).unwrap()];
-        assert!(window.arrived(1).is_err());
+        let _halves = [window.accept_chunk(1 << 19).unwrap(), window.accept_chunk(1 << 19).unwrap()];
+        assert!(window.accept_chunk(1).is_err());
     }
 }

@@ -29,15 +29,15 @@ struct Open<W> {
 }
 
 /// All blocks that are open on a connection.
-pub(crate) struct Session<W> {
+pub(crate) struct WriteSession<W> {
     open: BTreeMap<BlockId, Open<W>>,
-    open_max: usize,
+    open_blocks_max: usize,
 }
 
-impl<W> Session<W> {
+impl<W> WriteSession<W> {
     /// Creates the session of a new connection.
-    pub fn new(open_max: usize) -> Self {
-        Self { open: BTreeMap::new(), open_max }
+    pub fn new(open_blocks_max: usize) -> Self {
+        Self { open: BTreeMap::new(), open_blocks_max }
     }
 
     /// Returns whether no block is open.
@@ -49,22 +49,22 @@ impl<W> Session<W> {
     ///
     /// # Errors
     /// `InvalidBlock` if the block is already open on this connection. `Overloaded` if too many blocks are open.
-    pub fn may_open(&self, block: BlockId) -> Result<()> {
+    pub fn check_open(&self, block: BlockId) -> Result<()> {
         if self.open.contains_key(&block) {
             return Err(Error::new(
                 ErrorCode::InvalidBlock,
                 format!("block {block} is already open on this connection"),
             ));
         }
-        if self.open.len() >= self.open_max {
-            let text = format!("{} blocks are open on this connection; finish or abandon some", self.open_max);
+        if self.open.len() >= self.open_blocks_max {
+            let text = format!("{} blocks are open on this connection; finish or abandon some", self.open_blocks_max);
             return Err(Error::new(ErrorCode::Overloaded, text));
         }
         Ok(())
     }
 
     /// Registers a block that was opened in the store.
-    pub fn opened(&mut self, block: BlockId, length_max: u64, writer: W) {
+    pub fn insert(&mut self, block: BlockId, length_max: u64, writer: W) {
         let length_max = length_max.min(BLOCK_LENGTH_MAX);
         self.open.insert(block, Open { writer, length: 0, length_max });
     }
@@ -74,21 +74,21 @@ impl<W> Session<W> {
     /// # Errors
     /// `BlockNotFound` if the block is not open on this connection. `OutOfOrder` if the chunk does not continue the
     /// block. `InvalidArgument` if it is empty. `TooLarge` if it exceeds the length that the token allows.
-    pub fn chunk(&mut self, block: BlockId, offset: u64, length: usize) -> Result<&mut W> {
+    pub fn accept_chunk(&mut self, block: BlockId, offset: u64, length: usize) -> Result<&mut W> {
         let open = self.open.get_mut(&block).ok_or_else(|| not_open(block))?;
-        let refuse = |code, text: String| Err(Error::new(code, format!("block {block}: {text}")));
+        let reject = |code, text: String| Err(Error::new(code, format!("block {block}: {text}")));
         if offset != open.length {
-            return refuse(ErrorCode::OutOfOrder, format!("got a chunk at offset {offset}, expected {}", open.length));
+            return reject(ErrorCode::OutOfOrder, format!("got a chunk at offset {offset}, expected {}", open.length));
         }
         if !open.length.is_multiple_of(BYTES_PER_CHECKSUM as u64) {
-            return refuse(ErrorCode::OutOfOrder, "the previous chunk ended within a checksum window".to_owned());
+            return reject(ErrorCode::OutOfOrder, "the previous chunk ended within a checksum window".to_owned());
         }
         if length == 0 {
-            return refuse(ErrorCode::InvalidArgument, "the chunk is empty".to_owned());
+            return reject(ErrorCode::InvalidArgument, "the chunk is empty".to_owned());
         }
         let end = offset.saturating_add(length as u64);
         if end > open.length_max {
-            return refuse(
+            return reject(
                 ErrorCode::TooLarge,
                 format!("length {end} exceeds the maximum of {} bytes", open.length_max),
             );
@@ -146,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn chunks_continue_where_the_block_ends_and_nowhere_else() {
-        let mut session = Session::new(2);
-        session.opened(block(1), 3 * WINDOW, ());
-        let mut chunk = |offset, length| code(session.chunk(block(1), offset, length).map(|_| ()));
+    fn accepts_chunks_only_at_the_end_of_the_block() {
+        let mut session = WriteSession::new(2);
+        session.insert(block(1), 3 * WINDOW, ());
+        let mut chunk = |offset, length| code(session.accept_chunk(block(1), offset, length).map(|_| ()));
         assert_eq!(chunk(WINDOW, 1), Some(ErrorCode::OutOfOrder));
         assert_eq!(chunk(0, 0), Some(ErrorCode::InvalidArgument));
         assert_eq!(chunk(0, 3 * WINDOW as usize + 1), Some(ErrorCode::TooLarge));
@@ -161,37 +161,37 @@ mod tests {
         assert_eq!(code(session.finish(block(1), WINDOW)), Some(ErrorCode::OutOfOrder));
         assert_eq!(code(session.finish(block(1), WINDOW + 5)), None);
         assert_eq!(code(session.finish(block(1), WINDOW + 5)), Some(ErrorCode::BlockNotFound));
-        assert_eq!(code(session.chunk(block(1), WINDOW + 5, 1)), Some(ErrorCode::BlockNotFound));
+        assert_eq!(code(session.accept_chunk(block(1), WINDOW + 5, 1)), Some(ErrorCode::BlockNotFound));
     }
 
     #[test]
-    fn open_blocks_are_bounded_and_one_writers_own() {
-        let mut session = Session::new(2);
+    fn limits_open_blocks_and_rejects_duplicates() {
+        let mut session = WriteSession::new(2);
         for local in [1, 2] {
-            session.may_open(block(local)).unwrap();
-            session.opened(block(local), u64::MAX, local);
+            session.check_open(block(local)).unwrap();
+            session.insert(block(local), u64::MAX, local);
         }
-        assert_eq!(code(session.may_open(block(1))), Some(ErrorCode::InvalidBlock));
-        assert_eq!(code(session.may_open(block(3))), Some(ErrorCode::Overloaded));
+        assert_eq!(code(session.check_open(block(1))), Some(ErrorCode::InvalidBlock));
+        assert_eq!(code(session.check_open(block(3))), Some(ErrorCode::Overloaded));
         assert_eq!((session.abandon(block(1)), session.abandon(block(1))), (Some(1), None));
-        session.may_open(block(3)).unwrap();
+        session.check_open(block(3)).unwrap();
         assert_eq!(session.into_open().collect::<Vec<_>>(), [2]);
     }
 
     proptest! {
         /// The session accepts exactly the chunks that a simple append-only model accepts.
         #[test]
-        fn what_is_taken_has_no_gap(chunks in prop::collection::vec((0..5_u64, 0..3_u64, 0..2_usize), 0..60)) {
-            let mut session = Session::new(1);
-            session.opened(block(1), 6 * WINDOW, ());
-            let (mut end, mut ragged) = (0, false);
+        fn accepted_chunks_have_no_gaps(chunks in prop::collection::vec((0..5_u64, 0..3_u64, 0..2_usize), 0..60)) {
+            let mut session = WriteSession::new(1);
+            session.insert(block(1), 6 * WINDOW, ());
+            let (mut end, mut has_partial_window) = (0, false);
             for (windows, length, odd) in chunks {
                 let (offset, length) = (windows * WINDOW, length as usize * WINDOW as usize + odd);
-                let fits = offset == end && !ragged && length > 0 && offset + length as u64 <= 6 * WINDOW;
-                prop_assert_eq!(session.chunk(block(1), offset, length).is_ok(), fits);
+                let fits = offset == end && !has_partial_window && length > 0 && offset + length as u64 <= 6 * WINDOW;
+                prop_assert_eq!(session.accept_chunk(block(1), offset, length).is_ok(), fits);
                 if fits {
                     end += length as u64;
-                    ragged = odd > 0;
+                    has_partial_window = odd > 0;
                 }
             }
             prop_assert!(session.finish(block(1), end).is_ok());

@@ -44,23 +44,23 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::replica::delete::delete;
 use crate::replica::registry::Shared;
-use crate::replica_state::{self, Leaving, OpenState, Phase, Replica, State};
-use crate::segment::read::Plan;
+use crate::replica_state::{self, OpenBlockState, Phase, Removal, Replica, State};
+use crate::segment::read::BlockReader;
 use crate::volume::DiskVolume;
-use crate::volume::write_queue::{Job, Queue, Refused};
+use crate::volume::write_queue::{Job, Rejected, WriteQueue};
 
 pub use crate::types::{
-    Changes, CorruptBlock, Durability, LocalRange, NewReplica, Options, Owner, Piece, Read, ReplicaReport,
+    Changes, CorruptBlock, Durability, LocalRange, NewReplica, Options, Owner, Read, ReadChunk, ReplicaReport,
     ReplicaState, Seal, VolumeConfig, VolumeReport,
 };
-pub(crate) use replicas::Standing;
+pub(crate) use replicas::ReplicaCondition;
 pub use replicas::{BlockPage, StoredBlock};
 pub use writer::Writer;
 
 /// Maximum size in bytes of a single-frame block that is packed with other records. Larger blocks get their own pages.
 const SMALL_RECORD_MAX: usize = 128 << 10;
 /// How long shutdown waits for a thread of a hung disk volume.
-const STUCK_PAUSE: Duration = Duration::from_millis(200);
+const HUNG_THREAD_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A request to store a whole block in one call.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ pub struct PutSmall<'a> {
     /// The container's epoch as known to the writer.
     pub epoch: u32,
     /// Settings for the replica, used if this block creates it.
-    pub new: NewReplica<'a>,
+    pub new_replica: NewReplica<'a>,
     /// When the write is acknowledged.
     pub durability: Durability,
     /// CRC32C of each 16 KiB window of the payload.
@@ -85,7 +85,7 @@ pub struct OpenBlock<'a> {
     /// The container's epoch as known to the writer.
     pub epoch: u32,
     /// Settings for the replica, used if this block creates it.
-    pub new: NewReplica<'a>,
+    pub new_replica: NewReplica<'a>,
     /// When [`Writer::finish`] is acknowledged. Appends are acknowledged once they are in the page cache.
     pub durability: Durability,
 }
@@ -93,7 +93,7 @@ pub struct OpenBlock<'a> {
 /// A read in progress, which returns its chunks in order.
 pub struct ReadPlan {
     shared: Arc<Shared>,
-    plan: Plan,
+    plan: BlockReader,
 }
 
 impl ReadPlan {
@@ -105,34 +105,34 @@ impl ReadPlan {
     ///
     /// # Errors
     /// `Corrupt` if a record's header is corrupt. `VolumeFailed` if the disk read fails.
-    pub fn next_cached(&mut self, given: Option<&mut [u8]>) -> Result<Option<Piece>, Error> {
-        let piece = self.plan.next_cached(given);
-        piece.inspect_err(|error| self.note(error))
+    pub fn next_cached(&mut self, buffer: Option<&mut [u8]>) -> Result<Option<ReadChunk>, Error> {
+        let chunk = self.plan.next_cached(buffer);
+        chunk.inspect_err(|error| self.verify_after_error(error))
     }
 
     /// Waits for a permit to read from the disk. Each volume limits its concurrent blocking reads.
     ///
     /// # Errors
     /// `VolumeFailed`.
-    pub async fn turn(&self) -> Result<OwnedSemaphorePermit, Error> {
+    pub async fn acquire_disk_permit(&self) -> Result<OwnedSemaphorePermit, Error> {
         let volume = self.plan.volume();
-        let hangs = |_| volume.check().err().unwrap_or_else(|| volume.error("timeout: the disk is hanging"));
-        volume.reads.clone().acquire_owned().await.map_err(hangs)
+        let hang_error = |_| volume.check().err().unwrap_or_else(|| volume.error("timeout: the disk is hanging"));
+        volume.read_permits.clone().acquire_owned().await.map_err(hang_error)
     }
 
     /// Returns the next chunk like [`ReadPlan::next_cached`], but blocks on the disk if necessary.
     ///
     /// # Errors
     /// The same as [`ReadPlan::next_cached`].
-    pub fn next_piece(&mut self, given: Option<&mut [u8]>) -> Result<Piece, Error> {
-        let piece = self.plan.next_piece(given);
-        piece.inspect_err(|error| self.note(error))
+    pub fn next_blocking(&mut self, buffer: Option<&mut [u8]>) -> Result<ReadChunk, Error> {
+        let chunk = self.plan.next_blocking(buffer);
+        chunk.inspect_err(|error| self.verify_after_error(error))
     }
 
     /// Schedules the block for verification if the error suggests corruption or a disk failure.
-    fn note(&self, error: &Error) {
+    fn verify_after_error(&self, error: &Error) {
         if matches!(error.code, ErrorCode::Corrupt | ErrorCode::VolumeFailed) {
-            self.shared.suspect(self.plan.block(), 0);
+            self.shared.schedule_verification(self.plan.block(), 0);
         }
     }
 }
@@ -145,28 +145,28 @@ pub struct Store {
 }
 
 /// Queues a job that has been validated and counted as in flight.
-fn submit(shared: &Shared, queue: &Queue, job: Job) -> Result<(), Error> {
+fn submit(shared: &Shared, queue: &WriteQueue, job: Job) -> Result<(), Error> {
     pushed(shared, queue.push(job))
 }
 
 /// Handles the result of queueing a job. If the queue refused the job, stops counting it as in flight and passes the
 /// error to its callback. The caller must not hold the replica's state lock.
-fn pushed(shared: &Shared, result: Result<(), Refused>) -> Result<(), Error> {
-    let Err(Refused(job, error)) = result else { return Ok(()) };
+fn pushed(shared: &Shared, result: Result<(), Rejected>) -> Result<(), Error> {
+    let Err(Rejected(job, error)) = result else { return Ok(()) };
     let replica = job.replica().clone();
     {
         let mut state = replica.state.lock();
         state.in_flight -= 1;
-        if let Job::Put { block, known: false, .. } = &*job {
-            state.give_id_back(*block);
+        if let Job::Put { block, seen_before: false, .. } = &*job {
+            state.release_id(*block);
         }
     }
-    shared.may_close(&replica);
-    job.refuse(error.clone());
+    shared.schedule_close_or_removal(&replica);
+    job.reject(error.clone());
     Err(error)
 }
 
-fn verify(block: BlockId, data: &[u8], crcs: &[u32]) -> Result<(), Error> {
+fn verify_checksums(block: BlockId, data: &[u8], crcs: &[u32]) -> Result<(), Error> {
     match first_mismatch(data, crcs) {
         None => Ok(()),
         Some(window) => {
@@ -207,7 +207,7 @@ impl Store {
     /// nothing behind. Also `BlockDeleted`, `StaleEpoch`, `ContainerNotOpen`, `TooLarge`, `VolumeFailed`, `Overloaded`
     /// and `ShuttingDown`.
     pub fn put_small(&self, put: PutSmall<'_>, data: Bytes, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let judge = || {
+        let validate = || {
             if data.len() > FRAME_PAYLOAD_MAX {
                 let text = format!(
                     "block {}: size {} exceeds the maximum of {FRAME_PAYLOAD_MAX} bytes",
@@ -216,21 +216,21 @@ impl Store {
                 );
                 return Err(Error::new(ErrorCode::TooLarge, text));
             }
-            verify(put.block, &data, &put.crcs)?;
-            self.place(put.block, put.epoch, put.new, data.len() as u64)
+            verify_checksums(put.block, &data, &put.crcs)?;
+            self.write_target(put.block, put.epoch, put.new_replica, data.len() as u64)
         };
-        let (replica, volume) = match judge() {
-            Ok(place) => place,
+        let (replica, volume) = match validate() {
+            Ok(target) => target,
             Err(error) => return done(Err(error)),
         };
         let PutSmall { block, epoch, durability, crcs, .. } = put;
-        let (mut state, known) = match take_id(&replica, &volume, block, epoch) {
+        let (mut state, known) = match reserve_block_id(&replica, &volume, block, epoch) {
             Ok(taken) => taken,
             Err(error) => return done(Err(error)),
         };
-        let queue = if data.len() <= SMALL_RECORD_MAX { &volume.small } else { &volume.bulk };
+        let queue = if data.len() <= SMALL_RECORD_MAX { &volume.small_queue } else { &volume.bulk_queue };
         let done = Box::new(done);
-        let job = Job::Put { replica: replica.clone(), block, epoch, crcs, data, durability, known, done };
+        let job = Job::Put { replica: replica.clone(), block, epoch, crcs, data, durability, seen_before: known, done };
         // ORDER: count and queue the job under the same lock that validated it. Otherwise a concurrent close would see
         // no job in flight and finish without this block. A concurrent delete would be queued first, and the writer
         // thread would then bring the deleted block back.
@@ -242,10 +242,16 @@ impl Store {
     }
 
     /// Returns the replica and volume for a new block, creating the replica if necessary.
-    fn place(&self, block: BlockId, epoch: u32, new: NewReplica<'_>, length: u64) -> Result<Place, Error> {
-        let replica = self.shared.for_writer(block.container(), epoch, new)?;
+    fn write_target(
+        &self,
+        block: BlockId,
+        epoch: u32,
+        new_replica: NewReplica<'_>,
+        length: u64,
+    ) -> Result<WriteTarget, Error> {
+        let replica = self.shared.replica_for_write(block.container(), epoch, new_replica)?;
         let volume = self.shared.volume_of(&replica)?.clone();
-        volume.check_room(length)?;
+        volume.check_space(length)?;
         Ok((replica, volume))
     }
 
@@ -254,12 +260,12 @@ impl Store {
     /// # Errors
     /// The same as [`Store::put_small`].
     pub fn open_block(&self, open: OpenBlock<'_>) -> Result<Writer, Error> {
-        let OpenBlock { block, epoch, new, durability } = open;
-        let (replica, volume) = self.place(block, epoch, new, 0)?;
-        let state = OpenState::new(self.shared.clock.now_ms());
+        let OpenBlock { block, epoch, new_replica, durability } = open;
+        let (replica, volume) = self.write_target(block, epoch, new_replica, 0)?;
+        let state = OpenBlockState::new(self.shared.clock.now_ms());
         let open = Arc::new(replica_state::OpenBlock { id: block, epoch, durability, state: Mutex::new(state) });
         {
-            let (mut state, _) = take_id(&replica, &volume, block, epoch)?;
+            let (mut state, _) = reserve_block_id(&replica, &volume, block, epoch)?;
             if state.writing.contains_key(&block.local()) {
                 return Err(Error::new(ErrorCode::InvalidBlock, format!("block {block} is already being written")));
             }
@@ -278,36 +284,36 @@ impl Store {
     /// `BlockNotFound` if the block is shorter than `length`. Also `BlockDeleted`, `VolumeFailed`, `DiskFull` and
     /// `Overloaded`.
     pub fn seal(&self, seal: Seal, done: impl FnOnce(Result<u64, Error>) + Send + 'static) {
-        match self.judge_seal(&seal) {
+        match self.validate_seal(&seal) {
             Err(error) => done(Err(error)),
             Ok((replica, volume)) => {
                 let job = Job::Seal { replica, seal, done: Box::new(done) };
                 // If the queue refused the job, `done` has received the error.
-                let _ = submit(&self.shared, &volume.bulk, job);
+                let _ = submit(&self.shared, &volume.bulk_queue, job);
             }
         }
     }
 
-    fn judge_seal(&self, seal: &Seal) -> Result<(Arc<Replica>, Arc<DiskVolume>), Error> {
+    fn validate_seal(&self, seal: &Seal) -> Result<(Arc<Replica>, Arc<DiskVolume>), Error> {
         let block = seal.block;
-        let missing = || Error::new(ErrorCode::BlockNotFound, format!("block {block}: container replica not found"));
+        let not_found = || Error::new(ErrorCode::BlockNotFound, format!("block {block}: container replica not found"));
         let replica = match (self.shared.get(block.container()), seal.length) {
             (Some(replica), _) => replica,
             // Create the replica, so that the promise also applies to writes that arrive after it.
-            (None, None) => self.shared.for_writer(block.container(), seal.epoch, NewReplica::default())?,
-            (None, Some(_)) => return Err(missing()),
+            (None, None) => self.shared.replica_for_write(block.container(), seal.epoch, NewReplica::default())?,
+            (None, Some(_)) => return Err(not_found()),
         };
         let volume = self.shared.volume_of(&replica)?.clone();
         let mut state = replica.state.lock();
-        let busy = |why: &str| Error::new(ErrorCode::Overloaded, format!("block {block}: {why}"));
-        if state.leaving != Leaving::No {
-            return Err(missing());
+        let busy = |reason: &str| Error::new(ErrorCode::Overloaded, format!("block {block}: {reason}"));
+        if state.removal != Removal::NotRequested {
+            return Err(not_found());
         }
         if state.phase == Phase::Finishing || state.moving {
             return Err(busy("the replica is closing or moving to another disk volume; retry the seal"));
         }
         if state.phase != Phase::Closed {
-            let known = !state.take_id(block);
+            let known = !state.reserve_id(block);
             match state.writing.get(&block.local()) {
                 Some(open) if open.epoch < seal.epoch => {
                     let stale = Error::new(
@@ -337,23 +343,24 @@ impl Store {
     /// `InvalidArgument` if the range is outside the block. `VolumeFailed`.
     pub fn read(&self, read: Read) -> Result<ReadPlan, Error> {
         let block = read.block;
-        let missing = || match self.shared.lost_volume(block.container()) {
+        let not_found = || match self.shared.lost_replica_error(block.container()) {
             Some(error) => error,
             None => Error::new(ErrorCode::BlockNotFound, format!("block {block}: container replica not found")),
         };
-        let replica = self.shared.get(block.container()).ok_or_else(missing)?;
+        let replica = self.shared.get(block.container()).ok_or_else(not_found)?;
         let volume = self.shared.volume_of(&replica)?.clone();
         // A replica that was created by a delete does not know its shard number, and reports 0.
-        if read.shard != 0 && ![0, read.shard].contains(&replica.place(self.shared.datanode)) {
+        if read.shard != 0 && ![0, read.shard].contains(&replica.member_position(self.shared.datanode)) {
             let text = format!("block {block}: shard {} not found on this datanode", read.shard);
             return Err(Error::new(ErrorCode::BlockNotFound, text));
         }
         // The local replica may be a placeholder that only stores deletes for a failed disk.
-        let plan =
-            Plan::new(volume, replica, &read).map_err(|error| match self.shared.lost_volume(block.container()) {
+        let plan = BlockReader::new(volume, replica, &read).map_err(|error| {
+            match self.shared.lost_replica_error(block.container()) {
                 Some(lost) if error.code == ErrorCode::BlockNotFound => lost,
                 _ => error,
-            })?;
+            }
+        })?;
         Ok(ReadPlan { shared: self.shared.clone(), plan })
     }
 
@@ -393,7 +400,8 @@ impl Store {
         (members, opened_ms): (&[Bytes], u64),
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        let is_certain = self.shared.was_complete(opened_ms) && !self.shared.has_removed(container);
+        let never_had_replica =
+            self.shared.has_all_volumes_since(opened_ms) && !self.shared.was_recently_removed(container);
         let is_member = members.iter().any(|member| member[..] == self.shared.datanode.as_bytes()[..]);
         if !members.is_empty()
             && !is_member
@@ -401,31 +409,31 @@ impl Store {
         {
             replica.state.lock().is_dropped = true;
         }
-        let members = if is_certain { members } else { &[] };
+        let members = if never_had_replica { members } else { &[] };
         done(self.begin_close(container, epoch, members));
     }
 
     /// Sets the time since which no disk volume has been lost, in UTC milliseconds. `None` means unknown.
-    pub(crate) fn complete_since(&self, since_ms: Option<u64>) {
-        self.shared.complete_since.store(since_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+    pub(crate) fn set_complete_since(&self, since_ms: Option<u64>) {
+        self.shared.all_volumes_since_ms.store(since_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     fn begin_close(&self, container: ContainerId, epoch: u32, members: &[Bytes]) -> Result<(), Error> {
-        let replica = self.shared.get_or_empty(container, epoch, NewReplica { members, media: None })?;
+        let replica = self.shared.get_or_create_empty(container, epoch, NewReplica { members, media: None })?;
         self.shared.volume_of(&replica)?;
         {
             let is_empty = replica.totals.lock().counts.blocks == 0;
             let mut state = replica.state.lock();
             state.epoch = state.epoch.max(epoch);
             if state.members.is_empty() && is_empty {
-                state.members = replica_state::members(members)?;
+                state.members = replica_state::parse_members(members)?;
             }
-            if matches!(state.phase, Phase::Open | Phase::Closing { told: false }) {
-                state.phase = Phase::Closing { told: true };
+            if matches!(state.phase, Phase::Open | Phase::Closing { requested: false }) {
+                state.phase = Phase::Closing { requested: true };
             }
         }
-        self.shared.changes.replica(container);
-        self.shared.may_close(&replica);
+        self.shared.changes.record_replica(container);
+        self.shared.schedule_close_or_removal(&replica);
         Ok(())
     }
 
@@ -434,7 +442,7 @@ impl Store {
     ///
     /// LIMIT: at most 1,024 reports can wait. Further reports are dropped.
     pub fn report_corrupt(&self, block: BlockId, offset: u64) {
-        self.shared.suspect(block, offset);
+        self.shared.schedule_verification(block, offset);
     }
 
     /// Returns a report of every replica, ordered by container ID.
@@ -444,11 +452,11 @@ impl Store {
 
     /// Returns reports of the next `limit` containers after `after`. If more may follow, also returns the last
     /// container ID of this page.
-    pub fn report_after(&self, after: Option<ContainerId>, most: usize) -> (Vec<ReplicaReport>, Option<ContainerId>) {
-        let next = self.shared.some_after(after, most);
-        let last = next.last().filter(|_| next.len() == most).map(|replica| replica.id);
-        let here = next.iter().filter(|replica| self.shared.volume_of(replica).is_ok());
-        (here.filter_map(|replica| replica.report(self.shared.datanode)).collect(), last)
+    pub fn report_after(&self, after: Option<ContainerId>, limit: usize) -> (Vec<ReplicaReport>, Option<ContainerId>) {
+        let page = self.shared.replicas_after(after, limit);
+        let last = page.last().filter(|_| page.len() == limit).map(|replica| replica.id);
+        let available = page.iter().filter(|replica| self.shared.volume_of(replica).is_ok());
+        (available.filter_map(|replica| replica.report(self.shared.datanode)).collect(), last)
     }
 
     /// Waits until [`Store::take_changes`] may have something to return.
@@ -462,14 +470,14 @@ impl Store {
     pub fn take_changes(&self) -> Changes {
         let pending = self.shared.changes.take();
         let state = |id: &ContainerId| {
-            let is_here = |replica: &Arc<Replica>| {
+            let is_reportable = |replica: &Arc<Replica>| {
                 let state = replica.state.lock();
-                !state.importing && state.leaving == Leaving::No
+                !state.importing && state.removal == Removal::NotRequested
             };
-            let replica = self.shared.get(*id).filter(is_here);
+            let replica = self.shared.get(*id).filter(is_reportable);
             // Report the replica as deleted during an import, which may have replaced an earlier replica, and during a
             // removal, because the SCM must no longer rely on it.
-            let Some(replica) = replica else { return Some(ReplicaReport::gone(*id)) };
+            let Some(replica) = replica else { return Some(ReplicaReport::deleted(*id)) };
             let report = replica.report(self.shared.datanode)?;
             let lost = self.shared.volume_of(&replica).is_err();
             Some(if lost { ReplicaReport { state: ReplicaState::Deleted, ..report } } else { report })
@@ -477,7 +485,7 @@ impl Store {
         Changes {
             replicas: pending.containers.iter().filter_map(state).collect(),
             corrupt: pending.corrupt,
-            volumes: pending.volumes,
+            volumes_changed: pending.volumes,
         }
     }
 
@@ -495,15 +503,16 @@ impl Store {
         }
         for volume in self.shared.volumes() {
             let stopping = || Error::new(ErrorCode::ShuttingDown, "the datanode is stopping");
-            [&volume.small, &volume.bulk].into_iter().for_each(|queue| queue.close(stopping()));
+            [&volume.small_queue, &volume.bulk_queue].into_iter().for_each(|queue| queue.close(stopping()));
         }
         self.shared.stop();
-        let hangs = |volume: &Arc<DiskVolume>| volume.failure().is_some() && !volume.accesses.longest().is_zero();
+        let is_hung =
+            |volume: &Arc<DiskVolume>| volume.failure().is_some() && !volume.io_tracker.longest_in_progress().is_zero();
         for (volume, thread) in threads {
             // A thread that works on all volumes can be abandoned without losing acknowledged data.
-            let may_hang = volume.as_ref().map_or_else(|| self.shared.volumes().any(hangs), hangs);
+            let may_hang = volume.as_ref().map_or_else(|| self.shared.volumes().any(is_hung), is_hung);
             if may_hang && !thread.is_finished() {
-                std::thread::sleep(STUCK_PAUSE);
+                std::thread::sleep(HUNG_THREAD_TIMEOUT);
                 if !thread.is_finished() {
                     tracing::warn!("abandoning a store thread at shutdown because its disk volume is hanging");
                     continue;
@@ -532,12 +541,12 @@ impl Drop for Store {
 }
 
 /// A replica and its volume.
-type Place = (Arc<Replica>, Arc<DiskVolume>);
+type WriteTarget = (Arc<Replica>, Arc<DiskVolume>);
 
 /// Reserves a block ID for a write. Returns the lock guard under which the write was validated, so that the caller can
 /// queue it atomically. Also returns whether the ID was already known, which is the case if only an epoch promise
 /// exists for it.
-fn take_id<'a>(
+fn reserve_block_id<'a>(
     replica: &'a Replica,
     volume: &DiskVolume,
     block: BlockId,
@@ -545,7 +554,7 @@ fn take_id<'a>(
 ) -> Result<(MutexGuard<'a, State>, bool), Error> {
     let mut state = replica.state.lock();
     state.check_write(replica.id, epoch, true)?;
-    if state.take_id(block) {
+    if state.reserve_id(block) {
         return Ok((state, false));
     }
     drop(state);

@@ -8,9 +8,9 @@ use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
 
 use super::{LocalRange, NewReplica, Store};
-use crate::format::manifest::Damage;
+use crate::format::manifest::Corruption;
 use crate::replica::remove;
-use crate::replica_state::{Leaving, Phase};
+use crate::replica_state::{Phase, Removal};
 
 /// A block of a CLOSED replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,10 +35,10 @@ pub struct BlockPage {
     /// The local ID at which the next page starts, or `None` if this is the last page.
     pub next: Option<u32>,
     /// Whether the replica may have lost blocks that are not listed.
-    pub is_damaged: bool,
+    pub may_have_lost_blocks: bool,
 }
 
-pub(super) fn missing(container: ContainerId) -> Error {
+pub(super) fn replica_not_found(container: ContainerId) -> Error {
     Error::new(ErrorCode::ContainerNotFound, format!("container {container} not found on this datanode"))
 }
 
@@ -48,19 +48,20 @@ impl Store {
     /// # Errors
     /// `ContainerNotFound`. `ContainerNotOpen` if the replica is not CLOSED and so may still change. `VolumeFailed`.
     pub fn list_blocks(&self, container: ContainerId, first: u32, limit: usize) -> Result<BlockPage, Error> {
-        let replica = self.shared.get(container).ok_or_else(|| missing(container))?;
+        let replica = self.shared.get(container).ok_or_else(|| replica_not_found(container))?;
         let volume = self.shared.volume_of(&replica)?;
-        let is_damaged = {
+        let may_have_lost_blocks = {
             let state = replica.state.lock();
             // A quarantined replica accepts no more writes either, so it can be listed.
-            if state.phase != Phase::Closed && state.unhealthy.is_none() {
+            if state.phase != Phase::Closed && state.corruption.is_none() {
                 let text = format!("cannot list container {container}: the replica is not closed");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }
-            state.unhealthy.as_ref().is_some_and(|damage| !damage.lists_all)
+            state.corruption.as_ref().is_some_and(|corruption| !corruption.index_complete)
         };
         // A placeholder for a replica that was lost with its disk does not know which blocks existed either.
-        let is_damaged = is_damaged || replica.is_hollow() || self.shared.lost_volume(container).is_some();
+        let may_have_lost_blocks =
+            may_have_lost_blocks || replica.is_placeholder() || self.shared.lost_replica_error(container).is_some();
         let mut rows = volume.index.final_blocks(container, first, limit + 1)?;
         let mut next = rows.get(limit).map(|(block, _)| block.local());
         let end = next.unwrap_or(1 << ozone_common::id::LOCAL_BITS);
@@ -80,23 +81,23 @@ impl Store {
             blocks: rows.into_iter().map(stored).collect(),
             deleted: deleted.into_iter().map(|(first, count)| LocalRange { first: first.local(), count }).collect(),
             next,
-            is_damaged,
+            may_have_lost_blocks,
         })
     }
 
     /// Returns whether the local replica of a container is absent, closed and healthy, or neither.
-    pub(crate) fn standing(&self, container: ContainerId) -> Standing {
-        let Some(replica) = self.shared.get(container) else { return Standing::Absent };
+    pub(crate) fn replica_condition(&self, container: ContainerId) -> ReplicaCondition {
+        let Some(replica) = self.shared.get(container) else { return ReplicaCondition::Absent };
         let state = replica.state.lock();
-        match state.phase == Phase::Closed && state.unhealthy.is_none() && state.leaving == Leaving::No {
-            true => Standing::Closed,
-            false => Standing::Broken,
+        match state.phase == Phase::Closed && state.corruption.is_none() && state.removal == Removal::NotRequested {
+            true => ReplicaCondition::Closed,
+            false => ReplicaCondition::Broken,
         }
     }
 
     /// Returns the local replica's shard number, counted from 1. Returns 0 for a full replica, or if it is unknown.
     pub(crate) fn shard(&self, container: ContainerId) -> u32 {
-        self.shared.get(container).map_or(0, |replica| replica.place(self.shared.datanode))
+        self.shared.get(container).map_or(0, |replica| replica.member_position(self.shared.datanode))
     }
 
     /// Returns the number of live blocks in the local replica of a container.
@@ -106,11 +107,11 @@ impl Store {
 
     /// Returns whether some disk volume has `bytes` of free space for an import, counting the space that removing the
     /// current replica would free.
-    pub(crate) fn has_room_for(&self, container: ContainerId, bytes: u64) -> bool {
-        let here = self.shared.get(container).map(|replica| (replica.volume, replica.totals.lock().counts.used));
+    pub(crate) fn has_space_for(&self, container: ContainerId, bytes: u64) -> bool {
+        let existing = self.shared.get(container).map(|replica| (replica.volume, replica.totals.lock().counts.used));
         // Skip volumes without free space, because it is unknown how much of their reserve they have used.
         self.shared.volumes().filter(|volume| volume.failure().is_none() && volume.available() > 0).any(|volume| {
-            let freed = here.filter(|(on, _)| *on == volume.number).map_or(0, |(_, used)| used);
+            let freed = existing.filter(|(on, _)| *on == volume.number).map_or(0, |(_, used)| used);
             volume.available().saturating_add(freed) >= bytes
         })
     }
@@ -120,14 +121,24 @@ impl Store {
     ///
     /// # Errors
     /// `InvalidArgument` if a replica already exists. `DiskFull`, `VolumeFailed`.
-    pub(crate) fn begin_import(&self, container: ContainerId, bytes: u64, new: NewReplica<'_>) -> Result<(), Error> {
+    pub(crate) fn begin_import(
+        &self,
+        container: ContainerId,
+        bytes: u64,
+        new_replica: NewReplica<'_>,
+    ) -> Result<(), Error> {
         if self.shared.get(container).is_some() {
             return Err(Error::invalid(format!("cannot import container {container}: a replica already exists")));
         }
-        let (roomy, others): (Vec<_>, Vec<_>) =
-            self.shared.places(container).into_iter().partition(|volume| volume.available() >= bytes);
+        let (large_enough, others): (Vec<_>, Vec<_>) =
+            self.shared.candidate_volumes(container).into_iter().partition(|volume| volume.available() >= bytes);
         // The space of a replica that was just removed may not show as free yet.
-        let replica = self.shared.begin(container, 0, new, if roomy.is_empty() { others } else { roomy })?;
+        let replica = self.shared.create_replica(
+            container,
+            0,
+            new_replica,
+            if large_enough.is_empty() { others } else { large_enough },
+        )?;
         let mut state = replica.state.lock();
         (state.phase, state.importing) = (Phase::Open, true);
         Ok(())
@@ -137,26 +148,26 @@ impl Store {
     ///
     /// # Errors
     /// `VolumeFailed`.
-    pub(crate) fn deleted(&self, container: ContainerId) -> Result<Vec<LocalRange>, Error> {
+    pub(crate) fn deleted_ranges(&self, container: ContainerId) -> Result<Vec<LocalRange>, Error> {
         let Some(replica) = self.shared.get(container) else { return Ok(Vec::new()) };
-        self.shared.volume_of(&replica)?.index.deleted(container)
+        self.shared.volume_of(&replica)?.index.deleted_ranges(container)
     }
 
     /// Ends an import. The replica is closed and reported to the SCM. If `defect` is given, the replica is UNHEALTHY.
     ///
     /// # Errors
     /// The same as [`Store::close_container`].
-    pub(crate) fn end_import(&self, container: ContainerId, epoch: u32, flaw: Option<String>) -> Result<(), Error> {
-        let replica = self.shared.get(container).ok_or_else(|| missing(container))?;
+    pub(crate) fn end_import(&self, container: ContainerId, epoch: u32, defect: Option<String>) -> Result<(), Error> {
+        let replica = self.shared.get(container).ok_or_else(|| replica_not_found(container))?;
         {
             let mut state = replica.state.lock();
             // ORDER: change both under one lock, so that a defective replica is never reported as healthy.
             state.importing = false;
-            if let Some(why) = flaw {
-                state.unhealthy = Some(Damage::of_index(why));
+            if let Some(reason) = defect {
+                state.corruption = Some(Corruption::in_index(reason));
             }
         }
-        self.shared.is_back(container);
+        self.shared.clear_lost(container);
         self.begin_close(container, epoch, &[])
     }
 
@@ -170,13 +181,13 @@ impl Store {
         if let Err(error) = self.shared.volume_of(&replica) {
             return done(Err(error));
         }
-        remove::ask(&self.shared, &replica, Box::new(done));
+        remove::request(&self.shared, &replica, Box::new(done));
     }
 }
 
 /// The result of [`Store::replica_condition`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum ReplicaCondition {
     /// There is no replica.
     Absent,
     /// The replica is CLOSED and healthy.

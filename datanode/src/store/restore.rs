@@ -11,15 +11,15 @@ use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
 use parking_lot::Mutex;
 
-use super::replicas::missing;
-use super::{Durability, Place, Store, StoredBlock, Writer, pushed, verify};
+use super::replicas::replica_not_found;
+use super::{Durability, Store, StoredBlock, WriteTarget, Writer, pushed, verify_checksums};
 use crate::replica::close::end_segments;
-use crate::replica_state::{OpenBlock, OpenState};
-use crate::volume::write_queue::{Job, Refused};
+use crate::replica_state::{OpenBlock, OpenBlockState};
+use crate::volume::write_queue::{Job, Rejected};
 
 impl Store {
-    fn restore_place(&self, container: ContainerId) -> Result<Place, Error> {
-        let replica = self.shared.get(container).ok_or_else(|| missing(container))?;
+    fn restore_target(&self, container: ContainerId) -> Result<WriteTarget, Error> {
+        let replica = self.shared.get(container).ok_or_else(|| replica_not_found(container))?;
         let volume = self.shared.volume_of(&replica)?.clone();
         replica.state.lock().check_restore(container)?;
         Ok((replica, volume))
@@ -32,7 +32,7 @@ impl Store {
     /// # Errors
     /// `ContainerNotFound`, `ContainerNotOpen`, `DiskFull`, `VolumeFailed`.
     pub(crate) fn discard_attempt(&self, block: BlockId, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let found = self.restore_place(block.container());
+        let found = self.restore_target(block.container());
         let found = found.and_then(|(replica, volume)| Ok((volume.index.block(block)?, replica, volume)));
         match found {
             Ok((Some(row), replica, volume)) if !row.is_final => {
@@ -43,10 +43,10 @@ impl Store {
                 }
                 // ORDER: queued under the lock, so that a removal or a move ends the segment after this record.
                 let job = Job::Discard { replica: replica.clone(), blocks: vec![block], done: Box::new(done) };
-                let queued = volume.small.push(job);
+                let queued = volume.small_queue.push(job);
                 drop(state);
-                if let Err(Refused(job, error)) = queued {
-                    job.refuse(error);
+                if let Err(Rejected(job, error)) = queued {
+                    job.reject(error);
                 }
             }
             other => done(other.map(drop)),
@@ -67,9 +67,9 @@ impl Store {
     ) {
         let StoredBlock { block, epoch, .. } = *stored;
         let check = || {
-            verify(block, &data, &crcs)?;
-            let (replica, volume) = self.restore_place(block.container())?;
-            volume.check_room(data.len() as u64)?;
+            verify_checksums(block, &data, &crcs)?;
+            let (replica, volume) = self.restore_target(block.container())?;
+            volume.check_space(data.len() as u64)?;
             let mut state = replica.state.lock();
             state.check_restore(replica.id)?;
             state.in_flight += 1;
@@ -77,13 +77,13 @@ impl Store {
             Ok((replica, volume))
         };
         let (replica, volume) = match check() {
-            Ok(place) => place,
+            Ok(target) => target,
             Err(error) => return done(Err(error)),
         };
-        let queue = if data.len() <= super::SMALL_RECORD_MAX { &volume.small } else { &volume.bulk };
+        let queue = if data.len() <= super::SMALL_RECORD_MAX { &volume.small_queue } else { &volume.bulk_queue };
         // `seen_before` makes the writer thread check for a tombstone and an older version.
         let (durability, known, done) = (Durability::Disk, true, Box::new(done));
-        let job = Job::Put { replica, block, epoch, crcs, data, durability, known, done };
+        let job = Job::Put { replica, block, epoch, crcs, data, durability, seen_before: known, done };
         // If the queue refused the job, `done` has received the error.
         let _ = pushed(&self.shared, queue.push(job));
     }
@@ -93,14 +93,14 @@ impl Store {
     /// # Errors
     /// `InvalidBlock` if it is present under this epoch or a later one, and those of [`Store::discard_attempt`].
     pub(crate) fn restore_block(&self, block: BlockId, epoch: u32) -> Result<Writer, Error> {
-        let (replica, volume) = self.restore_place(block.container())?;
+        let (replica, volume) = self.restore_target(block.container())?;
         if volume.index.block(block)?.is_some_and(|row| row.is_final && row.epoch >= epoch) {
             return Err(Error::new(
                 ErrorCode::InvalidBlock,
                 format!("cannot restore block {block}: it already exists"),
             ));
         }
-        let state = Mutex::new(OpenState::new(self.shared.clock.now_ms()));
+        let state = Mutex::new(OpenBlockState::new(self.shared.clock.now_ms()));
         let open = Arc::new(OpenBlock { id: block, epoch, durability: Durability::Disk, state });
         Ok(Writer::new(self.shared.clone(), volume, replica, open).restoring())
     }
@@ -120,8 +120,8 @@ impl Store {
             let mut state = replica.state.lock();
             state.revision = state.revision.wrapping_add(has_added.into());
         }
-        self.shared.changes.replica(container);
-        match self.restore_place(container) {
+        self.shared.changes.record_replica(container);
+        match self.restore_target(container) {
             Ok((replica, volume)) => end_segments(&volume, &replica, Box::new(done)),
             Err(error) => done(Err(error)),
         }
@@ -132,9 +132,9 @@ impl Store {
     /// # Errors
     /// As [`Store::discard_attempt`].
     pub(crate) fn save_merge(&self, container: ContainerId) -> Result<(), Error> {
-        let (replica, volume) = self.restore_place(container)?;
+        let (replica, volume) = self.restore_target(container)?;
         // Superseded versions and interrupted attempts have left space to reclaim.
-        self.shared.note_sparse(container);
+        self.shared.schedule_reclaim(container);
         self.shared.save_merged(&volume, &replica)
     }
 
@@ -142,7 +142,7 @@ impl Store {
     pub(crate) fn report_merged(&self, container: ContainerId, token: u32) {
         if let Some(replica) = self.shared.get(container) {
             replica.state.lock().merged = token;
-            self.shared.changes.replica(container);
+            self.shared.changes.record_replica(container);
         }
     }
 }

@@ -8,7 +8,7 @@ use ozone_common::id::BlockId;
 use ozone_common::limits::{BLOCK_LENGTH_MAX, BYTES_PER_CHECKSUM, FRAME_PAYLOAD_MAX};
 use ozone_common::{Error, ErrorCode};
 
-use super::{submit, verify};
+use super::{submit, verify_checksums};
 use crate::replica::registry::Shared;
 use crate::replica_state::{self, Replica, State, WriterState};
 use crate::volume::DiskVolume;
@@ -24,7 +24,7 @@ pub struct Writer {
     replica: Arc<Replica>,
     open: Arc<replica_state::OpenBlock>,
     /// Whether a merge is adding the block to a closed replica.
-    restores: bool,
+    is_restore: bool,
 }
 
 impl Writer {
@@ -34,17 +34,17 @@ impl Writer {
         replica: Arc<Replica>,
         open: Arc<replica_state::OpenBlock>,
     ) -> Self {
-        Self { shared, volume, replica, open, restores: false }
+        Self { shared, volume, replica, open, is_restore: false }
     }
 
     /// Turns this into the writer of a block that a merge adds to a closed replica.
     pub(super) fn restoring(mut self) -> Self {
-        self.restores = true;
+        self.is_restore = true;
         self
     }
 
-    fn check(&self, state: &State) -> Result<(), Error> {
-        match self.restores {
+    fn check_writable(&self, state: &State) -> Result<(), Error> {
+        match self.is_restore {
             true => state.check_restore(self.replica.id),
             false => state.check_write(self.replica.id, self.open.epoch, false),
         }
@@ -68,7 +68,7 @@ impl Writer {
         data: Bytes,
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        let block_crc = match self.take(offset, &crcs, &data) {
+        let block_crc = match self.accept_chunk(offset, &crcs, &data) {
             Ok(block_crc) => block_crc,
             Err(error) => {
                 self.open.state.lock().fenced.get_or_insert_with(|| error.clone());
@@ -77,13 +77,13 @@ impl Writer {
         };
         let (replica, open) = (self.replica.clone(), self.open.clone());
         let job = Job::Chunk { replica, open, offset, crcs, block_crc, data, done: Box::new(done) };
-        if let Err(error) = submit(&self.shared, &self.volume.bulk, job) {
+        if let Err(error) = submit(&self.shared, &self.volume.bulk_queue, job) {
             self.open.state.lock().fenced.get_or_insert(error);
         }
     }
 
     /// Validates a chunk and counts it as in flight. Returns the block's checksum including this chunk.
-    fn take(&self, offset: u64, crcs: &[u32], data: &Bytes) -> Result<u32, Error> {
+    fn accept_chunk(&self, offset: u64, crcs: &[u32], data: &Bytes) -> Result<u32, Error> {
         let block = self.open.id;
         let length = data.len() as u64;
         if data.is_empty() {
@@ -96,11 +96,11 @@ impl Writer {
             );
             return Err(Error::new(ErrorCode::TooLarge, text));
         }
-        verify(block, data, crcs)?;
+        verify_checksums(block, data, crcs)?;
         self.volume.check()?;
-        self.volume.check_room(length)?;
+        self.volume.check_space(length)?;
         let mut state = self.replica.state.lock();
-        self.check(&state)?;
+        self.check_writable(&state)?;
         let mut open = self.open.state.lock();
         if let Some(error) = open.fenced.as_ref().or(open.failed.as_ref()) {
             return Err(error.clone());
@@ -113,7 +113,7 @@ impl Writer {
         open.submitted += length;
         open.crc = crc32c_combine(open.crc, combine_windows(crcs, length), length);
         open.ended = !data.len().is_multiple_of(BYTES_PER_CHECKSUM);
-        open.grown_ms = self.shared.clock.now_ms();
+        open.last_write_ms = self.shared.clock.now_ms();
         state.in_flight += 1;
         Ok(open.crc)
     }
@@ -123,10 +123,10 @@ impl Writer {
     /// # Errors
     /// The same as [`Writer::append`]. `OutOfOrder` if the block is empty or its length is not `length`.
     pub fn finish(self, length: u64, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let judge = || {
+        let validate = || {
             self.volume.check()?;
             let mut state = self.replica.state.lock();
-            self.check(&state)?;
+            self.check_writable(&state)?;
             let open = self.open.state.lock();
             if let Some(error) = open.fenced.as_ref().or(open.failed.as_ref()) {
                 return Err(error.clone());
@@ -139,13 +139,13 @@ impl Writer {
             state.in_flight += 1;
             Ok(())
         };
-        if let Err(error) = judge() {
+        if let Err(error) = validate() {
             return done(Err(error));
         }
         let (replica, open) = (self.replica.clone(), self.open.clone());
         let job = Job::Finish { replica, open, length, done: Box::new(done) };
         // If the queue refused the job, `done` has received the error.
-        let _ = submit(&self.shared, &self.volume.bulk, job);
+        let _ = submit(&self.shared, &self.volume.bulk_queue, job);
     }
 
     /// Abandons the block, so that a closing replica does not wait for it.
@@ -157,10 +157,10 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         let mut open = self.open.state.lock();
-        if open.writer == WriterState::Present {
-            open.writer = WriterState::Gone;
+        if open.writer == WriterState::Connected {
+            open.writer = WriterState::Disconnected;
         }
         drop(open);
-        self.shared.may_close(&self.replica);
+        self.shared.schedule_close_or_removal(&self.replica);
     }
 }

@@ -17,19 +17,19 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A sample is evaluated once it has this many waits and spans [`SAMPLE_DURATION_MIN`].
-const COUNT_MIN: u32 = 100;
-const TIME_MIN: Duration = Duration::from_secs(1);
+const SAMPLE_COUNT_MIN: u32 = 100;
+const SAMPLE_DURATION_MIN: Duration = Duration::from_secs(1);
 /// A slow result expires after this time, because the clients may have stopped.
-const HOLDS: Duration = Duration::from_secs(10);
+const SLOW_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of percentiles in the baseline, which is measured without replication.
-const USUAL_MAX: usize = 60;
+const BASELINE_MAX: usize = 60;
 /// Number of histogram buckets. They cover 1 µs to about 30 s, with [`BUCKETS_PER_DOUBLING`] for each factor of two.
-const CLASSES: usize = 25 * PER_OCTAVE;
-const PER_OCTAVE: usize = 4;
+const BUCKETS: usize = 25 * BUCKETS_PER_DOUBLING;
+const BUCKETS_PER_DOUBLING: usize = 4;
 
 /// The operation that a client waits for. Each needs one disk access of at most 1 MiB.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum WaitKind {
     /// Making a small block durable.
     Put,
     /// Writing a chunk of a large block.
@@ -40,57 +40,57 @@ pub(crate) enum Kind {
 
 /// Compares client latency during replication with the latency without it.
 #[derive(Debug)]
-pub(crate) struct Foreground {
-    kinds: [Mutex<Waits>; 3],
-    copied_at: Mutex<Option<Instant>>,
+pub(crate) struct ClientLatency {
+    kinds: [Mutex<WaitStats>; 3],
+    replicated_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug)]
-struct Waits {
+struct WaitStats {
     since: Instant,
     count: u32,
-    classes: [u32; CLASSES],
-    usual: VecDeque<usize>,
+    buckets: [u32; BUCKETS],
+    baseline: VecDeque<usize>,
     slow_at: Option<Instant>,
 }
 
-impl Foreground {
+impl ClientLatency {
     /// Creates a tracker whose first sample starts at `now`.
     pub fn new(now: Instant) -> Self {
         let waits = || {
-            let (classes, usual) = ([0; CLASSES], VecDeque::new());
-            Mutex::new(Waits { since: now, count: 0, classes, usual, slow_at: None })
+            let (buckets, baseline) = ([0; BUCKETS], VecDeque::new());
+            Mutex::new(WaitStats { since: now, count: 0, buckets, baseline, slow_at: None })
         };
-        Self { kinds: [waits(), waits(), waits()], copied_at: Mutex::new(None) }
+        Self { kinds: [waits(), waits(), waits()], replicated_at: Mutex::new(None) }
     }
 
     /// Records that a client waited from `since` until `now`.
-    pub fn waited(&self, kind: Kind, since: Instant, now: Instant) {
+    pub fn record_wait(&self, kind: WaitKind, since: Instant, now: Instant) {
         // Skip the measurement if another thread holds the lock. One of two simultaneous waits is enough.
         let Some(mut waits) = self.kinds[kind as usize].try_lock() else { return };
-        waits.classes[class(now - since)] += 1;
+        waits.buckets[bucket(now - since)] += 1;
         waits.count += 1;
-        if waits.count >= COUNT_MIN && now - waits.since >= TIME_MIN {
-            let copied = self.copied_at.lock().is_some_and(|at| at >= waits.since);
-            waits.judge(now, copied);
+        if waits.count >= SAMPLE_COUNT_MIN && now - waits.since >= SAMPLE_DURATION_MIN {
+            let replicated = self.replicated_at.lock().is_some_and(|at| at >= waits.since);
+            waits.evaluate(now, replicated);
         }
     }
 
     /// Records that replication is transferring data.
-    pub fn copied(&self, now: Instant) {
-        *self.copied_at.lock() = Some(now);
+    pub fn record_replication(&self, now: Instant) {
+        *self.replicated_at.lock() = Some(now);
     }
 
     /// Returns whether replication is currently slowing clients down.
     pub fn is_slow(&self, now: Instant) -> bool {
-        self.kinds.iter().any(|waits| waits.lock().slow_at.is_some_and(|at| now - at < HOLDS))
+        self.kinds.iter().any(|waits| waits.lock().slow_at.is_some_and(|at| now - at < SLOW_TTL))
     }
 }
 
-impl Waits {
-    fn judge(&mut self, now: Instant, copied: bool) {
+impl WaitStats {
+    fn evaluate(&mut self, now: Instant, replicated: bool) {
         let mut beyond = self.count / 100;
-        let percentile = self.classes.iter().rposition(|count| match beyond.checked_sub(*count) {
+        let percentile = self.buckets.iter().rposition(|count| match beyond.checked_sub(*count) {
             Some(rest) => {
                 beyond = rest;
                 false
@@ -98,28 +98,29 @@ impl Waits {
             None => true,
         });
         let percentile = percentile.unwrap_or(0);
-        if copied {
-            let mut usual: Vec<usize> = self.usual.iter().copied().collect();
-            usual.sort_unstable();
-            let is_slow = usual.get(usual.len() / 2).is_some_and(|median| percentile > median + PER_OCTAVE);
+        if replicated {
+            let mut baseline: Vec<usize> = self.baseline.iter().copied().collect();
+            baseline.sort_unstable();
+            let is_slow =
+                baseline.get(baseline.len() / 2).is_some_and(|median| percentile > median + BUCKETS_PER_DOUBLING);
             self.slow_at = is_slow.then_some(now);
         } else {
             self.slow_at = None;
-            self.usual.push_back(percentile);
-            if self.usual.len() > USUAL_MAX {
-                self.usual.pop_front();
+            self.baseline.push_back(percentile);
+            if self.baseline.len() > BASELINE_MAX {
+                self.baseline.pop_front();
             }
         }
-        (self.since, self.count, self.classes) = (now, 0, [0; CLASSES]);
+        (self.since, self.count, self.buckets) = (now, 0, [0; BUCKETS]);
     }
 }
 
 /// Returns the histogram bucket of a duration, from the highest bit of its microseconds and the next two bits.
-fn class(time: Duration) -> usize {
+fn bucket(time: Duration) -> usize {
     let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1);
     let octave = micros.ilog2() as usize;
-    let part = ((u128::from(micros) << 2) >> octave) as usize - PER_OCTAVE;
-    (octave * PER_OCTAVE + part).min(CLASSES - 1)
+    let part = ((u128::from(micros) << 2) >> octave) as usize - BUCKETS_PER_DOUBLING;
+    (octave * BUCKETS_PER_DOUBLING + part).min(BUCKETS - 1)
 }
 
 #[cfg(test)]
@@ -127,42 +128,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_grow_with_time_by_less_than_a_third() {
+    fn buckets_grow_by_less_than_a_third() {
         let mut before = (0, 1);
         for micros in 1..100_000_u64 {
-            let class = class(Duration::from_micros(micros));
-            assert!(class == before.0 || class > before.0 && micros * 3 <= before.1 * 4 + 4, "{micros}");
-            if class > before.0 {
-                before = (class, micros);
+            let index = bucket(Duration::from_micros(micros));
+            assert!(index == before.0 || index > before.0 && micros * 3 <= before.1 * 4 + 4, "{micros}");
+            if index > before.0 {
+                before = (index, micros);
             }
         }
-        assert_eq!(class(Duration::MAX), CLASSES - 1);
+        assert_eq!(bucket(Duration::MAX), BUCKETS - 1);
     }
 
     #[test]
-    fn copies_give_way_to_clients_that_wait_longer_than_usual() {
+    fn detects_clients_slowed_by_replication() {
         let mut now = Instant::now();
-        let foreground = Foreground::new(now);
+        let latency = ClientLatency::new(now);
         // Simulates two seconds of a client for which every fiftieth wait takes `slowest` milliseconds.
-        let mut is_slow = |kind, slowest, copies: bool| {
+        let mut is_slow = |kind, slowest, replicating: bool| {
             for number in 1..=400 {
                 now += Duration::from_millis(5);
-                if copies {
-                    foreground.copied(now);
+                if replicating {
+                    latency.record_replication(now);
                 }
                 let wait = Duration::from_millis(if number % 50 == 0 { slowest } else { 1 });
-                foreground.waited(kind, now - wait, now);
+                latency.record_wait(kind, now - wait, now);
             }
-            foreground.is_slow(now)
+            latency.is_slow(now)
         };
-        assert!(!is_slow(Kind::Put, 10, false));
-        assert!(!is_slow(Kind::Chunk, 40, false), "this sets the baseline");
-        assert!(!is_slow(Kind::Put, 15, true), "less than twice as long");
-        assert!(!is_slow(Kind::Chunk, 40, true), "equal to the baseline");
-        assert!(!is_slow(Kind::Read, 40, true), "reads have no baseline");
-        assert!(is_slow(Kind::Put, 40, true));
-        assert!(!is_slow(Kind::Put, 10, true), "latency is back to normal");
-        assert!(is_slow(Kind::Put, 40, true));
-        assert!(!foreground.is_slow(now + HOLDS), "the result expires");
+        assert!(!is_slow(WaitKind::Put, 10, false));
+        assert!(!is_slow(WaitKind::Chunk, 40, false), "this sets the baseline");
+        assert!(!is_slow(WaitKind::Put, 15, true), "less than twice as long");
+        assert!(!is_slow(WaitKind::Chunk, 40, true), "equal to the baseline");
+        assert!(!is_slow(WaitKind::Read, 40, true), "reads have no baseline");
+        assert!(is_slow(WaitKind::Put, 40, true));
+        assert!(!is_slow(WaitKind::Put, 10, true), "latency is back to normal");
+        assert!(is_slow(WaitKind::Put, 40, true));
+        assert!(!latency.is_slow(now + SLOW_TTL), "the result expires");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::client_latency::Foreground;
+use super::client_latency::ClientLatency;
 
 /// A thread pauses only once its accumulated delay reaches this length.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -18,7 +18,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// [`Self::pause_after`] after a transfer. Use only one of the two methods on a limiter.
 pub(crate) struct BandwidthLimiter {
     bytes_per_second: u64,
-    foreground: Option<Arc<Foreground>>,
+    client_latency: Option<Arc<ClientLatency>>,
     /// The end of the last slot.
     free_at: Mutex<Instant>,
     /// The clock of [`Self::pause_after`]. Only pauses advance it.
@@ -29,21 +29,21 @@ impl BandwidthLimiter {
     /// Creates a limiter with a fixed rate.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         let (bytes_per_second, now) = (bytes_per_second.max(1), Instant::now());
-        Self { bytes_per_second, foreground: None, free_at: Mutex::new(now), paused_until: now }
+        Self { bytes_per_second, client_latency: None, free_at: Mutex::new(now), paused_until: now }
     }
 
     /// Makes [`Self::acquire`] halve the rate while `client_latency` reports that clients are slowed down.
-    pub(crate) fn yielding_to(self, foreground: Arc<Foreground>) -> Self {
-        Self { foreground: Some(foreground), ..self }
+    pub(crate) fn yielding_to(self, client_latency: Arc<ClientLatency>) -> Self {
+        Self { client_latency: Some(client_latency), ..self }
     }
 
     /// Waits until the slot for `bytes` begins.
     pub(crate) async fn acquire(&self, bytes: usize) {
         let now = Instant::now();
         let mut cost = bytes as u64;
-        if let Some(foreground) = &self.foreground {
-            foreground.copied(now);
-            if foreground.is_slow(now) {
+        if let Some(client_latency) = &self.client_latency {
+            client_latency.record_replication(now);
+            if client_latency.is_slow(now) {
                 cost *= 2;
             }
         }

@@ -3,5 +3,5 @@
 mod client_latency;
 mod limiter;
 
-pub(crate) use client_latency::{Foreground, Kind};
+pub(crate) use client_latency::{ClientLatency, WaitKind};
 pub(crate) use limiter::BandwidthLimiter;

@@ -39,7 +39,7 @@ pub struct Options {
     /// append. It must be long enough for a writer to report a failed member and seal the surviving replicas.
     pub seal_grace_ms: u64,
     /// Maximum number of bytes queued for each of a volume's two writer threads.
-    pub lane_queue_bytes: usize,
+    pub write_queue_bytes: usize,
     /// A volume is taken out of use if a read or write takes this long.
     pub disk_timeout: Duration,
     /// Bytes per second that the scanner reads from each volume to detect corruption. 0 disables the scanner.
@@ -59,7 +59,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             seal_grace_ms: 30_000,
-            lane_queue_bytes: 64 << 20,
+            write_queue_bytes: 64 << 20,
             disk_timeout: Duration::from_secs(60),
             scan_bandwidth: 10 << 20,
             scan_interval_ms: 7 * 24 * 3_600_000,
@@ -119,7 +119,7 @@ pub struct Read {
 /// A chunk of a read. It consists of whole checksum windows, of which the block's last may be shorter, so it can extend
 /// beyond the requested range on both sides.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
+pub struct ReadChunk {
     /// The chunk's offset in the block.
     pub offset: u64,
     /// CRC32C of each window, as the writer computed it. The reader verifies the checksums; the store does not.
@@ -142,6 +142,6 @@ pub struct LocalRange {
 impl LocalRange {
     /// Returns whether the range contains the local ID.
     pub fn contains(&self, local: u32) -> bool {
-        local.checked_sub(self.first).is_some_and(|at| at < self.count)
+        local.checked_sub(self.first).is_some_and(|distance| distance < self.count)
     }
 }

@@ -39,7 +39,7 @@ pub struct ReplicaReport {
     pub digest: Option<[u8; 32]>,
     /// This datanode's position in the replica's member list, counted from 1, or 0 if it is unknown. For an
     /// erasure-coded container this is the shard number.
-    pub place: u32,
+    pub member_position: u32,
     /// Number of block IDs that have a tombstone.
     pub deleted_count: u64,
     /// Sum of hashes of the live blocks' ids. It is equal on shards that hold the same blocks.
@@ -52,7 +52,7 @@ pub struct ReplicaReport {
 
 impl ReplicaReport {
     /// Returns the report of a replica that no longer exists.
-    pub(crate) fn gone(container: ContainerId) -> Self {
+    pub(crate) fn deleted(container: ContainerId) -> Self {
         Self {
             container,
             state: ReplicaState::Deleted,
@@ -61,7 +61,7 @@ impl ReplicaReport {
             block_count: 0,
             delete_sequence: 0,
             digest: None,
-            place: 0,
+            member_position: 0,
             deleted_count: 0,
             block_ids: 0,
             merged: 0,
@@ -76,7 +76,7 @@ pub struct CorruptBlock {
     /// The block's ID.
     pub block: BlockId,
     /// A human-readable description of the corruption.
-    pub what: String,
+    pub description: String,
 }
 
 /// The changes since they were last taken from the store.
@@ -87,7 +87,7 @@ pub struct Changes {
     /// Newly found corrupt blocks.
     pub corrupt: Vec<CorruptBlock>,
     /// Whether a volume has failed.
-    pub volumes: bool,
+    pub volumes_changed: bool,
 }
 
 /// A volume as reported to the SCM.

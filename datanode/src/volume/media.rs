@@ -9,7 +9,7 @@ use ozone_common::media::Media;
 use serde::{Deserialize, Serialize};
 
 /// Returns the media type that the kernel reports for a directory. Defaults to HDD if the type is unknown.
-pub(crate) fn media_of(disk: &dyn Disk, folder: &Path) -> Media {
+pub(crate) fn detect_media(disk: &dyn Disk, folder: &Path) -> Media {
     if disk.is_rotational(folder) == Some(false) { Media::Ssd } else { Media::Hdd }
 }
 
@@ -64,17 +64,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_may_say_what_it_is_on() {
-        let check = |text: &str, path: &str, media, again: &str| {
+    fn parses_optional_media_prefix() {
+        let check = |text: &str, path: &str, media, formatted: &str| {
             let folder = VolumeFolder::try_from(text.to_owned()).unwrap();
             assert_eq!((folder.path.to_str(), folder.media), (Some(path), media), "{text}");
-            assert_eq!(String::from(folder), again);
+            assert_eq!(String::from(folder), formatted);
         };
         check("/data1", "/data1", None, "/data1");
         check("[SSD]/data1", "/data1", Some(Media::Ssd), "[SSD]/data1");
         check("[DISK]/data1", "/data1", Some(Media::Hdd), "[HDD]/data1");
         check("data[1]", "data[1]", None, "data[1]");
-        let wrong = VolumeFolder::try_from("[TAPE]/data1".to_owned()).unwrap_err();
-        assert!(wrong.message.contains("`[TAPE]/data1`"), "{wrong}");
+        let error = VolumeFolder::try_from("[TAPE]/data1".to_owned()).unwrap_err();
+        assert!(error.message.contains("`[TAPE]/data1`"), "{error}");
     }
 }

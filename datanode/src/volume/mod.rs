@@ -12,18 +12,18 @@
 //!          00000002.bulk
 //! ```
 
-mod accesses;
-mod files;
+mod file_cache;
 mod identity;
+mod index_dir;
+mod io_tracker;
 mod media;
 pub(crate) mod pressure;
 mod removed;
-mod tables;
 pub(crate) mod tasks;
 pub(crate) mod write_queue;
 
-pub(crate) use accesses::Accesses;
-pub(crate) use files::Files;
+pub(crate) use file_cache::FileCache;
+pub(crate) use io_tracker::IoTracker;
 pub use media::VolumeFolder;
 
 use std::io;
@@ -40,12 +40,12 @@ use ozone_common::{Error, ErrorCode};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use self::media::media_of;
+use self::media::detect_media;
 use self::pressure::Pressure;
-use self::removed::Removed;
-use self::tasks::Todos;
-use self::write_queue::Queue;
-use crate::disk_error::{is_full, is_out_of_files};
+use self::removed::RemovedContainers;
+use self::tasks::TaskQueue;
+use self::write_queue::WriteQueue;
+use crate::disk_error::{is_full, is_too_many_open_files};
 use crate::index::{self, Index};
 use crate::types::{Owner, VolumeConfig, VolumeReport};
 
@@ -69,23 +69,23 @@ pub(crate) struct DiskVolume {
     pub media: Media,
     pub disk: Arc<dyn Disk>,
     pub index: Index,
-    pub files: Files,
-    pub removed: Removed,
+    pub files: FileCache,
+    pub removed: RemovedContainers,
     /// The queue of the writer thread for small records.
-    pub small: Queue,
+    pub small_queue: WriteQueue,
     /// The queue of the writer thread for chunks, finishes, seals and larger blocks.
-    pub bulk: Queue,
+    pub bulk_queue: WriteQueue,
     /// Pending tasks of the maintenance thread.
-    pub todo: Todos,
+    pub tasks: TaskQueue,
     /// Held while segments are removed, rewritten or hole-punched, so that no relocation starts copying them.
     pub compacting: Mutex<()>,
     /// The disk operations in progress on all threads, for detecting a hung disk.
-    pub accesses: Arc<Accesses>,
+    pub io_tracker: Arc<IoTracker>,
     /// The boot-clock time before which delays do not count as a hang, because writes were waiting for space or the
     /// process was paused.
-    pub excused_until_ms: AtomicU64,
+    pub ignore_delays_until_ms: AtomicU64,
     /// Permits for reads that block on the disk. The semaphore is closed if the disk hangs.
-    pub reads: Arc<Semaphore>,
+    pub read_permits: Arc<Semaphore>,
     /// Estimated disk space that all segments occupy, in bytes.
     pub used: AtomicU64,
     capacity: AtomicU64,
@@ -105,43 +105,45 @@ impl DiskVolume {
         owner: &Owner,
         queue_bytes: usize,
         env: &Env,
-        accesses: &Arc<Accesses>,
+        io_tracker: &Arc<IoTracker>,
         open_index: &OpenIndex,
     ) -> Result<Self, OpenError> {
-        let id = identity::load_or_create(env, &config.path, owner).map_err(|refusal| match refusal {
-            identity::Refusal::Foreign(error) => OpenError::Foreign(error),
-            identity::Refusal::Failed(error) => OpenError::Failed(error),
+        let id = identity::load_or_create(env, &config.path, owner).map_err(|error| match error {
+            identity::IdentityError::Foreign(error) => OpenError::Foreign(error),
+            identity::IdentityError::Failed(error) => OpenError::Failed(error),
         })?;
         let disk = env.disk.clone();
-        let failed = |error: &dyn std::fmt::Display| {
+        let open_error = |error: &dyn std::fmt::Display| {
             let text = format!("failed to open disk volume `{}`: {error}", config.path.display());
             OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text))
         };
         if !disk.exists(&config.path.join(CONTAINERS)) {
-            disk.create_dir_all(&config.path.join(CONTAINERS)).map_err(|error| failed(&error))?;
+            disk.create_dir_all(&config.path.join(CONTAINERS)).map_err(|error| open_error(&error))?;
         }
         // Update the reserve first, because even opening the index needs free space.
         let mut reserve = Reserve::new(disk.clone(), config.path.clone(), config.reserved_bytes);
         reserve.look(env.clock.boot(), || 0);
-        let index = tables::open(&*disk, &config.path, open_index).map_err(|error| {
-            OpenError::Failed(index::failed(error).context(format_args!("disk volume `{}`", config.path.display())))
+        let index = index_dir::open(&*disk, &config.path, open_index).map_err(|error| {
+            OpenError::Failed(
+                index::index_error(error).context(format_args!("disk volume `{}`", config.path.display())),
+            )
         })?;
         let volume = Self {
             number,
             id,
             path: config.path.clone(),
-            media: config.media.unwrap_or_else(|| media_of(&*disk, &config.path)),
-            files: Files::new(disk.clone()),
-            removed: Removed::load(disk.clone(), &config.path).map_err(|error| failed(&error))?,
+            media: config.media.unwrap_or_else(|| detect_media(&*disk, &config.path)),
+            files: FileCache::new(disk.clone()),
+            removed: RemovedContainers::load(disk.clone(), &config.path).map_err(|error| open_error(&error))?,
             disk,
             index: Index::new(index),
-            small: Queue::new(queue_bytes),
-            bulk: Queue::new(queue_bytes),
-            todo: Todos::default(),
+            small_queue: WriteQueue::new(queue_bytes),
+            bulk_queue: WriteQueue::new(queue_bytes),
+            tasks: TaskQueue::default(),
             compacting: Mutex::default(),
-            accesses: accesses.clone(),
-            excused_until_ms: AtomicU64::new(0),
-            reads: Arc::new(Semaphore::new(READS_MAX)),
+            io_tracker: io_tracker.clone(),
+            ignore_delays_until_ms: AtomicU64::new(0),
+            read_permits: Arc::new(Semaphore::new(READS_MAX)),
             used: AtomicU64::new(0),
             capacity: AtomicU64::new(0),
             available: AtomicU64::new(0),
@@ -149,28 +151,28 @@ impl DiskVolume {
             reserve: Mutex::new(reserve),
             failed: Mutex::new(None),
         };
-        volume.refresh_space(env.clock.boot()).map_err(|error| failed(&error))?;
+        volume.refresh_space(env.clock.boot()).map_err(|error| open_error(&error))?;
         Ok(volume)
     }
 
     /// Returns the directory that contains all replicas.
-    pub(crate) fn containers(&self) -> PathBuf {
+    pub(crate) fn containers_dir(&self) -> PathBuf {
         self.path.join(CONTAINERS)
     }
 
     /// Returns the directory of a container's replica.
     pub(crate) fn container_dir(&self, container: ContainerId) -> PathBuf {
-        self.containers().join(format!("{:010x}", container.get()))
+        self.containers_dir().join(format!("{:010x}", container.get()))
     }
 
     /// Returns the path to which a replica's directory is renamed for removal.
     pub(crate) fn removed_dir(&self, container: ContainerId) -> PathBuf {
-        self.containers().join(format!("{REMOVED}{:010x}", container.get()))
+        self.containers_dir().join(format!("{REMOVED_PREFIX}{:010x}", container.get()))
     }
 
     /// Returns whether a replica of the container can be created on this volume. The directory of an obsolete replica
     /// may still exist, if the disk had failed or was full during a removal.
-    pub(crate) fn has_place(&self, container: ContainerId) -> bool {
+    pub(crate) fn can_create_replica(&self, container: ContainerId) -> bool {
         // ORDER: check the replica's directory first, because a removal renames it to the second path.
         !self.disk.exists(&self.container_dir(container)) && !self.disk.exists(&self.removed_dir(container))
     }
@@ -182,25 +184,25 @@ impl DiskVolume {
     }
 
     /// Takes the volume out of use. Only the first reason is kept. Returns true if the volume was still in use.
-    pub(crate) fn fail(&self, why: &str) -> bool {
+    pub(crate) fn fail(&self, reason: &str) -> bool {
         let mut failed = self.failed.lock();
         if failed.is_some() {
             return false;
         }
         tracing::error!(
             volume = %self.path.display(),
-            why,
+            reason,
             "disk volume failed and was taken out of use; this datanode has lost its replicas"
         );
         metrics::counter!("ozone_datanode_volume_failures_total").increment(1);
-        *failed = Some(why.to_owned());
+        *failed = Some(reason.to_owned());
         true
     }
 
     /// Writes a marker file if the index is corrupt, so that the next startup rebuilds the index.
-    pub(crate) fn mark_rotten_index(&self) {
-        if self.index.is_rotten()
-            && let Err(error) = tables::mark_rotten(&*self.disk, &self.path)
+    pub(crate) fn mark_index_if_corrupt(&self) {
+        if self.index.is_corrupt()
+            && let Err(error) = index_dir::mark_corrupt(&*self.disk, &self.path)
         {
             tracing::warn!(
                 volume = %self.path.display(),
@@ -222,21 +224,21 @@ impl DiskVolume {
     pub(crate) fn check(&self) -> Result<(), Error> {
         match &*self.failed.lock() {
             None => Ok(()),
-            Some(why) => Err(self.error(format_args!("out of use after a failure: {why}"))),
+            Some(reason) => Err(self.error(format_args!("out of use after a failure: {reason}"))),
         }
     }
 
     /// Returns a `VolumeFailed` error that includes the volume's path.
-    pub(crate) fn error(&self, why: impl std::fmt::Display) -> Error {
-        Error::new(ErrorCode::VolumeFailed, format!("disk volume `{}`: {why}", self.path.display()))
+    pub(crate) fn error(&self, reason: impl std::fmt::Display) -> Error {
+        Error::new(ErrorCode::VolumeFailed, format!("disk volume `{}`: {reason}", self.path.display()))
     }
 
     /// Converts the I/O error of a read, or of a write that did not fail for lack of space. Returns `Overloaded` if the
     /// process has too many open files, and `VolumeFailed` otherwise. `attempted` is a verb phrase, such as "read a
     /// manifest".
-    pub(crate) fn access_error(&self, attempted: &str, error: &io::Error) -> Error {
+    pub(crate) fn io_error(&self, attempted: &str, error: &io::Error) -> Error {
         let text = format!("disk volume `{}`: failed to {attempted}: {error}", self.path.display());
-        Error::new(if is_out_of_files(error) { ErrorCode::Overloaded } else { ErrorCode::VolumeFailed }, text)
+        Error::new(if is_too_many_open_files(error) { ErrorCode::Overloaded } else { ErrorCode::VolumeFailed }, text)
     }
 
     /// Converts the I/O error of a write. Returns `DiskFull` if the disk is full, and otherwise the same as
@@ -248,14 +250,14 @@ impl DiskVolume {
                 format!("disk volume `{}`: failed to {attempted}: no space left", self.path.display()),
             );
         }
-        self.access_error(attempted, error)
+        self.io_error(attempted, error)
     }
 
     /// Checks that the volume has space for `bytes` of new data.
     ///
     /// # Errors
     /// `DiskFull` if the data would use the reserved space.
-    pub(crate) fn check_room(&self, bytes: u64) -> Result<(), Error> {
+    pub(crate) fn check_space(&self, bytes: u64) -> Result<(), Error> {
         let available = self.available.load(Ordering::Relaxed);
         if available >= bytes {
             return Ok(());
@@ -282,21 +284,21 @@ impl DiskVolume {
 
     /// Returns the space pressure, based on the latest estimate of free space.
     pub(crate) fn pressure(&self) -> Pressure {
-        Pressure::of(self.capacity(), self.available(), self.reserved)
+        Pressure::classify(self.capacity(), self.available(), self.reserved)
     }
 
     /// Accounts for `bytes` that were appended to a segment.
-    pub(crate) fn took(&self, bytes: u64) {
+    pub(crate) fn add_used(&self, bytes: u64) {
         self.used.fetch_add(bytes, Ordering::Relaxed);
         // Keep the estimate current until the file system is queried again.
-        let less = |available: u64| Some(available.saturating_sub(bytes));
-        let _ = self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let subtract = |available: u64| Some(available.saturating_sub(bytes));
+        let _ = self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
     }
 
     /// Accounts for `bytes` of segment space that were freed.
-    pub(crate) fn gave_back(&self, bytes: u64) {
-        let less = |used: u64| Some(used.saturating_sub(bytes));
-        let _ = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+    pub(crate) fn subtract_used(&self, bytes: u64) {
+        let subtract = |used: u64| Some(used.saturating_sub(bytes));
+        let _ = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
     }
 
     /// Writes a small file to check that the disk still accepts writes.
@@ -328,8 +330,8 @@ impl DiskVolume {
     ///
     /// # Errors
     /// `DiskFull` or `VolumeFailed`.
-    pub(crate) fn check_room_to_flush(&self, now: Duration) -> Result<(), Error> {
-        self.make_room(now, 0)
+    pub(crate) fn ensure_space_to_flush(&self, now: Duration) -> Result<(), Error> {
+        self.ensure_space(now, 0)
     }
 
     /// Ensures that an operation that frees space can write `bytes` and then flush the index. Releases preallocated
@@ -337,7 +339,7 @@ impl DiskVolume {
     ///
     /// # Errors
     /// `DiskFull` or `VolumeFailed`.
-    pub(crate) fn make_room(&self, now: Duration, bytes: u64) -> Result<(), Error> {
+    pub(crate) fn ensure_space(&self, now: Duration, bytes: u64) -> Result<(), Error> {
         let needed = bytes + FLUSH_BYTES_MIN + 2 * self.index.store().unflushed_bytes();
         let free =
             self.refresh_space(now).map_err(|error| self.error(format_args!("failed to query free space: {error}")))?;
@@ -354,8 +356,8 @@ impl DiskVolume {
     /// `DiskFull` or `VolumeFailed`. If space is short, the flush is usually not attempted, because an index rejects
     /// writes for a while after a failed flush.
     pub(crate) fn flush_index(&self, now: Duration) -> Result<(), Error> {
-        self.check_room_to_flush(now)?;
-        self.index.store().flush().map_err(index::failed)
+        self.ensure_space_to_flush(now)?;
+        self.index.store().flush().map_err(index::index_error)
     }
 
     /// Returns the volume's report for the SCM.
@@ -378,6 +380,6 @@ const READS_MAX: usize = 32;
 const CONTAINERS: &str = "containers";
 const PROBE: &str = "probe";
 /// Name prefix of the directory of a replica that is being removed.
-pub(crate) const REMOVED: &str = "removed-";
+pub(crate) const REMOVED_PREFIX: &str = "removed-";
 /// Minimum space that a flush of the index needs, for a few small files.
 const FLUSH_BYTES_MIN: u64 = 256 << 10;

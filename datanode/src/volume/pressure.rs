@@ -35,7 +35,7 @@ pub(crate) enum Action {
 
 impl Pressure {
     /// Classifies a volume by its capacity, the bytes available for new data, and its reserve.
-    pub(crate) fn of(capacity: u64, available: u64, reserved: u64) -> Self {
+    pub(crate) fn classify(capacity: u64, available: u64, reserved: u64) -> Self {
         let full = (capacity / 100).min(FULL_BYTES_MAX).max(reserved);
         match available {
             _ if available <= full => Self::Full,
@@ -87,7 +87,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn pressure_follows_the_size_of_the_volume() {
+    fn pressure_depends_on_volume_size() {
         for (capacity, available, expected) in [
             (500, 0, Pressure::Full),
             (500, 64, Pressure::Full),
@@ -97,12 +97,16 @@ mod tests {
             (20 << 20, 30 << 10, Pressure::Low),
             (20 << 20, 40 << 10, Pressure::None),
         ] {
-            assert_eq!(Pressure::of(capacity * MIB, available * MIB, 64 * MIB), expected, "{available} of {capacity}");
+            assert_eq!(
+                Pressure::classify(capacity * MIB, available * MIB, 64 * MIB),
+                expected,
+                "{available} of {capacity}"
+            );
         }
     }
 
     #[test]
-    fn the_fuller_the_volume_the_less_dead_space_is_kept() {
+    fn fuller_volume_keeps_less_dead_space() {
         use Action::{End, Keep, Remove, Rewrite};
         // Columns: paged, active, length in MiB, live MiB, and the actions from no pressure to a full volume.
         for (paged, active, length, live, expected) in [

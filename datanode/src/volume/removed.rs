@@ -15,21 +15,21 @@ use parking_lot::Mutex;
 
 /// LIMIT: how long a removed container is tracked, in milliseconds. Grants expire within minutes, but are renewed while
 /// a block is being written.
-const KEPT_MS: u64 = 24 * 3_600_000;
+const RETENTION_MS: u64 = 24 * 3_600_000;
 
 const FILE: &str = "removed";
 
 /// The recently removed containers of a volume, persisted in its file `removed`.
-pub(crate) struct Removed {
+pub(crate) struct RemovedContainers {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// The removal time of each container, in UTC milliseconds. The file has one line per entry.
     containers: Mutex<BTreeMap<ContainerId, u64>>,
     /// Held while the file is written. It is a separate lock, so that lookups never wait for a disk that may hang.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
-impl Removed {
+impl RemovedContainers {
     pub(super) fn load(disk: Arc<dyn Disk>, volume: &std::path::Path) -> io::Result<Self> {
         let path = volume.join(FILE);
         let bytes = if disk.exists(&path) { disk.read(&path)? } else { Vec::new() };
@@ -38,23 +38,23 @@ impl Removed {
             Some((ContainerId::new(id.parse().ok()?)?, ms.parse().ok()?))
         };
         let containers = Mutex::new(String::from_utf8_lossy(&bytes).lines().filter_map(line).collect());
-        Ok(Self { disk, path, containers, writing: Mutex::default() })
+        Ok(Self { disk, path, containers, write_lock: Mutex::default() })
     }
 
-    pub(crate) fn has(&self, id: ContainerId) -> bool {
+    pub(crate) fn contains(&self, id: ContainerId) -> bool {
         self.containers.lock().contains_key(&id)
     }
 
     /// Durably records the removal of a container's replica.
     pub(crate) fn add(&self, id: ContainerId, now_ms: u64) -> io::Result<()> {
-        self.note(id, now_ms, |lines| self.disk.write_atomic(&self.path, lines))
+        self.add_with(id, now_ms, |lines| self.disk.write_atomic(&self.path, lines))
     }
 
-    fn note(&self, id: ContainerId, now_ms: u64, write: impl FnOnce(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        let _writing = self.writing.lock();
+    fn add_with(&self, id: ContainerId, now_ms: u64, write: impl FnOnce(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let _guard = self.write_lock.lock();
         let lines: String = {
             let mut containers = self.containers.lock();
-            containers.retain(|_, ms| now_ms.saturating_sub(*ms) < KEPT_MS);
+            containers.retain(|_, ms| now_ms.saturating_sub(*ms) < RETENTION_MS);
             containers.insert(id, now_ms);
             containers.iter().map(|(id, ms)| format!("{} {ms}\n", id.get())).collect()
         };
@@ -69,16 +69,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_does_not_wait_for_a_disk_that_hangs() {
+    fn lookup_does_not_wait_for_file_write() {
         let disk = Arc::new(MemDisk::default());
         disk.create_dir_all("/volume".as_ref()).unwrap();
-        let removed = Removed::load(disk, "/volume".as_ref()).unwrap();
+        let removed = RemovedContainers::load(disk, "/volume".as_ref()).unwrap();
         let id = ContainerId::new(1).unwrap();
         let write = |_: &[u8]| {
             assert!(removed.containers.try_lock().is_some());
             Ok(())
         };
-        removed.note(id, 1, write).unwrap();
-        assert!(removed.has(id));
+        removed.add_with(id, 1, write).unwrap();
+        assert!(removed.contains(id));
     }
 }

@@ -11,7 +11,7 @@ use crate::replica_state::Replica;
 
 /// Pending maintenance tasks for the replicas of one disk volume.
 #[derive(Default)]
-pub(crate) struct Todo {
+pub(crate) struct PendingTasks {
     /// Replicas whose close was requested.
     pub closing: BTreeSet<ContainerId>,
     /// Closing replicas whose segments have all ended, and that are ready to become CLOSED.
@@ -19,22 +19,22 @@ pub(crate) struct Todo {
     /// Blocks to verify because a read found them corrupt, each with the reported offset.
     pub suspects: VecDeque<(BlockId, u64)>,
     /// Replicas with dead space that may be reclaimable.
-    pub sparse: BTreeSet<ContainerId>,
+    pub reclaimable: BTreeSet<ContainerId>,
     /// Replicas to remove.
-    pub leaving: BTreeSet<ContainerId>,
+    pub removing: BTreeSet<ContainerId>,
     /// Unregistered replicas whose files are deleted after the given time (UTC milliseconds), once the disk has space
     /// for that.
     pub discarded: Vec<(Arc<Replica>, u64)>,
     pub stop: bool,
 }
 
-impl Todo {
+impl PendingTasks {
     fn is_empty(&self) -> bool {
         self.closing.is_empty()
             && self.ended.is_empty()
             && self.suspects.is_empty()
-            && self.sparse.is_empty()
-            && self.leaving.is_empty()
+            && self.reclaimable.is_empty()
+            && self.removing.is_empty()
             && self.discarded.is_empty()
             && !self.stop
     }
@@ -42,30 +42,30 @@ impl Todo {
 
 /// Passes tasks to a disk volume's maintenance thread.
 #[derive(Default)]
-pub(crate) struct Todos {
-    todo: Mutex<Todo>,
+pub(crate) struct TaskQueue {
+    pending: Mutex<PendingTasks>,
     changed: Condvar,
 }
 
-impl Todos {
+impl TaskQueue {
     /// Updates the pending tasks and wakes the maintenance thread.
-    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Todo) -> T) {
-        self.change_quietly(change);
+    pub(crate) fn update<T>(&self, update: impl FnOnce(&mut PendingTasks) -> T) {
+        self.update_without_waking(update);
         self.changed.notify_one();
     }
 
     /// Updates the pending tasks without waking the maintenance thread, which handles them at its next tick.
-    pub(crate) fn change_quietly<T>(&self, change: impl FnOnce(&mut Todo) -> T) {
-        change(&mut self.todo.lock());
+    pub(crate) fn update_without_waking<T>(&self, update: impl FnOnce(&mut PendingTasks) -> T) {
+        update(&mut self.pending.lock());
     }
 
     /// Takes all pending tasks, waiting up to `timeout` if there are none. The `stop` flag stays set.
-    pub(crate) fn take(&self, patience: Duration) -> Todo {
-        let mut todo = self.todo.lock();
-        if todo.is_empty() && !patience.is_zero() {
-            self.changed.wait_for(&mut todo, patience);
+    pub(crate) fn take(&self, timeout: Duration) -> PendingTasks {
+        let mut pending = self.pending.lock();
+        if pending.is_empty() && !timeout.is_zero() {
+            self.changed.wait_for(&mut pending, timeout);
         }
-        let stop = todo.stop;
-        std::mem::replace(&mut *todo, Todo { stop, ..Todo::default() })
+        let stop = pending.stop;
+        std::mem::replace(&mut *pending, PendingTasks { stop, ..PendingTasks::default() })
     }
 }

@@ -19,12 +19,12 @@ use crate::types::{Durability, LocalRange, Seal};
 /// LIMIT: maximum number of jobs in one queue.
 const JOBS_MAX: usize = 1 << 15;
 /// The fraction of the queue's bytes that whole blocks may fill, as numerator and denominator.
-const PUTS: [usize; 2] = [3, 8];
+const PUT_SHARE: [usize; 2] = [3, 8];
 /// Bytes charged for each job in addition to its payload.
-const JOB_BYTES: usize = 256;
+const JOB_OVERHEAD_BYTES: usize = 256;
 
 /// A callback that is called once with the result of a job.
-pub(crate) type Done<T = ()> = Box<dyn FnOnce(Result<T, Error>) + Send>;
+pub(crate) type Callback<T = ()> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
 /// A unit of work for a writer thread.
 pub(crate) enum Job {
@@ -37,8 +37,8 @@ pub(crate) enum Job {
         crcs: Vec<u32>,
         data: Bytes,
         durability: Durability,
-        known: bool,
-        done: Done,
+        seen_before: bool,
+        done: Callback,
     },
     /// Appends data to a block at `offset`. `block_crc` is the CRC32C of the block including this data.
     Chunk {
@@ -48,18 +48,18 @@ pub(crate) enum Job {
         crcs: Vec<u32>,
         block_crc: u32,
         data: Bytes,
-        done: Done,
+        done: Callback,
     },
     /// Makes an open block final.
-    Finish { replica: Arc<Replica>, open: Arc<OpenBlock>, length: u64, done: Done },
+    Finish { replica: Arc<Replica>, open: Arc<OpenBlock>, length: u64, done: Callback },
     /// Seals a block. Runs in its own batch, after all earlier jobs have been applied.
-    Seal { replica: Arc<Replica>, seal: Seal, done: Done<u64> },
+    Seal { replica: Arc<Replica>, seal: Seal, done: Callback<u64> },
     /// Writes tombstones for ranges of blocks.
-    Delete { replica: Arc<Replica>, ranges: Vec<LocalRange>, transaction: u64, done: Done },
+    Delete { replica: Arc<Replica>, ranges: Vec<LocalRange>, transaction: u64, done: Callback },
     /// Drops unfinished blocks because the replica is closing.
-    Discard { replica: Arc<Replica>, blocks: Vec<BlockId>, done: Done },
+    Discard { replica: Arc<Replica>, blocks: Vec<BlockId>, done: Callback },
     /// Durably ends the writer thread's active segment of a replica. Runs in its own batch.
-    End { replica: Arc<Replica>, done: Done },
+    End { replica: Arc<Replica>, done: Callback },
 }
 
 impl Job {
@@ -78,18 +78,18 @@ impl Job {
     /// Returns the number of bytes that the job occupies in memory.
     fn size(&self) -> usize {
         match self {
-            Self::Put { data, .. } | Self::Chunk { data, .. } => data.len() + JOB_BYTES,
-            _ => JOB_BYTES,
+            Self::Put { data, .. } | Self::Chunk { data, .. } => data.len() + JOB_OVERHEAD_BYTES,
+            _ => JOB_OVERHEAD_BYTES,
         }
     }
 
     /// Returns whether a full queue rejects this job.
-    fn can_be_refused(&self) -> bool {
+    fn can_be_rejected(&self) -> bool {
         matches!(self, Self::Put { .. } | Self::Chunk { .. } | Self::Finish { .. } | Self::Seal { .. })
     }
 
     /// Completes the job with `error` without running it.
-    pub(crate) fn refuse(self, error: Error) {
+    pub(crate) fn reject(self, error: Error) {
         match self {
             Self::Put { done, .. }
             | Self::Chunk { done, .. }
@@ -103,7 +103,7 @@ impl Job {
 }
 
 #[derive(Default)]
-struct Waiting {
+struct QueueState {
     jobs: VecDeque<Job>,
     bytes: usize,
     /// The error for new jobs, once the queue is closed.
@@ -111,47 +111,47 @@ struct Waiting {
 }
 
 /// The bounded job queue of one writer thread.
-pub(crate) struct Queue {
-    waiting: Mutex<Waiting>,
-    arrived: Condvar,
+pub(crate) struct WriteQueue {
+    state: Mutex<QueueState>,
+    not_empty: Condvar,
     bytes_max: usize,
 }
 
 /// A job that the queue rejected, and the reason.
-pub(crate) struct Refused(pub Box<Job>, pub Error);
+pub(crate) struct Rejected(pub Box<Job>, pub Error);
 
-impl Queue {
+impl WriteQueue {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { waiting: Mutex::default(), arrived: Condvar::new(), bytes_max }
+        Self { state: Mutex::default(), not_empty: Condvar::new(), bytes_max }
     }
 
     /// Appends a job, or returns it with an error if the queue is closed or full.
-    pub(crate) fn push(&self, job: Job) -> Result<(), Refused> {
-        let mut waiting = self.waiting.lock();
-        if let Some(why) = waiting.closed.clone() {
-            drop(waiting);
-            return Err(Refused(Box::new(job), why));
+    pub(crate) fn push(&self, job: Job) -> Result<(), Rejected> {
+        let mut state = self.state.lock();
+        if let Some(error) = state.closed.clone() {
+            drop(state);
+            return Err(Rejected(Box::new(job), error));
         }
         let size = job.size();
         let bytes_max = match job {
-            Job::Put { .. } => self.bytes_max / PUTS[1] * PUTS[0],
+            Job::Put { .. } => self.bytes_max / PUT_SHARE[1] * PUT_SHARE[0],
             _ => self.bytes_max,
         };
-        let full = waiting.bytes + size > bytes_max || waiting.jobs.len() >= JOBS_MAX;
-        if full && job.can_be_refused() {
-            drop(waiting);
+        let full = state.bytes + size > bytes_max || state.jobs.len() >= JOBS_MAX;
+        if full && job.can_be_rejected() {
+            drop(state);
             metrics::counter!("ozone_datanode_overloaded_total").increment(1);
-            return Err(Refused(
+            return Err(Rejected(
                 Box::new(job),
                 Error::new(ErrorCode::Overloaded, "the disk volume's write queue is full"),
             ));
         }
-        waiting.bytes += size;
-        waiting.jobs.push_back(job);
-        let first = waiting.jobs.len() == 1;
-        drop(waiting);
+        state.bytes += size;
+        state.jobs.push_back(job);
+        let first = state.jobs.len() == 1;
+        drop(state);
         if first {
-            self.arrived.notify_one();
+            self.not_empty.notify_one();
         }
         Ok(())
     }
@@ -159,71 +159,71 @@ impl Queue {
     /// Takes the next batch of up to `bytes_max` bytes and `jobs_max` jobs. A `Seal` or an `End` forms its own batch.
     /// Blocks while the queue is empty, and returns `None` once it is closed and empty.
     pub(crate) fn take(&self, bytes_max: usize, jobs_max: usize) -> Option<Vec<Job>> {
-        let mut waiting = self.waiting.lock();
-        while waiting.jobs.is_empty() {
-            if waiting.closed.is_some() {
+        let mut state = self.state.lock();
+        while state.jobs.is_empty() {
+            if state.closed.is_some() {
                 return None;
             }
-            self.arrived.wait(&mut waiting);
+            self.not_empty.wait(&mut state);
         }
-        Some(Self::some(&mut waiting, bytes_max, jobs_max))
+        Some(Self::take_batch(&mut state, bytes_max, jobs_max))
     }
 
     /// Works like [`WriteQueue::take`], but returns an empty batch instead of blocking.
     #[cfg(test)]
     pub(crate) fn take_now(&self, bytes_max: usize, jobs_max: usize) -> Vec<Job> {
-        Self::some(&mut self.waiting.lock(), bytes_max, jobs_max)
+        Self::take_batch(&mut self.state.lock(), bytes_max, jobs_max)
     }
 
-    fn some(waiting: &mut Waiting, bytes_max: usize, jobs_max: usize) -> Vec<Job> {
-        let mut taken = Vec::with_capacity(waiting.jobs.len().min(jobs_max));
+    fn take_batch(state: &mut QueueState, bytes_max: usize, jobs_max: usize) -> Vec<Job> {
+        let mut batch = Vec::with_capacity(state.jobs.len().min(jobs_max));
         let mut bytes = 0;
-        while let Some(job) = waiting.jobs.front() {
-            let alone = matches!(job, Job::Seal { .. } | Job::End { .. });
+        while let Some(job) = state.jobs.front() {
+            let runs_alone = matches!(job, Job::Seal { .. } | Job::End { .. });
             let size = job.size();
-            if !taken.is_empty() && (alone || bytes + size > bytes_max || taken.len() >= jobs_max) {
+            if !batch.is_empty() && (runs_alone || bytes + size > bytes_max || batch.len() >= jobs_max) {
                 break;
             }
             bytes += size;
-            taken.extend(waiting.jobs.pop_front());
-            if alone {
+            batch.extend(state.jobs.pop_front());
+            if runs_alone {
                 break;
             }
         }
-        waiting.bytes -= bytes;
-        taken
+        state.bytes -= bytes;
+        batch
     }
 
     /// Locks the queue until the returned guard is dropped.
     #[cfg(test)]
     pub(crate) fn hold(&self) -> impl Drop + '_ {
-        self.waiting.lock()
+        self.state.lock()
     }
 
     /// Removes and returns the most recently queued job.
     #[cfg(test)]
-    pub(crate) fn take_back(&self) -> Option<Job> {
-        let mut waiting = self.waiting.lock();
-        let job = waiting.jobs.pop_back()?;
-        waiting.bytes -= job.size();
+    pub(crate) fn pop_last(&self) -> Option<Job> {
+        let mut state = self.state.lock();
+        let job = state.jobs.pop_back()?;
+        state.bytes -= job.size();
         Some(job)
     }
 
     /// Rejects new jobs with `error`. The writer thread still processes the jobs that are already queued.
-    pub(crate) fn close(&self, why: Error) {
-        self.waiting.lock().closed.get_or_insert(why);
-        self.arrived.notify_all();
+    pub(crate) fn close(&self, error: Error) {
+        self.state.lock().closed.get_or_insert(error);
+        self.not_empty.notify_all();
     }
 
     /// Closes the queue and also rejects the queued jobs. Used when the writer thread will never process them.
-    pub(crate) fn refuse_all(&self, why: &Error) {
-        self.close(why.clone());
+    pub(crate) fn reject_all(&self, error: &Error) {
+        self.close(error.clone());
         let jobs = {
-            let mut waiting = self.waiting.lock();
-            waiting.bytes = 0;
-            std::mem::take(&mut waiting.jobs)
+            let mut state = self.state.lock();
+            state.bytes = 0;
+            std::mem::take(&mut state.jobs)
         };
-        jobs.into_iter().for_each(|job| job.refuse(why.clone()));
+        jobs.into_iter().for_each(|job| job.reject(error.clone()));
     }
 }
 
@@ -234,18 +234,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_blocks_leave_room_for_those_that_come_piece_by_piece() {
+    fn puts_leave_queue_space_for_chunks() {
         let container = ContainerId::new(1).unwrap();
         let replica = Arc::new(Replica::new(container, 0, "1".into(), 1, Vec::new()));
-        let queue = Queue::new(8 << 20);
+        let queue = WriteQueue::new(8 << 20);
         let put = || Job::Put {
             replica: replica.clone(),
             block: container.block(1).unwrap(),
             epoch: 1,
             crcs: Vec::new(),
-            data: Bytes::from(vec![0; (1 << 20) - JOB_BYTES]),
+            data: Bytes::from(vec![0; (1 << 20) - JOB_OVERHEAD_BYTES]),
             durability: Durability::Memory,
-            known: false,
+            seen_before: false,
             done: Box::new(|_| ()),
         };
         let outcomes: Vec<bool> = (0..8).map(|_| queue.push(put()).is_ok()).collect();

@@ -21,20 +21,20 @@ const HEARTBEAT_MS: u32 = 50;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-struct Seen {
+struct State {
     registrations: Vec<Register>,
     /// All reports, each with the number of the stream that carried it.
     reports: Vec<(usize, NodeReport)>,
     commands: Option<mpsc::Sender<Result<NodeCommand, Status>>>,
-    refuse: Option<String>,
+    refusal: Option<String>,
     /// Closes the latest stream.
-    hang_up: CancellationToken,
+    disconnect: CancellationToken,
     cluster: Option<ClusterId>,
 }
 
 #[derive(Default)]
 struct Shared {
-    seen: Mutex<Seen>,
+    state: Mutex<State>,
     changed: Notify,
 }
 
@@ -52,9 +52,9 @@ impl Heartbeats for Service {
         let mut reports = request.into_inner();
         let (commands, queue) = mpsc::channel(1024);
         let (shared, secret) = (self.shared.clone(), self.secret.clone());
-        let hang_up = self.shutdown.child_token();
-        self.shared.seen.lock().hang_up = hang_up.clone();
-        tokio::spawn(hang_up.run_until_cancelled_owned(async move {
+        let disconnect = self.shutdown.child_token();
+        self.shared.state.lock().disconnect = disconnect.clone();
+        tokio::spawn(disconnect.run_until_cancelled_owned(async move {
             serve(&shared, &secret, &mut reports, commands).await;
         }));
         Ok(Response::new(ReceiverStream::new(queue)))
@@ -69,16 +69,16 @@ async fn serve(
 ) {
     let mut stream = 0;
     while let Ok(Some(report)) = reports.message().await {
-        let answer = {
-            let mut seen = shared.seen.lock();
-            let mut answer = None;
+        let reply = {
+            let mut state = shared.state.lock();
+            let mut reply = None;
             if let Some(register) = &report.register {
-                check_proof(secret, register);
-                seen.registrations.push(register.clone());
-                stream = seen.registrations.len();
-                seen.commands = Some(commands.clone());
-                let cluster = seen.cluster.unwrap_or(secret.cluster);
-                answer = Some(match &seen.refuse {
+                check_mac(secret, register);
+                state.registrations.push(register.clone());
+                stream = state.registrations.len();
+                state.commands = Some(commands.clone());
+                let cluster = state.cluster.unwrap_or(secret.cluster);
+                reply = Some(match &state.refusal {
                     Some(reason) => node_command::Command::Refused(Refused { reason: reason.clone() }),
                     None => node_command::Command::Registered(Registered {
                         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
@@ -86,11 +86,11 @@ async fn serve(
                     }),
                 });
             }
-            seen.reports.push((stream, report));
-            answer
+            state.reports.push((stream, report));
+            reply
         };
         shared.changed.notify_waiters();
-        if let Some(command) = answer {
+        if let Some(command) = reply {
             let refused = matches!(command, node_command::Command::Refused(_));
             commands.send(Ok(NodeCommand { term: 0, command: Some(command) })).await.unwrap();
             if refused {
@@ -100,7 +100,7 @@ async fn serve(
     }
 }
 
-fn check_proof(secret: &ClusterSecret, register: &Register) {
+fn check_mac(secret: &ClusterSecret, register: &Register) {
     let address = register.address.as_ref().expect("the registration should have an address");
     let claims = ProofClaims {
         cluster: ClusterId::from_slice(&register.cluster).unwrap(),
@@ -138,13 +138,13 @@ impl FakeScm {
     }
 
     /// Waits until `predicate` returns a value.
-    async fn until<T>(&self, what: &str, mut holds: impl FnMut(&Seen) -> Option<T>) -> T {
+    async fn wait_until<T>(&self, description: &str, mut predicate: impl FnMut(&State) -> Option<T>) -> T {
         let waiting = async {
             loop {
                 let changed = self.shared.changed.notified();
                 tokio::pin!(changed);
                 changed.as_mut().enable();
-                if let Some(found) = holds(&self.shared.seen.lock()) {
+                if let Some(found) = predicate(&self.shared.state.lock()) {
                     return found;
                 }
                 changed.await;
@@ -152,74 +152,84 @@ impl FakeScm {
         };
         match tokio::time::timeout(DEADLINE, waiting).await {
             Ok(found) => found,
-            Err(_) => panic!("timeout waiting for: {what}; last report: {:#?}", self.shared.seen.lock().reports.last()),
+            Err(_) => panic!(
+                "timeout waiting for: {description}; last report: {:#?}",
+                self.shared.state.lock().reports.last()
+            ),
         }
     }
 
     /// Waits for the `n`th registration, counted from 1.
     pub async fn registration(&self, n: usize) -> Register {
-        self.until("a registration", |seen| seen.registrations.get(n - 1).cloned()).await
+        self.wait_until("a registration", |state| state.registrations.get(n - 1).cloned()).await
     }
 
     pub fn registrations(&self) -> usize {
-        self.shared.seen.lock().registrations.len()
+        self.shared.state.lock().registrations.len()
     }
 
     /// Returns all reports so far, each with the number of the stream that carried it.
     pub fn reports(&self) -> Vec<(usize, NodeReport)> {
-        self.shared.seen.lock().reports.clone()
+        self.shared.state.lock().reports.clone()
     }
 
     /// Waits for a report that matches `predicate`. Returns its stream's number and the report.
-    pub async fn report(&self, what: &str, holds: impl Fn(&NodeReport) -> bool) -> (usize, NodeReport) {
-        self.until(what, |seen| seen.reports.iter().find(|(_, report)| holds(report)).cloned()).await
+    pub async fn wait_for_report(
+        &self,
+        description: &str,
+        predicate: impl Fn(&NodeReport) -> bool,
+    ) -> (usize, NodeReport) {
+        self.wait_until(description, |state| state.reports.iter().find(|(_, report)| predicate(report)).cloned()).await
     }
 
     /// Waits until the latest report of a container matches `predicate`.
-    pub async fn replica(
+    pub async fn wait_for_replica(
         &self,
         container: u64,
-        what: &str,
-        holds: impl Fn(&ContainerReplicaReport) -> bool,
+        description: &str,
+        predicate: impl Fn(&ContainerReplicaReport) -> bool,
     ) -> ContainerReplicaReport {
-        self.until(what, |seen| {
-            let mut of_container = seen.reports.iter().flat_map(|(_, r)| &r.containers);
-            let latest = of_container.by_ref().filter(|c| c.container == container).last();
-            latest.filter(|replica| holds(replica)).cloned()
+        self.wait_until(description, |state| {
+            let mut replicas = state.reports.iter().flat_map(|(_, r)| &r.containers);
+            let latest = replicas.by_ref().filter(|c| c.container == container).last();
+            latest.filter(|replica| predicate(replica)).cloned()
         })
         .await
     }
 
     /// Waits for the acknowledgment of a delete transaction.
-    pub async fn deleted(&self, transaction: u64) {
-        self.report("a delete acknowledgment", |report| report.delete_transactions_done.contains(&transaction)).await;
+    pub async fn wait_for_delete(&self, transaction: u64) {
+        self.wait_for_report("a delete acknowledgment", |report| {
+            report.delete_transactions_done.contains(&transaction)
+        })
+        .await;
     }
 
     pub async fn send(&self, term: u64, command: node_command::Command) {
-        let commands = self.shared.seen.lock().commands.clone().expect("no datanode has registered");
+        let commands = self.shared.state.lock().commands.clone().expect("no datanode has registered");
         commands.send(Ok(NodeCommand { term, command: Some(command) })).await.expect("the stream should be open");
     }
 
     /// Refuses registrations with `reason` from now on, or accepts them again if it is `None`.
     pub fn refuse(&self, reason: Option<&str>) {
-        self.shared.seen.lock().refuse = reason.map(str::to_owned);
+        self.shared.state.lock().refusal = reason.map(str::to_owned);
     }
 
     /// Claims to belong to `cluster` in registration responses.
-    pub fn pose_as(&self, cluster: ClusterId) {
-        self.shared.seen.lock().cluster = Some(cluster);
+    pub fn set_cluster(&self, cluster: ClusterId) {
+        self.shared.state.lock().cluster = Some(cluster);
     }
 
     /// Closes the latest stream.
-    pub fn hang_up(&self) {
-        let mut seen = self.shared.seen.lock();
-        seen.commands = None;
-        seen.hang_up.cancel();
+    pub fn disconnect(&self) {
+        let mut state = self.shared.state.lock();
+        state.commands = None;
+        state.disconnect.cancel();
     }
 
     /// Closes all streams and stops the server, which frees its port.
     pub async fn stop(mut self) {
-        self.hang_up();
+        self.disconnect();
         self.shutdown.cancel();
         if let Some(serving) = self.serving.take() {
             serving.await.unwrap().unwrap();

@@ -1,13 +1,13 @@
 //! Tests of a real datanode in a real directory, through the protocols that clients and the SCM use.
 
-mod copy;
+mod bad_input;
 mod fake_scm;
+mod fuzz;
 mod heartbeat;
-mod junk;
 mod lifecycle;
-mod logged;
+mod log_capture;
 mod node;
 mod read;
-mod refused;
+mod replication;
 mod token;
 mod write;

@@ -19,7 +19,7 @@ use ozone_proto::datanode::v1::{
     AbandonBlock, FinishBlock, OpenBlock, PutSmall, ReadBlock, ReportCorrupt, Request, Response, SealBlock, WriteChunk,
     request, response,
 };
-use ozone_rpc::data::{Connection, DataClient, DataOptions, Lane, Target};
+use ozone_rpc::data::{Connection, ConnectionClass, DataClient, DataOptions, Target};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -75,19 +75,19 @@ pub struct Node {
 
 impl Node {
     /// Starts a datanode in a new directory, without an SCM.
-    pub async fn fresh() -> Self {
-        Self::on(Arc::new(tempfile::tempdir().unwrap()), None).await
+    pub async fn start_new() -> Self {
+        Self::start_in(Arc::new(tempfile::tempdir().unwrap()), None).await
     }
 
-    pub async fn fresh_with(scm: &str) -> Self {
-        Self::on(Arc::new(tempfile::tempdir().unwrap()), Some(scm)).await
+    pub async fn start_with_scm(scm: &str) -> Self {
+        Self::start_in(Arc::new(tempfile::tempdir().unwrap()), Some(scm)).await
     }
 
-    pub async fn on(folder: Arc<tempfile::TempDir>, scm: Option<&str>) -> Self {
-        Self::with(config(folder.path(), scm), folder).await
+    pub async fn start_in(folder: Arc<tempfile::TempDir>, scm: Option<&str>) -> Self {
+        Self::start_with_config(config(folder.path(), scm), folder).await
     }
 
-    pub async fn with(config: Config, folder: Arc<tempfile::TempDir>) -> Self {
+    pub async fn start_with_config(config: Config, folder: Arc<tempfile::TempDir>) -> Self {
         let (handle, shutdown) = start(config).await.unwrap();
         let client = Client::new(&handle);
         Self { folder, handle, shutdown, client }
@@ -103,12 +103,12 @@ impl Node {
 
     pub async fn restart(self, scm: Option<&str>) -> Self {
         let folder = self.stop().await;
-        Self::on(folder, scm).await
+        Self::start_in(folder, scm).await
     }
 
     /// Copies the directory as a `kill -9` would leave it now: the files as other processes see them, without any state
     /// that is only in memory. Call it only while no write is in flight.
-    pub fn image(&self) -> Arc<tempfile::TempDir> {
+    pub fn crash_image(&self) -> Arc<tempfile::TempDir> {
         let image = tempfile::tempdir().unwrap();
         RealDisk.copy_folder(self.folder.path(), image.path()).unwrap();
         Arc::new(image)
@@ -150,7 +150,7 @@ impl Client {
     }
 
     pub async fn connection(&self) -> Arc<Connection> {
-        self.pool.connection(&self.target, Lane::Small, Instant::now() + DEADLINE).await.unwrap()
+        self.pool.connection(&self.target, ConnectionClass::Small, Instant::now() + DEADLINE).await.unwrap()
     }
 
     pub async fn call(&self, op: request::Op, payload: Bytes) -> Result<Response, Error> {
@@ -225,7 +225,7 @@ impl Client {
 
     /// Reads `length` bytes at `offset` from a block of `block_length` bytes under `epoch`. Asserts that the responses
     /// follow the read protocol.
-    pub async fn read_under(
+    pub async fn read_with_epoch(
         &self,
         epoch: u32,
         block: BlockId,
@@ -238,23 +238,26 @@ impl Client {
         let read = ReadBlock { block, epoch, block_length, offset, length, token, ..Default::default() };
         let request = Request { request_id: "t".into(), op: Some(request::Op::ReadBlock(read)) };
         let deadline = Instant::now() + DEADLINE;
-        let room = (length + 2 * WINDOW) as usize;
-        let mut stream = self.connection().await.stream(&request, Bytes::new(), room, deadline).await?;
-        let mut at = offset / WINDOW * WINDOW;
+        let response_bytes_max = (length + 2 * WINDOW) as usize;
+        let mut stream = self.connection().await.stream(&request, Bytes::new(), response_bytes_max, deadline).await?;
+        let mut position = offset / WINDOW * WINDOW;
         let mut found = Vec::new();
         while let Some((response, payload)) = stream.next().await? {
             let Some(response::Op::ReadData(data)) = response.op else { panic!("{response:?}") };
-            assert_eq!(data.offset, at, "chunks must be contiguous, starting at the window of the first byte");
+            assert_eq!(data.offset, position, "chunks must be contiguous, starting at the window of the first byte");
             if first_mismatch(&payload, &data.crcs).is_some() {
                 return Err(Error::new(ErrorCode::Corrupt, "checksum mismatch at the reader"));
             }
-            at += payload.len() as u64;
-            assert!(at.is_multiple_of(WINDOW) || at == block_length, "chunks must consist of whole windows");
+            position += payload.len() as u64;
+            assert!(
+                position.is_multiple_of(WINDOW) || position == block_length,
+                "chunks must consist of whole windows"
+            );
             found.extend_from_slice(&payload);
-            assert_eq!(data.last, at >= offset + length, "exactly the last chunk must be marked");
+            assert_eq!(data.last, position >= offset + length, "exactly the last chunk must be marked");
         }
         assert!(
-            at >= offset + length && at - (offset + length) < WINDOW,
+            position >= offset + length && position - (offset + length) < WINDOW,
             "the chunks must cover the range with no extra window"
         );
         let skip = (offset % WINDOW) as usize;
@@ -262,18 +265,18 @@ impl Client {
     }
 
     pub async fn read(&self, block: BlockId, block_length: u64, offset: u64, length: u64) -> Result<Bytes, Error> {
-        self.read_under(1, block, block_length, offset, length).await
+        self.read_with_epoch(1, block, block_length, offset, length).await
     }
 
     /// Asserts that the datanode returns `expected` for the block.
-    pub async fn holds(&self, block: BlockId, expected: &Bytes) {
+    pub async fn assert_block(&self, block: BlockId, expected: &Bytes) {
         let length = expected.len() as u64;
         let found = self.read(block, length, 0, length).await.unwrap_or_else(|error| panic!("block {block}: {error}"));
         assert!(found == *expected, "block {block} of {length} bytes differs");
     }
 
-    pub async fn lacks(&self, block: BlockId, length: u64) {
-        code(self.read(block, length, 0, 1).await, ErrorCode::BlockNotFound);
+    pub async fn assert_not_found(&self, block: BlockId, length: u64) {
+        assert_error(self.read(block, length, 0, 1).await, ErrorCode::BlockNotFound);
     }
 }
 
@@ -292,7 +295,7 @@ pub async fn call(connection: &Arc<Connection>, op: request::Op, payload: Bytes)
 
 /// Asserts that an operation failed with the error code `expected`.
 #[track_caller]
-pub fn code<T: std::fmt::Debug>(outcome: Result<T, Error>, expected: ErrorCode) {
+pub fn assert_error<T: std::fmt::Debug>(outcome: Result<T, Error>, expected: ErrorCode) {
     match outcome {
         Err(error) if error.code == expected => {}
         other => panic!("expected {}, got {other:?}", expected.name()),
@@ -300,7 +303,7 @@ pub fn code<T: std::fmt::Debug>(outcome: Result<T, Error>, expected: ErrorCode) 
 }
 
 /// Finds the first file that contains `payload`, and flips a bit in byte `at` of the payload.
-pub fn damage(folder: &Path, payload: &Bytes, at: usize) {
+pub fn corrupt_on_disk(folder: &Path, payload: &Bytes, at: usize) {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         let mut entries: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();

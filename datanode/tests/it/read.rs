@@ -6,11 +6,11 @@ use ozone_common::token::Operations;
 use ozone_proto::datanode::v1::{ReadBlock, Request, request};
 use tokio::time::Instant;
 
-use crate::node::{Client, DEADLINE, Node, WINDOW, block, bytes, code, token};
+use crate::node::{Client, DEADLINE, Node, WINDOW, assert_error, block, bytes, token};
 
 #[tokio::test]
-async fn any_range_comes_in_the_windows_that_hold_it() {
-    let node = Node::fresh().await;
+async fn reads_any_range_in_whole_checksum_windows() {
+    let node = Node::start_new().await;
     let length = 3 * WINDOW + 77;
     let (id, payload) = (block(1, 1), bytes(length as usize, 1));
     node.client.put(id, &payload).await.unwrap();
@@ -25,15 +25,15 @@ async fn any_range_comes_in_the_windows_that_hold_it() {
 }
 
 #[tokio::test]
-async fn a_replica_that_cannot_have_it_refuses() {
-    let node = Node::fresh().await;
+async fn rejects_reads_of_missing_blocks_and_invalid_ranges() {
+    let node = Node::start_new().await;
     let client = &node.client;
     let (id, payload) = (block(1, 1), bytes(1000, 1));
     client.put(id, &payload).await.unwrap();
-    code(client.read(block(1, 2), 1000, 0, 1).await, ErrorCode::BlockNotFound);
-    code(client.read(block(2, 1), 1000, 0, 1).await, ErrorCode::BlockNotFound);
-    code(client.read(id, 1001, 0, 1).await, ErrorCode::BlockNotFound);
-    code(client.read_under(2, id, 1000, 0, 1).await, ErrorCode::BlockNotFound);
+    assert_error(client.read(block(1, 2), 1000, 0, 1).await, ErrorCode::BlockNotFound);
+    assert_error(client.read(block(2, 1), 1000, 0, 1).await, ErrorCode::BlockNotFound);
+    assert_error(client.read(id, 1001, 0, 1).await, ErrorCode::BlockNotFound);
+    assert_error(client.read_with_epoch(2, id, 1000, 0, 1).await, ErrorCode::BlockNotFound);
     for (offset, length) in [(0, 0), (0, 1001), (1000, 1), (u64::MAX, 1), (1, u64::MAX)] {
         let read = ReadBlock {
             block: id.get(),
@@ -44,7 +44,7 @@ async fn a_replica_that_cannot_have_it_refuses() {
             token: token(Operations::READ, id),
             ..ReadBlock::default()
         };
-        code(client.call(request::Op::ReadBlock(read), Bytes::new()).await, ErrorCode::InvalidArgument);
+        assert_error(client.call(request::Op::ReadBlock(read), Bytes::new()).await, ErrorCode::InvalidArgument);
     }
     let read = ReadBlock {
         block: id.get(),
@@ -55,14 +55,14 @@ async fn a_replica_that_cannot_have_it_refuses() {
         token: token(Operations::READ, id),
         ..ReadBlock::default()
     };
-    code(client.call(request::Op::ReadBlock(read), Bytes::from_static(b"x")).await, ErrorCode::InvalidArgument);
-    client.holds(id, &payload).await;
+    assert_error(client.call(request::Op::ReadBlock(read), Bytes::from_static(b"x")).await, ErrorCode::InvalidArgument);
+    client.assert_block(id, &payload).await;
     node.stop().await;
 }
 
 #[tokio::test]
-async fn long_reads_run_side_by_side_and_one_that_is_not_read_holds_up_nobody() {
-    let node = Node::fresh().await;
+async fn stalled_reader_does_not_block_concurrent_reads() {
+    let node = Node::start_new().await;
     let (id, payload) = (block(1, 1), bytes(6 << 20, 1));
     node.client.open(id).await.unwrap();
     for n in 0..6 {
@@ -76,15 +76,15 @@ async fn long_reads_run_side_by_side_and_one_that_is_not_read_holds_up_nobody() 
         assert!(*found == payload.slice(n << 18..(n << 18) + (1 << 20)), "{n}");
     }
     // Another client requests a hundred times more than can be queued for it, and reads none of it.
-    let lazy = lazy_reader(&node, id, 100).await;
-    client.holds(id, &payload).await;
-    drop(lazy);
-    client.holds(id, &payload).await;
+    let stalled = stalled_reader(&node, id, 100).await;
+    client.assert_block(id, &payload).await;
+    drop(stalled);
+    client.assert_block(id, &payload).await;
     node.stop().await;
 }
 
 /// Returns a socket that has sent the handshake and `times` requests for a block, and never reads.
-async fn lazy_reader(node: &Node, id: ozone_common::id::BlockId, times: u64) -> tokio::net::TcpStream {
+async fn stalled_reader(node: &Node, id: ozone_common::id::BlockId, times: u64) -> tokio::net::TcpStream {
     use ozone_proto::datanode::v1::Hello;
     use ozone_rpc::frame::{Kind, encode_head};
     use tokio::io::AsyncWriteExt;
@@ -114,8 +114,8 @@ async fn lazy_reader(node: &Node, id: ozone_common::id::BlockId, times: u64) -> 
 }
 
 #[tokio::test]
-async fn a_reader_that_gives_up_does_not_spoil_the_connection() {
-    let node = Node::fresh().await;
+async fn dropped_read_leaves_the_connection_usable() {
+    let node = Node::start_new().await;
     let (id, payload) = (block(1, 1), bytes(1 << 20, 1));
     node.client.put(id, &payload).await.unwrap();
     for _ in 0..20 {
@@ -132,8 +132,8 @@ async fn a_reader_that_gives_up_does_not_spoil_the_connection() {
         let connection = node.client.connection().await;
         drop(connection.stream(&request, Bytes::new(), 2 << 20, Instant::now() + DEADLINE).await.unwrap());
     }
-    node.client.holds(id, &payload).await;
+    node.client.assert_block(id, &payload).await;
     let other = Client::new(&node.handle);
-    other.holds(id, &payload).await;
+    other.assert_block(id, &payload).await;
     node.stop().await;
 }

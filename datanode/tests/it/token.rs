@@ -7,13 +7,13 @@ use ozone_common::peer::ClusterSecret;
 use ozone_common::token::{Claims, Operations};
 use ozone_proto::common::v1::Token;
 use ozone_proto::datanode::v1::{OpenBlock, PutSmall, ReadBlock, ReportCorrupt, SealBlock, request};
-use ozone_rpc::data::{DataClient, DataOptions, Lane};
+use ozone_rpc::data::{ConnectionClass, DataClient, DataOptions};
 use tokio::time::Instant;
 
-use crate::node::{DEADLINE, Node, block, bytes, claims, code, secret, sign, token};
+use crate::node::{DEADLINE, Node, assert_error, block, bytes, claims, secret, sign, token};
 
 /// Returns tokens that each have one defect, for an operation on block 5 of container 1 under epoch 1.
-fn wrong(operations: Operations) -> Vec<(&'static str, Option<Token>)> {
+fn invalid_tokens(operations: Operations) -> Vec<(&'static str, Option<Token>)> {
     let good = claims(operations, block(1, 5));
     let other = ClusterSecret::new(ClusterId::from_bytes([7; 16]), [2; 32]).token_key().sign(&good);
     let of_other_cluster = ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32]).token_key().sign(&good);
@@ -35,20 +35,24 @@ fn wrong(operations: Operations) -> Vec<(&'static str, Option<Token>)> {
 
 #[tokio::test]
 async fn each_operation_refuses_each_wrong_token() {
-    let node = Node::fresh().await;
+    let node = Node::start_new().await;
     let client = &node.client;
     let id = block(1, 5);
     let payload = bytes(100, 1);
     let later = |operations| sign(&Claims { epoch: 2, ..claims(operations, id) });
-    for (what, token) in wrong(Operations::WRITE).into_iter().chain([("a later epoch", later(Operations::WRITE))]) {
+    for (case, token) in
+        invalid_tokens(Operations::WRITE).into_iter().chain([("a later epoch", later(Operations::WRITE))])
+    {
         let put = PutSmall { token: token.clone(), ..client.put_request(id, &payload) };
         let error = client.call(request::Op::PutSmall(put), payload.clone()).await.unwrap_err();
-        assert_eq!(error.code, ErrorCode::InvalidToken, "{what}: {error}");
+        assert_eq!(error.code, ErrorCode::InvalidToken, "{case}: {error}");
         let open = OpenBlock { token, ..client.open_request(id) };
-        code(client.call(request::Op::OpenBlock(open), Bytes::new()).await, ErrorCode::InvalidToken);
+        assert_error(client.call(request::Op::OpenBlock(open), Bytes::new()).await, ErrorCode::InvalidToken);
     }
     client.put(id, &payload).await.unwrap();
-    for (what, token) in wrong(Operations::READ).into_iter().chain([("a later epoch", later(Operations::READ))]) {
+    for (case, token) in
+        invalid_tokens(Operations::READ).into_iter().chain([("a later epoch", later(Operations::READ))])
+    {
         let read = ReadBlock {
             block: id.get(),
             epoch: 1,
@@ -59,59 +63,59 @@ async fn each_operation_refuses_each_wrong_token() {
             ..ReadBlock::default()
         };
         let error = client.call(request::Op::ReadBlock(read), Bytes::new()).await.unwrap_err();
-        assert_eq!(error.code, ErrorCode::InvalidToken, "{what}: {error}");
-        if what != "a later epoch" {
+        assert_eq!(error.code, ErrorCode::InvalidToken, "{case}: {error}");
+        if case != "a later epoch" {
             let report = ReportCorrupt { block: id.get(), offset: 0, token };
-            code(client.call(request::Op::ReportCorrupt(report), Bytes::new()).await, ErrorCode::InvalidToken);
+            assert_error(client.call(request::Op::ReportCorrupt(report), Bytes::new()).await, ErrorCode::InvalidToken);
         }
     }
-    for (what, token) in wrong(Operations::SEAL) {
+    for (case, token) in invalid_tokens(Operations::SEAL) {
         let seal = SealBlock { block: id.get(), epoch: 2, length: Some(1), token };
         let error = client.call(request::Op::SealBlock(seal), Bytes::new()).await.unwrap_err();
-        assert_eq!(error.code, ErrorCode::InvalidToken, "{what}: {error}");
+        assert_eq!(error.code, ErrorCode::InvalidToken, "{case}: {error}");
     }
-    client.holds(id, &payload).await;
+    client.assert_block(id, &payload).await;
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_token_bounds_the_length_of_what_is_written() {
-    let node = Node::fresh().await;
+async fn token_limits_the_block_length() {
+    let node = Node::start_new().await;
     let id = block(1, 1);
     let short = sign(&Claims { max_length: 99, ..claims(Operations::WRITE, id) });
     let payload = bytes(100, 1);
     let put = PutSmall { token: short.clone(), ..node.client.put_request(id, &payload) };
-    code(node.client.call(request::Op::PutSmall(put), payload.clone()).await, ErrorCode::TooLarge);
+    assert_error(node.client.call(request::Op::PutSmall(put), payload.clone()).await, ErrorCode::TooLarge);
     let open = OpenBlock { token: short, ..node.client.open_request(id) };
     node.client.call(request::Op::OpenBlock(open), Bytes::new()).await.unwrap();
-    code(node.client.chunk(id, 0, &payload).await, ErrorCode::TooLarge);
+    assert_error(node.client.chunk(id, 0, &payload).await, ErrorCode::TooLarge);
     node.client.chunk(id, 0, &payload.slice(..99)).await.unwrap();
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_token_to_read_does_not_write_over_a_stream_opened_to_write() {
-    let node = Node::fresh().await;
+async fn read_token_cannot_write_on_a_connection_with_an_open_block() {
+    let node = Node::start_new().await;
     let id = block(1, 1);
     node.client.open(id).await.unwrap();
     let payload = bytes(10, 1);
     let read = token(Operations::READ, id);
     let put = PutSmall { token: read, ..node.client.put_request(block(1, 2), &payload) };
-    code(node.client.call(request::Op::PutSmall(put), payload).await, ErrorCode::InvalidToken);
+    assert_error(node.client.call(request::Op::PutSmall(put), payload).await, ErrorCode::InvalidToken);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn clients_of_another_cluster_or_for_another_datanode_are_not_greeted() {
-    let node = Node::fresh().await;
-    let me = ozone_common::id::ClientId::from_bytes([1; 16]);
-    let stranger = DataClient::new(Some(ClusterId::from_bytes([8; 16])), me, DataOptions::default());
+async fn handshake_rejects_wrong_cluster_or_datanode() {
+    let node = Node::start_new().await;
+    let client_id = ozone_common::id::ClientId::from_bytes([1; 16]);
+    let foreign_client = DataClient::new(Some(ClusterId::from_bytes([8; 16])), client_id, DataOptions::default());
     let target = node.client.target.clone();
-    let refused = stranger.connection(&target, Lane::Small, Instant::now() + DEADLINE).await;
+    let refused = foreign_client.connection(&target, ConnectionClass::Small, Instant::now() + DEADLINE).await;
     assert!(refused.err().unwrap().message.contains("belongs to cluster"));
-    let lost = DataClient::new(Some(secret().cluster), me, DataOptions::default());
-    let elsewhere = ozone_rpc::data::Target { datanode: DatanodeId::from_bytes([9; 16]), ..target };
-    let refused = lost.connection(&elsewhere, Lane::Small, Instant::now() + DEADLINE).await;
+    let misdirected = DataClient::new(Some(secret().cluster), client_id, DataOptions::default());
+    let wrong_target = ozone_rpc::data::Target { datanode: DatanodeId::from_bytes([9; 16]), ..target };
+    let refused = misdirected.connection(&wrong_target, ConnectionClass::Small, Instant::now() + DEADLINE).await;
     assert!(refused.err().unwrap().message.contains("not 09090909-"));
     node.stop().await;
 }

@@ -18,16 +18,16 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::packet::{self, CHECKSUM, CRC32C};
-use super::{Next, SUCCESS, Wire, read_message};
+use super::{Connection, ConnectionAction, SUCCESS, read_message};
+use crate::block_token::BlockClaims;
 use crate::hadoop::{
     BaseHeader, BlockChecksumOptions, BlockOpResponse, ClientReadStatus, OpBlockChecksum, OpBlockChecksumResponse,
     OpReadBlock, PacketHeader, ReadOpChecksumInfo,
 };
-use crate::state::{Download, Gateway, Named, STREAM};
-use crate::ticket::Ticket;
+use crate::state::{Download, FileKey, Gateway, STREAM_MEMORY};
 
 /// Maximum number of data bytes in an outgoing packet. Clients buffer one packet at a time.
-const PACKET: usize = 256 << 10;
+const PACKET_DATA_MAX: usize = 256 << 10;
 /// The `block_checksum_type` that requests a single CRC over all bytes.
 const COMPOSITE_CRC: u32 = 2;
 /// LIMIT: bytes ahead of a sequential reader that stay readable if the file is overwritten or deleted.
@@ -35,7 +35,7 @@ const LEASED_MAX: u64 = 32 << 30;
 /// A read counts as sequential if it is longer than this many bytes and extends to the end of its block.
 const SEQUENTIAL_MIN: u64 = 256 << 10;
 /// How long the rest of a file stays leased after a client has read a block to its end.
-const NEXT_BLOCK_WITHIN: Duration = Duration::from_secs(10);
+const NEXT_BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a reader for a range of a block. Also returns the download that the caller must keep alive for the following
 /// blocks.
@@ -44,88 +44,89 @@ async fn open(
     header: &BaseHeader,
     range: Option<Range<u64>>,
 ) -> Result<(KeyReader, Option<Arc<Download>>), Error> {
-    let ticket = gateway.ticket(header)?;
-    let range = range.unwrap_or(0..ticket.length);
-    if ticket.lease != 0 || range.start > range.end || range.end > ticket.length {
-        return Err(Error::invalid(format!("cannot read range {range:?} of a block of {} bytes", ticket.length)));
+    let claims = gateway.verify_block_token(header)?;
+    let range = range.unwrap_or(0..claims.length);
+    if claims.lease != 0 || range.start > range.end || range.end > claims.length {
+        return Err(Error::invalid(format!("cannot read range {range:?} of a block of {} bytes", claims.length)));
     }
-    let is_sequential = range.end == ticket.length && range.end - range.start > SEQUENTIAL_MIN;
-    let range = ticket.start + range.start..ticket.start + range.end;
-    let (client, ctx, address) = (gateway.fs.client(), gateway.context(&ticket.user), ticket.address());
-    let name = (ticket.user.clone(), ticket.volume.clone(), ticket.bucket.clone(), ticket.path.clone(), ticket.content);
-    let running = gateway.downloads.get(&name).and_then(|download| download.upgrade());
+    let is_sequential = range.end == claims.length && range.end - range.start > SEQUENTIAL_MIN;
+    let range = claims.start + range.start..claims.start + range.end;
+    let (client, ctx, address) = (gateway.fs.client(), gateway.context(&claims.user), claims.address());
+    let cache_key =
+        (claims.user.clone(), claims.volume.clone(), claims.bucket.clone(), claims.path.clone(), claims.content);
+    let running = gateway.downloads.get(&cache_key).and_then(|download| download.upgrade());
     let download = match running.filter(|running| running.range.start <= range.start && range.end <= running.range.end)
     {
         Some(download) => download,
         None => {
             // The client is expected to request the rest of the block, or of the file, next.
-            let ahead = if is_sequential { range.end + LEASED_MAX } else { range.end };
-            let found = locate(gateway, &ctx, &ticket, &name, range.start..ahead).await?;
-            let leased = range.start..ahead.min(length_of(&found));
+            let prefetch_end = if is_sequential { range.end + LEASED_MAX } else { range.end };
+            let found = locate(gateway, &ctx, &claims, &cache_key, range.start..prefetch_end).await?;
+            let leased = range.start..prefetch_end.min(file_length(&found));
             if leased.end <= range.end {
                 return Ok((client.reader(&ctx, &address, &found, range)?, None));
             }
             let download = Arc::new(Download { lease: client.lease(&found, leased.clone()), found, range: leased });
-            gateway.downloads.put(name.clone(), Arc::downgrade(&download));
+            gateway.downloads.put(cache_key.clone(), Arc::downgrade(&download));
             download
         }
     };
-    let goes_on = is_sequential && range.end < download.range.end;
+    let continues = is_sequential && range.end < download.range.end;
     let found = match is_fresh(&download.found, gateway.env.clock.now_ms()) {
         true => download.found.clone(),
         // If the file was deleted, the reader finds its blocks through the read lease.
-        false => locate(gateway, &ctx, &ticket, &name, range.clone()).await.unwrap_or_else(|error| {
+        false => locate(gateway, &ctx, &claims, &cache_key, range.clone()).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "failed to refresh block locations; continuing under the read lease");
             download.found.clone()
         }),
     };
     let reader = client.leased_reader(&ctx, &address, &found, range, download.lease.clone())?;
-    Ok((reader, goes_on.then_some(download)))
+    Ok((reader, continues.then_some(download)))
 }
 
 /// Looks up the stored blocks of `range`, which may extend beyond the file, and of the rest of the token's HDFS block.
 async fn locate(
     gateway: &Gateway,
     ctx: &CallContext,
-    ticket: &Ticket,
-    name: &Named,
+    claims: &BlockClaims,
+    cache_key: &FileKey,
     range: Range<u64>,
 ) -> Result<Arc<KeyFound>, Error> {
-    let block_end = ticket.start + ticket.length;
-    if let Some(found) = gateway.located(name)
-        && covers(&found, &(range.start..range.end.min(length_of(&found).max(block_end))))
+    let block_end = claims.start + claims.length;
+    if let Some(found) = gateway.cached_locations(cache_key)
+        && covers(&found, &(range.start..range.end.min(file_length(&found).max(block_end))))
         && is_fresh(&found, gateway.env.clock.now_ms())
     {
         return Ok(found);
     }
     let request = LookupKey {
-        bucket: Some(ticket.address()),
-        key: ticket.path.clone(),
+        bucket: Some(claims.address()),
+        key: claims.path.clone(),
         want_data: true,
-        content: ticket.content,
+        content: claims.content,
         data_offset: range.start,
         data_length: range.end.max(block_end) - range.start,
         ..LookupKey::default()
     };
     let found = Arc::new(match gateway.fs.client().lookup_key(ctx, request.clone()).await {
         Err(error) if error.code == ErrorCode::KeyChanged => {
-            let key = gateway.renames.follow(&ticket.address(), ticket.path.clone(), ticket.issued_ms());
+            let key = gateway.renames.follow(&claims.address(), claims.path.clone(), claims.issued_ms());
             gateway.fs.client().lookup_key(ctx, LookupKey { key, ..request }).await?
         }
         found => found?,
     });
-    gateway.remember(name.clone(), found.clone());
+    gateway.cache_locations(cache_key.clone(), found.clone());
     Ok(found)
 }
 
-fn length_of(found: &KeyFound) -> u64 {
+fn file_length(found: &KeyFound) -> u64 {
     found.info.as_ref().map_or(0, |info| info.length)
 }
 
 /// Waits until the client has received the last packet sent, and keeps the reader within the flow's window meanwhile.
-async fn wait_for_client(wire: &mut Wire, flow: &mut Flow, reader: &mut KeyReader) -> io::Result<()> {
+async fn wait_for_client(connection: &mut Connection, flow: &mut Flow, reader: &mut KeyReader) -> io::Result<()> {
     std::future::poll_fn(|cx| {
-        let flushed = Pin::new(&mut wire.write).poll_flush(cx)?;
+        let flushed = Pin::new(&mut connection.write).poll_flush(cx)?;
         let writable = flow.poll_send(cx);
         reader.set_window(flow.window());
         ready!(flushed);
@@ -142,86 +143,96 @@ fn covers(found: &KeyFound, range: &Range<u64>) -> bool {
 }
 
 /// Handles `READ_BLOCK`: sends a range of a block to the client.
-pub(super) async fn read_block(wire: &mut Wire, gateway: &Gateway, request: OpReadBlock) -> io::Result<Next> {
+pub(super) async fn read_block(
+    connection: &mut Connection,
+    gateway: &Gateway,
+    request: OpReadBlock,
+) -> io::Result<ConnectionAction> {
     let OpReadBlock { header, offset, len, .. } = request;
     let block = header.base_header;
     let opening = async {
-        let flow = gateway.memory.flow(STREAM.min(len)).await?;
+        let flow = gateway.memory.flow(STREAM_MEMORY.min(len)).await?;
         Ok((flow, open(gateway, &block, Some(offset..offset.saturating_add(len))).await?))
     };
     let (mut flow, (mut reader, mut download)) = match opening.await {
         Ok(opened) => opened,
         Err(error) => {
-            wire.refuse(&error).await?;
-            return Ok(Next::Ends);
+            connection.send_error(&error).await?;
+            return Ok(ConnectionAction::Close);
         }
     };
     let info = ReadOpChecksumInfo { checksum: CHECKSUM, chunk_offset: offset };
-    let answer = BlockOpResponse { status: SUCCESS, read_op_checksum_info: Some(info), ..BlockOpResponse::default() };
-    let (mut at, mut seqno) = (offset, 0);
-    let header = |at: u64, seqno, last_packet_in_block| PacketHeader {
-        offset_in_block: at as i64,
+    let response = BlockOpResponse { status: SUCCESS, read_op_checksum_info: Some(info), ..BlockOpResponse::default() };
+    let (mut position, mut seqno) = (offset, 0);
+    let header = |position: u64, seqno, last_packet_in_block| PacketHeader {
+        offset_in_block: position as i64,
         seqno,
         last_packet_in_block,
         ..PacketHeader::default()
     };
-    let end = |at, seqno| packet::of(header(at, seqno, true), Bytes::new());
+    let last_packet = |position, seqno| packet::encode(header(position, seqno, true), Bytes::new());
     // Send the response with the first data packet and the end marker with the last, so that a small read wakes the
     // client only once.
-    let mut before = Bytes::from(prost::Message::encode_length_delimited_to_vec(&answer));
+    let mut unsent_response = Bytes::from(prost::Message::encode_length_delimited_to_vec(&response));
     let mut opened_at = offset;
     loop {
-        wait_for_client(wire, &mut flow, &mut reader).await?;
-        let (mut piece, crcs) = match reader.next_summed().await {
-            Ok(Some(piece)) => piece,
+        wait_for_client(connection, &mut flow, &mut reader).await?;
+        let (mut chunk, crcs) = match reader.next_summed().await {
+            Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             // The datanode tokens expired during the read, and the file may have been renamed since it was opened.
-            Err(error) if error.code == ErrorCode::KeyChanged && at > opened_at => {
-                (reader, download) = open(gateway, &block, Some(at..offset + len)).await.map_err(io::Error::other)?;
-                opened_at = at;
+            Err(error) if error.code == ErrorCode::KeyChanged && position > opened_at => {
+                (reader, download) =
+                    open(gateway, &block, Some(position..offset + len)).await.map_err(io::Error::other)?;
+                opened_at = position;
                 continue;
             }
             Err(error) => {
                 // The client sees the stream end, and requests the rest again from this or another gateway.
                 tracing::warn!(%error, "failed to read a block for an HDFS client; closing the connection");
-                return Ok(Next::Ends);
+                return Ok(ConnectionAction::Close);
             }
         };
-        flow.sent(piece.len());
-        for crcs in crcs.chunks(PACKET / CHECKSUM.bytes_per_checksum as usize) {
-            let data = piece.split_to(piece.len().min(PACKET));
-            let packet = packet::of_summed(header(at, seqno, false), data.clone(), crcs);
-            (at, seqno) = (at + data.len() as u64, seqno + 1);
-            let mut unsent = std::mem::take(&mut before).chain(packet);
-            match at == offset + len {
-                true => wire.write.write_all_buf(&mut unsent.chain(end(at, seqno))).await?,
-                false => wire.write.write_all_buf(&mut unsent).await?,
+        flow.sent(chunk.len());
+        for crcs in crcs.chunks(PACKET_DATA_MAX / CHECKSUM.bytes_per_checksum as usize) {
+            let data = chunk.split_to(chunk.len().min(PACKET_DATA_MAX));
+            let packet = packet::encode_with_checksums(header(position, seqno, false), data.clone(), crcs);
+            (position, seqno) = (position + data.len() as u64, seqno + 1);
+            let mut unsent = std::mem::take(&mut unsent_response).chain(packet);
+            match position == offset + len {
+                true => connection.write.write_all_buf(&mut unsent.chain(last_packet(position, seqno))).await?,
+                false => connection.write.write_all_buf(&mut unsent).await?,
             }
         }
     }
     // Release the buffers first, because the client may be slow to send its read status.
     drop((reader, flow));
     if len == 0 {
-        wire.send(before.chain(end(at, seqno))).await?;
+        connection.send(unsent_response.chain(last_packet(position, seqno))).await?;
     }
     // A client that needs no more data closes the connection instead of sending a status.
-    let status = timeout(wire.stall, read_message::<ClientReadStatus>(&mut wire.read)).await;
+    let status = timeout(connection.stall_timeout, read_message::<ClientReadStatus>(&mut connection.read)).await;
     if let Some(download) = download {
         tokio::spawn(async move {
-            tokio::time::sleep(NEXT_BLOCK_WITHIN).await;
+            tokio::time::sleep(NEXT_BLOCK_TIMEOUT).await;
             drop(download);
         });
     }
-    Ok(if matches!(status, Ok(Ok(_))) { Next::Goes } else { Next::Ends })
+    Ok(if matches!(status, Ok(Ok(_))) { ConnectionAction::KeepAlive } else { ConnectionAction::Close })
 }
 
 /// Handles `BLOCK_CHECKSUM`: reads a block and sends its checksum to the client.
-pub(super) async fn checksum(wire: &mut Wire, gateway: &Gateway, request: OpBlockChecksum) -> io::Result<Next> {
+pub(super) async fn checksum(
+    connection: &mut Connection,
+    gateway: &Gateway,
+    request: OpBlockChecksum,
+) -> io::Result<ConnectionAction> {
     let OpBlockChecksum { header, block_checksum_options } = request;
-    let summed = async {
+    let compute = async {
         // For the checksum of a file's prefix, the client requests only a part of the last block.
         let length = header.block.num_bytes();
-        let _memory = gateway.memory.reserve(if length > 0 { STREAM.min(length) } else { STREAM }).await?;
+        let _memory =
+            gateway.memory.reserve(if length > 0 { STREAM_MEMORY.min(length) } else { STREAM_MEMORY }).await?;
         let (mut reader, _) = open(gateway, &header, (length > 0).then_some(0..length)).await?;
         let mut sum = BlockChecksum::default();
         while let Some(bytes) = reader.next().await? {
@@ -229,14 +240,15 @@ pub(super) async fn checksum(wire: &mut Wire, gateway: &Gateway, request: OpBloc
         }
         Ok::<_, Error>(sum.finish())
     };
-    let sum = match summed.await {
+    let sum = match compute.await {
         Ok(sum) => sum,
         Err(error) => {
-            wire.refuse(&error).await?;
-            return Ok(Next::Ends);
+            connection.send_error(&error).await?;
+            return Ok(ConnectionAction::Close);
         }
     };
-    let is_composite = block_checksum_options.as_ref().is_some_and(|it| it.block_checksum_type() == COMPOSITE_CRC);
+    let is_composite =
+        block_checksum_options.as_ref().is_some_and(|options| options.block_checksum_type() == COMPOSITE_CRC);
     let block_checksum = match is_composite {
         true => Bytes::copy_from_slice(&sum.crc32c.to_be_bytes()),
         false => Bytes::copy_from_slice(&sum.md5),
@@ -250,6 +262,8 @@ pub(super) async fn checksum(wire: &mut Wire, gateway: &Gateway, request: OpBloc
         block_checksum_options: Some(options),
     };
     let checksum_response = Some(checksum_response);
-    wire.respond(&BlockOpResponse { status: SUCCESS, checksum_response, ..BlockOpResponse::default() }).await?;
-    Ok(Next::Goes)
+    connection
+        .send_message(&BlockOpResponse { status: SUCCESS, checksum_response, ..BlockOpResponse::default() })
+        .await?;
+    Ok(ConnectionAction::KeepAlive)
 }

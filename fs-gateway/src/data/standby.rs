@@ -19,31 +19,31 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::packet::{self, CHECKSUM};
-use super::{SILENCE, STAND_BY, SUCCESS, VERSION, Wire};
+use super::{Connection, STAND_BY, SUCCESS, VERSION, WRITER_IDLE_TIMEOUT};
 use crate::hadoop::{BaseHeader, PacketHeader, PipelineAck};
-use crate::state::standby_buffers::{Holding, Piece};
+use crate::state::standby_buffers::{BlockBuffer, Chunk};
 
 /// LIMIT: maximum number of bytes that a standby buffers for one file. At this size the writing gateway syncs the file.
-pub(super) const HELD_MAX: u64 = 32 << 20;
+pub(super) const STANDBY_BYTES_MAX: u64 = 32 << 20;
 /// Timeout of each exchange with the standby, after which the write continues without it. This is far below the
 /// client's timeout.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which the standby keeps its data after the writing gateway fails. A client takes up to 70 s to notice the
 /// failure.
-pub(super) const KEPT_FOR: Duration = Duration::from_secs(120);
+pub(super) const RETENTION: Duration = Duration::from_secs(120);
 
 /// The writing gateway's handle to the standby of a block.
 pub(super) struct Standby {
     address: String,
     block: BaseHeader,
-    unsent: Vec<Piece>,
+    unsent: Vec<Chunk>,
     /// The connection, which is open only while the standby has buffered data.
-    wire: Option<Wire>,
+    connection: Option<Connection>,
 }
 
 impl Standby {
     pub fn new(address: String, block: BaseHeader) -> Self {
-        Self { address, block, unsent: Vec::new(), wire: None }
+        Self { address, block, unsent: Vec::new(), connection: None }
     }
 
     /// Queues received data for the next [`Self::replicate`].
@@ -52,36 +52,39 @@ impl Standby {
     }
 
     /// Sends all queued data and waits until the standby confirms that it has buffered the data.
-    pub async fn hold(&mut self) -> io::Result<()> {
-        let mut wire = match self.wire.take() {
-            Some(wire) => wire,
+    pub async fn replicate(&mut self) -> io::Result<()> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
             None => self.connect().await?,
         };
         for (offset, bytes) in self.unsent.drain(..) {
             let header = PacketHeader { offset_in_block: offset as i64, ..PacketHeader::default() };
-            wire.send(packet::of(header, bytes)).await?;
+            connection.send(packet::encode(header, bytes)).await?;
         }
-        wire.send(packet::of(PacketHeader { sync_block: Some(true), ..PacketHeader::default() }, Bytes::new())).await?;
-        wire.request::<PipelineAck>().await?;
-        self.wire = Some(wire);
+        connection
+            .send(packet::encode(PacketHeader { sync_block: Some(true), ..PacketHeader::default() }, Bytes::new()))
+            .await?;
+        connection.receive::<PipelineAck>().await?;
+        self.connection = Some(connection);
         Ok(())
     }
 
-    async fn connect(&self) -> io::Result<Wire> {
-        let mut wire = Wire::new(timeout(PATIENCE, TcpStream::connect(&self.address)).await??, PATIENCE)?;
+    async fn connect(&self) -> io::Result<Connection> {
+        let mut connection =
+            Connection::new(timeout(STANDBY_TIMEOUT, TcpStream::connect(&self.address)).await??, STANDBY_TIMEOUT)?;
         let [high, low] = VERSION.to_be_bytes();
-        wire.send(&[high, low, STAND_BY][..]).await?;
-        wire.respond(&self.block).await?;
-        Ok(wire)
+        connection.send(&[high, low, STAND_BY][..]).await?;
+        connection.send_message(&self.block).await?;
+        Ok(connection)
     }
 
     /// Tells the standby to drop its data. Call once all received data is durable.
     pub async fn release(&mut self) {
         self.unsent.clear();
-        if let Some(mut wire) = self.wire.take() {
+        if let Some(mut connection) = self.connection.take() {
             let end = PacketHeader { last_packet_in_block: true, ..PacketHeader::default() };
             // If this packet is lost, the standby drops the data after its retention time.
-            wire.send(packet::of(end, Bytes::new())).await.ok();
+            connection.send(packet::encode(end, Bytes::new())).await.ok();
         }
     }
 }
@@ -90,19 +93,21 @@ impl Standby {
 ///
 /// # Errors
 /// Fails if the connection to the writing gateway is lost. Its client may then need the data for pipeline recovery.
-pub(super) async fn fill(holding: &Holding<'_>, wire: &mut Wire) -> io::Result<()> {
+pub(super) async fn receive_into(buffer: &BlockBuffer<'_>, connection: &mut Connection) -> io::Result<()> {
     loop {
-        let packet = timeout(SILENCE, packet::read(&mut wire.read, holding.memory(), wire.stall)).await??;
+        let packet =
+            timeout(WRITER_IDLE_TIMEOUT, packet::read(&mut connection.read, buffer.memory(), connection.stall_timeout))
+                .await??;
         packet.verify(&CHECKSUM)?;
         if packet.header.last_packet_in_block {
             return Ok(());
         }
         if packet.header.sync_block() {
-            wire.respond(&PipelineAck { seqno: 0, reply: vec![SUCCESS] }).await?;
+            connection.send_message(&PipelineAck { seqno: 0, reply: vec![SUCCESS] }).await?;
             continue;
         }
-        let Ok(room) = holding.memory().reserve(packet.data.len() as u64).await else { return Ok(()) };
-        holding.push((packet.offset(), packet.data), room);
+        let Ok(reservation) = buffer.memory().reserve(packet.data.len() as u64).await else { return Ok(()) };
+        buffer.push((packet.offset(), packet.data), reservation);
     }
 }
 
@@ -113,47 +118,50 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::state::standby_buffers::Holdings;
-    use crate::ticket::Ticket;
+    use crate::block_token::BlockClaims;
+    use crate::state::standby_buffers::StandbyBuffers;
 
     /// Runs `writer` against a standby. Returns whether the standby finished without an error, and its buffered data.
-    async fn check(room: ByteSize, writer: impl AsyncFnOnce(Standby)) -> (bool, Vec<Piece>) {
+    async fn run_with_standby(memory_max: ByteSize, writer: impl AsyncFnOnce(Standby)) -> (bool, Vec<Chunk>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (holdings, ticket) = (Holdings::new(room), Ticket::default());
-        let earlier = holdings.begin(&ticket);
-        let holding = holdings.begin(&ticket);
+        let (buffers, claims) = (StandbyBuffers::new(memory_max), BlockClaims::default());
+        let earlier = buffers.begin(&claims);
+        let buffer = buffers.begin(&claims);
         drop(earlier);
         let serving = async {
-            let mut wire = Wire::new(listener.accept().await.unwrap().0, PATIENCE).unwrap();
-            wire.read.read_exact(&mut [0; 3]).await.unwrap();
-            wire.request::<BaseHeader>().await.unwrap();
-            fill(&holding, &mut wire).await.is_ok()
+            let mut connection = Connection::new(listener.accept().await.unwrap().0, STANDBY_TIMEOUT).unwrap();
+            connection.read.read_exact(&mut [0; 3]).await.unwrap();
+            connection.receive::<BaseHeader>().await.unwrap();
+            receive_into(&buffer, &mut connection).await.is_ok()
         };
         let standby = Standby::new(listener.local_addr().unwrap().to_string(), BaseHeader::default());
-        let (is_let_go, ()) = tokio::join!(serving, writer(standby));
-        assert!(holdings.take(&Ticket { user: "another".into(), ..Ticket::default() }).is_empty());
-        (is_let_go, holdings.take(&ticket).into_iter().map(|(piece, _)| piece).collect())
+        let (is_released, ()) = tokio::join!(serving, writer(standby));
+        assert!(buffers.take(&BlockClaims { user: "another".into(), ..BlockClaims::default() }).is_empty());
+        (is_released, buffers.take(&claims).into_iter().map(|(chunk, _)| chunk).collect())
     }
 
     #[tokio::test]
-    async fn what_a_standby_confirmed_outlives_the_gateway_that_sent_it() {
+    async fn confirmed_data_survives_writing_gateway() {
         let dies = async |mut standby: Standby| {
             standby.add(0, "durable".into());
             standby.release().await;
             for (offset, bytes) in [(7, "one"), (10, "two")] {
                 standby.add(offset, bytes.into());
-                standby.hold().await.unwrap();
+                standby.replicate().await.unwrap();
             }
         };
-        assert_eq!(check(ByteSize::mib(1), dies).await, (false, vec![(7, "one".into()), (10, "two".into())]));
+        assert_eq!(
+            run_with_standby(ByteSize::mib(1), dies).await,
+            (false, vec![(7, "one".into()), (10, "two".into())])
+        );
     }
 
     #[tokio::test]
-    async fn a_standby_without_room_confirms_nothing() {
+    async fn standby_without_memory_does_not_confirm() {
         let overflows = async |mut standby: Standby| {
             (0..3).for_each(|n| standby.add(n << 12, vec![0; 1 << 12].into()));
-            standby.hold().await.unwrap_err();
+            standby.replicate().await.unwrap_err();
         };
-        assert!(check(ByteSize(8 << 10), overflows).await.0);
+        assert!(run_with_standby(ByteSize(8 << 10), overflows).await.0);
     }
 }

@@ -9,19 +9,19 @@ use futures::FutureExt;
 use ozone_client::FileWriter;
 use ozone_client::flow::Flow;
 use ozone_client::memory::Memory;
-use ozone_client::write::kept_as;
+use ozone_client::write::with_replication;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use prost::Message;
 use tokio::io::AsyncBufReadExt;
 use tokio::time::timeout;
 
-use super::due::Due;
-use super::standby::{HELD_MAX, Standby};
-use super::{ERROR, ERROR_CHECKSUM, Next, SILENCE, SUCCESS, Wire, packet};
+use super::pending_acks::PendingAcks;
+use super::standby::{STANDBY_BYTES_MAX, Standby};
+use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, SUCCESS, WRITER_IDLE_TIMEOUT, packet};
+use crate::block_token::BlockClaims;
 use crate::hadoop::{BlockOpResponse, OpWriteBlock, PipelineAck};
-use crate::state::{Gateway, OpenFile, STREAM};
-use crate::ticket::Ticket;
+use crate::state::{Gateway, OpenFile, STREAM_MEMORY};
 
 /// Values of `stage`: a new block, recovery of a pipeline that failed mid-block, and recovery of one that lost only the
 /// last acknowledgement.
@@ -29,16 +29,16 @@ const NEW_BLOCK: u32 = 6;
 const STREAMING_RECOVERY: u32 = 3;
 const CLOSE_RECOVERY: u32 = 5;
 /// Sequence number of heartbeat packets.
-const HEARTBEAT: i64 = -1;
+const HEARTBEAT_SEQNO: i64 = -1;
 /// Sequence number in the acknowledgement of a packet whose own number could not be decoded.
-const UNKNOWN: i64 = -2;
+const UNKNOWN_SEQNO: i64 = -2;
 /// Maximum number of unsynced bytes that a block may buffer without a memory reservation.
-const LITTLE: u64 = 256 << 10;
+const UNRESERVED_BYTES_MAX: u64 = 256 << 10;
 /// Time that a write waits to be admitted as a transfer. If it is not admitted, it continues with small buffers.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An HDFS block that is being written.
-struct Block {
+struct OpenBlock {
     writer: FileWriter,
     /// Size in bytes at which the block is full.
     size: u64,
@@ -54,23 +54,23 @@ struct Block {
 
 /// Admits a write as a transfer. Returns `None` if too many transfers are open.
 async fn open_flow(memory: &Memory) -> Option<Flow> {
-    timeout(PATIENCE, memory.flow(STREAM)).await.ok()?.ok()
+    timeout(ADMISSION_TIMEOUT, memory.flow(STREAM_MEMORY)).await.ok()?.ok()
 }
 
 /// Opens or recovers the block of a request. Returns `None` if the client will send no packets.
-async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>, Error> {
+async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<OpenBlock>, Error> {
     let header = &request.header.base_header;
-    let ticket = gateway.ticket_to_write(header)?;
+    let claims = gateway.verify_write_token(header)?;
     match request.stage {
-        NEW_BLOCK if !ticket.is_recovery() => {
-            let kept = Replication::from_number(ticket.kept).ok().filter(|_| ticket.kept != 0);
-            let file = OpenFile { length: ticket.start, block_size: ticket.block_size, kept };
-            let block = Block::at_end_of(file, gateway, &ticket).await?;
-            let standby = (!ticket.standby.is_empty()).then(|| Standby::new(ticket.standby, header.clone()));
-            Ok(Some(Block { standby, ..block }))
+        NEW_BLOCK if !claims.is_recovery() => {
+            let replication = Replication::from_number(claims.replication).ok().filter(|_| claims.replication != 0);
+            let file = OpenFile { length: claims.start, block_size: claims.block_size, replication };
+            let block = OpenBlock::for_append(file, gateway, &claims).await?;
+            let standby = (!claims.standby.is_empty()).then(|| Standby::new(claims.standby, header.clone()));
+            Ok(Some(OpenBlock { standby, ..block }))
         }
-        NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, &ticket, request).await.map(Some),
-        CLOSE_RECOVERY => match recover(gateway, &ticket, request).await {
+        NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, &claims, request).await.map(Some),
+        CLOSE_RECOVERY => match recover(gateway, &claims, request).await {
             // The block's last packet already closed the file. `complete` verifies that the file has all the data.
             Err(error) if error.code == ErrorCode::LeaseEnded => Ok(None),
             recovered => recovered.map(|_| None),
@@ -84,21 +84,19 @@ async fn open(gateway: &Gateway, request: &OpWriteBlock) -> Result<Option<Block>
 }
 
 /// Performs pipeline recovery: resumes a block that another gateway started to write.
-async fn recover(gateway: &Gateway, ticket: &Ticket, request: &OpWriteBlock) -> Result<Block, Error> {
+async fn recover(gateway: &Gateway, claims: &BlockClaims, request: &OpWriteBlock) -> Result<OpenBlock, Error> {
     // ORDER: fence the other gateway first, in case it is still alive. Any data that it released from the standby
     // before the fence is then in the file.
-    let file = gateway.resume(ticket, &request.header.client_name, ticket.epoch()).await?;
-    let mut block = Block::at_end_of(file, gateway, ticket).await?;
-    for ((offset, bytes), _room) in gateway.holdings.take(ticket) {
-        block.take(gateway, offset, bytes).await?;
+    let file = gateway.resume(claims, &request.header.client_name, claims.epoch()).await?;
+    let mut block = OpenBlock::for_append(file, gateway, claims).await?;
+    for ((offset, bytes), _reservation) in gateway.standby_buffers.take(claims) {
+        block.append(gateway, offset, bytes).await?;
     }
     block.sync().await?;
-    let answered = request.min_bytes_rcvd;
-    if block.received < answered {
-        let text = format!(
-            "pipeline recovery failed: {answered} bytes were acknowledged, but only {} survived",
-            block.received
-        );
+    let acked = request.min_bytes_rcvd;
+    if block.received < acked {
+        let text =
+            format!("pipeline recovery failed: {acked} bytes were acknowledged, but only {} survived", block.received);
         return Err(Error::new(ErrorCode::OutOfOrder, text));
     }
     metrics::counter!("ozone_fs_pipeline_recoveries_total").increment(1);
@@ -106,21 +104,26 @@ async fn recover(gateway: &Gateway, ticket: &Ticket, request: &OpWriteBlock) -> 
 }
 
 /// Handles `WRITE_BLOCK`: receives a block from the client.
-pub(super) async fn write_block(wire: &mut Wire, gateway: &Gateway, request: OpWriteBlock) -> io::Result<Next> {
+pub(super) async fn write_block(
+    connection: &mut Connection,
+    gateway: &Gateway,
+    request: OpWriteBlock,
+) -> io::Result<ConnectionAction> {
     let block = match open(gateway, &request).await {
         Ok(block) => block,
         Err(error) => {
-            wire.refuse(&error).await?;
-            return Ok(Next::Ends);
+            connection.send_error(&error).await?;
+            return Ok(ConnectionAction::Close);
         }
     };
-    let answer = BlockOpResponse { status: SUCCESS, first_bad_link: Some(String::new()), ..BlockOpResponse::default() };
-    wire.respond(&answer).await?;
-    let Some(mut block) = block else { return Ok(Next::Ends) };
+    let response =
+        BlockOpResponse { status: SUCCESS, first_bad_link: Some(String::new()), ..BlockOpResponse::default() };
+    connection.send_message(&response).await?;
+    let Some(mut block) = block else { return Ok(ConnectionAction::Close) };
     let lease = block.writer.lease();
-    let mut due = Due::of(&request.header.client_name);
-    let outcome = match take_packets(wire, gateway, &request, &mut block, &mut due).await {
-        Ok(goes_on) => block.end(gateway, goes_on).await.map_err(io::Error::other),
+    let mut pending = PendingAcks::for_client(&request.header.client_name);
+    let outcome = match receive_packets(connection, gateway, &request, &mut block, &mut pending).await {
+        Ok(file_continues) => block.finish(gateway, file_continues).await.map_err(io::Error::other),
         Err(error) => {
             // Some of the received data may be acknowledged, and lease or pipeline recovery relies on that data.
             // ORDER: sync before the client learns of the failure and continues at another gateway.
@@ -134,92 +137,99 @@ pub(super) async fn write_block(wire: &mut Wire, gateway: &Gateway, request: OpW
         tracing::warn!(%error, "failed to write a block for an HDFS client");
         // ORDER: record the lost lease before the client learns of the failure. An acknowledgement cannot carry a
         // reason, so the client gets the reason from its next NameNode call.
-        if code_of(error) == Some(ErrorCode::LeaseEnded) {
-            gateway.lost.put(lease, ());
+        if error_code(error) == Some(ErrorCode::LeaseEnded) {
+            gateway.lost_leases.put(lease, ());
         }
     }
-    let (seqnos, status) = last_answers(due.take(), &outcome);
-    wire.acknowledge(seqnos, status).await?;
-    Ok(Next::Ends)
+    let (seqnos, status) = final_acks(pending.take(), &outcome);
+    connection.acknowledge(seqnos, status).await?;
+    Ok(ConnectionAction::Close)
 }
 
 /// Returns the sequence numbers and the status to acknowledge when a block write ends with `outcome`.
-fn last_answers(due: Vec<i64>, outcome: &io::Result<()>) -> (Vec<i64>, u32) {
+fn final_acks(pending: Vec<i64>, outcome: &io::Result<()>) -> (Vec<i64>, u32) {
     match outcome {
-        Ok(()) => (due, SUCCESS),
-        Err(error) if code_of(error) == Some(ErrorCode::ChecksumMismatch) => (due, ERROR_CHECKSUM),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData && due.is_empty() => (vec![UNKNOWN], ERROR),
-        Err(_) => (due, ERROR),
+        Ok(()) => (pending, SUCCESS),
+        Err(error) if error_code(error) == Some(ErrorCode::ChecksumMismatch) => (pending, ERROR_CHECKSUM),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData && pending.is_empty() => (vec![UNKNOWN_SEQNO], ERROR),
+        Err(_) => (pending, ERROR),
     }
 }
 
 /// Returns the code of the O3 error that `error` wraps, or `None` for a connection error.
-fn code_of(error: &io::Error) -> Option<ErrorCode> {
+fn error_code(error: &io::Error) -> Option<ErrorCode> {
     error.get_ref()?.downcast_ref::<Error>().map(|error| error.code)
 }
 
 /// Receives packets up to the last one of the block, whose acknowledgement is left pending. Returns whether the client
 /// will continue the file in another block.
-async fn take_packets(
-    wire: &mut Wire,
+async fn receive_packets(
+    connection: &mut Connection,
     gateway: &Gateway,
     request: &OpWriteBlock,
-    block: &mut Block,
-    due: &mut Due,
+    block: &mut OpenBlock,
+    pending: &mut PendingAcks,
 ) -> io::Result<bool> {
     loop {
-        let next = timeout(SILENCE.max(wire.stall), packet::read(&mut wire.read, &gateway.memory, wire.stall));
+        let next = timeout(
+            WRITER_IDLE_TIMEOUT.max(connection.stall_timeout),
+            packet::read(&mut connection.read, &gateway.memory, connection.stall_timeout),
+        );
         let packet = block.wait(next).await???;
         let header = packet.header;
-        if header.seqno == HEARTBEAT {
-            wire.acknowledge([HEARTBEAT], SUCCESS).await?;
+        if header.seqno == HEARTBEAT_SEQNO {
+            connection.acknowledge([HEARTBEAT_SEQNO], SUCCESS).await?;
         } else {
-            let settled = due.settled();
-            if !settled.is_empty() {
-                block.hand_to_standby().await;
-                wire.acknowledge(settled, SUCCESS).await?;
+            let early_acks = pending.take_early_acks();
+            if !early_acks.is_empty() {
+                block.replicate_to_standby().await;
+                connection.acknowledge(early_acks, SUCCESS).await?;
             }
-            due.add(header.seqno, packet.data.len(), request.requested_checksum.bytes_per_checksum as usize);
+            pending.add(header.seqno, packet.data.len(), request.requested_checksum.bytes_per_checksum as usize);
             packet.verify(&request.requested_checksum)?;
-            block.take(gateway, packet.offset(), packet.data).await.map_err(io::Error::other)?;
+            block.append(gateway, packet.offset(), packet.data).await.map_err(io::Error::other)?;
             if header.last_packet_in_block {
                 return Ok(header.sync_block());
             }
         }
-        let Some(patience) = due.patience() else { continue };
+        let Some(sync_delay) = pending.sync_delay() else { continue };
         let is_full = block.received >= block.size;
-        if header.sync_block() || is_full || due.are_many() || block.wait(wire.is_silent_for(patience)).await? {
+        if header.sync_block()
+            || is_full
+            || pending.is_at_limit()
+            || block.wait(connection.is_idle_for(sync_delay)).await?
+        {
             block.sync().await.map_err(io::Error::other)?;
             // A slow transfer keeps its flow, because the flow records that the transfer is slow.
             block.flow.take_if(|flow| !flow.is_narrow());
-            wire.acknowledge(due.take(), SUCCESS).await?;
+            connection.acknowledge(pending.take(), SUCCESS).await?;
         }
     }
 }
 
-impl Block {
+impl OpenBlock {
     /// Opens the block that `claims` identifies for appending. The file may already contain a part of the block.
-    async fn at_end_of(file: OpenFile, gateway: &Gateway, ticket: &Ticket) -> Result<Self, Error> {
-        let received = file.length.checked_sub(ticket.start).ok_or_else(|| {
-            Error::invalid(format!("block offset {} is beyond the file's length of {}", ticket.start, file.length))
+    async fn for_append(file: OpenFile, gateway: &Gateway, claims: &BlockClaims) -> Result<Self, Error> {
+        let received = file.length.checked_sub(claims.start).ok_or_else(|| {
+            Error::invalid(format!("block offset {} is beyond the file's length of {}", claims.start, file.length))
         })?;
-        let ctx = gateway.context(&ticket.user);
-        let bucket = kept_as(gateway.fs.bucket(&ctx, &ticket.address()).await?, file.kept);
-        let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, ticket.lease, file.length);
-        writer.set_epoch(ticket.epoch());
+        let ctx = gateway.context(&claims.user);
+        let bucket = with_replication(gateway.fs.bucket(&ctx, &claims.address()).await?, file.replication);
+        let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, claims.lease, file.length);
+        writer.set_epoch(claims.epoch());
         Ok(Self { writer, size: file.block_size, received, unsynced: 0, flow: None, standby: None })
     }
 
     /// Appends the data at `offset`, skipping bytes that the block already has. After a flush, a client resends its
     /// last partial checksum chunk. After pipeline recovery, it resends all unacknowledged packets.
-    async fn take(&mut self, gateway: &Gateway, offset: u64, bytes: Bytes) -> Result<(), Error> {
-        let known = self.received.checked_sub(offset).ok_or_else(|| {
+    async fn append(&mut self, gateway: &Gateway, offset: u64, bytes: Bytes) -> Result<(), Error> {
+        let overlap = self.received.checked_sub(offset).ok_or_else(|| {
             Error::new(
                 ErrorCode::OutOfOrder,
                 format!("packet offset {offset} is beyond block length {}", self.received),
             )
         })?;
-        let new = bytes.slice(bytes.len().min(usize::try_from(known).unwrap_or(usize::MAX))..);
+        let new = bytes.slice(bytes.len().min(usize::try_from(overlap).unwrap_or(usize::MAX))..);
         if new.is_empty() {
             return Ok(());
         }
@@ -234,19 +244,21 @@ impl Block {
             flow.received(new.len());
         }
         self.writer.write(new).await?;
-        if self.flow.is_none() && self.unsynced > LITTLE {
+        if self.flow.is_none() && self.unsynced > UNRESERVED_BYTES_MAX {
             // ORDER: wait for datanodes before reserving memory, so that a waiting write holds none.
             self.writer.await_placement().await?;
             self.flow = open_flow(&gateway.memory).await;
         }
-        let most = match (&self.flow, &self.standby) {
-            (None, _) => LITTLE,
+        let unsynced_max = match (&self.flow, &self.standby) {
+            (None, _) => UNRESERVED_BYTES_MAX,
             // Slow streams must not fill the standby's memory. Each sync adds a block, so long files sync less often.
-            (Some(flow), Some(_)) if flow.is_narrow() => (self.writer.length() >> 10).clamp(LITTLE, HELD_MAX),
-            (Some(_), Some(_)) => HELD_MAX,
+            (Some(flow), Some(_)) if flow.is_narrow() => {
+                (self.writer.length() >> 10).clamp(UNRESERVED_BYTES_MAX, STANDBY_BYTES_MAX)
+            }
+            (Some(_), Some(_)) => STANDBY_BYTES_MAX,
             (Some(_), None) => u64::MAX,
         };
-        if self.unsynced > most { self.sync().await } else { Ok(()) }
+        if self.unsynced > unsynced_max { self.sync().await } else { Ok(()) }
     }
 
     /// Waits for the client, and keeps the writer within the flow's window meanwhile.
@@ -259,9 +271,9 @@ impl Block {
 
     /// Replicates unsynced data to the standby before the data is acknowledged. If the standby fails, the write
     /// continues without it, as an HDFS pipeline does.
-    async fn hand_to_standby(&mut self) {
+    async fn replicate_to_standby(&mut self) {
         if let Some(standby) = &mut self.standby
-            && let Err(error) = standby.hold().await
+            && let Err(error) = standby.replicate().await
         {
             tracing::warn!(%error, "standby gateway failed; continuing the block write without it");
             metrics::counter!("ozone_fs_standbys_lost_total").increment(1);
@@ -280,15 +292,15 @@ impl Block {
 
     /// Makes the block durable after its last packet. A partial block is the file's last unless `file_continues` is
     /// set, so the same commit also closes the file.
-    async fn end(mut self, gateway: &Gateway, goes_on: bool) -> Result<(), Error> {
+    async fn finish(mut self, gateway: &Gateway, file_continues: bool) -> Result<(), Error> {
         let lease = self.writer.lease();
         // Only the gateway that opened the file closes it here. That gateway receives `complete`, and would not know
         // that another gateway had closed the file.
-        if goes_on || self.received >= self.size || gateway.open.get(&lease).is_none() {
+        if file_continues || self.received >= self.size || gateway.open_files.get(&lease).is_none() {
             return self.sync().await;
         }
         self.writer.close().await?;
-        gateway.closed.put(lease, ());
+        gateway.closed_leases.put(lease, ());
         if let Some(standby) = &mut self.standby {
             standby.release().await;
         }
@@ -296,20 +308,20 @@ impl Block {
     }
 }
 
-impl Wire {
+impl Connection {
     /// Acknowledges packets, all with the same status.
     async fn acknowledge(&mut self, seqnos: impl IntoIterator<Item = i64>, status: u32) -> io::Result<()> {
-        let answer = |seqno| PipelineAck { seqno, reply: vec![status] }.encode_length_delimited_to_vec();
-        let answers: Vec<u8> = seqnos.into_iter().flat_map(answer).collect();
-        self.send(answers.as_slice()).await
+        let encode_ack = |seqno| PipelineAck { seqno, reply: vec![status] }.encode_length_delimited_to_vec();
+        let acks: Vec<u8> = seqnos.into_iter().flat_map(encode_ack).collect();
+        self.send(acks.as_slice()).await
     }
 
     /// Returns whether no data arrives within `duration`. A zero duration is handled without a timer, because a timer
     /// would wait until the next millisecond.
-    async fn is_silent_for(&mut self, time: Duration) -> bool {
-        match time {
+    async fn is_idle_for(&mut self, duration: Duration) -> bool {
+        match duration {
             Duration::ZERO => self.read.fill_buf().now_or_never().is_none(),
-            _ => timeout(time, self.read.fill_buf()).await.is_err(),
+            _ => timeout(duration, self.read.fill_buf()).await.is_err(),
         }
     }
 }
@@ -323,8 +335,8 @@ mod tests {
     use crate::hadoop::PacketHeader;
 
     #[tokio::test]
-    async fn a_block_goes_on_without_room_for_a_stream() {
-        for wait in [Duration::from_millis(1), 2 * PATIENCE] {
+    async fn open_flow_returns_none_while_memory_is_exhausted() {
+        for wait in [Duration::from_millis(1), 2 * ADMISSION_TIMEOUT] {
             let memory = Memory::new(ByteSize::kib(64), wait, metrics::Counter::noop());
             let only = open_flow(&memory).await.unwrap();
             assert!(only.is_narrow() && open_flow(&memory).await.is_none());
@@ -334,15 +346,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bad_packet_is_answered_with_what_is_wrong() {
-        let memory = Memory::new(ByteSize::mib(1), PATIENCE, metrics::Counter::noop());
-        let mut garbled = packet::of_summed(PacketHeader::default(), Bytes::from_static(b"data"), &[0]);
-        let garbled = garbled.copy_to_bytes(garbled.remaining());
+    async fn bad_packet_is_acked_with_matching_error_status() {
+        let memory = Memory::new(ByteSize::mib(1), ADMISSION_TIMEOUT, metrics::Counter::noop());
+        let mut corrupt = packet::encode_with_checksums(PacketHeader::default(), Bytes::from_static(b"data"), &[0]);
+        let corrupt = corrupt.copy_to_bytes(corrupt.remaining());
         let junk = Bytes::from_static(&[0, 0, 0, 4, 0, 2, 0xff, 0xff]);
-        for (bytes, due, seqno, status) in [(garbled, vec![0], 0, ERROR_CHECKSUM), (junk, vec![], UNKNOWN, ERROR)] {
-            let read = packet::read(&mut &bytes[..], &memory, PATIENCE).await;
+        for (bytes, pending, seqno, status) in
+            [(corrupt, vec![0], 0, ERROR_CHECKSUM), (junk, vec![], UNKNOWN_SEQNO, ERROR)]
+        {
+            let read = packet::read(&mut &bytes[..], &memory, ADMISSION_TIMEOUT).await;
             let outcome = read.and_then(|read| read.verify(&packet::CHECKSUM));
-            assert_eq!(last_answers(due, &outcome), (vec![seqno], status));
+            assert_eq!(final_acks(pending, &outcome), (vec![seqno], status));
         }
     }
 }

@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::BLOCK_SIZE;
 use ozone_client::proto::om::v1::{UpdateBucket, UpdateDirectory};
 use ozone_client::proto::scm::v1::{ListNodes, ReplicationStatus};
 
-use super::{Call, HOT};
-use crate::auth::Proof;
-use crate::error::{Answer, Exception, Fault};
+use super::{Call, HOT_POLICY_ID};
+use crate::auth::AuthMethod;
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     BlockStatsResponse, BlockStoragePolicy, Bool, EncryptionZonesResponse, FsServerDefaults, GetDatanodeReportRequest,
     GetDatanodeReportResponse, GetFsStatsResponse, GetServerDefaultsResponse, GetStoragePoliciesResponse,
@@ -29,10 +29,10 @@ const GET: u32 = 3;
 const ALL: u32 = 1;
 const LIVE: u32 = 2;
 /// Special quota values: leave the quota unchanged, and remove the quota.
-const KEEP: u64 = i64::MAX as u64;
-const RESET: u64 = u64::MAX;
+const QUOTA_DONT_SET: u64 = i64::MAX as u64;
+const QUOTA_RESET: u64 = u64::MAX;
 
-pub async fn server_defaults(_: &Call, _: Void) -> Answer<GetServerDefaultsResponse> {
+pub async fn server_defaults(_: &Call, _: Void) -> HdfsResult<GetServerDefaultsResponse> {
     let server_defaults = FsServerDefaults {
         block_size: BLOCK_SIZE,
         bytes_per_checksum: 512,
@@ -42,13 +42,13 @@ pub async fn server_defaults(_: &Call, _: Void) -> Answer<GetServerDefaultsRespo
         checksum_type: Some(CRC32C),
         // Clients need no KMS, because the cluster handles encryption.
         key_provider_uri: Some(String::new()),
-        policy_id: Some(HOT),
+        policy_id: Some(HOT_POLICY_ID),
         ..FsServerDefaults::default()
     };
     Ok(GetServerDefaultsResponse { server_defaults })
 }
 
-pub async fn stats(call: &Call, _: Void) -> Answer<GetFsStatsResponse> {
+pub async fn stats(call: &Call, _: Void) -> HdfsResult<GetFsStatsResponse> {
     let nodes = call.fs.client().scm()?.list_nodes(&call.ctx, ListNodes::default()).await?.nodes;
     // Report containers in place of blocks, because the container is the unit of replication.
     let containers = call.fs.client().scm()?.replication_status(&call.ctx, ReplicationStatus {}).await?;
@@ -65,34 +65,34 @@ pub async fn stats(call: &Call, _: Void) -> Answer<GetFsStatsResponse> {
     })
 }
 
-pub async fn replicated_stats(call: &Call, request: Void) -> Answer<BlockStatsResponse> {
+pub async fn replicated_stats(call: &Call, request: Void) -> HdfsResult<BlockStatsResponse> {
     let GetFsStatsResponse { under_replicated, corrupt_blocks, missing_blocks, .. } = stats(call, request).await?;
     Ok(BlockStatsResponse { low_redundancy: under_replicated, corrupt_blocks, missing_blocks, ..Default::default() })
 }
 
 /// Reports no erasure-coded block groups. Erasure-coded containers are included in the replicated statistics.
-pub async fn coded_stats(_: &Call, _: Void) -> Answer<BlockStatsResponse> {
+pub async fn ec_block_group_stats(_: &Call, _: Void) -> HdfsResult<BlockStatsResponse> {
     Ok(BlockStatsResponse::default())
 }
 
 /// Reports the gateways as DataNodes, all of them live and in service.
-pub async fn datanode_report(call: &Call, request: GetDatanodeReportRequest) -> Answer<GetDatanodeReportResponse> {
-    let di = if matches!(request.kind, ALL | LIVE) { call.gateway.topology.all(call.ends) } else { Vec::new() };
+pub async fn datanode_report(call: &Call, request: GetDatanodeReportRequest) -> HdfsResult<GetDatanodeReportResponse> {
+    let di = if matches!(request.kind, ALL | LIVE) { call.gateway.topology.all(call.addresses) } else { Vec::new() };
     Ok(GetDatanodeReportResponse { di })
 }
 
-pub async fn encryption_zones(_: &Call, _: Void) -> Answer<EncryptionZonesResponse> {
+pub async fn encryption_zones(_: &Call, _: Void) -> HdfsResult<EncryptionZonesResponse> {
     Ok(EncryptionZonesResponse { zones: Vec::new(), has_more: false })
 }
 
 /// Returns an empty response, for methods whose list is always empty or whose key is never needed.
-pub async fn nothing(_: &Call, _: Void) -> Answer<Void> {
+pub async fn empty_response(_: &Call, _: Void) -> HdfsResult<Void> {
     Ok(Void {})
 }
 
 /// Logs a client's report of corrupt data. No repair is needed: the gateway verifies all data that it reads, and
 /// reports corrupt replicas itself.
-pub async fn bad_blocks(call: &Call, _: Void) -> Answer<Void> {
+pub async fn report_bad_blocks(call: &Call, _: Void) -> HdfsResult<Void> {
     tracing::warn!(
         user = &*call.user,
         "an HDFS client reported corrupt data; check the network between the client and the gateway"
@@ -113,46 +113,51 @@ pub(crate) fn storage_policy(policy_id: u32) -> BlockStoragePolicy {
     }
 }
 
-pub async fn storage_policies(_: &Call, _: Void) -> Answer<GetStoragePoliciesResponse> {
-    Ok(GetStoragePoliciesResponse { policies: vec![storage_policy(HOT)] })
+pub async fn storage_policies(_: &Call, _: Void) -> HdfsResult<GetStoragePoliciesResponse> {
+    Ok(GetStoragePoliciesResponse { policies: vec![storage_policy(HOT_POLICY_ID)] })
 }
 
 /// Enters, leaves or queries safe mode. Safe mode applies only to this gateway, which then rejects all modifications.
-pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> Answer<Bool> {
-    if request.action != GET && matches!(call.proof, Proof::Token { is_admin: false }) {
+pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> HdfsResult<Bool> {
+    if request.action != GET && matches!(call.auth_method, AuthMethod::Token { is_admin: false }) {
         let text = format!("only admins may enter or leave safe mode, and user `{}` is not an admin", call.user);
-        return Err(Fault::new(Exception::AccessControl, text));
+        return Err(HdfsError::new(Exception::AccessControl, text));
     }
-    let is_on = &call.gateway.is_read_only;
+    let safe_mode = &call.gateway.safe_mode;
     match request.action {
-        ENTER => is_on.store(true, Ordering::Relaxed),
+        ENTER => safe_mode.store(true, Ordering::Relaxed),
         GET => {}
-        LEAVE.. => is_on.store(false, Ordering::Relaxed),
-        0 => return Err(Fault::new(Exception::IllegalArgument, "invalid safe mode action 0")),
+        LEAVE.. => safe_mode.store(false, Ordering::Relaxed),
+        0 => return Err(HdfsError::new(Exception::IllegalArgument, "invalid safe mode action 0")),
     }
-    Ok(Bool { result: is_on.load(Ordering::Relaxed) })
+    Ok(Bool { result: safe_mode.load(Ordering::Relaxed) })
 }
 
 /// Sets a directory's quotas. On the root directory of a bucket, sets the bucket's quotas.
-pub async fn set_quota(call: &Call, request: SetQuotaRequest) -> Answer<Void> {
+pub async fn set_quota(call: &Call, request: SetQuotaRequest) -> HdfsResult<Void> {
     let SetQuotaRequest { path: src, namespace_quota, storagespace_quota, storage_type } = request;
-    let (Place::In(bucket, path), None) = (call.place_to("set quota on", &src).await?, storage_type) else {
+    let (ResolvedPath::In(bucket, path), None) = (call.resolve_for_write("set quota on", &src).await?, storage_type)
+    else {
         let text = format!("{src}: only name and space quotas on buckets and their directories are supported");
-        return Err(Fault::new(Exception::Unsupported, text));
+        return Err(HdfsError::new(Exception::Unsupported, text));
     };
-    let told = |quota: u64| match quota {
-        KEEP => Ok(None),
-        RESET => Ok(Some(0)),
-        1..KEEP => Ok(Some(quota)),
-        _ => Err(Fault::new(Exception::IllegalArgument, format!("{src}: a quota must be at least 1"))),
+    let convert_quota = |quota: u64| match quota {
+        QUOTA_DONT_SET => Ok(None),
+        QUOTA_RESET => Ok(Some(0)),
+        1..QUOTA_DONT_SET => Ok(Some(quota)),
+        _ => Err(HdfsError::new(Exception::IllegalArgument, format!("{src}: a quota must be at least 1"))),
     };
-    let (quota_names, quota_bytes) = (told(namespace_quota)?, told(storagespace_quota)?);
+    let (quota_names, quota_bytes) = (convert_quota(namespace_quota)?, convert_quota(storagespace_quota)?);
     if path.is_empty() {
         let update = UpdateBucket { address: Some(bucket), quota_names, quota_bytes, ..UpdateBucket::default() };
         call.fs.client().update_bucket(&call.ctx, update).await?;
     } else {
         let update = UpdateDirectory { bucket: Some(bucket), path, quota_names, quota_bytes, snapshottable: None };
-        call.fs.client().update_directory(&call.ctx, update).await.map_err(|error| Fault::at(error, &src))?;
+        call.fs
+            .client()
+            .update_directory(&call.ctx, update)
+            .await
+            .map_err(|error| HdfsError::with_path(error, &src))?;
     }
     Ok(Void {})
 }

@@ -4,18 +4,18 @@ use ozone_client::proto::om::v1::{CancelToken, IssueToken, RenewToken};
 use ozone_common::delegation::HDFS_KIND;
 
 use super::Call;
-use crate::auth::{Proof, short_name};
-use crate::error::{Answer, Exception, Fault};
+use crate::auth::{AuthMethod, short_name};
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     GetDelegationTokenRequest, GetDelegationTokenResponse, RenewDelegationTokenResponse, Token, TokenRequest, Void,
 };
 
-pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> Answer<GetDelegationTokenResponse> {
+pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> HdfsResult<GetDelegationTokenResponse> {
     let config = &call.gateway.config;
     if !config.security_enabled && !config.always_issue_tokens {
         return Ok(GetDelegationTokenResponse { token: None });
     }
-    refuse_holder(call, "issued")?;
+    reject_token_auth(call, "issued")?;
     let request = IssueToken { renewer: short_name(&request.renewer).into() };
     let issued = call.fs.client().issue_token(&call.ctx, request).await?;
     // The client sets the service to the address under which it knows this gateway.
@@ -24,26 +24,26 @@ pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> Answer<GetD
     Ok(GetDelegationTokenResponse { token: Some(token) })
 }
 
-pub async fn renew(call: &Call, request: TokenRequest) -> Answer<RenewDelegationTokenResponse> {
-    refuse_holder(call, "renewed")?;
+pub async fn renew(call: &Call, request: TokenRequest) -> HdfsResult<RenewDelegationTokenResponse> {
+    reject_token_auth(call, "renewed")?;
     let Token { identifier, password, .. } = request.token;
     let renewed = call.fs.client().renew_token(&call.ctx, RenewToken { identifier, password }).await?;
     Ok(RenewDelegationTokenResponse { new_expiry_time: renewed.expires_ms })
 }
 
-pub async fn cancel(call: &Call, request: TokenRequest) -> Answer<Void> {
+pub async fn cancel(call: &Call, request: TokenRequest) -> HdfsResult<Void> {
     let Token { identifier, password, .. } = request.token;
     call.fs.client().cancel_token(&call.ctx, CancelToken { identifier, password }).await?;
     Ok(Void {})
 }
 
 /// Rejects a caller that authenticated with a token, so that a stolen token cannot be used to extend access.
-fn refuse_holder(call: &Call, what: &str) -> Answer<()> {
-    match call.proof {
-        Proof::Claim => Ok(()),
-        Proof::Token { .. } => {
-            let text = format!("a delegation token cannot be {what} for a client that authenticated by token");
-            Err(Fault::new(Exception::AccessControl, text))
+fn reject_token_auth(call: &Call, action: &str) -> HdfsResult<()> {
+    match call.auth_method {
+        AuthMethod::Simple => Ok(()),
+        AuthMethod::Token { .. } => {
+            let text = format!("a delegation token cannot be {action} for a client that authenticated by token");
+            Err(HdfsError::new(Exception::AccessControl, text))
         }
     }
 }

@@ -2,10 +2,10 @@
 
 pub(crate) mod admin;
 pub(crate) mod attributes;
-pub(crate) mod change;
 pub(crate) mod delegation;
 mod locate;
-pub(crate) mod look;
+pub(crate) mod modify;
+pub(crate) mod query;
 pub(crate) mod snapshot;
 mod write;
 
@@ -16,18 +16,18 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_client::CallContext;
 use ozone_client::fs::FileSystem;
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
 use ozone_common::limits::PATH_LENGTH_MAX;
 use prost::Message;
 
-use crate::auth::Proof;
-use crate::error::{Answer, Exception, Fault};
+use crate::auth::AuthMethod;
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{self, FsPermission};
-use crate::message::{FIELDS_MAX, part_within};
+use crate::message::{FIELDS_MAX, decode_limited};
 use crate::state::Gateway;
 use crate::state::inodes;
-use crate::state::topology::Ends;
+use crate::state::topology::ConnectionAddresses;
 
 /// LIMIT: maximum length in bytes of a path in a request, including volume, bucket and snapshot names. Responses repeat
 /// the path, some of them once per entry.
@@ -40,8 +40,8 @@ pub(crate) struct Call {
     pub fs: FileSystem,
     pub ctx: CallContext,
     pub user: Arc<str>,
-    pub proof: Proof,
-    pub ends: Ends,
+    pub auth_method: AuthMethod,
+    pub addresses: ConnectionAddresses,
     /// Identifies the call across retries, at any gateway. 0 if the call is read-only or the client sent no client ID.
     pub id: u64,
 }
@@ -49,51 +49,51 @@ pub(crate) struct Call {
 impl Call {
     /// Resolves a path. An inode path may resolve to a location that now has a different file, so the caller must check
     /// the file with [`Self::check_inode`].
-    pub fn place(&self, path: &str) -> Answer<Place> {
+    pub fn resolve(&self, path: &str) -> HdfsResult<ResolvedPath> {
         if path.len() > PATH_MAX {
             let text = format!("Invalid path name of {} bytes: the maximum is {PATH_MAX}", path.len());
-            return Err(Fault::new(Exception::InvalidPath, text));
+            return Err(HdfsError::new(Exception::InvalidPath, text));
         }
-        match inodes::number(path) {
-            Some(number) => self.gateway.inodes.find(number).ok_or_else(|| Fault::missing(path)),
+        match inodes::parse_inode_path(path) {
+            Some(inode_id) => self.gateway.inodes.find(inode_id).ok_or_else(|| HdfsError::not_found(path)),
             None => Ok(self.fs.find(path)?),
         }
     }
 
     /// Fails with `FileNotFound` if `path` is an inode path and `status` belongs to a different file.
-    pub fn check_number(&self, path: &str, status: &FileStatus) -> Answer<()> {
-        match inodes::number(path).is_none_or(|number| number == status.content) {
+    pub fn check_inode(&self, path: &str, status: &FileStatus) -> HdfsResult<()> {
+        match inodes::parse_inode_path(path).is_none_or(|inode_id| inode_id == status.content) {
             true => Ok(()),
-            false => Err(Fault::missing(path)),
+            false => Err(HdfsError::not_found(path)),
         }
     }
 
     /// Resolves a path and, for an inode path, checks that the file still has that inode ID.
-    async fn checked_place(&self, path: &str) -> Answer<Place> {
-        let place = self.place(path)?;
-        if inodes::number(path).is_some() {
-            self.status(&place, path).await?;
+    async fn resolve_checked(&self, path: &str) -> HdfsResult<ResolvedPath> {
+        let location = self.resolve(path)?;
+        if inodes::parse_inode_path(path).is_some() {
+            self.status(&location, path).await?;
         }
-        Ok(place)
+        Ok(location)
     }
 
     /// Resolves a path for `operation`, which modifies it. Fails in safe mode.
-    pub async fn place_to(&self, what: &str, path: &str) -> Answer<Place> {
-        self.gateway.check_writable(what, path)?;
-        self.checked_place(path).await
+    pub async fn resolve_for_write(&self, operation: &str, path: &str) -> HdfsResult<ResolvedPath> {
+        self.gateway.check_writable(operation, path)?;
+        self.resolve_checked(path).await
     }
 
     /// Resolves the path of an open file for `operation`. Skips the inode check, because the lease identifies the file
     /// even if its inode ID has changed.
-    pub fn place_of_lease(&self, what: &str, path: &str) -> Answer<Place> {
-        self.gateway.check_writable(what, path)?;
-        self.place(path)
+    pub fn resolve_open_file(&self, operation: &str, path: &str) -> HdfsResult<ResolvedPath> {
+        self.gateway.check_writable(operation, path)?;
+        self.resolve(path)
     }
 
     /// Returns the status of a file or directory, which must exist. For an inode path, also checks the inode ID.
-    async fn status(&self, place: &Place, path: &str) -> Answer<FileStatus> {
-        let status = self.fs.status(&self.ctx, place).await.map_err(|error| Fault::at(error, path))?;
-        self.check_number(path, &status)?;
+    async fn status(&self, location: &ResolvedPath, path: &str) -> HdfsResult<FileStatus> {
+        let status = self.fs.status(&self.ctx, location).await.map_err(|error| HdfsError::with_path(error, path))?;
+        self.check_inode(path, &status)?;
         Ok(status)
     }
 }
@@ -102,13 +102,13 @@ impl Call {
 pub(crate) struct Method {
     pub name: &'static str,
     /// Whether the method must run at most once, even if the client retries the call.
-    pub changes: bool,
-    pub run: fn(Call, Bytes) -> BoxFuture<'static, Answer<Bytes>>,
+    pub at_most_once: bool,
+    pub run: fn(Call, Bytes) -> BoxFuture<'static, HdfsResult<Bytes>>,
 }
 
 /// Looks up a method by name.
-pub(crate) fn method(name: &str) -> Option<&'static Method> {
-    METHODS.binary_search_by(|method| method.name.cmp(name)).ok().map(|at| &METHODS[at])
+pub(crate) fn find_method(name: &str) -> Option<&'static Method> {
+    METHODS.binary_search_by(|method| method.name.cmp(name)).ok().map(|index| &METHODS[index])
 }
 
 /// LIMIT: maximum number of source files in a `concat`. A multipart upload has one source per part.
@@ -119,11 +119,11 @@ macro_rules! methods {
         /// All supported methods, sorted by name.
         pub(crate) const METHODS: &[Method] = &[$(Method {
             name: $name,
-            changes: methods!(@$kind),
+            at_most_once: methods!(@$kind),
             run: |call, mut request| {
                 async move {
-                    let request = part_within(&mut request, methods!(@fields $($fields_max)?)).map_err(|error| {
-                        Fault::new(Exception::Io, format!(concat!("malformed ", $name, " request: {}"), error))
+                    let request = decode_limited(&mut request, methods!(@fields $($fields_max)?)).map_err(|error| {
+                        HdfsError::new(Exception::Io, format!(concat!("malformed ", $name, " request: {}"), error))
                     })?;
                     Ok($handler(&call, request).await?.encode_length_delimited_to_vec().into())
                 }
@@ -143,69 +143,69 @@ methods! {
     "allowSnapshot" changes snapshot::allow;
     "append" changes write::append;
     "cancelDelegationToken" changes delegation::cancel;
-    "checkAccess" reads look::check_access;
+    "checkAccess" reads query::check_access;
     "complete" changes write::complete;
-    "concat" changes change::concat, 1 + SOURCES_MAX;
+    "concat" changes modify::concat, 1 + SOURCES_MAX;
     "create" changes write::create;
     "createSnapshot" changes snapshot::create;
-    "delete" changes change::delete;
+    "delete" changes modify::delete;
     "deleteSnapshot" changes snapshot::delete;
     "disallowSnapshot" changes snapshot::disallow;
     "fsync" reads write::fsync;
     "getAclStatus" reads attributes::get_acl;
-    "getBlockLocations" reads look::block_locations;
-    "getContentSummary" reads look::content_summary;
-    "getDataEncryptionKey" reads admin::nothing;
+    "getBlockLocations" reads query::block_locations;
+    "getContentSummary" reads query::content_summary;
+    "getDataEncryptionKey" reads admin::empty_response;
     "getDatanodeReport" reads admin::datanode_report;
     "getDelegationToken" reads delegation::get;
-    "getEZForPath" reads look::nothing_at;
-    "getErasureCodingPolicies" reads admin::nothing;
-    "getErasureCodingPolicy" reads look::nothing_at;
-    "getFileInfo" reads look::file_info;
-    "getFileLinkInfo" reads look::file_info;
-    "getFsECBlockGroupStats" reads admin::coded_stats;
+    "getEZForPath" reads query::check_exists;
+    "getErasureCodingPolicies" reads admin::empty_response;
+    "getErasureCodingPolicy" reads query::check_exists;
+    "getFileInfo" reads query::file_info;
+    "getFileLinkInfo" reads query::file_info;
+    "getFsECBlockGroupStats" reads admin::ec_block_group_stats;
     "getFsReplicatedBlockStats" reads admin::replicated_stats;
     "getFsStats" reads admin::stats;
-    "getListing" reads look::listing;
-    "getLocatedFileInfo" reads look::located_file_info;
-    "getPreferredBlockSize" reads look::block_size;
-    "getQuotaUsage" reads look::quota_usage;
+    "getListing" reads query::listing;
+    "getLocatedFileInfo" reads query::located_file_info;
+    "getPreferredBlockSize" reads query::block_size;
+    "getQuotaUsage" reads query::quota_usage;
     "getServerDefaults" reads admin::server_defaults;
-    "getSlowDatanodeReport" reads admin::nothing;
-    "getSnapshotDiffReport" reads snapshot::difference;
+    "getSlowDatanodeReport" reads admin::empty_response;
+    "getSnapshotDiffReport" reads snapshot::diff_report;
     "getSnapshotListing" reads snapshot::list;
-    "getSnapshottableDirListing" reads snapshot::directories;
+    "getSnapshottableDirListing" reads snapshot::list_snapshottable;
     "getStoragePolicies" reads admin::storage_policies;
-    "getStoragePolicy" reads look::storage_policy;
-    "getXAttrs" reads attributes::get_extended;
-    "isFileClosed" reads look::is_closed;
+    "getStoragePolicy" reads query::storage_policy;
+    "getXAttrs" reads attributes::get_xattrs;
+    "isFileClosed" reads query::is_closed;
     "listEncryptionZones" reads admin::encryption_zones;
-    "listXAttrs" reads attributes::list_extended;
-    "mkdirs" changes change::make_directories;
+    "listXAttrs" reads attributes::list_xattrs;
+    "mkdirs" changes modify::mkdirs;
     "modifyAclEntries" changes attributes::modify_acl;
-    "msync" reads look::msync;
+    "msync" reads query::msync;
     "recoverLease" changes write::recover_lease;
     "removeAcl" changes attributes::remove_acl;
     "removeAclEntries" changes attributes::remove_acl_entries;
     "removeDefaultAcl" changes attributes::remove_default_acl;
-    "removeXAttr" changes attributes::remove_extended;
-    "rename" changes change::rename;
-    "rename2" changes change::rename_strictly;
+    "removeXAttr" changes attributes::remove_xattr;
+    "rename" changes modify::rename;
+    "rename2" changes modify::rename2;
     "renameSnapshot" changes snapshot::rename;
     "renewDelegationToken" changes delegation::renew;
     "renewLease" reads write::renew_lease;
-    "reportBadBlocks" reads admin::bad_blocks;
+    "reportBadBlocks" reads admin::report_bad_blocks;
     "setAcl" changes attributes::set_acl;
-    "setOwner" changes change::set_owner;
-    "setPermission" changes change::set_permission;
+    "setOwner" changes modify::set_owner;
+    "setPermission" changes modify::set_permission;
     "setQuota" changes admin::set_quota;
-    "setReplication" changes change::set_replication;
+    "setReplication" changes modify::set_replication;
     "setSafeMode" changes admin::set_safe_mode;
-    "setStoragePolicy" changes change::set_storage_policy;
-    "setTimes" changes change::set_times;
-    "setXAttr" changes attributes::set_extended;
-    "truncate" changes change::truncate;
-    "unsetStoragePolicy" changes change::unset_storage_policy;
+    "setStoragePolicy" changes modify::set_storage_policy;
+    "setTimes" changes modify::set_times;
+    "setXAttr" changes attributes::set_xattr;
+    "truncate" changes modify::truncate;
+    "unsetStoragePolicy" changes modify::unset_storage_policy;
     "updateBlockForPipeline" reads write::update_block;
     "updatePipeline" reads write::update_pipeline;
 }
@@ -216,15 +216,15 @@ const FILE: u32 = 2;
 /// A bit of `flags`.
 const HAS_ACL: u32 = 1;
 /// ID of the storage policy that is reported for every file. The bucket determines the real storage type.
-pub(crate) const HOT: u32 = 7;
+pub(crate) const HOT_POLICY_ID: u32 = 7;
 
 /// Converts the status of a path that the client requested. The name is left empty, because the client knows it.
-fn describe_named(status: &FileStatus) -> hadoop::FileStatus {
-    hadoop::FileStatus { path: Bytes::new(), ..describe(status) }
+fn to_unnamed_hdfs_status(status: &FileStatus) -> hadoop::FileStatus {
+    hadoop::FileStatus { path: Bytes::new(), ..to_hdfs_status(status) }
 }
 
 /// Converts the status of a directory entry to Hadoop's message.
-fn describe(status: &FileStatus) -> hadoop::FileStatus {
+fn to_hdfs_status(status: &FileStatus) -> hadoop::FileStatus {
     hadoop::FileStatus {
         file_type: if status.is_directory { DIRECTORY } else { FILE },
         path: status.name.clone(),
@@ -255,16 +255,16 @@ mod tests {
     #[test]
     fn methods_are_found_by_name() {
         assert!(METHODS.is_sorted_by(|a, b| a.name < b.name));
-        assert!(method("getFileInfo").is_some_and(|method| !method.changes));
-        assert!(method("create").is_some_and(|method| method.changes) && method("nope").is_none());
+        assert!(find_method("getFileInfo").is_some_and(|method| !method.at_most_once));
+        assert!(find_method("create").is_some_and(|method| method.at_most_once) && find_method("nope").is_none());
     }
 
     #[test]
-    fn a_listed_entry_has_the_acl_bit() {
+    fn listed_entry_with_acl_has_acl_flag() {
         for (name, flags) in [(POSIX_ACL, HAS_ACL), ("user.colour", 0)] {
             let extended = vec![(name.to_owned(), Bytes::new())];
             let status = FileStatus { extended, ..FileStatus::from(KeyInfo::default()) };
-            assert_eq!(describe(&status).flags, Some(flags));
+            assert_eq!(to_hdfs_status(&status).flags, Some(flags));
         }
     }
 }

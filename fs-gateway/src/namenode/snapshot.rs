@@ -3,15 +3,15 @@
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{
     BucketAddress, CreateSnapshot, DeleteSnapshot, DiffEntry, DiffKind, DiffSnapshots, ListSnapshottable,
     RenameSnapshot, Snapshottable, UpdateDirectory,
 };
 
-use super::{Call, describe};
-use crate::error::{Answer, Exception, Fault};
+use super::{Call, to_hdfs_status};
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     CreateSnapshotRequest, CreateSnapshotResponse, RenameSnapshotRequest, SnapshotDiffEntry, SnapshotDiffReport,
     SnapshotDiffRequest, SnapshotDiffResponse, SnapshotListing, SnapshotListingResponse, SnapshotStatus,
@@ -20,89 +20,92 @@ use crate::hadoop::{
 
 /// LIMIT: maximum number of entries in a listing or diff report. `ozone sh snapshot diff` can list longer reports.
 const ENTRIES_MAX: usize = 100_000;
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 /// The snapshot quota that is reported for a directory, which is HDFS's default.
-const QUOTA: u32 = 65_536;
+const SNAPSHOT_QUOTA: u32 = 65_536;
 
 /// Returns a directory's bucket and its path within the bucket.
-fn directory(place: Place) -> Answer<(BucketAddress, Bytes)> {
-    match place {
-        Place::In(bucket, path) => Ok((bucket, path)),
-        _ => Err(Fault::new(Exception::Snapshot, "only buckets and their directories can have snapshots")),
+fn bucket_and_path(location: ResolvedPath) -> HdfsResult<(BucketAddress, Bytes)> {
+    match location {
+        ResolvedPath::In(bucket, path) => Ok((bucket, path)),
+        _ => Err(HdfsError::new(Exception::Snapshot, "only buckets and their directories can have snapshots")),
     }
 }
 
 /// Returns the bucket of a directory's snapshot and the snapshot's name in the OM, which is `DIR/NAME`.
-fn named(place: Place, name: &str) -> Answer<(Option<BucketAddress>, String)> {
+fn om_snapshot_name(location: ResolvedPath, name: &str) -> HdfsResult<(Option<BucketAddress>, String)> {
     // A name with a slash would refer to a snapshot of another directory.
     if name.contains('/') {
-        return Err(Fault::new(Exception::IllegalArgument, format!("Snapshot name cannot contain \"/\": {name}")));
+        return Err(HdfsError::new(Exception::IllegalArgument, format!("Snapshot name cannot contain \"/\": {name}")));
     }
-    let (bucket, path) = directory(place)?;
+    let (bucket, path) = bucket_and_path(location)?;
     let slash = if path.is_empty() { "" } else { "/" };
     Ok((Some(bucket), format!("{}{slash}{name}", String::from_utf8_lossy(&path))))
 }
 
-async fn set_allowed(call: &Call, src: &str, is_allowed: bool) -> Answer<Void> {
-    let (bucket, path) = directory(call.place_to("allow or disallow snapshots of", src).await?)?;
+async fn set_allowed(call: &Call, src: &str, is_allowed: bool) -> HdfsResult<Void> {
+    let (bucket, path) = bucket_and_path(call.resolve_for_write("allow or disallow snapshots of", src).await?)?;
     if !path.is_empty() {
         let update =
             UpdateDirectory { bucket: Some(bucket), path, snapshottable: Some(is_allowed), ..Default::default() };
-        call.fs.client().update_directory(&call.ctx, update).await.map_err(|error| Fault::at(error, src))?;
+        call.fs.client().update_directory(&call.ctx, update).await.map_err(|error| HdfsError::with_path(error, src))?;
     } else if !is_allowed {
         let text = format!("{src}: snapshots cannot be disallowed on the root of a bucket");
-        return Err(Fault::new(Exception::Unsupported, text));
+        return Err(HdfsError::new(Exception::Unsupported, text));
     }
     Ok(Void {})
 }
 
-pub async fn allow(call: &Call, request: Src) -> Answer<Void> {
+pub async fn allow(call: &Call, request: Src) -> HdfsResult<Void> {
     set_allowed(call, &request.src, true).await
 }
 
-pub async fn disallow(call: &Call, request: Src) -> Answer<Void> {
+pub async fn disallow(call: &Call, request: Src) -> HdfsResult<Void> {
     set_allowed(call, &request.src, false).await
 }
 
-pub async fn create(call: &Call, request: CreateSnapshotRequest) -> Answer<CreateSnapshotResponse> {
+pub async fn create(call: &Call, request: CreateSnapshotRequest) -> HdfsResult<CreateSnapshotResponse> {
     let CreateSnapshotRequest { snapshot_root, snapshot_name } = request;
     let now_ms = call.gateway.env.clock.now_ms();
     let name = snapshot_name.filter(|name| !name.is_empty()).unwrap_or_else(|| format!("s{now_ms}"));
     let snapshot_path = format!("{}/.snapshot/{name}", snapshot_root.trim_end_matches('/'));
-    let (bucket, name) = named(call.place_to("create snapshot for", &snapshot_root).await?, &name)?;
+    let (bucket, name) = om_snapshot_name(call.resolve_for_write("create snapshot for", &snapshot_root).await?, &name)?;
     call.fs.client().create_snapshot(&call.ctx, CreateSnapshot { bucket, name }).await?;
     Ok(CreateSnapshotResponse { snapshot_path })
 }
 
-pub async fn delete(call: &Call, request: CreateSnapshotRequest) -> Answer<Void> {
-    let place = call.place_to("delete snapshot for", &request.snapshot_root).await?;
-    let (bucket, name) = named(place, request.snapshot_name())?;
+pub async fn delete(call: &Call, request: CreateSnapshotRequest) -> HdfsResult<Void> {
+    let location = call.resolve_for_write("delete snapshot for", &request.snapshot_root).await?;
+    let (bucket, name) = om_snapshot_name(location, request.snapshot_name())?;
     call.fs.client().delete_snapshot(&call.ctx, DeleteSnapshot { bucket, name }).await?;
     Ok(Void {})
 }
 
-pub async fn rename(call: &Call, request: RenameSnapshotRequest) -> Answer<Void> {
+pub async fn rename(call: &Call, request: RenameSnapshotRequest) -> HdfsResult<Void> {
     let RenameSnapshotRequest { snapshot_root, snapshot_old_name: name, snapshot_new_name: to } = request;
-    let (bucket, name) = named(call.place_to("rename snapshot for", &snapshot_root).await?, &name)?;
+    let (bucket, name) = om_snapshot_name(call.resolve_for_write("rename snapshot for", &snapshot_root).await?, &name)?;
     call.fs.client().rename_snapshot(&call.ctx, RenameSnapshot { bucket, name, to }).await?;
     Ok(Void {})
 }
 
 /// Lists a directory's snapshots, numbered from the oldest to the newest.
-pub async fn list(call: &Call, request: Src) -> Answer<SnapshotListingResponse> {
+pub async fn list(call: &Call, request: Src) -> HdfsResult<SnapshotListingResponse> {
     let src = request.src;
-    let place = call.place(&src)?;
-    let is_directory = call.status(&place, &src).await?.is_directory;
-    let folder = place.join(b".snapshot")?;
-    if !is_directory || !matches!(place, Place::In(..)) || call.fs.look(&call.ctx, &folder).await?.is_none() {
-        return Err(Fault::new(Exception::Snapshot, format!("Directory is not a snapshottable directory: {src}")));
+    let location = call.resolve(&src)?;
+    let is_directory = call.status(&location, &src).await?.is_directory;
+    let snapshot_dir = location.join(b".snapshot")?;
+    if !is_directory
+        || !matches!(location, ResolvedPath::In(..))
+        || call.fs.try_status(&call.ctx, &snapshot_dir).await?.is_none()
+    {
+        return Err(HdfsError::new(Exception::Snapshot, format!("Directory is not a snapshottable directory: {src}")));
     }
     // LIMIT: the OM bounds the number of snapshots.
-    let mut found: Vec<FileStatus> = call.fs.entries(|| call.ctx.clone(), &folder).try_collect().await?;
+    let mut found: Vec<FileStatus> = call.fs.entries(|| call.ctx.clone(), &snapshot_dir).try_collect().await?;
     found.sort_by_key(|status| status.modified_ms);
     let parent = Bytes::from(src);
     let snapshots = found.iter().zip(0..).map(|(status, snapshot_id)| SnapshotStatus {
-        dir_status: describe(status),
+        dir_status: to_hdfs_status(status),
         snapshot_id,
         parent_fullpath: parent.clone(),
         is_deleted: false,
@@ -110,26 +113,26 @@ pub async fn list(call: &Call, request: Src) -> Answer<SnapshotListingResponse> 
     Ok(SnapshotListingResponse { list: Some(SnapshotListing { snapshots: snapshots.collect() }) })
 }
 
-pub async fn difference(call: &Call, request: SnapshotDiffRequest) -> Answer<SnapshotDiffResponse> {
+pub async fn diff_report(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<SnapshotDiffResponse> {
     let SnapshotDiffRequest { snapshot_root, from_snapshot, to_snapshot } = request;
-    let (bucket, from) = named(call.checked_place(&snapshot_root).await?, &from_snapshot)?;
+    let (bucket, from) = om_snapshot_name(call.resolve_checked(&snapshot_root).await?, &from_snapshot)?;
     let mut entries = Vec::new();
     loop {
-        let wanted = DiffSnapshots {
+        let page_request = DiffSnapshots {
             bucket: bucket.clone(),
             from: from.clone(),
             to: to_snapshot.clone(),
             skip: entries.len() as u64,
-            limit: PAGE,
+            limit: PAGE_SIZE,
         };
-        let page = call.fs.client().diff_snapshots(&call.ctx, wanted).await?;
+        let page = call.fs.client().diff_snapshots(&call.ctx, page_request).await?;
         entries.extend(page.entries.into_iter().map(entry));
         if !page.truncated {
             break;
         }
         if entries.len() >= ENTRIES_MAX {
             let text = format!("the diff exceeds the maximum of {ENTRIES_MAX} entries; use `ozone sh snapshot diff`");
-            return Err(Fault::new(Exception::Io, text));
+            return Err(HdfsError::new(Exception::Io, text));
         }
     }
     let diff_report = SnapshotDiffReport { snapshot_root, from_snapshot, to_snapshot, entries };
@@ -148,28 +151,30 @@ fn entry(entry: DiffEntry) -> SnapshotDiffEntry {
 }
 
 /// Lists the snapshottable directories of the bucket at `/`. Returns no list if `/` is not a bucket.
-pub async fn directories(call: &Call, _: Void) -> Answer<SnapshottableDirectoriesResponse> {
-    let Place::In(bucket, _) = call.place("/")? else { return Ok(SnapshottableDirectoriesResponse { list: None }) };
+pub async fn list_snapshottable(call: &Call, _: Void) -> HdfsResult<SnapshottableDirectoriesResponse> {
+    let ResolvedPath::In(bucket, _) = call.resolve("/")? else {
+        return Ok(SnapshottableDirectoriesResponse { list: None });
+    };
     let (mut directories, mut start) = (Vec::new(), 0);
     while directories.len() < ENTRIES_MAX {
-        let wanted = ListSnapshottable { bucket: Some(bucket.clone()), start };
-        let page = call.fs.client().list_snapshottable(&call.ctx, wanted).await?;
-        directories.extend(page.directories.into_iter().map(snapshottable));
+        let page_request = ListSnapshottable { bucket: Some(bucket.clone()), start };
+        let page = call.fs.client().list_snapshottable(&call.ctx, page_request).await?;
+        directories.extend(page.directories.into_iter().map(to_hdfs_snapshottable));
         if page.next == 0 {
             return Ok(SnapshottableDirectoriesResponse { list: Some(SnapshottableDirectories { directories }) });
         }
         start = page.next;
     }
-    Err(Fault::new(Exception::Io, format!("cannot list more than {ENTRIES_MAX} snapshottable directories")))
+    Err(HdfsError::new(Exception::Io, format!("cannot list more than {ENTRIES_MAX} snapshottable directories")))
 }
 
-fn snapshottable(found: Snapshottable) -> SnapshottableDirectory {
+fn to_hdfs_snapshottable(found: Snapshottable) -> SnapshottableDirectory {
     let status = FileStatus::from(found.info.unwrap_or_default());
     let path = String::from_utf8_lossy(&status.name).into_owned();
     let (parent, name) = path.rsplit_once('/').unwrap_or(("", path.as_str()));
     SnapshottableDirectory {
-        dir_status: describe(&FileStatus { name: name.to_owned().into(), ..status }),
-        snapshot_quota: QUOTA,
+        dir_status: to_hdfs_status(&FileStatus { name: name.to_owned().into(), ..status }),
+        snapshot_quota: SNAPSHOT_QUOTA,
         snapshot_number: found.snapshots,
         parent_fullpath: if path.is_empty() { Bytes::new() } else { format!("/{parent}").into() },
     }

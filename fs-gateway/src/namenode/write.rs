@@ -6,42 +6,42 @@
 use std::time::Duration;
 
 use ozone_client::fs::Creation;
-use ozone_client::fs::path::{Place, Root};
+use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::proto::om::v1::{OpenFile, OpenMode, RecoverLease, RenewLease, SyncFile};
-use ozone_client::write::kept_as;
+use ozone_client::write::with_replication;
 use ozone_common::ErrorCode;
 use ozone_common::replication::Replication;
 
-use super::locate::{block_id, file_of};
-use super::{Call, describe_named};
-use crate::error::{Answer, Exception, Fault};
+use super::locate::{block_id, file_id_of};
+use super::{Call, to_unnamed_hdfs_status};
+use crate::block_token::BlockClaims;
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest, ExtendedBlock,
     FileStatusResponse, FsyncRequest, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, Void,
 };
-use crate::state::topology::Ends;
-use crate::state::{self, BLOCK_UNIT, is_hadoops};
-use crate::ticket::Ticket;
+use crate::state::topology::ConnectionAddresses;
+use crate::state::{self, BLOCK_SIZE_ALIGNMENT, is_hadoop_client};
 
 /// Bits of `create_flag`.
 const CREATE: u32 = 1;
 const OVERWRITE: u32 = 2;
 const APPEND: u32 = 4;
 
-pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusResponse> {
+pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatusResponse> {
     let CreateRequest { src, masked, client_name, create_flag, create_parent, block_size, .. } = request;
-    let place = call.place_to("create", &src).await?;
+    let location = call.resolve_for_write("create", &src).await?;
     if create_flag & APPEND != 0 {
         match append(call, AppendRequest { src: src.clone(), client_name: client_name.clone() }).await {
             Ok(appended) => return Ok(FileStatusResponse { fs: appended.stat }),
-            Err(fault) if fault.exception == Exception::FileNotFound && create_flag & CREATE != 0 => {}
-            Err(fault) => return Err(fault),
+            Err(error) if error.exception == Exception::FileNotFound && create_flag & CREATE != 0 => {}
+            Err(error) => return Err(error),
         }
     }
-    if block_size == 0 || !block_size.is_multiple_of(BLOCK_UNIT) {
-        let text = format!("{src}: block size {block_size} is not a positive multiple of {BLOCK_UNIT}");
-        return Err(Fault::new(Exception::Io, text));
+    if block_size == 0 || !block_size.is_multiple_of(BLOCK_SIZE_ALIGNMENT) {
+        let text = format!("{src}: block size {block_size} is not a positive multiple of {BLOCK_SIZE_ALIGNMENT}");
+        return Err(HdfsError::new(Exception::Io, text));
     }
     let creation = Creation {
         overwrite: create_flag & OVERWRITE != 0,
@@ -49,38 +49,46 @@ pub async fn create(call: &Call, request: CreateRequest) -> Answer<FileStatusRes
         block_size,
         only_last: !create_parent,
     };
-    let opened = call.fs.open_new(&call.ctx, &place, creation, client_name, call.id).await;
-    let status = FileStatus::from(opened.map_err(|error| Fault::at(error, &src))?.info.unwrap_or_default());
-    if let Place::In(bucket, _) = place {
-        call.gateway.open.put(status.lease, (bucket, state::OpenFile { length: 0, block_size, kept: status.kept }));
+    let opened = call.fs.open_new(&call.ctx, &location, creation, client_name, call.id).await;
+    let status = FileStatus::from(opened.map_err(|error| HdfsError::with_path(error, &src))?.info.unwrap_or_default());
+    if let ResolvedPath::In(bucket, _) = location {
+        call.gateway
+            .open_files
+            .put(status.lease, (bucket, state::OpenFile { length: 0, block_size, replication: status.kept }));
     }
-    Ok(FileStatusResponse { fs: Some(opened_status(&status)) })
+    Ok(FileStatusResponse { fs: Some(open_file_status(&status)) })
 }
 
 /// Timeout for closing a file after a failed `append`.
-const CLOSE_WITHIN: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the status of an open file for its writer. The file ID is the lease, which survives renames. The replication
 /// is 1, so that the writer does not request a replacement for a failed gateway.
-fn opened_status(status: &FileStatus) -> crate::hadoop::FileStatus {
-    crate::hadoop::FileStatus { file_id: Some(status.lease), block_replication: Some(1), ..describe_named(status) }
+fn open_file_status(status: &FileStatus) -> crate::hadoop::FileStatus {
+    crate::hadoop::FileStatus {
+        file_id: Some(status.lease),
+        block_replication: Some(1),
+        ..to_unnamed_hdfs_status(status)
+    }
 }
 
 /// Opens a file for appending. The appended data always starts a new block.
-pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendResponse> {
+pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendResponse> {
     let AppendRequest { src, client_name: holder } = request;
-    let Place::In(bucket, path) = call.place_to("append to", &src).await? else { return Err(Fault::not_a_file(&src)) };
+    let ResolvedPath::In(bucket, path) = call.resolve_for_write("append to", &src).await? else {
+        return Err(HdfsError::not_a_file(&src));
+    };
     if path.is_empty() {
-        return Err(Fault::not_a_file(&src));
+        return Err(HdfsError::not_a_file(&src));
     }
     let (fs, mode) = (&call.fs, OpenMode::Append.into());
     let request = OpenFile { bucket: Some(bucket.clone()), path, holder, mode, call: call.id, ..OpenFile::default() };
-    let opened = fs.client().open_file(&call.ctx, request).await.map_err(|error| Fault::at(error, &src))?;
+    let opened = fs.client().open_file(&call.ctx, request).await.map_err(|error| HdfsError::with_path(error, &src))?;
     let status = FileStatus::from(opened.info.unwrap_or_default());
     if !opened.inline.is_empty() {
         // Move the inline data to a block, because a file cannot have both inline data and blocks.
         let moved = async {
-            let bucket = kept_as(fs.bucket(&call.ctx, &bucket).await?, status.kept);
+            let bucket = with_replication(fs.bucket(&call.ctx, &bucket).await?, status.kept);
             let mut writer = fs.client().leased_writer(&call.ctx, bucket, status.lease, 0);
             writer.write(opened.inline).await?;
             writer.sync().await
@@ -88,131 +96,136 @@ pub async fn append(call: &Call, request: AppendRequest) -> Answer<AppendRespons
         if let Err(error) = moved.await {
             // Close the file here, because the client does not know that it was opened.
             let close = SyncFile { bucket: Some(bucket), lease: status.lease, close: true, ..SyncFile::default() };
-            if let Err(error) = fs.client().sync_file(&call.ctx.renewed(CLOSE_WITHIN), close).await {
+            if let Err(error) = fs.client().sync_file(&call.ctx.renewed(CLOSE_TIMEOUT), close).await {
                 tracing::warn!(%error, path = src, "failed to close file after append error; its lease must expire");
             }
             return Err(error.into());
         }
     }
-    call.gateway.open.put(status.lease, (bucket, (&status).into()));
-    Ok(AppendResponse { block: None, stat: Some(opened_status(&status)) })
+    call.gateway.open_files.put(status.lease, (bucket, (&status).into()));
+    Ok(AppendResponse { block: None, stat: Some(open_file_status(&status)) })
 }
 
 /// Returns the offset in the file at which a block ends.
-fn end_of(block: ExtendedBlock) -> u64 {
+fn block_end(block: ExtendedBlock) -> u64 {
     block.generation_stamp.saturating_add(block.num_bytes())
 }
 
 /// Fails with `LeaseExpired` if this gateway knows that the writer has lost its lease.
-fn check_lease(call: &Call, lease: u64, holder: &str) -> Answer<()> {
-    if call.gateway.lost.get(&lease).is_some() {
+fn check_lease(call: &Call, lease: u64, holder: &str) -> HdfsResult<()> {
+    if call.gateway.lost_leases.get(&lease).is_some() {
         let text = format!("File (inode {lease}) is not open for writing. Holder {holder} has lost its lease.");
-        return Err(Fault::new(Exception::LeaseExpired, text));
+        return Err(HdfsError::new(Exception::LeaseExpired, text));
     }
     Ok(())
 }
 
-pub async fn add_block(call: &Call, request: AddBlockRequest) -> Answer<LocatedBlockResponse> {
+pub async fn add_block(call: &Call, request: AddBlockRequest) -> HdfsResult<LocatedBlockResponse> {
     let AddBlockRequest { src, client_name, previous, exclude_nodes, file_id } = request;
-    let place = call.place_of_lease("add a block to", &src)?;
+    let location = call.resolve_open_file("add a block to", &src)?;
     let lease = file_id.unwrap_or(0);
     check_lease(call, lease, &client_name)?;
-    let known = match (call.gateway.open.get(&lease), &place) {
+    let file = match (call.gateway.open_files.get(&lease), &location) {
         // The first block of a file that this gateway opened needs no OM call, which keeps small files fast.
-        (Some((own, known)), Place::In(bucket, _)) if previous.is_none() && own == *bucket => known,
+        (Some((cached_bucket, file)), ResolvedPath::In(bucket, _))
+            if previous.is_none() && cached_bucket == *bucket =>
+        {
+            file
+        }
         // Another gateway opened the file, or may have recovered its pipeline since.
         _ => {
-            let ticket = Ticket { lease, ..call.ticket(&place, 0) };
-            call.gateway.resume(&ticket, &client_name, 0).await.map_err(|error| Fault::at(error, &src))?
+            let claims = BlockClaims { lease, ..call.block_claims(&location, 0) };
+            call.gateway.resume(&claims, &client_name, 0).await.map_err(|error| HdfsError::with_path(error, &src))?
         }
     };
-    let start = previous.map_or(known.length, end_of);
+    let start = previous.map_or(file.length, block_end);
     // Clients other than Hadoop's give up if the first DataNode is dead, so list this gateway first for them.
-    let client = if is_hadoops(&client_name) { call.ends.client } else { call.ends.own };
-    let mut datanodes = call.gateway.topology.all(Ends { client, ..call.ends });
+    let client = if is_hadoop_client(&client_name) { call.addresses.client } else { call.addresses.local };
+    let mut datanodes = call.gateway.topology.all(ConnectionAddresses { client, ..call.addresses });
     datanodes.retain(|datanode| {
         !exclude_nodes.iter().any(|excluded| excluded.id.datanode_uuid == datanode.id.datanode_uuid)
     });
     // The first gateway writes to the real datanodes. The second is the standby, and is chosen by lease to spread files
     // over the gateways.
     if let [_, others @ ..] = &mut datanodes[..]
-        && let Some(turn) = (lease as usize).checked_rem(others.len())
+        && let Some(index) = (lease as usize).checked_rem(others.len())
     {
-        others.swap(0, turn);
+        others.swap(0, index);
     }
     datanodes.truncate(2);
     if datanodes.is_empty() {
         let text = format!(
             "File {src} could only be written to 0 of the 1 minReplication nodes: the client excludes every gateway"
         );
-        return Err(Fault::new(Exception::Io, text));
+        return Err(HdfsError::new(Exception::Io, text));
     }
-    let ticket = Ticket {
+    let claims = BlockClaims {
         lease,
-        block_size: known.block_size,
-        kept: known.kept.map_or(0, Replication::number),
+        block_size: file.block_size,
+        replication: file.replication.map_or(0, Replication::number),
         standby: datanodes.get(1).map(|standby| standby.id.datanode_uuid.clone()).unwrap_or_default(),
-        ..call.ticket(&place, start)
+        ..call.block_claims(&location, start)
     };
     // A pipeline recovery request contains only the block, so encode the bucket in the block pool ID.
-    let pool_id = format!("{}/{}/{}", call.gateway.pool, ticket.volume, ticket.bucket);
-    let mut block = call.located(ticket, block_id(lease, start, known.block_size), 0, datanodes);
+    let pool_id = format!("{}/{}/{}", call.gateway.block_pool_id, claims.volume, claims.bucket);
+    let mut block = call.located_block(claims, block_id(lease, start, file.block_size), 0, datanodes);
     block.b.pool_id = pool_id;
     Ok(LocatedBlockResponse { block })
 }
 
 /// Handles `updateBlockForPipeline`: issues the token with which the client resumes a block at the standby after a
 /// pipeline failure. The standby then gets the lease holder and the file length from the OM.
-pub async fn update_block(call: &Call, request: UpdateBlockRequest) -> Answer<LocatedBlockResponse> {
+pub async fn update_block(call: &Call, request: UpdateBlockRequest) -> HdfsResult<LocatedBlockResponse> {
     let b = request.block;
     // Do not check the lease with the OM. If only the last block's final acknowledgement was lost, the OM has already
     // ended the lease, but recovery must still succeed.
-    check_lease(call, file_of(b.block_id), &request.client_name)?;
-    let bucket = b.pool_id.strip_prefix(&call.gateway.pool).map(|bucket| Root::Volumes.find(bucket));
-    let Some(Ok(place @ Place::In(..))) = bucket else {
-        return Err(Fault::new(Exception::Io, format!("block {} of pool {} is not open", b.block_id, b.pool_id)));
+    check_lease(call, file_id_of(b.block_id), &request.client_name)?;
+    let bucket = b.pool_id.strip_prefix(&call.gateway.block_pool_id).map(|bucket| Root::Volumes.find(bucket));
+    let Some(Ok(location @ ResolvedPath::In(..))) = bucket else {
+        return Err(HdfsError::new(Exception::Io, format!("block {} of pool {} is not open", b.block_id, b.pool_id)));
     };
-    let ticket = Ticket { lease: file_of(b.block_id), ..call.ticket(&place, b.generation_stamp) };
-    let block = call.located(ticket, b.block_id, b.num_bytes(), Vec::new());
+    let claims = BlockClaims { lease: file_id_of(b.block_id), ..call.block_claims(&location, b.generation_stamp) };
+    let block = call.located_block(claims, b.block_id, b.num_bytes(), Vec::new());
     Ok(LocatedBlockResponse { block: LocatedBlock { b, ..block } })
 }
 
 /// Does nothing, because the gateways of a pipeline are not recorded anywhere.
-pub async fn update_pipeline(_: &Call, _: Void) -> Answer<Void> {
+pub async fn update_pipeline(_: &Call, _: Void) -> HdfsResult<Void> {
     Ok(Void {})
 }
 
 /// Does nothing, because a block's unsynced data never became part of the file.
-pub async fn abandon_block(_: &Call, _: Void) -> Answer<Void> {
+pub async fn abandon_block(_: &Call, _: Void) -> HdfsResult<Void> {
     Ok(Void {})
 }
 
 /// Only checks the lease, because the data of an acknowledged sync is already part of the file.
-pub async fn fsync(call: &Call, request: FsyncRequest) -> Answer<Void> {
+pub async fn fsync(call: &Call, request: FsyncRequest) -> HdfsResult<Void> {
     check_lease(call, request.file_id(), &request.client_name)?;
     Ok(Void {})
 }
 
-pub async fn complete(call: &Call, request: CompleteRequest) -> Answer<Bool> {
+pub async fn complete(call: &Call, request: CompleteRequest) -> HdfsResult<Bool> {
     let CompleteRequest { src, client_name, last, file_id } = request;
-    let place = call.place_of_lease("complete", &src)?;
+    let location = call.resolve_open_file("complete", &src)?;
     let lease = file_id.unwrap_or(0);
-    if call.gateway.closed.get(&lease).is_some() {
+    if call.gateway.closed_leases.get(&lease).is_some() {
         return Ok(Bool { result: true });
     }
-    let Place::In(bucket, _) = &place else { return Err(Fault::not_a_file(&src)) };
+    let ResolvedPath::In(bucket, _) = &location else { return Err(HdfsError::not_a_file(&src)) };
     let close = SyncFile { bucket: Some(bucket.clone()), lease, close: true, ..SyncFile::default() };
     match call.fs.client().sync_file(&call.ctx, close).await {
         Ok(_) => {}
         // Another gateway closed the file, or the writer's lease was recovered.
         Err(error) if error.code == ErrorCode::LeaseEnded => {
-            let status = call.fs.status(&call.ctx, &place).await.map_err(|error| Fault::at(error, &src))?;
-            if !is_complete(&status, lease, last.map_or(0, end_of)) {
+            let status =
+                call.fs.status(&call.ctx, &location).await.map_err(|error| HdfsError::with_path(error, &src))?;
+            if !is_complete(&status, lease, last.map_or(0, block_end)) {
                 let text = format!("{src} (inode {lease}) Holder {client_name} does not have any open files.");
-                return Err(Fault::new(Exception::LeaseExpired, text));
+                return Err(HdfsError::new(Exception::LeaseExpired, text));
             }
         }
-        Err(error) => return Err(Fault::at(error, &src)),
+        Err(error) => return Err(HdfsError::with_path(error, &src)),
     }
     Ok(Bool { result: true })
 }
@@ -222,27 +235,31 @@ fn is_complete(status: &FileStatus, lease: u64, end: u64) -> bool {
     lease != 0 && status.last_lease == lease && status.lease == 0 && status.length >= end
 }
 
-pub async fn renew_lease(call: &Call, request: ClientName) -> Answer<Void> {
+pub async fn renew_lease(call: &Call, request: ClientName) -> HdfsResult<Void> {
     call.fs.client().renew_lease(&call.ctx, RenewLease { holder: request.client_name }).await?;
     Ok(Void {})
 }
 
 /// Recovers a file's lease synchronously, so the file is closed when the call returns.
-pub async fn recover_lease(call: &Call, request: Src) -> Answer<Bool> {
-    let place = call.place_to("recover the lease of", &request.src).await?;
-    let status = call.status(&place, &request.src).await?;
+pub async fn recover_lease(call: &Call, request: Src) -> HdfsResult<Bool> {
+    let location = call.resolve_for_write("recover the lease of", &request.src).await?;
+    let status = call.status(&location, &request.src).await?;
     if status.is_directory {
-        return Err(Fault::not_a_file(&request.src));
+        return Err(HdfsError::not_a_file(&request.src));
     }
-    let Place::In(bucket, path) = place.clone() else { return Err(Fault::not_a_file(&request.src)) };
+    let ResolvedPath::In(bucket, path) = location.clone() else { return Err(HdfsError::not_a_file(&request.src)) };
     let recover = RecoverLease { bucket: Some(bucket), path };
-    call.fs.client().recover_lease(&call.ctx, recover).await.map_err(|error| Fault::at(error, &request.src))?;
+    call.fs
+        .client()
+        .recover_lease(&call.ctx, recover)
+        .await
+        .map_err(|error| HdfsError::with_path(error, &request.src))?;
     // If the file was renamed in the meantime, its writer still holds the lease.
     if status.lease != 0
-        && let Ok(now) = call.fs.status(&call.ctx, &place).await
-        && (now.lease, now.last_lease) == (0, status.lease)
+        && let Ok(current) = call.fs.status(&call.ctx, &location).await
+        && (current.lease, current.last_lease) == (0, status.lease)
     {
-        call.gateway.lost.put(status.lease, ());
+        call.gateway.lost_leases.put(status.lease, ());
     }
     Ok(Bool { result: true })
 }
@@ -254,8 +271,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_writers_own_closed_file_is_complete() {
-        for (what, lease, last_lease, length, expected) in [
+    fn only_writers_own_closed_file_is_complete() {
+        for (case, lease, last_lease, length, expected) in [
             ("closed by its writer", 0, 7, 10, true),
             ("recovered before its end", 0, 7, 9, false),
             ("opened by another writer", 8, 8, 10, false),
@@ -264,7 +281,7 @@ mod tests {
             ("overwritten over S3", 0, 0, 10, false),
         ] {
             let status = FileStatus::from(KeyInfo { lease, last_lease, length, ..KeyInfo::default() });
-            assert_eq!(is_complete(&status, 7, 10), expected, "{what}");
+            assert_eq!(is_complete(&status, 7, 10), expected, "{case}");
         }
     }
 }

@@ -32,12 +32,12 @@ impl Challenge {
         let Response { username, cnonce, digest } = response;
         let secret = md5(format!("{username}:{realm}:{password}").as_bytes());
         let a1 = hex::encode(md5(&[&secret[..], format!(":{nonce}:{cnonce}").as_bytes()].concat()));
-        let proof = |method: &str| {
+        let compute_digest = |method: &str| {
             let a2 = hex::encode(md5(format!("{method}:{protocol}/{realm}").as_bytes()));
             hex::encode(md5(format!("{a1}:{nonce}:00000001:{cnonce}:auth:{a2}").as_bytes()))
         };
-        verify_secret(proof("AUTHENTICATE").as_bytes(), digest.as_bytes())?;
-        Ok(format!("rspauth={}", proof("")))
+        verify_secret(compute_digest("AUTHENTICATE").as_bytes(), digest.as_bytes())?;
+        Ok(format!("rspauth={}", compute_digest("")))
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_the_rfc_passes_with_its_own_nonce_and_password_only() {
+    fn rfc_example_verifies_only_with_its_nonce_and_password() {
         for response in [RESPONSE.to_owned(), RESPONSE.replace(',', " , "), RESPONSE.replace("chris", r"ch\ris")] {
             assert_eq!(
                 check(response.as_bytes(), NONCE, "secret").unwrap(),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bytes_pass_without_the_password() {
+    fn arbitrary_bytes_never_verify_without_password() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/src/rpc/corpus");
         let dictionary: [&[u8]; 4] = [b"\"", b"\\", b",", b"response="];
         ozone_fuzz::fuzz(corpus, &dictionary, |bytes| {

@@ -24,16 +24,16 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use self::frame::Broken;
-use self::sasl::Login;
-use crate::auth::Proof;
-use crate::error::Fault;
+use self::frame::FrameError;
+use self::sasl::SaslServer;
+use crate::auth::AuthMethod;
+use crate::error::HdfsError;
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
-use crate::message::{TRUSTED, counted};
+use crate::message::{UNRESERVED_MAX, charge_response};
 use crate::namenode::{self, Call};
-use crate::state::topology::Ends;
-use crate::state::{CallName, Gateway};
+use crate::state::topology::ConnectionAddresses;
+use crate::state::{Gateway, RetryCacheKey};
 
 /// The supported version of Hadoop RPC.
 const VERSION: u8 = 9;
@@ -60,24 +60,24 @@ const CALLS_MAX: usize = 256;
 /// Length of a client ID, which is a UUID.
 const CLIENT_ID_BYTES: usize = 16;
 /// Time for which a connection may be idle. Clients close unused connections sooner than this.
-const IDLE: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The queue of encoded responses that wait to be written to the connection.
-type Answers = mpsc::Sender<Bytes>;
+type ResponseSender = mpsc::Sender<Bytes>;
 
 /// The state of an authenticated connection.
 struct Session {
     user: Arc<str>,
-    proof: Proof,
+    auth_method: AuthMethod,
     protocol: String,
-    ends: Ends,
+    addresses: ConnectionAddresses,
     fs: FileSystem,
 }
 
 /// Serves one `hdfs://` connection, on which `/` is `fs.root`, until the client closes it or the gateway shuts down.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
     let fs = gateway.fs.clone();
-    converse(stream, gateway, fs, shutdown).await
+    serve_connection(stream, gateway, fs, shutdown).await
 }
 
 /// Serves one `ofs://` connection, on which `/` contains all volumes.
@@ -87,23 +87,23 @@ pub(crate) async fn serve_volumes(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let fs = gateway.fs.with_root(Root::Volumes);
-    converse(stream, gateway, fs, shutdown).await
+    serve_connection(stream, gateway, fs, shutdown).await
 }
 
-async fn converse(
+async fn serve_connection(
     stream: TcpStream,
     gateway: Arc<Gateway>,
     fs: FileSystem,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let ends = Ends::of(&stream)?;
+    let addresses = ConnectionAddresses::from_stream(&stream)?;
     let (read, write) = stream.into_split();
-    let (answers, waiting) = mpsc::channel(CALLS_MAX);
-    let stall = gateway.config.message_timeout();
-    let writing = send(write, waiting, stall);
+    let (responses, queued) = mpsc::channel(CALLS_MAX);
+    let stall_timeout = gateway.config.message_timeout();
+    let writing = send_responses(write, queued, stall_timeout);
     let reading = async {
-        let calls = receive(BufReader::new(read), ends, gateway, fs, answers);
+        let calls = receive_calls(BufReader::new(read), addresses, gateway, fs, responses);
         shutdown.run_until_cancelled(calls).await;
         Ok(())
     };
@@ -112,15 +112,19 @@ async fn converse(
     tokio::try_join!(writing, reading).map(drop)
 }
 
-async fn send(stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, stall: Duration) -> io::Result<()> {
+async fn send_responses(
+    stream: OwnedWriteHalf,
+    mut responses: mpsc::Receiver<Bytes>,
+    stall_timeout: Duration,
+) -> io::Result<()> {
     // Buffer the writes, so that responses that are ready together, such as those of one commit, are sent together.
     let mut stream = BufWriter::new(stream);
-    while let Some(answer) = answers.recv().await {
+    while let Some(response) = responses.recv().await {
         let writing = async {
-            stream.write_all(&answer).await?;
-            if answers.is_empty() { stream.flush().await } else { Ok(()) }
+            stream.write_all(&response).await?;
+            if responses.is_empty() { stream.flush().await } else { Ok(()) }
         };
-        match timeout(stall, writing).await {
+        match timeout(stall_timeout, writing).await {
             Ok(written) => written?,
             Err(_) => {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out sending a response to the client"));
@@ -130,12 +134,12 @@ async fn send(stream: OwnedWriteHalf, mut answers: mpsc::Receiver<Bytes>, stall:
     Ok(())
 }
 
-async fn receive(
+async fn receive_calls(
     mut stream: BufReader<OwnedReadHalf>,
-    ends: Ends,
+    addresses: ConnectionAddresses,
     gateway: Arc<Gateway>,
     fs: FileSystem,
-    answers: Answers,
+    responses: ResponseSender,
 ) {
     let fatal = async |call: i32, detail: u32, class: &str, message: String| {
         tracing::debug!(message, "closing a Hadoop RPC connection after a fatal error");
@@ -149,19 +153,19 @@ async fn receive(
             ..Default::default()
         };
         // The send fails only if the client has disconnected.
-        answers.send(frame::write(&header, &[])).await.ok();
+        responses.send(frame::encode(&header, &[])).await.ok();
     };
-    let stall = gateway.config.message_timeout();
-    let mut head = [0; 7];
-    match timeout(stall, stream.read_exact(&mut head)).await {
+    let stall_timeout = gateway.config.message_timeout();
+    let mut connection_header = [0; 7];
+    match timeout(stall_timeout, stream.read_exact(&mut connection_header)).await {
         Ok(Ok(_)) => {}
         Ok(Err(_)) | Err(_) => return,
     }
-    match &head {
+    match &connection_header {
         [b'G', b'E', b'T', b' ', ..] => {
             let text = "HTTP/1.1 404 Not Found\r\nContent-type: text/plain\r\n\r\n\
                         This is the Hadoop RPC port, not an HTTP port. WebHDFS uses a separate port.\r\n";
-            answers.send(Bytes::from_static(text.as_bytes())).await.ok();
+            responses.send(Bytes::from_static(text.as_bytes())).await.ok();
             return;
         }
         [b'h', b'r', b'p', b'c', VERSION, _, 0 | SASL] => {}
@@ -178,23 +182,23 @@ async fn receive(
             return fatal(NO_CALL, VERSION_MISMATCH, "org.apache.hadoop.ipc.RPC$VersionMismatch", text).await;
         }
     }
-    let places = Arc::new(Semaphore::new(CALLS_MAX));
+    let call_permits = Arc::new(Semaphore::new(CALLS_MAX));
     let mut session: Option<Arc<Session>> = None;
-    let mut login = Login::new(gateway.clone(), ends.client);
+    let mut login = SaslServer::new(gateway.clone(), addresses.client);
     loop {
         // LIMIT: an unauthenticated client may neither stay idle nor reserve any of the gateway's memory.
-        let patience = if session.is_some() { IDLE } else { stall };
-        let Ok(Ok(length)) = timeout(patience, stream.read_u32()).await else { return };
-        if session.is_none() && length as usize > TRUSTED {
+        let read_timeout = if session.is_some() { IDLE_TIMEOUT } else { stall_timeout };
+        let Ok(Ok(length)) = timeout(read_timeout, stream.read_u32()).await else { return };
+        if session.is_none() && length as usize > UNRESERVED_MAX {
             let text = format!("a message of {length} bytes is too large before the connection context");
             return fatal(NO_CALL, BAD_REQUEST, "java.io.IOException", text).await;
         }
-        let (mut frame, memory) = match frame::read(&mut stream, length, &gateway.messages, stall).await {
+        let (mut frame, memory) = match frame::read(&mut stream, length, &gateway.message_memory, stall_timeout).await {
             Ok(read) => read,
-            Err(Broken::Ended) => return,
-            Err(Broken::Malformed(text)) => return fatal(NO_CALL, BAD_REQUEST, "java.io.IOException", text).await,
+            Err(FrameError::Incomplete) => return,
+            Err(FrameError::Malformed(text)) => return fatal(NO_CALL, BAD_REQUEST, "java.io.IOException", text).await,
         };
-        let header: RpcRequestHeader = match frame::part(&mut frame) {
+        let header: RpcRequestHeader = match frame::decode_next(&mut frame) {
             Ok(header) => header,
             Err(error) => return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", error.to_string()).await,
         };
@@ -207,29 +211,29 @@ async fn receive(
             PING_CALL if session.is_some() => {}
             SASL_CALL => match login.step(frame).await {
                 Ok(Some(sasl)) => {
-                    let answer = frame::write(&success(&header), &sasl.encode_length_delimited_to_vec());
-                    if answers.send(answer).await.is_err() {
+                    let response = frame::encode(&success_header(&header), &sasl.encode_length_delimited_to_vec());
+                    if responses.send(response).await.is_err() {
                         return;
                     }
                 }
                 Ok(None) => {}
-                Err(fault) => return fatal(SASL_CALL, UNAUTHORIZED, fault.exception.class(), fault.message).await,
+                Err(error) => return fatal(SASL_CALL, UNAUTHORIZED, error.exception.class(), error.message).await,
             },
             CONTEXT_CALL if session.is_some() => {
                 let text = "the connection context was already received".to_owned();
                 return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", text).await;
             }
-            CONTEXT_CALL => match frame::part::<IpcConnectionContext>(&mut frame) {
+            CONTEXT_CALL => match frame::decode_next::<IpcConnectionContext>(&mut frame) {
                 Ok(IpcConnectionContext { user_info, protocol }) => {
                     let user = user_info.and_then(|info| info.effective_user).unwrap_or_default();
-                    let (user, proof) = match login.user(&user) {
-                        Ok(known) => known,
-                        Err(fault) => {
-                            return fatal(NO_CALL, UNAUTHORIZED, fault.exception.class(), fault.message).await;
+                    let (user, auth_method) = match login.user(&user) {
+                        Ok(identity) => identity,
+                        Err(error) => {
+                            return fatal(NO_CALL, UNAUTHORIZED, error.exception.class(), error.message).await;
                         }
                     };
                     let (protocol, fs) = (protocol.unwrap_or_default(), fs.clone());
-                    session = Some(Arc::new(Session { user, proof, protocol, ends, fs }));
+                    session = Some(Arc::new(Session { user, auth_method, protocol, addresses, fs }));
                 }
                 Err(error) => return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", error.to_string()).await,
             },
@@ -242,27 +246,28 @@ async fn receive(
                     let text = format!("unsupported RPC kind {:?}; expected 2 (protocol buffers)", header.rpc_kind);
                     return fatal(call, INVALID_HEADER, "java.io.IOException", text).await;
                 }
-                if let Err(fault) = login.recheck().await {
-                    return fatal(call, UNAUTHORIZED, fault.exception.class(), fault.message).await;
+                if let Err(error) = login.recheck().await {
+                    return fatal(call, UNAUTHORIZED, error.exception.class(), error.message).await;
                 }
-                let Ok(place) = places.clone().acquire_owned().await else { return };
-                let (gateway, answers) = (gateway.clone(), answers.clone());
+                let Ok(permit) = call_permits.clone().acquire_owned().await else { return };
+                let (gateway, responses) = (gateway.clone(), responses.clone());
                 // The call runs to completion even if the connection breaks, because the client retries it on a new
                 // one.
                 tokio::spawn(async move {
-                    let response = answer(&gateway, session, &header, frame).await;
+                    let response = handle_call(&gateway, session, &header, frame).await;
                     // This never rejects the response of a completed modification, because such responses are small.
-                    let response = counted(response, &gateway.messages)
-                        .unwrap_or_else(|fault| refusal(&header, Some(1), fault.exception.class(), fault.message));
-                    answers.send(response).await.ok();
-                    drop((place, memory));
+                    let response = charge_response(response, &gateway.message_memory).unwrap_or_else(|error| {
+                        error_response(&header, Some(1), error.exception.class(), error.message)
+                    });
+                    responses.send(response).await.ok();
+                    drop((permit, memory));
                 });
             }
         }
     }
 }
 
-fn success(header: &RpcRequestHeader) -> RpcResponseHeader {
+fn success_header(header: &RpcRequestHeader) -> RpcResponseHeader {
     RpcResponseHeader {
         call_id: header.call_id as u32,
         status: Status::Success.into(),
@@ -274,35 +279,40 @@ fn success(header: &RpcRequestHeader) -> RpcResponseHeader {
 }
 
 /// Encodes the response to a failed call.
-fn refusal(header: &RpcRequestHeader, detail: Option<u32>, class: &str, message: String) -> Bytes {
+fn error_response(header: &RpcRequestHeader, detail: Option<u32>, class: &str, message: String) -> Bytes {
     let header = RpcResponseHeader {
         status: Status::Error.into(),
         exception_class_name: Some(class.to_owned()),
         error_msg: Some(message),
         error_detail: detail,
-        ..success(header)
+        ..success_header(header)
     };
-    frame::write(&header, &[])
+    frame::encode(&header, &[])
 }
 
 /// Hashes the user, client ID and call ID into 64 bits. Returns 0 if the client sent no client ID.
-fn call_id(user: &str, header: &RpcRequestHeader) -> u64 {
-    let name = [&header.client_id[..], &header.call_id.to_be_bytes(), user.as_bytes()].concat();
-    let digest = ring::digest::digest(&ring::digest::SHA256, &name);
+fn hash_call_id(user: &str, header: &RpcRequestHeader) -> u64 {
+    let input = [&header.client_id[..], &header.call_id.to_be_bytes(), user.as_bytes()].concat();
+    let digest = ring::digest::digest(&ring::digest::SHA256, &input);
     digest.as_ref().first_chunk().filter(|_| !header.client_id.is_empty()).map_or(0, |first| u64::from_be_bytes(*first))
 }
 
 /// Returns the call's key in the retry cache, or `None` if the client sent no client ID. Clients choose their own IDs,
 /// so the key includes the user to keep one user from reading another's responses.
-fn call_name(user: &Arc<str>, header: &RpcRequestHeader) -> Option<CallName> {
+fn retry_cache_key(user: &Arc<str>, header: &RpcRequestHeader) -> Option<RetryCacheKey> {
     // Copy the client ID, because a slice would keep the whole request in memory.
     (!header.client_id.is_empty()).then(|| (user.clone(), Bytes::copy_from_slice(&header.client_id), header.call_id))
 }
 
 /// Executes a call and returns its encoded response.
-async fn answer(gateway: &Arc<Gateway>, session: Arc<Session>, header: &RpcRequestHeader, mut frame: Bytes) -> Bytes {
-    let failed = |detail: Option<u32>, class: &str, message: String| refusal(header, detail, class, message);
-    let request: RequestHeader = match frame::part(&mut frame) {
+async fn handle_call(
+    gateway: &Arc<Gateway>,
+    session: Arc<Session>,
+    header: &RpcRequestHeader,
+    mut frame: Bytes,
+) -> Bytes {
+    let failed = |detail: Option<u32>, class: &str, message: String| error_response(header, detail, class, message);
+    let request: RequestHeader = match frame::decode_next(&mut frame) {
         Ok(request) => request,
         Err(error) => return failed(Some(BAD_REQUEST), "java.io.IOException", error.to_string()),
     };
@@ -310,31 +320,39 @@ async fn answer(gateway: &Arc<Gateway>, session: Arc<Session>, header: &RpcReque
         let text = format!("Unknown protocol: {}", request.declaring_class_protocol_name);
         return failed(Some(NO_SUCH_PROTOCOL), "org.apache.hadoop.ipc.RpcNoSuchProtocolException", text);
     }
-    let Some(method) = namenode::method(&request.method_name) else {
+    let Some(method) = namenode::find_method(&request.method_name) else {
         let text = format!("Unknown method {} called on {CLIENT_PROTOCOL} protocol.", request.method_name);
         return failed(Some(NO_SUCH_METHOD), "org.apache.hadoop.ipc.RpcNoSuchMethodException", text);
     };
     let run = async {
-        let Session { user, ends, fs, .. } = &*session;
+        let Session { user, addresses, fs, .. } = &*session;
         let (ctx, user, fs) = (gateway.context(user), user.clone(), fs.clone());
-        let id = if method.changes { call_id(&user, header) } else { 0 };
-        let call = Call { ctx, user, proof: session.proof, ends: *ends, id, fs, gateway: gateway.clone() };
+        let id = if method.at_most_once { hash_call_id(&user, header) } else { 0 };
+        let call = Call {
+            ctx,
+            user,
+            auth_method: session.auth_method,
+            addresses: *addresses,
+            id,
+            fs,
+            gateway: gateway.clone(),
+        };
         let started = Instant::now();
         let outcome = async {
-            gateway.make_root(&call.ctx).await?;
+            gateway.ensure_root(&call.ctx).await?;
             (method.run)(call, frame).await
         }
         .await;
         metrics::histogram!("ozone_fs_rpc_seconds", "method" => method.name).record(started.elapsed().as_secs_f64());
         match outcome {
-            Ok(reply) => Ok(frame::write(&success(header), &reply)),
-            Err(Fault { exception, message }) => Err(failed(Some(1), exception.class(), message)),
+            Ok(reply) => Ok(frame::encode(&success_header(header), &reply)),
+            Err(HdfsError { exception, message }) => Err(failed(Some(1), exception.class(), message)),
         }
     };
-    let Some(name) = method.changes.then(|| call_name(&session.user, header)).flatten() else {
+    let Some(cache_key) = method.at_most_once.then(|| retry_cache_key(&session.user, header)).flatten() else {
         return run.await.unwrap_or_else(|failure| failure);
     };
-    let cell = gateway.answers.get_or_put(&name, Arc::default);
+    let cell = gateway.retry_cache.get_or_put(&cache_key, Arc::default);
     // Failures are not cached, because a retry may succeed.
     match cell.get_or_try_init(|| run).await {
         Ok(reply) => reply.clone(),
@@ -347,11 +365,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_shared_neither_by_users_nor_by_clients_without_an_id() {
-        let name = |user: &str, id: &'static str| {
-            call_name(&Arc::from(user), &RpcRequestHeader { client_id: id.into(), ..Default::default() })
+    fn retry_cache_key_needs_client_id_and_differs_by_user() {
+        let key = |user: &str, id: &'static str| {
+            retry_cache_key(&Arc::from(user), &RpcRequestHeader { client_id: id.into(), ..Default::default() })
         };
-        assert_ne!(name("alice", "id"), name("bob", "id"));
-        assert_eq!(name("alice", ""), None);
+        assert_ne!(key("alice", "id"), key("bob", "id"));
+        assert_eq!(key("alice", ""), None);
     }
 }

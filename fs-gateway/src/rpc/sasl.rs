@@ -17,8 +17,8 @@ use bytes::Bytes;
 
 use super::digest::{Challenge, Response};
 use super::frame;
-use crate::auth::{self, Proof, ValidToken};
-use crate::error::{Answer, Exception, Fault};
+use crate::auth::{self, AuthMethod, ValidToken};
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::RpcSasl;
 use crate::hadoop::rpc_sasl::Auth;
 use crate::state::Gateway;
@@ -31,10 +31,10 @@ const INITIATE: u32 = 2;
 const TOKEN: &str = "TOKEN";
 const SIMPLE: &str = "SIMPLE";
 /// LIMIT: maximum time for which an open connection keeps working after its token is canceled or expires.
-const RECHECK: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The authentication state of one connection. After any error, the caller must close the connection.
-pub(super) struct Login {
+pub(super) struct SaslServer {
     gateway: Arc<Gateway>,
     peer: IpAddr,
     state: State,
@@ -45,21 +45,21 @@ enum State {
     Challenged(Challenge),
     Simple,
     /// The client proved that it holds `token`. `checked` is the time since boot at which the token was last validated.
-    Proven {
+    Authenticated {
         token: ValidToken,
         checked: Duration,
     },
 }
 
-impl Login {
+impl SaslServer {
     pub fn new(gateway: Arc<Gateway>, peer: IpAddr) -> Self {
         Self { gateway, peer, state: State::New }
     }
 
     /// Processes a SASL message, and returns the response if the client expects one.
-    pub async fn step(&mut self, mut message: Bytes) -> Answer<Option<RpcSasl>> {
+    pub async fn step(&mut self, mut message: Bytes) -> HdfsResult<Option<RpcSasl>> {
         let message: RpcSasl =
-            frame::part(&mut message).map_err(|error| refusal(&format!("malformed message: {error}")))?;
+            frame::decode_next(&mut message).map_err(|error| sasl_error(&format!("malformed message: {error}")))?;
         let method = message.auths.first().map(|chosen| chosen.method.as_str());
         match (std::mem::replace(&mut self.state, State::Simple), message.state, method) {
             (State::New, NEGOTIATE, _) => Ok(Some(self.offer())),
@@ -67,24 +67,24 @@ impl Login {
                 self.verify(challenge, message.token()).await.map(Some)
             }
             (State::New | State::Challenged(_), INITIATE, Some(SIMPLE)) => Ok(None),
-            _ => Err(refusal("unexpected message, or an authentication method that was not offered")),
+            _ => Err(sasl_error("unexpected message, or an authentication method that was not offered")),
         }
     }
 
     /// Returns the connection's user. If the client authenticated with a token, the `claimed` name is ignored.
-    pub fn user(&self, claimed: &str) -> Answer<(Arc<str>, Proof)> {
+    pub fn user(&self, claimed: &str) -> HdfsResult<(Arc<str>, AuthMethod)> {
         match &self.state {
-            State::Proven { token, .. } => Ok((token.owner.clone(), token.proof)),
-            _ => auth::claimed(&self.gateway.config, self.peer, auth::short_name(claimed)),
+            State::Authenticated { token, .. } => Ok((token.owner.clone(), token.auth_method)),
+            _ => auth::authenticate_simple(&self.gateway.config, self.peer, auth::short_name(claimed)),
         }
     }
 
     /// Validates the connection's token again, if it has one and [`RECHECK_INTERVAL`] has passed since the last check.
-    pub async fn recheck(&mut self) -> Answer<()> {
-        let State::Proven { token, checked } = &mut self.state else { return Ok(()) };
+    pub async fn recheck(&mut self) -> HdfsResult<()> {
+        let State::Authenticated { token, checked } = &mut self.state else { return Ok(()) };
         let now = self.gateway.env.clock.boot();
-        if now > *checked + RECHECK {
-            auth::find_token(&self.gateway, token.identifier.clone()).await?;
+        if now > *checked + RECHECK_INTERVAL {
+            auth::lookup_token(&self.gateway, token.identifier.clone()).await?;
             *checked = now;
         }
         Ok(())
@@ -101,24 +101,24 @@ impl Login {
             server_id: Some(challenge.realm.into()),
             challenge: Some(challenge.encode().into()),
         }];
-        if auth::believe(&self.gateway.config, self.peer).is_ok() {
+        if auth::check_simple_allowed(&self.gateway.config, self.peer).is_ok() {
             auths.push(Auth { method: SIMPLE.into(), ..Auth::default() });
         }
         self.state = State::Challenged(challenge);
         RpcSasl { state: NEGOTIATE, auths, ..RpcSasl::default() }
     }
 
-    async fn verify(&mut self, challenge: Challenge, response: &[u8]) -> Answer<RpcSasl> {
-        let response = Response::parse(response).ok_or_else(|| refusal("malformed DIGEST-MD5 response"))?;
+    async fn verify(&mut self, challenge: Challenge, response: &[u8]) -> HdfsResult<RpcSasl> {
+        let response = Response::parse(response).ok_or_else(|| sasl_error("malformed DIGEST-MD5 response"))?;
         let identifier =
-            BASE64_STANDARD.decode(&response.username).map_err(|_| refusal("the user name is not valid Base64"))?;
-        let token = auth::find_token(&self.gateway, identifier.into()).await?;
-        let proof = challenge.verify(&response, &BASE64_STANDARD.encode(&token.password))?;
-        self.state = State::Proven { token, checked: self.gateway.env.clock.boot() };
-        Ok(RpcSasl { state: SUCCESS, token: Some(proof.into()), ..RpcSasl::default() })
+            BASE64_STANDARD.decode(&response.username).map_err(|_| sasl_error("the user name is not valid Base64"))?;
+        let token = auth::lookup_token(&self.gateway, identifier.into()).await?;
+        let server_digest = challenge.verify(&response, &BASE64_STANDARD.encode(&token.password))?;
+        self.state = State::Authenticated { token, checked: self.gateway.env.clock.boot() };
+        Ok(RpcSasl { state: SUCCESS, token: Some(server_digest.into()), ..RpcSasl::default() })
     }
 }
 
-fn refusal(why: &str) -> Fault {
-    Fault::new(Exception::AccessControl, format!("SASL: {why}"))
+fn sasl_error(reason: &str) -> HdfsError {
+    HdfsError::new(Exception::AccessControl, format!("SASL: {reason}"))
 }

@@ -47,13 +47,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_goes_first() {
-        let recent = FifoCache::new(2);
+    fn evicts_oldest_entry() {
+        let cache = FifoCache::new(2);
         for n in [1, 2, 1, 3] {
-            recent.put(n, n * 10);
+            cache.put(n, n * 10);
         }
-        assert_eq!([1, 2, 3].map(|n| recent.get(&n)), [None, Some(20), Some(30)]);
-        assert_eq!((recent.get_or_put(&3, || 0), recent.get_or_put(&4, || 0)), (30, 0));
-        assert_eq!([2, 3, 4].map(|n| recent.get(&n)), [None, Some(30), Some(0)]);
+        assert_eq!([1, 2, 3].map(|n| cache.get(&n)), [None, Some(20), Some(30)]);
+        assert_eq!((cache.get_or_put(&3, || 0), cache.get_or_put(&4, || 0)), (30, 0));
+        assert_eq!([2, 3, 4].map(|n| cache.get(&n)), [None, Some(30), Some(0)]);
     }
 }

@@ -6,7 +6,7 @@
 //! serves. An ID that is not in the cache is reported as not found. An ID never resolves to the wrong file, because
 //! callers compare it with the ID of the file that they find.
 
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::ResolvedPath;
 
 use super::fifo_cache::FifoCache;
 
@@ -16,38 +16,38 @@ const PREFIX: &str = "/.reserved/.inodes/";
 const FILES_MAX: usize = 16_384;
 
 /// A bounded two-way map between inode IDs and paths.
-pub(crate) struct Inodes {
-    places: FifoCache<u64, Place>,
-    numbers: FifoCache<Place, u64>,
+pub(crate) struct InodeCache {
+    locations: FifoCache<u64, ResolvedPath>,
+    ids: FifoCache<ResolvedPath, u64>,
 }
 
 /// Returns the inode ID in an inode path, or `None` for any other path.
-pub(crate) fn number(path: &str) -> Option<u64> {
+pub(crate) fn parse_inode_path(path: &str) -> Option<u64> {
     path.strip_prefix(PREFIX)?.parse().ok()
 }
 
-impl Inodes {
+impl InodeCache {
     pub fn new() -> Self {
-        Self { places: FifoCache::new(FILES_MAX), numbers: FifoCache::new(FILES_MAX) }
+        Self { locations: FifoCache::new(FILES_MAX), ids: FifoCache::new(FILES_MAX) }
     }
 
     /// Records the location of a file whose status was returned to a client.
-    pub fn seen(&self, number: u64, place: &Place) {
-        if self.places.get(&number).as_ref() != Some(place) {
-            self.places.put(number, place.clone());
-            self.numbers.put(place.clone(), number);
+    pub fn record(&self, id: u64, location: &ResolvedPath) {
+        if self.locations.get(&id).as_ref() != Some(location) {
+            self.locations.put(id, location.clone());
+            self.ids.put(location.clone(), id);
         }
     }
 
     /// Updates the location of a renamed file, if the file is cached.
-    pub fn renamed(&self, from: &Place, to: &Place) {
-        if let Some(number) = self.numbers.get(from) {
-            self.seen(number, to);
+    pub fn record_rename(&self, from: &ResolvedPath, to: &ResolvedPath) {
+        if let Some(id) = self.ids.get(from) {
+            self.record(id, to);
         }
     }
 
     /// Returns the last known location of a file.
-    pub fn find(&self, number: u64) -> Option<Place> {
-        self.places.get(&number)
+    pub fn find(&self, id: u64) -> Option<ResolvedPath> {
+        self.locations.get(&id)
     }
 }

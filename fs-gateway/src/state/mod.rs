@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use ozone_client::CallContext;
 use ozone_client::fs::FileSystem;
-use ozone_client::fs::path::{Place, Root};
+use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::memory::Memory;
 use ozone_client::proto::om::v1::{BucketAddress, KeyFound, ResumeFile};
@@ -28,28 +28,28 @@ use ring::hmac;
 use tokio::sync::OnceCell;
 
 use self::fifo_cache::FifoCache;
-use self::inodes::Inodes;
-use self::pending_creates::Announced;
-use self::renames::Renames;
-use self::standby_buffers::Holdings;
+use self::inodes::InodeCache;
+use self::pending_creates::PendingCreates;
+use self::renames::RenameLog;
+use self::standby_buffers::StandbyBuffers;
 use self::topology::Topology;
+use crate::block_token::BlockClaims;
 use crate::config::Config;
-use crate::error::{Answer, Exception, Fault};
-use crate::ticket::Ticket;
+use crate::error::{Exception, HdfsError, HdfsResult};
 
 /// Maximum memory in bytes that one read or write stream uses: the data that `ozone_client` keeps in flight with its
 /// default tuning.
-pub(crate) const STREAM: u64 = 8 << 20;
+pub(crate) const STREAM_MEMORY: u64 = 8 << 20;
 /// A block size must be a positive multiple of this many bytes, because HDFS clients checksum in chunks of this size.
-pub(crate) const BLOCK_UNIT: u64 = 512;
+pub(crate) const BLOCK_SIZE_ALIGNMENT: u64 = 512;
 /// LIMIT: maximum number of entries in each cache of leases or downloads. The OM is queried again for evicted entries.
 const FILES_MAX: usize = 16_384;
 /// LIMIT: maximum number of files in the location cache.
-const LOCATED_MAX: usize = 4_096;
+const LOCATION_CACHE_MAX: usize = 4_096;
 /// LIMIT: maximum number of blocks that a file in the location cache may have.
-const LOCATED_BLOCKS_MAX: usize = 256;
+const CACHED_BLOCKS_MAX: usize = 256;
 /// LIMIT: maximum number of responses in the retry cache.
-const ANSWERS_MAX: usize = 131_072;
+const RETRY_CACHE_MAX: usize = 131_072;
 
 /// A file that a client is writing through this gateway.
 #[derive(Clone, Copy, Debug)]
@@ -59,12 +59,12 @@ pub(crate) struct OpenFile {
     /// Size of the file's HDFS blocks in bytes.
     pub block_size: u64,
     /// The file's replication, or `None` to use the bucket's.
-    pub kept: Option<Replication>,
+    pub replication: Option<Replication>,
 }
 
 impl From<&FileStatus> for OpenFile {
     fn from(status: &FileStatus) -> Self {
-        Self { length: status.length, block_size: status.block_size, kept: status.kept }
+        Self { length: status.length, block_size: status.block_size, replication: status.kept }
     }
 }
 
@@ -76,14 +76,14 @@ pub(crate) struct Download {
 }
 
 /// Returns whether an HDFS client name belongs to Hadoop's Java client.
-pub(crate) fn is_hadoops(client: &str) -> bool {
+pub(crate) fn is_hadoop_client(client: &str) -> bool {
     client.starts_with("DFSClient_")
 }
 
 /// Identifies a file's content as looked up by an authorized user: user, volume, bucket, path and content ID.
-pub(crate) type Named = (String, String, String, Bytes, u64);
+pub(crate) type FileKey = (String, String, String, Bytes, u64);
 /// Identifies a call in the retry cache: user, client ID and call ID.
-pub(crate) type CallName = (Arc<str>, Bytes, i32);
+pub(crate) type RetryCacheKey = (Arc<str>, Bytes, i32);
 
 /// The gateway's shared state, which excludes its listeners.
 pub(crate) struct Gateway {
@@ -94,39 +94,39 @@ pub(crate) struct Gateway {
     pub memory: Memory,
     /// The memory budget for large RPC requests, and for large RPC and WebHDFS responses.
     /// ORDER: a task that holds some of this budget may wait for `memory`, but never the reverse.
-    pub messages: Memory,
+    pub message_memory: Memory,
     /// The data that this gateway buffers as the standby of other gateways.
-    pub holdings: Holdings,
+    pub standby_buffers: StandbyBuffers,
     /// The key that signs block tokens. All gateways of a cluster have the same key.
-    pub key: hmac::Key,
+    pub block_token_key: hmac::Key,
     /// The block pool ID, which identifies the cluster to HDFS clients.
-    pub pool: String,
+    pub block_pool_id: String,
     /// The gateways that are reported to clients as DataNodes.
     pub topology: Topology,
     /// The open files by lease. Each entry includes the bucket, because leases can be guessed: used with another
     /// bucket, a lease must appear to have ended.
-    pub open: FifoCache<u64, (BucketAddress, OpenFile)>,
+    pub open_files: FifoCache<u64, (BucketAddress, OpenFile)>,
     /// Leases whose file was closed together with its last block. The client calls `complete` for them later.
-    pub closed: FifoCache<u64, ()>,
+    pub closed_leases: FifoCache<u64, ()>,
     /// Leases that their writers are known to have lost.
-    pub lost: FifoCache<u64, ()>,
+    pub lost_leases: FifoCache<u64, ()>,
     /// Cached block locations, so that the reads of an open stream need no OM call.
-    located: FifoCache<Named, Arc<KeyFound>>,
+    location_cache: FifoCache<FileKey, Arc<KeyFound>>,
     /// Files that clients are reading sequentially.
-    pub downloads: FifoCache<Named, Weak<Download>>,
+    pub downloads: FifoCache<FileKey, Weak<Download>>,
     /// Files that WebHDFS clients are about to create.
-    pub announced: Announced,
+    pub pending_creates: PendingCreates,
     /// The paths of files whose status was returned recently, by inode ID.
-    pub inodes: Inodes,
+    pub inodes: InodeCache,
     /// Recent renames, which let open streams follow their files.
-    pub renames: Renames,
+    pub renames: RenameLog,
     /// The responses of calls that must run at most once. A client that loses its connection retries such a call,
     /// possibly while the first attempt is still running.
-    pub answers: FifoCache<CallName, Arc<OnceCell<Bytes>>>,
+    pub retry_cache: FifoCache<RetryCacheKey, Arc<OnceCell<Bytes>>>,
     /// Whether an admin has put this gateway into safe mode (`hdfs dfsadmin -safemode enter`).
-    pub is_read_only: AtomicBool,
-    calls: AtomicU64,
-    root: OnceCell<()>,
+    pub safe_mode: AtomicBool,
+    next_request_id: AtomicU64,
+    root_created: OnceCell<()>,
 }
 
 impl Gateway {
@@ -146,86 +146,86 @@ impl Gateway {
                 config.request_timeout.duration(),
                 metrics::counter!("ozone_fs_memory_waits_total"),
             ),
-            messages: Memory::new(
+            message_memory: Memory::new(
                 ByteSize(config.memory_max.get() / 2),
                 config.request_timeout.duration(),
                 metrics::counter!("ozone_fs_message_memory_waits_total"),
             ),
-            holdings: Holdings::new(config.standby_memory_max),
+            standby_buffers: StandbyBuffers::new(config.standby_memory_max),
             topology: Topology::new(data_port, &config.peer_gateways),
             config,
-            key: hmac::Key::new(hmac::HMAC_SHA256, &key),
-            pool: format!("BP-{cluster}"),
-            open: FifoCache::new(FILES_MAX),
-            closed: FifoCache::new(FILES_MAX),
-            lost: FifoCache::new(FILES_MAX),
-            located: FifoCache::new(LOCATED_MAX),
+            block_token_key: hmac::Key::new(hmac::HMAC_SHA256, &key),
+            block_pool_id: format!("BP-{cluster}"),
+            open_files: FifoCache::new(FILES_MAX),
+            closed_leases: FifoCache::new(FILES_MAX),
+            lost_leases: FifoCache::new(FILES_MAX),
+            location_cache: FifoCache::new(LOCATION_CACHE_MAX),
             downloads: FifoCache::new(FILES_MAX),
-            announced: Announced::new(),
-            inodes: Inodes::new(),
-            renames: Renames::default(),
-            answers: FifoCache::new(ANSWERS_MAX),
-            is_read_only: AtomicBool::new(false),
-            calls: AtomicU64::new(0),
-            root: OnceCell::new(),
+            pending_creates: PendingCreates::new(),
+            inodes: InodeCache::new(),
+            renames: RenameLog::default(),
+            retry_cache: FifoCache::new(RETRY_CACHE_MAX),
+            safe_mode: AtomicBool::new(false),
+            next_request_id: AtomicU64::new(0),
+            root_created: OnceCell::new(),
         })
     }
 
     /// Returns the cached block locations of a file.
-    pub fn located(&self, name: &Named) -> Option<Arc<KeyFound>> {
-        self.located.get(name)
+    pub fn cached_locations(&self, key: &FileKey) -> Option<Arc<KeyFound>> {
+        self.location_cache.get(key)
     }
 
     /// Caches the block locations of a file, unless the file has too many blocks.
-    pub fn remember(&self, name: Named, found: Arc<KeyFound>) {
-        if found.blocks.len() <= LOCATED_BLOCKS_MAX {
-            self.located.put(name, found);
+    pub fn cache_locations(&self, key: FileKey, found: Arc<KeyFound>) {
+        if found.blocks.len() <= CACHED_BLOCKS_MAX {
+            self.location_cache.put(key, found);
         }
     }
 
     /// Records that a file or directory was renamed.
-    pub fn renamed(&self, from: &Place, to: &Place) {
-        self.inodes.renamed(from, to);
+    pub fn record_rename(&self, from: &ResolvedPath, to: &ResolvedPath) {
+        self.inodes.record_rename(from, to);
         self.renames.add(from, to, self.env.clock.now_ms());
     }
 
     /// Resumes the open file that `client` started to write through another gateway. From then on, the OM rejects syncs
     /// from epochs before `epoch`.
-    pub async fn resume(&self, ticket: &Ticket, client: &str, epoch: u64) -> Result<OpenFile, Error> {
-        let request = ResumeFile { bucket: Some(ticket.address()), lease: ticket.lease, holder: client.into(), epoch };
-        let opened = self.fs.client().resume_file(&self.context(&ticket.user), request).await?;
+    pub async fn resume(&self, claims: &BlockClaims, client: &str, epoch: u64) -> Result<OpenFile, Error> {
+        let request = ResumeFile { bucket: Some(claims.address()), lease: claims.lease, holder: client.into(), epoch };
+        let opened = self.fs.client().resume_file(&self.context(&claims.user), request).await?;
         Ok((&FileStatus::from(opened.info.unwrap_or_default())).into())
     }
 
     /// Creates the context for one call on behalf of `user`.
     pub fn context(&self, user: &str) -> CallContext {
-        let id = format!("fs-{:x}", self.calls.fetch_add(1, Ordering::Relaxed));
+        let id = format!("fs-{:x}", self.next_request_id.fetch_add(1, Ordering::Relaxed));
         CallContext::new(id, Some(user.into()), self.config.request_timeout.duration())
     }
 
     /// Fails if this gateway is in safe mode.
-    pub fn check_writable(&self, what: &str, path: &str) -> Answer<()> {
-        match self.is_read_only.load(Ordering::Relaxed) {
+    pub fn check_writable(&self, operation: &str, path: &str) -> HdfsResult<()> {
+        match self.safe_mode.load(Ordering::Relaxed) {
             false => Ok(()),
             true => {
-                let text = format!("Cannot {what} {path}. Name node is in safe mode: it was turned on manually");
-                Err(Fault::new(Exception::SafeMode, text))
+                let text = format!("Cannot {operation} {path}. Name node is in safe mode: it was turned on manually");
+                Err(HdfsError::new(Exception::SafeMode, text))
             }
         }
     }
 
     /// Creates the `fs.root` bucket if it does not exist, owned by the first caller. The bucket is created on first use
     /// so that a cluster without filesystem clients does not have it.
-    pub async fn make_root(&self, ctx: &CallContext) -> Answer<()> {
-        let make = async || {
+    pub async fn ensure_root(&self, ctx: &CallContext) -> HdfsResult<()> {
+        let create = async || {
             let Root::Bucket(bucket) = self.config.root()? else { return Ok(()) };
-            let place = Place::In(bucket, Bytes::new());
-            match self.fs.look(ctx, &place).await? {
+            let location = ResolvedPath::In(bucket, Bytes::new());
+            match self.fs.try_status(ctx, &location).await? {
                 Some(_) => Ok(()),
-                None => self.fs.make_directory(ctx, &place, 0o755, false).await,
+                None => self.fs.make_directory(ctx, &location, 0o755, false).await,
             }
         };
-        match self.root.get_or_try_init(make).await {
+        match self.root_created.get_or_try_init(create).await {
             Ok(()) => Ok(()),
             Err(error) => Err(error.context(format_args!("fs.root `{}`", self.config.root)).into()),
         }

@@ -13,38 +13,38 @@ use tokio_util::sync::CancellationToken;
 use super::fifo_cache::FifoCache;
 
 /// Maximum time to wait for the second request, which may never arrive, measured from the first.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// LIMIT: maximum number of tracked files.
 const FILES_MAX: usize = 16_384;
 
 /// The user and path of a pending create.
-type Name = (Arc<str>, String);
+type CreateKey = (Arc<str>, String);
 
 /// The pending creates, each with its deadline and a token that is canceled when the create finishes.
-pub(crate) struct Announced(FifoCache<Name, (Instant, CancellationToken)>);
+pub(crate) struct PendingCreates(FifoCache<CreateKey, (Instant, CancellationToken)>);
 
-impl Announced {
+impl PendingCreates {
     pub fn new() -> Self {
         Self(FifoCache::new(FILES_MAX))
     }
 
     /// Records that a client was redirected to create a file.
-    pub fn begin(&self, name: Name) {
-        self.0.put(name, (Instant::now() + PATIENCE, CancellationToken::new()));
+    pub fn begin(&self, key: CreateKey) {
+        self.0.put(key, (Instant::now() + CREATE_TIMEOUT, CancellationToken::new()));
     }
 
     /// Records that the create succeeded or failed, and wakes the waiting reads.
-    pub fn end(&self, name: &Name) {
-        if let Some((_, ended)) = self.0.get(name) {
+    pub fn end(&self, key: &CreateKey) {
+        if let Some((_, ended)) = self.0.get(key) {
             ended.cancel();
         }
     }
 
     /// Waits until a pending create of the file finishes or times out.
-    pub async fn wait(&self, name: &Name) {
-        if let Some((until, ended)) = self.0.get(name) {
+    pub async fn wait(&self, key: &CreateKey) {
+        if let Some((deadline, ended)) = self.0.get(key) {
             // After a timeout, the read proceeds with the path's current state.
-            timeout_at(until, ended.cancelled()).await.ok();
+            timeout_at(deadline, ended.cancelled()).await.ok();
         }
     }
 }
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_who_announced_a_file_waits_for_it_and_not_for_ever() {
-        let (announced, name) = (Announced::new(), |user: &str| (user.into(), "/a".to_owned()));
-        let waits = |user| announced.wait(&name(user)).now_or_never().is_none();
-        announced.begin(name("alice"));
+    async fn only_creating_user_waits_and_wait_times_out() {
+        let (pending, key) = (PendingCreates::new(), |user: &str| (user.into(), "/a".to_owned()));
+        let waits = |user| pending.wait(&key(user)).now_or_never().is_none();
+        pending.begin(key("alice"));
         assert!(waits("alice") && !waits("bob"));
-        announced.end(&name("alice"));
+        pending.end(&key("alice"));
         assert!(!waits("alice"));
-        announced.begin(name("alice"));
-        announced.wait(&name("alice")).await;
+        pending.begin(key("alice"));
+        pending.wait(&key("alice")).await;
     }
 }

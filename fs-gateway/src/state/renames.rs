@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ozone_client::fs::path::Place;
+use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::BucketAddress;
 use parking_lot::Mutex;
 
@@ -23,12 +23,12 @@ struct Rename {
 
 /// The recent renames, oldest first.
 #[derive(Default)]
-pub(crate) struct Renames(Mutex<VecDeque<Rename>>);
+pub(crate) struct RenameLog(Mutex<VecDeque<Rename>>);
 
-impl Renames {
+impl RenameLog {
     /// Records that a file or directory was renamed at time `at_ms`.
-    pub fn add(&self, from: &Place, to: &Place, at_ms: u64) {
-        let (Place::In(bucket, from), Place::In(_, to)) = (from, to) else { return };
+    pub fn add(&self, from: &ResolvedPath, to: &ResolvedPath, at_ms: u64) {
+        let (ResolvedPath::In(bucket, from), ResolvedPath::In(_, to)) = (from, to) else { return };
         let mut renames = self.0.lock();
         if renames.len() >= RENAMES_MAX {
             renames.pop_front();
@@ -54,20 +54,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_followed_through_later_renames_of_it_and_its_directories() {
+    fn follows_later_renames_of_file_and_its_ancestors() {
         let bucket = |name: &str| BucketAddress { volume: "v".into(), bucket: name.into() };
-        let place = |path: &'static str| Place::In(bucket("b"), Bytes::from(path));
-        let renames = Renames::default();
-        renames.add(&place("d/f"), &place("d/g"), 1);
-        renames.add(&place("d"), &place("x/e"), 2);
-        for (name, path, since_ms, now) in [
+        let location = |path: &'static str| ResolvedPath::In(bucket("b"), Bytes::from(path));
+        let renames = RenameLog::default();
+        renames.add(&location("d/f"), &location("d/g"), 1);
+        renames.add(&location("d"), &location("x/e"), 2);
+        for (name, path, since_ms, expected) in [
             ("b", "d/f", 1, "x/e/g"),
             ("b", "d/f", 2, "x/e/f"),
             ("b", "d/f", 3, "d/f"),
             ("b", "dd/f", 1, "dd/f"),
             ("other", "d/f", 1, "d/f"),
         ] {
-            assert_eq!(renames.follow(&bucket(name), Bytes::from(path), since_ms), Bytes::from(now));
+            assert_eq!(renames.follow(&bucket(name), Bytes::from(path), since_ms), Bytes::from(expected));
         }
     }
 }

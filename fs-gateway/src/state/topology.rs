@@ -17,21 +17,21 @@ use tokio::net::{TcpStream, lookup_host};
 use crate::hadoop::{DatanodeId, DatanodeInfo};
 
 /// LIMIT: maximum number of gateways that are reported as the locations of a block.
-const NAMED_MAX: usize = 3;
+const LOCATIONS_MAX: usize = 3;
 /// Interval at which host addresses are resolved and racks are fetched from the SCM.
-const REFRESH: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The IP addresses of both ends of a client's connection.
 #[derive(Clone, Copy)]
-pub(crate) struct Ends {
+pub(crate) struct ConnectionAddresses {
     /// The address at which the client reached this gateway.
-    pub own: IpAddr,
+    pub local: IpAddr,
     pub client: IpAddr,
 }
 
-impl Ends {
-    pub fn of(stream: &TcpStream) -> io::Result<Self> {
-        Ok(Self { own: stream.local_addr()?.ip(), client: stream.peer_addr()?.ip() })
+impl ConnectionAddresses {
+    pub fn from_stream(stream: &TcpStream) -> io::Result<Self> {
+        Ok(Self { local: stream.local_addr()?.ip(), client: stream.peer_addr()?.ip() })
     }
 }
 
@@ -67,35 +67,44 @@ impl Topology {
     }
 
     /// Returns all gateways: first the ones on the client's host, then this gateway, then the rest.
-    pub fn all(&self, ends: Ends) -> Vec<DatanodeInfo> {
-        self.choose(ends, usize::MAX, |_| false)
+    pub fn all(&self, addresses: ConnectionAddresses) -> Vec<DatanodeInfo> {
+        self.choose(addresses, usize::MAX, |_| false)
     }
 
     /// Returns the gateways from which to read a block, preferring the hosts for which `has_replica` is true.
-    pub fn near(&self, ends: Ends, has_replica: impl Fn(&str) -> bool) -> Vec<DatanodeInfo> {
-        self.choose(ends, NAMED_MAX, has_replica)
+    pub fn for_block(&self, addresses: ConnectionAddresses, has_replica: impl Fn(&str) -> bool) -> Vec<DatanodeInfo> {
+        self.choose(addresses, LOCATIONS_MAX, has_replica)
     }
 
-    fn choose(&self, ends: Ends, most: usize, is_wanted: impl Fn(&str) -> bool) -> Vec<DatanodeInfo> {
-        let listed = self.others.iter().find(|(host, port)| *port == self.port && self.is_at(host, ends.own));
-        let own = listed.cloned().unwrap_or_else(|| (ends.own.to_canonical().to_string(), self.port));
-        let mut chosen: Vec<_> = [&own].into_iter().chain(self.others.iter().filter(|other| **other != own)).collect();
-        chosen.sort_by_key(|(host, _)| !is_wanted(host));
-        chosen.truncate(most);
-        chosen.sort_by_key(|(host, _)| !self.is_at(host, ends.client));
-        chosen.into_iter().map(|(host, port)| self.describe(host, *port)).collect()
+    fn choose(
+        &self,
+        addresses: ConnectionAddresses,
+        limit: usize,
+        is_preferred: impl Fn(&str) -> bool,
+    ) -> Vec<DatanodeInfo> {
+        let listed =
+            self.others.iter().find(|(host, port)| *port == self.port && self.resolves_to(host, addresses.local));
+        let local = listed.cloned().unwrap_or_else(|| (addresses.local.to_canonical().to_string(), self.port));
+        let mut chosen: Vec<_> =
+            [&local].into_iter().chain(self.others.iter().filter(|other| **other != local)).collect();
+        chosen.sort_by_key(|(host, _)| !is_preferred(host));
+        chosen.truncate(limit);
+        chosen.sort_by_key(|(host, _)| !self.resolves_to(host, addresses.client));
+        chosen.into_iter().map(|(host, port)| self.datanode_info(host, *port)).collect()
     }
 
-    fn is_at(&self, host: &str, ip: IpAddr) -> bool {
+    fn resolves_to(&self, host: &str, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
-        host.parse() == Ok(ip) || self.addresses.read().get(host).is_some_and(|known| known.contains(&ip))
+        host.parse() == Ok(ip) || self.addresses.read().get(host).is_some_and(|resolved| resolved.contains(&ip))
     }
 
     /// Resolves the host names of the other gateways again.
     async fn resolve(&self) {
         for (host, port) in &self.others {
             match lookup_host((host.as_str(), *port)).await {
-                Ok(found) => drop(self.addresses.write().insert(host.clone(), found.map(|it| it.ip()).collect())),
+                Ok(found) => {
+                    drop(self.addresses.write().insert(host.clone(), found.map(|address| address.ip()).collect()))
+                }
                 Err(error) => tracing::warn!(%error, host, "failed to resolve a host in fs.peer_gateways"),
             }
         }
@@ -103,7 +112,7 @@ impl Topology {
 
     /// Describes a gateway as a DataNode. The UUID is the gateway's address, so that all gateways report the same UUID
     /// for it.
-    fn describe(&self, host: &str, port: u16) -> DatanodeInfo {
+    fn datanode_info(&self, host: &str, port: u16) -> DatanodeInfo {
         let id = DatanodeId {
             datanode_uuid: format!("{host}:{port}"),
             ip_addr: host.to_owned(),
@@ -117,21 +126,21 @@ impl Topology {
 }
 
 /// Refreshes addresses and racks periodically, until the future is dropped.
-pub(crate) async fn follow(topology: &Topology, client: &Client) {
+pub(crate) async fn refresh_loop(topology: &Topology, client: &Client) {
     // Refresh often at first, because the datanodes may be starting at the same time as this gateway.
-    let mut pause = Duration::from_secs(1);
+    let mut delay = Duration::from_secs(1);
     loop {
         topology.resolve().await;
-        let ctx = CallContext::new("racks", None, REFRESH);
+        let ctx = CallContext::new("racks", None, REFRESH_INTERVAL);
         match async { client.scm()?.list_nodes(&ctx, ListNodes::default()).await }.await {
             Ok(list) => {
-                let placed = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
-                *topology.racks.write() = placed.filter_map(|node| Some((node.address?.host, node.rack))).collect();
+                let with_rack = list.nodes.into_iter().filter(|node| !node.rack.is_empty());
+                *topology.racks.write() = with_rack.filter_map(|node| Some((node.address?.host, node.rack))).collect();
             }
             Err(error) => tracing::debug!(%error, "failed to fetch racks from the SCM; keeping the cached racks"),
         }
-        tokio::time::sleep(pause).await;
-        pause = REFRESH.min(2 * pause);
+        tokio::time::sleep(delay).await;
+        delay = REFRESH_INTERVAL.min(2 * delay);
     }
 }
 
@@ -140,30 +149,31 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_gateway_that_is_listed_by_name_is_not_its_own_standby() {
+    async fn gateway_listed_by_host_name_is_not_its_own_standby() {
         let topology = Topology::new(9, &["localhost:8".into(), "localhost:9".into()]);
         topology.resolve().await;
-        let all = topology.all(Ends { own: [127, 0, 0, 1].into(), client: [127, 0, 0, 1].into() });
-        assert_eq!(all.iter().map(|it| &it.id.datanode_uuid).collect::<Vec<_>>(), ["localhost:9", "localhost:8"]);
+        let all = topology.all(ConnectionAddresses { local: [127, 0, 0, 1].into(), client: [127, 0, 0, 1].into() });
+        assert_eq!(all.iter().map(|node| &node.id.datanode_uuid).collect::<Vec<_>>(), ["localhost:9", "localhost:8"]);
     }
 
     #[test]
-    fn blocks_are_beside_their_replicas_and_the_clients_own_host_comes_first() {
+    fn prefers_replica_hosts_and_lists_client_host_first() {
         let host = |n: u8| format!("127.0.0.{n}");
         let topology = Topology::new(9, &[1, 2, 3, 4, 5].map(|n| format!("{}:9", host(n))));
         topology.racks.write().insert(host(4), "/east".into());
-        let ends = |client| Ends { own: [127, 0, 0, 2].into(), client: [127, 0, 0, client].into() };
-        let hosts = |named: Vec<DatanodeInfo>| named.into_iter().map(|it| it.id.host_name).collect::<Vec<_>>();
-        for (client, replicas, named) in [
+        let addresses =
+            |client| ConnectionAddresses { local: [127, 0, 0, 2].into(), client: [127, 0, 0, client].into() };
+        let hosts = |nodes: Vec<DatanodeInfo>| nodes.into_iter().map(|node| node.id.host_name).collect::<Vec<_>>();
+        for (client, replicas, expected) in [
             (9, &[3, 4, 5][..], [3, 4, 5]),
             (5, &[3, 4, 5], [5, 3, 4]),
             (1, &[3, 4, 5], [3, 4, 5]),
             (9, &[5, 8], [5, 2, 1]),
         ] {
-            let near = topology.near(ends(client), |name| replicas.iter().any(|n| host(*n) == name));
-            assert_eq!(hosts(near), named.map(host), "{client} {replicas:?}");
+            let locations = topology.for_block(addresses(client), |name| replicas.iter().any(|n| host(*n) == name));
+            assert_eq!(hosts(locations), expected.map(host), "{client} {replicas:?}");
         }
-        let all = topology.all(ends(4));
+        let all = topology.all(addresses(4));
         assert_eq!((all[0].location(), all[1].location()), ("/east", "/default-rack"));
         assert_eq!(hosts(all), [4, 2, 1, 3, 5].map(host));
     }

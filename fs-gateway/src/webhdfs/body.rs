@@ -17,13 +17,13 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::parameters::without_noredirect;
-use super::{Asked, Reply};
-use crate::error::{Answer, Exception, Fault};
-use crate::state::STREAM;
+use super::{Reply, WebRequest};
+use crate::error::{Exception, HdfsError, HdfsResult};
+use crate::state::STREAM_MEMORY;
 
 /// LIMIT: time for which an upload may send nothing. WebHDFS has no heartbeats, and a Parquet writer sends nothing
 /// while it fills a row group.
-const SILENCE: Duration = Duration::from_secs(20 * 60);
+const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// A response body that streams a file to the client.
 pub(crate) struct FileBody(Option<KeyReader>, Box<Flow>);
@@ -47,53 +47,54 @@ impl Body for FileBody {
     }
 }
 
-impl Asked {
+impl WebRequest {
     /// Opens the file for reading from `offset`.
-    async fn reader(&self, offset: u64, length: Option<u64>) -> Answer<(FileStatus, Option<KeyReader>)> {
-        let place = self.call.place(&self.path)?;
-        let opened = self.call.fs.open(&self.call.ctx, &place, offset, length).await;
-        let (status, reader) = opened.map_err(|error| Fault::at(error, &self.path))?;
-        self.call.check_number(&self.path, &status)?;
+    async fn reader(&self, offset: u64, length: Option<u64>) -> HdfsResult<(FileStatus, Option<KeyReader>)> {
+        let location = self.call.resolve(&self.path)?;
+        let opened = self.call.fs.open(&self.call.ctx, &location, offset, length).await;
+        let (status, reader) = opened.map_err(|error| HdfsError::with_path(error, &self.path))?;
+        self.call.check_inode(&self.path, &status)?;
         if offset > status.length || offset == status.length && offset > 0 {
             let text = format!("Offset={offset} out of the range [0, {}); OPEN, path={}", status.length, self.path);
-            return Err(Fault::new(Exception::Io, text));
+            return Err(HdfsError::new(Exception::Io, text));
         }
         Ok((status, reader))
     }
 
     /// Admits the request's body as a transfer, which reserves its memory.
-    async fn upload_flow(&self) -> Answer<Flow> {
+    async fn upload_flow(&self) -> HdfsResult<Flow> {
         let length = self.body.lock().size_hint().exact();
-        Ok(self.call.gateway.memory.flow(STREAM.min(length.unwrap_or(STREAM))).await?)
+        Ok(self.call.gateway.memory.flow(STREAM_MEMORY.min(length.unwrap_or(STREAM_MEMORY))).await?)
     }
 
     /// Redirects the client to the request's URL with `suffix` appended. With `noredirect=true`, returns that URL as
     /// JSON.
-    fn sent_to(&self, more: &str) -> Answer<Reply> {
+    fn redirect(&self, suffix: &str) -> HdfsResult<Reply> {
         let url = without_noredirect(&self.url);
-        let to = format!("{url}{more}");
+        let target = format!("{url}{suffix}");
         match self.parameters.flag("noredirect")? {
-            true => Ok(Reply::Json(json!({ "Location": to }))),
-            false => Ok(Reply::Redirect(to)),
+            true => Ok(Reply::Json(json!({ "Location": target }))),
+            false => Ok(Reply::Redirect(target)),
         }
     }
 }
 
-pub(super) async fn open(asked: Asked) -> Answer<Reply> {
-    if asked.parameters.flag("noredirect")? {
-        return asked.sent_to("");
+pub(super) async fn open(req: WebRequest) -> HdfsResult<Reply> {
+    if req.parameters.flag("noredirect")? {
+        return req.redirect("");
     }
-    let offset = asked.parameters.value("offset")?.unwrap_or(0);
-    let (_, reader) = asked.reader(offset, asked.parameters.value("length")?).await?;
-    let flow = asked.call.gateway.memory.flow(STREAM.min(reader.as_ref().map_or(0, KeyReader::remaining))).await?;
-    Ok(Reply::Bytes(FileBody(reader, Box::new(flow))))
+    let offset = req.parameters.value("offset")?.unwrap_or(0);
+    let (_, reader) = req.reader(offset, req.parameters.value("length")?).await?;
+    let flow = req.call.gateway.memory.flow(STREAM_MEMORY.min(reader.as_ref().map_or(0, KeyReader::remaining))).await?;
+    Ok(Reply::FileData(FileBody(reader, Box::new(flow))))
 }
 
 /// Returns the next chunk of a request body, or `None` at its end.
-async fn next(body: &mut axum::body::Body) -> Answer<Option<Bytes>> {
-    let silent = |_| Fault::new(Exception::Io, "timed out waiting for upload data from the client");
-    while let Some(frame) = timeout(SILENCE, body.frame()).await.map_err(silent)? {
-        let frame = frame.map_err(|error| Fault::new(Exception::Io, format!("failed to read the upload: {error}")))?;
+async fn next_chunk(body: &mut axum::body::Body) -> HdfsResult<Option<Bytes>> {
+    let timed_out = |_| HdfsError::new(Exception::Io, "timed out waiting for upload data from the client");
+    while let Some(frame) = timeout(UPLOAD_IDLE_TIMEOUT, body.frame()).await.map_err(timed_out)? {
+        let frame =
+            frame.map_err(|error| HdfsError::new(Exception::Io, format!("failed to read the upload: {error}")))?;
         if let Ok(bytes) = frame.into_data() {
             return Ok(Some(bytes));
         }
@@ -103,13 +104,13 @@ async fn next(body: &mut axum::body::Body) -> Answer<Option<Bytes>> {
 
 /// Handles `CREATE`. The file is visible from the start of the upload, as clients expect, so an aborted upload leaves
 /// an incomplete file.
-pub(super) async fn create(asked: Asked) -> Answer<Reply> {
-    let name = (asked.call.user.clone(), asked.path.clone());
-    if !asked.parameters.flag("data")? {
-        asked.call.gateway.announced.begin(name);
-        return asked.sent_to("&data=true");
+pub(super) async fn create(req: WebRequest) -> HdfsResult<Reply> {
+    let create_key = (req.call.user.clone(), req.path.clone());
+    if !req.parameters.flag("data")? {
+        req.call.gateway.pending_creates.begin(create_key);
+        return req.redirect("&data=true");
     }
-    let parameters = &asked.parameters;
+    let parameters = &req.parameters;
     let flags = parameters.text("createflag").unwrap_or_default();
     let creation = Creation {
         // Some clients use the `overwrite` parameter, and others use `createflag`.
@@ -118,36 +119,36 @@ pub(super) async fn create(asked: Asked) -> Answer<Reply> {
         block_size: parameters.block_size()?,
         only_last: !parameters.value("createparent")?.unwrap_or(true),
     };
-    let place = asked.call.place_to("create", &asked.path).await?;
+    let location = req.call.resolve_for_write("create", &req.path).await?;
     // ORDER: reserve memory before an existing file is overwritten, because the reservation can fail.
-    let flow = asked.upload_flow().await?;
-    let writer = asked.call.fs.create(&asked.call.ctx, &place, creation).await;
-    asked.call.gateway.announced.end(&name);
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked, flow).await?;
+    let flow = req.upload_flow().await?;
+    let writer = req.call.fs.create(&req.call.ctx, &location, creation).await;
+    req.call.gateway.pending_creates.end(&create_key);
+    write_body(writer.map_err(|error| HdfsError::with_path(error, &req.path))?, req, flow).await?;
     Ok(Reply::Created)
 }
 
-pub(super) async fn append(asked: Asked) -> Answer<Reply> {
-    if !asked.parameters.flag("data")? {
-        return asked.sent_to("&data=true");
+pub(super) async fn append(req: WebRequest) -> HdfsResult<Reply> {
+    if !req.parameters.flag("data")? {
+        return req.redirect("&data=true");
     }
-    let place = asked.call.place_to("append to", &asked.path).await?;
-    let flow = asked.upload_flow().await?;
-    let writer = asked.call.fs.append(&asked.call.ctx, &place).await;
-    pour(writer.map_err(|error| Fault::at(error, &asked.path))?, asked, flow).await?;
+    let location = req.call.resolve_for_write("append to", &req.path).await?;
+    let flow = req.upload_flow().await?;
+    let writer = req.call.fs.append(&req.call.ctx, &location).await;
+    write_body(writer.map_err(|error| HdfsError::with_path(error, &req.path))?, req, flow).await?;
     Ok(Reply::Empty)
 }
 
 /// Writes the request body to the file and closes the file.
-async fn pour(mut writer: FileWriter, asked: Asked, mut flow: Flow) -> Answer<()> {
+async fn write_body(mut writer: FileWriter, req: WebRequest, mut flow: Flow) -> HdfsResult<()> {
     if writer.may_wait() {
         // An upload that waits for datanodes holds no memory.
         drop(flow);
         writer.await_placement().await?;
-        flow = asked.upload_flow().await?;
+        flow = req.upload_flow().await?;
     }
-    let mut body = asked.body.into_inner();
-    while let Some(bytes) = flow.receive_for(&mut writer, next(&mut body)).await?? {
+    let mut body = req.body.into_inner();
+    while let Some(bytes) = flow.receive_for(&mut writer, next_chunk(&mut body)).await?? {
         flow.received(bytes.len());
         writer.write(bytes).await?;
     }
@@ -156,9 +157,9 @@ async fn pour(mut writer: FileWriter, asked: Asked, mut flow: Flow) -> Answer<()
 
 /// Handles `GETFILECHECKSUM`. Uses the per-block algorithm of HDFS clients, so the result is comparable with the
 /// checksum of a copy in HDFS.
-pub(super) async fn file_checksum(asked: Asked) -> Answer<Reply> {
-    let _memory = asked.call.gateway.memory.reserve(STREAM).await?;
-    let (status, reader) = asked.reader(0, None).await?;
+pub(super) async fn file_checksum(req: WebRequest) -> HdfsResult<Reply> {
+    let _memory = req.call.gateway.memory.reserve(STREAM_MEMORY).await?;
+    let (status, reader) = req.reader(0, None).await?;
     let FileChecksum { algorithm, bytes } = FileChecksum::read(&status, reader).await?;
     Ok(Reply::Json(
         json!({ "FileChecksum": { "algorithm": algorithm, "bytes": hex::encode(&bytes), "length": bytes.len() } }),

@@ -6,19 +6,19 @@ use std::net::IpAddr;
 use http::uri::Authority;
 use http::{HeaderMap, header};
 
-use crate::error::{Answer, Exception, Fault};
+use crate::error::{Exception, HdfsError, HdfsResult};
 
 /// Rejects a request that may originate from a web page.
-pub(super) fn refuse_pages(headers: &HeaderMap) -> Answer<()> {
-    let is_of_page = match headers.get("sec-fetch-site") {
+pub(super) fn reject_web_pages(headers: &HeaderMap) -> HdfsResult<()> {
+    let is_from_page = match headers.get("sec-fetch-site") {
         Some(site) => site != "none",
         // With DNS rebinding, a page's own host name resolves to the gateway, and its reads have neither this header
         // nor `Origin`.
         None => is_browser(headers) && !has_fixed_host(headers),
     };
-    if is_of_page || headers.contains_key(header::ORIGIN) {
+    if is_from_page || headers.contains_key(header::ORIGIN) {
         let text = "a web page needs a delegation token; in a browser, enter a URL with `localhost` or an IP address";
-        return Err(Fault::new(Exception::AccessControl, text));
+        return Err(HdfsError::new(Exception::AccessControl, text));
     }
     Ok(())
 }
@@ -43,9 +43,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_refused_and_clients_and_typed_urls_are_not() {
+    fn rejects_web_pages_but_allows_clients_and_typed_urls() {
         let browser = "Mozilla/5.0";
-        for (agent, host, more, is_served) in [
+        for (agent, host, extra_header, is_allowed) in [
             ("curl/8", "gateway:14000", None, true),
             ("Mozilla/5.0 PowerShell/7", "gateway:14000", None, true),
             (browser, "localhost:14000", None, true),
@@ -58,10 +58,10 @@ mod tests {
             (browser, "localhost.example.com:14000", None, false),
         ] {
             let mut headers = HeaderMap::new();
-            for (name, value) in [("user-agent", agent), ("host", host)].into_iter().chain(more) {
+            for (name, value) in [("user-agent", agent), ("host", host)].into_iter().chain(extra_header) {
                 headers.insert(name, HeaderValue::from_static(value));
             }
-            assert_eq!(refuse_pages(&headers).is_ok(), is_served, "{headers:?}");
+            assert_eq!(reject_web_pages(&headers).is_ok(), is_allowed, "{headers:?}");
         }
     }
 }

@@ -89,7 +89,7 @@ pub(super) fn server_defaults(defaults: &FsServerDefaults) -> Value {
 
 pub(super) fn storage_policy(policy: &BlockStoragePolicy) -> Value {
     let names = |types: Option<&crate::hadoop::StorageTypes>| {
-        let name = |of: &u32| if *of == 1 { "DISK" } else { "ARCHIVE" };
+        let name = |storage_type: &u32| if *storage_type == 1 { "DISK" } else { "ARCHIVE" };
         types.map_or_else(Vec::new, |types| types.storage_types.iter().map(name).collect())
     };
     json!({
@@ -159,17 +159,17 @@ pub(super) fn located_blocks(blocks: &LocatedBlocks) -> Value {
 
 pub(super) fn block_locations(blocks: &LocatedBlocks) -> Value {
     let location = |block: &LocatedBlock| {
-        let of = |tell: fn(&DatanodeInfo) -> String| block.locs.iter().map(tell).collect::<Vec<_>>();
+        let map_nodes = |field: fn(&DatanodeInfo) -> String| block.locs.iter().map(field).collect::<Vec<_>>();
         let name = |datanode: &DatanodeInfo| format!("{}:{}", datanode.id.ip_addr, datanode.id.xfer_port);
         json!({
             "cachedHosts": [],
             "corrupt": block.corrupt,
-            "hosts": of(|datanode| datanode.id.host_name.clone()),
+            "hosts": map_nodes(|datanode| datanode.id.host_name.clone()),
             "length": block.b.num_bytes(),
-            "names": of(name),
+            "names": map_nodes(name),
             "offset": block.offset,
             "storageTypes": vec!["DISK"; block.locs.len()],
-            "topologyPaths": block.locs.iter().map(|at| format!("{}/{}", at.location(), name(at))).collect::<Vec<_>>(),
+            "topologyPaths": block.locs.iter().map(|node| format!("{}/{}", node.location(), name(node))).collect::<Vec<_>>(),
         })
     };
     json!({ "BlockLocations": { "BlockLocation": blocks.blocks.iter().map(location).collect::<Vec<_>>() } })

@@ -39,27 +39,27 @@ use self::body::FileBody;
 #[cfg(test)]
 pub(crate) use self::operation::OPERATIONS;
 use self::parameters::Parameters;
-use crate::auth::Proof;
-use crate::error::{Answer, Exception, Fault};
-use crate::message::counted;
+use crate::auth::AuthMethod;
+use crate::error::{Exception, HdfsError, HdfsResult};
+use crate::message::charge_response;
 use crate::namenode::Call;
 use crate::state::Gateway;
-use crate::state::topology::Ends;
+use crate::state::topology::ConnectionAddresses;
 
 /// The prefix of all WebHDFS URL paths.
 const PREFIX: &str = "/webhdfs/v1";
 /// Content types of responses.
 const JSON: &str = "application/json";
-const OCTETS: &str = "application/octet-stream";
+const OCTET_STREAM: &str = "application/octet-stream";
 /// Time for which a connection may be idle, or may take to send a request's headers.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a request in progress gets to finish when the gateway shuts down.
-const DRAIN: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size in bytes of a request's headers, of one read of a body, and of the response data that hyper queues.
 const BUFFER_MAX: usize = 256 << 10;
 
 /// An authenticated WebHDFS request.
-pub(crate) struct Asked {
+pub(crate) struct WebRequest {
     pub call: Call,
     pub path: String,
     pub parameters: Parameters,
@@ -73,12 +73,12 @@ pub(crate) struct Asked {
 pub(crate) enum Reply {
     Json(Value),
     /// Serialized JSON that already holds its memory reservation.
-    Text(Bytes),
+    SerializedJson(Bytes),
     Empty,
     Created,
     /// A redirect to the given URL.
     Redirect(String),
-    Bytes(FileBody),
+    FileData(FileBody),
 }
 
 /// Builds the router that all WebHDFS connections share.
@@ -108,19 +108,19 @@ pub(crate) async fn serve(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     ozone_rpc::socket::tune(&stream)?;
-    let ends = Ends::of(&stream)?;
+    let addresses = ConnectionAddresses::from_stream(&stream)?;
     let (read, write) = stream.into_split();
     let pacing = Pacing::new();
-    let write = StallLimit::of_socket(write, gateway.config.stall_timeout.duration(), pacing.clone());
+    let write = StallLimit::for_socket(write, gateway.config.stall_timeout.duration(), pacing.clone());
     let stream = Paced::new(tokio::io::join(read, write), pacing.clone());
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(ends);
+        request.extensions_mut().insert(addresses);
         router.call(request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(IDLE)
+        .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(BUFFER_MAX)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
@@ -129,7 +129,7 @@ pub(crate) async fn serve(
         () = shutdown.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();
-    match tokio::time::timeout(DRAIN, pacing.scope(connection)).await {
+    match tokio::time::timeout(DRAIN_TIMEOUT, pacing.scope(connection)).await {
         Ok(ended) => ended.map_err(io::Error::other),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "request timed out during shutdown")),
     }
@@ -137,36 +137,39 @@ pub(crate) async fn serve(
 
 async fn handle_operation(
     State(gateway): State<Arc<Gateway>>,
-    Extension(ends): Extension<Ends>,
+    Extension(addresses): Extension<ConnectionAddresses>,
     request: Request,
 ) -> Response {
     let method = request.method().clone();
-    let result = perform(gateway.clone(), ends, request).await.and_then(|reply| {
+    let result = dispatch(gateway.clone(), addresses, request).await.and_then(|reply| {
         Ok(match reply {
-            Reply::Json(value) => {
-                response(StatusCode::OK, JSON, None, counted(value.to_string().into(), &gateway.messages)?.into())
-            }
-            Reply::Text(text) => response(StatusCode::OK, JSON, None, text.into()),
-            Reply::Empty => response(StatusCode::OK, OCTETS, None, Body::empty()),
-            Reply::Created => response(StatusCode::CREATED, OCTETS, None, Body::empty()),
-            Reply::Redirect(to) => response(StatusCode::TEMPORARY_REDIRECT, OCTETS, Some(to), Body::empty()),
-            Reply::Bytes(body) => response(StatusCode::OK, OCTETS, None, Body::new(body)),
+            Reply::Json(value) => response(
+                StatusCode::OK,
+                JSON,
+                None,
+                charge_response(value.to_string().into(), &gateway.message_memory)?.into(),
+            ),
+            Reply::SerializedJson(text) => response(StatusCode::OK, JSON, None, text.into()),
+            Reply::Empty => response(StatusCode::OK, OCTET_STREAM, None, Body::empty()),
+            Reply::Created => response(StatusCode::CREATED, OCTET_STREAM, None, Body::empty()),
+            Reply::Redirect(url) => response(StatusCode::TEMPORARY_REDIRECT, OCTET_STREAM, Some(url), Body::empty()),
+            Reply::FileData(body) => response(StatusCode::OK, OCTET_STREAM, None, Body::new(body)),
         })
     });
-    result.unwrap_or_else(|fault| error_response(&method, &fault))
+    result.unwrap_or_else(|error| error_response(&method, &error))
 }
 
 async fn handle_unknown_path(method: Method, uri: Uri) -> Response {
     error_response(&method, &unknown_path(&uri))
 }
 
-fn unknown_path(uri: &Uri) -> Fault {
-    Fault::new(Exception::FileNotFound, format!("{} not found: WebHDFS paths begin with {PREFIX}/", uri.path()))
+fn unknown_path(uri: &Uri) -> HdfsError {
+    HdfsError::new(Exception::FileNotFound, format!("{} not found: WebHDFS paths begin with {PREFIX}/", uri.path()))
 }
 
-fn error_response(method: &Method, fault: &Fault) -> Response {
-    tracing::debug!(%method, message = fault.message, "WebHDFS request failed");
-    response(status(fault.exception), JSON, None, describe(fault).to_string().into())
+fn error_response(method: &Method, error: &HdfsError) -> Response {
+    tracing::debug!(%method, message = error.message, "WebHDFS request failed");
+    response(http_status(error.exception), JSON, None, remote_exception_json(error).to_string().into())
 }
 
 fn response(status: StatusCode, content_type: &'static str, location: Option<String>, body: Body) -> Response {
@@ -182,7 +185,7 @@ fn response(status: StatusCode, content_type: &'static str, location: Option<Str
     })
 }
 
-const fn status(exception: Exception) -> StatusCode {
+const fn http_status(exception: Exception) -> StatusCode {
     match exception {
         Exception::FileNotFound => StatusCode::NOT_FOUND,
         Exception::IllegalArgument | Exception::Unsupported => StatusCode::BAD_REQUEST,
@@ -190,36 +193,36 @@ const fn status(exception: Exception) -> StatusCode {
     }
 }
 
-fn describe(fault: &Fault) -> Value {
-    let class = fault.exception.class();
+fn remote_exception_json(error: &HdfsError) -> Value {
+    let class = error.exception.class();
     let name = class.rsplit(['.', '$']).next().unwrap_or(class);
-    json!({ "RemoteException": { "exception": name, "javaClassName": class, "message": fault.message } })
+    json!({ "RemoteException": { "exception": name, "javaClassName": class, "message": error.message } })
 }
 
-async fn perform(gateway: Arc<Gateway>, ends: Ends, request: Request) -> Answer<Reply> {
+async fn dispatch(gateway: Arc<Gateway>, addresses: ConnectionAddresses, request: Request) -> HdfsResult<Reply> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().strip_prefix(PREFIX).ok_or_else(|| unknown_path(&head.uri))?;
     let path = parameters::path(path)?;
     let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let name = parameters.text("op").unwrap_or_default().to_ascii_uppercase();
-    let known = operation::find(&head.method, &name).ok_or_else(|| operation::refusal(&head.method, &name))?;
-    let (user, proof) = delegation::authenticate(&gateway, ends.client, &parameters).await?;
-    if proof == Proof::Claim {
-        browser::refuse_pages(&head.headers)?;
+    let handler = operation::find(&head.method, &name).ok_or_else(|| operation::lookup_error(&head.method, &name))?;
+    let (user, auth_method) = delegation::authenticate(&gateway, addresses.client, &parameters).await?;
+    if auth_method == AuthMethod::Simple {
+        browser::reject_web_pages(&head.headers)?;
     }
     let (ctx, fs) = (gateway.context(&user), gateway.fs.clone());
-    let call = Call { ctx, user, proof, ends, id: 0, fs, gateway };
-    call.gateway.make_root(&call.ctx).await?;
+    let call = Call { ctx, user, auth_method, addresses, id: 0, fs, gateway };
+    call.gateway.ensure_root(&call.ctx).await?;
     if head.method == Method::GET {
-        call.gateway.announced.wait(&(call.user.clone(), path.clone())).await;
+        call.gateway.pending_creates.wait(&(call.user.clone(), path.clone())).await;
     }
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let url = format!("http://{host}{}", head.uri);
-    known(Asked { call, path, parameters, url, body: Mutex::new(body) }).await
+    handler(WebRequest { call, path, parameters, url, body: Mutex::new(body) }).await
 }
 
 /// Returns whether `method` is the HTTP method that [`operation::OPERATIONS`] calls `name`.
-fn is(method: &Method, name: &str) -> bool {
+fn is_method(method: &Method, name: &str) -> bool {
     method.as_str() == name
 }
 

@@ -10,12 +10,12 @@ use ozone_client::fs::acl;
 use ozone_client::memory::Reservation;
 use serde_json::json;
 
-use super::{Asked, Reply, body, delegation, is, json as to_json, trash};
-use crate::error::{Answer, Exception, Fault};
+use super::{Reply, WebRequest, body, delegation, is_method, json as to_json, trash};
+use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::*;
-use crate::namenode::{admin, attributes, change, look, snapshot};
+use crate::namenode::{admin, attributes, modify, query, snapshot};
 
-type Handler = fn(Asked) -> BoxFuture<'static, Answer<Reply>>;
+type Handler = fn(WebRequest) -> BoxFuture<'static, HdfsResult<Reply>>;
 
 macro_rules! operations {
     ($($method:literal $name:literal $handler:path;)*) => {
@@ -44,17 +44,17 @@ operations! {
     "GET" "GETFILELINKSTATUS" file_status;
     "GET" "CHECKACCESS" check_access;
     "GET" "GETACLSTATUS" acl_status;
-    "GET" "GETXATTRS" get_extended;
-    "GET" "LISTXATTRS" list_extended;
+    "GET" "GETXATTRS" get_xattrs;
+    "GET" "LISTXATTRS" list_xattrs;
     "GET" "GETALLSTORAGEPOLICY" storage_policies;
     "GET" "GETSTORAGEPOLICY" storage_policy;
-    "GET" "GETECPOLICIES" coding_policies;
-    "GET" "GETECPOLICY" coding_policy;
+    "GET" "GETECPOLICIES" ec_policies;
+    "GET" "GETECPOLICY" ec_policy;
     "GET" "GETSNAPSHOTLIST" snapshot_list;
     "GET" "GETSNAPSHOTDIFF" snapshot_diff;
-    "GET" "GETSNAPSHOTTABLEDIRECTORYLIST" snapshottable;
+    "GET" "GETSNAPSHOTTABLEDIRECTORYLIST" snapshottable_directories;
     "PUT" "CREATE" body::create;
-    "PUT" "MKDIRS" make_directories;
+    "PUT" "MKDIRS" mkdirs;
     "PUT" "RENAME" rename;
     "PUT" "SETPERMISSION" set_permission;
     "PUT" "SETOWNER" set_owner;
@@ -67,8 +67,8 @@ operations! {
     "PUT" "REMOVEACLENTRIES" remove_acl_entries;
     "PUT" "REMOVEDEFAULTACL" remove_default_acl;
     "PUT" "REMOVEACL" remove_acl;
-    "PUT" "SETXATTR" set_extended;
-    "PUT" "REMOVEXATTR" remove_extended;
+    "PUT" "SETXATTR" set_xattr;
+    "PUT" "REMOVEXATTR" remove_xattr;
     "PUT" "SETSTORAGEPOLICY" set_storage_policy;
     "PUT" "SETQUOTA" set_quota;
     "PUT" "ALLOWSNAPSHOT" allow_snapshot;
@@ -84,7 +84,10 @@ operations! {
 }
 
 pub(super) fn find(method: &Method, name: &str) -> Option<Handler> {
-    OPERATIONS.iter().find(|(by, known, _)| is(method, by) && *known == name).map(|(.., handler)| *handler)
+    OPERATIONS
+        .iter()
+        .find(|(http_method, candidate, _)| is_method(method, http_method) && *candidate == name)
+        .map(|(.., handler)| *handler)
 }
 
 /// The HDFS operations that the gateway does not support. They need a different error than unknown operations: Hadoop's
@@ -102,149 +105,149 @@ const UNSUPPORTED: &[&str] = &[
 ];
 
 /// Returns the error for an operation that [`find`] does not find.
-pub(super) fn refusal(method: &Method, name: &str) -> Fault {
+pub(super) fn lookup_error(method: &Method, name: &str) -> HdfsError {
     if UNSUPPORTED.contains(&name) {
-        return Fault::new(Exception::Unsupported, format!("{name} is not supported"));
+        return HdfsError::new(Exception::Unsupported, format!("{name} is not supported"));
     }
-    let text = match OPERATIONS.iter().find(|(_, known, _)| *known == name) {
-        Some((by, ..)) => format!("operation {name} requires HTTP method {by}, not {method}"),
+    let text = match OPERATIONS.iter().find(|(_, candidate, _)| *candidate == name) {
+        Some((expected, ..)) => format!("operation {name} requires HTTP method {expected}, not {method}"),
         None => format!("unknown operation {name}"),
     };
-    Fault::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"op\": {text}"))
+    HdfsError::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"op\": {text}"))
 }
 
-impl Asked {
+impl WebRequest {
     fn src(&self) -> Src {
         Src { src: self.path.clone() }
     }
 }
 
-fn done(_: Void) -> Reply {
+fn empty_reply(_: Void) -> Reply {
     Reply::Empty
 }
 
-fn truth(answer: Bool) -> Reply {
-    Reply::Json(json!({ "boolean": answer.result }))
+fn boolean_reply(response: Bool) -> Reply {
+    Reply::Json(json!({ "boolean": response.result }))
 }
 
-async fn file_status(asked: Asked) -> Answer<Reply> {
-    let status = look::file_info(&asked.call, asked.src()).await?.fs.ok_or_else(|| Fault::missing(&asked.path))?;
+async fn file_status(req: WebRequest) -> HdfsResult<Reply> {
+    let status = query::file_info(&req.call, req.src()).await?.fs.ok_or_else(|| HdfsError::not_found(&req.path))?;
     Ok(Reply::Json(json!({ "FileStatus": to_json::status(&status) })))
 }
 
 /// Returns the page of a directory listing that follows the name `start_after`.
-async fn page(asked: &Asked, start_after: Bytes) -> Answer<DirectoryListing> {
-    let request = GetListingRequest { src: asked.path.clone(), start_after, need_location: false };
-    look::listing(&asked.call, request).await?.dir_list.ok_or_else(|| Fault::missing(&asked.path))
+async fn list_page(req: &WebRequest, start_after: Bytes) -> HdfsResult<DirectoryListing> {
+    let request = GetListingRequest { src: req.path.clone(), start_after, need_location: false };
+    query::listing(&req.call, request).await?.dir_list.ok_or_else(|| HdfsError::not_found(&req.path))
 }
 
 /// A serialized response, with the memory reservations that it holds until it is sent.
-struct Held {
-    text: Vec<u8>,
-    memory: Vec<Reservation>,
+struct ReservedBuffer {
+    bytes: Vec<u8>,
+    reservations: Vec<Reservation>,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBuffer {
     fn as_ref(&self) -> &[u8] {
-        &self.text
+        &self.bytes
     }
 }
 
-async fn list_status(asked: Asked) -> Answer<Reply> {
+async fn list_status(req: WebRequest) -> HdfsResult<Reply> {
     // LIMIT: as in HDFS, one response lists the whole directory, but it may use at most a quarter of `fs.memory_max`.
     // `LISTSTATUS_BATCH` returns larger directories in pages.
-    let most = asked.call.gateway.config.memory_max.get() / 4;
-    let first = page(&asked, Bytes::new()).await?;
+    let length_max = req.call.gateway.config.memory_max.get() / 4;
+    let first = list_page(&req, Bytes::new()).await?;
     if first.remaining_entries == 0 {
         return Ok(Reply::Json(to_json::statuses(&first.partial_listing)));
     }
     let mut listing = first;
-    let mut text = Held { text: br#"{"FileStatuses":{"FileStatus":["#.to_vec(), memory: Vec::new() };
+    let mut buffer = ReservedBuffer { bytes: br#"{"FileStatuses":{"FileStatus":["#.to_vec(), reservations: Vec::new() };
     let mut reserved = 0;
     loop {
         for status in &listing.partial_listing {
-            text.text.extend_from_slice(to_json::status(status).to_string().as_bytes());
-            text.text.push(b',');
+            buffer.bytes.extend_from_slice(to_json::status(status).to_string().as_bytes());
+            buffer.bytes.push(b',');
         }
-        let length = text.text.len() as u64;
-        if length > most {
-            let text = format!("{}: too many entries for one response; use LISTSTATUS_BATCH", asked.path);
-            return Err(Fault::new(Exception::Io, text));
+        let length = buffer.bytes.len() as u64;
+        if length > length_max {
+            let text = format!("{}: too many entries for one response; use LISTSTATUS_BATCH", req.path);
+            return Err(HdfsError::new(Exception::Io, text));
         }
-        text.memory.push(asked.call.gateway.memory.reserve(length - reserved).await?);
+        buffer.reservations.push(req.call.gateway.memory.reserve(length - reserved).await?);
         reserved = length;
         let last = listing.partial_listing.last().map(|last| last.path.clone()).unwrap_or_default();
         if listing.remaining_entries == 0 || last.is_empty() {
             break;
         }
-        listing = page(&asked, last).await?;
+        listing = list_page(&req, last).await?;
     }
-    text.text.pop();
-    text.text.extend_from_slice(b"]}}");
-    Ok(Reply::Text(Bytes::from_owner(text)))
+    buffer.bytes.pop();
+    buffer.bytes.extend_from_slice(b"]}}");
+    Ok(Reply::SerializedJson(Bytes::from_owner(buffer)))
 }
 
-async fn list_status_batch(asked: Asked) -> Answer<Reply> {
-    let after = asked.parameters.text("startafter").unwrap_or_default().to_owned();
-    let DirectoryListing { partial_listing, remaining_entries } = page(&asked, after.into()).await?;
+async fn list_status_batch(req: WebRequest) -> HdfsResult<Reply> {
+    let after = req.parameters.text("startafter").unwrap_or_default().to_owned();
+    let DirectoryListing { partial_listing, remaining_entries } = list_page(&req, after.into()).await?;
     let partial = to_json::statuses(&partial_listing);
     Ok(Reply::Json(json!({ "DirectoryListing": { "partialListing": partial, "remainingEntries": remaining_entries } })))
 }
 
-async fn content_summary(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(to_json::content_summary(&look::content_summary(&asked.call, asked.src()).await?.summary)))
+async fn content_summary(req: WebRequest) -> HdfsResult<Reply> {
+    Ok(Reply::Json(to_json::content_summary(&query::content_summary(&req.call, req.src()).await?.summary)))
 }
 
-async fn quota_usage(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(to_json::quota_usage(&look::quota_usage(&asked.call, asked.src()).await?.usage)))
+async fn quota_usage(req: WebRequest) -> HdfsResult<Reply> {
+    Ok(Reply::Json(to_json::quota_usage(&query::quota_usage(&req.call, req.src()).await?.usage)))
 }
 
-async fn home_directory(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(json!({ "Path": format!("/user/{}", asked.call.user) })))
+async fn home_directory(req: WebRequest) -> HdfsResult<Reply> {
+    Ok(Reply::Json(json!({ "Path": format!("/user/{}", req.call.user) })))
 }
 
-async fn find_blocks(asked: &Asked) -> Answer<LocatedBlocks> {
-    let (offset, length) = (asked.parameters.value("offset")?, asked.parameters.value("length")?);
+async fn find_blocks(req: &WebRequest) -> HdfsResult<LocatedBlocks> {
+    let (offset, length) = (req.parameters.value("offset")?, req.parameters.value("length")?);
     let request = GetBlockLocationsRequest {
-        src: asked.path.clone(),
+        src: req.path.clone(),
         offset: offset.unwrap_or(0),
         length: length.unwrap_or(i64::MAX as u64),
     };
-    Ok(look::block_locations(&asked.call, request).await?.locations.unwrap_or_default())
+    Ok(query::block_locations(&req.call, request).await?.locations.unwrap_or_default())
 }
 
-async fn located_blocks(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(to_json::located_blocks(&find_blocks(&asked).await?)))
+async fn located_blocks(req: WebRequest) -> HdfsResult<Reply> {
+    Ok(Reply::Json(to_json::located_blocks(&find_blocks(&req).await?)))
 }
 
-async fn block_locations(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(to_json::block_locations(&find_blocks(&asked).await?)))
+async fn block_locations(req: WebRequest) -> HdfsResult<Reply> {
+    Ok(Reply::Json(to_json::block_locations(&find_blocks(&req).await?)))
 }
 
-async fn server_defaults(asked: Asked) -> Answer<Reply> {
-    Ok(Reply::Json(to_json::server_defaults(&admin::server_defaults(&asked.call, Void {}).await?.server_defaults)))
+async fn server_defaults(req: WebRequest) -> HdfsResult<Reply> {
+    Ok(Reply::Json(to_json::server_defaults(&admin::server_defaults(&req.call, Void {}).await?.server_defaults)))
 }
 
-async fn fs_status(asked: Asked) -> Answer<Reply> {
-    let GetFsStatsResponse { capacity, used, remaining, .. } = admin::stats(&asked.call, Void {}).await?;
+async fn fs_status(req: WebRequest) -> HdfsResult<Reply> {
+    let GetFsStatsResponse { capacity, used, remaining, .. } = admin::stats(&req.call, Void {}).await?;
     Ok(Reply::Json(json!({ "FsStatus": { "capacity": capacity, "used": used, "remaining": remaining } })))
 }
 
-async fn link_target(asked: Asked) -> Answer<Reply> {
-    look::nothing_at(&asked.call, asked.src()).await?;
-    Err(Fault::new(Exception::Io, format!("Path {} is not a symbolic link", asked.path)))
+async fn link_target(req: WebRequest) -> HdfsResult<Reply> {
+    query::check_exists(&req.call, req.src()).await?;
+    Err(HdfsError::new(Exception::Io, format!("Path {} is not a symbolic link", req.path)))
 }
 
-async fn check_access(asked: Asked) -> Answer<Reply> {
-    let mode = asked.parameters.action()?;
-    look::check_access(&asked.call, CheckAccessRequest { path: asked.path.clone(), mode }).await.map(done)
+async fn check_access(req: WebRequest) -> HdfsResult<Reply> {
+    let mode = req.parameters.action()?;
+    query::check_access(&req.call, CheckAccessRequest { path: req.path.clone(), mode }).await.map(empty_reply)
 }
 
-async fn acl_status(asked: Asked) -> Answer<Reply> {
+async fn acl_status(req: WebRequest) -> HdfsResult<Reply> {
     let AclStatus { owner, group, sticky, entries, permission } =
-        attributes::get_acl(&asked.call, asked.src()).await?.result;
-    let entries = entries.into_iter().map(|entry| Ok(attributes::of_client(entry)?.to_string()));
-    let entries = entries.collect::<Answer<Vec<_>>>()?;
+        attributes::get_acl(&req.call, req.src()).await?.result;
+    let entries = entries.into_iter().map(|entry| Ok(attributes::from_hdfs_acl_entry(entry)?.to_string()));
+    let entries = entries.collect::<HdfsResult<Vec<_>>>()?;
     Ok(Reply::Json(json!({ "AclStatus": {
         "entries": entries,
         "group": group,
@@ -255,52 +258,52 @@ async fn acl_status(asked: Asked) -> Answer<Reply> {
 }
 
 /// Builds a `ClientProtocol` request from the `aclspec` parameter.
-fn acl_request(asked: &Asked) -> Answer<AclRequest> {
-    let entries = acl::parse(asked.parameters.needed("aclspec")?)?;
-    Ok(AclRequest { src: asked.path.clone(), acl_spec: entries.into_iter().map(attributes::for_clients).collect() })
+fn acl_request(req: &WebRequest) -> HdfsResult<AclRequest> {
+    let entries = acl::parse(req.parameters.required("aclspec")?)?;
+    Ok(AclRequest { src: req.path.clone(), acl_spec: entries.into_iter().map(attributes::to_hdfs_acl_entry).collect() })
 }
 
-fn no_entries(asked: &Asked) -> AclRequest {
-    AclRequest { src: asked.path.clone(), acl_spec: Vec::new() }
+fn empty_acl_request(req: &WebRequest) -> AclRequest {
+    AclRequest { src: req.path.clone(), acl_spec: Vec::new() }
 }
 
-async fn set_acl(asked: Asked) -> Answer<Reply> {
-    attributes::set_acl(&asked.call, acl_request(&asked)?).await.map(done)
+async fn set_acl(req: WebRequest) -> HdfsResult<Reply> {
+    attributes::set_acl(&req.call, acl_request(&req)?).await.map(empty_reply)
 }
 
-async fn modify_acl(asked: Asked) -> Answer<Reply> {
-    attributes::modify_acl(&asked.call, acl_request(&asked)?).await.map(done)
+async fn modify_acl(req: WebRequest) -> HdfsResult<Reply> {
+    attributes::modify_acl(&req.call, acl_request(&req)?).await.map(empty_reply)
 }
 
-async fn remove_acl_entries(asked: Asked) -> Answer<Reply> {
-    attributes::remove_acl_entries(&asked.call, acl_request(&asked)?).await.map(done)
+async fn remove_acl_entries(req: WebRequest) -> HdfsResult<Reply> {
+    attributes::remove_acl_entries(&req.call, acl_request(&req)?).await.map(empty_reply)
 }
 
-async fn remove_default_acl(asked: Asked) -> Answer<Reply> {
-    attributes::remove_default_acl(&asked.call, no_entries(&asked)).await.map(done)
+async fn remove_default_acl(req: WebRequest) -> HdfsResult<Reply> {
+    attributes::remove_default_acl(&req.call, empty_acl_request(&req)).await.map(empty_reply)
 }
 
-async fn remove_acl(asked: Asked) -> Answer<Reply> {
-    attributes::remove_acl(&asked.call, no_entries(&asked)).await.map(done)
+async fn remove_acl(req: WebRequest) -> HdfsResult<Reply> {
+    attributes::remove_acl(&req.call, empty_acl_request(&req)).await.map(empty_reply)
 }
 
 /// Builds an extended attribute from its full name, such as `user.color`.
-fn extended(name: &str, value: Option<Bytes>) -> Answer<XAttr> {
+fn parse_xattr(name: &str, value: Option<Bytes>) -> HdfsResult<XAttr> {
     let namespaces = attributes::NAMESPACES;
     let split = name.split_once('.').and_then(|(namespace, rest)| {
-        let namespace = namespaces.iter().position(|known| known.eq_ignore_ascii_case(namespace))?;
+        let namespace = namespaces.iter().position(|candidate| candidate.eq_ignore_ascii_case(namespace))?;
         (!rest.is_empty()).then_some((namespace as u32, rest.to_owned()))
     });
     let (namespace, name) = split.ok_or_else(|| {
         let text =
             format!("An XAttr name must be prefixed with user/trusted/security/system/raw, followed by a '.': {name}");
-        Fault::new(Exception::IllegalArgument, text)
+        HdfsError::new(Exception::IllegalArgument, text)
     })?;
     Ok(XAttr { namespace, name, value })
 }
 
 /// Encodes an attribute value like Hadoop's `XAttrCodec`: as quoted text, as Base64 after `0s`, or as hex after `0x`.
-fn encode(value: &[u8], encoding: &str) -> String {
+fn encode_xattr_value(value: &[u8], encoding: &str) -> String {
     match encoding.to_ascii_lowercase().as_str() {
         "text" => format!("\"{}\"", String::from_utf8_lossy(value)),
         "base64" => format!("0s{}", BASE64_STANDARD.encode(value)),
@@ -308,7 +311,7 @@ fn encode(value: &[u8], encoding: &str) -> String {
     }
 }
 
-fn decode(value: &str) -> Answer<Bytes> {
+fn decode_xattr_value(value: &str) -> HdfsResult<Bytes> {
     if let Some(text) = value.strip_prefix('"').and_then(|text| text.strip_suffix('"')) {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
     }
@@ -321,186 +324,186 @@ fn decode(value: &str) -> Answer<Bytes> {
     };
     bytes
         .map(Into::into)
-        .map_err(|error| Fault::new(Exception::IllegalArgument, format!("invalid XAttr value `{value}`: {error}")))
+        .map_err(|error| HdfsError::new(Exception::IllegalArgument, format!("invalid XAttr value `{value}`: {error}")))
 }
 
-async fn get_extended(asked: Asked) -> Answer<Reply> {
-    let names = asked.parameters.all("xattr.name").filter(|name| !name.is_empty());
-    let x_attrs = names.map(|name| extended(name, None)).collect::<Answer<Vec<_>>>()?;
-    let found = attributes::get_extended(&asked.call, XAttrsRequest { src: asked.path.clone(), x_attrs }).await?;
-    let encoding = asked.parameters.text("encoding").unwrap_or("text");
-    let entry = |row: &XAttr| json!({ "name": attributes::whole_name(row).unwrap_or_default(), "value": encode(row.value(), encoding) });
+async fn get_xattrs(req: WebRequest) -> HdfsResult<Reply> {
+    let names = req.parameters.all("xattr.name").filter(|name| !name.is_empty());
+    let x_attrs = names.map(|name| parse_xattr(name, None)).collect::<HdfsResult<Vec<_>>>()?;
+    let found = attributes::get_xattrs(&req.call, XAttrsRequest { src: req.path.clone(), x_attrs }).await?;
+    let encoding = req.parameters.text("encoding").unwrap_or("text");
+    let entry = |row: &XAttr| json!({ "name": attributes::full_name(row).unwrap_or_default(), "value": encode_xattr_value(row.value(), encoding) });
     Ok(Reply::Json(json!({ "XAttrs": found.x_attrs.iter().map(entry).collect::<Vec<_>>() })))
 }
 
-async fn list_extended(asked: Asked) -> Answer<Reply> {
-    let found = attributes::list_extended(&asked.call, asked.src()).await?;
-    let names = found.x_attrs.iter().map(attributes::whole_name).collect::<Answer<Vec<_>>>()?;
+async fn list_xattrs(req: WebRequest) -> HdfsResult<Reply> {
+    let found = attributes::list_xattrs(&req.call, req.src()).await?;
+    let names = found.x_attrs.iter().map(attributes::full_name).collect::<HdfsResult<Vec<_>>>()?;
     // As in HDFS, the value is a string that contains a JSON array.
     Ok(Reply::Json(json!({ "XAttrNames": json!(names).to_string() })))
 }
 
-async fn set_extended(asked: Asked) -> Answer<Reply> {
-    let value = decode(asked.parameters.text("xattr.value").unwrap_or_default())?;
-    let attribute = extended(asked.parameters.needed("xattr.name")?, Some(value))?;
-    let [create, replace] = ["CREATE", "REPLACE"].map(|option| u32::from(asked.parameters.has_option("flag", option)));
-    let flag = asked.parameters.text("flag").map(|_| create | (replace << 1));
-    let request = SetXAttrRequest { src: asked.path.clone(), x_attr: Some(attribute), flag };
-    attributes::set_extended(&asked.call, request).await.map(done)
+async fn set_xattr(req: WebRequest) -> HdfsResult<Reply> {
+    let value = decode_xattr_value(req.parameters.text("xattr.value").unwrap_or_default())?;
+    let attribute = parse_xattr(req.parameters.required("xattr.name")?, Some(value))?;
+    let [create, replace] = ["CREATE", "REPLACE"].map(|option| u32::from(req.parameters.has_option("flag", option)));
+    let flag = req.parameters.text("flag").map(|_| create | (replace << 1));
+    let request = SetXAttrRequest { src: req.path.clone(), x_attr: Some(attribute), flag };
+    attributes::set_xattr(&req.call, request).await.map(empty_reply)
 }
 
-async fn remove_extended(asked: Asked) -> Answer<Reply> {
-    let attribute = extended(asked.parameters.needed("xattr.name")?, None)?;
-    let request = RemoveXAttrRequest { src: asked.path.clone(), x_attr: Some(attribute) };
-    attributes::remove_extended(&asked.call, request).await.map(done)
+async fn remove_xattr(req: WebRequest) -> HdfsResult<Reply> {
+    let attribute = parse_xattr(req.parameters.required("xattr.name")?, None)?;
+    let request = RemoveXAttrRequest { src: req.path.clone(), x_attr: Some(attribute) };
+    attributes::remove_xattr(&req.call, request).await.map(empty_reply)
 }
 
-async fn storage_policies(asked: Asked) -> Answer<Reply> {
-    let found = admin::storage_policies(&asked.call, Void {}).await?;
+async fn storage_policies(req: WebRequest) -> HdfsResult<Reply> {
+    let found = admin::storage_policies(&req.call, Void {}).await?;
     let policies: Vec<_> = found.policies.iter().map(to_json::storage_policy).collect();
     Ok(Reply::Json(json!({ "BlockStoragePolicies": { "BlockStoragePolicy": policies } })))
 }
 
-async fn storage_policy(asked: Asked) -> Answer<Reply> {
-    let found = look::storage_policy(&asked.call, asked.src()).await?;
+async fn storage_policy(req: WebRequest) -> HdfsResult<Reply> {
+    let found = query::storage_policy(&req.call, req.src()).await?;
     Ok(Reply::Json(json!({ "BlockStoragePolicy": to_json::storage_policy(&found.storage_policy) })))
 }
 
-async fn set_storage_policy(asked: Asked) -> Answer<Reply> {
-    let policy_name = asked.parameters.needed("storagepolicy")?.to_owned();
-    change::set_storage_policy(&asked.call, SetStoragePolicyRequest { src: asked.path.clone(), policy_name })
+async fn set_storage_policy(req: WebRequest) -> HdfsResult<Reply> {
+    let policy_name = req.parameters.required("storagepolicy")?.to_owned();
+    modify::set_storage_policy(&req.call, SetStoragePolicyRequest { src: req.path.clone(), policy_name })
         .await
-        .map(done)
+        .map(empty_reply)
 }
 
-async fn unset_storage_policy(asked: Asked) -> Answer<Reply> {
-    change::unset_storage_policy(&asked.call, asked.src()).await.map(done)
+async fn unset_storage_policy(req: WebRequest) -> HdfsResult<Reply> {
+    modify::unset_storage_policy(&req.call, req.src()).await.map(empty_reply)
 }
 
 /// Returns an empty list, because erasure coding is a bucket property that needs no client support.
-async fn coding_policies(_: Asked) -> Answer<Reply> {
+async fn ec_policies(_: WebRequest) -> HdfsResult<Reply> {
     Ok(Reply::Json(json!({ "ErasureCodingPolicies": { "ErasureCodingPolicyInfo": [] } })))
 }
 
-async fn coding_policy(asked: Asked) -> Answer<Reply> {
-    look::nothing_at(&asked.call, asked.src()).await?;
+async fn ec_policy(req: WebRequest) -> HdfsResult<Reply> {
+    query::check_exists(&req.call, req.src()).await?;
     Ok(Reply::Json(json!(null)))
 }
 
-async fn make_directories(asked: Asked) -> Answer<Reply> {
-    let masked = FsPermission { perm: asked.parameters.mode("permission", 0o755)? };
-    let request = MkdirsRequest { src: asked.path.clone(), masked, create_parent: true };
-    change::make_directories(&asked.call, request).await.map(truth)
+async fn mkdirs(req: WebRequest) -> HdfsResult<Reply> {
+    let masked = FsPermission { perm: req.parameters.mode("permission", 0o755)? };
+    let request = MkdirsRequest { src: req.path.clone(), masked, create_parent: true };
+    modify::mkdirs(&req.call, request).await.map(boolean_reply)
 }
 
-async fn rename(asked: Asked) -> Answer<Reply> {
-    let dst = asked.parameters.needed("destination")?.to_owned();
-    let src = asked.path.clone();
-    match asked.parameters.text("renameoptions") {
+async fn rename(req: WebRequest) -> HdfsResult<Reply> {
+    let dst = req.parameters.required("destination")?.to_owned();
+    let src = req.path.clone();
+    match req.parameters.text("renameoptions") {
         None | Some("") => {
-            change::rename(&asked.call, RenameRequest { src, dst, overwrite_dest: None }).await.map(truth)
+            modify::rename(&req.call, RenameRequest { src, dst, overwrite_dest: None }).await.map(boolean_reply)
         }
         Some(_) => {
-            let overwrite_dest = Some(asked.parameters.has_option("renameoptions", "OVERWRITE"));
-            change::rename_strictly(&asked.call, RenameRequest { src, dst, overwrite_dest }).await.map(done)
+            let overwrite_dest = Some(req.parameters.has_option("renameoptions", "OVERWRITE"));
+            modify::rename2(&req.call, RenameRequest { src, dst, overwrite_dest }).await.map(empty_reply)
         }
     }
 }
 
-async fn set_permission(asked: Asked) -> Answer<Reply> {
-    let permission = FsPermission { perm: asked.parameters.mode("permission", 0o755)? };
-    change::set_permission(&asked.call, SetPermissionRequest { src: asked.path.clone(), permission }).await.map(done)
+async fn set_permission(req: WebRequest) -> HdfsResult<Reply> {
+    let permission = FsPermission { perm: req.parameters.mode("permission", 0o755)? };
+    modify::set_permission(&req.call, SetPermissionRequest { src: req.path.clone(), permission }).await.map(empty_reply)
 }
 
-async fn set_owner(asked: Asked) -> Answer<Reply> {
-    let named = |name| asked.parameters.text(name).map(str::to_owned).filter(|name| !name.is_empty());
-    let (username, groupname) = (named("owner"), named("group"));
+async fn set_owner(req: WebRequest) -> HdfsResult<Reply> {
+    let non_empty = |name| req.parameters.text(name).map(str::to_owned).filter(|name| !name.is_empty());
+    let (username, groupname) = (non_empty("owner"), non_empty("group"));
     if username.is_none() && groupname.is_none() {
-        return Err(Fault::new(Exception::IllegalArgument, "Both owner and group are empty."));
+        return Err(HdfsError::new(Exception::IllegalArgument, "Both owner and group are empty."));
     }
-    change::set_owner(&asked.call, SetOwnerRequest { src: asked.path.clone(), username, groupname }).await.map(done)
+    modify::set_owner(&req.call, SetOwnerRequest { src: req.path.clone(), username, groupname }).await.map(empty_reply)
 }
 
-async fn set_replication(asked: Asked) -> Answer<Reply> {
-    let replication = asked.parameters.value("replication")?.unwrap_or(3);
-    change::set_replication(&asked.call, SetReplicationRequest { src: asked.path.clone(), replication })
+async fn set_replication(req: WebRequest) -> HdfsResult<Reply> {
+    let replication = req.parameters.value("replication")?.unwrap_or(3);
+    modify::set_replication(&req.call, SetReplicationRequest { src: req.path.clone(), replication })
         .await
-        .map(truth)
+        .map(boolean_reply)
 }
 
-async fn set_times(asked: Asked) -> Answer<Reply> {
-    let time = |name| Ok::<_, Fault>(asked.parameters.value::<i64>(name)?.unwrap_or(-1) as u64);
+async fn set_times(req: WebRequest) -> HdfsResult<Reply> {
+    let time = |name| Ok::<_, HdfsError>(req.parameters.value::<i64>(name)?.unwrap_or(-1) as u64);
     let (mtime, atime) = (time("modificationtime")?, time("accesstime")?);
-    change::set_times(&asked.call, SetTimesRequest { src: asked.path.clone(), mtime, atime }).await.map(done)
+    modify::set_times(&req.call, SetTimesRequest { src: req.path.clone(), mtime, atime }).await.map(empty_reply)
 }
 
-async fn set_quota(asked: Asked) -> Answer<Reply> {
-    let quota = |name| Ok::<_, Fault>(asked.parameters.value::<i64>(name)?.unwrap_or(i64::MAX) as u64);
+async fn set_quota(req: WebRequest) -> HdfsResult<Reply> {
+    let quota = |name| Ok::<_, HdfsError>(req.parameters.value::<i64>(name)?.unwrap_or(i64::MAX) as u64);
     let (namespace_quota, storagespace_quota) = (quota("namespacequota")?, quota("storagespacequota")?);
-    let request = SetQuotaRequest { path: asked.path.clone(), namespace_quota, storagespace_quota, storage_type: None };
-    admin::set_quota(&asked.call, request).await.map(done)
+    let request = SetQuotaRequest { path: req.path.clone(), namespace_quota, storagespace_quota, storage_type: None };
+    admin::set_quota(&req.call, request).await.map(empty_reply)
 }
 
-async fn concat(asked: Asked) -> Answer<Reply> {
-    let srcs = asked.parameters.needed("sources")?.split(',').map(str::to_owned).collect();
-    change::concat(&asked.call, ConcatRequest { trg: asked.path.clone(), srcs }).await.map(done)
+async fn concat(req: WebRequest) -> HdfsResult<Reply> {
+    let srcs = req.parameters.required("sources")?.split(',').map(str::to_owned).collect();
+    modify::concat(&req.call, ConcatRequest { trg: req.path.clone(), srcs }).await.map(empty_reply)
 }
 
-async fn truncate(asked: Asked) -> Answer<Reply> {
-    asked.parameters.needed("newlength")?;
-    let new_length = asked.parameters.value("newlength")?.unwrap_or(0);
-    let request = TruncateRequest { src: asked.path.clone(), new_length, client_name: String::new() };
-    change::truncate(&asked.call, request).await.map(truth)
+async fn truncate(req: WebRequest) -> HdfsResult<Reply> {
+    req.parameters.required("newlength")?;
+    let new_length = req.parameters.value("newlength")?.unwrap_or(0);
+    let request = TruncateRequest { src: req.path.clone(), new_length, client_name: String::new() };
+    modify::truncate(&req.call, request).await.map(boolean_reply)
 }
 
-async fn delete(asked: Asked) -> Answer<Reply> {
-    let recursive = asked.parameters.flag("recursive")?;
-    change::delete(&asked.call, DeleteRequest { src: asked.path.clone(), recursive }).await.map(truth)
+async fn delete(req: WebRequest) -> HdfsResult<Reply> {
+    let recursive = req.parameters.flag("recursive")?;
+    modify::delete(&req.call, DeleteRequest { src: req.path.clone(), recursive }).await.map(boolean_reply)
 }
 
-async fn allow_snapshot(asked: Asked) -> Answer<Reply> {
-    snapshot::allow(&asked.call, asked.src()).await.map(done)
+async fn allow_snapshot(req: WebRequest) -> HdfsResult<Reply> {
+    snapshot::allow(&req.call, req.src()).await.map(empty_reply)
 }
 
-async fn disallow_snapshot(asked: Asked) -> Answer<Reply> {
-    snapshot::disallow(&asked.call, asked.src()).await.map(done)
+async fn disallow_snapshot(req: WebRequest) -> HdfsResult<Reply> {
+    snapshot::disallow(&req.call, req.src()).await.map(empty_reply)
 }
 
-fn snapshot_request(asked: &Asked) -> CreateSnapshotRequest {
-    let snapshot_name = asked.parameters.text("snapshotname").map(str::to_owned);
-    CreateSnapshotRequest { snapshot_root: asked.path.clone(), snapshot_name }
+fn snapshot_request(req: &WebRequest) -> CreateSnapshotRequest {
+    let snapshot_name = req.parameters.text("snapshotname").map(str::to_owned);
+    CreateSnapshotRequest { snapshot_root: req.path.clone(), snapshot_name }
 }
 
-async fn create_snapshot(asked: Asked) -> Answer<Reply> {
-    let made = snapshot::create(&asked.call, snapshot_request(&asked)).await?;
-    Ok(Reply::Json(json!({ "Path": made.snapshot_path })))
+async fn create_snapshot(req: WebRequest) -> HdfsResult<Reply> {
+    let created = snapshot::create(&req.call, snapshot_request(&req)).await?;
+    Ok(Reply::Json(json!({ "Path": created.snapshot_path })))
 }
 
-async fn delete_snapshot(asked: Asked) -> Answer<Reply> {
-    snapshot::delete(&asked.call, snapshot_request(&asked)).await.map(done)
+async fn delete_snapshot(req: WebRequest) -> HdfsResult<Reply> {
+    snapshot::delete(&req.call, snapshot_request(&req)).await.map(empty_reply)
 }
 
-async fn rename_snapshot(asked: Asked) -> Answer<Reply> {
+async fn rename_snapshot(req: WebRequest) -> HdfsResult<Reply> {
     let request = RenameSnapshotRequest {
-        snapshot_root: asked.path.clone(),
-        snapshot_old_name: asked.parameters.needed("oldsnapshotname")?.to_owned(),
-        snapshot_new_name: asked.parameters.needed("snapshotname")?.to_owned(),
+        snapshot_root: req.path.clone(),
+        snapshot_old_name: req.parameters.required("oldsnapshotname")?.to_owned(),
+        snapshot_new_name: req.parameters.required("snapshotname")?.to_owned(),
     };
-    snapshot::rename(&asked.call, request).await.map(done)
+    snapshot::rename(&req.call, request).await.map(empty_reply)
 }
 
-async fn snapshot_diff(asked: Asked) -> Answer<Reply> {
+async fn snapshot_diff(req: WebRequest) -> HdfsResult<Reply> {
     let request = SnapshotDiffRequest {
-        snapshot_root: asked.path.clone(),
-        from_snapshot: asked.parameters.needed("oldsnapshotname")?.to_owned(),
-        to_snapshot: asked.parameters.text("snapshotname").unwrap_or_default().to_owned(),
+        snapshot_root: req.path.clone(),
+        from_snapshot: req.parameters.required("oldsnapshotname")?.to_owned(),
+        to_snapshot: req.parameters.text("snapshotname").unwrap_or_default().to_owned(),
     };
-    Ok(Reply::Json(to_json::snapshot_diff(&snapshot::difference(&asked.call, request).await?.diff_report)))
+    Ok(Reply::Json(to_json::snapshot_diff(&snapshot::diff_report(&req.call, request).await?.diff_report)))
 }
 
-async fn snapshot_list(asked: Asked) -> Answer<Reply> {
-    let list = snapshot::list(&asked.call, asked.src()).await?.list.unwrap_or_default();
-    let parent = asked.path.trim_end_matches('/');
+async fn snapshot_list(req: WebRequest) -> HdfsResult<Reply> {
+    let list = snapshot::list(&req.call, req.src()).await?.list.unwrap_or_default();
+    let parent = req.path.trim_end_matches('/');
     let entry = |status: &SnapshotStatus| {
         json!({
             "deletionStatus": "ACTIVE",
@@ -512,8 +515,8 @@ async fn snapshot_list(asked: Asked) -> Answer<Reply> {
     Ok(Reply::Json(json!({ "SnapshotList": list.snapshots.iter().map(entry).collect::<Vec<_>>() })))
 }
 
-async fn snapshottable(asked: Asked) -> Answer<Reply> {
-    let list = snapshot::directories(&asked.call, Void {}).await?.list.unwrap_or_default();
+async fn snapshottable_directories(req: WebRequest) -> HdfsResult<Reply> {
+    let list = snapshot::list_snapshottable(&req.call, Void {}).await?.list.unwrap_or_default();
     let entry = |directory: &SnapshottableDirectory| {
         json!({
             "dirStatus": to_json::status(&directory.dir_status),
@@ -530,20 +533,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_attributes_have_three_encodings() {
+    fn xattr_values_round_trip_in_all_encodings() {
         for (encoding, text) in [("text", "\"hi\""), ("HEX", "0x6869"), ("base64", "0saGk=")] {
-            assert_eq!(encode(b"hi", encoding), text);
-            assert_eq!(decode(text).unwrap(), "hi");
+            assert_eq!(encode_xattr_value(b"hi", encoding), text);
+            assert_eq!(decode_xattr_value(text).unwrap(), "hi");
         }
-        assert_eq!(decode("hi").unwrap(), "hi");
-        assert!(decode("0s!").is_err());
+        assert_eq!(decode_xattr_value("hi").unwrap(), "hi");
+        assert!(decode_xattr_value("0s!").is_err());
     }
 
     #[test]
-    fn an_operation_that_only_hdfs_has_is_unsupported_and_not_unknown() {
-        assert_eq!(refusal(&Method::GET, "GETSNAPSHOTDIFFLISTING").exception, Exception::Unsupported);
-        assert_eq!(refusal(&Method::GET, "NOSUCHOP").exception, Exception::IllegalArgument);
-        assert_eq!(refusal(&Method::GET, "MKDIRS").exception, Exception::IllegalArgument);
+    fn distinguishes_unsupported_from_unknown_operations() {
+        assert_eq!(lookup_error(&Method::GET, "GETSNAPSHOTDIFFLISTING").exception, Exception::Unsupported);
+        assert_eq!(lookup_error(&Method::GET, "NOSUCHOP").exception, Exception::IllegalArgument);
+        assert_eq!(lookup_error(&Method::GET, "MKDIRS").exception, Exception::IllegalArgument);
         assert!(OPERATIONS.iter().all(|(_, name, _)| !UNSUPPORTED.contains(name)));
     }
 }

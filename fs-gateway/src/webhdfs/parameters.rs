@@ -4,19 +4,21 @@ use std::str::FromStr;
 
 use percent_encoding::percent_decode_str;
 
-use crate::error::{Answer, Exception, Fault};
-use crate::state::BLOCK_UNIT;
+use crate::error::{Exception, HdfsError, HdfsResult};
+use crate::state::BLOCK_SIZE_ALIGNMENT;
 
 /// The decoded query parameters of a request. Names are in lowercase.
 pub(crate) struct Parameters(Vec<(String, String)>);
 
-fn decode(text: &str) -> Answer<String> {
+fn decode(text: &str) -> HdfsResult<String> {
     let decoded = percent_decode_str(text).decode_utf8();
-    decoded.map(Into::into).map_err(|_| Fault::new(Exception::IllegalArgument, format!("`{text}` is not valid UTF-8")))
+    decoded
+        .map(Into::into)
+        .map_err(|_| HdfsError::new(Exception::IllegalArgument, format!("`{text}` is not valid UTF-8")))
 }
 
 /// Decodes the file path of a URL, and resolves its `.` and `..` segments.
-pub(super) fn path(raw: &str) -> Answer<String> {
+pub(super) fn path(raw: &str) -> HdfsResult<String> {
     let mut parts: Vec<String> = Vec::new();
     for part in raw.split('/').filter(|part| !part.is_empty()) {
         match decode(part)?.as_str() {
@@ -39,42 +41,44 @@ pub(super) fn without_noredirect(url: &str) -> String {
 }
 
 impl Parameters {
-    pub fn parse(query: &str) -> Answer<Self> {
+    pub fn parse(query: &str) -> HdfsResult<Self> {
         let pair = |pair: &str| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             Ok((decode(name)?.to_ascii_lowercase(), decode(&value.replace('+', " "))?))
         };
-        Ok(Self(query.split('&').filter(|pair| !pair.is_empty()).map(pair).collect::<Answer<_>>()?))
+        Ok(Self(query.split('&').filter(|pair| !pair.is_empty()).map(pair).collect::<HdfsResult<_>>()?))
     }
 
     /// Returns the first value of a parameter.
     pub fn text(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns all values of a repeatable parameter.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
-    fn wrong(name: &str, value: &str) -> Fault {
-        Fault::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"{name}\": {value}"))
+    fn invalid_value(name: &str, value: &str) -> HdfsError {
+        HdfsError::new(Exception::IllegalArgument, format!("Invalid value for webhdfs parameter \"{name}\": {value}"))
     }
 
     /// Returns the value of a parameter that must be present and not empty.
-    pub fn needed(&self, name: &str) -> Answer<&str> {
-        self.text(name).filter(|value| !value.is_empty()).ok_or_else(|| Self::wrong(name, "a value is required"))
+    pub fn required(&self, name: &str) -> HdfsResult<&str> {
+        self.text(name)
+            .filter(|value| !value.is_empty())
+            .ok_or_else(|| Self::invalid_value(name, "a value is required"))
     }
 
     /// Parses a number or a case-insensitive boolean (Python clients send `True`). Returns `None` if the parameter is
     /// absent or empty.
-    pub fn value<T: FromStr>(&self, name: &str) -> Answer<Option<T>> {
+    pub fn value<T: FromStr>(&self, name: &str) -> HdfsResult<Option<T>> {
         let Some(value) = self.text(name).filter(|value| !value.is_empty()) else { return Ok(None) };
-        value.to_ascii_lowercase().parse().map(Some).map_err(|_| Self::wrong(name, value))
+        value.to_ascii_lowercase().parse().map(Some).map_err(|_| Self::invalid_value(name, value))
     }
 
     /// Parses a boolean parameter that defaults to `false`.
-    pub fn flag(&self, name: &str) -> Answer<bool> {
+    pub fn flag(&self, name: &str) -> HdfsResult<bool> {
         Ok(self.value(name)?.unwrap_or(false))
     }
 
@@ -85,24 +89,29 @@ impl Parameters {
 
     /// Returns the block size of a new file in bytes, or 0 for the default. The size must be a multiple of
     /// [`BLOCK_SIZE_ALIGNMENT`] and fit in a Java `long`, or HDFS clients could not append to the file.
-    pub fn block_size(&self) -> Answer<u64> {
+    pub fn block_size(&self) -> HdfsResult<u64> {
         let size = self.value::<i64>("blocksize")?.unwrap_or(0);
-        let fit = u64::try_from(size).ok().filter(|size| size.is_multiple_of(BLOCK_UNIT));
-        fit.ok_or_else(|| Self::wrong("blocksize", &format!("{size} is not a positive multiple of {BLOCK_UNIT}")))
+        let valid = u64::try_from(size).ok().filter(|size| size.is_multiple_of(BLOCK_SIZE_ALIGNMENT));
+        valid.ok_or_else(|| {
+            Self::invalid_value("blocksize", &format!("{size} is not a positive multiple of {BLOCK_SIZE_ALIGNMENT}"))
+        })
     }
 
     /// Parses `fsaction`, such as `r-x`, into three permission bits.
-    pub fn action(&self) -> Answer<u32> {
+    pub fn action(&self) -> HdfsResult<u32> {
         const ACTIONS: [&str; 8] = ["---", "--x", "-w-", "-wx", "r--", "r-x", "rw-", "rwx"];
-        let value = self.needed("fsaction")?;
+        let value = self.required("fsaction")?;
         let bits = ACTIONS.iter().position(|action| *action == value);
-        bits.map(|bits| bits as u32).ok_or_else(|| Self::wrong("fsaction", value))
+        bits.map(|bits| bits as u32).ok_or_else(|| Self::invalid_value("fsaction", value))
     }
 
     /// Parses octal permission bits. Returns `default` if the parameter is absent or empty.
-    pub fn mode(&self, name: &str, usual: u32) -> Answer<u32> {
-        let Some(value) = self.text(name).filter(|value| !value.is_empty()) else { return Ok(usual) };
-        u32::from_str_radix(value, 8).ok().filter(|mode| *mode <= 0o1777).ok_or_else(|| Self::wrong(name, value))
+    pub fn mode(&self, name: &str, default: u32) -> HdfsResult<u32> {
+        let Some(value) = self.text(name).filter(|value| !value.is_empty()) else { return Ok(default) };
+        u32::from_str_radix(value, 8)
+            .ok()
+            .filter(|mode| *mode <= 0o1777)
+            .ok_or_else(|| Self::invalid_value(name, value))
     }
 }
 
@@ -111,11 +120,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_and_parameters_are_read_as_addresses() {
-        for (raw, read) in
+    fn parses_url_paths_and_parameters() {
+        for (raw, expected) in
             [("", "/"), ("/a//b/", "/a/b"), ("/a/../b:c", "/b:c"), ("/%2e%2e/x%20y%2Fz", "/x y/z"), ("/..", "/")]
         {
-            assert_eq!(path(raw).unwrap(), read, "{raw}");
+            assert_eq!(path(raw).unwrap(), expected, "{raw}");
         }
         assert!(path("/%ff").is_err());
         let parameters = Parameters::parse("OP=create&n=12&m=644&bad=9z9&flag=true&x&text=a+b%2B").unwrap();
@@ -126,19 +135,19 @@ mod tests {
         assert!(
             parameters.mode("bad", 0).is_err()
                 && parameters.value::<u64>("bad").is_err()
-                && parameters.needed("x").is_err()
+                && parameters.required("x").is_err()
         );
     }
 
     #[test]
-    fn flags_are_read_in_any_case() {
+    fn flags_are_case_insensitive() {
         let parameters = Parameters::parse("a=True&b=FALSE").unwrap();
         assert_eq!((parameters.flag("a"), parameters.flag("b")), (Ok(true), Ok(false)));
         assert_eq!(without_noredirect("/noredirect=true?a&noredirect=True"), "/noredirect=true?a&noredirect=false");
     }
 
     #[test]
-    fn a_block_size_is_one_that_clients_of_hdfs_can_use() {
+    fn accepts_only_block_sizes_that_hdfs_clients_support() {
         for (text, size) in
             [("", Some(0)), ("512", Some(512)), ("1", None), ("-512", None), ("9223372036854775808", None)]
         {
@@ -147,18 +156,18 @@ mod tests {
     }
 
     #[test]
-    fn an_action_is_three_letters_in_their_places() {
+    fn parses_fsaction_in_rwx_order() {
         for (text, bits) in [("---", Some(0)), ("-w-", Some(2)), ("r-x", Some(5)), ("w--", None), ("", None)] {
             assert_eq!(Parameters::parse(&format!("fsaction={text}")).unwrap().action().ok(), bits, "{text}");
         }
     }
 
     #[test]
-    fn options_are_read_in_any_case() {
-        for (text, has) in [("REPLACE", true), ("create,+Replace", true), ("NOREPLACE", false), ("", false)] {
+    fn options_are_case_insensitive() {
+        for (text, expected) in [("REPLACE", true), ("create,+Replace", true), ("NOREPLACE", false), ("", false)] {
             assert_eq!(
                 Parameters::parse(&format!("flag={text}")).unwrap().has_option("flag", "REPLACE"),
-                has,
+                expected,
                 "{text}"
             );
         }

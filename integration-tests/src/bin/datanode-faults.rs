@@ -30,6 +30,6 @@ struct Args {
 
 fn main() {
     let Args { time, seed, replication, datanodes, container_mib, disks } = Args::parse();
-    DatanodeFaults { time: Duration::from_secs(time), seed, replication, datanodes, container_mib, disks }.run();
+    DatanodeFaults { duration: Duration::from_secs(time), seed, replication, datanodes, container_mib, disks }.run();
     println!("no data was lost");
 }

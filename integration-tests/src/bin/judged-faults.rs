@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
-use ozone_integration_tests::{JudgedFaults, judge};
+use ozone_integration_tests::{LinearizabilityTest, check_history};
 
 #[derive(Parser)]
 struct Args {
@@ -34,12 +34,12 @@ fn main() {
     let args = Args::parse();
     if let Some(history) = args.history {
         let history = std::path::absolute(history).expect("failed to resolve the history path");
-        return println!("{}", judge(&history));
+        return println!("{}", check_history(&history));
     }
-    let (time, every) = (Duration::from_secs(args.time), Duration::from_secs(args.every));
+    let (duration, interval) = (Duration::from_secs(args.time), Duration::from_secs(args.every));
     for seed in args.seed..args.seed + args.rounds {
         eprintln!("seed {seed}");
-        JudgedFaults { time, every, seed }.run();
+        LinearizabilityTest { duration, interval, seed }.run();
     }
     println!("linearizable");
 }

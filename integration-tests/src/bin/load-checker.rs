@@ -36,7 +36,7 @@ fn main() {
         eprintln!("inline values {inline:?}");
         let options = Options { processes: args.processes, ..Options::default() };
         let Args { rounds, changes, seed, power, .. } = args;
-        KillRounds { rounds, options, inline, changes, seed, power }.run();
+        KillRounds { rounds, options, inline, changes, seed, power_loss: power }.run();
     }
     println!("no acknowledged change was lost");
 }

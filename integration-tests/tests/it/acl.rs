@@ -16,10 +16,10 @@ fn aws_as(cluster: &Cluster, user: &str, arguments: &[&str]) -> Command {
     command
 }
 
-fn denied(Output { status, stderr, .. }: Output) {
+fn assert_denied(Output { status, stderr, .. }: Output) {
     let stderr = String::from_utf8_lossy(&stderr);
-    let told = ["AccessDenied", "PERMISSION_DENIED", "Forbidden"].iter().any(|text| stderr.contains(text));
-    assert!(!status.success() && told, "{status}: {stderr}");
+    let is_access_error = ["AccessDenied", "PERMISSION_DENIED", "Forbidden"].iter().any(|text| stderr.contains(text));
+    assert!(!status.success() && is_access_error, "{status}: {stderr}");
 }
 
 /// Sends a WebHDFS GET for `/VOLUME/BUCKET/PATH` and returns the raw response.
@@ -27,20 +27,20 @@ fn webhdfs(cluster: &Cluster, path: &str, query: &str) -> String {
     let address = cluster.variable("OZONE_WEBHDFS_ENDPOINT").trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET /webhdfs/v1/.reserved/volumes{path}?{query} HTTP/1.0\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 fn has_access(cluster: &Cluster, user: &str, action: &str, path: &str) -> bool {
-    let answer = webhdfs(cluster, path, &format!("op=CHECKACCESS&fsaction={action}&user.name={user}"));
-    let is_confirmed = answer.contains(" 200 OK");
-    assert!(is_confirmed || answer.contains("AccessControlException"), "{answer}");
-    is_confirmed
+    let response = webhdfs(cluster, path, &format!("op=CHECKACCESS&fsaction={action}&user.name={user}"));
+    let is_allowed = response.contains(" 200 OK");
+    assert!(is_allowed || response.contains("AccessControlException"), "{response}");
+    is_allowed
 }
 
 #[test]
-fn what_is_not_given_is_denied_on_every_way_in() {
+fn every_protocol_denies_access_not_granted() {
     let set = vec!["om.acl_enabled=true".into(), "om.groups={dev=['carol']}".into()];
     let cluster = Cluster::start(Options { set, ..Options::default() });
     let shell = |line: &str| cluster.ozone(&line.split(' ').collect::<Vec<_>>());
@@ -50,18 +50,18 @@ fn what_is_not_given_is_denied_on_every_way_in() {
     run(&mut s3("alice", "s3 mb s3://private"));
     run(&mut s3("alice", "s3 cp Cargo.toml s3://private/in/one"));
     for line in ["s3 cp s3://private/in/one -", "s3 ls s3://private", "s3 cp Cargo.toml s3://private/x"] {
-        denied(s3("bob", line).output().unwrap());
+        assert_denied(s3("bob", line).output().unwrap());
     }
-    denied(s3("bob", "s3 rb s3://private").output().unwrap());
-    denied(shell("sh key cat /s3v/private/in/one --as bob").output().unwrap());
-    denied(shell("sh bucket addacl /s3v/private -a user:bob:a --as bob").output().unwrap());
-    denied(shell("sh volume create /mine --as bob").output().unwrap());
+    assert_denied(s3("bob", "s3 rb s3://private").output().unwrap());
+    assert_denied(shell("sh key cat /s3v/private/in/one --as bob").output().unwrap());
+    assert_denied(shell("sh bucket addacl /s3v/private -a user:bob:a --as bob").output().unwrap());
+    assert_denied(shell("sh volume create /mine --as bob").output().unwrap());
     ok("sh key cat /s3v/private/in/one");
 
     // Permissions that alice grants apply immediately. Keys created afterward inherit the bucket's default ACL.
     ok("sh bucket addacl /s3v/private -a group:dev:rl,user:carol:r[DEFAULT] --as alice");
     run(&mut s3("carol", "s3 ls s3://private"));
-    denied(s3("carol", "s3 cp s3://private/in/one -").output().unwrap());
+    assert_denied(s3("carol", "s3 cp s3://private/in/one -").output().unwrap());
     run(&mut s3("alice", "s3 cp Cargo.toml s3://private/in/two"));
     run(&mut s3("carol", "s3 cp s3://private/in/two -"));
     for path in ["/s3v/private", "/s3v/private/in/two"] {
@@ -75,9 +75,9 @@ fn what_is_not_given_is_denied_on_every_way_in() {
         ok(&format!("sh key put /s3v/tree/{key} Cargo.toml"));
     }
     ok("sh bucket addacl /s3v/tree -a user:carol:rl");
-    for (after, left) in [("a", 2), ("b", 1)] {
+    for (after, remaining) in [("a", 2), ("b", 1)] {
         let page = webhdfs(&cluster, "/s3v/tree", &format!("op=LISTSTATUS_BATCH&startAfter={after}&user.name=carol"));
-        assert_eq!(page.matches("pathSuffix").count(), left, "{page}");
+        assert_eq!(page.matches("pathSuffix").count(), remaining, "{page}");
     }
     assert!(!has_access(&cluster, "alice", "-w-", ""), "only admins may create volumes");
     // `mkdir -p` of an existing directory does not require permission to create it.
@@ -85,23 +85,23 @@ fn what_is_not_given_is_denied_on_every_way_in() {
     ok("sh volume addacl /closed -a user:carol:r");
     ok("sh bucket addacl /closed/data -a user:carol:rw");
     ok("fs -mkdir -p /closed /closed/data --as carol");
-    denied(shell("fs -mkdir -p /closed/other --as carol").output().unwrap());
+    assert_denied(shell("fs -mkdir -p /closed/other --as carol").output().unwrap());
     assert_eq!(ok("sh key getacl /s3v/private/in/two --as alice"), "user:alice:a[ACCESS]\nuser:carol:r[ACCESS]\n");
     ok("sh key setacl /s3v/private/in/two -a user:dave:r --as alice");
-    denied(s3("carol", "s3 cp s3://private/in/two -").output().unwrap());
+    assert_denied(s3("carol", "s3 cp s3://private/in/two -").output().unwrap());
 
     // A bulk delete removes only the keys that the caller may delete.
     ok("sh bucket addacl /s3v/private -a user:bob:rwl");
     run(&mut s3("bob", "s3 cp Cargo.toml s3://private/bobs"));
-    denied(s3("bob", "s3 rm s3://private/in/one").output().unwrap());
+    assert_denied(s3("bob", "s3 rm s3://private/in/one").output().unwrap());
     let delete = "s3api delete-objects --bucket private --delete Objects=[{Key=bobs},{Key=in/one}]";
-    let answer = run(&mut s3("bob", delete));
-    assert!(answer.contains("\"Key\": \"bobs\"") && answer.contains("AccessDenied"), "{answer}");
-    let left = ok("sh key list /s3v/private");
-    assert!(left.contains("in/one") && !left.contains("bobs"), "{left}");
+    let response = run(&mut s3("bob", delete));
+    assert!(response.contains("\"Key\": \"bobs\"") && response.contains("AccessDenied"), "{response}");
+    let remaining = ok("sh key list /s3v/private");
+    assert!(remaining.contains("in/one") && !remaining.contains("bobs"), "{remaining}");
 
     // A prefix ACL protects the keys under the prefix.
     ok("sh prefix setacl /s3v/private/closed/ -a user:dave:rw");
-    denied(s3("bob", "s3 cp Cargo.toml s3://private/closed/x").output().unwrap());
+    assert_denied(s3("bob", "s3 cp Cargo.toml s3://private/closed/x").output().unwrap());
     run(&mut s3("bob", "s3 cp Cargo.toml s3://private/open/x"));
 }

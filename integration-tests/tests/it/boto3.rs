@@ -3,7 +3,7 @@
 use ozone_integration_tests::{Cluster, Options, python, run};
 
 #[test]
-fn objects_listings_uploads_and_refusals() {
+fn objects_listings_uploads_and_errors() {
     let cluster = Cluster::single();
     run(&mut python(&cluster, "s3_basics.py"));
     run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/tree", "--layout", "FSO"]));
@@ -11,22 +11,22 @@ fn objects_listings_uploads_and_refusals() {
 }
 
 #[test]
-fn semantics_of_s3_to_the_letter() {
+fn detailed_s3_semantics() {
     let cluster =
         Cluster::start(Options { set: vec!["telemetry.log_filter=info,ozone=debug".into()], ..Options::default() });
     run(&mut python(&cluster, "s3_behaviours.py"));
     run(&mut python(&cluster, "s3_settings.py"));
-    cluster.check_logs_keep_secrets(&run(&mut python(&cluster, "s3_access.py")));
+    cluster.assert_no_secrets_in_logs(&run(&mut python(&cluster, "s3_access.py")));
 }
 
 #[test]
-fn versions_of_objects() {
+fn object_versioning() {
     let cluster = Cluster::single();
     run(&mut python(&cluster, "s3_versions.py"));
 }
 
 #[test]
-fn the_same_over_tls() {
+fn basic_operations_over_tls() {
     let cluster = Cluster::start(Options { tls: true, ..Options::default() });
     let mut basics = python(&cluster, "s3_basics.py");
     basics.env("OZONE_S3_ENDPOINT", cluster.variable("OZONE_S3_TLS_ENDPOINT"));

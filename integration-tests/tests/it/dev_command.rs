@@ -7,13 +7,15 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ozone_integration_tests::{Cluster, Options, aws, cpu_time, program, ready_to_serve, run, status_kib, within};
+use ozone_integration_tests::{
+    Cluster, Options, aws, cpu_time, program, run, status_kib, wait_until, wait_until_ready,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Returns every path under a directory with its size and modification time, to detect changes.
-fn snapshot(folder: &Path) -> Vec<String> {
+fn snapshot(directory: &Path) -> Vec<String> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(folder).expect("failed to list the directory") {
+    for entry in fs::read_dir(directory).expect("failed to list the directory") {
         let path = entry.expect("failed to read a directory entry").path();
         let metadata = fs::symlink_metadata(&path).expect("failed to stat the entry");
         paths.push(format!(
@@ -31,7 +33,7 @@ fn snapshot(folder: &Path) -> Vec<String> {
 }
 
 /// Runs a command that must fail with one line on stderr and nothing on stdout. Returns that line.
-fn refused(command: &mut Command) -> String {
+fn expect_failure(command: &mut Command) -> String {
     let output = command.output().expect("failed to run ozone");
     let line = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{line}");
@@ -47,7 +49,7 @@ fn dev(arguments: &[&str], data: &Path) -> Command {
 }
 
 #[test]
-fn a_cluster_serves_is_stopped_and_starts_as_it_was() {
+fn restart_preserves_addresses_and_data() {
     for options in [Options::default(), Options::processes()] {
         let mut cluster = Cluster::start(options.clone());
         let mode =
@@ -58,23 +60,23 @@ fn a_cluster_serves_is_stopped_and_starts_as_it_was() {
         let expected: &[&str] =
             if options.processes { &["scm", "om", "dn1", "dn2", "dn3", "s3g", "httpfs"] } else { &["all"] };
         assert_eq!(roles, expected);
-        ready_to_serve(&cluster);
+        wait_until_ready(&cluster);
 
         // A second start fails, names the running process, and does not disturb the running cluster.
-        let line = refused(&mut cluster.start_command());
+        let line = expect_failure(&mut cluster.start_command());
         let pid = cluster.pids()[0].1.to_string();
         assert!(line.contains("its cluster runs already") && line.contains(&pid), "{line}");
 
         run(&mut aws(&cluster, ["s3", "mb", "s3://kept"]));
         let before = cluster.environment().clone();
-        let told = run(&mut cluster.dev("stop"));
-        assert!(told.starts_with("stopped ") && told.contains(&pid), "{told}");
+        let output = run(&mut cluster.dev("stop"));
+        assert!(output.starts_with("stopped ") && output.contains(&pid), "{output}");
         let status = cluster.dev("status").output().expect("failed to run ozone");
         assert_eq!(status.status.code(), Some(3));
         assert!(String::from_utf8_lossy(&status.stdout).contains("it does not run"));
         assert!(run(&mut cluster.dev("stop")).contains("no cluster runs"), "a second stop must succeed");
 
-        cluster.start_again();
+        cluster.launch();
         for name in ["OZONE_S3_ENDPOINT", "OZONE_OM_ADDRESS", "OZONE_SCM_ADDRESS", "AWS_SECRET_ACCESS_KEY"] {
             assert_eq!(cluster.variable(name), before[name], "{name} must not change");
         }
@@ -95,84 +97,87 @@ fn a_cluster_restarts_with_old_setting_names_in_its_saved_file() {
     }
     fs::write(&path, &text).expect("the file is written");
 
-    cluster.start_again();
+    cluster.launch();
     run(&mut cluster.dev("status"));
     assert_eq!(fs::read_to_string(&path).expect("the saved settings"), text, "unchanged settings are not rewritten");
 }
 
 #[test]
-fn a_start_that_cannot_be_touches_nothing() {
-    let top = tempfile::tempdir().expect("failed to create a temporary directory");
-    let data = top.path().join("ozone");
+fn failed_start_modifies_nothing() {
+    let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    let data = temp_dir.path().join("ozone");
 
-    let squatter = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
-    let port = squatter.local_addr().expect("failed to get the local address").port().to_string();
-    let line = refused(&mut dev(&["--s3-port", &port], &data));
+    let occupied = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+    let port = occupied.local_addr().expect("failed to get the local address").port().to_string();
+    let line = expect_failure(&mut dev(&["--s3-port", &port], &data));
     assert!(line.contains(&format!("port {port}")) && line.contains("--s3-port"), "{line}");
     assert!(!data.exists());
 
-    let line = refused(&mut dev(&["--s3-port", "0", "--set", "om.grant_tt=1s"], &data));
+    let line = expect_failure(&mut dev(&["--s3-port", "0", "--set", "om.grant_tt=1s"], &data));
     assert!(line.contains("did you mean `grant_ttl`?") && !data.exists(), "{line}");
 
     fs::DirBuilder::new().create(&data).expect("failed to create a directory");
     fs::File::create(data.join("thesis.tex")).expect("failed to create a file");
-    let before = snapshot(top.path());
-    let line = refused(&mut dev(&["--s3-port", "0"], &data));
+    let before = snapshot(temp_dir.path());
+    let line = expect_failure(&mut dev(&["--s3-port", "0"], &data));
     assert!(line.contains("holds no cluster of ours"), "{line}");
     for verb in ["stop", "status"] {
-        assert!(refused(&mut dev(&[verb], &data)).contains("holds no cluster of ours"));
-        assert!(refused(&mut dev(&[verb], &top.path().join("absent"))).contains("holds no cluster"));
+        assert!(expect_failure(&mut dev(&[verb], &data)).contains("holds no cluster of ours"));
+        assert!(expect_failure(&mut dev(&[verb], &temp_dir.path().join("absent"))).contains("holds no cluster"));
     }
-    assert_eq!(snapshot(top.path()), before);
+    assert_eq!(snapshot(temp_dir.path()), before);
 }
 
 /// Mounts a 64 MiB filesystem in a private mount namespace. This requires either root or unprivileged user namespaces.
 #[test]
-fn a_full_disk_is_told_and_untouched() {
-    let top = tempfile::tempdir().expect("failed to create a temporary directory");
+fn start_on_full_disk_fails_and_writes_nothing() {
+    let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let script = "mount -t tmpfs -o size=64m ozone-test \"$1\" && \"$2\" dev --s3-port 0 --data \"$1/data\"; \
                   status=$?; ls -A \"$1\"; exit $status";
     let mut command = Command::new("unshare");
-    command.args(["--user", "--map-root-user", "--mount", "sh", "-c", script, "sh"]).arg(top.path()).arg(program());
-    let line = refused(&mut command);
+    command
+        .args(["--user", "--map-root-user", "--mount", "sh", "-c", script, "sh"])
+        .arg(temp_dir.path())
+        .arg(program());
+    let line = expect_failure(&mut command);
     assert!(line.contains("no disk space") && line.contains("64.0 MiB free"), "{line}");
 }
 
 /// A cluster in the foreground runs until it receives a signal. It then exits successfully and leaves no process
 /// behind.
 #[test]
-fn signals_end_it_in_order() {
+fn signals_cause_clean_shutdown() {
     for (mode, signal) in [("", Signal::INT), ("--processes", Signal::TERM)] {
-        let top = tempfile::tempdir().expect("failed to create a temporary directory");
-        let data = top.path().join("ozone");
+        let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        let data = temp_dir.path().join("ozone");
         let mut command = dev(&["--s3-port", "0", "--datanodes", "1"], &data);
         if !mode.is_empty() {
             command.arg(mode);
         }
         let mut child = command.stdout(Stdio::null()).spawn().expect("failed to run ozone");
-        within(Duration::from_secs(60), "the cluster is ready", || {
+        wait_until(Duration::from_secs(60), "the cluster is ready", || {
             assert!(child.try_wait().expect("failed to poll the child").is_none(), "the cluster exited early");
             data.join("cluster.env").exists().then_some(()) // Writing this file is the last step of startup.
         });
         assert!(dev(&["status"], &data).output().expect("failed to run ozone").status.success());
-        signal_to(&child, signal);
+        send_signal(&child, signal);
         assert!(child.wait().expect("failed to wait for the child").success());
         assert_eq!(dev(&["status"], &data).output().expect("failed to run ozone").status.code(), Some(3));
     }
 }
 
-fn signal_to(child: &Child, signal: Signal) {
+fn send_signal(child: &Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("failed to send the signal");
 }
 
 /// The bounds allow for an unoptimized build on a busy machine. See docs/benchmarks.md for measured values.
 #[test]
-fn a_start_is_quick_and_idling_is_cheap() {
-    let begun = Instant::now();
+fn starts_quickly_and_idles_cheaply() {
+    let started = Instant::now();
     let cluster = Cluster::single();
-    let took = begun.elapsed();
-    eprintln!("start to ready: {took:?}");
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    let startup_time = started.elapsed();
+    eprintln!("start to ready: {startup_time:?}");
+    assert!(startup_time < Duration::from_secs(10), "{startup_time:?}");
     let pid = cluster.pid("all");
     let resident = status_kib(pid, "VmRSS:");
     eprintln!("resident: {} MiB", resident >> 10);
@@ -185,12 +190,12 @@ fn a_start_is_quick_and_idling_is_cheap() {
 }
 
 /// Returns the paths under `directory` that the group or other users may access.
-fn exposed(folder: &Path) -> String {
-    run(Command::new("find").arg(folder).args(["-perm", "/077", "-not", "-type", "l"]))
+fn exposed_paths(directory: &Path) -> String {
+    run(Command::new("find").arg(directory).args(["-perm", "/077", "-not", "-type", "l"]))
 }
 
 #[test]
-fn a_secured_cluster_starts_whole_keeps_its_files_private_and_obeys_its_admins() {
+fn secure_cluster_keeps_files_private_and_requires_admin() {
     let set = vec!["security.enabled=true".into()];
     let mut cluster = Cluster::start(Options { oms: 3, scms: 3, set, ..Options::processes() });
     // Do not wait here: every member must have joined by the time the start command returns.
@@ -208,8 +213,8 @@ fn a_secured_cluster_starts_whole_keeps_its_files_private_and_obeys_its_admins()
     for change in ["replicationmanager stop", "replicationmanager start", "safemode exit", "scm finalizeupgrade"] {
         run(&mut ozone(&cluster, &format!("admin {change}")));
         let output = ozone(&cluster, &format!("admin {change} --as mallory")).output().expect("failed to run ozone");
-        let refusal = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && refusal.contains("user `mallory` is no admin"), "{refusal}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && stderr.contains("user `mallory` is no admin"), "{stderr}");
     }
     let (file, text) = (cluster.scratch().join("object"), "private ".repeat(300_000));
     fs::write(&file, &text).expect("failed to write the file");
@@ -218,12 +223,12 @@ fn a_secured_cluster_starts_whole_keeps_its_files_private_and_obeys_its_admins()
     }
     run(ozone(&cluster, "sh key put /vol1/bucket1/key").arg(&file));
     run(&mut cluster.dev("stop"));
-    assert_eq!(exposed(&cluster.data()), "");
+    assert_eq!(exposed_paths(&cluster.data()), "");
 
     // Simulate the looser permissions that an earlier release set.
     run(Command::new("chmod").args(["-R", "go+rX"]).arg(cluster.data()));
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o400)).expect("failed to set permissions");
-    cluster.start_again();
-    assert_eq!(exposed(&cluster.data()), "");
+    cluster.launch();
+    assert_eq!(exposed_paths(&cluster.data()), "");
     assert!(run(&mut ozone(&cluster, "sh key cat /vol1/bucket1/key")) == text);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ozone_integration_tests::{Cluster, DatanodeFaults, eventually};
 
-use crate::heal::{id, json, ok, start};
+use crate::repair::{datanode_id, json, ok, start};
 
 const MIB: usize = 1 << 20;
 /// Key lengths near the boundaries of small blocks, checksum windows, cells, and stripes of three and six cells.
@@ -55,18 +55,19 @@ fn verify(cluster: &Cluster) {
 }
 
 /// Returns `Some` if all containers are fully replicated and none depends on a datanode in `dead`.
-fn is_whole(cluster: &Cluster, gone: &[String]) -> Option<()> {
+fn is_repaired(cluster: &Cluster, dead: &[String]) -> Option<()> {
     let report = json(cluster, "admin container report");
-    let unwell = ["MISSING", "UNDER_REPLICATED", "OVER_REPLICATED"].iter().any(|health| report["stats"][health] != 0);
+    let has_problems =
+        ["MISSING", "UNDER_REPLICATED", "OVER_REPLICATED"].iter().any(|health| report["stats"][health] != 0);
     let containers = json(cluster, "admin container list -a");
-    let counts_on_gone = |container: &serde_json::Value| {
+    let has_dead_member = |container: &serde_json::Value| {
         // A container that never had a block needs no repair.
         let may_have_blocks = container["state"] != "CLOSED" || container["numberOfBlocks"] != 0;
         let mut members = container["members"].as_array().expect("expected a members array").iter();
-        may_have_blocks && members.any(|member| gone.iter().any(|gone| member == gone))
+        may_have_blocks && members.any(|member| dead.iter().any(|dead_id| member == dead_id))
     };
-    let left = containers.as_array().expect("expected a JSON array").iter().any(counts_on_gone);
-    (!unwell && !left && report["copying"] == 0).then_some(())
+    let any_dead_member = containers.as_array().expect("expected a JSON array").iter().any(has_dead_member);
+    (!has_problems && !any_dead_member && report["copying"] == 0).then_some(())
 }
 
 /// Kills two datanodes, waits until their shards are reconstructed on the others, and then kills `parity` more.
@@ -74,29 +75,29 @@ fn check_losses(data: u32, parity: u32) {
     let mut cluster = start(data + parity + 2);
     write(&cluster, &format!("rs-{data}-{parity}-1024k"));
     verify(&cluster);
-    let gone = ["dn1", "dn2"].map(|role| id(&cluster, role));
+    let dead = ["dn1", "dn2"].map(|role| datanode_id(&cluster, role));
     ["dn1", "dn2"].iter().for_each(|role| drop(cluster.kill_role(role)));
     verify(&cluster);
-    eventually("the lost shards are reconstructed", || is_whole(&cluster, &gone));
+    eventually("the lost shards are reconstructed", || is_repaired(&cluster, &dead));
     (3..3 + parity).for_each(|n| drop(cluster.kill_role(&format!("dn{n}"))));
     verify(&cluster);
 }
 
 #[test]
-fn keys_outlive_two_datanodes_and_after_a_while_two_more() {
+fn rs_3_2_survives_two_failures_and_two_more_after_repair() {
     check_losses(3, 2);
 }
 
 #[test]
-fn keys_of_nine_shards_outlive_two_datanodes_and_after_a_while_three_more() {
+fn rs_6_3_survives_two_failures_and_three_more_after_repair() {
     check_losses(6, 3);
 }
 
 #[test]
-fn no_request_fails_while_datanodes_with_shards_die_rot_and_are_wiped() {
+fn no_request_fails_during_datanode_faults() {
     let replication = "rs-3-2-1024k".into();
     DatanodeFaults {
-        time: Duration::from_secs(40),
+        duration: Duration::from_secs(40),
         seed: 51,
         replication,
         datanodes: 7,

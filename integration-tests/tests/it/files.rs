@@ -3,46 +3,51 @@
 use ozone_integration_tests::{Cluster, Options, eventually, run};
 use serde_json::Value;
 
-const RECORD: usize = 1000;
+const RECORD_SIZE: usize = 1000;
 
 #[test]
-fn a_killed_writer_loses_nothing_that_it_synced() {
+fn synced_data_survives_killed_writer() {
     let cluster = Cluster::single();
     let ok = |line: &str| run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
-    let open = || -> Value { serde_json::from_str(&ok("admin om list-open-files -p /vol1/logs --json")).unwrap() };
+    let open_files =
+        || -> Value { serde_json::from_str(&ok("admin om list-open-files -p /vol1/logs --json")).unwrap() };
     ok("admin safemode wait");
     ok("sh volume create /vol1");
     ok("sh bucket create /vol1/logs");
-    let load = format!("freon hg -b logs -p wal -t 1 -s {RECORD}");
-    let forever = format!("{load} -n 1000000000");
-    let mut writer = cluster.ozone(&forever.split(' ').collect::<Vec<_>>()).spawn().unwrap();
-    eventually("some records are synced", || open()[0]["dataSize"].as_u64().filter(|length| *length >= 20_000));
+    let load = format!("freon hg -b logs -p wal -t 1 -s {RECORD_SIZE}");
+    let endless_load = format!("{load} -n 1000000000");
+    let mut writer = cluster.ozone(&endless_load.split(' ').collect::<Vec<_>>()).spawn().unwrap();
+    eventually("some records are synced", || open_files()[0]["dataSize"].as_u64().filter(|length| *length >= 20_000));
     let path = "/vol1/logs/wal/0000000000";
-    assert_eq!(open()[0]["path"], path);
+    assert_eq!(open_files()[0]["path"], path);
     writer.kill().unwrap();
     writer.wait().unwrap();
 
-    let whole_records = |more: usize| {
+    let count_records = |extra: usize| {
         let bytes = cluster.ozone(&["sh", "key", "cat", path]).output().unwrap().stdout;
-        assert!(bytes.len() >= (20 + more) * RECORD && bytes.len().is_multiple_of(RECORD), "{} bytes", bytes.len());
-        assert!(bytes.chunks(RECORD).all(|record| record == &bytes[..RECORD]));
-        bytes.len() / RECORD
+        assert!(
+            bytes.len() >= (20 + extra) * RECORD_SIZE && bytes.len().is_multiple_of(RECORD_SIZE),
+            "{} bytes",
+            bytes.len()
+        );
+        assert!(bytes.chunks(RECORD_SIZE).all(|record| record == &bytes[..RECORD_SIZE]));
+        bytes.len() / RECORD_SIZE
     };
-    let synced = whole_records(0);
+    let synced = count_records(0);
     // Another writer must wait for the lease's soft limit, unless an admin recovers the lease.
     let append = format!("{load} -n 5 --append");
-    let refused = cluster.ozone(&append.split(' ').collect::<Vec<_>>()).output().unwrap();
-    let told = String::from_utf8_lossy(&refused.stdout).contains("KEY_UNDER_LEASE_SOFT_LIMIT_PERIOD");
-    assert!(!refused.status.success() && told, "{refused:?}");
+    let rejected = cluster.ozone(&append.split(' ').collect::<Vec<_>>()).output().unwrap();
+    let is_lease_error = String::from_utf8_lossy(&rejected.stdout).contains("KEY_UNDER_LEASE_SOFT_LIMIT_PERIOD");
+    assert!(!rejected.status.success() && is_lease_error, "{rejected:?}");
     ok(&format!("admin om lease recover --path {path}"));
-    assert_eq!(open(), Value::Array(Vec::new()));
+    assert_eq!(open_files(), Value::Array(Vec::new()));
     ok(&append);
-    assert_eq!(whole_records(5), synced + 5);
-    assert_eq!(open(), Value::Array(Vec::new()), "the load generator must close its files");
+    assert_eq!(count_records(5), synced + 5);
+    assert_eq!(open_files(), Value::Array(Vec::new()), "the load generator must close its files");
 }
 
 #[test]
-fn what_is_deleted_is_in_the_trash_for_a_while() {
+fn deleted_keys_stay_in_trash_until_expiry() {
     let cluster = Cluster::start(Options { set: vec!["om.trash_interval=2s".into()], ..Options::default() });
     let ok = |line: &str| run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
     ok("admin safemode wait");
@@ -119,7 +124,7 @@ fn fs_prints_checksums_and_expunges_only_the_callers_trash() {
 }
 
 #[test]
-fn a_bucket_that_a_snapshot_keeps_from_being_deleted_is_not_emptied() {
+fn failed_delete_of_bucket_with_snapshot_keeps_keys() {
     let cluster = Cluster::single();
     let command = |line: &str| cluster.ozone(&line.split(' ').collect::<Vec<_>>());
     let ok = |line: &str| run(&mut command(line));

@@ -27,9 +27,9 @@ fn check(cluster: &Cluster, line: &str, operation: &str, expected: u64) -> Value
 }
 
 #[test]
-fn what_one_load_wrote_another_validates() {
+fn validator_checks_generated_keys() {
     let cluster = Cluster::start(Options::processes());
-    for (place, size) in [("-b small", "-s 5000"), ("-b large", "-s 3MiB -n 6 -t 2"), ("-b empty", "-s 0 -n 20")] {
+    for (bucket, size) in [("-b small", "-s 5000"), ("-b large", "-s 3MiB -n 6 -t 2"), ("-b empty", "-s 0 -n 20")] {
         let keys = if size.contains("-n") { "" } else { " -n 300 -t 8" };
         let number = if size.contains("-n 6") {
             6
@@ -38,19 +38,19 @@ fn what_one_load_wrote_another_validates() {
         } else {
             300
         };
-        let written = check(&cluster, &format!("ockg {place} {size}{keys} --inline never"), "PUT", number);
+        let written = check(&cluster, &format!("ockg {bucket} {size}{keys} --inline never"), "PUT", number);
         let roles: Vec<_> =
             written["processes"].as_array().unwrap().iter().map(|p| p["role"].as_str().unwrap()).collect();
         assert_eq!(roles, ["scm", "om", "dn1", "dn2", "dn3", "s3g", "httpfs", "total"]);
-        check(&cluster, &format!("ockv {place} {size}{keys}"), "GET", number);
+        check(&cluster, &format!("ockv {bucket} {size}{keys}"), "GET", number);
     }
     let prices = cluster.scratch().join("prices.toml");
     std::fs::File::create(&prices).unwrap().write_all(b"core_hour = 0.04\n").unwrap();
     let (code, report) = freon(&cluster, &format!("dfsio -b files -s 3MiB -n 4 -t 2 --prices {}", prices.display()));
     assert_eq!(code, Some(0), "{report}");
-    for half in [&report["write"], &report["read"]] {
-        assert_eq!((&half["files"], &half["bytes"]), (&4.into(), &(12 << 20).into()), "{report}");
-        assert!(half["throughput"].as_f64().unwrap() > 0.0 && half["cost"].as_f64().unwrap() > 0.0, "{report}");
+    for phase in [&report["write"], &report["read"]] {
+        assert_eq!((&phase["files"], &phase["bytes"]), (&4.into(), &(12 << 20).into()), "{report}");
+        assert!(phase["throughput"].as_f64().unwrap() > 0.0 && phase["cost"].as_f64().unwrap() > 0.0, "{report}");
     }
     // The validator must report a different seed, a different length, and keys that were never written.
     for wrong in ["-s 5000 -n 300 --seed 2", "-s 5001 -n 300", "-s 5000 -n 20 -p absent"] {
@@ -61,7 +61,7 @@ fn what_one_load_wrote_another_validates() {
 }
 
 #[test]
-fn operations_on_names_alone() {
+fn metadata_operations() {
     let cluster = Cluster::single();
     run(&mut cluster.ozone(&["admin", "safemode", "wait"]));
     check(&cluster, "ommg -b names -n 3000 -t 64 -r ONE", "CREATE", 3000);
@@ -71,12 +71,12 @@ fn operations_on_names_alone() {
     check(&cluster, "ommg -b names -o list -n 10 -k 3000 --batch 1000", "LIST", 10);
     check(&cluster, "ommg -b names -o delete -n 2 --batch 1000", "DELETE", 2);
     check(&cluster, "ommg -b names -o delete -n 1000 --first 2000", "DELETE", 1000);
-    let (code, gone) = freon(&cluster, "ommg -b names -o stat -n 20 -k 3000 --errors-max 20");
-    assert_eq!((code, &gone["errors"]), (Some(1), &20.into()), "{gone}");
+    let (code, after_delete) = freon(&cluster, "ommg -b names -o stat -n 20 -k 3000 --errors-max 20");
+    assert_eq!((code, &after_delete["errors"]), (Some(1), &20.into()), "{after_delete}");
 }
 
 #[test]
-fn s3_requests_of_every_kind() {
+fn all_s3_request_types() {
     let cluster = Cluster::single();
     run(&mut cluster.ozone(&["admin", "safemode", "wait"]));
     let s3 = |line: &str| format!("s3kg -b freon {line}");
@@ -89,8 +89,8 @@ fn s3_requests_of_every_kind() {
     check(&cluster, "ockv -v s3v -b freon -n 1100 -t 8 -s 4KiB", "GET", 1100);
     let (code, mixed) = freon(&cluster, &s3("-n 400 -k 1100 -m get=4,head=3,put=2,delete=1 --validate -s 4KiB"));
     assert_eq!((code, &mixed["errors"], count(&mixed, "ALL")), (Some(0), &0.into(), 400), "{mixed}");
-    let (code, gone) = freon(&cluster, &s3("-n 10000 -k 1600 -m delete-many -s 4KiB"));
-    assert_eq!((code, &gone["operations"][0]["items"]), (Some(0), &1600.into()), "{gone}");
+    let (code, deleted) = freon(&cluster, &s3("-n 10000 -k 1600 -m delete-many -s 4KiB"));
+    assert_eq!((code, &deleted["operations"][0]["items"]), (Some(0), &1600.into()), "{deleted}");
     let listed = check(&cluster, &s3("-n 1 -m list"), "LIST", 1);
     assert_eq!(listed["operations"][0]["items"], 0, "{listed}");
     check(&cluster, &s3("-n 3 -p large -s 10MiB --unsigned-payload"), "PUT", 3);

@@ -44,9 +44,12 @@ done
 "#;
 
 #[test]
-fn a_full_disk_still_reads_and_deletes() {
-    let top = tempfile::tempdir().expect("failed to create a temporary directory");
+fn full_disk_still_serves_reads_and_deletes() {
+    let temp_dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut command = Command::new("unshare");
-    command.args(["--user", "--map-root-user", "--mount", "bash", "-c", SCRIPT, "bash"]).arg(top.path()).arg(program());
+    command
+        .args(["--user", "--map-root-user", "--mount", "bash", "-c", SCRIPT, "bash"])
+        .arg(temp_dir.path())
+        .arg(program());
     run(&mut command);
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use ozone_integration_tests::{Cluster, root, run};
 
 #[test]
-fn hadoop_finds_what_it_expects_of_a_filesystem() {
+fn passes_hadoop_contract_tests() {
     let cluster = Cluster::single();
     run(&mut cluster.ozone(&["fs", "-mkdir", "-p", "/vol1/files"]));
     let ofs = format!("{}/vol1/files", cluster.variable("OZONE_OFS_URI"));
@@ -16,7 +16,7 @@ fn hadoop_finds_what_it_expects_of_a_filesystem() {
         (&o3fs, "OneBucket,RootDirectory,Trash"),
     ] {
         let mut contract = Command::new(root().join("scripts/hadoop-contract.sh"));
-        let told = run(contract.args([uri, suites]));
-        assert!(told.contains(" passed, 0 failed"), "{told}");
+        let output = run(contract.args([uri, suites]));
+        assert!(output.contains(" passed, 0 failed"), "{output}");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ozone_integration_tests::{Cluster, Options, run};
 
-const HELLO: &[u8] = b"hrpc\x09\0\0";
+const CONNECTION_HEADER: &[u8] = b"hrpc\x09\0\0";
 const PROTOCOL: &[u8] = b"org.apache.hadoop.hdfs.protocol.ClientProtocol";
 const WRITER: &[u8] = b"writer";
 
@@ -36,8 +36,8 @@ fn frame(id: i8, parts: &[Vec<u8>]) -> Vec<u8> {
     [(body.len() as u32).to_be_bytes().to_vec(), body].concat()
 }
 
-fn after_hello(bytes: &[u8]) -> Vec<u8> {
-    [HELLO, bytes].concat()
+fn after_header(bytes: &[u8]) -> Vec<u8> {
+    [CONNECTION_HEADER, bytes].concat()
 }
 
 fn context(user: &[u8]) -> Vec<u8> {
@@ -45,33 +45,33 @@ fn context(user: &[u8]) -> Vec<u8> {
 }
 
 fn after_context(bytes: &[u8]) -> Vec<u8> {
-    [HELLO, &context(b"alice"), bytes].concat()
+    [CONNECTION_HEADER, &context(b"alice"), bytes].concat()
 }
 
 /// Encodes a `create` request without overwrite and with a block size of 512 bytes.
-fn creation(path: &[u8]) -> Vec<u8> {
+fn create_request(path: &[u8]) -> Vec<u8> {
     [field(1, path), field(2, &[8, 0]), field(3, WRITER), vec![0x20, 1, 0x28, 1, 0x30, 3, 0x38, 0x80, 4]].concat()
 }
 
 fn call(method: &str, request: Vec<u8>) -> Vec<u8> {
-    numbered(0, method, request)
+    call_with_id(0, method, request)
 }
 
-fn numbered(id: i8, method: &str, request: Vec<u8>) -> Vec<u8> {
+fn call_with_id(id: i8, method: &str, request: Vec<u8>) -> Vec<u8> {
     let header = [field(1, method.as_bytes()), field(2, PROTOCOL), vec![0x18, 1]].concat();
     after_context(&frame(id, &[header, request]))
 }
 
 /// Sends `bytes` on a new connection and returns the first response.
-fn ask(address: &str, bytes: &[u8]) -> String {
+fn send(address: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     stream.write_all(bytes).unwrap();
     let mut length = [0; 4];
     stream.read_exact(&mut length).unwrap();
-    let mut answer = vec![0; u32::from_be_bytes(length) as usize];
-    stream.read_exact(&mut answer).unwrap();
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut response).unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 /// Sends the request line and headers of a WebHDFS request.
@@ -85,54 +85,54 @@ fn begin_http(cluster: &Cluster, method: &str, target: &str, headers: &str) -> T
 
 /// Reads the whole response, asserts that it contains `expected`, and returns it.
 fn expect_http(stream: TcpStream, expected: &str) -> String {
-    let answer = std::io::read_to_string(stream).unwrap();
-    assert!(answer.contains(expected), "{expected}: {answer}");
-    answer
+    let response = std::io::read_to_string(stream).unwrap();
+    assert!(response.contains(expected), "{expected}: {response}");
+    response
 }
 
 #[test]
-fn bad_input_is_answered_with_an_exception() {
+fn invalid_input_returns_exception() {
     let set = vec!["fs.memory_max=16MiB".into(), "fs.request_timeout=15s".into()];
     let cluster = Cluster::start(Options { set, ..Options::default() });
     let address = cluster.variable("OZONE_HDFS_URI").trim_start_matches("hdfs://");
-    let unasked_token = [vec![0x10, 2], field(4, &field(1, b"TOKEN"))].concat();
+    let unsolicited_token = [vec![0x10, 2], field(4, &field(1, b"TOKEN"))].concat();
     for (sent, expected) in [
         (b"hrpc\x08\0\0".to_vec(), "RPC$VersionMismatch"),
-        (after_hello(&[0, 0x10, 0, 0]), "1048576 bytes before the connection's context"),
+        (after_header(&[0, 0x10, 0, 0]), "1048576 bytes before the connection's context"),
         (after_context(&[0x7f, 0xff, 0xff, 0xff]), "a request of 2147483647 bytes"),
-        (after_hello(&[0, 0, 0, 3, 2, 0xff, 0xff]), "java.io.IOException"),
-        (after_hello(&frame(0, &[])), "a call before the connection's context"),
-        (after_hello(&frame(-33, &[unasked_token])), "SASL: a message out of order"),
+        (after_header(&[0, 0, 0, 3, 2, 0xff, 0xff]), "java.io.IOException"),
+        (after_header(&frame(0, &[])), "a call before the connection's context"),
+        (after_header(&frame(-33, &[unsolicited_token])), "SASL: a message out of order"),
         (call("getFileInfo", vec![0xff; 3]), "the request of getFileInfo does not read"),
         (call("makeCoffee", Vec::new()), "Unknown method makeCoffee"),
         (call("getFileInfo", field(1, b"/a/../b")), "InvalidPathException"),
         (call("getSnapshotListing", field(1, &[b'/'; 9001])), "Invalid path name of 9001 bytes"),
-        (after_hello(&context(&[b'a'; 256])), "a user name of 256 bytes"),
+        (after_header(&context(&[b'a'; 256])), "a user name of 256 bytes"),
         (after_context(&context(b"bob")), "the connection has its context already"),
     ] {
-        let answer = ask(address, &sent);
-        assert!(answer.contains(expected), "{expected}: {answer:?}");
+        let response = send(address, &sent);
+        assert!(response.contains(expected), "{expected}: {response:?}");
     }
-    a_web_page_is_refused(&cluster);
-    a_stale_inode_leads_to_no_other_file(&cluster);
-    a_copy_gets_the_memory_of_a_stalled_upload(&cluster);
-    answers_that_nobody_reads_need_memory(&cluster);
-    let answer = ask(address, &call("getFileInfo", field(1, b"/")));
-    assert!(!answer.contains("Exception"), "{answer:?}");
+    rejects_cross_origin_request(&cluster);
+    stale_inode_does_not_resolve_to_new_file(&cluster);
+    stalled_upload_releases_memory_for_copy(&cluster);
+    unread_responses_count_against_memory_budget(&cluster);
+    let response = send(address, &call("getFileInfo", field(1, b"/")));
+    assert!(!response.contains("Exception"), "{response:?}");
 }
 
-fn a_web_page_is_refused(cluster: &Cluster) {
+fn rejects_cross_origin_request(cluster: &Cluster) {
     let form = begin_http(cluster, "POST", "/a?op=TRUNCATE&newlength=0", "Origin: http://example.com\r\n");
     expect_http(form, "a web page needs a delegation token");
 }
 
-fn a_stale_inode_leads_to_no_other_file(cluster: &Cluster) {
+fn stale_inode_does_not_resolve_to_new_file(cluster: &Cluster) {
     let http =
         |method: &str, target: &str, expected: &str| expect_http(begin_http(cluster, method, target, ""), expected);
     http("PUT", "/file?op=CREATE&data=true", "201 Created");
     http("PUT", "/other?op=CREATE&data=true", "201 Created");
-    let answer = http("GET", "/file?op=GETFILESTATUS", "fileId");
-    let status: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let response = http("GET", "/file?op=GETFILESTATUS", "fileId");
+    let status: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
     let inode = format!("/.reserved/.inodes/{}", status["FileStatus"]["fileId"]);
     let read = |expected: &str| {
         for op in ["OPEN", "GETFILECHECKSUM", "GETACLSTATUS", "GETXATTRS", "LISTXATTRS", "LISTSTATUS"] {
@@ -148,7 +148,7 @@ fn a_stale_inode_leads_to_no_other_file(cluster: &Cluster) {
     http("PUT", &format!("/other?op=RENAME&destination={inode}&renameoptions=OVERWRITE"), &missing);
 }
 
-fn a_copy_gets_the_memory_of_a_stalled_upload(cluster: &Cluster) {
+fn stalled_upload_releases_memory_for_copy(cluster: &Cluster) {
     const LENGTH: usize = 8 << 20;
     let headers = format!("Expect: 100-continue\r\nContent-Length: {LENGTH}\r\n");
     let mut upload = begin_http(cluster, "PUT", "/slow?op=CREATE&data=true", &headers);
@@ -162,7 +162,7 @@ fn a_copy_gets_the_memory_of_a_stalled_upload(cluster: &Cluster) {
     expect_http(begin_http(cluster, "POST", "/file?op=CONCAT&sources=/slow", ""), "200 OK");
 }
 
-fn answers_that_nobody_reads_need_memory(cluster: &Cluster) {
+fn unread_responses_count_against_memory_budget(cluster: &Cluster) {
     let bytes = vec![0; 16 << 20];
     let headers = format!("Content-Length: {}\r\n", bytes.len());
     let mut upload = begin_http(cluster, "PUT", "/many-blocks?op=CREATE&data=true&blocksize=512", &headers);
@@ -180,7 +180,7 @@ fn answers_that_nobody_reads_need_memory(cluster: &Cluster) {
 }
 
 #[test]
-fn an_upload_may_pause_for_longer_than_a_call_may_stall() {
+fn upload_may_pause_beyond_stall_timeout() {
     let cluster = Cluster::start(Options { set: vec!["fs.stall_timeout=1s".into()], ..Options::default() });
     expect_http(begin_http(&cluster, "GET", "/?op=GETFILESTATUS", ""), "200 OK");
     let mut upload = begin_http(&cluster, "PUT", "/slow?op=CREATE&data=true", "Content-Length: 1\r\n");
@@ -190,48 +190,48 @@ fn an_upload_may_pause_for_longer_than_a_call_may_stall() {
 }
 
 #[test]
-fn a_guessed_lease_is_good_for_nothing_in_another_bucket() {
+fn guessed_lease_is_invalid_in_another_bucket() {
     let cluster = Cluster::single();
     let address = cluster.variable("OZONE_HDFS_URI").trim_start_matches("hdfs://");
     run(&mut cluster.ozone(&["fs", "-mkdir", "-p", "/vol1/other"]));
-    ask(address, &call("create", creation(b"/open")));
-    let good_guesses = |path: &[u8]| {
+    send(address, &call("create", create_request(b"/open")));
+    let accepted_guesses = |path: &[u8]| {
         let add_block =
             |lease| call("addBlock", [field(1, path), field(2, WRITER), vec![0x28], varint(lease)].concat());
-        (1..200).filter(|lease| !ask(address, &add_block(*lease)).contains("Exception")).count()
+        (1..200).filter(|lease| !send(address, &add_block(*lease)).contains("Exception")).count()
     };
-    assert_eq!((good_guesses(b"/open"), good_guesses(b"/.reserved/volumes/vol1/other/open")), (1, 0));
+    assert_eq!((accepted_guesses(b"/open"), accepted_guesses(b"/.reserved/volumes/vol1/other/open")), (1, 0));
 }
 
 #[test]
-fn a_call_that_is_repeated_at_a_gateway_that_never_saw_it_succeeds_again() {
+fn retried_call_succeeds_after_gateway_restart() {
     let mut cluster = Cluster::single();
     let address = cluster.variable("OZONE_HDFS_URI").replace("hdfs://", "");
     run(&mut cluster.ozone(&["fs", "-mkdir", "-p", "/s3v/hdfs/a", "/s3v/hdfs/b", "/s3v/hdfs/into"]));
     run(&mut cluster.ozone(&["fs", "-touchz", "/s3v/hdfs/old"]));
     let renames = |id, from: &[u8], to: &[u8]| {
-        ask(&address, &numbered(id, "rename", [field(1, from), field(2, to)].concat())).ends_with("\x02\x08\x01")
+        send(&address, &call_with_id(id, "rename", [field(1, from), field(2, to)].concat())).ends_with("\x02\x08\x01")
     };
-    let opens = |id, method, request| !ask(&address, &numbered(id, method, request)).contains("Exception");
+    let opens = |id, method, request| !send(&address, &call_with_id(id, method, request)).contains("Exception");
     let outcomes = |first: i8| {
         [
             renames(first, b"/a", b"/c"),
             renames(first + 1, b"/b", b"/into"),
-            opens(first + 2, "create", creation(b"/new")),
+            opens(first + 2, "create", create_request(b"/new")),
             opens(first + 3, "append", [field(1, b"/old"), field(2, WRITER)].concat()),
         ]
     };
     assert_eq!(outcomes(1), [true; 4]);
     cluster.kill_all();
-    cluster.start_again();
+    cluster.launch();
     assert_eq!(outcomes(1), [true; 4]);
     assert_eq!(outcomes(11), [false; 4], "calls with new IDs must not count as retries");
 }
 
 #[test]
-fn a_recursive_delete_of_an_absent_bucket_answers_false() {
+fn recursive_delete_of_missing_bucket_returns_false() {
     let cluster = Cluster::single();
     let address = cluster.variable("OZONE_HDFS_URI").trim_start_matches("hdfs://");
-    let answer = ask(address, &call("delete", [field(1, b"/.reserved/volumes/s3v/absent"), vec![0x10, 1]].concat()));
-    assert!(answer.ends_with("\x02\x08\x00"), "{answer:?}");
+    let response = send(address, &call("delete", [field(1, b"/.reserved/volumes/s3v/absent"), vec![0x10, 1]].concat()));
+    assert!(response.ends_with("\x02\x08\x00"), "{response:?}");
 }

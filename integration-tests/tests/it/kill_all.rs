@@ -5,34 +5,34 @@
 use ozone_integration_tests::{Disk, Inline, KillRounds, Options};
 
 fn check(options: Options, inline: Inline, rounds: u32) {
-    KillRounds { rounds, options, inline, changes: 900, seed: 100, power: false }.run();
+    KillRounds { rounds, options, inline, changes: 900, seed: 100, power_loss: false }.run();
 }
 
 #[test]
-fn one_process_values_on_datanodes() {
+fn single_process_with_values_on_datanodes() {
     check(Options::default(), Inline::Off, 2);
 }
 
 #[test]
-fn one_process_values_in_the_key_space_manager() {
+fn single_process_with_inline_values() {
     check(Options::default(), Inline::On, 2);
 }
 
 #[test]
-fn a_process_per_role() {
+fn process_per_role() {
     check(Options::processes(), Inline::Off, 2);
 }
 
 #[test]
-fn a_power_cut_of_every_disk() {
-    if Disk::are_possible() {
+fn power_loss_on_all_disks() {
+    if Disk::is_supported() {
         KillRounds {
             rounds: 3,
             options: Options::processes(),
             inline: Inline::Off,
             changes: 600,
             seed: 200,
-            power: true,
+            power_loss: true,
         }
         .run();
     }

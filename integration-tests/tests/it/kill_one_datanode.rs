@@ -6,43 +6,43 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ozone_integration_tests::{Cluster, Load, Options, aws, eventually, ready_to_serve, run, within};
+use ozone_integration_tests::{Cluster, Load, Options, aws, eventually, run, wait_until, wait_until_ready};
 use serde_json::Value;
 
-const FOUR: u32 = 4;
+const DATANODES: u32 = 4;
 const KEYS: usize = 6;
 
-fn four() -> Cluster {
-    Cluster::start(Options { datanodes: FOUR, ..Options::processes() })
+fn start_cluster() -> Cluster {
+    Cluster::start(Options { datanodes: DATANODES, ..Options::processes() })
 }
 
 #[test]
-fn no_request_fails_when_a_datanode_dies_under_load() {
-    let mut cluster = four();
+fn no_request_fails_when_datanode_dies_under_load() {
+    let mut cluster = start_cluster();
     run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/load"]));
     let load = Load::start(&cluster, "load", 7, true);
-    load.progress(300);
-    let again = cluster.kill_role("dn2");
+    load.wait_for_acks(300);
+    let restart = cluster.kill_role("dn2");
     // Continue well past the point at which clients stop using the dead datanode.
-    load.progress(1500);
+    load.wait_for_acks(1500);
     assert!(
         !cluster.dev("status").status().expect("failed to run ozone").success(),
         "status must report the dead datanode"
     );
-    cluster.revive("dn2", again);
-    ready_again(&cluster, "dn2");
-    load.progress(300);
-    eprintln!("{}", load.end());
+    cluster.spawn_role("dn2", restart);
+    wait_until_healthy(&cluster, "dn2");
+    load.wait_for_acks(300);
+    eprintln!("{}", load.finish());
     eprintln!("{}", Load::verify(&cluster, "load"));
 }
 
 /// Waits until the SCM reports the datanode as healthy again.
-fn ready_again(cluster: &Cluster, role: &str) {
-    let address = cluster.roles().into_iter().find(|known| known.name == role).expect("the role should exist").address;
+fn wait_until_healthy(cluster: &Cluster, role: &str) {
+    let address = cluster.roles().into_iter().find(|info| info.name == role).expect("the role should exist").address;
     eventually(&format!("{role} is healthy"), || {
         let nodes = nodes(cluster);
-        let at = |node: &Value| Some(format!("{}:{}", node["hostName"].as_str()?, node["port"].as_u64()?));
-        let node = nodes.iter().find(|node| at(node).as_ref() == Some(&address))?;
+        let address_of = |node: &Value| Some(format!("{}:{}", node["hostName"].as_str()?, node["port"].as_u64()?));
+        let node = nodes.iter().find(|node| address_of(node).as_ref() == Some(&address))?;
         (node["healthState"] == "HEALTHY").then_some(())
     });
 }
@@ -53,8 +53,8 @@ fn nodes(cluster: &Cluster) -> Vec<Value> {
 }
 
 #[test]
-fn a_flipped_byte_is_read_from_another_replica_and_reported() {
-    let cluster = four();
+fn corrupt_replica_is_bypassed_and_reported() {
+    let cluster = start_cluster();
     run(&mut cluster.ozone(&["sh", "bucket", "create", "/s3v/flip"]));
     // The pattern occurs in no other file and fits in one chunk. With this many consecutive blocks, each replica is the
     // first choice for some read.
@@ -67,15 +67,19 @@ fn a_flipped_byte_is_read_from_another_replica_and_reported() {
     let copy = |from: &str, to: &str| run(&mut aws(&cluster, ["s3", "cp", "--quiet", "--recursive", from, to]));
     copy(&source.to_string_lossy(), "s3://flip/");
 
-    let mut copies = Vec::new();
-    for n in 1..=FOUR {
-        let mut places = Vec::new();
-        find(&cluster.data().join(format!("dn{n}")), &pattern[8000..8064], &mut places);
-        copies.push(places);
+    let mut locations_by_datanode = Vec::new();
+    for n in 1..=DATANODES {
+        let mut locations = Vec::new();
+        find_occurrences(&cluster.data().join(format!("dn{n}")), &pattern[8000..8064], &mut locations);
+        locations_by_datanode.push(locations);
     }
-    assert_eq!(copies.iter().map(Vec::len).sum::<usize>(), 3 * KEYS, "expected three replicas of each key: {copies:?}");
+    assert_eq!(
+        locations_by_datanode.iter().map(Vec::len).sum::<usize>(),
+        3 * KEYS,
+        "expected three replicas of each key: {locations_by_datanode:?}"
+    );
     // Corrupt two of the four datanodes, which affects one or two of any three replicas.
-    for (path, offset) in copies[..2].iter().flatten() {
+    for (path, offset) in locations_by_datanode[..2].iter().flatten() {
         let file = OpenOptions::new().read(true).write(true).open(path).expect("failed to open the segment");
         let mut byte = [0];
         file.read_exact_at(&mut byte, *offset).expect("failed to read the segment");
@@ -86,22 +90,24 @@ fn a_flipped_byte_is_read_from_another_replica_and_reported() {
         let found = std::fs::read(target.join(key.to_string())).expect("failed to read the download");
         assert!(found == pattern, "the downloaded bytes differ from the uploaded bytes");
     }
-    within(Duration::from_secs(30), "the corruption is reported", || {
+    wait_until(Duration::from_secs(30), "the corruption is reported", || {
         let reported: u64 = nodes(&cluster).iter().filter_map(|node| node["corruptBlocks"].as_u64()).sum();
         (reported >= 1).then_some(())
     });
-    ready_to_serve(&cluster);
+    wait_until_ready(&cluster);
 }
 
 /// Appends the file and offset of every occurrence of `bytes` under `directory` to `locations`.
-fn find(folder: &Path, bytes: &[u8], places: &mut Vec<(PathBuf, u64)>) {
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+fn find_occurrences(directory: &Path, bytes: &[u8], locations: &mut Vec<(PathBuf, u64)>) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            find(&path, bytes, places);
+            find_occurrences(&path, bytes, locations);
         } else if let Ok(content) = std::fs::read(&path) {
             let windows = content.windows(bytes.len()).enumerate();
-            places.extend(windows.filter(|(_, window)| *window == bytes).map(|(at, _)| (path.clone(), at as u64)));
+            locations.extend(
+                windows.filter(|(_, window)| *window == bytes).map(|(offset, _)| (path.clone(), offset as u64)),
+            );
         }
     }
 }

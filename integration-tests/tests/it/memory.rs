@@ -16,7 +16,7 @@ const OBJECT_LONG_MIB: u64 = 5 << 10;
 const PEAK_MAX_KIB: u64 = 256 << 10;
 
 #[test]
-fn a_large_object_takes_little_of_a_gateways_memory() {
+fn large_object_uses_little_gateway_memory() {
     let cluster = Cluster::start(Options::processes());
     run(&mut aws(&cluster, ["s3", "mb", "s3://large"]));
     let long = std::env::var_os("OZONE_TEST_LONG").is_some();
@@ -28,9 +28,9 @@ fn a_large_object_takes_little_of_a_gateways_memory() {
     assert!(peak <= PEAK_MAX_KIB, "{peak} KiB");
 
     // A client that stops reading must not make the gateway buffer the object either.
-    let link = run(&mut aws(&cluster, ["s3", "presign", "s3://large/object"]));
+    let url = run(&mut aws(&cluster, ["s3", "presign", "s3://large/object"]));
     let mut slow =
-        Command::new("curl").args(["-sf", link.trim()]).stdout(Stdio::piped()).spawn().expect("failed to run curl");
+        Command::new("curl").args(["-sf", url.trim()]).stdout(Stdio::piped()).spawn().expect("failed to run curl");
     let mut first = [0; 1 << 16];
     slow.stdout
         .as_mut()
@@ -46,38 +46,38 @@ fn a_large_object_takes_little_of_a_gateways_memory() {
 }
 
 /// Number of idle connections.
-const IDLE: usize = 10_000;
+const IDLE_CONNECTIONS: usize = 10_000;
 /// Maximum resident memory of the gateway with those connections, in KiB. The target of 300 MiB applies to release
 /// builds; test builds use more per connection.
 const IDLE_MAX_KIB: u64 = 330 << 10;
 
 #[test]
-fn ten_thousand_idle_connections_take_little_of_a_gateways_memory() {
+fn idle_connections_use_little_gateway_memory() {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("failed to raise the file limit");
     let set = vec!["s3.head_timeout=10min".to_owned()];
     let cluster = Cluster::start(Options { set, ..Options::processes() });
     let address = cluster.endpoint().trim_start_matches("http://");
     // Send one request on each connection, to check that the request's memory is released afterward.
-    let ask = |mut stream: &TcpStream| {
+    let send_request = |mut stream: &TcpStream| {
         stream.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").expect("failed to send the request")
     };
-    let answered = |mut stream: &TcpStream| {
-        let mut answer = [0; 4096];
-        let length = stream.read(&mut answer).expect("failed to read the response");
-        assert!(answer[..length].starts_with(b"HTTP/1.1 403"), "an unsigned request must get 403");
+    let read_response = |mut stream: &TcpStream| {
+        let mut response = [0; 4096];
+        let length = stream.read(&mut response).expect("failed to read the response");
+        assert!(response[..length].starts_with(b"HTTP/1.1 403"), "an unsigned request must get 403");
     };
-    let mut idle = Vec::with_capacity(IDLE);
-    for _ in 0..IDLE {
+    let mut idle = Vec::with_capacity(IDLE_CONNECTIONS);
+    for _ in 0..IDLE_CONNECTIONS {
         let stream = TcpStream::connect(address).expect("failed to connect");
-        ask(&stream);
+        send_request(&stream);
         idle.push(stream);
     }
-    idle.iter().for_each(answered);
+    idle.iter().for_each(read_response);
     let resident = status_kib(cluster.pid("s3g"), "VmRSS:");
     // Check that the connections are still open.
-    ask(&idle[0]);
-    answered(&idle[0]);
-    eprintln!("a gateway with {IDLE} idle connections: {} MiB", resident >> 10);
+    send_request(&idle[0]);
+    read_response(&idle[0]);
+    eprintln!("a gateway with {IDLE_CONNECTIONS} idle connections: {} MiB", resident >> 10);
     assert!(resident <= IDLE_MAX_KIB, "{resident} KiB");
 }

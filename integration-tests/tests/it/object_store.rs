@@ -37,7 +37,7 @@ async fn copies_keep_tags(store: &dyn ObjectStore, client: &Client, bucket: &str
     assert_eq!(found.info.unwrap().meta.unwrap().tags.get("colour").map(String::as_str), Some("deep blue"));
 }
 
-async fn keep_versions(client: &Client, bucket: &str) {
+async fn enable_versioning(client: &Client, bucket: &str) {
     let request = UpdateBucket {
         address: Some(BucketAddress { volume: "s3v".into(), bucket: bucket.into() }),
         versioning: Some(Versioning::Enabled.into()),
@@ -46,7 +46,7 @@ async fn keep_versions(client: &Client, bucket: &str) {
     client.update_bucket(&CallContext::new("versions", None, Duration::from_secs(10)), request).await.unwrap();
 }
 
-async fn a_rename_to_itself_changes_nothing(store: &dyn ObjectStore) {
+async fn rename_to_itself_changes_nothing(store: &dyn ObjectStore) {
     let path = Path::from("itself");
     assert!(matches!(store.rename(&path, &path).await, Err(object_store::Error::NotFound { .. })));
     let put = store.put(&path, "bytes".into()).await.unwrap();
@@ -54,7 +54,7 @@ async fn a_rename_to_itself_changes_nothing(store: &dyn ObjectStore) {
     assert_eq!(store.head(&path).await.unwrap().e_tag, put.e_tag);
 }
 
-async fn a_rename_deletes_only_what_it_copied(store: &dyn ObjectStore) {
+async fn rename_keeps_concurrently_overwritten_source(store: &dyn ObjectStore) {
     let (from, to) = (Path::from("source"), Path::from("absent/target"));
     store.put(&from, "old".into()).await.unwrap();
     let mut rename = pin!(store.rename(&from, &to));
@@ -80,22 +80,22 @@ async fn a_rename_deletes_only_what_it_copied(store: &dyn ObjectStore) {
     assert!(matches!(store.head(&from).await, Err(object_store::Error::NotFound { .. })));
 }
 
-async fn a_failed_complete_keeps_the_parts(store: &dyn ObjectStore) {
-    let (above, path) = (Path::from("above"), Path::from("above/parts"));
+async fn failed_complete_keeps_parts(store: &dyn ObjectStore) {
+    let (parent, path) = (Path::from("above"), Path::from("above/parts"));
     let mut upload = store.put_multipart(&path).await.unwrap();
     upload.put_part("one ".into()).await.unwrap();
     let late = upload.put_part("two".into());
     upload.complete().await.expect_err("a part is missing");
     late.await.unwrap();
-    store.put(&above, "file".into()).await.unwrap();
+    store.put(&parent, "file".into()).await.unwrap();
     upload.complete().await.expect_err("the parent path is a file");
-    store.delete(&above).await.unwrap();
+    store.delete(&parent).await.unwrap();
     upload.complete().await.unwrap();
     assert_eq!(store.get(&path).await.unwrap().bytes().await.unwrap(), "one two");
 }
 
 #[test]
-fn a_bucket_is_an_object_store() {
+fn bucket_passes_object_store_tests() {
     let cluster = Cluster::single();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     for layout in ["OBJECT_STORE", "FILE_SYSTEM_OPTIMIZED"] {
@@ -120,12 +120,12 @@ fn a_bucket_is_an_object_store() {
             stream_get(&store).await;
             copies_keep_tags(&*store, &client, &name).await;
             if layout == "OBJECT_STORE" {
-                keep_versions(&client, &name).await;
+                enable_versioning(&client, &name).await;
             } else {
-                a_failed_complete_keeps_the_parts(&*store).await;
+                failed_complete_keeps_parts(&*store).await;
             }
-            a_rename_to_itself_changes_nothing(&*store).await;
-            a_rename_deletes_only_what_it_copied(&*store).await;
+            rename_to_itself_changes_nothing(&*store).await;
+            rename_keeps_concurrently_overwritten_source(&*store).await;
             client.shutdown().await;
         });
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ozone_integration_tests::{Cluster, Options, eventually};
 
-use crate::heal::{json, ok, start};
+use crate::repair::{json, ok, start};
 
 const MIB: u64 = 1 << 20;
 
@@ -19,26 +19,25 @@ fn freon(cluster: &Cluster, line: &str) -> Result<(), String> {
 }
 
 #[test]
-fn an_erasure_coded_key_written_without_one_datanode_survives_two_more() {
+fn key_written_with_one_datanode_down_survives_two_more_failures() {
     let mut cluster = start(5);
     ok(&cluster, "sh bucket create /s3v/coded --type EC --replication rs-3-2-1024k --inline never");
     let load = "-v s3v -b coded -s 5MiB -n 6";
     ok(&cluster, &format!("freon ockg {load} -p before"));
-    let first = cluster.kill_role("dn1");
+    let restart_dn1 = cluster.kill_role("dn1");
     ok(&cluster, &format!("freon ockg {load} -p during"));
     ["dn2", "dn3"].iter().for_each(|role| drop(cluster.kill_role(role)));
     ok(&cluster, &format!("freon ockv {load} -p during"));
 
-    let refusal =
-        freon(&cluster, &format!("ockg {load} -p refused")).expect_err("a write with two datanodes must fail");
-    assert!(refusal.contains("needs 3 datanodes; 5 are known"), "{refusal}");
-    cluster.revive("dn1", first);
+    let error = freon(&cluster, &format!("ockg {load} -p refused")).expect_err("a write with two datanodes must fail");
+    assert!(error.contains("needs 3 datanodes; 5 are known"), "{error}");
+    cluster.spawn_role("dn1", restart_dn1);
     eventually("writes resume", || freon(&cluster, &format!("ockg {load} -p after")).ok());
     ok(&cluster, &format!("freon ockv {load} -p before"));
 }
 
 #[test]
-fn a_restarted_om_serves_reads_without_the_quorum_of_the_scm() {
+fn restarted_om_serves_reads_without_scm_quorum() {
     let mut cluster = Cluster::start(Options { scms: 3, ..Options::processes() });
     let load = "-b kept -s 20KiB -n 20";
     ok(&cluster, &format!("freon ockg {load} --inline never"));
@@ -53,13 +52,13 @@ fn a_restarted_om_serves_reads_without_the_quorum_of_the_scm() {
     });
     ["scm", "scm2"].iter().for_each(|role| drop(cluster.kill_role(role)));
     let om = cluster.kill_role("om");
-    cluster.revive("om", om);
+    cluster.spawn_role("om", om);
     eventually("the keys are readable", || freon(&cluster, &format!("ockv {load}")).ok());
 }
 
-fn has_bytes(path: &Path) -> bool {
+fn contains_data(path: &Path) -> bool {
     match std::fs::read_dir(path) {
-        Ok(mut entries) => entries.any(|entry| has_bytes(&entry.expect("failed to read a directory entry").path())),
+        Ok(mut entries) => entries.any(|entry| contains_data(&entry.expect("failed to read a directory entry").path())),
         Err(_) => std::fs::metadata(path).is_ok_and(|file| file.len() >= 64 << 10),
     }
 }
@@ -73,7 +72,7 @@ fn writes_reach_every_disk_and_fill_their_containers() {
     for datanode in ["dn1", "dn2", "dn3"] {
         let entries = std::fs::read_dir(cluster.data().join(datanode)).expect("failed to list the directory");
         let busy = entries.filter(|entry| {
-            has_bytes(&entry.as_ref().expect("failed to read a directory entry").path().join("containers"))
+            contains_data(&entry.as_ref().expect("failed to read a directory entry").path().join("containers"))
         });
         assert_eq!(busy.count(), 3, "disks of {datanode} with blocks");
     }

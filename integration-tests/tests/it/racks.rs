@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ozone_integration_tests::{Cluster, Options, eventually};
 use serde_json::Value;
 
-use crate::heal::{json, ok};
+use crate::repair::{json, ok};
 
 /// Returns the racks of a container's member datanodes.
 fn racks(nodes: &Value, container: &Value) -> BTreeSet<String> {
@@ -18,7 +18,7 @@ fn racks(nodes: &Value, container: &Value) -> BTreeSet<String> {
 }
 
 #[test]
-fn containers_are_moved_apart_once_racks_are_known() {
+fn replicas_spread_across_racks_after_topology_change() {
     let table = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
     let mut set = ["heartbeat=200ms", "stale_after=1s", "dead_after=60s", "replication_interval=300ms"]
         .map(|s| format!("scm.{s}"))
@@ -28,8 +28,12 @@ fn containers_are_moved_apart_once_racks_are_known() {
     ok(&cluster, "admin safemode wait");
     ok(&cluster, "freon ockg -b apart -s 20KiB -n 200 --inline never");
     let written = json(&cluster, "admin container list -a");
-    let ids: Vec<String> =
-        written.as_array().expect("expected a JSON array").iter().map(|it| it["containerID"].to_string()).collect();
+    let ids: Vec<String> = written
+        .as_array()
+        .expect("expected a JSON array")
+        .iter()
+        .map(|container| container["containerID"].to_string())
+        .collect();
     ids.iter().for_each(|id| drop(ok(&cluster, &format!("admin container close {id}"))));
 
     // All four datanodes start in one rack. Move a datanode that is not a member of the first container to a second
@@ -48,11 +52,12 @@ fn containers_are_moved_apart_once_racks_are_known() {
         let nodes = json(&cluster, "admin printTopology");
         let containers = json(&cluster, "admin container list -a");
         // Empty containers are deleted, so ignore them.
-        let is_left = |it: &&Value| !it["state"].as_str().expect("expected a string").starts_with("DELET");
-        let mut left = containers.as_array().expect("expected a JSON array").iter().filter(is_left);
-        let is_apart = |it: &Value| it["state"] == "CLOSED" && racks(&nodes, it).len() == 2;
-        let blocks: u64 = left.clone().filter_map(|it| it["numberOfBlocks"].as_u64()).sum();
-        (blocks == 200 && left.all(is_apart)).then_some(())
+        let is_live =
+            |container: &&Value| !container["state"].as_str().expect("expected a string").starts_with("DELET");
+        let mut live = containers.as_array().expect("expected a JSON array").iter().filter(is_live);
+        let spans_racks = |container: &Value| container["state"] == "CLOSED" && racks(&nodes, container).len() == 2;
+        let blocks: u64 = live.clone().filter_map(|container| container["numberOfBlocks"].as_u64()).sum();
+        (blocks == 200 && live.all(spans_racks)).then_some(())
     });
     let report = json(&cluster, "admin container report");
     assert_eq!(report["stats"]["MISSING"], 0, "{report}");

@@ -3,16 +3,16 @@
 
 use ozone_integration_tests::{Cluster, Options, python, root, run};
 
-use crate::heal::ok;
+use crate::repair::ok;
 
 fn check(release: &str) {
     let keys = tempfile::tempdir().expect("failed to create a temporary directory");
     let kms = keys.path().join("kms.keys");
     let mut set = vec![format!("s3.kms=file:{}", kms.display())];
     // The open upload and the open file must not expire, however old the fixture is.
-    let fixed =
+    let fixture_settings =
         ["om.admins=['fixture']", "scm.admins=['fixture']", "om.multipart_upload_ttl=0s", "om.lease_hard_limit=36500d"];
-    set.extend(fixed.map(str::to_owned));
+    set.extend(fixture_settings.map(str::to_owned));
     let mut cluster = Cluster::unstarted(Options { datanodes: 5, set, ..Options::default() });
     let fixture = root().join("integration-tests/fixtures").join(release);
     let step = |cluster: &Cluster, verb: &str| {
@@ -21,16 +21,16 @@ fn check(release: &str) {
     };
     step(&cluster, "unpack");
     std::fs::copy(cluster.data().join("kms.keys"), &kms).expect("failed to copy the key file");
-    cluster.start_again();
+    cluster.launch();
     ok(&cluster, "admin safemode wait");
     step(&cluster, "check");
     step(&cluster, "change");
     cluster.kill_all();
-    cluster.start_again();
+    cluster.launch();
     step(&cluster, "recheck");
 }
 
 #[test]
-fn a_cluster_of_release_d36e603_opens_complete_and_takes_changes() {
+fn opens_and_modifies_cluster_of_release_d36e603() {
     check("d36e603");
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ozone_integration_tests::{Cluster, Damage, Group, Role, Rollback, eventually, run};
+use ozone_integration_tests::{Cluster, Damage, Group, Role, RollbackFixture, eventually, run};
 use serde_json::Value;
 
 const OM: Role = Role::Manager(Group::Om);
@@ -35,151 +35,153 @@ macro_rules! matrix {
 matrix!(om: OM, scm: SCM, datanode: Role::Datanode);
 
 fn check_one_member_damaged(role: Role, damage: Damage) {
-    let mut it = Rollback::prepare();
-    let members = it.members(role);
+    let mut fixture = RollbackFixture::prepare();
+    let members = fixture.members(role);
     // The last member is started with `--bootstrap`, like every member except the one that created the group.
     let (others, victim) = members.split_at(2);
-    it.damage(victim, damage);
-    it.start(victim);
-    it.check_complete();
+    fixture.damage(victim, damage);
+    fixture.start(victim);
+    fixture.check_complete();
 
     // The repaired member must be able to take over from the others.
     match role {
         Role::Manager(group) => {
-            it.wait_for(&format!("admin {} roles", group.name()), |roles| {
+            fixture.wait_for(&format!("admin {} roles", group.name()), |roles| {
                 let members = roles["members"].as_array().map_or(&[][..], Vec::as_slice);
-                members.len() == 3 && members.iter().all(|one| one["role"] == "LEADER" || one["role"] == "FOLLOWER")
+                members.len() == 3
+                    && members.iter().all(|member| member["role"] == "LEADER" || member["role"] == "FOLLOWER")
             });
-            group.agree(&it.cluster);
-            it.stop(&others[..1]);
-            it.write("last");
+            group.wait_for_convergence(&fixture.cluster);
+            fixture.stop(&others[..1]);
+            fixture.write("last");
         }
-        Role::Datanode => it.stop(others),
+        Role::Datanode => fixture.stop(others),
     }
-    it.verify(&["early", "later", "new"]);
+    fixture.verify(&["early", "later", "new"]);
 }
 
 fn check_all_members_damaged(role: Role, damage: Damage) {
-    let mut it = Rollback::prepare();
-    let members = it.members(role);
-    it.damage(&members, damage);
+    let mut fixture = RollbackFixture::prepare();
+    let members = fixture.members(role);
+    fixture.damage(&members, damage);
     if let (Role::Manager(_), Damage::Wiped) = (role, damage) {
         // Simulate an operator's mistake: initialize a new group in place of the lost one.
-        let founded = it.command(&members[0], &["--init", "--force"]).status().unwrap();
-        assert!(founded.success(), "{}", it.stderr(&members[0]));
+        let init_status = fixture.command(&members[0], &["--init", "--force"]).status().unwrap();
+        assert!(init_status.success(), "{}", fixture.stderr(&members[0]));
     }
-    it.start(&members);
+    fixture.start(&members);
     match (role, damage) {
         (Role::Manager(group), Damage::Truncated) => {
             // Depending on which files were truncated, a member either refuses to start or waits for a member that has
             // all entries.
             for name in &members {
                 eventually("the member reports the cause and the next step", || {
-                    let log = std::fs::read_to_string(it.cluster.data().join(format!("log/{name}.log"))).unwrap();
-                    let has_failed = it.cluster.exit_of(name).is_some_and(|status| !status.success());
+                    let log = std::fs::read_to_string(fixture.cluster.data().join(format!("log/{name}.log"))).unwrap();
+                    let has_failed = fixture.cluster.exit_status(name).is_some_and(|status| !status.success());
                     let is_waiting = log.contains("was committed; start a member that has that entry");
-                    (is_waiting || has_failed && it.stderr(name).contains(&format!("/{name}/"))).then_some(())
+                    (is_waiting || has_failed && fixture.stderr(name).contains(&format!("/{name}/"))).then_some(())
                 });
             }
-            assert_eq!(group.leader(&it.cluster), None);
+            assert_eq!(group.leader(&fixture.cluster), None);
         }
-        (Role::Manager(group), _) => assert_fenced(&it, group, damage),
+        (Role::Manager(group), _) => assert_fenced(&fixture, group, damage),
         (Role::Datanode, Damage::Older) => {
             let is_reported = |status: &Value| status["affectedContainers"].as_u64() > Some(0);
-            it.wait_for("admin rollback status", is_reported);
-            it.wait_for("admin container report", |report| report["stats"]["ROLLED_BACK"].as_u64() > Some(0));
+            fixture.wait_for("admin rollback status", is_reported);
+            fixture.wait_for("admin container report", |report| report["stats"]["ROLLED_BACK"].as_u64() > Some(0));
         }
         (Role::Datanode, _) => {
             let is_lost =
                 |stats: &Value| ["MISSING", "UNHEALTHY"].iter().any(|health| stats[health].as_u64() > Some(0));
-            it.wait_for("admin container report", |report| is_lost(&report["stats"]));
+            fixture.wait_for("admin container report", |report| is_lost(&report["stats"]));
         }
     }
-    it.restore(&members);
-    it.check_complete();
+    fixture.restore(&members);
+    fixture.check_complete();
 }
 
 /// Asserts that the manager is reported as behind, that it rejects writes with an error naming the cause, and that
 /// reads continue.
-fn assert_fenced(it: &Rollback, group: Group, damage: Damage) {
-    it.wait_for("admin rollback status", |status| status[format!("{}Behind", group.name())].is_string());
+fn assert_fenced(fixture: &RollbackFixture, group: Group, damage: Damage) {
+    fixture.wait_for("admin rollback status", |status| status[format!("{}Behind", group.name())].is_string());
     let cause = format!("the {}'s state is older than the cluster's", group.name().to_uppercase());
     // The OM has no spare block IDs for this replication, so the write needs an allocation from the SCM.
-    let refusal = it.ozone("sh bucket create /vol1/refused --replication ONE");
-    let refusal = refusal.and_then(|_| it.ozone("sh key put /vol1/refused/key /bin/sh")).unwrap_err();
-    assert!(refusal.contains(&cause) && refusal.contains("newest data directories"), "{refusal}");
+    let result = fixture.ozone("sh bucket create /vol1/refused --replication ONE");
+    let error = result.and_then(|_| fixture.ozone("sh key put /vol1/refused/key /bin/sh")).unwrap_err();
+    assert!(error.contains(&cause) && error.contains("newest data directories"), "{error}");
     match (group, damage) {
         (Group::Om, Damage::Wiped) => {}
-        (Group::Om, _) => it.verify(&["early"]),
-        (Group::Scm, _) => it.verify(&["early", "late", "later"]),
+        (Group::Om, _) => fixture.verify(&["early"]),
+        (Group::Scm, _) => fixture.verify(&["early", "late", "later"]),
     }
 }
 
 #[test]
 fn datanodes_detect_that_both_managers_are_older() {
-    let mut it = Rollback::prepare();
-    let members = [it.members(OM), it.members(SCM)].concat();
-    it.damage(&members, Damage::Older);
-    it.start(&members);
-    it.wait_for("admin rollback status", |status| status["omBehind"].is_string() && status["scmBehind"].is_string());
-    assert_fenced(&it, Group::Om, Damage::Older);
-    it.restore(&members);
-    it.check_complete();
+    let mut fixture = RollbackFixture::prepare();
+    let members = [fixture.members(OM), fixture.members(SCM)].concat();
+    fixture.damage(&members, Damage::Older);
+    fixture.start(&members);
+    fixture
+        .wait_for("admin rollback status", |status| status["omBehind"].is_string() && status["scmBehind"].is_string());
+    assert_fenced(&fixture, Group::Om, Damage::Older);
+    fixture.restore(&members);
+    fixture.check_complete();
 }
 
 #[test]
-fn an_admin_can_accept_an_older_om() {
-    let mut it = Rollback::prepare();
-    let members = it.members(OM);
-    it.damage(&members, Damage::Older);
-    it.start(&members);
-    assert_fenced(&it, Group::Om, Damage::Older);
-    assert!(it.ozone("admin rollback accept om").unwrap_err().contains("--yes"));
-    it.ozone("admin rollback accept om --yes").unwrap();
-    it.write("new");
+fn admin_can_accept_older_om() {
+    let mut fixture = RollbackFixture::prepare();
+    let members = fixture.members(OM);
+    fixture.damage(&members, Damage::Older);
+    fixture.start(&members);
+    assert_fenced(&fixture, Group::Om, Damage::Older);
+    assert!(fixture.ozone("admin rollback accept om").unwrap_err().contains("--yes"));
+    fixture.ozone("admin rollback accept om --yes").unwrap();
+    fixture.write("new");
     // These deletes reuse queue positions that the lost history also used.
-    it.delete("early");
-    it.wait_for_blocks_of(3);
-    it.verify(&["new"]);
+    fixture.delete("early");
+    fixture.wait_for_block_count(3);
+    fixture.verify(&["new"]);
 }
 
 #[test]
-fn an_admin_can_accept_a_new_scm_and_keys_stay_readable() {
-    let mut it = Rollback::prepare();
-    let (scms, oms) = (it.members(SCM), it.members(OM));
-    it.damage(&scms, Damage::Wiped);
-    assert!(it.command(&scms[0], &["--init", "--force"]).status().unwrap().success());
+fn admin_can_accept_new_scm_and_keys_stay_readable() {
+    let mut fixture = RollbackFixture::prepare();
+    let (scms, oms) = (fixture.members(SCM), fixture.members(OM));
+    fixture.damage(&scms, Damage::Wiped);
+    assert!(fixture.command(&scms[0], &["--init", "--force"]).status().unwrap().success());
     // Restart the OMs to clear their cached container locations.
-    it.stop(&oms);
-    it.start(&[scms, oms].concat());
-    assert_fenced(&it, Group::Scm, Damage::Wiped);
-    it.wait_for("admin datanode list", |nodes| nodes.as_array().is_some_and(|nodes| nodes.len() == 3));
-    it.ozone("admin rollback accept scm --yes").unwrap();
-    it.write("new");
-    it.verify(&["early", "late", "later", "new"]);
+    fixture.stop(&oms);
+    fixture.start(&[scms, oms].concat());
+    assert_fenced(&fixture, Group::Scm, Damage::Wiped);
+    fixture.wait_for("admin datanode list", |nodes| nodes.as_array().is_some_and(|nodes| nodes.len() == 3));
+    fixture.ozone("admin rollback accept scm --yes").unwrap();
+    fixture.write("new");
+    fixture.verify(&["early", "late", "later", "new"]);
     // Datanodes accept the new SCM's commands although its term is lower, and containers unknown to the SCM do not
     // block deletes.
-    it.delete("early");
-    it.delete("new");
-    it.wait_for_blocks_of(0);
-    it.verify(&["late", "later"]);
+    fixture.delete("early");
+    fixture.delete("new");
+    fixture.wait_for_block_count(0);
+    fixture.verify(&["late", "later"]);
 }
 
 #[test]
-fn ozone_dev_starts_on_an_older_om_and_serves_reads() {
+fn ozone_dev_starts_on_older_om_and_serves_reads() {
     let mut cluster = Cluster::single();
     let shell = |cluster: &Cluster, line: &str| cluster.ozone(&line.split(' ').collect::<Vec<_>>());
     let (om, older) = (cluster.data().join("om"), cluster.scratch().join("om"));
     run(&mut shell(&cluster, "freon ockg -n 5 --inline never"));
     run(&mut cluster.dev("stop"));
     run(Command::new("cp").arg("-a").arg(&om).arg(&older));
-    cluster.start_again();
+    cluster.launch();
     run(&mut shell(&cluster, "freon ockg -n 5 -p later --inline never"));
     run(&mut cluster.dev("stop"));
     std::fs::remove_dir_all(&om).unwrap();
     std::fs::rename(&older, &om).unwrap();
 
-    cluster.start_again();
+    cluster.launch();
     run(&mut shell(&cluster, "freon ockv -n 5"));
     assert!(run(&mut shell(&cluster, "admin rollback status")).contains("BEHIND: the OM's state is older"));
     run(&mut shell(&cluster, "admin rollback accept om --yes"));
@@ -187,14 +189,14 @@ fn ozone_dev_starts_on_an_older_om_and_serves_reads() {
 }
 
 #[test]
-fn init_founds_no_group_that_the_other_manager_remembers() {
-    let mut it = Rollback::prepare();
+fn init_rejects_group_known_to_other_manager() {
+    let mut fixture = RollbackFixture::prepare();
     for role in [OM, SCM] {
-        let members = it.members(role);
-        it.damage(&members, Damage::Wiped);
-        assert!(!it.command(&members[0], &["--init"]).status().unwrap().success());
-        assert!(it.stderr(&members[0]).contains("this cluster already has an"), "{}", it.stderr(&members[0]));
-        it.restore(&members);
-        it.write("new");
+        let members = fixture.members(role);
+        fixture.damage(&members, Damage::Wiped);
+        assert!(!fixture.command(&members[0], &["--init"]).status().unwrap().success());
+        assert!(fixture.stderr(&members[0]).contains("this cluster already has an"), "{}", fixture.stderr(&members[0]));
+        fixture.restore(&members);
+        fixture.write("new");
     }
 }

@@ -23,17 +23,17 @@ fn json(cluster: &Cluster, line: &str) -> Value {
 
 /// Asserts that a command exits with `code`, prints nothing to stdout, and prints an error that contains `expected`.
 /// The error must be a single line unless it is a usage error.
-fn fails(cluster: &Cluster, line: &str, code: i32, part: &str) {
+fn assert_fails(cluster: &Cluster, line: &str, code: i32, expected: &str) {
     let Output { status, stdout, stderr } = cluster.ozone(&words(line)).output().unwrap();
     let stderr = String::from_utf8(stderr).unwrap();
     assert_eq!((status.code(), stdout.as_slice()), (Some(code), &b""[..]), "{line}: {stderr}");
-    assert!(stderr.contains(part), "{line}: {stderr}");
+    assert!(stderr.contains(expected), "{line}: {stderr}");
     if code != 2 {
         assert!(stderr.starts_with("ozone: ") && stderr.lines().count() == 1, "{line}: {stderr}");
     }
 }
 
-fn write(path: &Path, length: usize) {
+fn write_random_file(path: &Path, length: usize) {
     let mut state = length as u64 + 1;
     let bytes: Vec<u8> = std::iter::repeat_with(|| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -45,7 +45,7 @@ fn write(path: &Path, length: usize) {
 }
 
 #[test]
-fn every_command_does_what_it_says() {
+fn all_commands_work() {
     let cluster = Cluster::single();
     eventually("the cluster accepts writes", || {
         let status = cluster.ozone(&["admin", "safemode", "wait", "--wait-timeout", "1s"]).status().unwrap();
@@ -56,7 +56,7 @@ fn every_command_does_what_it_says() {
     keys(&cluster);
     listings(&cluster);
     recursive_deletes(&cluster);
-    states(&cluster);
+    admin_commands(&cluster);
     shards(&cluster);
     directories(&cluster);
     quotas(&cluster);
@@ -70,16 +70,16 @@ fn every_command_does_what_it_says() {
 
 fn volumes(cluster: &Cluster) {
     assert_eq!(ok(cluster, "sh volume create /vol-a --user alice"), "volume vol-a is made\n");
-    fails(cluster, "sh volume create /vol-a", 1, "VOLUME_ALREADY_EXISTS");
-    fails(cluster, "sh volume create /V", 2, "volume name `V`");
-    fails(cluster, "sh volume create /vol/buck", 2, "a volume is wanted");
-    fails(cluster, "sh volume create ofs://om/vol", 2, "ofs:// belongs to another program");
+    assert_fails(cluster, "sh volume create /vol-a", 1, "VOLUME_ALREADY_EXISTS");
+    assert_fails(cluster, "sh volume create /V", 2, "volume name `V`");
+    assert_fails(cluster, "sh volume create /vol/buck", 2, "a volume is wanted");
+    assert_fails(cluster, "sh volume create ofs://om/vol", 2, "ofs:// belongs to another program");
     ok(cluster, "sh volume create vol-b --quota 1GB --namespace-quota 7");
     let limited = json(cluster, "sh volume info vol-b");
     assert_eq!((&limited["quotaInBytes"], &limited["quotaInNamespace"]), (&(1 << 30).into(), &7.into()));
     let info = json(cluster, "sh volume info /vol-a");
     assert_eq!((&info["name"], &info["owner"]), (&"vol-a".into(), &"alice".into()));
-    fails(cluster, "sh volume info /vol-c", 3, "VOLUME_NOT_FOUND");
+    assert_fails(cluster, "sh volume info /vol-c", 3, "VOLUME_NOT_FOUND");
     let names = |line: &str| -> Vec<String> {
         let list = json(cluster, line);
         list.as_array().unwrap().iter().map(|volume| volume["name"].as_str().unwrap().to_owned()).collect()
@@ -90,19 +90,20 @@ fn volumes(cluster: &Cluster) {
     assert_eq!(names("sh volume list --user alice"), ["vol-a"]);
     assert!(ok(cluster, "sh volume list").starts_with("NAME "));
     assert_eq!(ok(cluster, "sh volume delete /vol-b"), "volume vol-b is deleted\n");
-    fails(cluster, "sh volume delete /vol-b", 3, "VOLUME_NOT_FOUND");
+    assert_fails(cluster, "sh volume delete /vol-b", 3, "VOLUME_NOT_FOUND");
 
     // A URI may include the OM's address. An unreachable address is reported immediately.
     let om = cluster.variable("OZONE_OM_ADDRESS").to_owned();
-    let named = Command::new(program()).args(["sh", "volume", "info", &format!("o3://{om}/vol-a")]).output().unwrap();
-    assert!(named.status.success(), "{}", String::from_utf8_lossy(&named.stderr));
-    fails(cluster, "sh volume info o3://127.0.0.1:1/vol-a", 4, "cannot reach the OM at 127.0.0.1:1");
+    let output = Command::new(program()).args(["sh", "volume", "info", &format!("o3://{om}/vol-a")]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_fails(cluster, "sh volume info o3://127.0.0.1:1/vol-a", 4, "cannot reach the OM at 127.0.0.1:1");
 
     // `ozone-sh` is installed next to `ozone` and is equivalent to `ozone sh`.
-    let beside = program().with_file_name("ozone-sh");
-    let same = run(Command::new(&beside).args(["volume", "info", "/vol-a", "--json"]).envs(cluster.environment()));
+    let ozone_sh = program().with_file_name("ozone-sh");
+    let same = run(Command::new(&ozone_sh).args(["volume", "info", "/vol-a", "--json"]).envs(cluster.environment()));
     assert_eq!(serde_json::from_str::<Value>(&same).unwrap(), info);
-    let absent = Command::new(beside).args(["volume", "info", "/vol-c"]).envs(cluster.environment()).output().unwrap();
+    let absent =
+        Command::new(ozone_sh).args(["volume", "info", "/vol-c"]).envs(cluster.environment()).output().unwrap();
     assert_eq!(absent.status.code(), Some(3));
     assert!(absent.stderr.starts_with(b"ozone-sh: VOLUME_NOT_FOUND"));
 }
@@ -111,16 +112,21 @@ fn buckets(cluster: &Cluster) {
     ok(cluster, "sh bucket create /vol-a/disk --layout OBS --type RATIS --replication THREE --inline never");
     ok(cluster, "sh bucket create /vol-a/memory --durability memory --replication ONE --inline always");
     ok(cluster, "sh bucket create /s3v/over-s3");
-    fails(cluster, "sh bucket create /vol-a/disk", 1, "BUCKET_ALREADY_EXISTS");
-    fails(cluster, "sh bucket create /vol-c/disk", 3, "VOLUME_NOT_FOUND");
-    fails(cluster, "sh bucket create /vol-a/x-x --layout LEGACY", 2, "no such layout");
-    fails(cluster, "sh bucket create /vol-a/x-x --type EC", 2, "needs --replication");
-    fails(cluster, "sh bucket create /vol-a/x-x --type EC --replication THREE", 2, "does not go with");
+    assert_fails(cluster, "sh bucket create /vol-a/disk", 1, "BUCKET_ALREADY_EXISTS");
+    assert_fails(cluster, "sh bucket create /vol-c/disk", 3, "VOLUME_NOT_FOUND");
+    assert_fails(cluster, "sh bucket create /vol-a/x-x --layout LEGACY", 2, "no such layout");
+    assert_fails(cluster, "sh bucket create /vol-a/x-x --type EC", 2, "needs --replication");
+    assert_fails(cluster, "sh bucket create /vol-a/x-x --type EC --replication THREE", 2, "does not go with");
     ok(cluster, "sh bucket create /vol-a/coded --type EC --replication rs-3-2-1024k");
     assert_eq!(json(cluster, "sh bucket info /vol-a/coded")["replicationConfig"]["requiredNodes"], 5);
-    fails(cluster, "sh bucket create /vol-a/x-x --replication EC-SMALL/rs-3-2-1024k", 1, "EC/rs-3-2-1024k is possible");
+    assert_fails(
+        cluster,
+        "sh bucket create /vol-a/x-x --replication EC-SMALL/rs-3-2-1024k",
+        1,
+        "EC/rs-3-2-1024k is possible",
+    );
     ok(cluster, "sh bucket delete /vol-a/coded");
-    fails(cluster, "sh bucket create /vol-a", 2, "a bucket is wanted");
+    assert_fails(cluster, "sh bucket create /vol-a", 2, "a bucket is wanted");
     let disk = json(cluster, "sh bucket info /vol-a/disk");
     assert_eq!(
         (&disk["durability"], &disk["inline"], &disk["inlineMax"]),
@@ -135,17 +141,17 @@ fn buckets(cluster: &Cluster) {
     let list = json(cluster, "sh bucket list /vol-a");
     let names: Vec<_> = list.as_array().unwrap().iter().map(|bucket| bucket["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["disk", "memory"]);
-    fails(cluster, "sh bucket list /vol-c", 3, "VOLUME_NOT_FOUND");
-    fails(cluster, "sh bucket info /vol-a/gone", 3, "BUCKET_NOT_FOUND");
-    fails(cluster, "sh volume delete /vol-a", 1, "VOLUME_NOT_EMPTY");
+    assert_fails(cluster, "sh bucket list /vol-c", 3, "VOLUME_NOT_FOUND");
+    assert_fails(cluster, "sh bucket info /vol-a/gone", 3, "BUCKET_NOT_FOUND");
+    assert_fails(cluster, "sh volume delete /vol-a", 1, "VOLUME_NOT_EMPTY");
 }
 
 fn keys(cluster: &Cluster) {
-    let folder = cluster.scratch().join("shell");
-    std::fs::create_dir(&folder).unwrap();
-    let at = |name: &str| folder.join(name).to_str().unwrap().to_owned();
+    let directory = cluster.scratch().join("shell");
+    std::fs::create_dir(&directory).unwrap();
+    let path_of = |name: &str| directory.join(name).to_str().unwrap().to_owned();
     let names = || {
-        let mut names: Vec<String> = std::fs::read_dir(&folder)
+        let mut names: Vec<String> = std::fs::read_dir(&directory)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
@@ -154,33 +160,33 @@ fn keys(cluster: &Cluster) {
     };
     // Sizes include an empty key, exactly one frame, one frame plus a byte, and several chunks.
     for length in [0, 1, 5_000, 1 << 20, (1 << 20) + 1, 9_000_001] {
-        let file = at(&format!("up-{length}"));
-        write(Path::new(&file), length);
+        let file = path_of(&format!("up-{length}"));
+        write_random_file(Path::new(&file), length);
         for bucket in ["disk", "memory"] {
             let key = format!("/vol-a/{bucket}/dir/key-{length}");
             let stored = json(cluster, &format!("sh key put {key} {file}"));
             assert_eq!(stored["dataSize"], length);
-            let down = at(&format!("down-{bucket}-{length}"));
-            ok(cluster, &format!("sh key get {key} {down}"));
-            assert_eq!(sha256(Path::new(&file)), sha256(Path::new(&down)), "{key}");
+            let downloaded = path_of(&format!("down-{bucket}-{length}"));
+            ok(cluster, &format!("sh key get {key} {downloaded}"));
+            assert_eq!(sha256(Path::new(&file)), sha256(Path::new(&downloaded)), "{key}");
             let cat = cluster.ozone(&["sh", "key", "cat", &key]).output().unwrap();
             assert!(cat.status.success() && cat.stdout == std::fs::read(&file).unwrap(), "{key}");
         }
     }
     // A local file is overwritten only with `--force`, and a failed download leaves no file behind.
     let before = names();
-    let down = at("down-disk-5000");
-    fails(cluster, &format!("sh key get /vol-a/disk/dir/key-1 {down}"), 1, "--force");
-    assert_eq!(std::fs::metadata(&down).unwrap().len(), 5_000);
-    ok(cluster, &format!("sh key get /vol-a/disk/dir/key-1 {down} --force"));
-    assert_eq!(std::fs::metadata(&down).unwrap().len(), 1);
-    fails(cluster, &format!("sh key get /vol-a/disk/none {}", at("none")), 3, "KEY_NOT_FOUND");
-    fails(cluster, &format!("sh key put /vol-a/disk/none {}", at("none")), 1, "cannot read");
-    fails(cluster, &format!("sh key put /vol-a/disk/none {}", folder.display()), 1, "it is a folder");
-    fails(cluster, "sh key info /vol-a/disk/none", 3, "KEY_NOT_FOUND");
+    let downloaded = path_of("down-disk-5000");
+    assert_fails(cluster, &format!("sh key get /vol-a/disk/dir/key-1 {downloaded}"), 1, "--force");
+    assert_eq!(std::fs::metadata(&downloaded).unwrap().len(), 5_000);
+    ok(cluster, &format!("sh key get /vol-a/disk/dir/key-1 {downloaded} --force"));
+    assert_eq!(std::fs::metadata(&downloaded).unwrap().len(), 1);
+    assert_fails(cluster, &format!("sh key get /vol-a/disk/none {}", path_of("none")), 3, "KEY_NOT_FOUND");
+    assert_fails(cluster, &format!("sh key put /vol-a/disk/none {}", path_of("none")), 1, "cannot read");
+    assert_fails(cluster, &format!("sh key put /vol-a/disk/none {}", directory.display()), 1, "it is a folder");
+    assert_fails(cluster, "sh key info /vol-a/disk/none", 3, "KEY_NOT_FOUND");
     assert_eq!(names(), before);
-    let fetched = ok(cluster, &format!("sh key get /vol-a/disk/dir/key-5000 {}", folder.display()));
-    assert_eq!(fetched, format!("{} (4.88 KiB)\n", at("key-5000")));
+    let fetched = ok(cluster, &format!("sh key get /vol-a/disk/dir/key-5000 {}", directory.display()));
+    assert_eq!(fetched, format!("{} (4.88 KiB)\n", path_of("key-5000")));
 
     // Upload from stdin, metadata, and conditional writes.
     let mut put = cluster.ozone(&[
@@ -203,14 +209,14 @@ fn keys(cluster: &Cluster) {
     assert_eq!((&info["metadata"]["colour"], &info["headers"]["content-type"]), (&"blue".into(), &"text/x".into()));
     let shown = cluster.ozone(&["sh", "key", "info", "/vol-a/disk/odd \u{1b}[1m//"]).output().unwrap();
     assert!(!shown.stdout.contains(&0x1b), "escape sequences in key names must not reach the terminal");
-    let file = at("up-1");
-    fails(cluster, &format!("sh key put /vol-a/disk/dir/key-1 {file} --if-absent"), 1, "KEY_ALREADY_EXISTS");
+    let file = path_of("up-1");
+    assert_fails(cluster, &format!("sh key put /vol-a/disk/dir/key-1 {file} --if-absent"), 1, "KEY_ALREADY_EXISTS");
     let generation = json(cluster, "sh key info /vol-a/disk/dir/key-1")["generation"].as_u64().unwrap();
     let expecting =
         |generation: u64| format!("sh key put /vol-a/disk/dir/key-1 {file} --expected-generation {generation}");
     assert!(json(cluster, &expecting(generation))["generation"].as_u64().unwrap() > generation);
-    fails(cluster, &expecting(generation), 1, "KEY_CHANGED");
-    fails(cluster, &format!("sh key put /vol-a/disk/x {file} -r ONE"), 1, "replication is the bucket's");
+    assert_fails(cluster, &expecting(generation), 1, "KEY_CHANGED");
+    assert_fails(cluster, &format!("sh key put /vol-a/disk/x {file} -r ONE"), 1, "replication is the bucket's");
 
     // Block locations.
     let info = json(cluster, "sh key info /vol-a/disk/dir/key-9000001");
@@ -222,20 +228,20 @@ fn keys(cluster: &Cluster) {
     // Key copies.
     ok(cluster, "sh key cp /vol-a/disk/dir/key-9000001 /vol-a/memory/copy");
     ok(cluster, "sh key cp /vol-a/memory copy again");
-    ok(cluster, &format!("sh key get /vol-a/memory/again {}", at("again")));
-    assert_eq!(sha256(Path::new(&at("up-9000001"))), sha256(Path::new(&at("again"))));
-    fails(cluster, "sh key cp /vol-a/memory copy again --if-absent", 1, "KEY_ALREADY_EXISTS");
-    fails(cluster, "sh key cp /vol-a/memory none again", 3, "KEY_NOT_FOUND");
+    ok(cluster, &format!("sh key get /vol-a/memory/again {}", path_of("again")));
+    assert_eq!(sha256(Path::new(&path_of("up-9000001"))), sha256(Path::new(&path_of("again"))));
+    assert_fails(cluster, "sh key cp /vol-a/memory copy again --if-absent", 1, "KEY_ALREADY_EXISTS");
+    assert_fails(cluster, "sh key cp /vol-a/memory none again", 3, "KEY_NOT_FOUND");
 
     assert_eq!(ok(cluster, "sh key delete /vol-a/memory/again"), "key /vol-a/memory/again is deleted\n");
-    fails(cluster, "sh key delete /vol-a/memory/again", 3, "KEY_NOT_FOUND");
-    fails(cluster, "sh key cat /vol-a/memory/again", 3, "KEY_NOT_FOUND");
+    assert_fails(cluster, "sh key delete /vol-a/memory/again", 3, "KEY_NOT_FOUND");
+    assert_fails(cluster, "sh key cat /vol-a/memory/again", 3, "KEY_NOT_FOUND");
 }
 
 fn listings(cluster: &Cluster) {
     ok(cluster, "sh bucket create /vol-a/many --inline always");
-    let made = json(cluster, "freon ockg -v vol-a -b many -p n -n 1234 -t 16 -s 10B");
-    assert_eq!((&made["errors"], &made["operations"][0]["count"]), (&0.into(), &1234.into()), "{made}");
+    let report = json(cluster, "freon ockg -v vol-a -b many -p n -n 1234 -t 16 -s 10B");
+    assert_eq!((&report["errors"], &report["operations"][0]["count"]), (&0.into(), &1234.into()), "{report}");
     let names = |line: &str| -> Vec<String> {
         let list = json(cluster, line);
         list.as_array().unwrap().iter().map(|key| key["name"].as_str().unwrap().to_owned()).collect()
@@ -248,28 +254,28 @@ fn listings(cluster: &Cluster) {
     assert_eq!(names("sh key list /vol-a/many --start n/0000001231"), [name(1232), name(1233)]);
     assert_eq!(json(cluster, "sh key list /vol-a/many --delimiter /"), serde_json::json!([{"prefix": "n/"}]));
     assert_eq!(json(cluster, "sh key list /vol-a/many --prefix nothing"), serde_json::json!([]));
-    let cut = cluster.ozone(&["sh", "key", "list", "/vol-a/many", "-l", "2"]).output().unwrap();
-    assert_eq!(String::from_utf8(cut.stdout).unwrap().lines().count(), 3);
-    assert!(String::from_utf8(cut.stderr).unwrap().contains("--start 'n/0000000001'"));
-    fails(cluster, "sh key list /vol-a/gone", 3, "BUCKET_NOT_FOUND");
+    let truncated = cluster.ozone(&["sh", "key", "list", "/vol-a/many", "-l", "2"]).output().unwrap();
+    assert_eq!(String::from_utf8(truncated.stdout).unwrap().lines().count(), 3);
+    assert!(String::from_utf8(truncated.stderr).unwrap().contains("--start 'n/0000000001'"));
+    assert_fails(cluster, "sh key list /vol-a/gone", 3, "BUCKET_NOT_FOUND");
     // If the reader closes the pipe, the command prints no error and exits with 141, as after SIGPIPE.
     let mut listing = cluster.ozone(&["sh", "key", "list", "/vol-a/many", "--all"]);
     let mut listing = listing.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(listing.stdout.take());
-    let ended = listing.wait_with_output().unwrap();
-    assert_eq!((ended.status.code(), ended.stderr.as_slice()), (Some(141), &b""[..]));
+    let output = listing.wait_with_output().unwrap();
+    assert_eq!((output.status.code(), output.stderr.as_slice()), (Some(141), &b""[..]));
 }
 
 fn recursive_deletes(cluster: &Cluster) {
-    fails(cluster, "sh bucket delete /vol-a/many", 1, "BUCKET_NOT_EMPTY");
-    fails(cluster, "sh bucket delete /vol-a/many --recursive", 2, "--yes");
+    assert_fails(cluster, "sh bucket delete /vol-a/many", 1, "BUCKET_NOT_EMPTY");
+    assert_fails(cluster, "sh bucket delete /vol-a/many --recursive", 2, "--yes");
     ok(cluster, "sh bucket delete /vol-a/many --recursive --yes");
-    fails(cluster, "sh bucket info /vol-a/many", 3, "BUCKET_NOT_FOUND");
+    assert_fails(cluster, "sh bucket info /vol-a/many", 3, "BUCKET_NOT_FOUND");
     ok(cluster, "sh volume delete /vol-a -r -y");
-    fails(cluster, "sh volume info /vol-a", 3, "VOLUME_NOT_FOUND");
+    assert_fails(cluster, "sh volume info /vol-a", 3, "VOLUME_NOT_FOUND");
 }
 
-fn states(cluster: &Cluster) {
+fn admin_commands(cluster: &Cluster) {
     assert_eq!(ok(cluster, "admin safemode status"), "SCM is out of safe mode.\n");
     assert_eq!(json(cluster, "admin safemode status")["inSafeMode"], false);
     let nodes = json(cluster, "admin datanode list");
@@ -286,16 +292,16 @@ fn states(cluster: &Cluster) {
     assert_eq!(json(cluster, "admin safemode exit")["inSafeMode"], false);
     let pipelines = json(cluster, "admin pipeline list -t RATIS");
     assert!(pipelines[0]["state"] == "OPEN" && pipelines[0]["containers"][0].is_u64(), "{pipelines}");
-    for none in ["--state QUASI_CLOSED", "-t EC", "-r rs-10-4-1024k"] {
-        assert_eq!(json(cluster, &format!("admin container list {none}")), serde_json::json!([]));
+    for filter in ["--state QUASI_CLOSED", "-t EC", "-r rs-10-4-1024k"] {
+        assert_eq!(json(cluster, &format!("admin container list {filter}")), serde_json::json!([]));
     }
     let containers = json(cluster, "admin container list --all");
     let first = containers[0]["containerID"].as_u64().unwrap();
     let info = json(cluster, &format!("admin container info {first}"));
     assert_eq!(info[0]["containerID"], first);
     assert!(ok(cluster, &format!("admin container info {first}")).contains("REPLICA ON"));
-    fails(cluster, "admin container info 123456789", 3, "CONTAINER_NOT_FOUND");
-    fails(cluster, "admin container info 0", 2, "numbered from 1");
+    assert_fails(cluster, "admin container info 123456789", 3, "CONTAINER_NOT_FOUND");
+    assert_fails(cluster, "admin container info 0", 2, "numbered from 1");
     assert!(ok(cluster, "admin replicationmanager status").starts_with("ReplicationManager is Running.\nOPEN "));
     assert_eq!(ok(cluster, "admin replicationmanager stop"), "Stopping ReplicationManager...\n");
     assert!(ok(cluster, "admin replicationmanager status").starts_with("ReplicationManager is Not Running.\n"));
@@ -303,14 +309,14 @@ fn states(cluster: &Cluster) {
     let started = "Container Balancer started successfully.\n";
     assert_eq!(ok(cluster, "admin containerbalancer start --threshold 25"), started);
     assert_eq!(json(cluster, "admin containerbalancer status")["threshold"], 0.25);
-    fails(cluster, "admin containerbalancer start -t 0.5", 1, "the balancer's threshold must be 1 to 100 %");
+    assert_fails(cluster, "admin containerbalancer start -t 0.5", 1, "the balancer's threshold must be 1 to 100 %");
     assert_eq!(ok(cluster, "admin containerbalancer stop"), "Container Balancer stopped.\n");
     assert_eq!(ok(cluster, "admin containerbalancer start --dry-run"), "Nothing would be moved now.\n");
     assert!(ok(cluster, "admin containerbalancer status").starts_with("ContainerBalancer is Not Running.\n"));
     let om = json(cluster, "admin om status");
     assert_eq!((&om["leader"], &om["members"], &om["writable"]), (&true.into(), &1.into(), &true.into()));
     assert_eq!(json(cluster, "admin scm status")["clusterID"], om["clusterID"]);
-    fails(cluster, "admin safemode status --scm 127.0.0.1:1", 4, "cannot reach the SCM");
+    assert_fails(cluster, "admin safemode status --scm 127.0.0.1:1", 4, "cannot reach the SCM");
 }
 
 /// Checks that clients with an outdated shard map, such as the gateway, keep working after a shard is added.
@@ -334,15 +340,15 @@ fn directories(cluster: &Cluster) {
     assert_eq!(json(cluster, "sh bucket info /s3v/tree")["bucketLayout"], "FILE_SYSTEM_OPTIMIZED");
     run(&mut aws(cluster, ["s3", "sync", "src", "s3://tree/a/src"]));
     run(&mut aws(cluster, ["s3api", "put-object", "--bucket", "tree", "--key", "kept/"]));
-    fails(cluster, "sh key put /s3v/tree/a Cargo.toml", 1, "NOT_A_FILE");
-    fails(cluster, "sh key put /s3v/tree/kept/../x Cargo.toml", 1, "INVALID_PATH");
+    assert_fails(cluster, "sh key put /s3v/tree/a Cargo.toml", 1, "NOT_A_FILE");
+    assert_fails(cluster, "sh key put /s3v/tree/kept/../x Cargo.toml", 1, "INVALID_PATH");
     ok(cluster, "sh key rename /s3v/tree a/src kept/moved");
-    fails(cluster, "sh key rename /s3v/tree kept kept/moved/in", 1, "into itself");
+    assert_fails(cluster, "sh key rename /s3v/tree kept kept/moved/in", 1, "into itself");
     let listed = run(&mut aws(cluster, ["s3", "ls", "--recursive", "s3://tree/"]));
     assert!(listed.contains("kept/moved/bin/load-checker.rs") && !listed.contains("a/src"), "{listed}");
     assert!(run(&mut aws(cluster, ["s3", "ls", "s3://tree/"])).contains("PRE kept/"));
     run(&mut aws(cluster, ["s3", "cp", "s3://tree/kept/moved/lib.rs", "-"]));
-    fails(cluster, "sh key delete /s3v/tree/kept", 1, "DIRECTORY_NOT_EMPTY");
+    assert_fails(cluster, "sh key delete /s3v/tree/kept", 1, "DIRECTORY_NOT_EMPTY");
     assert_eq!(json(cluster, "sh key info /s3v/tree/kept/moved/bin")["name"], "bin");
     ok(cluster, "sh key delete -r /s3v/tree/kept/moved");
     assert_eq!(ok(cluster, "sh key list /s3v/tree").lines().count(), 3, "the heading, `a/` and `kept/`");
@@ -360,10 +366,10 @@ fn quotas(cluster: &Cluster) {
     assert_eq!((&info["usedNamespace"], &info["quotaInBytes"]), (&40.into(), &(480 << 10).into()), "{info}");
     assert_eq!((&info["usedBytes"], &info["dataSize"]), (&info["quotaInBytes"], &(160 << 10).into()), "{info}");
     assert_eq!(json(cluster, "sh volume info /s3v")["usedBytes"], info["usedBytes"], "the only bucket with data");
-    let refused = aws(cluster, ["s3", "cp", "Cargo.toml", "s3://limited/x"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("(QuotaExceeded)"), "{refused:?}");
-    fails(cluster, "sh bucket setquota /s3v/limited --namespace-quota 39", 1, "QUOTA_EXCEEDED");
-    fails(cluster, "sh bucket update /s3v/limited -u bob --as carol", 1, "PERMISSION_DENIED");
+    let rejected = aws(cluster, ["s3", "cp", "Cargo.toml", "s3://limited/x"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("(QuotaExceeded)"), "{rejected:?}");
+    assert_fails(cluster, "sh bucket setquota /s3v/limited --namespace-quota 39", 1, "QUOTA_EXCEEDED");
+    assert_fails(cluster, "sh bucket update /s3v/limited -u bob --as carol", 1, "PERMISSION_DENIED");
     ok(cluster, "sh volume setquota /s3v --namespace-quota 100 --quota 1TB");
     ok(cluster, "sh bucket clrquota /s3v/limited --quota");
     run(&mut aws(cluster, ["s3", "cp", "Cargo.toml", "s3://limited/x"]));
@@ -393,14 +399,14 @@ fn links(cluster: &Cluster) {
 /// Checks that a recursive delete of a versioned bucket also deletes its old versions.
 fn versions(cluster: &Cluster) {
     ok(cluster, "sh bucket create /s3v/versions");
-    fails(cluster, "sh bucket update /s3v/versions", 2, "--versioning");
+    assert_fails(cluster, "sh bucket update /s3v/versions", 2, "--versioning");
     assert_eq!(json(cluster, "sh bucket update /s3v/versions --versioning enabled")["versioning"], true);
     for _ in 0..2 {
         ok(cluster, "sh key put /s3v/versions/k Cargo.toml");
         ok(cluster, "sh key delete /s3v/versions/k");
     }
-    fails(cluster, "sh key rename /s3v/versions k l", 1, "NOT_SUPPORTED");
-    fails(cluster, "sh bucket delete /s3v/versions", 1, "4 earlier versions and delete markers");
+    assert_fails(cluster, "sh key rename /s3v/versions k l", 1, "NOT_SUPPORTED");
+    assert_fails(cluster, "sh bucket delete /s3v/versions", 1, "4 earlier versions and delete markers");
     assert!(ok(cluster, "sh bucket update /s3v/versions --versioning suspended").contains("Versioning   suspended\n"));
     ok(cluster, "sh bucket delete /s3v/versions -r --yes");
 }
@@ -414,26 +420,26 @@ fn snapshots(cluster: &Cluster) {
     ok(cluster, "sh key rename /s3v/kept a/src/bin programs");
     ok(cluster, "sh key delete /s3v/kept/a/src/wait.rs");
     ok(cluster, "sh key put /s3v/kept/new Cargo.toml");
-    let told = ok(cluster, "sh snapshot diff /s3v/kept monday");
-    let want = "Difference between snapshot: monday and now\n-\t./a/src/wait.rs\nR\t./a/src/bin -> ./programs\n+\t./new\nM\t./a/src/lib.rs\n";
-    assert_eq!(told, want);
+    let diff = ok(cluster, "sh snapshot diff /s3v/kept monday");
+    let expected = "Difference between snapshot: monday and now\n-\t./a/src/wait.rs\nR\t./a/src/bin -> ./programs\n+\t./new\nM\t./a/src/lib.rs\n";
+    assert_eq!(diff, expected);
     let old = std::fs::read_to_string("src/lib.rs").unwrap();
     assert_eq!(run(&mut aws(cluster, ["s3", "cp", "s3://kept/.snapshot/monday/a/src/lib.rs", "-"])), old);
     assert_eq!(ok(cluster, "sh key cat /s3v/kept/.snapshot/monday/a/src/lib.rs"), old);
-    fails(cluster, "sh key put /s3v/kept/.snapshot/monday/x Cargo.toml", 1, "INVALID_PATH");
-    fails(cluster, "sh key delete -r /s3v/kept/.snapshot/monday/a", 1, "never change");
+    assert_fails(cluster, "sh key put /s3v/kept/.snapshot/monday/x Cargo.toml", 1, "INVALID_PATH");
+    assert_fails(cluster, "sh key delete -r /s3v/kept/.snapshot/monday/a", 1, "never change");
     let listed = ok(cluster, "sh key list /s3v/kept/.snapshot/monday -p a/src/w");
     assert!(listed.ends_with("  .snapshot/monday/a/src/wait.rs\n"), "{listed}");
-    fails(cluster, "sh bucket delete /s3v/kept -r -y", 1, "delete its snapshots first");
+    assert_fails(cluster, "sh bucket delete /s3v/kept -r -y", 1, "delete its snapshots first");
     ok(cluster, "sh key info /s3v/kept/new");
-    fails(cluster, "sh snapshot create /s3v/kept monday", 1, "SNAPSHOT_ALREADY_EXISTS");
+    assert_fails(cluster, "sh snapshot create /s3v/kept monday", 1, "SNAPSHOT_ALREADY_EXISTS");
     ok(cluster, "sh snapshot rename /s3v/kept monday friday");
     assert_eq!(json(cluster, "sh snapshot list /s3v/kept")[0]["name"], "friday");
     run(&mut aws(cluster, ["s3", "rm", "--recursive", "s3://kept"]));
-    fails(cluster, "sh bucket delete /s3v/kept", 1, "CONTAINS_SNAPSHOT");
+    assert_fails(cluster, "sh bucket delete /s3v/kept", 1, "CONTAINS_SNAPSHOT");
     assert_eq!(ok(cluster, "sh key cat /s3v/kept/.snapshot/friday/a/src/lib.rs"), old);
     ok(cluster, "sh snapshot delete /s3v/kept friday");
-    fails(cluster, "sh snapshot info /s3v/kept friday", 3, "SNAPSHOT_NOT_FOUND");
+    assert_fails(cluster, "sh snapshot info /s3v/kept friday", 3, "SNAPSHOT_NOT_FOUND");
     ok(cluster, "sh bucket delete -r -y /s3v/kept");
 }
 
@@ -448,9 +454,9 @@ fn secrets(cluster: &Cluster) {
         ok(cluster, "s3 getsecret -u bob -e"),
         format!("export AWS_ACCESS_KEY_ID='bob'\nexport AWS_SECRET_ACCESS_KEY='{secret}'\n")
     );
-    fails(cluster, "s3 getsecret -u bob --as carol", 1, "PERMISSION_DENIED");
+    assert_fails(cluster, "s3 getsecret -u bob --as carol", 1, "PERMISSION_DENIED");
     ok(cluster, "s3 revokesecret -y -u bob");
-    fails(cluster, "s3 revokesecret -u bob", 3, "S3_SECRET_NOT_FOUND");
+    assert_fails(cluster, "s3 revokesecret -u bob", 3, "S3_SECRET_NOT_FOUND");
     assert_ne!(json(cluster, "s3 getsecret -u bob"), bob, "a revoked secret must be replaced");
 }
 
@@ -461,12 +467,12 @@ fn settings(cluster: &Cluster) {
     std::fs::write(&path, text).unwrap();
     ok(cluster, &format!("config check {}", path.display()));
     std::fs::write(&path, "[om]\nrcp_bind = 'x'").unwrap();
-    fails(cluster, &format!("config check {}", path.display()), 1, "did you mean `rpc_bind`?");
+    assert_fails(cluster, &format!("config check {}", path.display()), 1, "did you mean `rpc_bind`?");
     // Tools read addresses from the configuration file if neither a flag nor the environment sets them.
     let om = cluster.variable("OZONE_OM_ADDRESS");
     std::fs::write(&path, format!("[client]\nom_addresses = ['{om}']")).unwrap();
-    let named = Command::new(program()).args(["sh", "volume", "list", "--config"]).arg(&path).output().unwrap();
-    assert!(named.status.success(), "{}", String::from_utf8_lossy(&named.stderr));
+    let output = Command::new(program()).args(["sh", "volume", "list", "--config"]).arg(&path).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn completion() {

@@ -5,7 +5,7 @@ use ozone_integration_tests::{Cluster, Options, run};
 use serde_json::Value;
 
 /// Runs `ozone freon slow`, which fails if any transfer does, and returns its report.
-fn slow(cluster: &Cluster, arguments: &str) -> Value {
+fn run_slow_clients(cluster: &Cluster, arguments: &str) -> Value {
     let line = format!("freon slow --json {arguments}");
     let report = run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
     serde_json::from_str(&report).expect("expected a JSON report")
@@ -31,15 +31,17 @@ fn hundreds_of_paused_transfers_hold_little_memory_and_finish() {
         ("httpfs", "--direction put --protocol hdfs --burst 400KiB"),
     ] {
         let pid = cluster.pid(role);
-        let report =
-            slow(&cluster, &format!("-n {TRANSFERS} --size 12MiB --rate 0 -d 100ms --finish 1 --pid {pid} {load}"));
+        let report = run_slow_clients(
+            &cluster,
+            &format!("-n {TRANSFERS} --size 12MiB --rate 0 -d 100ms --finish 1 --pid {pid} {load}"),
+        );
         let resident_mib = report["beside"]["resident_mib"].as_u64().expect("expected a number");
         assert!(resident_mib < TRANSFERS, "{load}: {report}");
     }
 }
 
 #[test]
-fn a_paused_download_outlives_an_overwrite_of_its_key() {
+fn paused_download_survives_overwrite() {
     // The downloads pause for three times as long as the old blocks would be kept without a read lease.
     let cluster = Cluster::start(Options { set: vec!["om.read_token_ttl=4s".into()], ..Options::default() });
     std::thread::scope(|scope| {
@@ -48,7 +50,7 @@ fn a_paused_download_outlives_an_overwrite_of_its_key() {
                 "-n 2 --size 48MiB --rate 0 -d 10s --overwrite --protocol {protocol} --bucket {protocol}-files"
             );
             let cluster = &cluster;
-            scope.spawn(move || assert_eq!(slow(cluster, &load)["errors"], 0));
+            scope.spawn(move || assert_eq!(run_slow_clients(cluster, &load)["errors"], 0));
         }
     });
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use ozone_integration_tests::{Cluster, eventually, run};
 use serde_json::Value;
 
-use crate::heal::{json, ok, start_with};
+use crate::repair::{json, ok, start_with};
 
 /// Starts a cluster that has no spare datanodes and declares none dead, so that only merges can repair it.
 fn start(datanodes: u32, replication: &str) -> Cluster {
@@ -17,7 +17,7 @@ fn start(datanodes: u32, replication: &str) -> Cluster {
 
 fn file(cluster: &Cluster, key: u8) -> PathBuf {
     let path = cluster.scratch().join(format!("key{key}"));
-    let bytes: Vec<u8> = (0..3_200_000_u32).map(|at| (at % 251) as u8 ^ key).collect();
+    let bytes: Vec<u8> = (0..3_200_000_u32).map(|offset| (offset % 251) as u8 ^ key).collect();
     #[expect(clippy::disallowed_methods, reason = "the file is input for another process")]
     std::fs::write(&path, bytes).expect("failed to write the file");
     path
@@ -49,7 +49,7 @@ fn roll_back(cluster: &mut Cluster, roles: &[&str], name: &str) {
     let commands: Vec<_> = roles.iter().map(|role| cluster.kill_role(role)).collect();
     for (role, command) in roles.iter().zip(commands) {
         copy(&cluster.scratch().join(format!("{role}-{name}")), &cluster.data().join(role));
-        cluster.revive(role, command);
+        cluster.spawn_role(role, command);
     }
 }
 
@@ -71,9 +71,9 @@ fn wait_until_merged(cluster: &Cluster, members: usize, blocks: u64) {
             (written_containers(cluster), json(cluster, "admin container report")["stats"].take());
         let replicas = containers.iter().flat_map(|container| container["replicas"].as_array().into_iter().flatten());
         let closed = replicas.filter(|replica| replica["state"] == "CLOSED" && replica["member"] == true);
-        let held: u64 = closed.filter_map(|replica| replica["numberOfBlocks"].as_u64()).sum();
+        let total_blocks: u64 = closed.filter_map(|replica| replica["numberOfBlocks"].as_u64()).sum();
         let is_healthy = ["MISSING", "UNHEALTHY", "UNDER_REPLICATED"].iter().all(|health| stats[health] == 0);
-        (held == members as u64 * blocks && is_healthy && stats["CLOSING"] == 0).then_some(())
+        (total_blocks == members as u64 * blocks && is_healthy && stats["CLOSING"] == 0).then_some(())
     });
 }
 
@@ -85,7 +85,7 @@ fn wait_for_report(cluster: &Cluster, health: &str, cause: &str) {
 }
 
 #[test]
-fn rolled_back_copies_are_merged_and_a_rollback_of_all_is_reported() {
+fn stale_replicas_are_merged_and_full_rollback_is_reported() {
     let (mut cluster, roles) = (start(3, "THREE"), ["dn1", "dn2", "dn3"]);
     // A single writer uses one grant, and therefore one container.
     let load = "-b data -s 20KiB -n 40";
@@ -106,8 +106,10 @@ fn rolled_back_copies_are_merged_and_a_rollback_of_all_is_reported() {
         let lost: Vec<String> = eventually("the loss is reported", || {
             let report = json(&cluster, "admin container report");
             let worst = report["worst"].as_array()?;
-            let is_lost = |it: &Value| it["cause"] == "REPLICAS_WENT_BACK" && it["health"] != "UNDER_REPLICATED";
-            let ids = worst.iter().map(|it| it["containerID"].to_string());
+            let is_lost = |container: &Value| {
+                container["cause"] == "REPLICAS_WENT_BACK" && container["health"] != "UNDER_REPLICATED"
+            };
+            let ids = worst.iter().map(|container| container["containerID"].to_string());
             worst.iter().any(is_lost).then(|| ids.collect())
         });
         if accepts_loss {
@@ -128,7 +130,7 @@ fn rolled_back_copies_are_merged_and_a_rollback_of_all_is_reported() {
 }
 
 #[test]
-fn rolled_back_shards_are_computed_from_the_others() {
+fn stale_shards_are_reconstructed() {
     let mut cluster = start(5, "rs-3-2-1024k");
     put(&cluster, 1);
     snapshot(&mut cluster, "dn1", "early");

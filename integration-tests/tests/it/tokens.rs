@@ -10,7 +10,7 @@ fn start(setting: &str) -> Cluster {
 }
 
 /// Returns a command that runs the Java tests for a cluster in the given `mode`.
-fn java(cluster: &Cluster, mode: &str) -> Command {
+fn java_tests(cluster: &Cluster, mode: &str) -> Command {
     let mut command = Command::new(root().join("scripts/hadoop-contract.sh"));
     command.args([cluster.variable("OZONE_HDFS_URI"), "Tokens"]).envs(cluster.environment());
     command.env("OZONE_TEST_TOKENS", mode);
@@ -20,12 +20,12 @@ fn java(cluster: &Cluster, mode: &str) -> Command {
 #[test]
 fn hadoop_gets_uses_renews_and_cancels_tokens() {
     let cluster = start("fs.always_issue_tokens=true");
-    let told = run(&mut java(&cluster, "issuing"));
-    assert!(told.contains("2 passed, 0 failed"), "{told}");
+    let output = run(&mut java_tests(&cluster, "issuing"));
+    assert!(output.contains("2 passed, 0 failed"), "{output}");
 }
 
 #[test]
-fn a_secure_cluster_serves_the_holder_of_a_token_from_the_command_line() {
+fn secure_cluster_accepts_token_from_command_line() {
     let cluster = start("security.enabled=true");
     let file = cluster.scratch().join("alice.token");
     let token = |verb: &str, user: &str| {
@@ -33,17 +33,17 @@ fn a_secure_cluster_serves_the_holder_of_a_token_from_the_command_line() {
         command.arg("--token").arg(&file).arg("--secret-file").arg(cluster.data().join("cluster.secret"));
         command
     };
-    let refusal = |verb: &str, user: &str| String::from_utf8(token(verb, user).output().unwrap().stderr).unwrap();
+    let stderr_of = |verb: &str, user: &str| String::from_utf8(token(verb, user).output().unwrap().stderr).unwrap();
     let gateways = [cluster.variable("OZONE_HDFS_URI"), cluster.variable("OZONE_WEBHDFS_ENDPOINT")];
     run(token("get", "alice").args(["--renewer", "yarn"]).args(gateways));
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     assert!(run(&mut token("print", "alice")).contains("yarn"));
 
-    let told = run(java(&cluster, "secure").env("HADOOP_TOKEN_FILE_LOCATION", &file));
-    assert!(told.contains("3 passed, 0 failed"), "{told}");
+    let output = run(java_tests(&cluster, "secure").env("HADOOP_TOKEN_FILE_LOCATION", &file));
+    assert!(output.contains("3 passed, 0 failed"), "{output}");
 
-    assert!(refusal("renew", "alice").contains("only its renewer"));
+    assert!(stderr_of("renew", "alice").contains("only its renewer"));
     run(&mut token("renew", "yarn"));
     run(&mut token("cancel", "alice"));
-    assert!(refusal("renew", "yarn").contains("cancelled"));
+    assert!(stderr_of("renew", "yarn").contains("cancelled"));
 }

@@ -34,7 +34,7 @@ pub enum Right {
 }
 
 /// The letter and name of each permission, in display order. The letter `a` stands for all of them.
-const LETTERS: [(char, Right, &str); 7] = [
+const RIGHT_LETTERS: [(char, Right, &str); 7] = [
     ('r', Right::Read, "READ"),
     ('w', Right::Write, "WRITE"),
     ('c', Right::Create, "CREATE"),
@@ -46,7 +46,7 @@ const LETTERS: [(char, Right, &str); 7] = [
 
 impl fmt::Display for Right {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(LETTERS.iter().find(|(_, right, _)| right == self).map_or("", |(.., name)| name))
+        f.write_str(RIGHT_LETTERS.iter().find(|(_, right, _)| right == self).map_or("", |(.., name)| name))
     }
 }
 
@@ -56,7 +56,7 @@ pub struct Rights(u32);
 
 impl Rights {
     /// The set of all permissions.
-    pub const ALL: Self = Self((1 << LETTERS.len()) - 1);
+    pub const ALL: Self = Self((1 << RIGHT_LETTERS.len()) - 1);
 
     /// Creates a set from the value of [`Rights::bits`], ignoring unknown bits.
     pub const fn from_bits(bits: u32) -> Self {
@@ -76,20 +76,20 @@ impl Rights {
     }
     /// Returns the union of both sets.
     #[must_use]
-    pub const fn with(self, more: Self) -> Self {
-        Self(self.0 | more.0)
+    pub const fn with(self, added: Self) -> Self {
+        Self(self.0 | added.0)
     }
     /// Returns this set without the permissions in `removed`.
     #[must_use]
-    pub const fn without(self, less: Self) -> Self {
-        Self(self.0 & !less.0)
+    pub const fn without(self, removed: Self) -> Self {
+        Self(self.0 & !removed.0)
     }
     /// Returns the names of the permissions, or only `ALL` if the set is complete.
     pub fn names(self) -> Vec<&'static str> {
         if self == Self::ALL {
             return vec!["ALL"];
         }
-        LETTERS.iter().filter(|(_, right, _)| self.has(*right)).map(|(.., name)| *name).collect()
+        RIGHT_LETTERS.iter().filter(|(_, right, _)| self.has(*right)).map(|(.., name)| *name).collect()
     }
 }
 
@@ -110,7 +110,7 @@ impl fmt::Display for Rights {
         if *self == Self::ALL {
             return f.write_str("a");
         }
-        LETTERS.iter().filter(|(_, right, _)| self.has(*right)).try_for_each(|(letter, ..)| write!(f, "{letter}"))
+        RIGHT_LETTERS.iter().filter(|(_, right, _)| self.has(*right)).try_for_each(|(letter, ..)| write!(f, "{letter}"))
     }
 }
 
@@ -178,25 +178,26 @@ impl FromStr for Entry {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = |why: &str| Error::invalid(format!("invalid ACL entry `{text}`: {why}; example: user:alice:rw"));
+        let invalid =
+            |reason: &str| Error::invalid(format!("invalid ACL entry `{text}`: {reason}; example: user:alice:rw"));
         let (entry, scope) = match text.strip_suffix(']').and_then(|text| text.rsplit_once('[')) {
             None => (text, Scope::Access),
             Some((entry, "ACCESS")) => (entry, Scope::Access),
             Some((entry, "DEFAULT")) => (entry, Scope::Default),
-            Some(_) => return Err(wrong("the scope must be ACCESS or DEFAULT")),
+            Some(_) => return Err(invalid("the scope must be ACCESS or DEFAULT")),
         };
         let parts: Vec<&str> = entry.split(':').collect();
-        let [kind, name, letters] = parts[..] else { return Err(wrong("expected TYPE:NAME:RIGHTS")) };
+        let [kind, name, letters] = parts[..] else { return Err(invalid("expected TYPE:NAME:RIGHTS")) };
         if name.len() > NAME_LENGTH_MAX {
-            return Err(wrong("the name is too long"));
+            return Err(invalid("the name is too long"));
         }
         let named = |subject: fn(String) -> Subject| match name {
-            "" => Err(wrong("the user or group name is missing")),
+            "" => Err(invalid("the user or group name is missing")),
             name => Ok(subject(name.to_owned())),
         };
         let unnamed = |subject| match name {
             "" | "WORLD" | "ANONYMOUS" => Ok(subject),
-            _ => Err(wrong("world and anonymous entries must not have a name")),
+            _ => Err(invalid("world and anonymous entries must not have a name")),
         };
         let subject = match kind.to_ascii_lowercase().as_str() {
             "user" => named(Subject::User)?,
@@ -204,22 +205,22 @@ impl FromStr for Entry {
             "world" => unnamed(Subject::World)?,
             "anonymous" => unnamed(Subject::Anonymous)?,
             "ip" | "client_ip" => {
-                return Err(wrong("IP entries are not supported, because gateways hide client addresses"));
+                return Err(invalid("IP entries are not supported, because gateways hide client addresses"));
             }
-            _ => return Err(wrong("the type must be user, group, world or anonymous")),
+            _ => return Err(invalid("the type must be user, group, world or anonymous")),
         };
         let mut rights = Rights::default();
         for letter in letters.chars() {
             rights = match letter {
                 'a' => Rights::ALL,
-                _ => match LETTERS.iter().find(|(known, ..)| *known == letter) {
+                _ => match RIGHT_LETTERS.iter().find(|(candidate, ..)| *candidate == letter) {
                     Some((_, right, _)) => rights.with((*right).into()),
-                    None => return Err(wrong("rights must be letters from `rwcldxy`, or `a` for all")),
+                    None => return Err(invalid("rights must be letters from `rwcldxy`, or `a` for all")),
                 },
             };
         }
         if rights.is_empty() {
-            return Err(wrong("the rights are missing"));
+            return Err(invalid("the rights are missing"));
         }
         Ok(Self { subject, rights, scope })
     }
@@ -230,8 +231,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_ozones_text() {
-        for (text, shown) in [
+    fn parses_and_displays_ozone_text_format() {
+        for (text, displayed) in [
             ("user:alice:rw", "user:alice:rw[ACCESS]"),
             ("USER:alice:wr[ACCESS]", "user:alice:rw[ACCESS]"),
             ("group:dev:rwcldxy[DEFAULT]", "group:dev:a[DEFAULT]"),
@@ -240,8 +241,8 @@ mod tests {
             ("anonymous::r", "anonymous::r[ACCESS]"),
         ] {
             let entry: Entry = text.parse().unwrap();
-            assert_eq!(entry.to_string(), shown);
-            assert_eq!(shown.parse::<Entry>().unwrap(), entry);
+            assert_eq!(entry.to_string(), displayed);
+            assert_eq!(displayed.parse::<Entry>().unwrap(), entry);
         }
         let long = format!("user:{}:r", "x".repeat(NAME_LENGTH_MAX + 1));
         for bad in [

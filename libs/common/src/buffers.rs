@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use crate::env::DIRECT_ALIGN;
 
 /// Size of a pooled buffer in bytes: a payload of 1 MiB, plus the two pages that its header may span.
-const KEPT_BYTES: usize = (1 << 20) + 2 * DIRECT_ALIGN;
+const POOLED_BYTES: usize = (1 << 20) + 2 * DIRECT_ALIGN;
 /// Smaller requests bypass the pool, because a pooled buffer would waste too much memory on them.
-const KEPT_FROM: usize = KEPT_BYTES / 8;
+const POOLED_LENGTH_MIN: usize = POOLED_BYTES / 8;
 /// LIMIT: maximum number of idle buffers in a pool.
 const IDLE_MAX: usize = 32;
 
@@ -22,16 +22,16 @@ pub static PAYLOADS: Buffers = Buffers { idle: Mutex::new(Vec::new()) };
 
 /// A pool of idle buffers.
 pub struct Buffers {
-    idle: Mutex<Vec<Memory>>,
+    idle: Mutex<Vec<AlignedMemory>>,
 }
 
 /// An allocation whose usable part, from `start` on, is page-aligned.
-struct Memory {
+struct AlignedMemory {
     bytes: Vec<u8>,
     start: usize,
 }
 
-impl Memory {
+impl AlignedMemory {
     fn new(length: usize) -> Self {
         let bytes = vec![0; length + DIRECT_ALIGN];
         Self { start: bytes.as_ptr().align_offset(DIRECT_ALIGN), bytes }
@@ -40,20 +40,20 @@ impl Memory {
 
 /// A page-aligned buffer to read into. Its initial contents are unspecified: zeros, or data from an earlier use.
 pub struct Buffer {
-    memory: Memory,
+    memory: AlignedMemory,
     length: usize,
     /// The pool that the buffer returns to when it is dropped, if any.
-    home: Option<&'static Buffers>,
+    pool: Option<&'static Buffers>,
 }
 
 impl Buffers {
     /// Returns a buffer of `length` bytes, reusing an idle one if the length is suitable.
     pub fn take(&'static self, length: usize) -> Buffer {
-        if !(KEPT_FROM..=KEPT_BYTES).contains(&length) {
-            return Buffer { memory: Memory::new(length), length, home: None };
+        if !(POOLED_LENGTH_MIN..=POOLED_BYTES).contains(&length) {
+            return Buffer { memory: AlignedMemory::new(length), length, pool: None };
         }
-        let memory = self.idle.lock().pop().unwrap_or_else(|| Memory::new(KEPT_BYTES));
-        Buffer { memory, length, home: Some(self) }
+        let memory = self.idle.lock().pop().unwrap_or_else(|| AlignedMemory::new(POOLED_BYTES));
+        Buffer { memory, length, pool: Some(self) }
     }
 }
 
@@ -83,9 +83,9 @@ pub enum Placed {
 
 impl<'a> Room<'a> {
     /// Uses the first `length` bytes of `provided` if it is large enough, and otherwise takes a buffer from the pool.
-    pub fn new(given: Option<&'a mut [u8]>, length: usize) -> Self {
-        match given.and_then(|given| given.get_mut(..length)) {
-            Some(given) => Self::Given(given),
+    pub fn new(provided: Option<&'a mut [u8]>, length: usize) -> Self {
+        match provided.and_then(|given| given.get_mut(..length)) {
+            Some(memory) => Self::Given(memory),
             None => Self::Own(PAYLOADS.take(length)),
         }
     }
@@ -93,7 +93,7 @@ impl<'a> Room<'a> {
     /// Ends the read and returns the location of the payload.
     pub fn freeze(self) -> Placed {
         match self {
-            Self::Given(given) => Placed::Given(given.len()),
+            Self::Given(memory) => Placed::Given(memory.len()),
             Self::Own(buffer) => Placed::Own(buffer.freeze()),
         }
     }
@@ -104,7 +104,7 @@ impl Deref for Room<'_> {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Given(given) => given,
+            Self::Given(memory) => memory,
             Self::Own(buffer) => buffer,
         }
     }
@@ -113,7 +113,7 @@ impl Deref for Room<'_> {
 impl DerefMut for Room<'_> {
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
-            Self::Given(given) => given,
+            Self::Given(memory) => memory,
             Self::Own(buffer) => buffer,
         }
     }
@@ -162,10 +162,10 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        let Some(home) = self.home else { return };
-        let mut idle = home.idle.lock();
+        let Some(pool) = self.pool else { return };
+        let mut idle = pool.idle.lock();
         if idle.len() < IDLE_MAX {
-            idle.push(Memory { bytes: std::mem::take(&mut self.memory.bytes), start: self.memory.start });
+            idle.push(AlignedMemory { bytes: std::mem::take(&mut self.memory.bytes), start: self.memory.start });
         }
     }
 }
@@ -175,20 +175,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dropped_buffer_is_used_again_and_shows_only_what_was_asked_for() {
+    fn reuses_dropped_buffers_with_the_requested_length() {
         static BUFFERS: Buffers = Buffers { idle: Mutex::new(Vec::new()) };
-        let mut first = BUFFERS.take(KEPT_BYTES);
+        let mut first = BUFFERS.take(POOLED_BYTES);
         first.fill(7);
         let first = first.freeze();
-        let at = first.as_ptr();
+        let address = first.as_ptr();
         drop(first);
-        let second = BUFFERS.take(KEPT_BYTES / 2);
-        assert_eq!((second.as_ptr(), second.len()), (at, KEPT_BYTES / 2));
-        for length in [0, 1, KEPT_FROM - 1, KEPT_FROM, KEPT_BYTES, KEPT_BYTES + 1] {
+        let second = BUFFERS.take(POOLED_BYTES / 2);
+        assert_eq!((second.as_ptr(), second.len()), (address, POOLED_BYTES / 2));
+        for length in [0, 1, POOLED_LENGTH_MIN - 1, POOLED_LENGTH_MIN, POOLED_BYTES, POOLED_BYTES + 1] {
             let buffer = BUFFERS.take(length);
             assert_eq!((buffer.len(), buffer.as_ptr().align_offset(DIRECT_ALIGN)), (length, 0));
         }
-        let many: Vec<Buffer> = (0..2 * IDLE_MAX).map(|_| BUFFERS.take(KEPT_FROM)).collect();
+        let many: Vec<Buffer> = (0..2 * IDLE_MAX).map(|_| BUFFERS.take(POOLED_LENGTH_MIN)).collect();
         drop(many);
         assert_eq!(BUFFERS.idle.lock().len(), IDLE_MAX);
     }

@@ -4,7 +4,7 @@
 //! them.
 
 #[cfg(target_arch = "x86_64")]
-mod lanes;
+mod interleaved;
 
 use crc_fast::CrcAlgorithm;
 
@@ -79,23 +79,23 @@ pub fn windows(bytes: &[u8]) -> Vec<u32> {
 pub fn windows_of_size(bytes: &[u8], size: usize) -> Vec<u32> {
     let mut crcs = Vec::with_capacity(bytes.len().div_ceil(size));
     #[cfg(target_arch = "x86_64")]
-    let bytes = lanes::sum(bytes, size, &mut crcs);
+    let bytes = interleaved::checksum_windows(bytes, size, &mut crcs);
     crcs.extend(bytes.chunks(size).map(crc32c));
     crcs
 }
 
 /// Returns the [`windows`] of the concatenated `fragments`, which need not end at window boundaries.
-pub fn windows_of_pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u32> {
+pub fn windows_of_pieces<'a>(fragments: impl IntoIterator<Item = &'a [u8]>) -> Vec<u32> {
     let mut crcs: Vec<u32> = Vec::new();
     let mut length = 0_usize;
-    for piece in pieces {
+    for fragment in fragments {
         let missing = length.next_multiple_of(BYTES_PER_CHECKSUM) - length;
-        let (part, rest) = piece.split_at(piece.len().min(missing));
+        let (part, rest) = fragment.split_at(fragment.len().min(missing));
         if let Some(window) = crcs.last_mut().filter(|_| !part.is_empty()) {
             *window = crc32c_combine(*window, crc32c(part), part.len() as u64);
         }
         crcs.extend(windows(rest));
-        length += piece.len();
+        length += fragment.len();
     }
     crcs
 }
@@ -107,17 +107,17 @@ pub fn first_mismatch(bytes: &[u8], crcs: &[u32]) -> Option<usize> {
     if bytes.len().div_ceil(BYTES_PER_CHECKSUM) != crcs.len() {
         return Some(crcs.len());
     }
-    windows(bytes).iter().zip(crcs).position(|(is, said)| is != said)
+    windows(bytes).iter().zip(crcs).position(|(actual, expected)| actual != expected)
 }
 
 /// Returns the CRC32C of `length` bytes, given the CRCs of their windows.
 pub fn combine_windows(crcs: &[u32], length: u64) -> u32 {
     let mut rest = length;
-    crcs.iter().fold(0, |whole, crc| {
+    crcs.iter().fold(0, |combined, crc| {
         let window = rest.min(BYTES_PER_CHECKSUM as u64);
         rest -= window;
-        let by = if window == BYTES_PER_CHECKSUM as u64 { WINDOW_SHIFT } else { shift(window) };
-        multiply(whole, by) ^ crc
+        let factor = if window == BYTES_PER_CHECKSUM as u64 { WINDOW_SHIFT } else { shift(window) };
+        multiply(combined, factor) ^ crc
     })
 }
 
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn known_value_and_windows() {
+    fn matches_check_value_and_detects_mismatched_windows() {
         assert_eq!(crc32c(b"123456789"), 0xe306_9283, "the check value of CRC-32C");
         let bytes: Vec<u8> = (0..BYTES_PER_CHECKSUM * 2 + 5).map(|i| i as u8).collect();
         let mut crcs = windows(&bytes);

@@ -20,9 +20,9 @@ pub const WEBHDFS_KIND: &str = "WEBHDFS delegation";
 /// The first byte of an identifier.
 const IDENTIFIER_VERSION: u8 = 0;
 /// The magic bytes and version at the start of a credentials file in Hadoop's Writable format.
-const FILE_HEAD: &[u8] = b"HDTS\0";
+const FILE_HEADER: &[u8] = b"HDTS\0";
 /// A number above 127 is prefixed with this value minus the number's length in bytes.
-const LONG_NUMBER: u8 = 0x90;
+const LONG_NUMBER_PREFIX: u8 = 0x90;
 
 /// The public part of a token, equivalent to Hadoop's `AbstractDelegationTokenIdentifier`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,9 +58,9 @@ impl Identifier {
     /// # Errors
     /// `InvalidToken` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let from = &mut bytes.strip_prefix(&[IDENTIFIER_VERSION]).ok_or_else(|| malformed("unknown version"))?;
-        let (owner, renewer, _real_user) = (take_text(from)?, take_text(from)?, take_text(from)?);
-        let (issued_ms, expires_max_ms, sequence) = (take_number(from)?, take_number(from)?, take_number(from)?);
+        let input = &mut bytes.strip_prefix(&[IDENTIFIER_VERSION]).ok_or_else(|| malformed("unknown version"))?;
+        let (owner, renewer, _real_user) = (take_text(input)?, take_text(input)?, take_text(input)?);
+        let (issued_ms, expires_max_ms, sequence) = (take_number(input)?, take_number(input)?, take_number(input)?);
         Ok(Self { owner, renewer, issued_ms, expires_max_ms, sequence })
     }
 }
@@ -88,7 +88,7 @@ impl Token {
     /// Encodes the token as a WebHDFS URL parameter.
     pub fn to_url_string(&self) -> String {
         let mut out = Vec::new();
-        self.put(&mut out);
+        self.encode_into(&mut out);
         BASE64_URL_SAFE_NO_PAD.encode(out)
     }
 
@@ -99,28 +99,28 @@ impl Token {
     pub fn from_url_string(text: &str) -> Result<Self> {
         let bytes =
             BASE64_URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|_| malformed("invalid Base64"))?;
-        Self::take(&mut bytes.as_slice())
+        Self::decode_from(&mut bytes.as_slice())
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_into(&self, out: &mut Vec<u8>) {
         for part in [&self.identifier[..], &self.password[..], self.kind.as_bytes(), self.service.as_bytes()] {
             put_bytes(out, part);
         }
     }
 
-    fn take(from: &mut &[u8]) -> Result<Self> {
-        let (identifier, password) = (take_bytes(from)?, take_bytes(from)?);
-        Ok(Self { identifier, password, kind: take_text(from)?, service: take_text(from)? })
+    fn decode_from(input: &mut &[u8]) -> Result<Self> {
+        let (identifier, password) = (take_bytes(input)?, take_bytes(input)?);
+        Ok(Self { identifier, password, kind: take_text(input)?, service: take_text(input)? })
     }
 }
 
 /// Encodes tokens as a credentials file, the kind of file that `HADOOP_TOKEN_FILE_LOCATION` points to.
 pub fn encode_credentials(tokens: &[Token]) -> Vec<u8> {
-    let mut out = FILE_HEAD.to_vec();
+    let mut out = FILE_HEADER.to_vec();
     put_number(&mut out, tokens.len() as u64);
     for token in tokens {
         put_bytes(&mut out, token.service.as_bytes());
-        token.put(&mut out);
+        token.encode_into(&mut out);
     }
     // The file ends with the number of secret keys, which is always 0.
     put_number(&mut out, 0);
@@ -132,12 +132,12 @@ pub fn encode_credentials(tokens: &[Token]) -> Vec<u8> {
 /// # Errors
 /// `InvalidToken` if the file is malformed.
 pub fn decode_credentials(file: &[u8]) -> Result<Vec<Token>> {
-    let from =
-        &mut file.strip_prefix(FILE_HEAD).ok_or_else(|| malformed("not a credentials file in Writable format"))?;
+    let input =
+        &mut file.strip_prefix(FILE_HEADER).ok_or_else(|| malformed("not a credentials file in Writable format"))?;
     let mut tokens = Vec::new();
-    for _ in 0..take_number(from)? {
-        let _alias = take_bytes(from)?;
-        tokens.push(Token::take(from)?);
+    for _ in 0..take_number(input)? {
+        let _alias = take_bytes(input)?;
+        tokens.push(Token::decode_from(input)?);
     }
     Ok(tokens)
 }
@@ -146,29 +146,29 @@ pub fn decode_credentials(file: &[u8]) -> Result<Vec<Token>> {
 ///
 /// # Errors
 /// `InvalidToken` if the values differ.
-pub fn verify_secret(secret: &[u8], offered: &[u8]) -> Result<()> {
+pub fn verify_secret(secret: &[u8], provided: &[u8]) -> Result<()> {
     // `ring` exposes constant-time comparison only through HMAC verification. The key is irrelevant here.
     let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
-    hmac::verify(&key, secret, hmac::sign(&key, offered).as_ref())
+    hmac::verify(&key, secret, hmac::sign(&key, provided).as_ref())
         .map_err(|_| Error::new(ErrorCode::InvalidToken, "the token's password does not match"))
 }
 
-fn malformed(why: &str) -> Error {
-    Error::new(ErrorCode::InvalidToken, format!("the token is malformed: {why}"))
+fn malformed(reason: &str) -> Error {
+    Error::new(ErrorCode::InvalidToken, format!("the token is malformed: {reason}"))
 }
 
 fn put_number(out: &mut Vec<u8>, number: u64) {
     let count = (8 - number.leading_zeros() as usize / 8).max(1);
     if number > 0x7f {
-        out.push(LONG_NUMBER - count as u8);
+        out.push(LONG_NUMBER_PREFIX - count as u8);
     }
     out.extend_from_slice(&number.to_be_bytes()[8 - count..]);
 }
 
-fn take_number(from: &mut &[u8]) -> Result<u64> {
-    let number = match from.try_get_u8() {
+fn take_number(input: &mut &[u8]) -> Result<u64> {
+    let number = match input.try_get_u8() {
         Ok(small @ ..=0x7f) => Some(u64::from(small)),
-        Ok(first @ 0x88..LONG_NUMBER) => from.try_get_uint(usize::from(LONG_NUMBER - first)).ok(),
+        Ok(first @ 0x88..LONG_NUMBER_PREFIX) => input.try_get_uint(usize::from(LONG_NUMBER_PREFIX - first)).ok(),
         _ => None,
     };
     number.ok_or_else(|| malformed("a number is negative or truncated"))
@@ -179,16 +179,16 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn take_bytes(from: &mut &[u8]) -> Result<Bytes> {
-    let length = take_number(from)?;
-    if length > from.len() as u64 {
+fn take_bytes(input: &mut &[u8]) -> Result<Bytes> {
+    let length = take_number(input)?;
+    if length > input.len() as u64 {
         return Err(malformed("a field is truncated"));
     }
-    Ok(from.copy_to_bytes(length as usize))
+    Ok(input.copy_to_bytes(length as usize))
 }
 
-fn take_text(from: &mut &[u8]) -> Result<String> {
-    String::from_utf8(take_bytes(from)?.to_vec()).map_err(|_| malformed("a name is not valid UTF-8"))
+fn take_text(input: &mut &[u8]) -> Result<String> {
+    String::from_utf8(take_bytes(input)?.to_vec()).map_err(|_| malformed("a name is not valid UTF-8"))
 }
 
 #[cfg(test)]
@@ -199,7 +199,7 @@ mod tests {
     const FILE: &[u8] = include_bytes!("../corpus/credentials/hadoop");
 
     #[test]
-    fn the_forms_are_those_of_hadoop() {
+    fn encoding_matches_hadoop() {
         let (owner, renewer) = ("alice".into(), "yarn".into());
         let identifier = Identifier { owner, renewer, issued_ms: 1000, expires_max_ms: 604_801_000, sequence: 128 };
         let tokens = decode_credentials(FILE).unwrap();
@@ -213,13 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_secret_passes() {
-        let passes = ["abc", "abd", "ab", "abc\0", ""].map(|offered| verify_secret(b"abc", offered.as_bytes()).is_ok());
-        assert_eq!(passes, [true, false, false, false, false]);
+    fn accepts_only_an_identical_secret() {
+        let accepted =
+            ["abc", "abd", "ab", "abc\0", ""].map(|provided| verify_secret(b"abc", provided.as_bytes()).is_ok());
+        assert_eq!(accepted, [true, false, false, false, false]);
     }
 
     #[test]
-    fn any_bytes_are_refused_or_read_back() {
+    fn arbitrary_bytes_are_rejected_or_round_trip() {
         let read = |bytes: &[u8]| -> Result<()> {
             for token in decode_credentials(bytes)? {
                 assert_eq!(Token::from_url_string(&token.to_url_string()).unwrap().password, token.password);
@@ -229,6 +230,6 @@ mod tests {
             Ok(())
         };
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/credentials");
-        ozone_fuzz::fuzz(corpus, &[FILE_HEAD], |bytes| read(bytes).map_err(|error| error.to_string()));
+        ozone_fuzz::fuzz(corpus, &[FILE_HEADER], |bytes| read(bytes).map_err(|error| error.to_string()));
     }
 }

@@ -265,8 +265,8 @@ impl Error {
         Self::new(ErrorCode::Internal, message)
     }
     /// Prefixes the message with a description of the failed operation.
-    pub fn context(mut self, what: impl fmt::Display) -> Self {
-        self.message = format!("{what}: {}", self.message);
+    pub fn context(mut self, operation: impl fmt::Display) -> Self {
+        self.message = format!("{operation}: {}", self.message);
         self
     }
 }

@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn block_ids_hold_their_parts_and_refuse_what_does_not_fit() {
+    fn block_ids_round_trip_and_reject_out_of_range_parts() {
         let container = ContainerId::new((1 << CONTAINER_BITS) - 1).unwrap();
         let block = container.block(LOCAL_MAX).unwrap();
         assert_eq!((block.container(), block.local()), (container, LOCAL_MAX));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn fresh_client_ids_carry_their_birth() {
+    fn fresh_client_ids_embed_their_creation_time() {
         let rng = crate::env::SeededRng::new(1);
         let (one, other) = (ClientId::fresh(1_700_000_000_123, &rng), ClientId::fresh(1_700_000_000_123, &rng));
         assert_eq!(one.born_ms(), Some(1_700_000_000_123));

@@ -13,7 +13,7 @@ use crate::{Error, ErrorCode};
 ///
 /// S3's "Bucket naming rules" require 3 to 63 characters from `a-z`, `0-9`, `.` and `-`. The first and last must be a
 /// letter or digit, a dot must not be next to another dot or a hyphen, and the name must not look like an IPv4 address.
-fn check(name: &str) -> Result<(), &'static str> {
+fn validate_name(name: &str) -> Result<(), &'static str> {
     let bytes = name.as_bytes();
     if !(NAME_LENGTH_MIN..=NAME_LENGTH_MAX).contains(&bytes.len()) {
         return Err("must have 3 to 63 characters");
@@ -21,8 +21,8 @@ fn check(name: &str) -> Result<(), &'static str> {
     if !bytes.iter().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-')) {
         return Err("only a-z, 0-9, '.' and '-' are allowed");
     }
-    let edge = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    if !edge(bytes[0]) || !edge(bytes[bytes.len() - 1]) {
+    let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    if !is_alphanumeric(bytes[0]) || !is_alphanumeric(bytes[bytes.len() - 1]) {
         return Err("must begin and end with a letter or a digit");
     }
     if ["..", ".-", "-."].iter().any(|pair| name.contains(pair)) {
@@ -46,7 +46,7 @@ macro_rules! name {
             /// `InvalidVolumeName` or `InvalidBucketName`, with the rule that the name violates.
             pub fn new(name: impl Into<String>) -> Result<Self, Error> {
                 let name = name.into();
-                match check(&name) {
+                match validate_name(&name) {
                     Ok(()) => Ok(Self(name)),
                     Err(rule) => {
                         let message = format!(concat!("invalid ", $what, " name `{}`: {}"), name.escape_debug(), rule);
@@ -93,8 +93,8 @@ pub const POSIX_ACL: &str = "system.posix_acl";
 /// both use this function, because they must interpret a path identically.
 pub fn split_snapshot(path: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let is_slash = |byte: &u8| *byte == b'/';
-    let above = path.split(is_slash).take_while(|part| *part != b".snapshot");
-    let (directory, inside) = path.split_at_checked(above.map(|part| part.len() + 1).sum())?;
+    let ancestors = path.split(is_slash).take_while(|part| *part != b".snapshot");
+    let (directory, inside) = path.split_at_checked(ancestors.map(|part| part.len() + 1).sum())?;
     let mut parts = inside.splitn(3, is_slash).skip(1);
     Some((directory, parts.next().unwrap_or_default(), parts.next().unwrap_or_default()))
 }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_any_bytes_up_to_the_limit() {
+    fn keys_accept_any_bytes_up_to_the_maximum_length() {
         assert!(KeyName::new(vec![0u8, 0xff, b'/']).is_ok());
         assert!(KeyName::new(vec![b'k'; PATH_LENGTH_MAX]).is_ok());
         assert_eq!(KeyName::new(vec![b'k'; PATH_LENGTH_MAX + 1]).unwrap_err().code, ErrorCode::InvalidKeyName);

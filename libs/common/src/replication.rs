@@ -41,13 +41,13 @@ impl From<Redundancy> for Replication {
 }
 
 /// The first stored number of each erasure-coded variant. The scheme's number is added to it.
-const EC: u32 = 16;
-const EC_SMALL: u32 = 32;
-const EC_PACKED: u32 = 48;
+const EC_BASE: u32 = 16;
+const EC_SMALL_BASE: u32 = 32;
+const EC_PACKED_BASE: u32 = 48;
 /// Added to the stored number if the config specifies a medium. The sum must stay below 256, because row keys store it
 /// in one byte.
-const SSD: u32 = 64;
-const HDD: u32 = 128;
+const SSD_OFFSET: u32 = 64;
+const HDD_OFFSET: u32 = 128;
 
 impl Replication {
     /// One replica, on any medium.
@@ -131,16 +131,16 @@ impl Replication {
     pub fn number(self) -> u32 {
         let media = match self.media {
             None => 0,
-            Some(Media::Ssd) => SSD,
-            Some(Media::Hdd) => HDD,
+            Some(Media::Ssd) => SSD_OFFSET,
+            Some(Media::Hdd) => HDD_OFFSET,
         };
         media
             + match self.redundancy {
                 Redundancy::One => 1,
                 Redundancy::Three => 3,
-                Redundancy::Ec(scheme) => EC + u32::from(scheme.number()),
-                Redundancy::EcSmall(scheme) => EC_SMALL + u32::from(scheme.number()),
-                Redundancy::EcPacked(scheme) => EC_PACKED + u32::from(scheme.number()),
+                Redundancy::Ec(scheme) => EC_BASE + u32::from(scheme.number()),
+                Redundancy::EcSmall(scheme) => EC_SMALL_BASE + u32::from(scheme.number()),
+                Redundancy::EcPacked(scheme) => EC_PACKED_BASE + u32::from(scheme.number()),
             }
     }
     /// Decodes a stored number.
@@ -149,21 +149,21 @@ impl Replication {
     /// `InvalidArgument` if the number is unknown.
     pub fn from_number(number: u32) -> Result<Self, Error> {
         let (media, rest) = match number {
-            HDD.. => (Some(Media::Hdd), number - HDD),
-            SSD.. => (Some(Media::Ssd), number - SSD),
+            HDD_OFFSET.. => (Some(Media::Hdd), number - HDD_OFFSET),
+            SSD_OFFSET.. => (Some(Media::Ssd), number - SSD_OFFSET),
             _ => (None, number),
         };
-        let scheme = |first: u32| Scheme::from_number(u8::try_from(rest.checked_sub(first)?).ok()?);
-        let known = match rest {
+        let scheme = |base: u32| Scheme::from_number(u8::try_from(rest.checked_sub(base)?).ok()?);
+        let decoded = match rest {
             1 => Some(Redundancy::One),
             3 => Some(Redundancy::Three),
-            _ => scheme(EC)
+            _ => scheme(EC_BASE)
                 .map(Redundancy::Ec)
-                .or_else(|| scheme(EC_SMALL).map(Redundancy::EcSmall))
-                .or_else(|| scheme(EC_PACKED).map(Redundancy::EcPacked)),
+                .or_else(|| scheme(EC_SMALL_BASE).map(Redundancy::EcSmall))
+                .or_else(|| scheme(EC_PACKED_BASE).map(Redundancy::EcPacked)),
         };
-        let known = known.map(|redundancy| Self { redundancy, media });
-        known.ok_or_else(|| Error::invalid(format!("unknown replication number {number}")))
+        let config = decoded.map(|redundancy| Self { redundancy, media });
+        config.ok_or_else(|| Error::invalid(format!("unknown replication number {number}")))
     }
 }
 
@@ -191,7 +191,7 @@ impl FromStr for Replication {
             Some((redundancy, media)) => (redundancy, Some(media.parse()?)),
             None => (text, None),
         };
-        redundancy_of(redundancy).map(|redundancy| Self { redundancy, media }).ok_or_else(|| {
+        parse_redundancy(redundancy).map(|redundancy| Self { redundancy, media }).ok_or_else(|| {
             let codes = Code::ALL.map(|code| format!("EC/{code}-1024k")).join(", ");
             let text = format!(
                 "invalid replication `{text}`: expected one of RATIS/ONE, RATIS/THREE, {codes}, \
@@ -202,7 +202,7 @@ impl FromStr for Replication {
     }
 }
 
-fn redundancy_of(text: &str) -> Option<Redundancy> {
+fn parse_redundancy(text: &str) -> Option<Redundancy> {
     let upper = text.to_ascii_uppercase();
     let factor = upper.strip_prefix("RATIS/").or_else(|| upper.strip_prefix("STANDALONE/")).unwrap_or(&upper);
     match factor {
@@ -213,8 +213,8 @@ fn redundancy_of(text: &str) -> Option<Redundancy> {
     }
     let kinds: [(&str, fn(Scheme) -> Redundancy); 3] =
         [("EC/", Redundancy::Ec), ("EC-SMALL/", Redundancy::EcSmall), ("EC-PACKED/", Redundancy::EcPacked)];
-    let named = kinds.into_iter().find_map(|(prefix, kind)| Some((kind, upper.strip_prefix(prefix)?)));
-    let (kind, scheme) = named.unwrap_or((Redundancy::Ec, factor));
+    let prefixed = kinds.into_iter().find_map(|(prefix, kind)| Some((kind, upper.strip_prefix(prefix)?)));
+    let (kind, scheme) = prefixed.unwrap_or((Redundancy::Ec, factor));
     scheme.parse().map(kind).ok()
 }
 
@@ -235,20 +235,20 @@ mod tests {
             assert!(config.readable_from() <= config.min_replicas() && config.min_replicas() <= config.replicas());
             assert_eq!(config.small().small(), config.small());
             // Small blocks must tolerate at least as many failures as the config that they belong to.
-            let may_be_lost = |config: Replication| config.min_replicas() - config.readable_from();
-            assert!(may_be_lost(config.small()) >= may_be_lost(config), "{config}");
+            let failures_tolerated = |config: Replication| config.min_replicas() - config.readable_from();
+            assert!(failures_tolerated(config.small()) >= failures_tolerated(config), "{config}");
         }
         assert_eq!("standalone/one".parse::<Replication>().unwrap(), Replication::ONE);
         assert_eq!("".parse::<Replication>().unwrap(), Replication::THREE);
         assert_eq!("RS-6-3-1024K".parse::<Replication>().unwrap().to_string(), "EC/rs-6-3-1024k");
         assert_eq!("three@ssd".parse::<Replication>().unwrap().to_string(), "RATIS/THREE@SSD");
         assert!("THREE@TAPE".parse::<Replication>().unwrap_err().message.contains("SSD"));
-        for wrong in ["RATIS/TWO", "EC/THREE", "EC/", "EC/rs-6-3"] {
-            let error = wrong.parse::<Replication>().unwrap_err();
+        for invalid in ["RATIS/TWO", "EC/THREE", "EC/", "EC/rs-6-3"] {
+            let error = invalid.parse::<Replication>().unwrap_err();
             assert!(error.message.contains("RATIS/THREE") && error.message.contains("EC/rs-6-3-1024k"), "{error}");
         }
-        for by_itself in ["EC-SMALL/rs-3-2-1024k", "EC-PACKED/rs-3-2-1024k@HDD"] {
-            assert!(Replication::asked(by_itself).unwrap_err().message.ends_with("use EC/rs-3-2-1024k"));
+        for internal in ["EC-SMALL/rs-3-2-1024k", "EC-PACKED/rs-3-2-1024k@HDD"] {
+            assert!(Replication::asked(internal).unwrap_err().message.ends_with("use EC/rs-3-2-1024k"));
         }
         assert_eq!(Replication::asked("rs-3-2-1024k"), "EC/rs-3-2-1024k".parse());
         for unknown in [0, 2, 15, 64, 128, 192, 256, u32::MAX] {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn parity_counts_by_its_share() {
+    fn quota_usage_includes_proportional_parity() {
         let coded = "rs-6-3-1024k".parse::<Replication>().unwrap();
         for (length, stored) in [(0, 0), (1, 2), (2, 3), (6, 9), (7, 11), (6 << 40, 9 << 40), (u64::MAX, u64::MAX)] {
             assert_eq!(coded.stored(length), stored, "{length}");

@@ -14,7 +14,7 @@ use crate::env::Disk;
 use crate::{Error, ErrorCode, RetryClass};
 
 /// Minimum interval between two checks of the disk's free space.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of slices in which a reserve is released. No more is released while one slice is free and no operation needs
 /// more.
 ///
@@ -25,40 +25,42 @@ pub const SLICES: u64 = 4;
 /// Disk space that is held in a preallocated file and released when the disk is full.
 pub struct Reserve {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    directory: PathBuf,
     /// The configured size of the reserve.
     bytes: u64,
     /// Number of bytes that are still reserved.
-    held: u64,
-    short: bool,
-    next_look: Duration,
+    reserved_bytes: u64,
+    low_on_space: bool,
+    next_check: Duration,
 }
 
 impl Reserve {
     /// Creates a reserve of `bytes` in `directory`, reusing the file of an earlier run. A size of 0 disables it.
-    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf, bytes: u64) -> Self {
-        let mut reserve = Self { disk, folder, bytes, held: 0, short: false, next_look: Duration::ZERO };
-        let file = reserve.file();
-        if reserve.disk.exists(&file) {
-            reserve.held = reserve.disk.open(&file, false).and_then(|file| file.allocated()).unwrap_or(0).min(bytes);
+    pub fn new(disk: Arc<dyn Disk>, directory: PathBuf, bytes: u64) -> Self {
+        let mut reserve =
+            Self { disk, directory, bytes, reserved_bytes: 0, low_on_space: false, next_check: Duration::ZERO };
+        let path = reserve.file_path();
+        if reserve.disk.exists(&path) {
+            reserve.reserved_bytes =
+                reserve.disk.open(&path, false).and_then(|file| file.allocated()).unwrap_or(0).min(bytes);
         }
         reserve
     }
 
-    fn file(&self) -> PathBuf {
-        self.folder.join("reserve")
+    fn file_path(&self) -> PathBuf {
+        self.directory.join("reserve")
     }
 
     /// Returns whether the disk is so full that only operations that free space may proceed.
     pub const fn is_short(&self) -> bool {
-        self.short
+        self.low_on_space
     }
 
     /// Returns the error for commands that would consume space while the disk is full.
     pub fn refusal(&self) -> Error {
         let text = format!(
             "no disk space left in `{}`: only reads and deletes are accepted until space is freed",
-            self.folder.display()
+            self.directory.display()
         );
         // Freeing space needs manual intervention, so callers should not wait and retry.
         Error::new(ErrorCode::DiskFull, text).with_retry(RetryClass::Never)
@@ -68,27 +70,27 @@ impl Reserve {
     ///
     /// `needed` returns the number of bytes that space-freeing operations are about to write.
     pub fn look(&mut self, now: Duration, needed: impl FnOnce() -> u64) {
-        if self.bytes == 0 || now < self.next_look {
+        if self.bytes == 0 || now < self.next_check {
             return;
         }
-        self.next_look = now + LOOK_EVERY;
-        let available = match self.disk.space(&self.folder) {
+        self.next_check = now + CHECK_INTERVAL;
+        let available = match self.disk.space(&self.directory) {
             Ok(space) => space.available,
             Err(error) => {
-                return tracing::warn!(path = %self.folder.display(), %error, "failed to query free disk space");
+                return tracing::warn!(path = %self.directory.display(), %error, "failed to query free disk space");
             }
         };
-        let free = (self.bytes / SLICES).max(needed()).min(self.bytes);
-        if self.held < self.bytes && available >= 2 * self.bytes {
-            self.take();
-        } else if available < free {
-            self.give_up(free - available);
+        let free_target = (self.bytes / SLICES).max(needed()).min(self.bytes);
+        if self.reserved_bytes < self.bytes && available >= 2 * self.bytes {
+            self.allocate();
+        } else if available < free_target {
+            self.release(free_target - available);
         }
-        let short = self.held < self.bytes || available < self.bytes;
-        if short != self.short {
-            self.short = short;
-            let (path, bytes) = (self.folder.display(), self.bytes);
-            match short {
+        let low_on_space = self.reserved_bytes < self.bytes || available < self.bytes;
+        if low_on_space != self.low_on_space {
+            self.low_on_space = low_on_space;
+            let (path, bytes) = (self.directory.display(), self.bytes);
+            match low_on_space {
                 true => {
                     tracing::warn!(%path, available, bytes, "the disk is full; accepting only writes that free space")
                 }
@@ -97,19 +99,19 @@ impl Reserve {
         }
     }
 
-    fn take(&mut self) {
-        let path = self.file();
+    fn allocate(&mut self) {
+        let path = self.file_path();
         if let Err(error) = self.disk.open(&path, true).and_then(|file| file.allocate(self.bytes)) {
             // Without the file, the free-space threshold is the only protection.
             tracing::warn!(path = %path.display(), %error, "failed to reserve disk space");
         }
-        self.held = self.bytes;
+        self.reserved_bytes = self.bytes;
     }
 
     /// Releases reserved space until `bytes` are free. Returns whether that succeeded.
     pub fn make_room(&mut self, bytes: u64) -> bool {
         loop {
-            match self.disk.space(&self.folder) {
+            match self.disk.space(&self.directory) {
                 Ok(space) if space.available >= bytes => return true,
                 _ if self.give_up_slice() => {}
                 _ => return false,
@@ -120,27 +122,27 @@ impl Reserve {
     /// Releases one slice for an operation that needs space now. Returns whether any space was released, in which case
     /// the operation is worth retrying.
     pub fn give_up_slice(&mut self) -> bool {
-        self.give_up(self.bytes.div_ceil(SLICES))
+        self.release(self.bytes.div_ceil(SLICES))
     }
 
-    fn give_up(&mut self, bytes: u64) -> bool {
-        let (path, left) = (self.folder.display(), self.held.saturating_sub(bytes));
-        if left == self.held {
+    fn release(&mut self, bytes: u64) -> bool {
+        let (path, remaining) = (self.directory.display(), self.reserved_bytes.saturating_sub(bytes));
+        if remaining == self.reserved_bytes {
             return false;
         }
-        self.short = true;
-        self.held = left;
+        self.low_on_space = true;
+        self.reserved_bytes = remaining;
         match self.shrink() {
-            Ok(()) => tracing::warn!(%path, left, "the disk is full; released reserved space"),
+            Ok(()) => tracing::warn!(%path, remaining, "the disk is full; released reserved space"),
             Err(error) => tracing::warn!(%path, %error, "failed to release reserved disk space"),
         }
         true
     }
 
     fn shrink(&self) -> io::Result<()> {
-        match self.held {
-            0 => self.disk.remove_file(&self.file()),
-            left => self.disk.open(&self.file(), false)?.set_len(left),
+        match self.reserved_bytes {
+            0 => self.disk.remove_file(&self.file_path()),
+            remaining => self.disk.open(&self.file_path(), false)?.set_len(remaining),
         }
     }
 }
@@ -153,20 +155,20 @@ mod tests {
 
     /// Sets the disk's free space to `free` and runs a check. Returns whether the reserve then reports low space, and
     /// the resulting free space.
-    fn look(disk: &MemDisk, reserve: &mut Reserve, now: &mut Duration, free: u64) -> (bool, u64) {
+    fn check_with_free_space(disk: &MemDisk, reserve: &mut Reserve, now: &mut Duration, free: u64) -> (bool, u64) {
         disk.faults.set_available(free);
-        *now += LOOK_EVERY;
+        *now += CHECK_INTERVAL;
         reserve.look(*now, || 0);
         (reserve.is_short(), disk.space("/".as_ref()).unwrap().available)
     }
 
     #[test]
-    fn space_is_kept_back_given_up_and_taken_again() {
+    fn reserves_releases_and_restores_space() {
         let disk = MemDisk::new();
         disk.create_dir_all("/om".as_ref()).unwrap();
         let new = || Reserve::new(Arc::new(disk.clone()), "/om".into(), 100);
         let (mut reserve, mut now) = (new(), Duration::ZERO);
-        for (free, short, after) in [
+        for (free, low_on_space, free_after) in [
             (1000, false, 900),
             (100, false, 100),
             (99, true, 99),
@@ -183,16 +185,20 @@ mod tests {
             (0, true, 0),
             (200, false, 100),
         ] {
-            assert_eq!(look(&disk, &mut reserve, &mut now, free), (short, after), "{free} free");
+            assert_eq!(
+                check_with_free_space(&disk, &mut reserve, &mut now, free),
+                (low_on_space, free_after),
+                "{free} free"
+            );
         }
         disk.faults.set_available(0);
-        reserve.look(now + LOOK_EVERY, || 60);
+        reserve.look(now + CHECK_INTERVAL, || 60);
         assert_eq!(disk.space("/".as_ref()).unwrap().available, 60, "exactly the needed space should be released");
         assert!(reserve.make_room(75) && !reserve.make_room(101));
         disk.faults.set_available(200);
-        reserve.look(now + 2 * LOOK_EVERY, || 0);
-        now += 2 * LOOK_EVERY;
-        look(&disk, &mut reserve, &mut now, 0);
+        reserve.look(now + 2 * CHECK_INTERVAL, || 0);
+        now += 2 * CHECK_INTERVAL;
+        check_with_free_space(&disk, &mut reserve, &mut now, 0);
         let mut after_restart = new();
         for slice in 1..=3 {
             assert!(after_restart.give_up_slice(), "remaining slice {slice} should be released");
@@ -201,26 +207,26 @@ mod tests {
     }
 
     #[test]
-    fn what_one_gives_up_is_no_free_space_to_others_on_the_disk() {
+    fn released_space_does_not_hide_a_full_disk_from_other_reserves() {
         let disk = MemDisk::new();
-        let mut all: Vec<_> = [("/om", 32), ("/scm", 32), ("/dn1", 64), ("/dn2", 64), ("/dn3", 64)]
+        let mut reserves: Vec<_> = [("/om", 32), ("/scm", 32), ("/dn1", 64), ("/dn2", 64), ("/dn3", 64)]
             .into_iter()
-            .map(|(folder, bytes)| {
-                disk.create_dir_all(folder.as_ref()).unwrap();
-                Reserve::new(Arc::new(disk.clone()), folder.into(), bytes)
+            .map(|(directory, bytes)| {
+                disk.create_dir_all(directory.as_ref()).unwrap();
+                Reserve::new(Arc::new(disk.clone()), directory.into(), bytes)
             })
             .collect();
         let mut now = Duration::ZERO;
-        for reserve in &mut all {
-            assert!(!look(&disk, reserve, &mut now, 1000).0);
+        for reserve in &mut reserves {
+            assert!(!check_with_free_space(&disk, reserve, &mut now, 1000).0);
         }
         disk.faults.set_available(0);
         for round in 0..3 {
             // Check the largest reserves first, because they release the most space.
-            for reserve in all.iter_mut().rev() {
-                now += LOOK_EVERY;
+            for reserve in reserves.iter_mut().rev() {
+                now += CHECK_INTERVAL;
                 reserve.look(now, || 0);
-                assert!(reserve.is_short(), "{} in round {round}", reserve.folder.display());
+                assert!(reserve.is_short(), "{} in round {round}", reserve.directory.display());
             }
         }
     }

@@ -116,11 +116,11 @@ impl FromStr for Scheme {
     /// Parses a scheme as Apache Ozone does: case is ignored, and the cell size is in KiB (`rs-6-3-1024k`) or in bytes
     /// (`rs-6-3-1048576`).
     fn from_str(text: &str) -> Result<Self> {
-        let known = |scheme: &Self| {
+        let matches_text = |scheme: &Self| {
             text.eq_ignore_ascii_case(&scheme.to_string())
                 || text.eq_ignore_ascii_case(&format!("{}-{}", scheme.code, scheme.cell_size))
         };
-        Self::all().find(known).ok_or_else(|| {
+        Self::all().find(matches_text).ok_or_else(|| {
             let codes = Code::ALL.map(|code| code.to_string()).join(", ");
             let sizes = Self::CELL_SIZES.map(|size| format!("{}k", size >> 10)).join(", ");
             Error::invalid(format!(
@@ -135,14 +135,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_for_ever() {
+    fn stored_numbers_are_stable() {
         let names: Vec<String> = Scheme::all().map(|scheme| scheme.to_string()).collect();
         assert_eq!((&names[1][..], &names[5][..], &names[9][..]), ("xor-2-1-1024k", "rs-3-2-1024k", "rs-6-3-1024k"));
         assert_eq!((&names[13][..], names.len()), ("rs-10-4-1024k", 16));
     }
 
     #[test]
-    fn names_are_those_of_ozone() {
+    fn parses_ozone_scheme_names() {
         for scheme in Scheme::all() {
             assert_eq!(scheme.to_string().parse(), Ok(scheme));
             assert_eq!(Scheme::from_number(scheme.number()), Some(scheme));

@@ -52,13 +52,13 @@ impl Utc {
     pub const fn to_ms(self) -> Option<u64> {
         let Self { year, month, day, hour, minute, second, millisecond } = self;
         let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        let last = match month {
+        let last_day = match month {
             2 => 28 + leap as u8,
             4 | 6 | 9 | 11 => 30,
             1..=12 => 31,
             _ => return None,
         };
-        let in_range = year >= 1970 && year <= 9999 && day >= 1 && day <= last;
+        let in_range = year >= 1970 && year <= 9999 && day >= 1 && day <= last_day;
         if !in_range || hour > 23 || minute > 59 || second > 59 || millisecond > 999 {
             return None;
         }
@@ -81,9 +81,12 @@ impl fmt::Display for Utc {
         }
         // A listing page formats a thousand timestamps. Writing the digits by hand is four times faster than `write!`.
         let mut text = *b"0000-00-00T00:00:00.000Z";
-        let small = [(5, month), (8, day), (11, hour), (14, minute), (17, second)].map(|(at, n)| (at, 2, u64::from(n)));
-        for (at, digits, mut number) in small.into_iter().chain([(0, 4, year), (20, 3, millisecond.into())]) {
-            for digit in text[at..at + digits].iter_mut().rev() {
+        let two_digit_fields =
+            [(5, month), (8, day), (11, hour), (14, minute), (17, second)].map(|(offset, n)| (offset, 2, u64::from(n)));
+        for (offset, digits, mut number) in
+            two_digit_fields.into_iter().chain([(0, 4, year), (20, 3, millisecond.into())])
+        {
+            for digit in text[offset..offset + digits].iter_mut().rev() {
                 *digit += (number % 10) as u8;
                 number /= 10;
             }
@@ -97,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn formats_known_dates() {
         for (ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_399_999, "2000-02-28T23:59:59.999Z"),
@@ -113,27 +116,27 @@ mod tests {
     }
 
     #[test]
-    fn moments_come_back_and_what_is_none_is_told() {
+    fn round_trips_valid_times_and_rejects_invalid_ones() {
         for ms in (0..253_402_300_800_000).step_by(86_400_000 * 13 + 12_345_677).chain([253_402_300_799_999]) {
             assert_eq!(Utc::from_ms(ms).to_ms(), Some(ms));
         }
-        let good = Utc { year: 2024, month: 2, day: 29, hour: 23, minute: 59, second: 59, millisecond: 999 };
-        assert!(good.to_ms().is_some());
-        for wrong in [
-            Utc { year: 2023, ..good },
-            Utc { year: 2100, ..good },
-            Utc { year: 1968, ..good },
-            Utc { year: 12_000, ..good },
-            Utc { month: 0, ..good },
-            Utc { month: 13, ..good },
-            Utc { day: 0, ..good },
-            Utc { month: 4, day: 31, ..good },
-            Utc { hour: 24, ..good },
-            Utc { minute: 60, ..good },
-            Utc { second: 60, ..good },
-            Utc { millisecond: 1000, ..good },
+        let valid = Utc { year: 2024, month: 2, day: 29, hour: 23, minute: 59, second: 59, millisecond: 999 };
+        assert!(valid.to_ms().is_some());
+        for invalid in [
+            Utc { year: 2023, ..valid },
+            Utc { year: 2100, ..valid },
+            Utc { year: 1968, ..valid },
+            Utc { year: 12_000, ..valid },
+            Utc { month: 0, ..valid },
+            Utc { month: 13, ..valid },
+            Utc { day: 0, ..valid },
+            Utc { month: 4, day: 31, ..valid },
+            Utc { hour: 24, ..valid },
+            Utc { minute: 60, ..valid },
+            Utc { second: 60, ..valid },
+            Utc { millisecond: 1000, ..valid },
         ] {
-            assert_eq!(wrong.to_ms(), None, "{wrong}");
+            assert_eq!(invalid.to_ms(), None, "{invalid}");
         }
     }
 }

@@ -88,28 +88,29 @@ impl TokenKey {
         epoch: u32,
         now_ms: u64,
     ) -> Result<(), Error> {
-        let refuse =
-            |why: &str| Err(Error::new(ErrorCode::InvalidToken, format!("invalid token for block {block}: {why}")));
-        let want = self.sign(claims);
-        let equal =
-            mac.len() == want.len() && want.iter().zip(mac).fold(0, |different, (a, b)| different | (a ^ b)) == 0;
+        let reject = |reason: &str| {
+            Err(Error::new(ErrorCode::InvalidToken, format!("invalid token for block {block}: {reason}")))
+        };
+        let expected = self.sign(claims);
+        let equal = mac.len() == expected.len()
+            && expected.iter().zip(mac).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0;
         if !equal {
-            return refuse("the MAC does not match");
+            return reject("the MAC does not match");
         }
         if !claims.operations.contains(operations) {
-            return refuse("the token does not allow this operation");
+            return reject("the token does not allow this operation");
         }
         if claims.container != block.container()
             || block.local() < claims.first_local
             || block.local() - claims.first_local >= claims.count
         {
-            return refuse("the token does not cover this block");
+            return reject("the token does not cover this block");
         }
         if epoch < claims.epoch {
-            return refuse("the token is for a later epoch");
+            return reject("the token is for a later epoch");
         }
         if now_ms >= claims.expires_ms {
-            return refuse("the token has expired");
+            return reject("the token has expired");
         }
         Ok(())
     }
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_good_for_exactly_what_it_names() {
+    fn token_allows_exactly_its_claims() {
         let key = TokenKey::new(b"secret");
         let container = ContainerId::new(7).unwrap();
         let claims = Claims {

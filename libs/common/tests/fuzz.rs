@@ -11,7 +11,7 @@ use ozone_common::replication::Replication;
 use serde::Deserialize;
 
 /// Returns whether `text` parses as a `T`. If it does, asserts that the formatted value parses to the same value.
-fn printed_reads_back<T: FromStr + ToString + PartialEq + std::fmt::Debug>(text: &str) -> bool
+fn parses_and_round_trips<T: FromStr + ToString + PartialEq + std::fmt::Debug>(text: &str) -> bool
 where
     T::Err: ToString,
 {
@@ -28,7 +28,7 @@ where
 }
 
 #[test]
-fn text_is_taken_or_refused_with_a_reason() {
+fn arbitrary_text_parses_or_fails_with_a_message() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/text");
     let words: [&[u8]; 6] = [b"MiB", b"ms", b"18446744073709551615", b"RATIS/", b"EC/xor-2-1-", b"--"];
     ozone_fuzz::fuzz(corpus, &words, |bytes| {
@@ -41,11 +41,11 @@ fn text_is_taken_or_refused_with_a_reason() {
             key,
             volume,
             bucket,
-            printed_reads_back::<ByteSize>(text),
-            printed_reads_back::<TimeSpan>(text),
-            printed_reads_back::<Replication>(text),
-            printed_reads_back::<ClusterId>(text),
-            printed_reads_back::<DatanodeId>(text),
+            parses_and_round_trips::<ByteSize>(text),
+            parses_and_round_trips::<TimeSpan>(text),
+            parses_and_round_trips::<Replication>(text),
+            parses_and_round_trips::<ClusterId>(text),
+            parses_and_round_trips::<DatanodeId>(text),
         ])
     });
 }
@@ -68,7 +68,7 @@ struct Section {
 }
 
 #[test]
-fn a_settings_file_is_taken_or_refused_with_a_reason() {
+fn arbitrary_settings_file_parses_or_fails_with_a_message() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/settings");
     let words: [&[u8]; 5] = [b"[om]\n", b"cache = ", b"\"\"\"", b"[[om]]", b"\n"];
     ozone_fuzz::fuzz(corpus, &words, |bytes| {

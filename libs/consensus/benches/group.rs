@@ -17,7 +17,7 @@ use ozone_consensus::Call;
 use ozone_consensus::core::MemberId;
 use ozone_consensus::executor::{Effects, Executor, Stamp};
 use ozone_consensus::group::{FIRST_LAYOUT, Group, GroupConfig, Limits};
-use ozone_consensus::transport::Alone;
+use ozone_consensus::transport::NullTransport;
 use ozone_kvstore::rocks::RocksOptions;
 use ozone_kvstore::{Batch, Read, Table, TableOptions};
 use tokio_util::sync::CancellationToken;
@@ -35,18 +35,18 @@ impl Executor for PutRow {
         let before = view.get(ROWS, &key)?;
         let mut rows = Batch::new();
         rows.put(ROWS, key, vec![before.map_or(0, |row| row[0].wrapping_add(1)); ROW_BYTES]);
-        Ok(Effects::done(rows, Bytes::from_static(b"done")))
+        Ok(Effects::success(rows, Bytes::from_static(b"done")))
     }
 }
 
-fn cpu() -> Duration {
+fn process_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-async fn measure(group: &Group<PutRow>, callers: usize, length: Duration) {
-    let (before, started) = (cpu(), Instant::now());
-    let entries = group.state().applied;
+async fn measure(group: &Group<PutRow>, callers: usize, duration: Duration) {
+    let (cpu_before, started) = (process_cpu_time(), Instant::now());
+    let applied_before = group.state().applied;
     let tasks: Vec<_> = (0..callers)
         .map(|caller| {
             let (group, env) = (group.clone(), Env::system());
@@ -54,13 +54,13 @@ async fn measure(group: &Group<PutRow>, callers: usize, length: Duration) {
                 let client = ClientId::fresh(env.clock.now_ms(), &*env.rng);
                 let mut latencies = Vec::new();
                 let mut sequence = 0;
-                while started.elapsed() < length {
+                while started.elapsed() < duration {
                     sequence += 1;
                     let key = Bytes::from(format!("bucket/caller-{caller:04}/key-{sequence:010}"));
                     let call = Call { client, sequence, lowest_unanswered: sequence };
-                    let asked = Instant::now();
+                    let proposed_at = Instant::now();
                     group.propose(Some(call), key).await.expect("the proposal should commit");
-                    latencies.push(asked.elapsed());
+                    latencies.push(proposed_at.elapsed());
                 }
                 latencies
             })
@@ -70,53 +70,53 @@ async fn measure(group: &Group<PutRow>, callers: usize, length: Duration) {
     for task in tasks {
         latencies.extend(task.await.expect("the caller task should not panic"));
     }
-    let (elapsed, used) = (started.elapsed(), cpu() - before);
+    let (elapsed, cpu_used) = (started.elapsed(), process_cpu_time() - cpu_before);
     let count = latencies.len();
     latencies.sort_unstable();
-    let at = |part: usize| latencies[(count * part / 1000).min(count - 1)].as_micros();
+    let percentile_us = |permille: usize| latencies[(count * permille / 1000).min(count - 1)].as_micros();
     println!(
         "{callers:>8} {:>10.0} {:>8} {:>8} {:>8} {:>12.1} {:>10.1}",
         count as f64 / elapsed.as_secs_f64(),
-        at(500),
-        at(950),
-        at(990),
-        used.as_secs_f64() * 1e6 / count as f64,
-        count as f64 / (group.state().applied - entries) as f64,
+        percentile_us(500),
+        percentile_us(950),
+        percentile_us(990),
+        cpu_used.as_secs_f64() * 1e6 / count as f64,
+        count as f64 / (group.state().applied - applied_before) as f64,
     );
 }
 
 /// Returns the median time in microseconds to write and sync one small frame over preallocated zeros. This is the lower
 /// bound for the latency of a command.
-fn sync_alone(folder: &std::path::Path) -> u128 {
+fn median_sync_us(dir: &std::path::Path) -> u128 {
     use std::io::IoSlice;
     let disk = Env::system().disk;
-    let file = disk.open(&folder.join("sync"), true).expect("failed to create the file");
+    let file = disk.open(&dir.join("sync"), true).expect("failed to create the file");
     file.write_all_at(&mut [IoSlice::new(&vec![0; 1 << 20])], 0).expect("failed to write zeros");
     file.sync_data().expect("failed to sync the file");
-    let mut took: Vec<Duration> = (0..1000u64)
-        .map(|at| {
+    let mut latencies: Vec<Duration> = (0..1000u64)
+        .map(|round| {
             let started = Instant::now();
-            file.write_all_at(&mut [IoSlice::new(&[7; 400])], at * 400).expect("failed to write the file");
+            file.write_all_at(&mut [IoSlice::new(&[7; 400])], round * 400).expect("failed to write the file");
             file.sync_data().expect("failed to sync the file");
             started.elapsed()
         })
         .collect();
-    took.sort_unstable();
-    took[500].as_micros()
+    latencies.sort_unstable();
+    latencies[500].as_micros()
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
     let seconds = std::env::args().filter_map(|argument| argument.parse().ok()).next().unwrap_or(5);
-    let folder = tempfile::tempdir_in(".").expect("failed to create a temporary directory");
-    println!("write of 400 bytes and fdatasync alone: {} µs (median)", sync_alone(folder.path()));
+    let dir = tempfile::tempdir_in(".").expect("failed to create a temporary directory");
+    println!("write of 400 bytes and fdatasync alone: {} µs (median)", median_sync_us(dir.path()));
     let hints = Arc::new(AtomicU64::new(0));
     let config = GroupConfig {
         name: "bench",
         group: [1; 16],
         member: MemberId(1),
         founder: MemberId(1),
-        folder: folder.path().join("group"),
+        dir: dir.path().join("group"),
         tables: vec![(ROWS, TableOptions::Rows)],
         layout: FIRST_LAYOUT,
         reserve_bytes: 0,
@@ -126,9 +126,9 @@ async fn main() {
         hints.fetch_add(1, Ordering::Relaxed);
     };
     let stopped = CancellationToken::new();
-    let (store, alone) = (Arc::new(RocksOptions::default()), Arc::new(Alone));
-    let group =
-        Group::open(config, &Env::system(), store, alone, PutRow, on_hint, stopped).expect("failed to open the group");
+    let (store, transport) = (Arc::new(RocksOptions::default()), Arc::new(NullTransport));
+    let group = Group::open(config, &Env::system(), store, transport, PutRow, on_hint, stopped)
+        .expect("failed to open the group");
     println!(
         "{:>8} {:>10} {:>8} {:>8} {:>8} {:>12} {:>10}",
         "callers", "changes/s", "p50 µs", "p95 µs", "p99 µs", "CPU µs each", "per entry"

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_consensus::core::{
-    Config, Entry, EntryId, Envelope, HardState, Index, MemberId, Membership, Raft, ReadLog, Restored, SnapshotMark,
+    Config, Entry, EntryId, Envelope, HardState, Index, MemberId, Membership, Raft, ReadLog, RestoredState,
+    SnapshotMark,
 };
 
 const ENTRIES: u64 = 200_000;
@@ -28,27 +29,27 @@ impl ReadLog for NoLog {
 
 struct Group {
     members: Vec<Raft>,
-    under_way: VecDeque<Envelope>,
+    in_flight: VecDeque<Envelope>,
     applied: u64,
     reads: u64,
 }
 
 impl Group {
     fn new(count: u64) -> Self {
-        let beginning = Membership::new((1..=count).map(MemberId), []).expect("the membership should be valid");
+        let initial_members = Membership::new((1..=count).map(MemberId), []).expect("the membership should be valid");
         let member = |id| {
-            let mark = SnapshotMark::beginning(beginning.clone());
-            let restored = Restored::new(HardState::default(), mark, Index::ZERO, EntryId::ZERO);
-            Raft::new(Config::of(MemberId(id), id), restored, Duration::ZERO).expect("an empty state should be valid")
+            let mark = SnapshotMark::initial(initial_members.clone());
+            let restored = RestoredState::new(HardState::default(), mark, Index::ZERO, EntryId::ZERO);
+            Raft::new(Config::new(MemberId(id), id), restored, Duration::ZERO).expect("an empty state should be valid")
         };
         let mut group =
-            Self { members: (1..=count).map(member).collect(), under_way: VecDeque::new(), applied: 0, reads: 0 };
+            Self { members: (1..=count).map(member).collect(), in_flight: VecDeque::new(), applied: 0, reads: 0 };
         group.members[0].tick(Duration::from_secs(10));
-        group.settle();
+        group.run_until_idle();
         group
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             for raft in &mut self.members {
                 loop {
@@ -61,16 +62,16 @@ impl Group {
                     self.reads += output.reads.len() as u64;
                     if let Some(last) = committed.last() {
                         raft.snapshot_taken(last.id.index);
-                        raft.cut_log(last.id.index);
+                        raft.compact_log(last.id.index);
                     }
-                    raft.persisted(output.number);
-                    self.under_way.extend(output.messages);
+                    raft.on_persisted(output.number);
+                    self.in_flight.extend(output.messages);
                 }
             }
-            if self.under_way.is_empty() {
+            if self.in_flight.is_empty() {
                 return;
             }
-            for envelope in std::mem::take(&mut self.under_way) {
+            for envelope in std::mem::take(&mut self.in_flight) {
                 self.members[envelope.to.0 as usize - 1].step(envelope.message);
             }
         }
@@ -78,7 +79,7 @@ impl Group {
 }
 
 /// Returns the CPU time of this thread, which excludes other work on the machine.
-fn cpu() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
@@ -86,32 +87,32 @@ fn cpu() -> Duration {
 fn main() {
     println!("| members | batch size | ns per entry | ns per read barrier |\n| --- | --- | --- | --- |");
     for members in [1, 3, 5] {
-        for turn in [1, 16] {
+        for batch_size in [1, 16] {
             let mut group = Group::new(members);
             let data = Bytes::from(vec![7; 8 << 10]);
-            let started = cpu();
-            for _ in 0..ENTRIES / turn {
-                for _ in 0..turn {
+            let started = thread_cpu_time();
+            for _ in 0..ENTRIES / batch_size {
+                for _ in 0..batch_size {
                     group.members[0].propose(data.clone()).expect("the leader should accept the proposal");
                 }
-                group.settle();
+                group.run_until_idle();
             }
-            let per_entry = (cpu() - started).as_nanos() / u128::from(ENTRIES);
-            let started = cpu();
-            for _ in 0..ENTRIES / turn {
-                for _ in 0..turn {
+            let per_entry = (thread_cpu_time() - started).as_nanos() / u128::from(ENTRIES);
+            let started = thread_cpu_time();
+            for _ in 0..ENTRIES / batch_size {
+                for _ in 0..batch_size {
                     group.members[0].read_barrier().expect("the leader should accept the read barrier");
                 }
-                group.settle();
+                group.run_until_idle();
             }
-            let per_read = (cpu() - started).as_nanos() / u128::from(ENTRIES);
+            let per_read = (thread_cpu_time() - started).as_nanos() / u128::from(ENTRIES);
             assert_eq!(
                 group.applied,
                 members * (ENTRIES + 1),
                 "every member should apply every entry and the leader's no-op"
             );
             assert_eq!(group.reads, ENTRIES, "every read barrier should be granted");
-            println!("| {members} | {turn} | {per_entry} | {per_read} |");
+            println!("| {members} | {batch_size} | {per_entry} | {per_read} |");
         }
     }
 }

@@ -23,9 +23,9 @@ pub struct GroupMembers {
     /// The latest term that the responding member has seen.
     pub term: u64,
     /// Whether the responding member is the leader.
-    pub leads: bool,
+    pub is_leader: bool,
     /// The index of the last entry in the responding member's log.
-    pub last: u64,
+    pub last_index: u64,
     /// The index of the last entry that the responding member has applied.
     pub applied: u64,
     /// The digest of all entries up to `applied`.
@@ -33,7 +33,7 @@ pub struct GroupMembers {
     /// The group's layout version, which limits the formats that rows may have.
     pub layout: u32,
     /// The latest layout version that the responding member's build supports.
-    pub layout_known: u32,
+    pub layout_supported: u32,
     /// All members, sorted by ID.
     pub members: Vec<GroupMember>,
 }
@@ -64,20 +64,20 @@ pub struct GroupState {
     /// earlier terms.
     pub leader: bool,
     /// Whether this member knows the current leader, which may be this member itself.
-    pub led: bool,
+    pub has_leader: bool,
     /// Whether this member is a voter. A new member is a learner until it has caught up.
     pub voter: bool,
     /// The number of voters in the group.
-    pub members: u32,
+    pub voters: u32,
 }
 
 impl GroupState {
     /// Returns why this member cannot serve requests, or `None` if it is the leader or a voter that follows one.
-    pub fn obstacle(&self) -> Option<&'static str> {
+    pub fn not_ready_reason(&self) -> Option<&'static str> {
         match self {
             Self { leader: true, .. } => None,
             Self { voter: false, .. } => Some("this member is not a voter of the Raft group yet"),
-            Self { led: false, .. } => Some("this member knows of no leader of the Raft group"),
+            Self { has_leader: false, .. } => Some("this member knows of no leader of the Raft group"),
             _ => None,
         }
     }

@@ -33,11 +33,11 @@ pub struct Effects<H> {
 
 impl<H> Effects<H> {
     /// Returns the effects of a rejected command, which changes no rows.
-    pub fn refuse(error: Error) -> Self {
+    pub fn reject(error: Error) -> Self {
         Self { rows: Batch::new(), reply: Err(error), hints: Vec::new() }
     }
     /// Returns the effects of a successful command.
-    pub fn done(rows: Batch, reply: impl Into<Bytes>) -> Self {
+    pub fn success(rows: Batch, reply: impl Into<Bytes>) -> Self {
         Self { rows, reply: Ok(reply.into()), hints: Vec::new() }
     }
     /// Adds a hint to the effects.
@@ -67,7 +67,7 @@ pub trait Executor: Send + 'static {
 
     /// Returns whether the command may use the disk space that is reserved for a full disk. That is allowed for
     /// commands that free space, and for commands on which freeing space depends.
-    fn frees(_command: &Self::Command) -> bool {
+    fn frees_space(_command: &Self::Command) -> bool {
         false
     }
 

@@ -31,8 +31,8 @@ pub struct Identity {
     pub joining: bool,
 }
 
-fn refuse(role: &str, folder: &Path) -> impl Fn(&dyn std::fmt::Display) -> Error {
-    move |why| Error::invalid(format!("{role} data directory `{}`: {why}", folder.display()))
+fn dir_error(role: &str, dir: &Path) -> impl Fn(&dyn std::fmt::Display) -> Error {
+    move |reason| Error::invalid(format!("{role} data directory `{}`: {reason}", dir.display()))
 }
 
 /// Reads the identity file of a directory. Returns `None` if the directory is missing or empty. `role` is a label such
@@ -40,27 +40,28 @@ fn refuse(role: &str, folder: &Path) -> impl Fn(&dyn std::fmt::Display) -> Error
 ///
 /// # Errors
 /// Fails with a one-line message if the directory belongs to another cluster or role, or cannot be read.
-pub fn load(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result<Option<Identity>> {
-    let refuse = refuse(role, folder);
-    let path = folder.join(role);
+pub fn load(env: &Env, dir: &Path, role: &str, cluster: ClusterId) -> Result<Option<Identity>> {
+    let dir_error = dir_error(role, dir);
+    let path = dir.join(role);
     if !env.disk.exists(&path) {
         // A temporary identity file left by a crash does not count as content.
-        let torn = path.with_extension("tmp").file_name().map(|name| name.to_string_lossy().into_owned());
-        let others = |names: Vec<String>| names.into_iter().any(|name| !name.starts_with(INIT) && Some(name) != torn);
-        if env.disk.exists(folder) && others(env.disk.list(folder).map_err(|e| refuse(&e))?) {
-            return Err(refuse(&format!("is not empty and does not belong to an {role}")));
+        let temp_name = path.with_extension("tmp").file_name().map(|name| name.to_string_lossy().into_owned());
+        let has_other_files =
+            |names: Vec<String>| names.into_iter().any(|name| !name.starts_with(INIT) && Some(name) != temp_name);
+        if env.disk.exists(dir) && has_other_files(env.disk.list(dir).map_err(|e| dir_error(&e))?) {
+            return Err(dir_error(&format!("is not empty and does not belong to an {role}")));
         }
         return Ok(None);
     }
-    let bytes = env.disk.read(&path).map_err(|e| refuse(&e))?;
-    let (found, identity) = parse(role, &bytes).ok_or_else(|| {
-        refuse(&format!(
+    let bytes = env.disk.read(&path).map_err(|e| dir_error(&e))?;
+    let (stored_cluster, identity) = parse(role, &bytes).ok_or_else(|| {
+        dir_error(&format!(
             "identity file `{role}` is corrupt; restore the file, or if the group has other members, move the \
              directory away and start with --bootstrap"
         ))
     })?;
-    if found != cluster {
-        return Err(refuse(&format!("belongs to cluster {found}, not to {cluster}")));
+    if stored_cluster != cluster {
+        return Err(dir_error(&format!("belongs to cluster {stored_cluster}, not to {cluster}")));
     }
     Ok(Some(identity))
 }
@@ -70,58 +71,58 @@ pub fn load(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result<
 ///
 /// # Errors
 /// See [`load`] and [`save`].
-pub fn found(env: &Env, folder: &Path, role: &str, cluster: ClusterId) -> Result<Identity> {
-    if let Some(identity) = load(env, folder, role, cluster)? {
+pub fn load_or_create(env: &Env, dir: &Path, role: &str, cluster: ClusterId) -> Result<Identity> {
+    if let Some(identity) = load(env, dir, role, cluster)? {
         return Ok(identity);
     }
     let member = ClientId::random(&*env.rng);
-    let identity = Identity { member, founder: MemberId::of(member), joining: false };
-    save(env, folder, role, cluster, &identity)?;
+    let identity = Identity { member, founder: MemberId::from_identity(member), joining: false };
+    save(env, dir, role, cluster, &identity)?;
     Ok(identity)
 }
 
 /// Permits a member with an empty directory to found the group if no other member belongs to one.
-pub(crate) fn permit_founding(env: &Env, folder: &Path, role: &str) -> Result<()> {
-    let written = env.disk.create_dir_all(folder).and_then(|()| env.disk.write_atomic(&folder.join(INIT), b""));
-    written.map_err(|error| refuse(role, folder)(&error))
+pub(crate) fn permit_founding(env: &Env, dir: &Path, role: &str) -> Result<()> {
+    let written = env.disk.create_dir_all(dir).and_then(|()| env.disk.write_atomic(&dir.join(INIT), b""));
+    written.map_err(|error| dir_error(role, dir)(&error))
 }
 
 /// Returns whether [`permit_founding`] was called. The result is irrelevant once the directory has an identity.
-pub(crate) fn may_found(env: &Env, folder: &Path) -> bool {
-    env.disk.exists(&folder.join(INIT))
+pub(crate) fn may_found(env: &Env, dir: &Path) -> bool {
+    env.disk.exists(&dir.join(INIT))
 }
 
 /// Writes the identity file, creating the directory if necessary.
 ///
 /// # Errors
 /// Fails if the directory or the file cannot be written.
-pub fn save(env: &Env, folder: &Path, role: &str, cluster: ClusterId, identity: &Identity) -> Result<()> {
-    let refuse = refuse(role, folder);
-    env.disk.create_dir_all(folder).map_err(|e| refuse(&e))?;
+pub fn save(env: &Env, dir: &Path, role: &str, cluster: ClusterId, identity: &Identity) -> Result<()> {
+    let dir_error = dir_error(role, dir);
+    env.disk.create_dir_all(dir).map_err(|e| dir_error(&e))?;
     let Identity { member, founder, joining } = identity;
-    let mut text = format!("{}cluster {cluster}\nmember {member}\n", head(role));
-    if *founder != MemberId::of(*member) {
+    let mut text = format!("{}cluster {cluster}\nmember {member}\n", header(role));
+    if *founder != MemberId::from_identity(*member) {
         text += &format!("founder {:016x}\n", founder.0);
     }
     if *joining {
         text += "joining\n";
     }
-    env.disk.write_atomic(&folder.join(role), text.as_bytes()).map_err(|e| refuse(&e))
+    env.disk.write_atomic(&dir.join(role), text.as_bytes()).map_err(|e| dir_error(&e))
 }
 
 /// Returns the first line of the file, which contains the role and the format version.
-fn head(role: &str) -> String {
+fn header(role: &str) -> String {
     format!("ozone-{} 1\n", role.to_ascii_lowercase())
 }
 
 fn parse(role: &str, bytes: &[u8]) -> Option<(ClusterId, Identity)> {
-    let text = std::str::from_utf8(bytes).ok()?.strip_prefix(&*head(role))?;
+    let text = std::str::from_utf8(bytes).ok()?.strip_prefix(&*header(role))?;
     let mut lines = text.lines().peekable();
     let cluster = lines.next()?.strip_prefix("cluster ")?.parse().ok()?;
     let member: ClientId = lines.next()?.strip_prefix("member ")?.parse().ok()?;
     let founder = match lines.next_if(|line| line.starts_with("founder ")) {
         Some(line) => MemberId(u64::from_str_radix(line.strip_prefix("founder ")?, 16).ok()?),
-        None => MemberId::of(member),
+        None => MemberId::from_identity(member),
     };
     let joining = lines.next_if_eq(&"joining").is_some();
     lines.next().is_none().then_some((cluster, Identity { member, founder, joining }))
@@ -136,28 +137,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_stays_with_its_cluster_and_role() {
+    fn rejects_directory_of_another_cluster_or_role() {
         for (role, other) in [("OM", "SCM"), ("SCM", "OM")] {
             let disk = MemDisk::new();
             let env = Env { disk: Arc::new(disk.clone()), ..Env::system() };
-            let folder = Path::new("/data");
+            let dir = Path::new("/data");
             let cluster = ClusterId::from_bytes([1; 16]);
-            assert_eq!(load(&env, folder, role, cluster).unwrap(), None);
+            assert_eq!(load(&env, dir, role, cluster).unwrap(), None);
             let member = ClientId::from_bytes([9; 16]);
-            let founds = Identity { member, founder: MemberId::of(member), joining: false };
-            let joins = Identity { founder: MemberId(7), joining: true, ..founds.clone() };
-            for (identity, more) in [(joins, "founder 0000000000000007\njoining\n"), (founds, "")] {
-                save(&env, folder, role, cluster, &identity).unwrap();
-                assert_eq!(load(&env, folder, role, cluster).unwrap(), Some(identity));
-                let head = format!("ozone-{} 1\ncluster {cluster}\nmember {member}\n", role.to_ascii_lowercase());
-                assert_eq!(env.disk.read(&folder.join(role)).unwrap(), (head + more).as_bytes());
+            let founder_identity = Identity { member, founder: MemberId::from_identity(member), joining: false };
+            let joiner_identity = Identity { founder: MemberId(7), joining: true, ..founder_identity.clone() };
+            for (identity, extra_lines) in
+                [(joiner_identity, "founder 0000000000000007\njoining\n"), (founder_identity, "")]
+            {
+                save(&env, dir, role, cluster, &identity).unwrap();
+                assert_eq!(load(&env, dir, role, cluster).unwrap(), Some(identity));
+                let header = format!("ozone-{} 1\ncluster {cluster}\nmember {member}\n", role.to_ascii_lowercase());
+                assert_eq!(env.disk.read(&dir.join(role)).unwrap(), (header + extra_lines).as_bytes());
             }
-            let error = load(&env, folder, role, ClusterId::from_bytes([2; 16])).unwrap_err();
+            let error = load(&env, dir, role, ClusterId::from_bytes([2; 16])).unwrap_err();
             assert!(error.message.contains("belongs to cluster 01010101-"), "{error}");
-            let error = load(&env, folder, other, cluster).unwrap_err();
+            let error = load(&env, dir, other, cluster).unwrap_err();
             assert!(error.message.contains(&format!("does not belong to an {other}")), "{error}");
-            disk.corrupt(&folder.join(role), 3, 1);
-            assert!(load(&env, folder, role, cluster).unwrap_err().message.contains("is corrupt"));
+            disk.corrupt(&dir.join(role), 3, 1);
+            assert!(load(&env, dir, role, cluster).unwrap_err().message.contains("is corrupt"));
         }
     }
 }

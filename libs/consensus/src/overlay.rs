@@ -29,12 +29,12 @@ impl Overlay {
                     self.rows.insert((*table, key.clone()), (number, None));
                 }
                 Op::DeleteRange { table, start, end } => {
-                    let inside: Vec<_> = self
+                    let keys_in_range: Vec<_> = self
                         .rows
                         .range((*table, start.clone())..(*table, end.clone()))
                         .map(|(key, _)| key.clone())
                         .collect();
-                    for key in inside {
+                    for key in keys_in_range {
                         self.rows.insert(key, (number, None));
                     }
                     self.ranges.push((number, *table, start.clone(), end.clone()));
@@ -44,19 +44,19 @@ impl Overlay {
     }
 
     /// Removes the batches up to `number`, which the store now contains. `batch` contains their operations.
-    pub fn applied(&mut self, number: u64, batch: &Batch) {
+    pub fn remove_applied(&mut self, number: u64, batch: &Batch) {
         for op in &batch.ops {
             if let Op::Put { table, key, .. } | Op::Delete { table, key } = op {
                 let key = (*table, key.clone());
-                if self.rows.get(&key).is_some_and(|(at, _)| *at <= number) {
+                if self.rows.get(&key).is_some_and(|(batch_number, _)| *batch_number <= number) {
                     self.rows.remove(&key);
                 }
             }
         }
-        let before = self.ranges.len();
-        self.ranges.retain(|(at, ..)| *at > number);
-        if self.ranges.len() != before {
-            self.rows.retain(|_, (at, _)| *at > number);
+        let range_count = self.ranges.len();
+        self.ranges.retain(|(batch_number, ..)| *batch_number > number);
+        if self.ranges.len() != range_count {
+            self.rows.retain(|_, (batch_number, _)| *batch_number > number);
         }
     }
 
@@ -71,8 +71,8 @@ impl Overlay {
         self.rows.is_empty() && self.ranges.is_empty()
     }
 
-    fn hidden(&self, table: Table, key: &[u8]) -> bool {
-        self.ranges.iter().any(|(_, of, start, end)| *of == table && start <= key && key < end)
+    fn is_range_deleted(&self, table: Table, key: &[u8]) -> bool {
+        self.ranges.iter().any(|(_, row_table, start, end)| *row_table == table && start <= key && key < end)
     }
 }
 
@@ -94,35 +94,38 @@ impl Read for View<'_> {
         // The map is keyed by owned bytes. Copying the key is cheaper than keeping a separate map per table.
         match self.overlay.rows.get(&(table, Bytes::copy_from_slice(key))) {
             Some((_, value)) => Ok(value.clone()),
-            None if self.overlay.hidden(table, key) => Ok(None),
+            None if self.overlay.is_range_deleted(table, key) => Ok(None),
             None => self.store.get(table, key),
         }
     }
 
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        let own = |bound: Bound<&[u8]>, unbounded: Bound<(Table, Bytes)>| match bound {
+        let to_owned_bound = |bound: Bound<&[u8]>, unbounded: Bound<(Table, Bytes)>| match bound {
             Bound::Included(key) => Bound::Included((table, Bytes::copy_from_slice(key))),
             Bound::Excluded(key) => Bound::Excluded((table, Bytes::copy_from_slice(key))),
             Bound::Unbounded => unbounded,
         };
-        let below = own(start, Bound::Included((table, Bytes::new())));
+        let lower = to_owned_bound(start, Bound::Included((table, Bytes::new())));
         // Without an upper bound, the range runs past this table, so the iterators below filter by table.
-        let above = own(end, Bound::Unbounded);
-        if is_empty(start, end) {
+        let upper = to_owned_bound(end, Bound::Unbounded);
+        if is_empty_range(start, end) {
             return Ok(Box::new(std::iter::empty()));
         }
-        let rows = self.overlay.rows.range((below, above));
-        let over: Box<dyn Iterator<Item = (&Bytes, &Option<Bytes>)> + Send> = match direction {
-            Direction::Forward => {
-                Box::new(rows.take_while(move |((of, _), _)| *of == table).map(|((_, key), (_, value))| (key, value)))
-            }
+        let rows = self.overlay.rows.range((lower, upper));
+        let overlay_rows: Box<dyn Iterator<Item = (&Bytes, &Option<Bytes>)> + Send> = match direction {
+            Direction::Forward => Box::new(
+                rows.take_while(move |((row_table, _), _)| *row_table == table)
+                    .map(|((_, key), (_, value))| (key, value)),
+            ),
             Direction::Reverse => Box::new(
-                rows.rev().skip_while(move |((of, _), _)| *of != table).map(|((_, key), (_, value))| (key, value)),
+                rows.rev()
+                    .skip_while(move |((row_table, _), _)| *row_table != table)
+                    .map(|((_, key), (_, value))| (key, value)),
             ),
         };
         Ok(Box::new(Merge {
             store: self.store.scan(table, start, end, direction)?.peekable(),
-            over: over.peekable(),
+            overlay_rows: overlay_rows.peekable(),
             overlay: self.overlay,
             table,
             direction,
@@ -130,7 +133,7 @@ impl Read for View<'_> {
     }
 }
 
-fn is_empty(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
+fn is_empty_range(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
     match (start, end) {
         (Bound::Included(a), Bound::Included(b)) => a > b,
         (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b) | Bound::Excluded(b)) => a >= b,
@@ -138,12 +141,12 @@ fn is_empty(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
     }
 }
 
-type OverRows<'a> = Box<dyn Iterator<Item = (&'a Bytes, &'a Option<Bytes>)> + Send + 'a>;
+type OverlayRows<'a> = Box<dyn Iterator<Item = (&'a Bytes, &'a Option<Bytes>)> + Send + 'a>;
 
 /// Merges the store's rows with the overlay's in key order. The overlay wins if both have a key.
 struct Merge<'a> {
     store: std::iter::Peekable<Rows<'a>>,
-    over: std::iter::Peekable<OverRows<'a>>,
+    overlay_rows: std::iter::Peekable<OverlayRows<'a>>,
     overlay: &'a Overlay,
     table: Table,
     direction: Direction,
@@ -154,27 +157,27 @@ impl Iterator for Merge<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let order = match (self.store.peek(), self.over.peek()) {
+            let order = match (self.store.peek(), self.overlay_rows.peek()) {
                 (None, None) => return None,
                 (Some(Err(_)), _) => return self.store.next(),
                 (Some(Ok(_)), None) => std::cmp::Ordering::Less,
                 (None, Some(_)) => std::cmp::Ordering::Greater,
-                (Some(Ok((below, _))), Some((above, _))) => match self.direction {
-                    Direction::Forward => below.cmp(above),
-                    Direction::Reverse => below.cmp(above).reverse(),
+                (Some(Ok((store_key, _))), Some((overlay_key, _))) => match self.direction {
+                    Direction::Forward => store_key.cmp(overlay_key),
+                    Direction::Reverse => store_key.cmp(overlay_key).reverse(),
                 },
             };
             if order == std::cmp::Ordering::Less {
                 let row = self.store.next();
                 match &row {
-                    Some(Ok((key, _))) if self.overlay.hidden(self.table, key) => continue,
+                    Some(Ok((key, _))) if self.overlay.is_range_deleted(self.table, key) => continue,
                     _ => return row,
                 }
             }
             if order == std::cmp::Ordering::Equal {
                 self.store.next();
             }
-            if let Some((key, Some(value))) = self.over.next() {
+            if let Some((key, Some(value))) = self.overlay_rows.next() {
                 return Some(Ok((key.clone(), value.clone())));
             }
         }
@@ -191,9 +194,9 @@ mod tests {
 
     /// A reference store backed by a plain map.
     #[derive(Clone, Default)]
-    struct Rowset(BTreeMap<(Table, Bytes), Bytes>);
+    struct MapStore(BTreeMap<(Table, Bytes), Bytes>);
 
-    impl Rowset {
+    impl MapStore {
         fn apply(&mut self, batch: &Batch) {
             for op in &batch.ops {
                 match op {
@@ -204,14 +207,14 @@ mod tests {
                         self.0.remove(&(*table, key.clone()));
                     }
                     Op::DeleteRange { table, start, end } => {
-                        self.0.retain(|(of, key), _| of != table || key < start || key >= end);
+                        self.0.retain(|(row_table, key), _| row_table != table || key < start || key >= end);
                     }
                 }
             }
         }
     }
 
-    impl Read for Rowset {
+    impl Read for MapStore {
         fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
             Ok(self.0.get(&(table, Bytes::copy_from_slice(key))).cloned())
         }
@@ -220,7 +223,9 @@ mod tests {
             let mut rows: Vec<Row> = self
                 .0
                 .iter()
-                .filter(|((of, key), _)| *of == table && RangeBounds::<[u8]>::contains(&(start, end), &key[..]))
+                .filter(|((row_table, key), _)| {
+                    *row_table == table && RangeBounds::<[u8]>::contains(&(start, end), &key[..])
+                })
                 .map(|((_, key), value)| (key.clone(), value.clone()))
                 .collect();
             if direction == Direction::Reverse {
@@ -236,10 +241,14 @@ mod tests {
 
     fn op() -> impl Strategy<Value = Op> {
         let table = prop_oneof![Just(A), Just(B)];
-        (table, key(), key(), 0u8..10, any::<u8>()).prop_map(|(table, one, two, kind, value)| match kind {
-            0..=5 => Op::Put { table, key: one, value: Bytes::from(vec![value]) },
-            6..=8 => Op::Delete { table, key: one },
-            _ => Op::DeleteRange { table, start: one.clone().min(two.clone()), end: one.max(two) },
+        (table, key(), key(), 0u8..10, any::<u8>()).prop_map(|(table, first_key, second_key, kind, value)| match kind {
+            0..=5 => Op::Put { table, key: first_key, value: Bytes::from(vec![value]) },
+            6..=8 => Op::Delete { table, key: first_key },
+            _ => Op::DeleteRange {
+                table,
+                start: first_key.clone().min(second_key.clone()),
+                end: first_key.max(second_key),
+            },
         })
     }
 
@@ -253,7 +262,13 @@ mod tests {
         prop_oneof![3 => proptest::collection::vec(op(), 1..5).prop_map(Step::Execute), 2 => Just(Step::Apply)]
     }
 
-    fn all(read: &dyn Read, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Vec<Row> {
+    fn scan_all(
+        read: &dyn Read,
+        table: Table,
+        start: Bound<&[u8]>,
+        end: Bound<&[u8]>,
+        direction: Direction,
+    ) -> Vec<Row> {
         read.scan(table, start, end, direction).unwrap().map(|row| row.unwrap()).collect()
     }
 
@@ -261,8 +276,8 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(300))]
         /// For any interleaving of executing and applying, the view equals the state with all batches applied.
         #[test]
-        fn the_view_equals_the_state_with_everything_applied(steps in proptest::collection::vec(step(), 1..25), low in key(), high in key()) {
-            let (mut applied, mut whole) = (Rowset::default(), Rowset::default());
+        fn view_equals_fully_applied_state(steps in proptest::collection::vec(step(), 1..25), low in key(), high in key()) {
+            let (mut applied, mut whole) = (MapStore::default(), MapStore::default());
             let mut overlay = Overlay::default();
             let (mut next, mut waiting) = (1, std::collections::VecDeque::new());
             for step in steps {
@@ -276,7 +291,7 @@ mod tests {
                     }
                     Step::Apply => if let Some((number, batch)) = waiting.pop_front() {
                         applied.apply(&batch);
-                        overlay.applied(number, &batch);
+                        overlay.remove_applied(number, &batch);
                     }
                 }
                 let view = View::new(&applied, &overlay);
@@ -289,8 +304,8 @@ mod tests {
                             (Bound::Included(&low[..]), Bound::Unbounded),
                         ];
                         for (start, end) in bounds {
-                            if is_empty(start, end) { continue; }
-                            prop_assert_eq!(all(&view, table, start, end, direction), all(&whole, table, start, end, direction));
+                            if is_empty_range(start, end) { continue; }
+                            prop_assert_eq!(scan_all(&view, table, start, end, direction), scan_all(&whole, table, start, end, direction));
                         }
                     }
                     for key in [&low, &high] {
@@ -300,7 +315,7 @@ mod tests {
             }
             while let Some((number, batch)) = waiting.pop_front() {
                 applied.apply(&batch);
-                overlay.applied(number, &batch);
+                overlay.remove_applied(number, &batch);
             }
             prop_assert!(overlay.is_empty());
         }

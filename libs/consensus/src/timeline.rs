@@ -60,10 +60,10 @@ impl Mark {
 
     /// Returns whether every history that contains this mark is known to contain `other` too.
     pub fn includes(self, other: Self) -> bool {
-        other.sequence == 0 || self.is_of_run(other) && other.sequence <= self.sequence
+        other.sequence == 0 || self.is_same_run(other) && other.sequence <= self.sequence
     }
 
-    fn is_of_run(self, other: Self) -> bool {
+    fn is_same_run(self, other: Self) -> bool {
         (self.recovery, self.term, self.since_ms) == (other.recovery, other.term, other.since_ms)
     }
 }
@@ -91,7 +91,7 @@ impl From<Mark> for Option<LogMark> {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Past {
+struct PastRuns {
     /// The last mark of each run, oldest first.
     #[prost(message, repeated, tag = "1")]
     runs: Vec<Mark>,
@@ -123,10 +123,10 @@ impl Timeline {
         if mark.sequence == 0 || mark.recovery != head.recovery {
             return Ok(mark.recovery <= head.recovery);
         }
-        if mark.is_of_run(head) {
+        if mark.is_same_run(head) {
             return Ok(mark.sequence <= head.sequence);
         }
-        let past: Past = read_row(view, self.0, PAST)?;
+        let past: PastRuns = read_row(view, self.0, PAST)?;
         Ok(mark.sequence <= past.dropped_through || past.runs.iter().any(|end| end.includes(mark)))
     }
 
@@ -141,7 +141,7 @@ impl Timeline {
             (next.term, next.since_ms) = (stamp.term, stamp.now_ms);
         }
         if head.sequence != 0 && head.term != stamp.term {
-            let mut past: Past = read_row(view, self.0, PAST)?;
+            let mut past: PastRuns = read_row(view, self.0, PAST)?;
             past.runs.push(head);
             if past.runs.len() > RUNS_MAX {
                 past.dropped_through = past.runs.remove(0).sequence;
@@ -199,7 +199,7 @@ mod tests {
 
     impl State {
         fn store(&self) -> MemStore {
-            let store = MemStore::new(Arc::new(MemDisk::new()), &[(TABLE, TableOptions::Few)]);
+            let store = MemStore::new(Arc::new(MemDisk::new()), &[(TABLE, TableOptions::Resident)]);
             self.batches.iter().for_each(|batch| store.write(batch).unwrap());
             store
         }
@@ -221,7 +221,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
         #[test]
-        fn a_timeline_contains_exactly_the_commands_of_its_own_history(
+        fn timeline_contains_exactly_its_own_history(
             steps in prop::collection::vec((0..8u8, any::<prop::sample::Index>()), 0..60),
         ) {
             let (mut state, mut backups, mut marks) = (State::default(), vec![State::default()], Vec::new());
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn accepting_a_loss_contains_old_marks_and_leaves_the_lost_state_behind() {
+    fn accepting_a_loss_covers_old_marks_and_outdates_the_lost_state() {
         let mut newer = State::default();
         let newer_store = newer.store();
         newer.command(&newer_store, 1);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_stored_runs_is_bounded() {
+    fn limits_number_of_stored_runs() {
         let mut state = State::default();
         let store = state.store();
         let mut marks = Vec::new();
@@ -275,7 +275,7 @@ mod tests {
             state.term = term;
             marks.push(state.command(&store, term));
         }
-        assert_eq!(read_row::<Past>(&store, TABLE, PAST).unwrap().runs.len(), RUNS_MAX);
+        assert_eq!(read_row::<PastRuns>(&store, TABLE, PAST).unwrap().runs.len(), RUNS_MAX);
         assert!(marks.iter().all(|mark| TIMELINE.contains(&store, *mark).unwrap()));
     }
 }

@@ -19,7 +19,7 @@ pub trait Transport: Send + Sync + 'static {
     fn layout(&self, member: MemberId) -> Option<u32>;
     /// Starts copying the latest snapshot of member `from` into `dir`, and calls `on_done` when the copy is durable or
     /// has failed. Any files already in `dir` came from the same member in an earlier attempt.
-    fn fetch(&self, from: MemberId, folder: &Path, done: Fetched);
+    fn fetch(&self, from: MemberId, dir: &Path, on_done: FetchCallback);
     /// Returns whether the other members' reports are delivered, so that a member can wait for them at its start.
     fn delivers_reports(&self) -> bool {
         false
@@ -27,13 +27,13 @@ pub trait Transport: Send + Sync + 'static {
 }
 
 /// Receives the result of a snapshot fetch. Must be called on a thread that may block.
-pub type Fetched = Box<dyn FnOnce(Result<(), Error>) + Send>;
+pub type FetchCallback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// The transport of a single-member group. It cannot reach any other member.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Alone;
+pub struct NullTransport;
 
-impl Transport for Alone {
+impl Transport for NullTransport {
     fn send(&self, envelope: Envelope) {
         tracing::warn!(to = %envelope.to, "dropped a Raft message: this member has no network transport");
     }
@@ -43,8 +43,8 @@ impl Transport for Alone {
     fn layout(&self, _member: MemberId) -> Option<u32> {
         None
     }
-    fn fetch(&self, from: MemberId, _folder: &Path, done: Fetched) {
-        done(Err(Error::new(
+    fn fetch(&self, from: MemberId, _dir: &Path, on_done: FetchCallback) {
+        on_done(Err(Error::new(
             ErrorCode::Unavailable,
             format!("cannot fetch a snapshot from member {from}: no network transport"),
         )));

@@ -14,10 +14,10 @@ use std::time::Duration;
 use ozone_common::buffers::{Buffer, PAYLOADS};
 use ozone_ec::{Code, Codec, Kernel, Scheme, Stripe};
 
-const CELL: usize = 1 << 20;
+const CELL_BYTES: usize = 1 << 20;
 const RUNS: usize = 200;
 
-fn cpu() -> Duration {
+fn thread_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
@@ -26,9 +26,9 @@ fn cpu() -> Duration {
 fn measure(bytes: usize, mut step: impl FnMut()) -> String {
     let mut speeds: Vec<f64> = (0..RUNS)
         .map(|_| {
-            let before = cpu();
+            let before = thread_cpu_time();
             step();
-            bytes as f64 / (cpu() - before).as_nanos() as f64
+            bytes as f64 / (thread_cpu_time() - before).as_nanos() as f64
         })
         .collect();
     speeds.sort_by(f64::total_cmp);
@@ -37,8 +37,8 @@ fn measure(bytes: usize, mut step: impl FnMut()) -> String {
 
 fn cells(count: usize) -> Vec<Buffer> {
     let cell = |shard: usize| {
-        let mut cell = PAYLOADS.take(CELL);
-        cell.iter_mut().enumerate().for_each(|(at, byte)| *byte = (at * (2 * shard + 1) / 8) as u8);
+        let mut cell = PAYLOADS.take(CELL_BYTES);
+        cell.iter_mut().enumerate().for_each(|(offset, byte)| *byte = (offset * (2 * shard + 1) / 8) as u8);
         cell
     };
     (0..count).map(cell).collect()
@@ -47,10 +47,10 @@ fn cells(count: usize) -> Vec<Buffer> {
 /// Measures the reconstruction of the first `lost` data cells from the other data cells and `lost` parity cells.
 fn reconstruct(codec: &Codec, cells: &mut [Buffer], lost: usize) -> String {
     let data = codec.code().data();
-    let (wanted, present) = cells.split_at_mut(lost);
+    let (targets, present) = cells.split_at_mut(lost);
     let present: Vec<(usize, &[u8])> = (lost..).zip(present[..data].iter().map(|cell| &cell[..])).collect();
-    let mut wanted: Vec<(usize, &mut [u8])> = wanted.iter_mut().map(|cell| &mut cell[..]).enumerate().collect();
-    measure(data * CELL, || codec.reconstruct(&present, &mut wanted).expect("the shards should be valid"))
+    let mut targets: Vec<(usize, &mut [u8])> = targets.iter_mut().map(|cell| &mut cell[..]).enumerate().collect();
+    measure(data * CELL_BYTES, || codec.reconstruct(&present, &mut targets).expect("the shards should be valid"))
 }
 
 fn main() {
@@ -62,15 +62,15 @@ fn main() {
             let mut cells = cells(code.shards());
             let (data, parity) = cells.split_at_mut(code.data());
             let encode =
-                measure(code.data() * CELL, || codec.encode(data, parity).expect("the shards should be valid"));
+                measure(code.data() * CELL_BYTES, || codec.encode(data, parity).expect("the shards should be valid"));
             let [one, all] = [1, code.parity()].map(|lost| reconstruct(&codec, &mut cells, lost));
             println!("{:9} {:8} {encode}  {one}  {all}", kernel.to_string(), code.to_string());
         }
     }
     println!("\nstreaming encode, one cell at a time, with the fastest kernel");
-    for scheme in Scheme::all().filter(|scheme| scheme.cell_size() == CELL) {
+    for scheme in Scheme::all().filter(|scheme| scheme.cell_size() == CELL_BYTES) {
         let cells = cells(scheme.code().data());
-        let speed = measure(cells.len() * CELL, || {
+        let speed = measure(cells.len() * CELL_BYTES, || {
             let mut stripe = Stripe::new(scheme);
             cells.iter().for_each(|cell| stripe.write(cell).expect("the cells should fit in the stripe"));
             stripe.finish();

@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 
 use ozone_common::{Error, Result};
 
-use crate::matrix::{Factors, factors};
+use crate::matrix::{Coefficients, coefficients};
 use crate::{Code, Kernel};
 
 /// An encoder and decoder for one erasure code. Creating one takes about a microsecond.
@@ -17,7 +17,7 @@ pub struct Codec {
     code: Code,
     kernel: Kernel,
     /// The parity coefficients of each data shard.
-    parity: Vec<Factors>,
+    parity: Vec<Coefficients>,
 }
 
 impl Codec {
@@ -29,7 +29,7 @@ impl Codec {
     pub fn with_kernel(code: Code, kernel: Kernel) -> Self {
         let shards: Vec<usize> = (0..code.shards()).collect();
         let (data, parity) = shards.split_at(code.data());
-        Self { code, kernel, parity: factors(code, data, parity) }
+        Self { code, kernel, parity: coefficients(code, data, parity) }
     }
     /// Returns the erasure code that this codec implements.
     pub const fn code(&self) -> Code {
@@ -62,28 +62,29 @@ impl Codec {
     /// # Errors
     /// `InvalidArgument` if the number of present shards differs from the code's number of data shards, an index is out
     /// of range or occurs twice across both slices, or the shards differ in length. Nothing is written in that case.
-    pub fn reconstruct<P, W>(&self, present: &[(usize, P)], wanted: &mut [(usize, W)]) -> Result<()>
+    pub fn reconstruct<P, W>(&self, present: &[(usize, P)], targets: &mut [(usize, W)]) -> Result<()>
     where
         P: Deref<Target = [u8]>,
         W: DerefMut<Target = [u8]>,
     {
         self.check_count("present", present.len(), self.code.data())?;
-        let (from, inputs): (Vec<usize>, Vec<&[u8]>) = present.iter().map(|(index, shard)| (*index, &**shard)).unzip();
-        let (to, mut outputs): (Vec<usize>, Vec<&mut [u8]>) =
-            wanted.iter_mut().map(|(index, shard)| (*index, &mut **shard)).unzip();
-        self.check_shards(from.iter().chain(&to).copied(), &inputs, &outputs)?;
-        self.kernel.combine(&factors(self.code, &from, &to), &inputs, &mut outputs, false);
+        let (input_indexes, inputs): (Vec<usize>, Vec<&[u8]>) =
+            present.iter().map(|(index, shard)| (*index, &**shard)).unzip();
+        let (output_indexes, mut outputs): (Vec<usize>, Vec<&mut [u8]>) =
+            targets.iter_mut().map(|(index, shard)| (*index, &mut **shard)).unzip();
+        self.check_shards(input_indexes.iter().chain(&output_indexes).copied(), &inputs, &outputs)?;
+        self.kernel.combine(&coefficients(self.code, &input_indexes, &output_indexes), &inputs, &mut outputs, false);
         Ok(())
     }
 
     /// Adds a range of data shard `index` to the same range of the parity. Shard 0 overwrites the parity instead.
-    pub(crate) fn add(&self, index: usize, data: &[u8], parity: &mut [&mut [u8]]) {
+    pub(crate) fn accumulate(&self, index: usize, data: &[u8], parity: &mut [&mut [u8]]) {
         self.kernel.combine(&self.parity[index..=index], &[data], parity, index > 0);
     }
 
-    fn check_count(&self, which: &str, count: usize, expected: usize) -> Result<()> {
+    fn check_count(&self, kind: &str, count: usize, expected: usize) -> Result<()> {
         if count != expected {
-            return Err(Error::invalid(format!("{} needs {expected} {which} shards, not {count}", self.code)));
+            return Err(Error::invalid(format!("{} needs {expected} {kind} shards, not {count}", self.code)));
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ pub(crate) const fn invert(a: u8) -> u8 {
 
 /// Multiplies by summing shifted polynomials. Tests use this as the reference implementation.
 #[cfg(test)]
-pub(crate) fn multiply_plainly(a: u8, b: u8) -> u8 {
+pub(crate) fn multiply_reference(a: u8, b: u8) -> u8 {
     let product = (0..8).filter(|bit| b >> bit & 1 == 1).fold(0, |sum, bit| sum ^ u16::from(a) << bit);
     let reduced = (8..16).rev().fold(product, |rest, bit| rest ^ ((rest >> bit & 1) * (POLYNOMIAL << (bit - 8))));
     reduced as u8
@@ -57,12 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_products_and_inverses() {
+    fn products_and_inverses_match_the_reference() {
         for a in 0..=255 {
             for b in 0..=255 {
-                assert_eq!(multiply(a, b), multiply_plainly(a, b), "{a} · {b}");
+                assert_eq!(multiply(a, b), multiply_reference(a, b), "{a} · {b}");
             }
-            assert!(a == 0 || multiply_plainly(a, invert(a)) == 1, "1 / {a}");
+            assert!(a == 0 || multiply_reference(a, invert(a)) == 1, "1 / {a}");
         }
     }
 }

@@ -27,7 +27,7 @@ const _: () = assert!(ozone_common::limits::SMALL_BLOCK_MAX <= COLUMN_MAX as usi
 
 /// A small block in a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct PackedBlock {
     /// The block's number within its container.
     pub local: u32,
     /// The epoch under which the block is stored.
@@ -42,83 +42,83 @@ pub struct Member {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
     scheme: Scheme,
-    members: Vec<Member>,
+    blocks: Vec<PackedBlock>,
     /// The length of each column in bytes.
-    columns: Vec<u32>,
+    column_lengths: Vec<u32>,
 }
 
 impl Group {
     /// Creates an empty group.
     pub fn new(scheme: Scheme) -> Self {
-        Self { scheme, members: Vec::new(), columns: vec![0; scheme.code().data()] }
+        Self { scheme, blocks: Vec::new(), column_lengths: vec![0; scheme.code().data()] }
     }
 
     /// Appends a block. Returns `false` and changes nothing if the block does not fit, is empty or does not have a
     /// higher number than the last block.
-    pub fn add(&mut self, member: Member) -> bool {
-        let bytes = &mut self.columns[self.scheme.code().column(member.local)];
-        let fits = bytes.checked_add(member.length).is_some_and(|bytes| bytes <= COLUMN_MAX);
-        let follows = self.members.last().is_none_or(|last| last.local < member.local);
-        if !fits || !follows || member.length == 0 || self.members.len() == BLOCKS_MAX {
+    pub fn add(&mut self, block: PackedBlock) -> bool {
+        let bytes = &mut self.column_lengths[self.scheme.code().column(block.local)];
+        let fits = bytes.checked_add(block.length).is_some_and(|bytes| bytes <= COLUMN_MAX);
+        let is_in_order = self.blocks.last().is_none_or(|last| last.local < block.local);
+        if !fits || !is_in_order || block.length == 0 || self.blocks.len() == BLOCKS_MAX {
             return false;
         }
-        *bytes += member.length;
-        self.members.push(member);
+        *bytes += block.length;
+        self.blocks.push(block);
         true
     }
 
     /// Returns the blocks in ascending order of block number.
-    pub fn members(&self) -> &[Member] {
-        &self.members
+    pub fn blocks(&self) -> &[PackedBlock] {
+        &self.blocks
     }
 
     /// Returns the length of each parity cell in bytes, which equals the length of the longest column.
-    pub fn cell(&self) -> u32 {
-        self.columns.iter().copied().max().unwrap_or(0)
+    pub fn parity_length(&self) -> u32 {
+        self.column_lengths.iter().copied().max().unwrap_or(0)
     }
 
     /// Returns the blocks of a column with their offsets in that column. Columns are numbered from 0.
-    pub fn of_column(&self, column: usize) -> impl Iterator<Item = (u32, Member)> {
+    pub fn column_blocks(&self, column: usize) -> impl Iterator<Item = (u32, PackedBlock)> {
         let (code, mut end) = (self.scheme.code(), 0);
-        let here = self.members.iter().filter(move |member| code.column(member.local) == column);
-        here.map(move |member| {
-            end += member.length;
-            (end - member.length, *member)
+        let in_column = self.blocks.iter().filter(move |block| code.column(block.local) == column);
+        in_column.map(move |block| {
+            end += block.length;
+            (end - block.length, *block)
         })
     }
 
     /// Returns the block with the given number and its offset in its column.
-    pub fn find(&self, local: u32) -> Option<(u32, Member)> {
-        self.of_column(self.scheme.code().column(local)).find(|(_, member)| member.local == local)
+    pub fn find(&self, local: u32) -> Option<(u32, PackedBlock)> {
+        self.column_blocks(self.scheme.code().column(local)).find(|(_, block)| block.local == local)
     }
 
     /// Returns the stored length of a parity block in bytes: the parity followed by the trailer.
     pub fn stored_length(&self) -> u32 {
-        self.cell() + Self::trailer_size(self.members.len()) as u32
+        self.parity_length() + Self::trailer_size(self.blocks.len()) as u32
     }
 
     /// Encodes the trailer that follows each parity cell.
     pub fn trailer(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(Self::trailer_size(self.members.len()));
-        for Member { local, epoch, length, crc32c } in &self.members {
+        let mut bytes = Vec::with_capacity(Self::trailer_size(self.blocks.len()));
+        for PackedBlock { local, epoch, length, crc32c } in &self.blocks {
             [local, epoch, length, crc32c].into_iter().for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
         }
-        bytes.extend_from_slice(&(self.members.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(&(self.blocks.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&[VERSION, self.scheme.number(), 0, 0]);
         bytes.extend_from_slice(&crc32c(&bytes).to_le_bytes());
         bytes
     }
 
-    const fn trailer_size(members: usize) -> usize {
-        members * ENTRY_BYTES + Self::FOOT_BYTES
+    const fn trailer_size(block_count: usize) -> usize {
+        block_count * ENTRY_BYTES + Self::FOOTER_BYTES
     }
 
     /// Size in bytes of the footer at the end of a trailer, from which the trailer's length can be computed.
-    pub const FOOT_BYTES: usize = 12;
+    pub const FOOTER_BYTES: usize = 12;
 
     /// Returns the length of the trailer that ends with `footer`, or `None` if the footer is invalid.
-    pub fn trailer_length(foot: &[u8]) -> Option<usize> {
-        let [count @ .., VERSION, _, 0, 0, _, _, _, _] = *foot.first_chunk::<{ Self::FOOT_BYTES }>()? else {
+    pub fn trailer_length(footer: &[u8]) -> Option<usize> {
+        let [count @ .., VERSION, _, 0, 0, _, _, _, _] = *footer.first_chunk::<{ Self::FOOTER_BYTES }>()? else {
             return None;
         };
         let count = u32::from_le_bytes(count) as usize;
@@ -127,19 +127,20 @@ impl Group {
 
     /// Decodes the result of [`Group::trailer`]. Returns `None` if the trailer is invalid.
     pub fn decode(trailer: &[u8]) -> Option<Self> {
-        let foot = trailer.last_chunk::<{ Self::FOOT_BYTES }>()?;
+        let footer = trailer.last_chunk::<{ Self::FOOTER_BYTES }>()?;
         let (body, crc) = trailer.split_last_chunk::<4>()?;
-        if Self::trailer_length(foot) != Some(trailer.len()) || u32::from_le_bytes(*crc) != crc32c(body) {
+        if Self::trailer_length(footer) != Some(trailer.len()) || u32::from_le_bytes(*crc) != crc32c(body) {
             return None;
         }
-        let mut group = Self::new(Scheme::from_number(foot[5])?);
-        let entries = &trailer[..trailer.len() - Self::FOOT_BYTES];
-        let follow = entries.as_chunks::<ENTRY_BYTES>().0.iter().all(|entry| {
-            let [local, epoch, length, crc32c] =
-                [0, 4, 8, 12].map(|at| u32::from_le_bytes([entry[at], entry[at + 1], entry[at + 2], entry[at + 3]]));
-            group.add(Member { local, epoch, length, crc32c })
+        let mut group = Self::new(Scheme::from_number(footer[5])?);
+        let entries = &trailer[..trailer.len() - Self::FOOTER_BYTES];
+        let all_added = entries.as_chunks::<ENTRY_BYTES>().0.iter().all(|entry| {
+            let [local, epoch, length, crc32c] = [0, 4, 8, 12].map(|offset| {
+                u32::from_le_bytes([entry[offset], entry[offset + 1], entry[offset + 2], entry[offset + 3]])
+            });
+            group.add(PackedBlock { local, epoch, length, crc32c })
         });
-        follow.then_some(group)
+        all_added.then_some(group)
     }
 }
 
@@ -152,18 +153,18 @@ mod tests {
 
     const FORMAT: &str = include_str!("../../../docs/internals/formats/packed.md");
 
-    fn member(local: u32, length: u32) -> Member {
-        Member { local, epoch: 3, length, crc32c: local ^ length }
+    fn packed_block(local: u32, length: u32) -> PackedBlock {
+        PackedBlock { local, epoch: 3, length, crc32c: local ^ length }
     }
 
     /// Splits blocks into groups in the same way as the packer.
-    fn groups(scheme: Scheme, members: impl IntoIterator<Item = Member>) -> Vec<Group> {
+    fn groups(scheme: Scheme, blocks: impl IntoIterator<Item = PackedBlock>) -> Vec<Group> {
         let mut all = vec![Group::new(scheme)];
-        for member in members {
-            let fits = all.last_mut().is_some_and(|group| group.add(member));
+        for block in blocks {
+            let fits = all.last_mut().is_some_and(|group| group.add(block));
             if !fits {
                 let mut next = Group::new(scheme);
-                assert!(next.add(member), "a single block should fit in an empty group");
+                assert!(next.add(block), "a single block should fit in an empty group");
                 all.push(next);
             }
         }
@@ -172,31 +173,31 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_trailer_tells_where_every_block_is(
+        fn trailer_locates_every_block(
             scheme in proptest::sample::select(Scheme::all().collect::<Vec<_>>()),
             blocks in proptest::collection::btree_map(1..1_u32 << 24, 1..1_u32 << 20, 1..60), flip: usize,
         ) {
-            let members: Vec<Member> = blocks.into_iter().map(|(local, length)| member(local, length)).collect();
+            let members: Vec<PackedBlock> = blocks.into_iter().map(|(local, length)| packed_block(local, length)).collect();
             let groups = groups(scheme, members.clone());
-            let found: Vec<Member> = groups.iter().flat_map(|group| group.members().iter().copied()).collect();
+            let found: Vec<PackedBlock> = groups.iter().flat_map(|group| group.blocks().iter().copied()).collect();
             prop_assert_eq!(found, members);
             for group in groups {
-                let mut of_columns = 0;
+                let mut blocks_in_columns = 0;
                 for column in 0..scheme.code().data() {
                     let mut end = 0;
-                    for (at, member) in group.of_column(column) {
-                        prop_assert_eq!(at, end);
+                    for (offset, member) in group.column_blocks(column) {
+                        prop_assert_eq!(offset, end);
                         end += member.length;
-                        of_columns += 1;
+                        blocks_in_columns += 1;
                     }
-                    prop_assert!(end <= group.cell());
+                    prop_assert!(end <= group.parity_length());
                 }
-                prop_assert_eq!(of_columns, group.members().len());
-                prop_assert!(group.members().iter().all(|member| group.find(member.local).is_some_and(|(_, found)| found == *member)));
+                prop_assert_eq!(blocks_in_columns, group.blocks().len());
+                prop_assert!(group.blocks().iter().all(|member| group.find(member.local).is_some_and(|(_, found)| found == *member)));
                 let mut trailer = group.trailer();
-                let foot = &trailer[trailer.len() - Group::FOOT_BYTES..];
-                prop_assert_eq!(Group::trailer_length(foot), Some(trailer.len()));
-                prop_assert_eq!(group.cell() as usize + trailer.len(), group.stored_length() as usize);
+                let footer = &trailer[trailer.len() - Group::FOOTER_BYTES..];
+                prop_assert_eq!(Group::trailer_length(footer), Some(trailer.len()));
+                prop_assert_eq!(group.parity_length() as usize + trailer.len(), group.stored_length() as usize);
                 prop_assert_eq!(Group::decode(&trailer), Some(group));
                 prop_assert_eq!(Group::decode(&trailer[1..]), None);
                 let bit = flip % (trailer.len() * 8);
@@ -214,14 +215,14 @@ mod tests {
     /// Columns must stay balanced even if deletes leave only every n-th block of a container. The worst cases are steps
     /// whose product with φ is close to a whole number of columns.
     #[test]
-    fn columns_are_alike() {
+    fn columns_are_balanced() {
         for scheme in Scheme::all() {
             let (mut all_cells, mut all_bytes) = (0, 0);
             for (first, step) in (1..50).flat_map(|step| [1, 350, 665].map(|first| (first, step))) {
                 let (mut cells, mut bytes) = (0, 0);
-                for group in groups(scheme, (0..4000_u32).map(|n| member(first + n * step, 10_000))) {
-                    cells += u64::from(group.cell()) * scheme.code().data() as u64;
-                    bytes += group.members().iter().map(|member| u64::from(member.length)).sum::<u64>();
+                for group in groups(scheme, (0..4000_u32).map(|n| packed_block(first + n * step, 10_000))) {
+                    cells += u64::from(group.parity_length()) * scheme.code().data() as u64;
+                    bytes += group.blocks().iter().map(|member| u64::from(member.length)).sum::<u64>();
                 }
                 assert!(
                     cells as f64 <= bytes as f64 * 1.11,
@@ -234,19 +235,23 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn rejects_empty_oversized_and_out_of_order_blocks() {
         let mut group = Group::new("rs-3-2-1024k".parse().unwrap());
-        assert!(!group.add(member(5, 0)) && group.add(member(5, COLUMN_MAX)));
-        let same = (6..).find(|local| Code::Rs3_2.column(*local) == Code::Rs3_2.column(5)).unwrap();
-        assert!(!group.add(member(same, 1)) && !group.add(member(4, 1)) && !group.add(member(5, 1)));
-        assert!(group.add(member(same + 1, 1)), "another column should have space");
+        assert!(!group.add(packed_block(5, 0)) && group.add(packed_block(5, COLUMN_MAX)));
+        let same_column = (6..).find(|local| Code::Rs3_2.column(*local) == Code::Rs3_2.column(5)).unwrap();
+        assert!(
+            !group.add(packed_block(same_column, 1))
+                && !group.add(packed_block(4, 1))
+                && !group.add(packed_block(5, 1))
+        );
+        assert!(group.add(packed_block(same_column + 1, 1)), "another column should have space");
     }
 
     #[test]
-    fn the_documented_trailer_is_the_written_one() {
+    fn documented_trailer_matches_the_encoding() {
         let mut group = Group::new("rs-3-2-1024k".parse().unwrap());
         for (local, length, crc32c) in [(1, 100, 0x0a0b_0c0d), (2, 300, 7), (4, 50, 8)] {
-            assert!(group.add(Member { local, epoch: 2, length, crc32c }));
+            assert!(group.add(PackedBlock { local, epoch: 2, length, crc32c }));
         }
         let example = FORMAT.lines().find_map(|line| line.strip_prefix("trailer: ")).expect("no example in the doc");
         assert_eq!(hex::encode(group.trailer()), example.replace(' ', ""));

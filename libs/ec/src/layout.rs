@@ -49,9 +49,9 @@ impl Layout {
     pub fn shard_length(self, shard: usize) -> u64 {
         let (stripe, cell) = (self.scheme.stripe_size() as u64, self.scheme.cell_size() as u64);
         // Parity is as long as the first cell of the stripe.
-        let before = if shard < self.scheme.code().data() { shard as u64 * cell } else { 0 };
-        let last = (self.length % stripe).saturating_sub(before).min(cell);
-        self.length / stripe * cell + last
+        let start_in_stripe = if shard < self.scheme.code().data() { shard as u64 * cell } else { 0 };
+        let last_cell = (self.length % stripe).saturating_sub(start_in_stripe).min(cell);
+        self.length / stripe * cell + last_cell
     }
 
     /// Returns the length of a shard in bytes, including its trailer.
@@ -61,13 +61,13 @@ impl Layout {
 
     /// Returns the rest of the cell that contains byte `offset` of the block. The result is empty at the end of the
     /// block.
-    pub fn cell(self, at: u64) -> Cell {
+    pub fn cell(self, offset: u64) -> Cell {
         let (stripe, cell) = (self.scheme.stripe_size() as u64, self.scheme.cell_size() as u64);
-        let in_stripe = at % stripe;
+        let in_stripe = offset % stripe;
         Cell {
             shard: (in_stripe / cell) as usize,
-            offset: at / stripe * cell + in_stripe % cell,
-            length: (cell - in_stripe % cell).min(self.length.saturating_sub(at)),
+            offset: offset / stripe * cell + in_stripe % cell,
+            length: (cell - in_stripe % cell).min(self.length.saturating_sub(offset)),
         }
     }
 }
@@ -82,12 +82,12 @@ pub struct Trailer {
 }
 
 const VERSION: u8 = 1;
-const HEAD_BYTES: usize = 12;
+const HEADER_BYTES: usize = 12;
 
 impl Trailer {
     /// Returns the size of a trailer for `code` in bytes.
     pub const fn size(code: Code) -> usize {
-        HEAD_BYTES + 4 * code.shards() + 4
+        HEADER_BYTES + 4 * code.shards() + 4
     }
 
     /// Encodes the trailer in its stored format.
@@ -102,12 +102,12 @@ impl Trailer {
     /// Decodes the result of [`Trailer::encode`]. Returns `None` if the trailer is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, crc) = bytes.split_last_chunk::<4>()?;
-        let (head, crcs) = body.split_first_chunk::<HEAD_BYTES>()?;
-        let [VERSION, number, 0, 0, length @ ..] = *head else { return None };
+        let (header, crcs) = body.split_first_chunk::<HEADER_BYTES>()?;
+        let [VERSION, number, 0, 0, length @ ..] = *header else { return None };
         let scheme = Scheme::from_number(number)?;
-        let is_whole = bytes.len() == Self::size(scheme.code()) && u32::from_le_bytes(*crc) == crc32c(body);
+        let is_valid = bytes.len() == Self::size(scheme.code()) && u32::from_le_bytes(*crc) == crc32c(body);
         let crcs = crcs.as_chunks::<4>().0.iter().map(|crc| u32::from_le_bytes(*crc)).collect();
-        is_whole.then_some(Self { layout: Layout { scheme, length: u64::from_le_bytes(length) }, crcs })
+        is_valid.then_some(Self { layout: Layout { scheme, length: u64::from_le_bytes(length) }, crcs })
     }
 }
 
@@ -124,14 +124,14 @@ mod tests {
     }
 
     /// Returns a length or offset near a cell or stripe boundary.
-    fn near(scheme: Scheme, cells: u64, off: i64) -> u64 {
-        (cells * scheme.cell_size() as u64).saturating_add_signed(off)
+    fn near_boundary(scheme: Scheme, cells: u64, delta: i64) -> u64 {
+        (cells * scheme.cell_size() as u64).saturating_add_signed(delta)
     }
 
     proptest! {
         #[test]
-        fn every_byte_has_one_place(scheme in schemes(), cells in 0..40_u64, off in -3..4_i64, from in 0..40_u64) {
-            let layout = Layout::new(scheme, near(scheme, cells, off));
+        fn every_byte_maps_to_exactly_one_shard_offset(scheme in schemes(), cells in 0..40_u64, off in -3..4_i64, from in 0..40_u64) {
+            let layout = Layout::new(scheme, near_boundary(scheme, cells, off));
             let shards = scheme.code().shards();
             let data: u64 = (0..scheme.code().data()).map(|shard| layout.shard_length(shard)).sum();
             prop_assert_eq!(data, layout.length());
@@ -149,7 +149,7 @@ mod tests {
                 prop_assert_eq!(layout.shard_length(shard), expected);
             }
             // Within a cell, the shard offset advances with the block offset.
-            let at = near(scheme, from, off);
+            let at = near_boundary(scheme, from, off);
             let (cell, next) = (layout.cell(at), layout.cell(at + 1));
             if cell.length > 1 {
                 prop_assert_eq!(next, Cell { offset: cell.offset + 1, length: cell.length - 1, ..cell });
@@ -157,7 +157,7 @@ mod tests {
         }
 
         #[test]
-        fn trailers_come_back_and_nothing_else_is_taken(scheme in schemes(), length: u64, crc: u32, flip: usize) {
+        fn trailers_round_trip_and_detect_a_flipped_bit(scheme in schemes(), length: u64, crc: u32, flip: usize) {
             let crcs = (0..scheme.code().shards() as u32).map(|i| crc.wrapping_mul(i)).collect();
             let trailer = Trailer { layout: Layout::new(scheme, length), crcs };
             let mut bytes = trailer.encode();
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_trailer_is_the_written_one() {
+    fn documented_trailer_matches_the_encoding() {
         let scheme = "rs-3-2-1024k".parse().unwrap();
         let trailer = Trailer { layout: Layout::new(scheme, 5_000_000), crcs: vec![1, 2, 3, 4, 5] };
         let example = FORMAT.lines().find_map(|line| line.strip_prefix("trailer: ")).expect("no example in the doc");

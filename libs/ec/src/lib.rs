@@ -28,7 +28,7 @@ mod matrix;
 mod stripe;
 
 pub use codec::Codec;
-pub use group::{Group, Member};
+pub use group::{Group, PackedBlock};
 pub use kernel::Kernel;
 pub use layout::{Cell, Layout, Trailer};
 pub use ozone_common::scheme::{Code, Scheme};

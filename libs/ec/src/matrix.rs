@@ -25,34 +25,34 @@ const _: () = {
 };
 
 /// The coefficients of one input shard for up to [`PARITY_MAX`] outputs. Unused entries are 0.
-pub(crate) type Factors = [u8; PARITY_MAX];
+pub(crate) type Coefficients = [u8; PARITY_MAX];
 
 /// Returns, for each `present` shard, its coefficients in the linear combinations that produce the `targets` shards.
 ///
 /// `present` must contain as many shards as the code has data shards, and `targets` at most [`PARITY_MAX`]. No shard
 /// may occur twice.
-pub(crate) fn factors(code: Code, present: &[usize], wanted: &[usize]) -> Vec<Factors> {
+pub(crate) fn coefficients(code: Code, present: &[usize], targets: &[usize]) -> Vec<Coefficients> {
     // Gauss-Jordan elimination. Each row holds one shard's coefficients for all shards, and the rows start as those of
     // the data shards. Each step turns one row into the row of a present shard, which has the coefficient 1 for that
     // shard and 0 for the other present shards.
     let mut rows: Vec<[u8; SHARDS_MAX]> =
-        (0..code.data()).map(|data| from_fn(|shard| factor(code, data, shard))).collect();
-    for (turn, shard) in present.iter().copied().enumerate() {
-        let pivot = (turn..rows.len()).find(|row| rows[*row][shard] != 0);
-        rows.swap(turn, pivot.expect("any `k` shards are linearly independent"));
-        let by = invert(rows[turn][shard]);
-        let row = rows[turn].map(|factor| multiply(factor, by));
+        (0..code.data()).map(|data| from_fn(|shard| coefficient(code, data, shard))).collect();
+    for (step, shard) in present.iter().copied().enumerate() {
+        let pivot = (step..rows.len()).find(|row| rows[*row][shard] != 0);
+        rows.swap(step, pivot.expect("any `k` shards are linearly independent"));
+        let inverse = invert(rows[step][shard]);
+        let row = rows[step].map(|value| multiply(value, inverse));
         for other in rows.iter_mut().filter(|other| other[shard] != 0) {
-            let by = other[shard];
-            *other = from_fn(|at| other[at] ^ multiply(row[at], by));
+            let scale = other[shard];
+            *other = from_fn(|column| other[column] ^ multiply(row[column], scale));
         }
-        rows[turn] = row;
+        rows[step] = row;
     }
-    rows.iter().map(|row| from_fn(|sum| wanted.get(sum).map_or(0, |shard| row[*shard]))).collect()
+    rows.iter().map(|row| from_fn(|output| targets.get(output).map_or(0, |shard| row[*shard]))).collect()
 }
 
 /// Returns the coefficient of data shard `data` in `shard`, which is an entry of the generator matrix.
-fn factor(code: Code, data: usize, shard: usize) -> u8 {
+fn coefficient(code: Code, data: usize, shard: usize) -> u8 {
     if shard < code.data() {
         return u8::from(shard == data);
     }

@@ -45,21 +45,21 @@ impl Stripe {
     /// # Errors
     /// `InvalidArgument` if the bytes exceed the remaining space in the stripe. No bytes are added in that case.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
-        let room = self.cell_size * self.codec.code().data() - self.written;
-        if bytes.len() > room {
+        let remaining = self.cell_size * self.codec.code().data() - self.written;
+        if bytes.len() > remaining {
             return Err(Error::invalid(format!(
-                "cannot write {} bytes to a stripe with {room} bytes left",
+                "cannot write {} bytes to a stripe with {remaining} bytes left",
                 bytes.len()
             )));
         }
         self.allocate();
         while !bytes.is_empty() {
-            let (cell, at) = (self.written / self.cell_size, self.written % self.cell_size);
-            let (piece, rest) = bytes.split_at(bytes.len().min(self.cell_size - at));
+            let (cell, offset) = (self.written / self.cell_size, self.written % self.cell_size);
+            let (chunk, rest) = bytes.split_at(bytes.len().min(self.cell_size - offset));
             let mut parity: Vec<&mut [u8]> =
-                self.parity.iter_mut().map(|parity| &mut parity[at..][..piece.len()]).collect();
-            self.codec.add(cell, piece, &mut parity);
-            self.written += piece.len();
+                self.parity.iter_mut().map(|parity| &mut parity[offset..][..chunk.len()]).collect();
+            self.codec.accumulate(cell, chunk, &mut parity);
+            self.written += chunk.len();
             bytes = rest;
         }
         Ok(())
@@ -74,12 +74,12 @@ impl Stripe {
         }
         // This copies the parity, but only the last stripe of a key is this short, and the copy frees the larger
         // buffers.
-        let cut = |parity: Buffer| {
+        let shrink = |parity: Buffer| {
             let mut short = PAYLOADS.take(self.written);
             short.copy_from_slice(&parity[..self.written]);
             short
         };
-        self.parity.into_iter().map(cut).collect()
+        self.parity.into_iter().map(shrink).collect()
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parity_is_that_of_the_cells_with_zeros_after_them(
+        fn matches_the_parity_of_zero_padded_cells(
             code in proptest::sample::select(&Code::ALL[..]),
             cell_size in 1..200_usize,
             part in 0..=1000_usize,
@@ -108,8 +108,8 @@ mod tests {
                 stripe.write(piece).unwrap();
                 rest = after;
             }
-            let room = cell_size * code.data() - bytes.len();
-            prop_assert!(stripe.write(&vec![7; room + 1]).is_err());
+            let remaining = cell_size * code.data() - bytes.len();
+            prop_assert!(stripe.write(&vec![7; remaining + 1]).is_err());
 
             let length = bytes.len().min(cell_size);
             let mut cells = vec![vec![0; length]; code.data()];
@@ -125,9 +125,9 @@ mod tests {
 
     /// Small cells get fresh, zeroed memory, so this test uses full-size cells, which reuse pooled buffers.
     #[test]
-    fn memory_that_was_used_before_changes_nothing() {
+    fn reused_buffers_do_not_affect_the_parity() {
         let scheme: Scheme = "rs-3-2-512k".parse().unwrap();
-        let cell: Vec<u8> = (0..scheme.cell_size()).map(|at| (at % 251) as u8).collect();
+        let cell: Vec<u8> = (0..scheme.cell_size()).map(|offset| (offset % 251) as u8).collect();
         let mut expected = vec![vec![0; cell.len()]; 2];
         Codec::new(scheme.code()).encode(&[&cell[..]; 3], &mut expected).unwrap();
         for _ in 0..2 {

@@ -8,17 +8,20 @@ use std::borrow::Cow;
 use std::hint::black_box;
 use std::time::Instant;
 
-use ozone_iam::{Action, Block, Bucket, Facts, Key, Ownership, Policy, Question, Rules, Who, judge};
+use ozone_iam::{
+    AccessRequest, Action, Bucket, ConditionKey, Ownership, Policy, PublicAccessBlock, RequestContext, Requester,
+    Rules, authorize,
+};
 
 const ROUNDS: u32 = 10_000;
 const RUNS: usize = 101;
 
-struct Request;
+struct FixedContext;
 
-impl Facts for Request {
-    fn values(&self, key: &Key) -> Vec<Cow<'_, str>> {
+impl RequestContext for FixedContext {
+    fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
         match key {
-            Key::SourceIp => vec!["10.1.2.3".into()],
+            ConditionKey::SourceIp => vec!["10.1.2.3".into()],
             _ => Vec::new(),
         }
     }
@@ -39,30 +42,31 @@ fn main() {
         };
         let statements: Vec<String> = (0..count).map(statement).collect();
         let text = format!(r#"{{"Version": "2012-10-17", "Statement": [{}]}}"#, statements.join(","));
-        let policy = (count > 0).then(|| Policy::of_bucket(&text, "bucket").expect("the policy should be valid"));
+        let policy =
+            (count > 0).then(|| Policy::parse_bucket_policy(&text, "bucket").expect("the policy should be valid"));
         let bucket = Bucket {
             owner: "carol",
             policy: policy.as_ref(),
             acl: None,
-            block: Block::default(),
+            public_access_block: PublicAccessBlock::default(),
             ownership: Ownership::BucketOwnerEnforced,
-            is_foreign: false,
+            is_cross_account: false,
         };
         let rules = Rules { bucket: Some(bucket), ..Rules::default() };
-        let question = Question {
-            who: Who { user: "bob", is_admin: false },
+        let request = AccessRequest {
+            requester: Requester { user: "bob", is_admin: false },
             action: Action::GetObject,
             resource: b"bucket/photos/2026/january/small-7.jpg",
-            facts: &Request,
+            context: &FixedContext,
         };
-        assert_eq!(judge(&question, &rules).is_allowed(), count > 0);
+        assert_eq!(authorize(&request, &rules).is_allowed(), count > 0);
         let mut runs: Vec<f64> = (0..RUNS)
             .map(|_| {
-                let begun = Instant::now();
+                let started = Instant::now();
                 for _ in 0..ROUNDS {
-                    black_box(judge(black_box(&question), black_box(&rules)));
+                    black_box(authorize(black_box(&request), black_box(&rules)));
                 }
-                begun.elapsed().as_nanos() as f64 / f64::from(ROUNDS) / 1000.0
+                started.elapsed().as_nanos() as f64 / f64::from(ROUNDS) / 1000.0
             })
             .collect();
         runs.sort_by(f64::total_cmp);

@@ -66,7 +66,7 @@ impl Grantee {
     }
 
     /// Returns the group that `uri` identifies.
-    pub fn group(uri: &str) -> Option<Self> {
+    pub fn from_group_uri(uri: &str) -> Option<Self> {
         [Self::AllUsers, Self::AuthenticatedUsers, Self::LogDelivery].into_iter().find(|group| group.uri() == Some(uri))
     }
 
@@ -93,7 +93,7 @@ pub struct Acl {
 
 /// A predefined ACL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Canned {
+pub enum CannedAcl {
     /// Only the owner has access.
     Private,
     /// All requesters may read.
@@ -110,7 +110,7 @@ pub enum Canned {
     LogDeliveryWrite,
 }
 
-impl Canned {
+impl CannedAcl {
     /// Parses the name of a canned ACL.
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name {
@@ -126,24 +126,28 @@ impl Canned {
     }
 
     /// Expands the canned ACL into grants, for a resource of `owner` in a bucket of `bucket_owner`.
-    pub fn of(self, owner: &str, bucket_owner: &str) -> Acl {
+    pub fn to_acl(self, owner: &str, bucket_owner: &str) -> Acl {
         let grant = |grantee, permission| Grant { grantee, permission };
-        let to = |user: &str, permission| grant(Grantee::User(user.to_owned()), permission);
-        let own = to(owner, Permission::FullControl);
+        let user_grant = |user: &str, permission| grant(Grantee::User(user.to_owned()), permission);
+        let owner_grant = user_grant(owner, Permission::FullControl);
         let grants = match self {
-            Self::Private => vec![own],
-            Self::PublicRead => vec![grant(Grantee::AllUsers, Permission::Read), own],
+            Self::Private => vec![owner_grant],
+            Self::PublicRead => vec![grant(Grantee::AllUsers, Permission::Read), owner_grant],
             Self::PublicReadWrite => {
-                vec![grant(Grantee::AllUsers, Permission::Read), grant(Grantee::AllUsers, Permission::Write), own]
+                vec![
+                    grant(Grantee::AllUsers, Permission::Read),
+                    grant(Grantee::AllUsers, Permission::Write),
+                    owner_grant,
+                ]
             }
-            Self::AuthenticatedRead => vec![grant(Grantee::AuthenticatedUsers, Permission::Read), own],
-            Self::BucketOwnerRead | Self::BucketOwnerFullControl if owner == bucket_owner => vec![own],
-            Self::BucketOwnerRead => vec![own, to(bucket_owner, Permission::Read)],
-            Self::BucketOwnerFullControl => vec![own, to(bucket_owner, Permission::FullControl)],
+            Self::AuthenticatedRead => vec![grant(Grantee::AuthenticatedUsers, Permission::Read), owner_grant],
+            Self::BucketOwnerRead | Self::BucketOwnerFullControl if owner == bucket_owner => vec![owner_grant],
+            Self::BucketOwnerRead => vec![owner_grant, user_grant(bucket_owner, Permission::Read)],
+            Self::BucketOwnerFullControl => vec![owner_grant, user_grant(bucket_owner, Permission::FullControl)],
             Self::LogDeliveryWrite => vec![
                 grant(Grantee::LogDelivery, Permission::Write),
                 grant(Grantee::LogDelivery, Permission::ReadAcp),
-                own,
+                owner_grant,
             ],
         };
         Acl { grants }
@@ -163,15 +167,15 @@ impl Acl {
 
     /// Returns whether the ACL grants `permission` to `user`, which is empty for an anonymous requester. Grants to
     /// public groups count only if `allow_public` is set, and grants to a named user only if `is_account` is set.
-    pub(crate) fn gives(&self, user: &str, is_account: bool, permission: Permission, public: bool) -> bool {
+    pub(crate) fn allows(&self, user: &str, is_account: bool, permission: Permission, allow_public: bool) -> bool {
         self.grants.iter().any(|grant| {
-            let is_meant = match &grant.grantee {
+            let matches_grantee = match &grant.grantee {
                 Grantee::User(name) => is_account && !user.is_empty() && name == user,
-                Grantee::AllUsers => public,
-                Grantee::AuthenticatedUsers => public && !user.is_empty(),
+                Grantee::AllUsers => allow_public,
+                Grantee::AuthenticatedUsers => allow_public && !user.is_empty(),
                 Grantee::LogDelivery => false,
             };
-            is_meant && (grant.permission == permission || grant.permission == Permission::FullControl)
+            matches_grantee && (grant.permission == permission || grant.permission == Permission::FullControl)
         })
     }
 }
@@ -179,21 +183,23 @@ impl Acl {
 /// The ACL and permission that an action requires (S3 User Guide, "Mapping of ACL permissions and access policy
 /// permissions").
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Needed {
-    OfBucket(Permission),
-    OfObject(Permission),
+pub(crate) enum RequiredPermission {
+    OnBucket(Permission),
+    OnObject(Permission),
 }
 
-pub(crate) const fn needed(action: Action) -> Option<Needed> {
+pub(crate) const fn required_permission(action: Action) -> Option<RequiredPermission> {
     use Action as A;
     Some(match action {
-        A::ListBucket | A::ListBucketVersions | A::ListBucketMultipartUploads => Needed::OfBucket(Permission::Read),
-        A::PutObject | A::DeleteObject => Needed::OfBucket(Permission::Write),
-        A::GetBucketAcl => Needed::OfBucket(Permission::ReadAcp),
-        A::PutBucketAcl => Needed::OfBucket(Permission::WriteAcp),
-        A::GetObject | A::GetObjectVersion => Needed::OfObject(Permission::Read),
-        A::GetObjectAcl | A::GetObjectVersionAcl => Needed::OfObject(Permission::ReadAcp),
-        A::PutObjectAcl | A::PutObjectVersionAcl => Needed::OfObject(Permission::WriteAcp),
+        A::ListBucket | A::ListBucketVersions | A::ListBucketMultipartUploads => {
+            RequiredPermission::OnBucket(Permission::Read)
+        }
+        A::PutObject | A::DeleteObject => RequiredPermission::OnBucket(Permission::Write),
+        A::GetBucketAcl => RequiredPermission::OnBucket(Permission::ReadAcp),
+        A::PutBucketAcl => RequiredPermission::OnBucket(Permission::WriteAcp),
+        A::GetObject | A::GetObjectVersion => RequiredPermission::OnObject(Permission::Read),
+        A::GetObjectAcl | A::GetObjectVersionAcl => RequiredPermission::OnObject(Permission::ReadAcp),
+        A::PutObjectAcl | A::PutObjectVersionAcl => RequiredPermission::OnObject(Permission::WriteAcp),
         _ => return None,
     })
 }
@@ -203,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canned_lists_written_out() {
+    fn expands_canned_acls() {
         for (name, public, private) in [
             ("private", false, true),
             ("public-read", true, false),
@@ -213,22 +219,22 @@ mod tests {
             ("bucket-owner-full-control", false, false),
             ("log-delivery-write", false, false),
         ] {
-            let acl = Canned::parse(name).unwrap().of("bob", "alice");
+            let acl = CannedAcl::parse(name).unwrap().to_acl("bob", "alice");
             assert_eq!((acl.is_public(), acl.is_private("bob")), (public, private), "{name}");
-            assert!(acl.gives("bob", true, Permission::WriteAcp, false), "{name}: the owner should have full control");
+            assert!(acl.allows("bob", true, Permission::WriteAcp, false), "{name}: the owner should have full control");
         }
-        assert_eq!(Canned::parse("public"), None);
-        assert_eq!(Canned::BucketOwnerRead.of("alice", "alice").grants.len(), 1);
+        assert_eq!(CannedAcl::parse("public"), None);
+        assert_eq!(CannedAcl::BucketOwnerRead.to_acl("alice", "alice").grants.len(), 1);
     }
 
     #[test]
-    fn names_read_back() {
+    fn names_round_trip() {
         for permission in Permission::ALL {
             assert_eq!(Permission::parse(permission.name()), Some(permission));
         }
         for group in [Grantee::AllUsers, Grantee::AuthenticatedUsers, Grantee::LogDelivery] {
-            assert_eq!(Grantee::group(group.uri().unwrap()), Some(group));
+            assert_eq!(Grantee::from_group_uri(group.uri().unwrap()), Some(group));
         }
-        assert_eq!((Grantee::group("AllUsers"), Permission::parse("read")), (None, None));
+        assert_eq!((Grantee::from_group_uri("AllUsers"), Permission::parse("read")), (None, None));
     }
 }

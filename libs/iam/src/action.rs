@@ -48,7 +48,7 @@ actions! {
 
 /// S3 actions that a policy may name although no request to this server uses them. A name that is neither in this list
 /// nor an [`Action`] is rejected as a typo.
-const ELSEWHERE: &[&str] = &[
+const UNUSED_ACTIONS: &[&str] = &[
     "AssociateAccessGrantsIdentityCenter",
     "CreateAccessGrant",
     "CreateAccessGrantsInstance",
@@ -143,16 +143,16 @@ impl fmt::Display for Action {
 
 /// A set of actions.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Actions(u128);
+pub(crate) struct ActionSet(u128);
 
 const _: () = assert!(Action::ALL.len() <= 128);
 
-impl Actions {
-    pub const fn has(self, action: Action) -> bool {
+impl ActionSet {
+    pub const fn contains(self, action: Action) -> bool {
         self.0 >> action as u8 & 1 == 1
     }
 
-    pub const fn others(self) -> Self {
+    pub const fn complement(self) -> Self {
         Self(!self.0)
     }
 
@@ -168,9 +168,9 @@ impl Actions {
                 return !service.is_empty() && service.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
             }
         };
-        let is_meant = |name: &str| glob::matches(names.as_bytes(), name.as_bytes(), Case::Ignored);
-        let mut found = ELSEWHERE.iter().any(|name| is_meant(name));
-        for action in Action::ALL.iter().filter(|action| is_meant(action.name())) {
+        let is_match = |name: &str| glob::matches(names.as_bytes(), name.as_bytes(), Case::Insensitive);
+        let mut found = UNUSED_ACTIONS.iter().any(|name| is_match(name));
+        for action in Action::ALL.iter().filter(|action| is_match(action.name())) {
             self.0 |= 1 << *action as u8;
             found = true;
         }
@@ -183,25 +183,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_name_actions() {
-        let of = |pattern: &str| {
-            let mut actions = Actions::default();
-            actions.add(pattern).then(|| Action::ALL.iter().filter(|action| actions.has(**action)).count())
+    fn patterns_select_actions() {
+        let count_matches = |pattern: &str| {
+            let mut actions = ActionSet::default();
+            actions.add(pattern).then(|| Action::ALL.iter().filter(|action| actions.contains(**action)).count())
         };
-        assert_eq!(of("*"), Some(Action::ALL.len()));
-        assert_eq!(of("s3:*"), Some(Action::ALL.len()));
-        assert_eq!(of("S3:getobject"), Some(1));
-        assert_eq!(of("s3:GetObject?cl"), Some(1));
-        assert_eq!(of("s3:*Bucket"), Some(3));
-        assert_eq!(of("s3:CreateJob"), Some(0));
-        assert_eq!(of("ec2:RunInstances"), Some(0));
+        assert_eq!(count_matches("*"), Some(Action::ALL.len()));
+        assert_eq!(count_matches("s3:*"), Some(Action::ALL.len()));
+        assert_eq!(count_matches("S3:getobject"), Some(1));
+        assert_eq!(count_matches("s3:GetObject?cl"), Some(1));
+        assert_eq!(count_matches("s3:*Bucket"), Some(3));
+        assert_eq!(count_matches("s3:CreateJob"), Some(0));
+        assert_eq!(count_matches("ec2:RunInstances"), Some(0));
         for bad in ["", "s3:DeleteObjct", "s3:", "GetObject", ":x", "s 3:x"] {
-            assert_eq!(of(bad), None, "{bad}");
+            assert_eq!(count_matches(bad), None, "{bad}");
         }
-        let mut one = Actions::default();
+        let mut one = ActionSet::default();
         one.add("s3:PutObject");
         assert!(
-            one.has(Action::PutObject) && !one.others().has(Action::PutObject) && one.others().has(Action::GetObject)
+            one.contains(Action::PutObject)
+                && !one.complement().contains(Action::PutObject)
+                && one.complement().contains(Action::GetObject)
         );
         assert_eq!(Action::PutObjectAcl.to_string(), "s3:PutObjectAcl");
     }

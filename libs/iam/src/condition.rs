@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use ozone_common::time::Utc;
 
 use crate::glob::{Case, Pattern, Syntax};
-use crate::policy::Malformed;
+use crate::policy::PolicyError;
 
 /// A property of a request that conditions and policy variables can refer to.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Key {
+pub enum ConditionKey {
     /// `aws:SourceIp`: the remote address of the connection.
     SourceIp,
     /// `aws:SecureTransport`: `true` if the connection uses TLS.
@@ -60,13 +60,13 @@ pub enum Key {
     /// `s3:RequestObjectTagKeys`: the names of all tags that the request sets.
     RequestTagNames,
     /// A key that no request to this server has, such as those for VPCs, organizations, MFA and calls by AWS services.
-    Never(&'static str),
+    AlwaysAbsent(&'static str),
     /// `aws:ViaAWSService` and `aws:PrincipalIsAWSService`: always `false`.
-    False,
+    AlwaysFalse,
 }
 
 /// The condition keys that refer to headers. Each pair is the key without its `s3:` prefix, and the header's name.
-const HEADERS: &[(&str, &str)] = &[
+const HEADER_KEYS: &[(&str, &str)] = &[
     ("x-amz-acl", "x-amz-acl"),
     ("x-amz-content-sha256", "x-amz-content-sha256"),
     ("x-amz-copy-source", "x-amz-copy-source"),
@@ -89,7 +89,7 @@ const HEADERS: &[(&str, &str)] = &[
     ("if-none-match", "if-none-match"),
 ];
 
-const NEVER: &[&str] = &[
+const ALWAYS_ABSENT_KEYS: &[&str] = &[
     "aws:calledvia",
     "aws:calledviafirst",
     "aws:calledvialast",
@@ -117,27 +117,27 @@ const NEVER: &[&str] = &[
     "s3:dataaccesspointarn",
 ];
 
-impl Key {
+impl ConditionKey {
     /// Parses the name of a condition key. The name is case-insensitive, except for tag names.
     ///
     /// # Errors
     /// Fails if this server cannot evaluate the key.
-    pub(crate) fn parse(name: &str) -> Result<Self, Malformed> {
+    pub(crate) fn parse(name: &str) -> Result<Self, PolicyError> {
         if let Some((key, tag)) = name.split_once('/') {
             match &*key.to_ascii_lowercase() {
                 "s3:existingobjecttag" => return Ok(Self::ExistingTag(tag.to_owned())),
                 "s3:requestobjecttag" => return Ok(Self::RequestTag(tag.to_owned())),
-                "aws:principaltag" => return Ok(Self::Never("aws:principaltag")),
+                "aws:principaltag" => return Ok(Self::AlwaysAbsent("aws:principaltag")),
                 _ => {}
             }
         }
         let lower = name.to_ascii_lowercase();
-        let header = lower.strip_prefix("s3:").and_then(|key| HEADERS.iter().find(|(name, _)| *name == key));
+        let header = lower.strip_prefix("s3:").and_then(|key| HEADER_KEYS.iter().find(|(name, _)| *name == key));
         if let Some((_, header)) = header {
             return Ok(Self::Header(header));
         }
-        if let Some(never) = NEVER.iter().find(|never| **never == lower) {
-            return Ok(Self::Never(never));
+        if let Some(absent_key) = ALWAYS_ABSENT_KEYS.iter().find(|absent_key| **absent_key == lower) {
+            return Ok(Self::AlwaysAbsent(absent_key));
         }
         Ok(match &*lower {
             "aws:sourceip" => Self::SourceIp,
@@ -159,31 +159,31 @@ impl Key {
             "s3:signatureage" => Self::SignatureAge,
             "s3:locationconstraint" => Self::LocationConstraint,
             "s3:requestobjecttagkeys" => Self::RequestTagNames,
-            "aws:viaawsservice" | "aws:principalisawsservice" => Self::False,
-            _ => return Err(Malformed::new(format!("unknown condition key `{name}`"))),
+            "aws:viaawsservice" | "aws:principalisawsservice" => Self::AlwaysFalse,
+            _ => return Err(PolicyError::new(format!("unknown condition key `{name}`"))),
         })
     }
 }
 
 /// Supplies the values of condition keys for one request. It is queried only if a policy has a condition or a variable.
-pub trait Facts {
+pub trait RequestContext {
     /// Returns the values of a key, or an empty list if the request does not have the key.
-    fn values(&self, key: &Key) -> Vec<Cow<'_, str>>;
+    fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>>;
 }
 
 /// A request context in which every key is absent.
 #[derive(Clone, Copy, Debug)]
-pub struct NoFacts;
+pub struct EmptyContext;
 
-impl Facts for NoFacts {
-    fn values(&self, _: &Key) -> Vec<Cow<'_, str>> {
+impl RequestContext for EmptyContext {
+    fn values(&self, _: &ConditionKey) -> Vec<Cow<'_, str>> {
         Vec::new()
     }
 }
 
 /// A comparison of numbers or dates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Order {
+enum Comparison {
     Equal,
     Less,
     LessOrEqual,
@@ -191,7 +191,7 @@ enum Order {
     GreaterOrEqual,
 }
 
-impl Order {
+impl Comparison {
     /// Parses the suffix of an operator's name. Returns the comparison and whether it is negated.
     fn parse(name: &str) -> Option<(Self, bool)> {
         Some(match name {
@@ -205,68 +205,68 @@ impl Order {
         })
     }
 
-    fn holds(self, value: f64, wanted: f64) -> bool {
+    fn evaluate(self, value: f64, operand: f64) -> bool {
         match self {
-            Self::Equal => value == wanted,
-            Self::Less => value < wanted,
-            Self::LessOrEqual => value <= wanted,
-            Self::Greater => value > wanted,
-            Self::GreaterOrEqual => value >= wanted,
+            Self::Equal => value == operand,
+            Self::Less => value < operand,
+            Self::LessOrEqual => value <= operand,
+            Self::Greater => value > operand,
+            Self::GreaterOrEqual => value >= operand,
         }
     }
 }
 
 /// An IP address range in CIDR notation.
 #[derive(Clone, Copy, PartialEq, Debug)]
-struct Net {
+struct Cidr {
     address: IpAddr,
-    length: u32,
+    prefix_length: u32,
 }
 
-fn bits(address: IpAddr) -> (u128, u32) {
+fn bits_and_width(address: IpAddr) -> (u128, u32) {
     match address.to_canonical() {
         IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
         IpAddr::V6(address) => (address.to_bits(), 128),
     }
 }
 
-impl Net {
+impl Cidr {
     fn parse(text: &str) -> Option<Self> {
         let (address, length) = match text.split_once('/') {
             None => (text, None),
             Some((address, length)) => (address, Some(length.parse::<u32>().ok()?)),
         };
         let address: IpAddr = address.parse().ok()?;
-        let most = bits(address).1;
-        let length = length.unwrap_or(most);
-        (length <= most).then_some(Self { address, length })
+        let width = bits_and_width(address).1;
+        let length = length.unwrap_or(width);
+        (length <= width).then_some(Self { address, prefix_length: length })
     }
 
-    fn has(self, address: IpAddr) -> bool {
-        let ((own, most), (other, width)) = (bits(self.address), bits(address));
-        most == width && (own ^ other).checked_shr(most - self.length).unwrap_or(0) == 0
+    fn contains(self, address: IpAddr) -> bool {
+        let ((network, network_width), (other, width)) = (bits_and_width(self.address), bits_and_width(address));
+        network_width == width && (network ^ other).checked_shr(network_width - self.prefix_length).unwrap_or(0) == 0
     }
 
     /// Returns whether the range is narrow enough for S3 to consider it non-public (S3 User Guide, "The meaning of
     /// public").
     fn is_narrow(self) -> bool {
-        self.length >= if bits(self.address).1 == 32 { 8 } else { 32 }
+        self.prefix_length >= if bits_and_width(self.address).1 == 32 { 8 } else { 32 }
     }
 }
 
 #[derive(Clone, PartialEq, Debug)]
-enum Test {
+enum Matcher {
     Text(Vec<Pattern>, Case),
-    Number(Order, Vec<f64>),
-    Date(Order, Vec<f64>),
+    Number(Comparison, Vec<f64>),
+    Date(Comparison, Vec<f64>),
     Bool(Vec<bool>),
-    Address(Vec<Net>),
+    Address(Vec<Cidr>),
 }
 
 /// Which of a key's values in the request must match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Which {
-    One,
+enum Quantifier {
+    Single,
     All,
     Any,
 }
@@ -274,23 +274,23 @@ enum Which {
 /// A condition on one key with one operator.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Condition {
-    key: Key,
-    what: What,
+    key: ConditionKey,
+    kind: ConditionKind,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-enum What {
+enum ConditionKind {
     /// The `Null` operator. `true` requires the key to be absent, and `false` requires it to be present.
-    Absent(Vec<bool>),
-    Test {
-        test: Test,
+    Null(Vec<bool>),
+    Match {
+        matcher: Matcher,
         negated: bool,
         if_exists: bool,
-        which: Which,
+        quantifier: Quantifier,
     },
 }
 
-fn truth(text: &str) -> Option<bool> {
+fn parse_bool(text: &str) -> Option<bool> {
     match text {
         _ if text.eq_ignore_ascii_case("true") => Some(true),
         _ if text.eq_ignore_ascii_case("false") => Some(false),
@@ -298,14 +298,14 @@ fn truth(text: &str) -> Option<bool> {
     }
 }
 
-fn number(text: &str) -> Option<f64> {
+fn parse_number(text: &str) -> Option<f64> {
     text.trim().parse().ok().filter(|number: &f64| number.is_finite())
 }
 
 /// Parses a time into seconds since the Unix epoch. Accepts a number of seconds, or a date such as `2026-01-31` or
 /// `2026-01-31T23:59:59Z`.
-pub(crate) fn date(text: &str) -> Option<f64> {
-    if let Some(seconds) = number(text) {
+pub(crate) fn parse_date(text: &str) -> Option<f64> {
+    if let Some(seconds) = parse_number(text) {
         return Some(seconds);
     }
     let (day, time) = text.split_once('T').unwrap_or((text, "00:00:00Z"));
@@ -313,62 +313,66 @@ pub(crate) fn date(text: &str) -> Option<f64> {
     let time =
         time.strip_suffix('Z')?.split_once('.').map_or_else(|| time.strip_suffix('Z'), |(time, _)| Some(time))?;
     let mut time = time.splitn(3, ':').map(|part| part.parse::<u8>().ok());
-    let (year, month, of_month) = (day.next()??, day.next()??, day.next()??);
+    let (year, month, day_of_month) = (day.next()??, day.next()??, day.next()??);
     let (hour, minute, second) = (time.next()??, time.next()??, time.next().unwrap_or(Some(0))?);
-    let (month, day) = (u8::try_from(month).ok()?, u8::try_from(of_month).ok()?);
+    let (month, day) = (u8::try_from(month).ok()?, u8::try_from(day_of_month).ok()?);
     Utc { year, month, day, hour, minute, second, millisecond: 0 }.to_ms().map(|ms| ms as f64 / 1000.0)
 }
 
-impl Test {
+impl Matcher {
     /// Parses an operator and its values. Returns the matcher and whether the operator is negated.
-    fn parse(operator: &str, values: &[String], variables: bool) -> Result<(Self, bool), Malformed> {
-        let bad = |value: &String| Malformed::new(format!("invalid value `{value}` for operator `{operator}`"));
-        let each = |read: fn(&str) -> Option<f64>| {
-            values.iter().map(|value| read(value).ok_or_else(|| bad(value))).collect::<Result<Vec<f64>, _>>()
+    fn parse(operator: &str, values: &[String], allow_variables: bool) -> Result<(Self, bool), PolicyError> {
+        let invalid = |value: &String| PolicyError::new(format!("invalid value `{value}` for operator `{operator}`"));
+        let parse_all = |parse: fn(&str) -> Option<f64>| {
+            values.iter().map(|value| parse(value).ok_or_else(|| invalid(value))).collect::<Result<Vec<f64>, _>>()
         };
         let text = |wildcards, case, negated| {
-            let syntax = Syntax { wildcards, variables };
+            let syntax = Syntax { wildcards, variables: allow_variables };
             let patterns = values.iter().map(|value| Pattern::parse(value, syntax)).collect::<Result<_, _>>()?;
             Ok((Self::Text(patterns, case), negated))
         };
         match operator {
-            "StringEquals" => return text(false, Case::Matters, false),
-            "StringNotEquals" => return text(false, Case::Matters, true),
-            "StringEqualsIgnoreCase" => return text(false, Case::Ignored, false),
-            "StringNotEqualsIgnoreCase" => return text(false, Case::Ignored, true),
-            "StringLike" | "ArnLike" | "ArnEquals" => return text(true, Case::Matters, false),
-            "StringNotLike" | "ArnNotLike" | "ArnNotEquals" => return text(true, Case::Matters, true),
+            "StringEquals" => return text(false, Case::Sensitive, false),
+            "StringNotEquals" => return text(false, Case::Sensitive, true),
+            "StringEqualsIgnoreCase" => return text(false, Case::Insensitive, false),
+            "StringNotEqualsIgnoreCase" => return text(false, Case::Insensitive, true),
+            "StringLike" | "ArnLike" | "ArnEquals" => return text(true, Case::Sensitive, false),
+            "StringNotLike" | "ArnNotLike" | "ArnNotEquals" => return text(true, Case::Sensitive, true),
             "Bool" => {
-                let values = values.iter().map(|value| truth(value).ok_or_else(|| bad(value)));
+                let values = values.iter().map(|value| parse_bool(value).ok_or_else(|| invalid(value)));
                 return Ok((Self::Bool(values.collect::<Result<_, _>>()?), false));
             }
             "IpAddress" | "NotIpAddress" => {
-                let nets = values.iter().map(|value| Net::parse(value).ok_or_else(|| bad(value)));
+                let nets = values.iter().map(|value| Cidr::parse(value).ok_or_else(|| invalid(value)));
                 return Ok((Self::Address(nets.collect::<Result<_, _>>()?), operator == "NotIpAddress"));
             }
             _ => {}
         }
-        if let Some((order, negated)) = operator.strip_prefix("Numeric").and_then(Order::parse) {
-            return Ok((Self::Number(order, each(number)?), negated));
+        if let Some((comparison, negated)) = operator.strip_prefix("Numeric").and_then(Comparison::parse) {
+            return Ok((Self::Number(comparison, parse_all(parse_number)?), negated));
         }
-        if let Some((order, negated)) = operator.strip_prefix("Date").and_then(Order::parse) {
-            return Ok((Self::Date(order, each(date)?), negated));
+        if let Some((comparison, negated)) = operator.strip_prefix("Date").and_then(Comparison::parse) {
+            return Ok((Self::Date(comparison, parse_all(parse_date)?), negated));
         }
-        Err(Malformed::new(format!("unknown condition operator `{operator}`")))
+        Err(PolicyError::new(format!("unknown condition operator `{operator}`")))
     }
 
     /// Returns whether `value` matches any of the condition's values. A value that cannot be parsed as the expected
     /// number, date or address does not match.
-    fn finds(&self, value: &str, facts: &dyn Facts) -> bool {
-        let compares = |order: Order, value: Option<f64>, wanted: &[f64]| {
-            value.is_some_and(|value| wanted.iter().any(|wanted| order.holds(value, *wanted)))
+    fn matches(&self, value: &str, context: &dyn RequestContext) -> bool {
+        let compares = |comparison: Comparison, value: Option<f64>, operands: &[f64]| {
+            value.is_some_and(|value| operands.iter().any(|operand| comparison.evaluate(value, *operand)))
         };
         match self {
-            Self::Text(patterns, case) => patterns.iter().any(|one| one.matches(value.as_bytes(), *case, facts)),
-            Self::Number(order, wanted) => compares(*order, number(value), wanted),
-            Self::Date(order, wanted) => compares(*order, date(value), wanted),
-            Self::Bool(wanted) => truth(value).is_some_and(|value| wanted.contains(&value)),
-            Self::Address(nets) => value.parse().is_ok_and(|address: IpAddr| nets.iter().any(|net| net.has(address))),
+            Self::Text(patterns, case) => {
+                patterns.iter().any(|pattern| pattern.matches(value.as_bytes(), *case, context))
+            }
+            Self::Number(comparison, operands) => compares(*comparison, parse_number(value), operands),
+            Self::Date(comparison, operands) => compares(*comparison, parse_date(value), operands),
+            Self::Bool(operands) => parse_bool(value).is_some_and(|value| operands.contains(&value)),
+            Self::Address(nets) => {
+                value.parse().is_ok_and(|address: IpAddr| nets.iter().any(|net| net.contains(address)))
+            }
         }
     }
 }
@@ -378,65 +382,72 @@ impl Condition {
     ///
     /// # Errors
     /// Fails if the operator, the key or a value is invalid.
-    pub fn parse(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, Malformed> {
-        let key = Key::parse(key)?;
+    pub fn parse(operator: &str, key: &str, values: &[String], allow_variables: bool) -> Result<Self, PolicyError> {
+        let key = ConditionKey::parse(key)?;
         if values.is_empty() {
-            return Err(Malformed::new(format!("condition operator `{operator}` requires a value")));
+            return Err(PolicyError::new(format!("condition operator `{operator}` requires a value")));
         }
-        let (which, name) = match operator.split_once(':') {
-            None => (Which::One, operator),
-            Some(("ForAllValues", name)) => (Which::All, name),
-            Some(("ForAnyValue", name)) => (Which::Any, name),
-            Some(_) => return Err(Malformed::new(format!("unknown condition operator `{operator}`"))),
+        let (quantifier, name) = match operator.split_once(':') {
+            None => (Quantifier::Single, operator),
+            Some(("ForAllValues", name)) => (Quantifier::All, name),
+            Some(("ForAnyValue", name)) => (Quantifier::Any, name),
+            Some(_) => return Err(PolicyError::new(format!("unknown condition operator `{operator}`"))),
         };
-        if name == "Null" && which == Which::One {
-            let bad = || Malformed::new("condition operator `Null` requires true or false");
-            let values = values.iter().map(|value| truth(value).ok_or_else(bad));
-            return Ok(Self { key, what: What::Absent(values.collect::<Result<_, _>>()?) });
+        if name == "Null" && quantifier == Quantifier::Single {
+            let invalid = || PolicyError::new("condition operator `Null` requires true or false");
+            let values = values.iter().map(|value| parse_bool(value).ok_or_else(invalid));
+            return Ok(Self { key, kind: ConditionKind::Null(values.collect::<Result<_, _>>()?) });
         }
         let (name, if_exists) = match name.strip_suffix("IfExists") {
             None => (name, false),
             Some(name) => (name, true),
         };
-        let (test, negated) = Test::parse(name, values, variables)?;
-        Ok(Self { key, what: What::Test { test, negated, if_exists, which } })
+        let (matcher, negated) = Matcher::parse(name, values, allow_variables)?;
+        Ok(Self { key, kind: ConditionKind::Match { matcher, negated, if_exists, quantifier } })
     }
 
     /// Returns whether the request satisfies the condition.
-    pub fn holds(&self, facts: &dyn Facts) -> bool {
-        let values = facts.values(&self.key);
-        match &self.what {
-            What::Absent(wanted) => wanted.contains(&values.is_empty()),
-            What::Test { if_exists: true, .. } if values.is_empty() => true,
-            What::Test { test, negated, which, .. } => {
-                let passes = |value: &Cow<'_, str>| test.finds(value, facts) != *negated;
-                match which {
-                    Which::Any => values.iter().any(passes),
+    pub fn evaluate(&self, context: &dyn RequestContext) -> bool {
+        let values = context.values(&self.key);
+        match &self.kind {
+            ConditionKind::Null(operands) => operands.contains(&values.is_empty()),
+            ConditionKind::Match { if_exists: true, .. } if values.is_empty() => true,
+            ConditionKind::Match { matcher, negated, quantifier, .. } => {
+                let passes = |value: &Cow<'_, str>| matcher.matches(value, context) != *negated;
+                match quantifier {
+                    Quantifier::Any => values.iter().any(passes),
                     // If the key is absent, `ForAllValues` is vacuously true, and so is a negated operator.
-                    Which::All => values.iter().all(passes),
-                    Which::One if *negated => values.iter().all(passes),
-                    Which::One => values.iter().any(passes),
+                    Quantifier::All => values.iter().all(passes),
+                    Quantifier::Single if *negated => values.iter().all(passes),
+                    Quantifier::Single => values.iter().any(passes),
                 }
             }
         }
     }
 
     /// Returns whether the condition refers to the object's existing tags.
-    pub fn is_about_existing_tags(&self) -> bool {
-        matches!(self.key, Key::ExistingTag(_))
+    pub fn uses_existing_tags(&self) -> bool {
+        matches!(self.key, ConditionKey::ExistingTag(_))
     }
 
     /// Returns whether the condition restricts access to specific users, networks or addresses, which makes its
     /// statement non-public (S3 User Guide, "The meaning of public").
     pub fn is_narrow(&self) -> bool {
-        let What::Test { test, negated: false, if_exists: false, which: Which::One | Which::Any } = &self.what else {
+        let ConditionKind::Match {
+            matcher,
+            negated: false,
+            if_exists: false,
+            quantifier: Quantifier::Single | Quantifier::Any,
+        } = &self.kind
+        else {
             return false;
         };
-        match (&self.key, test) {
-            (Key::SourceIp, Test::Address(nets)) => nets.iter().all(|net| net.is_narrow()),
-            (Key::UserName | Key::PrincipalArn | Key::Never(_), Test::Text(patterns, _)) => {
-                patterns.iter().all(Pattern::is_fixed)
-            }
+        match (&self.key, matcher) {
+            (ConditionKey::SourceIp, Matcher::Address(nets)) => nets.iter().all(|net| net.is_narrow()),
+            (
+                ConditionKey::UserName | ConditionKey::PrincipalArn | ConditionKey::AlwaysAbsent(_),
+                Matcher::Text(patterns, _),
+            ) => patterns.iter().all(Pattern::is_literal),
             _ => false,
         }
     }
@@ -446,23 +457,27 @@ impl Condition {
 mod tests {
     use super::*;
 
-    struct Says(Vec<&'static str>);
-    impl Facts for Says {
-        fn values(&self, _: &Key) -> Vec<Cow<'_, str>> {
+    struct FixedValues(Vec<&'static str>);
+    impl RequestContext for FixedValues {
+        fn values(&self, _: &ConditionKey) -> Vec<Cow<'_, str>> {
             self.0.iter().map(|value| (*value).into()).collect()
         }
     }
 
-    fn check(operator: &str, key: &str, wanted: &[&str], said: &[&'static str], expected: bool) {
-        let wanted: Vec<String> = wanted.iter().map(|value| (*value).to_owned()).collect();
-        let condition = Condition::parse(operator, key, &wanted, true).unwrap();
-        assert_eq!(condition.holds(&Says(said.to_vec())), expected, "{operator} {wanted:?} {said:?}");
+    fn check(operator: &str, key: &str, operands: &[&str], request_values: &[&'static str], expected: bool) {
+        let operands: Vec<String> = operands.iter().map(|value| (*value).to_owned()).collect();
+        let condition = Condition::parse(operator, key, &operands, true).unwrap();
+        assert_eq!(
+            condition.evaluate(&FixedValues(request_values.to_vec())),
+            expected,
+            "{operator} {operands:?} {request_values:?}"
+        );
     }
 
     #[test]
-    fn operators() {
-        let text = "s3:prefix";
-        for (operator, wanted, said, expected) in [
+    fn evaluates_operators() {
+        let key = "s3:prefix";
+        for (operator, operands, request_values, expected) in [
             ("StringEquals", &["a", "b"][..], &["b"][..], true),
             ("StringEquals", &["*"], &["b"], false),
             ("StringEquals", &["a"], &["A"], false),
@@ -487,14 +502,14 @@ mod tests {
             ("ForAnyValue:StringEquals", &["a", "b"], &["c", "b"], true),
             ("ForAnyValue:StringNotEquals", &["a"], &["a", "b"], true),
         ] {
-            check(operator, text, wanted, said, expected);
+            check(operator, key, operands, request_values, expected);
         }
     }
 
     /// An absent key equals no value. A `Deny` with a negated operator therefore applies, and an `Allow` with a plain
     /// operator does not.
     #[test]
-    fn absent_keys() {
+    fn evaluates_absent_keys() {
         for (operator, value, expected) in [
             ("StringEquals", "a", false),
             ("StringNotEquals", "a", true),
@@ -518,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn matches_ip_ranges() {
         for (net, address, expected) in [
             ("10.0.0.0/8", "10.255.0.1", true),
             ("10.0.0.0/8", "11.0.0.1", false),
@@ -537,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_condition_is_refused() {
+    fn rejects_invalid_conditions() {
         for (operator, key, value) in [
             ("StringSounds", "s3:prefix", "a"),
             ("ForSomeValues:StringEquals", "s3:prefix", "a"),

@@ -14,7 +14,7 @@ pub(crate) struct Document {
     pub version: Option<String>,
     #[serde(rename = "Id")]
     pub _id: Option<String>,
-    pub statement: Many<Statement>,
+    pub statement: OneOrMany<Statement>,
 }
 
 #[derive(serde::Deserialize)]
@@ -25,13 +25,13 @@ pub(crate) struct Statement {
     pub effect: Effect,
     pub principal: Option<Principal>,
     pub not_principal: Option<Principal>,
-    pub action: Option<Many<String>>,
-    pub not_action: Option<Many<String>>,
-    pub resource: Option<Many<String>>,
-    pub not_resource: Option<Many<String>>,
+    pub action: Option<OneOrMany<String>>,
+    pub not_action: Option<OneOrMany<String>>,
+    pub resource: Option<OneOrMany<String>>,
+    pub not_resource: Option<OneOrMany<String>>,
     /// Maps each operator to its condition keys, and each key to its values.
     #[serde(default)]
-    pub condition: Entries<Entries<Many<Scalar>>>,
+    pub condition: Entries<Entries<OneOrMany<Scalar>>>,
 }
 
 #[derive(serde::Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,15 +41,15 @@ pub(crate) enum Effect {
 }
 
 /// A single value or a list of values.
-pub(crate) struct Many<T>(pub Vec<T>);
+pub(crate) struct OneOrMany<T>(pub Vec<T>);
 
 /// A JSON object with arbitrary, unique keys.
 pub(crate) struct Entries<T>(pub Vec<(String, T)>);
 
 /// Either `*` or a map from principal types to names.
 pub(crate) enum Principal {
-    Everybody,
-    Named(Entries<Many<String>>),
+    Wildcard,
+    Named(Entries<OneOrMany<String>>),
 }
 
 /// A string, number or boolean, converted to a string. Policies may quote numbers and booleans or not.
@@ -61,43 +61,43 @@ impl<T> Default for Entries<T> {
     }
 }
 
-struct ManyVisitor<T>(PhantomData<T>);
+struct OneOrManyVisitor<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for ManyVisitor<T> {
-    type Value = Many<T>;
+impl<'de, T: Deserialize<'de>> Visitor<'de> for OneOrManyVisitor<T> {
+    type Value = OneOrMany<T>;
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a single value or a list")
     }
-    fn visit_str<E: Error>(self, text: &str) -> Result<Many<T>, E> {
-        T::deserialize(StrDeserializer::new(text)).map(|one| Many(vec![one]))
+    fn visit_str<E: Error>(self, text: &str) -> Result<OneOrMany<T>, E> {
+        T::deserialize(StrDeserializer::new(text)).map(|item| OneOrMany(vec![item]))
     }
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Many<T>, E> {
+    fn visit_bool<E: Error>(self, value: bool) -> Result<OneOrMany<T>, E> {
         self.visit_str(if value { "true" } else { "false" })
     }
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Many<T>, E> {
+    fn visit_u64<E: Error>(self, value: u64) -> Result<OneOrMany<T>, E> {
         self.visit_str(&value.to_string())
     }
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Many<T>, E> {
+    fn visit_i64<E: Error>(self, value: i64) -> Result<OneOrMany<T>, E> {
         self.visit_str(&value.to_string())
     }
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Many<T>, E> {
+    fn visit_f64<E: Error>(self, value: f64) -> Result<OneOrMany<T>, E> {
         self.visit_str(&value.to_string())
     }
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Many<T>, A::Error> {
-        T::deserialize(MapAccessDeserializer::new(map)).map(|one| Many(vec![one]))
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<OneOrMany<T>, A::Error> {
+        T::deserialize(MapAccessDeserializer::new(map)).map(|item| OneOrMany(vec![item]))
     }
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Many<T>, A::Error> {
-        let mut all = Vec::new();
-        while let Some(one) = list.next_element()? {
-            all.push(one);
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<OneOrMany<T>, A::Error> {
+        let mut items = Vec::new();
+        while let Some(item) = list.next_element()? {
+            items.push(item);
         }
-        Ok(Many(all))
+        Ok(OneOrMany(items))
     }
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Many<T> {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        source.deserialize_any(ManyVisitor(PhantomData))
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for OneOrMany<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(OneOrManyVisitor(PhantomData))
     }
 }
 
@@ -121,8 +121,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for EntriesVisitor<T> {
 }
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Entries<T> {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        source.deserialize_map(EntriesVisitor(PhantomData))
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(EntriesVisitor(PhantomData))
     }
 }
 
@@ -134,7 +134,7 @@ impl<'de> Visitor<'de> for PrincipalVisitor {
         f.write_str("`*` or an object")
     }
     fn visit_str<E: Error>(self, text: &str) -> Result<Principal, E> {
-        if text == "*" { Ok(Principal::Everybody) } else { Err(E::custom("a principal must be `*` or an object")) }
+        if text == "*" { Ok(Principal::Wildcard) } else { Err(E::custom("a principal must be `*` or an object")) }
     }
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Principal, A::Error> {
         Entries::deserialize(MapAccessDeserializer::new(map)).map(Principal::Named)
@@ -142,8 +142,8 @@ impl<'de> Visitor<'de> for PrincipalVisitor {
 }
 
 impl<'de> Deserialize<'de> for Principal {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        source.deserialize_any(PrincipalVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(PrincipalVisitor)
     }
 }
 
@@ -172,7 +172,7 @@ impl Visitor<'_> for ScalarVisitor {
 }
 
 impl<'de> Deserialize<'de> for Scalar {
-    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        source.deserialize_any(ScalarVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ScalarVisitor)
     }
 }

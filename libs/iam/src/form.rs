@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use crate::condition;
 use crate::document::Entries;
-use crate::policy::{Malformed, POLICY_LENGTH_MAX};
+use crate::policy::{POLICY_LENGTH_MAX, PolicyError};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,15 +32,15 @@ struct Rule {
 /// A POST policy: the allowed form fields, an expiration time and the allowed size of the file.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FormPolicy {
-    expires: f64,
+    expires_at_secs: f64,
     rules: Vec<Rule>,
     /// The minimum and maximum size of the file in bytes.
-    pub length: Option<(u64, u64)>,
+    pub length_range: Option<(u64, u64)>,
 }
 
 /// Returns whether a field needs no condition in the policy. Such fields either serve to verify the policy, or can only
 /// cause the server to reject more uploads.
-fn is_free(field: &str) -> bool {
+fn is_exempt(field: &str) -> bool {
     matches!(field, "policy" | "signature" | "awsaccesskeyid" | "x-amz-signature" | "file")
         || field.starts_with("x-ignore-")
         || field.starts_with("x-amz-checksum-")
@@ -51,47 +51,47 @@ impl FormPolicy {
     ///
     /// # Errors
     /// Fails if the document is too long or is not a valid POST policy.
-    pub fn parse(text: &str) -> Result<Self, Malformed> {
+    pub fn parse(text: &str) -> Result<Self, PolicyError> {
         if text.len() > POLICY_LENGTH_MAX {
-            return Err(Malformed::new("the POST policy exceeds the maximum length"));
+            return Err(PolicyError::new("the POST policy exceeds the maximum length"));
         }
         let document: Document =
-            serde_json::from_str(text).map_err(|error| Malformed::new(format!("invalid POST policy: {error}")))?;
-        let expires = condition::date(&document.expiration).filter(|_| document.expiration.contains('T'));
-        let expires =
-            expires.ok_or_else(|| Malformed::new("the expiration must be a time such as 2026-01-31T12:00:00.000Z"))?;
-        let (mut rules, mut length) = (Vec::new(), None);
+            serde_json::from_str(text).map_err(|error| PolicyError::new(format!("invalid POST policy: {error}")))?;
+        let expires_at_secs = condition::parse_date(&document.expiration).filter(|_| document.expiration.contains('T'));
+        let expires_at_secs = expires_at_secs
+            .ok_or_else(|| PolicyError::new("the expiration must be a time such as 2026-01-31T12:00:00.000Z"))?;
+        let (mut rules, mut length_range) = (Vec::new(), None);
         for condition in document.conditions {
             match condition {
                 Condition::Equals(fields) if fields.0.is_empty() => {
-                    return Err(Malformed::new("a condition must name a field"));
+                    return Err(PolicyError::new("a condition must name a field"));
                 }
                 Condition::Equals(fields) => rules.extend(fields.0.into_iter().map(|(field, value)| Rule {
                     field: field.to_lowercase(),
                     value,
                     is_prefix: false,
                 })),
-                Condition::Range(name, least, most) if name.eq_ignore_ascii_case("content-length-range") => {
+                Condition::Range(name, min, max) if name.eq_ignore_ascii_case("content-length-range") => {
                     // If there are several ranges, their intersection applies.
-                    let (before_least, before_most) = length.unwrap_or((0, u64::MAX));
-                    length = Some((least.max(before_least), most.min(before_most)));
+                    let (previous_min, previous_max) = length_range.unwrap_or((0, u64::MAX));
+                    length_range = Some((min.max(previous_min), max.min(previous_max)));
                 }
                 Condition::Operator(operator, field, value) => {
                     let is_prefix = match operator.to_lowercase().as_str() {
                         "eq" => false,
                         "starts-with" => true,
-                        _ => return Err(Malformed::new(format!("unknown condition operator `{operator}`"))),
+                        _ => return Err(PolicyError::new(format!("unknown condition operator `{operator}`"))),
                     };
                     let field =
-                        field.strip_prefix('$').ok_or_else(|| Malformed::new("a field name must start with `$`"))?;
+                        field.strip_prefix('$').ok_or_else(|| PolicyError::new("a field name must start with `$`"))?;
                     rules.push(Rule { field: field.to_lowercase(), value, is_prefix });
                 }
                 Condition::Range(name, ..) => {
-                    return Err(Malformed::new(format!("the condition `{name}` does not accept a numeric range")));
+                    return Err(PolicyError::new(format!("the condition `{name}` does not accept a numeric range")));
                 }
             }
         }
-        Ok(Self { expires, rules, length })
+        Ok(Self { expires_at_secs, rules, length_range })
     }
 
     /// Checks a form's fields, whose names must be lowercase, against the policy. Every condition must be satisfied,
@@ -100,20 +100,20 @@ impl FormPolicy {
     /// # Errors
     /// Returns a message that describes the violation.
     pub fn check(&self, fields: &[(String, String)], now_ms: u64) -> Result<(), String> {
-        if now_ms as f64 / 1000.0 > self.expires {
+        if now_ms as f64 / 1000.0 > self.expires_at_secs {
             return Err("policy expired".to_owned());
         }
         for Rule { field, value, is_prefix } in &self.rules {
-            let said = fields.iter().find(|(name, _)| name == field).map_or("", |(_, said)| said);
-            let holds = if *is_prefix { said.starts_with(value.as_str()) } else { said == value };
-            let is_there = fields.iter().any(|(name, _)| name == field);
+            let actual = fields.iter().find(|(name, _)| name == field).map_or("", |(_, actual)| actual);
+            let is_match = if *is_prefix { actual.starts_with(value.as_str()) } else { actual == value };
+            let is_present = fields.iter().any(|(name, _)| name == field);
             // `starts-with ""` allows any value, and also allows the field to be omitted.
-            if !holds || !is_there && !value.is_empty() {
+            if !is_match || !is_present && !value.is_empty() {
                 let operator = if *is_prefix { "starts-with" } else { "eq" };
                 return Err(format!("policy condition failed: [\"{operator}\", \"${field}\", \"{value}\"]"));
             }
         }
-        let has_rule = |name: &str| is_free(name) || self.rules.iter().any(|rule| rule.field == name);
+        let has_rule = |name: &str| is_exempt(name) || self.rules.iter().any(|rule| rule.field == name);
         match fields.iter().find(|(name, _)| !has_rule(name)) {
             Some((name, _)) => Err(format!("extra input field: {name}")),
             None => Ok(()),
@@ -127,7 +127,7 @@ mod tests {
 
     const NOW_MS: u64 = 1_769_817_600_000; // 2026-01-31T00:00:00Z
 
-    fn policy(conditions: &str) -> Result<FormPolicy, Malformed> {
+    fn policy(conditions: &str) -> Result<FormPolicy, PolicyError> {
         FormPolicy::parse(&format!(r#"{{"expiration": "2026-01-31T00:01:00Z", "conditions": [{conditions}]}}"#))
     }
 
@@ -136,16 +136,16 @@ mod tests {
     }
 
     #[test]
-    fn every_field_needs_a_condition_and_every_condition_its_field() {
+    fn requires_fields_and_conditions_to_match() {
         let policy = policy(
             r#"{"Bucket": "b"}, ["StArTs-WiTh", "$kEy", "user/"], ["eq", "$acl", "private"], ["starts-with", "$Content-Type", ""], ["content-length-range", 1, 10]"#,
         )
         .unwrap();
-        assert_eq!(policy.length, Some((1, 10)));
+        assert_eq!(policy.length_range, Some((1, 10)));
         let good = [("bucket", "b"), ("key", "user/x"), ("acl", "private"), ("content-type", "text/plain")];
         let with = |more: &[(&str, &str)]| fields(&[&good[..], more].concat());
-        let free = [("policy", "p"), ("x-amz-signature", "s"), ("x-ignore-this", "x"), ("x-amz-checksum-crc32", "c")];
-        assert_eq!(policy.check(&with(&free), NOW_MS), Ok(()));
+        let exempt = [("policy", "p"), ("x-amz-signature", "s"), ("x-ignore-this", "x"), ("x-amz-checksum-crc32", "c")];
+        assert_eq!(policy.check(&with(&exempt), NOW_MS), Ok(()));
         assert_eq!(policy.check(&fields(&good[..3]), NOW_MS), Ok(()), "an empty prefix makes a field optional");
         assert_eq!(policy.check(&with(&[]), NOW_MS + 60_000), Ok(()));
         assert!(policy.check(&with(&[]), NOW_MS + 60_001).unwrap_err().contains("expired"));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_that_are_none() {
+    fn rejects_invalid_documents() {
         for conditions in [
             "{}",
             r#"{"acl": 1}"#,

@@ -2,8 +2,8 @@
 //! byte. A variable such as `${aws:username}` is replaced by a value from the request (IAM User Guide, "Policy
 //! variables").
 
-use crate::condition::{Facts, Key};
-use crate::policy::Malformed;
+use crate::condition::{ConditionKey, RequestContext};
+use crate::policy::PolicyError;
 
 // LIMIT: Maximum length of a pattern in bytes. Matching takes at most this many steps per byte of input.
 const PATTERN_MAX: usize = 2048;
@@ -12,17 +12,17 @@ const PATTERN_MAX: usize = 2048;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Token {
     Byte(u8),
-    One,
-    Many,
+    AnyByte,
+    AnySequence,
 }
 
 /// A part of a pattern that contains variables.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Piece {
+pub(crate) enum TemplatePart {
     Tokens(Vec<Token>),
     /// A variable and its optional default. If the request has no value and there is no default, the pattern does not
     /// match.
-    Variable(Key, Option<String>),
+    Variable(ConditionKey, Option<String>),
 }
 
 /// A parsed pattern. The common forms, exact and prefix, need only a byte comparison.
@@ -31,14 +31,14 @@ pub(crate) enum Pattern {
     Exact(Vec<u8>),
     Prefix(Vec<u8>),
     Tokens(Vec<Token>),
-    Template(Vec<Piece>),
+    Template(Vec<TemplatePart>),
 }
 
 /// Whether matching distinguishes ASCII case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Case {
-    Matters,
-    Ignored,
+    Sensitive,
+    Insensitive,
 }
 
 /// The special syntax that is enabled in a pattern.
@@ -52,13 +52,13 @@ pub(crate) struct Syntax {
 
 /// Returns whether `text` matches `pattern`, which may contain wildcards but no variables.
 pub(crate) fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
-    run(&tokens(pattern, true), text, case)
+    match_tokens(&tokenize(pattern, true), text, case)
 }
 
-fn tokens(pattern: &[u8], wildcards: bool) -> Vec<Token> {
+fn tokenize(pattern: &[u8], wildcards: bool) -> Vec<Token> {
     let token = |byte: &u8| match byte {
-        b'*' if wildcards => Token::Many,
-        b'?' if wildcards => Token::One,
+        b'*' if wildcards => Token::AnySequence,
+        b'?' if wildcards => Token::AnyByte,
         byte => Token::Byte(*byte),
     };
     pattern.iter().map(token).collect()
@@ -66,26 +66,28 @@ fn tokens(pattern: &[u8], wildcards: bool) -> Vec<Token> {
 
 /// Matches `text` against tokens. Backtracking to the latest `*` is enough, because that `*` can consume any bytes that
 /// an earlier one could.
-fn run(pattern: &[Token], text: &[u8], case: Case) -> bool {
-    let same = |a: u8, b: u8| a == b || case == Case::Ignored && a.eq_ignore_ascii_case(&b);
-    let (mut at, mut next) = (0, 0);
-    let mut retry = None;
-    while let Some(&byte) = text.get(next) {
-        match pattern.get(at) {
-            Some(Token::Many) => {
-                at += 1;
-                retry = Some((at, next));
+fn match_tokens(pattern: &[Token], text: &[u8], case: Case) -> bool {
+    let same = |a: u8, b: u8| a == b || case == Case::Insensitive && a.eq_ignore_ascii_case(&b);
+    let (mut pattern_pos, mut text_pos) = (0, 0);
+    let mut backtrack = None;
+    while let Some(&byte) = text.get(text_pos) {
+        match pattern.get(pattern_pos) {
+            Some(Token::AnySequence) => {
+                pattern_pos += 1;
+                backtrack = Some((pattern_pos, text_pos));
             }
-            Some(Token::One) => (at, next) = (at + 1, next + 1),
-            Some(Token::Byte(wanted)) if same(*wanted, byte) => (at, next) = (at + 1, next + 1),
+            Some(Token::AnyByte) => (pattern_pos, text_pos) = (pattern_pos + 1, text_pos + 1),
+            Some(Token::Byte(expected)) if same(*expected, byte) => {
+                (pattern_pos, text_pos) = (pattern_pos + 1, text_pos + 1)
+            }
             _ => {
-                let Some((behind, from)) = retry else { return false };
-                (at, next) = (behind, from + 1);
-                retry = Some((behind, next));
+                let Some((after_star, from)) = backtrack else { return false };
+                (pattern_pos, text_pos) = (after_star, from + 1);
+                backtrack = Some((after_star, text_pos));
             }
         }
     }
-    pattern[at..].iter().all(|token| *token == Token::Many)
+    pattern[pattern_pos..].iter().all(|token| *token == Token::AnySequence)
 }
 
 impl Pattern {
@@ -93,67 +95,69 @@ impl Pattern {
     ///
     /// # Errors
     /// Fails if the pattern is too long or contains an invalid variable.
-    pub fn parse(text: &str, syntax: Syntax) -> Result<Self, Malformed> {
+    pub fn parse(text: &str, syntax: Syntax) -> Result<Self, PolicyError> {
         if text.len() > PATTERN_MAX {
-            return Err(Malformed::new(format!(
+            return Err(PolicyError::new(format!(
                 "a pattern of {} bytes exceeds the maximum of {PATTERN_MAX}",
                 text.len()
             )));
         }
         if syntax.variables && text.contains("${") {
-            return pieces(text, syntax.wildcards).map(Self::Template);
+            return parse_template(text, syntax.wildcards).map(Self::Template);
         }
-        let tokens = tokens(text.as_bytes(), syntax.wildcards);
-        let plain = tokens.iter().take_while(|token| matches!(token, Token::Byte(_))).count();
-        Ok(match &tokens[plain..] {
+        let tokens = tokenize(text.as_bytes(), syntax.wildcards);
+        let literal_len = tokens.iter().take_while(|token| matches!(token, Token::Byte(_))).count();
+        Ok(match &tokens[literal_len..] {
             [] => Self::Exact(text.into()),
-            [Token::Many] => Self::Prefix(text.as_bytes()[..plain].into()),
+            [Token::AnySequence] => Self::Prefix(text.as_bytes()[..literal_len].into()),
             _ => Self::Tokens(tokens),
         })
     }
 
     /// Returns whether `text` matches the pattern.
-    pub fn matches(&self, text: &[u8], case: Case, facts: &dyn Facts) -> bool {
-        let same = |a: &[u8], b: &[u8]| a == b || case == Case::Ignored && a.eq_ignore_ascii_case(b);
+    pub fn matches(&self, text: &[u8], case: Case, context: &dyn RequestContext) -> bool {
+        let same = |a: &[u8], b: &[u8]| a == b || case == Case::Insensitive && a.eq_ignore_ascii_case(b);
         match self {
-            Self::Exact(whole) => same(whole, text),
-            Self::Prefix(prefix) => text.get(..prefix.len()).is_some_and(|begin| same(prefix, begin)),
-            Self::Tokens(tokens) => run(tokens, text, case),
-            Self::Template(pieces) => fill(pieces, facts).is_some_and(|tokens| run(&tokens, text, case)),
+            Self::Exact(literal) => same(literal, text),
+            Self::Prefix(prefix) => text.get(..prefix.len()).is_some_and(|start| same(prefix, start)),
+            Self::Tokens(tokens) => match_tokens(tokens, text, case),
+            Self::Template(parts) => {
+                expand_template(parts, context).is_some_and(|tokens| match_tokens(&tokens, text, case))
+            }
         }
     }
 
     /// Returns whether the pattern has no wildcards or variables, and so matches a single fixed string.
-    pub fn is_fixed(&self) -> bool {
+    pub fn is_literal(&self) -> bool {
         matches!(self, Self::Exact(_))
     }
 }
 
-fn fill(pieces: &[Piece], facts: &dyn Facts) -> Option<Vec<Token>> {
-    let mut whole = Vec::new();
-    for piece in pieces {
-        match piece {
-            Piece::Tokens(tokens) => whole.extend_from_slice(tokens),
-            Piece::Variable(key, default) => match (&facts.values(key)[..], default) {
+fn expand_template(parts: &[TemplatePart], context: &dyn RequestContext) -> Option<Vec<Token>> {
+    let mut expanded = Vec::new();
+    for part in parts {
+        match part {
+            TemplatePart::Tokens(tokens) => expanded.extend_from_slice(tokens),
+            TemplatePart::Variable(key, default) => match (&context.values(key)[..], default) {
                 // Values from the request are literals, so a `*` in a user name cannot widen access.
-                ([value], _) => whole.extend(tokens(value.as_bytes(), false)),
-                ([], Some(default)) => whole.extend(tokens(default.as_bytes(), false)),
+                ([value], _) => expanded.extend(tokenize(value.as_bytes(), false)),
+                ([], Some(default)) => expanded.extend(tokenize(default.as_bytes(), false)),
                 _ => return None,
             },
         }
     }
-    Some(whole)
+    Some(expanded)
 }
 
-fn pieces(text: &str, wildcards: bool) -> Result<Vec<Piece>, Malformed> {
-    let malformed = || Malformed::new(format!("`{text}` contains an unclosed or malformed variable"));
-    let mut pieces = Vec::new();
+fn parse_template(text: &str, wildcards: bool) -> Result<Vec<TemplatePart>, PolicyError> {
+    let malformed = || PolicyError::new(format!("`{text}` contains an unclosed or malformed variable"));
+    let mut parts = Vec::new();
     let mut rest = text;
-    while let Some((before, behind)) = rest.split_once("${") {
-        let (name, after) = behind.split_once('}').ok_or_else(malformed)?;
-        pieces.push(Piece::Tokens(tokens(before.as_bytes(), wildcards)));
-        pieces.push(match name {
-            "*" | "?" | "$" => Piece::Tokens(tokens(name.as_bytes(), false)),
+    while let Some((before, variable)) = rest.split_once("${") {
+        let (name, after) = variable.split_once('}').ok_or_else(malformed)?;
+        parts.push(TemplatePart::Tokens(tokenize(before.as_bytes(), wildcards)));
+        parts.push(match name {
+            "*" | "?" | "$" => TemplatePart::Tokens(tokenize(name.as_bytes(), false)),
             name => {
                 let (key, default) = match name.split_once(',') {
                     None => (name, None),
@@ -162,13 +166,13 @@ fn pieces(text: &str, wildcards: bool) -> Result<Vec<Piece>, Malformed> {
                         (key, Some(default.ok_or_else(malformed)?.to_owned()))
                     }
                 };
-                Piece::Variable(Key::parse(key.trim())?, default)
+                TemplatePart::Variable(ConditionKey::parse(key.trim())?, default)
             }
         });
         rest = after;
     }
-    pieces.push(Piece::Tokens(tokens(rest.as_bytes(), wildcards)));
-    Ok(pieces)
+    parts.push(TemplatePart::Tokens(tokenize(rest.as_bytes(), wildcards)));
+    Ok(parts)
 }
 
 #[cfg(test)]
@@ -179,30 +183,32 @@ mod tests {
 
     use super::*;
 
-    const ALL: Syntax = Syntax { wildcards: true, variables: true };
+    const FULL_SYNTAX: Syntax = Syntax { wildcards: true, variables: true };
 
     /// A naive recursive matcher that serves as the reference.
-    fn slowly(pattern: &[u8], text: &[u8]) -> bool {
+    fn reference_matches(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern.split_first(), text.split_first()) {
             (None, None) => true,
-            (Some((b'*', rest)), None) => slowly(rest, text),
-            (Some((b'*', rest)), Some((_, tail))) => slowly(rest, text) || slowly(pattern, tail),
-            (Some((wanted, rest)), Some((byte, tail))) => (*wanted == b'?' || wanted == byte) && slowly(rest, tail),
+            (Some((b'*', rest)), None) => reference_matches(rest, text),
+            (Some((b'*', rest)), Some((_, tail))) => reference_matches(rest, text) || reference_matches(pattern, tail),
+            (Some((expected, rest)), Some((byte, tail))) => {
+                (*expected == b'?' || expected == byte) && reference_matches(rest, tail)
+            }
             (None, Some(_)) | (Some(_), None) => false,
         }
     }
 
-    struct Named(&'static str);
-    impl Facts for Named {
-        fn values(&self, key: &Key) -> Vec<Cow<'_, str>> {
-            if *key == Key::UserName { vec![self.0.into()] } else { Vec::new() }
+    struct UserContext(&'static str);
+    impl RequestContext for UserContext {
+        fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
+            if *key == ConditionKey::UserName { vec![self.0.into()] } else { Vec::new() }
         }
     }
 
     #[test]
-    fn variables_are_what_the_request_says() {
+    fn substitutes_variables_from_the_request() {
         let check = |pattern: &str, text: &str, user: &'static str| {
-            Pattern::parse(pattern, ALL).unwrap().matches(text.as_bytes(), Case::Matters, &Named(user))
+            Pattern::parse(pattern, FULL_SYNTAX).unwrap().matches(text.as_bytes(), Case::Sensitive, &UserContext(user))
         };
         assert!(check("home/${aws:username}/*", "home/bob/x", "bob"));
         assert!(!check("home/${aws:username}/*", "home/alice/x", "bob"));
@@ -210,29 +216,30 @@ mod tests {
         assert!(check("${*}${?}${$}{", "*?${", "bob") && !check("${*}", "x", "bob"));
         assert!(check("${aws:Referer, 'x'}y", "xy", "bob") && !check("${aws:Referer}y", "y", "bob"));
         for bad in ["${", "${aws:username", "${}", "${nothing}", "${aws:userid, x}"] {
-            assert!(Pattern::parse(bad, ALL).is_err(), "{bad}");
+            assert!(Pattern::parse(bad, FULL_SYNTAX).is_err(), "{bad}");
         }
         let plain = Pattern::parse("${x}*", Syntax { wildcards: false, variables: false }).unwrap();
         assert!(
-            plain.matches(b"${x}*", Case::Matters, &Named("")) && !plain.matches(b"${x}a", Case::Matters, &Named(""))
+            plain.matches(b"${x}*", Case::Sensitive, &UserContext(""))
+                && !plain.matches(b"${x}a", Case::Sensitive, &UserContext(""))
         );
-        assert!(Pattern::parse(&"x".repeat(PATTERN_MAX + 1), ALL).is_err());
+        assert!(Pattern::parse(&"x".repeat(PATTERN_MAX + 1), FULL_SYNTAX).is_err());
     }
 
     #[test]
-    fn many_stars_take_no_longer_than_their_product() {
+    fn many_wildcards_do_not_cause_exponential_backtracking() {
         let pattern = "*a".repeat(PATTERN_MAX / 2) + "b";
-        assert!(!matches(&pattern.as_bytes()[1..], "a".repeat(1100).as_bytes(), Case::Matters));
+        assert!(!matches(&pattern.as_bytes()[1..], "a".repeat(1100).as_bytes(), Case::Sensitive));
     }
 
     proptest! {
         #[test]
-        fn as_the_definition_says(pattern in "[ab*?]{0,8}", text in "[ab]{0,8}") {
-            let expected = slowly(pattern.as_bytes(), text.as_bytes());
-            prop_assert_eq!(matches(pattern.as_bytes(), text.as_bytes(), Case::Matters), expected);
-            let parsed = Pattern::parse(&pattern, ALL).unwrap();
-            prop_assert_eq!(parsed.matches(text.as_bytes(), Case::Matters, &Named("")), expected);
-            prop_assert_eq!(parsed.matches(text.to_uppercase().as_bytes(), Case::Ignored, &Named("")), expected);
+        fn agrees_with_the_reference_matcher(pattern in "[ab*?]{0,8}", text in "[ab]{0,8}") {
+            let expected = reference_matches(pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(matches(pattern.as_bytes(), text.as_bytes(), Case::Sensitive), expected);
+            let parsed = Pattern::parse(&pattern, FULL_SYNTAX).unwrap();
+            prop_assert_eq!(parsed.matches(text.as_bytes(), Case::Sensitive, &UserContext("")), expected);
+            prop_assert_eq!(parsed.matches(text.to_uppercase().as_bytes(), Case::Insensitive, &UserContext("")), expected);
         }
     }
 }

@@ -17,19 +17,21 @@
 
 mod acl;
 mod action;
+mod authorize;
 mod condition;
 mod document;
 mod form;
 mod glob;
-mod judge;
 #[cfg(test)]
 mod matrix_test;
 mod policy;
 mod principal;
 
-pub use acl::{Acl, Canned, GRANTS_MAX, Grant, Grantee, Permission};
+pub use acl::{Acl, CannedAcl, GRANTS_MAX, Grant, Grantee, Permission};
 pub use action::Action;
-pub use condition::{Facts, Key, NoFacts};
+pub use authorize::{
+    AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
+};
+pub use condition::{ConditionKey, EmptyContext, RequestContext};
 pub use form::FormPolicy;
-pub use judge::{Block, Bucket, Decision, Object, Ownership, Question, Reason, Rules, Who, judge};
-pub use policy::{Malformed, POLICY_LENGTH_MAX, Policy};
+pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError};

@@ -5,23 +5,25 @@ use std::borrow::Cow;
 
 use proptest::prelude::*;
 
-use crate::acl::{Acl, Canned};
+use crate::acl::{Acl, CannedAcl};
 use crate::action::Action;
-use crate::condition::{Facts, Key};
-use crate::judge::{Block, Bucket, Decision, Object, Ownership, Question, Reason, Rules, Who, judge};
+use crate::authorize::{
+    AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
+};
+use crate::condition::{ConditionKey, RequestContext};
 use crate::policy::Policy;
 
 /// Alice owns the bucket `b`. Bob owns the object `b/k` if the ownership setting allows it. Root is an admin.
 const USERS: [&str; 5] = ["alice", "bob", "carol", "root", ""];
 
-struct Request {
+struct PrefixContext {
     prefix: Option<&'static str>,
 }
 
-impl Facts for Request {
-    fn values(&self, key: &Key) -> Vec<Cow<'_, str>> {
+impl RequestContext for PrefixContext {
+    fn values(&self, key: &ConditionKey) -> Vec<Cow<'_, str>> {
         match key {
-            Key::Prefix => self.prefix.iter().map(|prefix| (*prefix).into()).collect(),
+            ConditionKey::Prefix => self.prefix.iter().map(|prefix| (*prefix).into()).collect(),
             _ => Vec::new(),
         }
     }
@@ -29,9 +31,9 @@ impl Facts for Request {
 
 /// A bucket policy statement and its expected meaning: the users it matches, the actions it matches and whether it
 /// allows them.
-type Said = (&'static str, fn(&str) -> bool, fn(&str) -> bool, bool);
+type BucketPolicyCase = (&'static str, fn(&str) -> bool, fn(&str) -> bool, bool);
 
-const POLICIES: [Said; 7] = [
+const BUCKET_POLICIES: [BucketPolicyCase; 7] = [
     (
         r#""Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": ["arn:aws:s3:::b", "arn:aws:s3:::b/*"]"#,
         |_| true,
@@ -77,9 +79,9 @@ const POLICIES: [Said; 7] = [
 ];
 
 /// An identity policy statement and its expected meaning: the actions it matches and whether it allows them.
-type Given = (&'static str, fn(&str) -> bool, bool);
+type IdentityPolicyCase = (&'static str, fn(&str) -> bool, bool);
 
-const GIVEN: [Given; 4] = [
+const IDENTITY_POLICIES: [IdentityPolicyCase; 4] = [
     (r#""Effect": "Allow", "Action": "s3:*", "Resource": "*""#, |_| true, true),
     (
         r#""Effect": "Allow", "Action": "s3:Get*", "Resource": "arn:aws:s3:::b/*""#,
@@ -90,122 +92,151 @@ const GIVEN: [Given; 4] = [
     (r#""Effect": "Allow", "Action": "s3:*", "Resource": "arn:aws:s3:::other/*""#, |_| false, true),
 ];
 
-const LISTS: [&str; 4] = ["private", "public-read", "public-read-write", "authenticated-read"];
+const CANNED_ACLS: [&str; 4] = ["private", "public-read", "public-read-write", "authenticated-read"];
 
 /// Returns whether a request is allowed, by checking each rule in turn as the AWS documentation describes it.
-fn slowly(
+fn reference_decision(
     user: &str,
     action: &str,
-    given: Option<&Given>,
-    policy: Option<&Said>,
-    bucket_list: &str,
-    object_list: &str,
-    block: Block,
+    identity_case: Option<&IdentityPolicyCase>,
+    policy: Option<&BucketPolicyCase>,
+    bucket_acl: &str,
+    object_acl: &str,
+    block: PublicAccessBlock,
     ownership: Ownership,
 ) -> bool {
     let enforced = ownership == Ownership::BucketOwnerEnforced;
     // A user with identity policies owns nothing, because resources belong to the account.
     let admin = user == "root";
-    let bucket_owner = user == "alice" && given.is_none() || admin;
-    let of_bob = user == "bob" && given.is_none() || admin;
-    let object_owner = if enforced { bucket_owner } else { of_bob };
-    let about_object =
+    let bucket_owner = user == "alice" && identity_case.is_none() || admin;
+    let is_bob_or_admin = user == "bob" && identity_case.is_none() || admin;
+    let object_owner = if enforced { bucket_owner } else { is_bob_or_admin };
+    let is_object_action =
         ["GetObject", "PutObjectAcl", "PutObjectVersionAcl", "PutObjectTagging", "PutObjectVersionTagging"]
             .iter()
-            .any(|begin| action.starts_with(begin))
+            .any(|prefix| action.starts_with(prefix))
             || action.starts_with("DeleteObject") && action.ends_with("Tagging");
-    let others = ["GetObjectVersionForReplication", "GetObjectRetention", "GetObjectLegalHold"];
-    let about_object = about_object && !others.contains(&action);
-    let began_upload = of_bob && ["AbortMultipartUpload", "ListMultipartUploadParts"].contains(&action);
+    let exceptions = ["GetObjectVersionForReplication", "GetObjectRetention", "GetObjectLegalHold"];
+    let is_object_action = is_object_action && !exceptions.contains(&action);
+    let is_initiator = is_bob_or_admin && ["AbortMultipartUpload", "ListMultipartUploadParts"].contains(&action);
 
-    let given = given.filter(|(_, what, _)| what(action)).map(|given| given.2);
-    if given == Some(false) {
+    let identity_allows =
+        identity_case.filter(|(_, matches_action, _)| matches_action(action)).map(|identity_allows| identity_allows.2);
+    if identity_allows == Some(false) {
         return false;
     }
-    let spoken = policy.filter(|(_, whom, what, _)| whom(user) && what(action));
-    let policy_of_policy = ["GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"].contains(&action);
-    if spoken.is_some_and(|said| !said.3) && !(bucket_owner && policy_of_policy) {
+    let matching_policy =
+        policy.filter(|(_, matches_user, matches_action, _)| matches_user(user) && matches_action(action));
+    let manages_policy = ["GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"].contains(&action);
+    if matching_policy.is_some_and(|case| !case.3) && !(bucket_owner && manages_policy) {
         return false;
     }
-    if given == Some(true) {
+    if identity_allows == Some(true) {
         return true;
     }
-    if about_object && object_owner || !about_object && bucket_owner || began_upload {
+    if is_object_action && object_owner || !is_object_action && bucket_owner || is_initiator {
         return true;
     }
-    let is_public_policy = policy.is_some_and(|said| said.3 && said.0.contains(r#""Principal": "*""#));
-    let others_object = about_object && !enforced;
-    if spoken.is_some() && !others_object && !(block.restrict && is_public_policy && !bucket_owner) {
+    let is_public_policy = policy.is_some_and(|case| case.3 && case.0.contains(r#""Principal": "*""#));
+    let owned_by_writer = is_object_action && !enforced;
+    if matching_policy.is_some() && !owned_by_writer && !(block.restrict_public && is_public_policy && !bucket_owner) {
         return true;
     }
     if enforced || block.ignore_acls {
         return false;
     }
-    let readable = |list: &str| match list {
+    let readable = |acl: &str| match acl {
         "public-read" | "public-read-write" => true,
         "authenticated-read" => !user.is_empty(),
         _ => false,
     };
     match action {
-        "ListBucket" | "ListBucketVersions" | "ListBucketMultipartUploads" => readable(bucket_list),
-        "PutObject" | "DeleteObject" => bucket_list == "public-read-write",
-        "GetObject" | "GetObjectVersion" => readable(object_list),
+        "ListBucket" | "ListBucketVersions" | "ListBucketMultipartUploads" => readable(bucket_acl),
+        "PutObject" | "DeleteObject" => bucket_acl == "public-read-write",
+        "GetObject" | "GetObjectVersion" => readable(object_acl),
         _ => false,
     }
 }
 
 #[test]
-fn every_action_for_everybody_under_every_rule() {
-    let parse =
-        |(statement, ..): &Said| Policy::of_bucket(&format!(r#"{{"Statement": {{{statement}}}}}"#), "b").unwrap();
-    let policies: Vec<(Option<&Said>, Option<Policy>)> =
-        std::iter::once((None, None)).chain(POLICIES.iter().map(|said| (Some(said), Some(parse(said))))).collect();
-    let given: Vec<(Option<&Given>, Option<[Policy; 1]>)> = std::iter::once((None, None))
-        .chain(GIVEN.iter().map(|given| {
-            let policy = Policy::of_identity(&format!(r#"{{"Statement": {{{}}}}}"#, given.0)).unwrap();
+fn agrees_with_the_reference_for_all_combinations() {
+    let parse = |(statement, ..): &BucketPolicyCase| {
+        Policy::parse_bucket_policy(&format!(r#"{{"Statement": {{{statement}}}}}"#), "b").unwrap()
+    };
+    let policies: Vec<(Option<&BucketPolicyCase>, Option<Policy>)> = std::iter::once((None, None))
+        .chain(BUCKET_POLICIES.iter().map(|case| (Some(case), Some(parse(case)))))
+        .collect();
+    let identities: Vec<(Option<&IdentityPolicyCase>, Option<[Policy; 1]>)> = std::iter::once((None, None))
+        .chain(IDENTITY_POLICIES.iter().map(|given| {
+            let policy = Policy::parse_identity_policy(&format!(r#"{{"Statement": {{{}}}}}"#, given.0)).unwrap();
             (Some(given), Some([policy]))
         }))
         .collect();
-    let list = |name: &str, owner: &str| Canned::parse(name).unwrap().of(owner, "alice");
-    let blocks = [(false, false), (true, false), (false, true)].map(|(ignore_acls, restrict)| Block {
+    let canned_acl = |name: &str, owner: &str| CannedAcl::parse(name).unwrap().to_acl(owner, "alice");
+    let blocks = [(false, false), (true, false), (false, true)].map(|(ignore_acls, restrict)| PublicAccessBlock {
         ignore_acls,
-        restrict,
-        ..Block::default()
+        restrict_public: restrict,
+        ..PublicAccessBlock::default()
     });
     let mut allowed = 0;
-    for (said, policy) in &policies {
-        for (bucket_list, object_list) in LISTS.iter().flat_map(|one| LISTS.iter().map(move |other| (*one, *other))) {
-            let (of_bucket, of_object): (Acl, Acl) = (list(bucket_list, "alice"), list(object_list, "bob"));
+    for (bucket_case, policy) in &policies {
+        for (bucket_acl_name, object_acl_name) in
+            CANNED_ACLS.iter().flat_map(|one| CANNED_ACLS.iter().map(move |other| (*one, *other)))
+        {
+            let (bucket_acl, object_acl): (Acl, Acl) =
+                (canned_acl(bucket_acl_name, "alice"), canned_acl(object_acl_name, "bob"));
             for (block, ownership) in
                 blocks.iter().flat_map(|block| Ownership::ALL.map(|ownership| (*block, ownership)))
             {
-                let acl = Some(&of_bucket);
-                let bucket =
-                    Bucket { owner: "alice", policy: policy.as_ref(), acl, block, ownership, is_foreign: false };
+                let acl = Some(&bucket_acl);
+                let bucket = Bucket {
+                    owner: "alice",
+                    policy: policy.as_ref(),
+                    acl,
+                    public_access_block: block,
+                    ownership,
+                    is_cross_account: false,
+                };
                 // To limit the run time, identity policies are tested only with the same ACL on the bucket and the
                 // object.
-                let given = given.iter().filter(|(given, _)| given.is_none() || bucket_list == object_list);
-                for (given, identity) in given {
+                let identity_cases = identities
+                    .iter()
+                    .filter(|(identity_cases, _)| identity_cases.is_none() || bucket_acl_name == object_acl_name);
+                for (identity_case, identity) in identity_cases {
                     let rules = Rules {
                         bucket: Some(bucket),
-                        object: Some(Object { owner: "bob", acl: Some(&of_object) }),
+                        object: Some(Object { owner: "bob", acl: Some(&object_acl) }),
                         identity: identity.as_ref().map(<[Policy; 1]>::as_slice),
                         session: None,
                     };
                     for (user, action) in
                         USERS.iter().flat_map(|user| Action::ALL.iter().map(move |action| (*user, *action)))
                     {
-                        let who = Who { user, is_admin: user == "root" };
-                        let question = Question { who, action, resource: b"b/k", facts: &Request { prefix: None } };
-                        let got = judge(&question, &rules).is_allowed();
-                        let expected =
-                            slowly(user, action.name(), *given, *said, bucket_list, object_list, block, ownership);
-                        let (policy, given) = (said.map(|said| said.0), given.map(|given| given.0));
-                        assert_eq!(
-                            got, expected,
-                            "`{user}` {action} {given:?} {policy:?} {bucket_list} {object_list} {block:?} {ownership:?}"
+                        let requester = Requester { user, is_admin: user == "root" };
+                        let request = AccessRequest {
+                            requester,
+                            action,
+                            resource: b"b/k",
+                            context: &PrefixContext { prefix: None },
+                        };
+                        let actual = authorize(&request, &rules).is_allowed();
+                        let expected = reference_decision(
+                            user,
+                            action.name(),
+                            *identity_case,
+                            *bucket_case,
+                            bucket_acl_name,
+                            object_acl_name,
+                            block,
+                            ownership,
                         );
-                        allowed += u32::from(got);
+                        let (policy, identity_case) =
+                            (bucket_case.map(|case| case.0), identity_case.map(|identity_case| identity_case.0));
+                        assert_eq!(
+                            actual, expected,
+                            "`{user}` {action} {identity_case:?} {policy:?} {bucket_acl_name} {object_acl_name} {block:?} {ownership:?}"
+                        );
+                        allowed += u32::from(actual);
                     }
                 }
             }
@@ -215,56 +246,63 @@ fn every_action_for_everybody_under_every_rule() {
 }
 
 #[test]
-fn what_a_user_was_given_opens_their_account_and_a_session_only_takes() {
-    let identity = [Policy::of_identity(
+fn identity_policy_grants_within_the_account_and_session_policy_only_restricts() {
+    let identity = [Policy::parse_identity_policy(
         r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "arn:aws:s3:::b/*"}}"#,
     )
     .unwrap()];
     let session =
-        Policy::of_identity(r#"{"Statement": {"Effect": "Allow", "Action": "s3:*Object", "Resource": "*"}}"#).unwrap();
+        Policy::parse_identity_policy(r#"{"Statement": {"Effect": "Allow", "Action": "s3:*Object", "Resource": "*"}}"#)
+            .unwrap();
     let bucket = Bucket {
         owner: "alice",
         policy: None,
         acl: None,
-        block: Block::default(),
+        public_access_block: PublicAccessBlock::default(),
         ownership: Ownership::BucketOwnerEnforced,
-        is_foreign: false,
+        is_cross_account: false,
     };
-    let (none, given, one): (Option<&[Policy]>, _, _) = (None, Some(&identity[..]), Some(&session));
+    let (none, with_identity, with_session): (Option<&[Policy]>, _, _) = (None, Some(&identity[..]), Some(&session));
     let (by_identity, by_session) = (Reason::IdentityPolicy, Reason::SessionPolicy);
     for (user, action, identity, session, expected) in [
         ("alice", Action::PutObject, none, None, Decision::Allowed(Reason::Owner)),
-        ("alice", Action::PutObject, given, None, Decision::Denied(by_identity)),
-        ("alice", Action::GetObjectTagging, given, None, Decision::Allowed(by_identity)),
-        ("alice", Action::GetObjectTagging, given, one, Decision::Denied(by_session)),
-        ("alice", Action::GetObject, given, one, Decision::Allowed(by_identity)),
-        ("alice", Action::PutObject, none, one, Decision::Allowed(Reason::Owner)),
-        ("bob", Action::GetObject, given, one, Decision::Allowed(by_identity)),
-        ("bob", Action::GetObject, none, one, Decision::Denied(Reason::NothingGiven)),
+        ("alice", Action::PutObject, with_identity, None, Decision::Denied(by_identity)),
+        ("alice", Action::GetObjectTagging, with_identity, None, Decision::Allowed(by_identity)),
+        ("alice", Action::GetObjectTagging, with_identity, with_session, Decision::Denied(by_session)),
+        ("alice", Action::GetObject, with_identity, with_session, Decision::Allowed(by_identity)),
+        ("alice", Action::PutObject, none, with_session, Decision::Allowed(Reason::Owner)),
+        ("bob", Action::GetObject, with_identity, with_session, Decision::Allowed(by_identity)),
+        ("bob", Action::GetObject, none, with_session, Decision::Denied(Reason::ImplicitDeny)),
         // The reason must not be `ImplicitDeny`, which would make the gateway fall back to native ACLs.
-        ("bob", Action::GetObjectTagging, none, one, Decision::Denied(by_session)),
+        ("bob", Action::GetObjectTagging, none, with_session, Decision::Denied(by_session)),
     ] {
-        let who = Who { user, is_admin: false };
-        let question = Question { who, action, resource: b"b/k", facts: &Request { prefix: None } };
+        let requester = Requester { user, is_admin: false };
+        let request = AccessRequest { requester, action, resource: b"b/k", context: &PrefixContext { prefix: None } };
         let rules = Rules { bucket: Some(bucket), object: None, identity, session };
-        assert_eq!(judge(&question, &rules), expected, "{user} {action}");
-        let foreign = Rules { bucket: Some(Bucket { is_foreign: true, ..bucket }), ..rules };
+        assert_eq!(authorize(&request, &rules), expected, "{user} {action}");
+        let cross_account = Rules { bucket: Some(Bucket { is_cross_account: true, ..bucket }), ..rules };
         let allowed = expected == Decision::Allowed(Reason::Owner);
-        assert_eq!(judge(&question, &foreign).is_allowed(), allowed, "{user} {action} in another account");
+        assert_eq!(authorize(&request, &cross_account).is_allowed(), allowed, "{user} {action} in another account");
     }
     for (user, allowed) in [("alice", true), ("", false)] {
-        let who = Who { user, is_admin: false };
-        let question = Question { who, action: Action::CreateBucket, resource: b"b", facts: &Request { prefix: None } };
-        assert_eq!(judge(&question, &Rules::default()).is_allowed(), allowed, "only users may create buckets");
+        let requester = Requester { user, is_admin: false };
+        let request = AccessRequest {
+            requester,
+            action: Action::CreateBucket,
+            resource: b"b",
+            context: &PrefixContext { prefix: None },
+        };
+        assert_eq!(authorize(&request, &Rules::default()).is_allowed(), allowed, "only users may create buckets");
     }
 }
 
 /// A generated statement: whether it allows, its users, whether they are negated, its action patterns, whether they are
 /// negated, its key patterns and an optional condition on the prefix.
-type Made = (bool, Vec<&'static str>, bool, Vec<&'static str>, bool, Vec<&'static str>, Option<(bool, &'static str)>);
+type StatementSpec =
+    (bool, Vec<&'static str>, bool, Vec<&'static str>, bool, Vec<&'static str>, Option<(bool, &'static str)>);
 
-fn json(made: &Made) -> String {
-    let (allow, users, but_users, actions, but_actions, keys, prefix) = made;
+fn to_json(spec: &StatementSpec) -> String {
+    let (allow, users, not_principal, actions, not_action, keys, prefix) = spec;
     let list = |names: &[&str], before: &str| {
         let names: Vec<String> = names.iter().map(|name| format!("\"{before}{name}\"")).collect();
         format!("[{}]", names.join(","))
@@ -276,76 +314,76 @@ fn json(made: &Made) -> String {
     format!(
         r#"{{"Effect": "{}", "{}Principal": {{"AWS": {}}}, "{}Action": {}, "Resource": {}{condition}}}"#,
         if *allow { "Allow" } else { "Deny" },
-        if *but_users { "Not" } else { "" },
+        if *not_principal { "Not" } else { "" },
         list(users, ""),
-        if *but_actions { "Not" } else { "" },
+        if *not_action { "Not" } else { "" },
         list(actions, "s3:"),
         list(keys, "arn:aws:s3:::b/"),
     )
 }
 
 /// Returns whether a statement applies, by following the definition of each element literally.
-fn applies(made: &Made, user: &str, action: &str, key: &str, said: Option<&str>) -> bool {
-    let (_, users, but_users, actions, but_actions, keys, prefix) = made;
-    let begins = |pattern: &str, text: &str| match pattern.strip_suffix('*') {
-        Some(begin) => text.starts_with(begin),
+fn applies(spec: &StatementSpec, user: &str, action: &str, key: &str, request_prefix: Option<&str>) -> bool {
+    let (_, users, not_principal, actions, not_action, keys, prefix) = spec;
+    let is_match = |pattern: &str, text: &str| match pattern.strip_suffix('*') {
+        Some(stem) => text.starts_with(stem),
         None => text == pattern,
     };
-    let for_user = users.iter().any(|name| *name == "*" || *name == user) != *but_users;
-    let for_action = actions.iter().any(|pattern| begins(pattern, action)) != *but_actions;
-    let for_key = keys.iter().any(|pattern| begins(pattern, key));
-    let holds = prefix.is_none_or(|(equal, wanted)| (said == Some(wanted)) == equal);
-    for_user && for_action && for_key && holds
+    let for_user = users.iter().any(|name| *name == "*" || *name == user) != *not_principal;
+    let for_action = actions.iter().any(|pattern| is_match(pattern, action)) != *not_action;
+    let for_key = keys.iter().any(|pattern| is_match(pattern, key));
+    let condition_matches = prefix.is_none_or(|(equal, expected)| (request_prefix == Some(expected)) == equal);
+    for_user && for_action && for_key && condition_matches
 }
 
-fn made() -> impl Strategy<Value = Made> {
-    fn some(of: &'static [&'static str]) -> impl Strategy<Value = Vec<&'static str>> {
-        proptest::sample::subsequence(of, 1..=of.len())
+fn statement_spec() -> impl Strategy<Value = StatementSpec> {
+    fn subset(choices: &'static [&'static str]) -> impl Strategy<Value = Vec<&'static str>> {
+        proptest::sample::subsequence(choices, 1..=choices.len())
     }
     let prefix = proptest::option::of((any::<bool>(), proptest::sample::select(vec!["x", "y"])));
-    let actions = some(&["GetObject", "PutObject", "Get*", "ListBucket"]);
+    let actions = subset(&["GetObject", "PutObject", "Get*", "ListBucket"]);
     let all = (
         any::<bool>(),
-        some(&["bob", "carol", "*"]),
+        subset(&["bob", "carol", "*"]),
         any::<bool>(),
         actions,
         any::<bool>(),
-        some(&["k", "a/*", "*"]),
+        subset(&["k", "a/*", "*"]),
         prefix,
     );
     // `Allow` with `NotPrincipal` is invalid, so do not generate it.
-    all.prop_map(|(allow, users, but, actions, but_actions, keys, prefix)| {
-        (allow, users, but && !allow, actions, but_actions, keys, prefix)
+    all.prop_map(|(allow, users, not_principal, actions, not_action, keys, prefix)| {
+        (allow, users, not_principal && !allow, actions, not_action, keys, prefix)
     })
 }
 
 proptest! {
     #[test]
-    fn policies_made_by_chance(
-        statements in proptest::collection::vec(made(), 1..6),
+    fn agrees_with_the_reference_for_random_policies(
+        statements in proptest::collection::vec(statement_spec(), 1..6),
         user in proptest::sample::select(vec!["bob", "carol", ""]),
         action in proptest::sample::select(vec![Action::GetObject, Action::PutObject, Action::GetObjectAcl, Action::ListBucket]),
         key in proptest::sample::select(vec!["k", "a/b", "c"]),
         prefix in proptest::option::of(proptest::sample::select(vec!["x", "y"])),
     ) {
-        let text: Vec<String> = statements.iter().map(json).collect();
+        let text: Vec<String> = statements.iter().map(to_json).collect();
         let text = format!(r#"{{"Version": "2012-10-17", "Statement": [{}]}}"#, text.join(","));
-        let policy = Policy::of_bucket(&text, "b").unwrap();
-        let spoken = |allow: bool| {
-            statements.iter().any(|made| made.0 == allow && applies(made, user, action.name(), key, prefix))
+        let policy = Policy::parse_bucket_policy(&text, "b").unwrap();
+        let any_applies = |allow: bool| {
+            statements.iter().any(|spec| spec.0 == allow && applies(spec, user, action.name(), key, prefix))
         };
         let bucket = Bucket {
             owner: "alice",
             policy: Some(&policy),
             acl: None,
-            block: Block::default(),
+            public_access_block: PublicAccessBlock::default(),
             ownership: Ownership::BucketOwnerEnforced,
-            is_foreign: false,
+            is_cross_account: false,
         };
         let resource = format!("b/{key}");
-        let who = Who { user, is_admin: false };
-        let question = Question { who, action, resource: resource.as_bytes(), facts: &Request { prefix } };
+        let requester = Requester { user, is_admin: false };
+        let request = AccessRequest { requester, action, resource: resource.as_bytes(), context: &PrefixContext { prefix } };
         let rules = Rules { bucket: Some(bucket), ..Rules::default() };
-        prop_assert_eq!(judge(&question, &rules).is_allowed(), spoken(true) && !spoken(false), "{}", text);
+        prop_assert_eq!(authorize(&request, &rules).is_allowed(), any_applies(true) && !any_applies(false), "{}", text);
     }
 }

@@ -1,13 +1,13 @@
 //! The principals to which a statement applies (IAM User Guide, "AWS JSON policy elements: Principal").
 
-use crate::policy::Malformed;
+use crate::policy::PolicyError;
 
 /// A set of users, or everyone. A policy may also name services, roles and identity providers, but these match no
 /// requester.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Principals {
     /// Whether the set contains all requesters, including anonymous ones.
-    pub everybody: bool,
+    pub everyone: bool,
     users: Vec<String>,
 }
 
@@ -16,18 +16,18 @@ impl Principals {
     ///
     /// # Errors
     /// Fails if the type is unknown or the name is invalid for that type.
-    pub fn add(&mut self, kind: &str, name: &str) -> Result<(), Malformed> {
+    pub fn add(&mut self, kind: &str, name: &str) -> Result<(), PolicyError> {
         match (kind, name) {
-            (_, "") => return Err(Malformed::new(format!("a principal of type `{kind}` is empty"))),
-            ("AWS", "*") => self.everybody = true,
+            (_, "") => return Err(PolicyError::new(format!("a principal of type `{kind}` is empty"))),
+            ("AWS", "*") => self.everyone = true,
             ("AWS", name) if name.contains(['*', '?']) => {
-                return Err(Malformed::new(format!("invalid principal `{name}`: a wildcard must be a single `*`")));
+                return Err(PolicyError::new(format!("invalid principal `{name}`: a wildcard must be a single `*`")));
             }
-            ("AWS", name) if name.starts_with("arn:") => self.users.extend(of_arn(name)?),
+            ("AWS", name) if name.starts_with("arn:") => self.users.extend(user_from_arn(name)?),
             ("AWS" | "CanonicalUser", name) => self.users.push(name.to_owned()),
             ("Service" | "Federated", _) => {}
             _ => {
-                return Err(Malformed::new(format!(
+                return Err(PolicyError::new(format!(
                     "unknown principal type `{kind}`; expected AWS, CanonicalUser, Service or Federated"
                 )));
             }
@@ -36,8 +36,8 @@ impl Principals {
     }
 
     /// Returns whether the set contains `user`. An empty name denotes an anonymous requester, which only `*` matches.
-    pub fn has(&self, user: &str) -> bool {
-        self.everybody || !user.is_empty() && self.users.iter().any(|name| name == user)
+    pub fn contains(&self, user: &str) -> bool {
+        self.everyone || !user.is_empty() && self.users.iter().any(|name| name == user)
     }
 }
 
@@ -45,8 +45,8 @@ impl Principals {
 ///
 /// Each user is its own account, so `arn:aws:iam::alice:root` and `arn:aws:iam:::user/alice` both identify `alice`.
 /// `arn:aws:iam::acme:user/alice` identifies the tenant user `acme$alice`.
-fn of_arn(arn: &str) -> Result<Option<String>, Malformed> {
-    let malformed = || Malformed::new(format!("invalid principal ARN `{arn}`"));
+fn user_from_arn(arn: &str) -> Result<Option<String>, PolicyError> {
+    let malformed = || PolicyError::new(format!("invalid principal ARN `{arn}`"));
     let fields: Vec<&str> = arn.splitn(6, ':').collect();
     let [_, _, service @ ("iam" | "sts"), "", account, name] = fields[..] else { return Err(malformed()) };
     let user = match name.rsplit_once('/') {
@@ -56,7 +56,7 @@ fn of_arn(arn: &str) -> Result<Option<String>, Malformed> {
             account => format!("{account}${user}"),
         },
         // O3 has no roles or federated users.
-        Some((kind, _)) if ["role", "assumed-role", "federated-user"].iter().any(|known| kind.starts_with(known)) => {
+        Some((kind, _)) if ["role", "assumed-role", "federated-user"].iter().any(|prefix| kind.starts_with(prefix)) => {
             return Ok(None);
         }
         _ => return Err(malformed()),
@@ -69,8 +69,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_meant() {
-        for (kind, name, user, meant) in [
+    fn matches_users_and_rejects_invalid_principals() {
+        for (kind, name, user, expected) in [
             ("AWS", "*", "", true),
             ("AWS", "*", "bob", true),
             ("AWS", "bob", "bob", true),
@@ -90,7 +90,7 @@ mod tests {
         ] {
             let mut principals = Principals::default();
             principals.add(kind, name).unwrap();
-            assert_eq!(principals.has(user), meant, "{kind} {name} {user}");
+            assert_eq!(principals.contains(user), expected, "{kind} {name} {user}");
         }
         for (kind, name) in [
             ("AWS", ""),

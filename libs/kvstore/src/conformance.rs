@@ -16,7 +16,7 @@ pub const TABLES: [(Table, TableOptions); 4] = [
     (Table("rows"), TableOptions::Rows),
     (Table("queue"), TableOptions::Queue),
     (Table("values"), TableOptions::Values),
-    (Table("few"), TableOptions::Few),
+    (Table("few"), TableOptions::Resident),
 ];
 
 /// A reference model of a store's contents.
@@ -62,7 +62,7 @@ pub fn apply(model: &mut Model, batch: &Batch) {
                 model.remove(&(*table, key.to_vec()));
             }
             Op::DeleteRange { table, start, end } => {
-                model.retain(|(of, key), _| of != table || &key[..] < start || &key[..] >= end);
+                model.retain(|(row_table, key), _| row_table != table || &key[..] < start || &key[..] >= end);
             }
         }
     }
@@ -74,27 +74,27 @@ pub fn run(store: &dyn Store, steps: &[Step]) -> Model {
     let mut model = Model::new();
     let (first, second) = steps.split_at(steps.len() / 2);
     for step in first {
-        one_step(store, &mut model, step);
+        run_step(store, &mut model, step);
     }
     let before = model.clone();
     let snapshot = store.snapshot();
     let table = TABLES[0].0;
     let scan = store.scan(table, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap();
     for step in second {
-        one_step(store, &mut model, step);
+        run_step(store, &mut model, step);
     }
-    compare(snapshot.as_ref(), &before);
+    assert_matches_model(snapshot.as_ref(), &before);
     let scanned: Vec<Row> = scan.collect::<Result<_, _>>().unwrap();
     assert_eq!(
         scanned,
-        expected(&before, table, Bound::Unbounded, Bound::Unbounded),
+        expected_rows(&before, table, Bound::Unbounded, Bound::Unbounded),
         "a scan should not see writes made after it started"
     );
-    compare(store, &model);
+    assert_matches_model(store, &model);
     model
 }
 
-fn one_step(store: &dyn Store, model: &mut Model, step: &Step) {
+fn run_step(store: &dyn Store, model: &mut Model, step: &Step) {
     match step {
         Step::Write(batch) => {
             store.write(batch).unwrap();
@@ -103,8 +103,8 @@ fn one_step(store: &dyn Store, model: &mut Model, step: &Step) {
                 let (Op::Put { table, key, .. }
                 | Op::Delete { table, key }
                 | Op::DeleteRange { table, start: key, .. }) = op;
-                let should = model.get(&(*table, key.to_vec()));
-                assert_eq!(store.get(*table, key).unwrap().as_deref(), should.map(|v| &v[..]));
+                let expected = model.get(&(*table, key.to_vec()));
+                assert_eq!(store.get(*table, key).unwrap().as_deref(), expected.map(|v| &v[..]));
             }
         }
         Step::Flush => store.flush().unwrap(),
@@ -112,26 +112,26 @@ fn one_step(store: &dyn Store, model: &mut Model, step: &Step) {
             let table = TABLES[*table].0;
             let (start, end) = (start.as_ref().map(|k| &k[..]), end.as_ref().map(|k| &k[..]));
             let direction = if *reverse { Direction::Reverse } else { Direction::Forward };
-            let mut should = expected(model, table, start, end);
+            let mut expected = expected_rows(model, table, start, end);
             if *reverse {
-                should.reverse();
+                expected.reverse();
             }
             let found: Vec<Row> = store.scan(table, start, end, direction).unwrap().collect::<Result<_, _>>().unwrap();
-            assert_eq!(found, should, "{step:?}");
+            assert_eq!(found, expected, "{step:?}");
         }
         Step::Prefix { table, prefix, from } => {
             let table = TABLES[*table].0;
             let from = from.as_ref().map(|k| &k[..]);
-            let mut should = expected(model, table, from, Bound::Unbounded);
-            should.retain(|(key, _)| key.starts_with(prefix));
+            let mut expected = expected_rows(model, table, from, Bound::Unbounded);
+            expected.retain(|(key, _)| key.starts_with(prefix));
             let found: Vec<Row> = store.scan_prefix(table, prefix, from).unwrap().collect::<Result<_, _>>().unwrap();
-            assert_eq!(found, should, "{step:?}");
+            assert_eq!(found, expected, "{step:?}");
         }
     }
 }
 
-fn expected(model: &Model, of: Table, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Vec<Row> {
-    let inside = |key: &[u8]| {
+fn expected_rows(model: &Model, scanned_table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Vec<Row> {
+    let in_bounds = |key: &[u8]| {
         (match start {
             Bound::Included(start) => key >= start,
             Bound::Excluded(start) => key > start,
@@ -144,16 +144,17 @@ fn expected(model: &Model, of: Table, start: Bound<&[u8]>, end: Bound<&[u8]>) ->
     };
     model
         .iter()
-        .filter(|((table, key), _)| *table == of && inside(key))
+        .filter(|((table, key), _)| *table == scanned_table && in_bounds(key))
         .map(|((_, key), value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)))
         .collect()
 }
 
 /// Panics unless `store` contains exactly the rows of `model`.
-pub fn compare(store: &dyn Read, model: &Model) {
+pub fn assert_matches_model(store: &dyn Read, model: &Model) {
     assert_eq!(contents(store), *model);
     for (table, _) in TABLES {
-        let keys: Vec<&[u8]> = model.keys().filter(|(of, _)| *of == table).map(|(_, key)| &key[..]).collect();
+        let keys: Vec<&[u8]> =
+            model.keys().filter(|(row_table, _)| *row_table == table).map(|(_, key)| &key[..]).collect();
         let found = store.multi_get(table, &keys).unwrap();
         assert!(found.len() == keys.len() && found.iter().all(Option::is_some));
     }
@@ -172,16 +173,16 @@ pub fn contents(store: &dyn Read) -> Model {
 }
 
 /// Runs each fixed case on a new store.
-pub fn suite(make: impl Fn() -> Box<dyn Store>) {
-    batches_are_whole_and_in_order(make().as_ref());
-    prefixes_end_where_they_should(make().as_ref());
-    large_and_empty_values_come_back(make().as_ref());
-    snapshots_do_not_move(make().as_ref());
-    unlisted_tables_are_refused_whole(make().as_ref());
-    unflushed_bytes_grow_and_shrink(make().as_ref());
+pub fn suite(new_store: impl Fn() -> Box<dyn Store>) {
+    applies_batch_operations_in_order(new_store().as_ref());
+    prefix_scans_stop_at_the_end_of_the_prefix(new_store().as_ref());
+    large_and_empty_values_round_trip(new_store().as_ref());
+    snapshots_ignore_later_writes(new_store().as_ref());
+    rejects_whole_batch_with_unknown_table(new_store().as_ref());
+    unflushed_bytes_grow_and_shrink(new_store().as_ref());
 }
 
-fn batches_are_whole_and_in_order(store: &dyn Store) {
+fn applies_batch_operations_in_order(store: &dyn Store) {
     let [rows, queue, ..] = TABLES.map(|(table, _)| table);
     let mut batch = Batch::new();
     batch.put(rows, "a", "1");
@@ -204,7 +205,7 @@ fn batches_are_whole_and_in_order(store: &dyn Store) {
     store.write(&Batch::new()).unwrap();
 }
 
-fn prefixes_end_where_they_should(store: &dyn Store) {
+fn prefix_scans_stop_at_the_end_of_the_prefix(store: &dyn Store) {
     assert_eq!(prefix_end(b"a"), Some(b"b".to_vec()));
     assert_eq!(prefix_end(b"a\xff\xff"), Some(b"b".to_vec()));
     assert_eq!(prefix_end(b"\xff\xff"), None);
@@ -219,8 +220,8 @@ fn prefixes_end_where_they_should(store: &dyn Store) {
     for prefix in [&b""[..], b"a", b"a\xff", b"b", b"c", b"\xff", b"\xff\xff", b"\xff\xff\xff"] {
         let found: Vec<Bytes> =
             store.scan_prefix(table, prefix, Bound::Unbounded).unwrap().map(|row| row.unwrap().0).collect();
-        let should: Vec<&[u8]> = keys.into_iter().filter(|key| key.starts_with(prefix)).collect();
-        assert_eq!(found, should, "prefix {prefix:?}");
+        let expected: Vec<&[u8]> = keys.into_iter().filter(|key| key.starts_with(prefix)).collect();
+        assert_eq!(found, expected, "prefix {prefix:?}");
     }
     let mut rest = store.scan_prefix(table, b"a", Bound::Excluded(b"a\xff")).unwrap();
     assert_eq!(rest.next().unwrap().unwrap().0, &b"a\xff\xff"[..]);
@@ -228,7 +229,7 @@ fn prefixes_end_where_they_should(store: &dyn Store) {
     assert!(rest.next().is_none(), "an exhausted scan should stay exhausted");
 }
 
-fn large_and_empty_values_come_back(store: &dyn Store) {
+fn large_and_empty_values_round_trip(store: &dyn Store) {
     for (table, _) in TABLES {
         for length in [0, 1, 255, 256, 257, 4096, 200_000] {
             let mut batch = Batch::new();
@@ -243,7 +244,7 @@ fn large_and_empty_values_come_back(store: &dyn Store) {
     }
 }
 
-fn snapshots_do_not_move(store: &dyn Store) {
+fn snapshots_ignore_later_writes(store: &dyn Store) {
     let [rows, queue, ..] = TABLES.map(|(table, _)| table);
     let mut batch = Batch::new();
     batch.put(rows, "k", "old");
@@ -260,13 +261,13 @@ fn snapshots_do_not_move(store: &dyn Store) {
     assert_eq!(store.scan_prefix(queue, b"", Bound::Unbounded).unwrap().count(), 0);
 }
 
-fn unlisted_tables_are_refused_whole(store: &dyn Store) {
-    let nowhere = Table("nowhere");
+fn rejects_whole_batch_with_unknown_table(store: &dyn Store) {
+    let unknown = Table("nowhere");
     let mut batch = Batch::new();
     batch.put(TABLES[0].0, "k", "v");
-    batch.put(nowhere, "k", "v");
+    batch.put(unknown, "k", "v");
     assert!(matches!(store.write(&batch), Err(Error::UnknownTable { .. })));
-    assert!(matches!(store.get(nowhere, b"k"), Err(Error::UnknownTable { .. })));
+    assert!(matches!(store.get(unknown, b"k"), Err(Error::UnknownTable { .. })));
     assert_eq!(store.get(TABLES[0].0, b"k").unwrap(), None, "no part of the batch should be applied");
 }
 

@@ -56,8 +56,9 @@ fn apply(rows: &mut Map, op: &Op) {
             rows.remove(key);
         }
         Op::DeleteRange { start, end, .. } if start < end => {
-            let inside: Vec<Bytes> = rows.range(start.clone()..end.clone()).map(|(key, _)| key.clone()).collect();
-            for key in inside {
+            let keys_in_range: Vec<Bytes> =
+                rows.range(start.clone()..end.clone()).map(|(key, _)| key.clone()).collect();
+            for key in keys_in_range {
                 rows.remove(&key);
             }
         }
@@ -129,11 +130,11 @@ impl MemStore {
 
 impl MemStore {
     fn table(&self, table: Table, attempted: &str) -> Result<Arc<Map>> {
-        find(&self.state.read().current, table, attempted)
+        find_table(&self.state.read().current, table, attempted)
     }
 }
 
-fn find(tables: &BTreeMap<Table, Arc<Map>>, table: Table, attempted: &str) -> Result<Arc<Map>> {
+fn find_table(tables: &BTreeMap<Table, Arc<Map>>, table: Table, attempted: &str) -> Result<Arc<Map>> {
     let unknown = || Error::UnknownTable { attempted: attempted.into(), table: table.0.into() };
     tables.get(&table).cloned().ok_or_else(unknown)
 }
@@ -153,7 +154,7 @@ impl Store for MemStore {
         let mut state = self.state.write();
         // Look up all tables before changing any, so that the write is atomic.
         for op in &batch.ops {
-            find(&state.current, op.table(), "write a batch")?;
+            find_table(&state.current, op.table(), "write a batch")?;
         }
         for op in &batch.ops {
             if let Some(rows) = state.current.get_mut(&op.table()) {
@@ -200,10 +201,10 @@ struct Snapshot(BTreeMap<Table, Arc<Map>>);
 
 impl Read for Snapshot {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(find(&self.0, table, "read a row")?.get(key).cloned())
+        Ok(find_table(&self.0, table, "read a row")?.get(key).cloned())
     }
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
-        Ok(scan(find(&self.0, table, "scan rows")?, start, end, direction))
+        Ok(scan(find_table(&self.0, table, "scan rows")?, start, end, direction))
     }
 }
 
@@ -223,7 +224,7 @@ impl Iterator for Scan {
     type Item = Result<Row>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if is_empty(&self.start, &self.end) {
+        if is_empty_range(&self.start, &self.end) {
             return None;
         }
         let mut range = self.rows.range((self.start.clone(), self.end.clone()));
@@ -241,7 +242,7 @@ impl Iterator for Scan {
 }
 
 /// Returns whether no key can be within the bounds. `BTreeMap::range` panics on some such bounds.
-fn is_empty(start: &Bound<Bytes>, end: &Bound<Bytes>) -> bool {
+fn is_empty_range(start: &Bound<Bytes>, end: &Bound<Bytes>) -> bool {
     match (start, end) {
         (Bound::Included(a), Bound::Included(b)) => a > b,
         (Bound::Included(a) | Bound::Excluded(a), Bound::Included(b) | Bound::Excluded(b)) => a >= b,

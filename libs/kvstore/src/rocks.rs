@@ -27,11 +27,11 @@ use rocksdb::{
 };
 
 use options::{db_options, table_options};
-use reads::{Reads, deleted_skipped};
-use resident::Resident;
+use reads::{ReadMetrics, skipped_deletes};
+use resident::ResidentTables;
 
-pub use options::{Memory, RocksOptions};
-pub use reads::{Fetched, fetched};
+pub use options::{MemoryBudget, RocksOptions};
+pub use reads::{BlocksRead, count_blocks_read};
 pub use sorted::SortedWriter;
 
 use crate::{Batch, Direction, Error, Op, Read, Result, Row, Rows, Store, Table, TableOptions};
@@ -40,9 +40,9 @@ use crate::{Batch, Direction, Error, Op, Read, Result, Row, Rows, Store, Table, 
 const DEFAULT_FAMILY: &str = "default";
 /// A scan that skips more deleted rows than this triggers a flush. Compaction can drop deleted rows only after they are
 /// flushed, and without further writes nothing else would flush them.
-const DELETED_MAX: u64 = 1024;
+const SKIPPED_DELETES_MAX: u64 = 1024;
 /// A scan triggers that flush only if its table's active memtable has at least this many bytes.
-const DELETED_BYTES_MIN: u64 = 1 << 20;
+const DELETE_FLUSH_BYTES_MIN: u64 = 1 << 20;
 
 /// A store that is backed by a RocksDB database.
 pub struct RocksStore {
@@ -50,10 +50,10 @@ pub struct RocksStore {
     path: PathBuf,
     tables: Vec<Table>,
     write_options: WriteOptions,
-    reads: Reads,
-    resident: Resident,
+    reads: ReadMetrics,
+    resident: ResidentTables,
     /// Must be dropped after `db`, because closing the database waits for background work.
-    _threads: threads::Threads,
+    _threads: threads::ThreadReservation,
 }
 
 impl RocksStore {
@@ -67,9 +67,9 @@ impl RocksStore {
         RealDisk.create_dir_all(path).map_err(|source| Error::Io { attempted: attempted(), source })?;
         let db_options = db_options(options);
         if path.join("CURRENT").exists() {
-            let found = DB::list_cf(&db_options, path).map_err(|e| convert(attempted(), &e))?;
-            let known = |name: &str| name == DEFAULT_FAMILY || tables.iter().any(|(table, _)| table.0 == name);
-            if let Some(table) = found.into_iter().find(|name| !known(name)) {
+            let found = DB::list_cf(&db_options, path).map_err(|e| convert_error(attempted(), &e))?;
+            let is_known = |name: &str| name == DEFAULT_FAMILY || tables.iter().any(|(table, _)| table.0 == name);
+            if let Some(table) = found.into_iter().find(|name| !is_known(name)) {
                 return Err(Error::UnknownTable { attempted: attempted(), table });
             }
         }
@@ -77,8 +77,8 @@ impl RocksStore {
             .iter()
             .map(|(table, kind)| ColumnFamilyDescriptor::new(table.0, table_options(*kind, &options.memory)))
             .chain([ColumnFamilyDescriptor::new(DEFAULT_FAMILY, table_options(TableOptions::Rows, &options.memory))]);
-        let threads = threads::Threads::reserve().map_err(|e| convert(attempted(), &e))?;
-        let db = DB::open_cf_descriptors(&db_options, path, families).map_err(|e| convert(attempted(), &e))?;
+        let threads = threads::ThreadReservation::reserve().map_err(|e| convert_error(attempted(), &e))?;
+        let db = DB::open_cf_descriptors(&db_options, path, families).map_err(|e| convert_error(attempted(), &e))?;
         let mut write_options = WriteOptions::default();
         write_options.disable_wal(true);
         let mut store = Self {
@@ -86,11 +86,11 @@ impl RocksStore {
             path: path.to_path_buf(),
             tables: tables.iter().map(|(table, _)| *table).collect(),
             write_options,
-            reads: Reads::new(),
-            resident: Resident::default(),
+            reads: ReadMetrics::new(),
+            resident: ResidentTables::default(),
             _threads: threads,
         };
-        store.resident = Resident::load(&store, tables)?;
+        store.resident = ResidentTables::load(&store, tables)?;
         Ok(store)
     }
 
@@ -117,10 +117,10 @@ impl RocksStore {
 
     /// Starts a background flush of all tables, unless the memtable of `table` is small. A compaction follows the
     /// flush.
-    fn flush_deleted(&self, table: Table) {
+    fn flush_deleted_rows(&self, table: Table) {
         let Some(family) = self.db.cf_handle(table.0) else { return };
-        let waiting = self.db.property_int_value_cf(family, properties::CUR_SIZE_ACTIVE_MEM_TABLE);
-        if waiting.is_ok_and(|bytes| bytes.unwrap_or(0) < DELETED_BYTES_MIN) {
+        let memtable_bytes = self.db.property_int_value_cf(family, properties::CUR_SIZE_ACTIVE_MEM_TABLE);
+        if memtable_bytes.is_ok_and(|bytes| bytes.unwrap_or(0) < DELETE_FLUSH_BYTES_MIN) {
             return;
         }
         let mut options = FlushOptions::default();
@@ -131,7 +131,7 @@ impl RocksStore {
     }
 
     fn error(&self, attempted: &str, error: &rocksdb::Error) -> Error {
-        convert(format!("{attempted} in store `{}`", self.path.display()), error)
+        convert_error(format!("{attempted} in store `{}`", self.path.display()), error)
     }
 
     fn scan_with(
@@ -145,14 +145,14 @@ impl RocksStore {
         let family = self.family(table, "scan rows")?;
         // RocksDB's lower bound is inclusive and its upper bound is exclusive. Appending a zero byte to a key gives its
         // immediate successor.
-        let after = |key: &[u8]| [key, &[0]].concat();
+        let successor = |key: &[u8]| [key, &[0]].concat();
         let lower = match start {
             Bound::Included(key) => key.to_vec(),
-            Bound::Excluded(key) => after(key),
+            Bound::Excluded(key) => successor(key),
             Bound::Unbounded => Vec::new(),
         };
         let upper = match end {
-            Bound::Included(key) => Some(after(key)),
+            Bound::Included(key) => Some(successor(key)),
             Bound::Excluded(key) => Some(key.to_vec()),
             Bound::Unbounded => None,
         };
@@ -170,7 +170,7 @@ impl RocksStore {
             options.set_iterate_upper_bound(upper);
         }
         // Read the counter before the first seek, which may skip most of the deleted rows.
-        let skipped_before = deleted_skipped();
+        let skipped_before = skipped_deletes();
         let mut rows = self.db.raw_iterator_cf_opt(family, options);
         match direction {
             Direction::Forward => rows.seek_to_first(),
@@ -180,11 +180,11 @@ impl RocksStore {
     }
 }
 
-fn convert(attempted: String, error: &rocksdb::Error) -> Error {
-    classify(attempted, error.kind(), error.as_ref())
+fn convert_error(attempted: String, error: &rocksdb::Error) -> Error {
+    classify_error(attempted, error.kind(), error.as_ref())
 }
 
-fn classify(attempted: String, kind: ErrorKind, text: &str) -> Error {
+fn classify_error(attempted: String, kind: ErrorKind, text: &str) -> Error {
     // Detect an unreadable sector by the wording in RocksDB's `io_posix.cc`. It counts as corruption, because the
     // sector's data is lost but the rest of the disk may be healthy.
     let is_unreadable =
@@ -199,7 +199,7 @@ fn classify(attempted: String, kind: ErrorKind, text: &str) -> Error {
     }
 }
 
-fn copied(value: Option<DBPinnableSlice<'_>>) -> Option<Bytes> {
+fn copy_value(value: Option<DBPinnableSlice<'_>>) -> Option<Bytes> {
     value.map(|value| Bytes::copy_from_slice(&value))
 }
 
@@ -209,13 +209,13 @@ impl Read for RocksStore {
             return Ok(found);
         }
         let family = self.family(table, "read a row")?;
-        let found = self.reads.count(|| self.db.get_pinned_cf(family, key));
-        found.map(copied).map_err(|e| self.error("read a row", &e))
+        let found = self.reads.record(|| self.db.get_pinned_cf(family, key));
+        found.map(copy_value).map_err(|e| self.error("read a row", &e))
     }
 
     fn multi_get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
         let found = self.db.batched_multi_get_cf(self.family(table, "read rows")?, keys, false);
-        found.into_iter().map(|value| value.map(copied).map_err(|e| self.error("read rows", &e))).collect()
+        found.into_iter().map(|value| value.map(copy_value).map_err(|e| self.error("read rows", &e))).collect()
     }
 
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
@@ -236,8 +236,9 @@ impl Store for RocksStore {
                 Op::DeleteRange { .. } => {}
             }
         }
-        self.resident
-            .follow(batch, || self.db.write_opt(rows, &self.write_options).map_err(|e| self.error("write a batch", &e)))
+        self.resident.write_through(batch, || {
+            self.db.write_opt(rows, &self.write_options).map_err(|e| self.error("write a batch", &e))
+        })
     }
 
     fn flush(&self) -> Result<()> {
@@ -279,8 +280,8 @@ struct Snapshot<'a> {
 impl Read for Snapshot<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
         let family = self.store.family(table, "read a row")?;
-        let found = self.store.reads.count(|| self.snapshot.get_pinned_cf(family, key));
-        found.map(copied).map_err(|e| self.store.error("read a row", &e))
+        let found = self.store.reads.record(|| self.snapshot.get_pinned_cf(family, key));
+        found.map(copy_value).map_err(|e| self.store.error("read a row", &e))
     }
 
     fn multi_get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
@@ -288,7 +289,7 @@ impl Read for Snapshot<'_> {
         options.set_snapshot(&self.snapshot);
         let family = self.store.family(table, "read rows")?;
         let found = self.store.db.batched_multi_get_cf_opt(family, keys.iter().copied(), false, &options);
-        found.into_iter().map(|value| value.map(copied).map_err(|e| self.store.error("read rows", &e))).collect()
+        found.into_iter().map(|value| value.map(copy_value).map_err(|e| self.store.error("read rows", &e))).collect()
     }
 
     fn scan(&self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>, direction: Direction) -> Result<Rows<'_>> {
@@ -307,8 +308,8 @@ struct Scan<'a> {
 
 impl Drop for Scan<'_> {
     fn drop(&mut self) {
-        if deleted_skipped().saturating_sub(self.skipped_before) > DELETED_MAX {
-            self.store.flush_deleted(self.table);
+        if skipped_deletes().saturating_sub(self.skipped_before) > SKIPPED_DELETES_MAX {
+            self.store.flush_deleted_rows(self.table);
         }
     }
 }
@@ -339,15 +340,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_read_is_damage_and_what_cannot_be_written_is_not() {
-        let is_damage = |kind, text| matches!(classify("get".into(), kind, text), Error::Corrupt { .. });
+    fn read_errors_are_corruption_but_write_errors_are_not() {
+        let is_corruption = |kind, text| matches!(classify_error("get".into(), kind, text), Error::Corrupt { .. });
         let sector = "IO error: While pread offset 4096 len 53: /data/index/000012.sst: Input/output error";
-        assert!(is_damage(ErrorKind::IOError, sector) && is_damage(ErrorKind::Corruption, "Corruption: bad block"));
+        assert!(
+            is_corruption(ErrorKind::IOError, sector) && is_corruption(ErrorKind::Corruption, "Corruption: bad block")
+        );
         for other in [
             "IO error: While appending to file: /data/index/000013.sst: Input/output error",
             "IO error: While open a file for random read: /data/index/000012.sst: Too many open files",
         ] {
-            assert!(!is_damage(ErrorKind::IOError, other), "{other}");
+            assert!(!is_corruption(ErrorKind::IOError, other), "{other}");
         }
     }
 }

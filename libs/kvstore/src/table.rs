@@ -12,7 +12,7 @@ pub enum TableOptions {
     Rows,
     /// Like [`TableOptions::Rows`], for a small table that most operations read. All rows are also kept in memory,
     /// where 100,000 short rows take about 20 MB.
-    Few,
+    Resident,
     /// Like [`TableOptions::Rows`], for a large table that callers page through while others delete long runs of rows.
     Listing,
     /// Rows are consumed in order and then deleted. Tombstones must not accumulate, because they slow down scans.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ozone_common::env::{SeededRng, mem_disk::MemDisk};
 use ozone_kvstore::conformance::{self, Model, Step, TABLES};
 use ozone_kvstore::mem::MemStore;
-use ozone_kvstore::rocks::{Memory, RocksOptions, RocksStore};
+use ozone_kvstore::rocks::{MemoryBudget, RocksOptions, RocksStore};
 use ozone_kvstore::{Batch, Direction, Error, Op, Read, Store, Table, TableOptions};
 use proptest::prelude::*;
 
@@ -48,18 +48,18 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..40)
 }
 
-fn mem() -> MemStore {
+fn mem_store() -> MemStore {
     MemStore::new(Arc::new(MemDisk::new()), &TABLES)
 }
 
-fn small() -> RocksOptions {
-    RocksOptions { memory: Memory::new(8 << 20, 1 << 20), ..RocksOptions::default() }
+fn low_memory_options() -> RocksOptions {
+    RocksOptions { memory: MemoryBudget::new(8 << 20, 1 << 20), ..RocksOptions::default() }
 }
 
 /// A RocksDB store that owns its temporary directory.
-struct Kept(RocksStore, #[expect(dead_code, reason = "the directory is removed on drop")] tempfile::TempDir);
+struct TempStore(RocksStore, #[expect(dead_code, reason = "the directory is removed on drop")] tempfile::TempDir);
 
-impl Read for Kept {
+impl Read for TempStore {
     fn get(&self, table: Table, key: &[u8]) -> ozone_kvstore::Result<Option<Bytes>> {
         self.0.get(table, key)
     }
@@ -77,7 +77,7 @@ impl Read for Kept {
     }
 }
 
-impl Store for Kept {
+impl Store for TempStore {
     fn write(&self, batch: &Batch) -> ozone_kvstore::Result<()> {
         self.0.write(batch)
     }
@@ -95,15 +95,15 @@ impl Store for Kept {
     }
 }
 
-fn rocks() -> Kept {
-    let folder = tempfile::tempdir().unwrap();
-    Kept(RocksStore::open(folder.path(), &TABLES, &small()).unwrap(), folder)
+fn rocks_store() -> TempStore {
+    let directory = tempfile::tempdir().unwrap();
+    TempStore(RocksStore::open(directory.path(), &TABLES, &low_memory_options()).unwrap(), directory)
 }
 
 #[test]
 fn both_stores_conform() {
-    conformance::suite(|| Box::new(mem()));
-    conformance::suite(|| Box::new(rocks()));
+    conformance::suite(|| Box::new(mem_store()));
+    conformance::suite(|| Box::new(rocks_store()));
 }
 
 /// Deletes all rows, so that one RocksDB instance can serve all cases of a property test.
@@ -117,65 +117,65 @@ fn clear(store: &dyn Store) {
 
 #[test]
 fn both_stores_behave_as_the_model() {
-    let on_disk = rocks();
+    let on_disk = rocks_store();
     let config = ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(steps in steps())| {
-        conformance::run(&mem(), &steps);
+        conformance::run(&mem_store(), &steps);
         clear(&on_disk);
         conformance::run(&on_disk, &steps);
     });
 }
 
 /// Returns a batch that writes its own number to every table, as a caller writes its log position.
-fn numbered(number: u32, filler: usize) -> Batch {
+fn numbered_batch(number: u32, value_length: usize) -> Batch {
     let mut batch = Batch::new();
     for (table, _) in TABLES {
         batch.put(table, "position", number.to_be_bytes().to_vec());
-        batch.put(table, number.to_be_bytes().to_vec(), vec![number as u8; filler]);
+        batch.put(table, number.to_be_bytes().to_vec(), vec![number as u8; value_length]);
     }
     batch
 }
 
 /// Returns the stored position, after asserting that every table contains exactly the batches up to that position.
-fn prefix_held(store: &dyn Read, filler: usize) -> u32 {
+fn verified_position(store: &dyn Read, value_length: usize) -> u32 {
     let position = store.get(TABLES[0].0, b"position").unwrap();
     let position = position.map_or(0, |bytes| u32::from_be_bytes(bytes[..].try_into().unwrap()));
-    let mut should = Model::new();
+    let mut expected = Model::new();
     for number in 1..=position {
-        conformance::apply(&mut should, &numbered(number, filler));
+        conformance::apply(&mut expected, &numbered_batch(number, value_length));
     }
-    assert_eq!(conformance::contents(store), should, "all tables should contain the prefix up to {position}");
+    assert_eq!(conformance::contents(store), expected, "all tables should contain the prefix up to {position}");
     position
 }
 
 #[test]
-fn a_crash_of_the_twin_leaves_a_prefix_from_the_last_flush_on() {
-    let (mut least, mut most) = (false, false);
+fn mem_store_crash_keeps_a_prefix_that_includes_the_last_flush() {
+    let (mut lost_all, mut lost_none) = (false, false);
     for seed in 0..60 {
-        let store = mem();
+        let store = mem_store();
         for number in 1..=10 {
-            store.write(&numbered(number, 3)).unwrap();
+            store.write(&numbered_batch(number, 3)).unwrap();
             if number == 4 {
                 store.flush().unwrap();
             }
         }
         let lost = store.crash(&SeededRng::new(seed));
-        let held = prefix_held(&store, 3);
-        assert_eq!(held as usize + lost, 10);
-        assert!((4..=10).contains(&held));
-        (least, most) = (least || held == 4, most || held == 10);
-        store.write(&numbered(held + 1, 3)).unwrap();
+        let position = verified_position(&store, 3);
+        assert_eq!(position as usize + lost, 10);
+        assert!((4..=10).contains(&position));
+        (lost_all, lost_none) = (lost_all || position == 4, lost_none || position == 10);
+        store.write(&numbered_batch(position + 1, 3)).unwrap();
         store.flush().unwrap();
         store.crash(&SeededRng::new(seed));
-        assert_eq!(prefix_held(&store, 3), held + 1);
+        assert_eq!(verified_position(&store, 3), position + 1);
     }
-    assert!(least && most, "some crash should lose all unflushed batches, and some should lose none");
+    assert!(lost_all && lost_none, "some crash should lose all unflushed batches, and some should lose none");
 }
 
 /// Copies a running store's files, to simulate the state after `kill -9`.
 ///
 /// The manifest is copied first, because all files that it refers to are complete by then.
-fn image(from: &Path, to: &Path) {
+fn copy_crash_image(from: &Path, to: &Path) {
     let mut names: Vec<_> = std::fs::read_dir(from).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     names.retain(|name| name != "LOCK");
     names.sort_by_key(|name| name.as_encoded_bytes()[0].is_ascii_digit());
@@ -188,41 +188,41 @@ fn image(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_killed_rocksdb_holds_exactly_what_was_flushed() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = RocksStore::open(folder.path(), &TABLES, &RocksOptions::default()).unwrap();
+fn killed_rocksdb_contains_exactly_the_flushed_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = RocksStore::open(directory.path(), &TABLES, &RocksOptions::default()).unwrap();
     for number in 1..=10 {
-        store.write(&numbered(number, 3)).unwrap();
+        store.write(&numbered_batch(number, 3)).unwrap();
         if number == 4 {
             store.flush().unwrap();
         }
     }
     let killed = tempfile::tempdir().unwrap();
-    image(folder.path(), killed.path());
+    copy_crash_image(directory.path(), killed.path());
     let reopened = RocksStore::open(killed.path(), &TABLES, &RocksOptions::default()).unwrap();
-    assert_eq!(prefix_held(&reopened, 3), 4);
+    assert_eq!(verified_position(&reopened, 3), 4);
     drop(store);
-    let closed = RocksStore::open(folder.path(), &TABLES, &RocksOptions::default()).unwrap();
-    assert!(prefix_held(&closed, 3) >= 4, "a clean shutdown should keep at least the flushed writes");
+    let closed = RocksStore::open(directory.path(), &TABLES, &RocksOptions::default()).unwrap();
+    assert!(verified_position(&closed, 3) >= 4, "a clean shutdown should keep at least the flushed writes");
 }
 
 #[test]
-fn flushes_forced_by_memory_cut_all_tables_at_one_batch() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = RocksStore::open(folder.path(), &TABLES, &small()).unwrap();
+fn automatic_flushes_are_atomic_across_tables() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = RocksStore::open(directory.path(), &TABLES, &low_memory_options()).unwrap();
     let (mut last, mut forced) = (0, 0);
     for number in 1..=60 {
-        store.write(&numbered(number, 20_000)).unwrap();
+        store.write(&numbered_batch(number, 20_000)).unwrap();
         if number % 15 == 0 {
             let killed = tempfile::tempdir().unwrap();
             // A flush may be in progress. Its files count only once the manifest lists them, and a copy taken during
             // the flush may fail to open.
-            image(folder.path(), killed.path());
-            if let Ok(reopened) = RocksStore::open(killed.path(), &TABLES, &small()) {
-                let held = prefix_held(&reopened, 20_000);
-                assert!(held >= last);
-                forced += u32::from(held > last);
-                last = held;
+            copy_crash_image(directory.path(), killed.path());
+            if let Ok(reopened) = RocksStore::open(killed.path(), &TABLES, &low_memory_options()) {
+                let position = verified_position(&reopened, 20_000);
+                assert!(position >= last);
+                forced += u32::from(position > last);
+                last = position;
             }
         }
     }
@@ -230,27 +230,28 @@ fn flushes_forced_by_memory_cut_all_tables_at_one_batch() {
 }
 
 #[test]
-fn a_scan_over_many_deleted_rows_has_them_flushed() {
-    let folder = tempfile::tempdir().unwrap();
+fn scan_over_many_deleted_rows_triggers_a_flush() {
+    let directory = tempfile::tempdir().unwrap();
     let table = Table("rows");
-    let store = RocksStore::open(folder.path(), &[(table, TableOptions::Listing)], &RocksOptions::default()).unwrap();
+    let store =
+        RocksStore::open(directory.path(), &[(table, TableOptions::Listing)], &RocksOptions::default()).unwrap();
     let count = || store.scan(table, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap().count();
-    let (mut made, mut gone) = (Batch::new(), Batch::new());
+    let (mut puts, mut deletes) = (Batch::new(), Batch::new());
     for n in 0..40_000_u32 {
-        made.put(table, n.to_be_bytes().to_vec(), vec![7; 20]);
+        puts.put(table, n.to_be_bytes().to_vec(), vec![7; 20]);
         if n % 10_000 != 0 {
-            gone.delete(table, n.to_be_bytes().to_vec());
+            deletes.delete(table, n.to_be_bytes().to_vec());
         }
     }
-    store.write(&made).unwrap();
+    store.write(&puts).unwrap();
     store.flush().unwrap();
-    store.write(&gone).unwrap();
-    let waiting = store.unflushed_bytes();
+    store.write(&deletes).unwrap();
+    let unflushed_before = store.unflushed_bytes();
     assert_eq!(count(), 4);
-    let begun = std::time::Instant::now();
-    while store.unflushed_bytes() > waiting / 2 {
+    let started = std::time::Instant::now();
+    while store.unflushed_bytes() > unflushed_before / 2 {
         assert!(
-            begun.elapsed() < std::time::Duration::from_secs(30),
+            started.elapsed() < std::time::Duration::from_secs(30),
             "{} bytes are still unflushed",
             store.unflushed_bytes()
         );
@@ -260,28 +261,28 @@ fn a_scan_over_many_deleted_rows_has_them_flushed() {
 }
 
 #[test]
-fn checkpoints_open_as_stores_and_stand_still() {
-    let folder = tempfile::tempdir().unwrap();
+fn checkpoints_open_as_independent_stores() {
+    let directory = tempfile::tempdir().unwrap();
     let disk = Arc::new(MemDisk::new());
-    let on_disk = RocksStore::open(&folder.path().join("store"), &TABLES, &small()).unwrap();
+    let on_disk = RocksStore::open(&directory.path().join("store"), &TABLES, &low_memory_options()).unwrap();
     let in_memory = MemStore::new(disk.clone(), &TABLES);
     let check = |store: &dyn Store, path: &Path, open: &dyn Fn() -> Box<dyn Store>| {
-        store.write(&numbered(1, 300)).unwrap();
+        store.write(&numbered_batch(1, 300)).unwrap();
         store.checkpoint(path).unwrap();
-        store.write(&numbered(2, 300)).unwrap();
+        store.write(&numbered_batch(2, 300)).unwrap();
         assert!(matches!(store.checkpoint(path), Err(Error::Io { .. })), "an existing path should be rejected");
         let copy = open();
-        assert_eq!(prefix_held(copy.as_ref(), 300), 1);
-        copy.write(&numbered(2, 300)).unwrap();
-        copy.write(&numbered(3, 300)).unwrap();
+        assert_eq!(verified_position(copy.as_ref(), 300), 1);
+        copy.write(&numbered_batch(2, 300)).unwrap();
+        copy.write(&numbered_batch(3, 300)).unwrap();
         assert_eq!(
-            (prefix_held(copy.as_ref(), 300), prefix_held(store, 300)),
+            (verified_position(copy.as_ref(), 300), verified_position(store, 300)),
             (3, 2),
             "the stores should be independent"
         );
     };
-    let path = folder.path().join("checkpoint");
-    check(&on_disk, &path, &|| Box::new(RocksStore::open(&path, &TABLES, &small()).unwrap()));
+    let path = directory.path().join("checkpoint");
+    check(&on_disk, &path, &|| Box::new(RocksStore::open(&path, &TABLES, &low_memory_options()).unwrap()));
     let path = Path::new("/checkpoint");
     check(&in_memory, path, &|| Box::new(MemStore::open_checkpoint(disk.clone(), path, &TABLES).unwrap()));
 
@@ -290,20 +291,23 @@ fn checkpoints_open_as_stores_and_stand_still() {
 }
 
 #[test]
-fn damage_and_foreign_tables_are_told_from_each_other() {
-    let folder = tempfile::tempdir().unwrap();
+fn distinguishes_corruption_from_unknown_tables() {
+    let directory = tempfile::tempdir().unwrap();
     let extra = [&TABLES[..], &[(Table("newer"), TableOptions::Rows)]].concat();
     {
-        let store = RocksStore::open(folder.path(), &extra, &small()).unwrap();
-        store.write(&numbered(1, 5000)).unwrap();
+        let store = RocksStore::open(directory.path(), &extra, &low_memory_options()).unwrap();
+        store.write(&numbered_batch(1, 5000)).unwrap();
         store.flush().unwrap();
-        assert!(matches!(RocksStore::open(folder.path(), &extra, &small()), Err(Error::Io { .. })), "locked");
+        assert!(
+            matches!(RocksStore::open(directory.path(), &extra, &low_memory_options()), Err(Error::Io { .. })),
+            "locked"
+        );
     }
-    match RocksStore::open(folder.path(), &TABLES, &small()) {
+    match RocksStore::open(directory.path(), &TABLES, &low_memory_options()) {
         Err(Error::UnknownTable { table, .. }) => assert_eq!(table, "newer"),
         other => panic!("{:?}", other.err()),
     }
-    for entry in std::fs::read_dir(folder.path()).unwrap() {
+    for entry in std::fs::read_dir(directory.path()).unwrap() {
         let path = entry.unwrap().path();
         if path.extension().is_some_and(|e| e == "sst") {
             let mut bytes = std::fs::read(&path).unwrap();
@@ -313,7 +317,7 @@ fn damage_and_foreign_tables_are_told_from_each_other() {
             std::fs::write(&path, bytes).unwrap();
         }
     }
-    let outcome = RocksStore::open(folder.path(), &extra, &small()).and_then(|store| {
+    let outcome = RocksStore::open(directory.path(), &extra, &low_memory_options()).and_then(|store| {
         for (table, _) in extra.iter() {
             store.get(*table, &1u32.to_be_bytes())?;
             store
@@ -327,10 +331,10 @@ fn damage_and_foreign_tables_are_told_from_each_other() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test injects a fault into the real file system")]
-fn a_store_whose_disk_hangs_keeps_no_other_from_flushing() {
-    let folder = tempfile::tempdir().unwrap();
-    let [hanging, sound] = ["hanging", "sound"].map(|name| {
-        let store = RocksStore::open(&folder.path().join(name), &TABLES, &small()).unwrap();
+fn hung_store_does_not_block_flushes_of_other_stores() {
+    let directory = tempfile::tempdir().unwrap();
+    let [hanging, healthy] = ["hanging", "sound"].map(|name| {
+        let store = RocksStore::open(&directory.path().join(name), &TABLES, &low_memory_options()).unwrap();
         let mut batch = Batch::new();
         batch.put(TABLES[0].0, &b"key"[..], &b"value"[..]);
         store.write(&batch).unwrap();
@@ -339,17 +343,17 @@ fn a_store_whose_disk_hangs_keeps_no_other_from_flushing() {
     // Create a FIFO for each possible name of the next table file, so that opening it blocks until a reader appears.
     let pipes: Vec<_> = (1..100).map(|number| hanging.path().join(format!("{number:06}.sst"))).collect();
     assert!(std::process::Command::new("mkfifo").args(&pipes).status().unwrap().success());
-    let (tell, flushed) = std::sync::mpsc::channel();
+    let (sender, flushed) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
-        let hung = scope.spawn(|| tell.send(hanging.flush().is_ok()));
+        let hung = scope.spawn(|| sender.send(hanging.flush().is_ok()));
         assert!(flushed.recv_timeout(Duration::from_millis(200)).is_err(), "the flush should hang");
-        scope.spawn(|| tell.send(sound.flush().is_ok()));
-        let meanwhile = flushed.recv_timeout(Duration::from_secs(30));
+        scope.spawn(|| sender.send(healthy.flush().is_ok()));
+        let healthy_result = flushed.recv_timeout(Duration::from_secs(30));
         let open = |pipe| std::fs::File::options().read(true).write(true).open(pipe);
         // Unblock the flush by opening the FIFOs, then remove them so that they cannot block a later open.
         let _readers: Vec<_> = pipes.iter().map(open).collect();
         pipes.iter().for_each(|pipe| drop(std::fs::remove_file(pipe)));
         hung.join().unwrap().unwrap();
-        assert_eq!(meanwhile, Ok(true));
+        assert_eq!(healthy_result, Ok(true));
     });
 }

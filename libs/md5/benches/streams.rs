@@ -15,12 +15,12 @@ use md5::{Digest as _, Md5};
 use ozone_md5::{Context, Pool};
 use tokio::task::{JoinSet, spawn_blocking};
 
-const BATCH: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 const BATCHES: usize = 128;
-const PIECE: usize = 100_000;
+const CHUNK_BYTES: usize = 100_000;
 const RUNS: usize = 5;
 
-fn cpu() -> Duration {
+fn process_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
@@ -31,22 +31,25 @@ async fn measure<F: Future<Output = ()> + Send + 'static>(streams: usize, hash: 
     for _ in 0..RUNS {
         let batches: Vec<Vec<Bytes>> = (0..streams)
             .map(|stream| {
-                let whole = Bytes::from(vec![stream as u8; BATCH]);
-                (0..BATCH).step_by(PIECE).map(|at| whole.slice(at..BATCH.min(at + PIECE))).collect()
+                let whole = Bytes::from(vec![stream as u8; BATCH_BYTES]);
+                (0..BATCH_BYTES)
+                    .step_by(CHUNK_BYTES)
+                    .map(|offset| whole.slice(offset..BATCH_BYTES.min(offset + CHUNK_BYTES)))
+                    .collect()
             })
             .collect();
-        let (begun, before) = (Instant::now(), cpu());
+        let (started, cpu_before) = (Instant::now(), process_cpu_time());
         let hashing: JoinSet<()> = batches.into_iter().map(&hash).collect();
         hashing.join_all().await;
-        let bytes = (streams * BATCHES * BATCH) as f64;
-        for (best, took) in best.iter_mut().zip([cpu() - before, begun.elapsed()]) {
-            *best = best.min(took.as_nanos() as f64 / bytes);
+        let bytes = (streams * BATCHES * BATCH_BYTES) as f64;
+        for (best, duration) in best.iter_mut().zip([process_cpu_time() - cpu_before, started.elapsed()]) {
+            *best = best.min(duration.as_nanos() as f64 / bytes);
         }
     }
     best
 }
 
-async fn alone(batch: Vec<Bytes>) {
+async fn hash_separately(batch: Vec<Bytes>) {
     let mut md5 = Md5::new();
     for _ in 0..BATCHES {
         let batch = batch.clone();
@@ -59,7 +62,7 @@ async fn alone(batch: Vec<Bytes>) {
     std::hint::black_box(md5.finalize());
 }
 
-async fn together(pool: Pool, batch: Vec<Bytes>) {
+async fn hash_in_pool(pool: Pool, batch: Vec<Bytes>) {
     let mut context = Context::default();
     for _ in 0..BATCHES {
         context = pool.update(context, batch.clone()).await.expect("the worker should not panic");
@@ -72,14 +75,14 @@ async fn main() {
     println!("streams   md-5: CPU ns/B   GiB/s   pool: CPU ns/B   GiB/s      CPU vs md-5");
     let speed = |nanoseconds: f64| 1e9 / nanoseconds / f64::from(1 << 30);
     for streams in [1, 2, 4, 8, 16] {
-        let [one, one_time] = measure(streams, alone).await;
+        let [single_cpu, single_time] = measure(streams, hash_separately).await;
         let pool = Pool::default();
-        let [all, all_time] = measure(streams, |batch| together(pool.clone(), batch)).await;
+        let [pool_cpu, pool_time] = measure(streams, |batch| hash_in_pool(pool.clone(), batch)).await;
         println!(
-            "{streams:7} {one:16.3} {:7.2} {all:16.3} {:7.2} {:14.0} %",
-            speed(one_time),
-            speed(all_time),
-            100.0 * all / one
+            "{streams:7} {single_cpu:16.3} {:7.2} {pool_cpu:16.3} {:7.2} {:14.0} %",
+            speed(single_time),
+            speed(pool_time),
+            100.0 * pool_cpu / single_cpu
         );
     }
 }

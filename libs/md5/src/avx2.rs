@@ -48,15 +48,15 @@ type Words = __m256i;
 pub(crate) fn compress(states: &mut [State; WIDTH], messages: [&[Block]; WIDTH]) {
     let count = messages[0].len();
     let messages = messages.map(|blocks| &blocks[..count]);
-    let block = |message: usize, at: usize| &messages[message][at];
+    let block = |message: usize, index: usize| &messages[message][index];
     // Hide the constants from the compiler. It would add a known constant last, on the critical path of the next step,
     // which takes 1.3 times as long.
     let [sines_f, sines_g, sines_h, sines_i] = black_box(&SINES);
     let mut state = gather(|message| states[message]);
-    for at in 0..count {
+    for index in 0..count {
         let mut words = [state[0]; 16];
         for (quarter, words) in words.as_chunks_mut().0.iter_mut().enumerate() {
-            *words = gather(|message| words_of(block(message, at), quarter));
+            *words = gather(|message| quarter_words(block(message, index), quarter));
         }
         let f = |b, c, d| _mm256_xor_si256(d, _mm256_and_si256(b, _mm256_xor_si256(c, d)));
         let g = |b, c, d| _mm256_or_si256(_mm256_and_si256(d, b), _mm256_andnot_si256(d, c));
@@ -77,25 +77,26 @@ pub(crate) fn compress(states: &mut [State; WIDTH], messages: [&[Block]; WIDTH])
 fn round(
     [mut a, mut b, mut c, mut d]: [Words; 4],
     mix: impl Fn(Words, Words, Words) -> Words,
-    turns: [i32; 4],
+    rotations: [i32; 4],
     sines: &[u32; 16],
     word: impl Fn(usize) -> Words,
 ) -> [Words; 4] {
     // The compiler unrolls these nested loops, but not a single loop of sixteen steps, which takes 1.6 times as long.
-    for four in 0..4 {
-        for (at, turn) in turns.into_iter().enumerate() {
-            let step = 4 * four + at;
-            let known = _mm256_add_epi32(_mm256_add_epi32(word(step), _mm256_set1_epi32(sines[step].cast_signed())), a);
-            let sum = _mm256_add_epi32(known, mix(b, c, d));
-            let left = _mm256_sllv_epi32(sum, _mm256_set1_epi32(turn));
-            let right = _mm256_srlv_epi32(sum, _mm256_set1_epi32(32 - turn));
+    for group in 0..4 {
+        for (position, rotation) in rotations.into_iter().enumerate() {
+            let step = 4 * group + position;
+            let partial_sum =
+                _mm256_add_epi32(_mm256_add_epi32(word(step), _mm256_set1_epi32(sines[step].cast_signed())), a);
+            let sum = _mm256_add_epi32(partial_sum, mix(b, c, d));
+            let left = _mm256_sllv_epi32(sum, _mm256_set1_epi32(rotation));
+            let right = _mm256_srlv_epi32(sum, _mm256_set1_epi32(32 - rotation));
             (a, b, c, d) = (d, _mm256_add_epi32(_mm256_or_si256(left, right), b), b, c);
         }
     }
     [a, b, c, d]
 }
 
-fn words_of(block: &Block, quarter: usize) -> [u32; 4] {
+fn quarter_words(block: &Block, quarter: usize) -> [u32; 4] {
     let words = &block.as_chunks::<4>().0[4 * quarter..];
     from_fn(|word| u32::from_le_bytes(words[word]))
 }
@@ -103,18 +104,18 @@ fn words_of(block: &Block, quarter: usize) -> [u32; 4] {
 /// Loads four words from each message, and transposes them so that vector `i` holds word `i` of every message.
 #[target_feature(enable = "avx2")]
 #[inline]
-fn gather(of: impl Fn(usize) -> [u32; 4]) -> [Words; 4] {
+fn gather(message_words: impl Fn(usize) -> [u32; 4]) -> [Words; 4] {
     let row = |message| {
-        let [a, b, c, d] = of(message).map(u32::cast_signed);
+        let [a, b, c, d] = message_words(message).map(u32::cast_signed);
         _mm_set_epi32(d, c, b, a)
     };
-    transpose(from_fn(|at| _mm256_set_m128i(row(at + 4), row(at))))
+    transpose(from_fn(|index| _mm256_set_m128i(row(index + 4), row(index))))
 }
 
 /// Reverses [`gather`], storing each message's words in its state.
 #[target_feature(enable = "avx2")]
 #[inline]
-fn scatter(words: [Words; 4], to: &mut [State; WIDTH]) {
+fn scatter(words: [Words; 4], states: &mut [State; WIDTH]) {
     let state = |row| {
         [
             _mm_extract_epi32::<0>(row),
@@ -124,9 +125,9 @@ fn scatter(words: [Words; 4], to: &mut [State; WIDTH]) {
         ]
         .map(i32::cast_unsigned)
     };
-    for (at, rows) in transpose(words).into_iter().enumerate() {
-        to[at] = state(_mm256_castsi256_si128(rows));
-        to[at + 4] = state(_mm256_extracti128_si256::<1>(rows));
+    for (index, rows) in transpose(words).into_iter().enumerate() {
+        states[index] = state(_mm256_castsi256_si128(rows));
+        states[index + 4] = state(_mm256_extracti128_si256::<1>(rows));
     }
 }
 

@@ -32,8 +32,8 @@ pub(crate) fn compress(lanes: &mut [Lane<'_>]) {
         use std::array::from_fn;
         // Fill unused lanes with the first lane's blocks, which are already in the CPU cache, and discard their
         // results.
-        let blocks = from_fn(|at| lanes.get(at).unwrap_or(&lanes[0]).blocks);
-        let mut states = from_fn(|at| lanes.get(at).map_or([0; 4], |lane| *lane.state));
+        let blocks = from_fn(|index| lanes.get(index).unwrap_or(&lanes[0]).blocks);
+        let mut states = from_fn(|index| lanes.get(index).map_or([0; 4], |lane| *lane.state));
         // SAFETY: The function requires only AVX2, which was detected above.
         #[expect(unsafe_code, reason = "CPU features are detected at run time")]
         unsafe {
@@ -59,17 +59,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn together_as_one_by_one(
+        fn parallel_compression_matches_sequential(
             mut states in vec(any::<State>(), 0..=width()),
             seeds in uniform32(any::<u8>()),
             count in 0..5_usize,
         ) {
             // Make every block of every message distinct.
-            let block = |lane: usize, at: usize| -> Block {
-                std::array::from_fn(|byte| seeds[byte % 32].wrapping_mul(byte as u8 | 1).wrapping_add((lane * 31 + at) as u8))
+            let block = |lane: usize, index: usize| -> Block {
+                std::array::from_fn(|byte| seeds[byte % 32].wrapping_mul(byte as u8 | 1).wrapping_add((lane * 31 + index) as u8))
             };
             let messages: Vec<Vec<Block>> =
-                (0..states.len()).map(|lane| (0..count).map(|at| block(lane, at)).collect()).collect();
+                (0..states.len()).map(|lane| (0..count).map(|index| block(lane, index)).collect()).collect();
             let mut expected = states.clone();
             for (state, blocks) in expected.iter_mut().zip(&messages) {
                 compress_one(state, blocks);

@@ -24,9 +24,9 @@ mod pool;
 pub use context::{Context, md5};
 pub use pool::{Batch, Pool};
 
-const BLOCK: usize = 64;
+const BLOCK_BYTES: usize = 64;
 
 /// The unit of input that MD5 processes at a time.
-type Block = [u8; BLOCK];
+type Block = [u8; BLOCK_BYTES];
 /// The MD5 chaining state after the blocks processed so far.
 type State = [u32; 4];

@@ -19,11 +19,11 @@ use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::RecvError;
 
 use crate::lanes::{self, Lane};
-use crate::{BLOCK, Context};
+use crate::{BLOCK_BYTES, Context};
 
 /// LIMIT: Maximum number of blocks per message in one pass. A new batch waits for the current pass, which takes up to
 /// 0.1 ms.
-const PASS_MAX: usize = 1024;
+const PASS_BLOCKS_MAX: usize = 1024;
 
 /// A queue of batches and the workers that hash them. Clones share the same pool. Use a pool on only one runtime.
 #[derive(Clone, Default)]
@@ -37,13 +37,13 @@ struct Queue {
     /// The jobs that no worker holds, by job number.
     waiting: BTreeMap<u64, Job>,
     /// Total number of jobs, both waiting and held by workers.
-    jobs: usize,
+    job_count: usize,
     /// The number of the next job.
-    next: u64,
+    next_number: u64,
     /// Jobs with a lower number than this are due, because a caller has awaited one of them.
     due_before: u64,
     /// Number of due jobs.
-    due: usize,
+    due_count: usize,
     workers: usize,
 }
 
@@ -52,9 +52,9 @@ struct Job {
     number: u64,
     context: Context,
     /// The unhashed remainder of the current chunk.
-    piece: Bytes,
-    later: std::vec::IntoIter<Bytes>,
-    answer: oneshot::Sender<Context>,
+    chunk: Bytes,
+    remaining_chunks: std::vec::IntoIter<Bytes>,
+    result_tx: oneshot::Sender<Context>,
 }
 
 /// A future that resolves to the message's updated [`Context`].
@@ -64,56 +64,56 @@ struct Job {
 pub struct Batch {
     pool: Pool,
     number: u64,
-    answered: oneshot::Receiver<Context>,
+    result_rx: oneshot::Receiver<Context>,
 }
 
 impl Pool {
     /// Queues the next chunks of a message, to be hashed together with other messages.
-    pub fn update(&self, context: Context, pieces: Vec<Bytes>) -> Batch {
-        let (answer, answered) = oneshot::channel();
+    pub fn update(&self, context: Context, chunks: Vec<Bytes>) -> Batch {
+        let (result_tx, result_rx) = oneshot::channel();
         let mut queue = self.queue.lock();
-        let number = queue.next;
-        queue.next += 1;
-        queue.jobs += 1;
-        let job = Job { number, context, piece: Bytes::new(), later: pieces.into_iter(), answer };
+        let number = queue.next_number;
+        queue.next_number += 1;
+        queue.job_count += 1;
+        let job = Job { number, context, chunk: Bytes::new(), remaining_chunks: chunks.into_iter(), result_tx };
         queue.waiting.insert(number, job);
-        Batch { pool: self.clone(), number, answered }
+        Batch { pool: self.clone(), number, result_rx }
     }
 
     /// Marks a job as due, along with all other queued jobs, because hashing them together takes no longer. Returns the
     /// number of workers that the caller must start.
-    fn hurry(&self, number: u64) -> usize {
+    fn mark_due(&self, number: u64) -> usize {
         let mut queue = self.queue.lock();
         if number < queue.due_before {
             return 0;
         }
-        (queue.due_before, queue.due) = (queue.next, queue.jobs);
-        let missing = queue.due.div_ceil(lanes::width()).saturating_sub(queue.workers);
+        (queue.due_before, queue.due_count) = (queue.next_number, queue.job_count);
+        let missing = queue.due_count.div_ceil(lanes::width()).saturating_sub(queue.workers);
         queue.workers += missing;
         missing
     }
 
     /// Runs one pass of a worker that holds `jobs`. Returns `false` if the worker must exit.
-    fn turn(&self, jobs: &mut Vec<Job>) -> bool {
-        if !self.regroup(jobs) {
+    fn run_worker_pass(&self, jobs: &mut Vec<Job>) -> bool {
+        if !self.refill_lanes(jobs) {
             return false;
         }
-        for done in jobs.extract_if(.., |job| !job.seek()) {
+        for done in jobs.extract_if(.., |job| !job.advance_to_whole_blocks()) {
             // ORDER: Update the counts before sending the result. The result may trigger the message's next batch,
             // which would otherwise appear to need another worker.
-            self.queue.lock().count_out(done.number);
-            let _ = done.answer.send(done.context); // The caller may have dropped the batch.
+            self.queue.lock().decrement_counts(done.number);
+            let _ = done.result_tx.send(done.context); // The caller may have dropped the batch.
         }
-        pass(jobs);
+        hash_blocks(jobs);
         true
     }
 
     /// Fills a worker's lanes with the oldest jobs. Returns `false` if the other workers have enough lanes for all due
     /// jobs.
-    fn regroup(&self, jobs: &mut Vec<Job>) -> bool {
+    fn refill_lanes(&self, jobs: &mut Vec<Job>) -> bool {
         let mut queue = self.queue.lock();
         queue.waiting.extend(jobs.drain(..).map(|job| (job.number, job)));
-        if queue.due <= (queue.workers - 1) * lanes::width() {
+        if queue.due_count <= (queue.workers - 1) * lanes::width() {
             queue.workers -= 1;
             return false;
         }
@@ -123,9 +123,9 @@ impl Pool {
 }
 
 impl Queue {
-    fn count_out(&mut self, number: u64) {
-        self.jobs -= 1;
-        self.due -= usize::from(number < self.due_before);
+    fn decrement_counts(&mut self, number: u64) {
+        self.job_count -= 1;
+        self.due_count -= usize::from(number < self.due_before);
     }
 }
 
@@ -134,14 +134,14 @@ impl Future for Batch {
     type Output = Result<Context, RecvError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<Self::Output> {
-        for _ in 0..self.pool.hurry(self.number) {
+        for _ in 0..self.pool.mark_due(self.number) {
             let pool = self.pool.clone();
             tokio::task::spawn_blocking(move || {
                 let mut jobs = Vec::new();
-                while pool.turn(&mut jobs) {}
+                while pool.run_worker_pass(&mut jobs) {}
             });
         }
-        Pin::new(&mut self.answered).poll(cx)
+        Pin::new(&mut self.result_rx).poll(cx)
     }
 }
 
@@ -150,40 +150,40 @@ impl Drop for Batch {
         let mut queue = self.pool.queue.lock();
         // If a worker holds the job, the worker discards it after the current pass.
         if queue.waiting.remove(&self.number).is_some() {
-            queue.count_out(self.number);
+            queue.decrement_counts(self.number);
         }
     }
 }
 
 impl Job {
     /// Returns the number of whole blocks in the current chunk.
-    fn blocks(&self) -> usize {
-        self.piece.len() / BLOCK
+    fn whole_blocks(&self) -> usize {
+        self.chunk.len() / BLOCK_BYTES
     }
 
     /// Advances to the next run of whole blocks, hashing the partial blocks at chunk boundaries on the way. Returns
     /// `false` if the job has no more blocks or was canceled.
-    fn seek(&mut self) -> bool {
-        while self.context.begun() > 0 || self.blocks() == 0 {
-            let odd = self.piece.len().min(BLOCK - self.context.begun());
-            self.context.update(&self.piece.split_to(odd));
-            if self.piece.is_empty() {
-                let Some(piece) = self.later.next() else { return false };
-                self.piece = piece;
+    fn advance_to_whole_blocks(&mut self) -> bool {
+        while self.context.buffered_len() > 0 || self.whole_blocks() == 0 {
+            let partial_len = self.chunk.len().min(BLOCK_BYTES - self.context.buffered_len());
+            self.context.update(&self.chunk.split_to(partial_len));
+            if self.chunk.is_empty() {
+                let Some(chunk) = self.remaining_chunks.next() else { return false };
+                self.chunk = chunk;
             }
         }
-        !self.answer.is_closed()
+        !self.result_tx.is_closed()
     }
 }
 
 /// Hashes the same number of blocks for every job: as many as all of their current chunks contain, up to the limit.
-fn pass(jobs: &mut [Job]) {
-    let count = jobs.iter().map(Job::blocks).min().unwrap_or(0).min(PASS_MAX);
+fn hash_blocks(jobs: &mut [Job]) {
+    let count = jobs.iter().map(Job::whole_blocks).min().unwrap_or(0).min(PASS_BLOCKS_MAX);
     let mut lanes: Vec<Lane<'_>> =
-        jobs.iter_mut().map(|job| job.context.lane(&job.piece.as_chunks().0[..count])).collect();
+        jobs.iter_mut().map(|job| job.context.lane(&job.chunk.as_chunks().0[..count])).collect();
     lanes::compress(&mut lanes);
     for job in jobs {
-        job.piece.advance(count * BLOCK);
+        job.chunk.advance(count * BLOCK_BYTES);
     }
 }
 
@@ -199,96 +199,96 @@ mod tests {
     /// An event that can occur at any time.
     #[derive(Clone, Debug)]
     enum Event {
-        Joins(Vec<Vec<u8>>),
-        IsHurried(Index),
-        IsDropped(Index),
-        Turn(Index),
+        Submit(Vec<Vec<u8>>),
+        Await(Index),
+        Cancel(Index),
+        WorkerPass(Index),
     }
 
     fn event() -> impl Strategy<Value = Event> {
         prop_oneof![
-            4 => vec(vec(any::<u8>(), 0..400), 0..5).prop_map(Event::Joins),
-            2 => any::<Index>().prop_map(Event::IsHurried),
-            1 => any::<Index>().prop_map(Event::IsDropped),
-            4 => any::<Index>().prop_map(Event::Turn),
+            4 => vec(vec(any::<u8>(), 0..400), 0..5).prop_map(Event::Submit),
+            2 => any::<Index>().prop_map(Event::Await),
+            1 => any::<Index>().prop_map(Event::Cancel),
+            4 => any::<Index>().prop_map(Event::WorkerPass),
         ]
     }
 
     /// A pool whose workers are stepped manually by the test.
     #[derive(Default)]
-    struct World {
+    struct Fixture {
         pool: Pool,
         workers: Vec<Vec<Job>>,
-        asked: Vec<(Batch, Vec<u8>)>,
+        submitted: Vec<(Batch, Vec<u8>)>,
     }
 
-    impl World {
-        fn happen(&mut self, event: Event) {
+    impl Fixture {
+        fn apply(&mut self, event: Event) {
             match event {
-                Event::Joins(pieces) => {
-                    let whole = pieces.concat();
-                    let pieces = pieces.into_iter().map(Bytes::from).collect();
-                    self.asked.push((self.pool.update(Context::default(), pieces), whole));
+                Event::Submit(chunks) => {
+                    let message = chunks.concat();
+                    let chunks = chunks.into_iter().map(Bytes::from).collect();
+                    self.submitted.push((self.pool.update(Context::default(), chunks), message));
                 }
-                Event::IsHurried(index) if !self.asked.is_empty() => {
-                    let missing = self.pool.hurry(index.get(&self.asked).0.number);
+                Event::Await(index) if !self.submitted.is_empty() => {
+                    let missing = self.pool.mark_due(index.get(&self.submitted).0.number);
                     self.workers.extend((0..missing).map(|_| Vec::new()));
                 }
-                Event::IsDropped(index) if !self.asked.is_empty() => {
-                    drop(self.asked.swap_remove(index.index(self.asked.len())));
+                Event::Cancel(index) if !self.submitted.is_empty() => {
+                    drop(self.submitted.swap_remove(index.index(self.submitted.len())));
                 }
-                Event::Turn(index) if !self.workers.is_empty() => {
-                    let at = index.index(self.workers.len());
-                    if !self.pool.turn(&mut self.workers[at]) {
-                        assert!(self.workers.swap_remove(at).is_empty(), "an exiting worker must hold no jobs");
+                Event::WorkerPass(index) if !self.workers.is_empty() => {
+                    let worker = index.index(self.workers.len());
+                    if !self.pool.run_worker_pass(&mut self.workers[worker]) {
+                        assert!(self.workers.swap_remove(worker).is_empty(), "an exiting worker must hold no jobs");
                     }
                 }
-                Event::IsHurried(_) | Event::IsDropped(_) | Event::Turn(_) => {}
+                Event::Await(_) | Event::Cancel(_) | Event::WorkerPass(_) => {}
             }
             let queue = self.pool.queue.lock();
             assert_eq!(queue.workers, self.workers.len());
-            assert_eq!(queue.jobs, queue.waiting.len() + self.workers.iter().map(Vec::len).sum::<usize>());
-            assert!(queue.due <= queue.workers * lanes::width(), "every due job must have a lane");
+            assert_eq!(queue.job_count, queue.waiting.len() + self.workers.iter().map(Vec::len).sum::<usize>());
+            assert!(queue.due_count <= queue.workers * lanes::width(), "every due job must have a lane");
             let due = |job: &&Job| job.number < queue.due_before;
             let all = queue.waiting.values().chain(self.workers.iter().flatten());
-            assert_eq!(queue.due, all.filter(due).count());
+            assert_eq!(queue.due_count, all.filter(due).count());
         }
     }
 
     proptest! {
         #[test]
-        fn messages_join_and_leave_in_any_order(events in vec(event(), 0..80), last in any::<Index>()) {
-            let mut world = World::default();
+        fn digests_are_correct_for_any_order_of_events(events in vec(event(), 0..80), last in any::<Index>()) {
+            let mut fixture = Fixture::default();
             for event in events {
-                world.happen(event);
+                fixture.apply(event);
             }
             for _ in 0..2 {
-                while !world.workers.is_empty() {
-                    world.happen(Event::Turn(last));
+                while !fixture.workers.is_empty() {
+                    fixture.apply(Event::WorkerPass(last));
                 }
-                let waiting = world.pool.queue.lock().waiting.keys().next_back().copied();
-                let missing = waiting.map_or(0, |number| world.pool.hurry(number));
-                world.workers.extend((0..missing).map(|_| Vec::new()));
+                let waiting = fixture.pool.queue.lock().waiting.keys().next_back().copied();
+                let missing = waiting.map_or(0, |number| fixture.pool.mark_due(number));
+                fixture.workers.extend((0..missing).map(|_| Vec::new()));
             }
-            for (mut batch, whole) in world.asked {
-                let context = batch.answered.try_recv().expect("every batch should be finished");
-                prop_assert_eq!(&context.finish()[..], &Md5::digest(whole)[..]);
+            for (mut batch, message) in fixture.submitted {
+                let context = batch.result_rx.try_recv().expect("every batch should be finished");
+                prop_assert_eq!(&context.finish()[..], &Md5::digest(message)[..]);
             }
         }
     }
 
     #[tokio::test]
-    async fn batches_of_many_messages_on_threads() {
+    async fn hashes_many_concurrent_messages() {
         let pool = Pool::default();
         let messages = (0..20_u8).map(|number| {
             let pool = pool.clone();
             tokio::spawn(async move {
-                let piece = Bytes::from(vec![number; 10_000 + 1000 * usize::from(number)]);
+                let chunk = Bytes::from(vec![number; 10_000 + 1000 * usize::from(number)]);
                 let mut context = Context::default();
                 for _ in 0..20 {
-                    context = pool.update(context, vec![piece.clone(); 3]).await.unwrap();
+                    context = pool.update(context, vec![chunk.clone(); 3]).await.unwrap();
                 }
-                assert_eq!(context.finish()[..], Md5::digest(piece.repeat(60))[..]);
+                assert_eq!(context.finish()[..], Md5::digest(chunk.repeat(60))[..]);
             })
         });
         for message in messages.collect::<Vec<_>>() {

@@ -24,7 +24,7 @@ use ozone_proto::rpc::v1::sessions_client::SessionsClient;
 use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
 use ozone_proto::rpc::v1::{Call, CallBatch, Reply, ReplyBatch, reply};
 use ozone_rpc::data::{
-    DataClient, DataHandler, DataOptions, DataServerConfig, Lane, PeerInfo, Responder, Target, serve,
+    ConnectionClass, DataClient, DataHandler, DataOptions, DataServerConfig, PeerInfo, Responder, Target, serve,
 };
 use ozone_rpc::session::{
     CallHandler, CallOptions, Identity, IncomingCall, SessionClient, SessionConfig, SessionOptions, service,
@@ -34,11 +34,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 const MIB: usize = 1 << 20;
-const BULK: usize = 1024;
-const SMALL: usize = 40_000;
+const BULK_CALLS: usize = 1024;
+const SMALL_CALLS: usize = 40_000;
 const IN_FLIGHT: usize = 16;
 
-fn cpu() -> Duration {
+fn process_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
@@ -49,36 +49,36 @@ struct Cost {
 }
 
 async fn measure(work: impl Future<Output = ()>) -> Cost {
-    let (wall, before) = (Instant::now(), cpu());
+    let (started, cpu_before) = (Instant::now(), process_cpu_time());
     work.await;
-    Cost { cpu: cpu() - before, wall: wall.elapsed() }
+    Cost { cpu: process_cpu_time() - cpu_before, wall: started.elapsed() }
 }
 
-fn bulk_line(what: &str, cost: &Cost) {
-    let bytes = (BULK * MIB) as f64;
+fn print_throughput(label: &str, cost: &Cost) {
+    let bytes = (BULK_CALLS * MIB) as f64;
     println!(
-        "{what:44} {:7.3} ns/B   {:5.2} GiB/s",
+        "{label:44} {:7.3} ns/B   {:5.2} GiB/s",
         cost.cpu.as_nanos() as f64 / bytes,
         bytes / (1 << 30) as f64 / cost.wall.as_secs_f64()
     );
 }
 
-fn call_line(what: &str, cost: &Cost) {
+fn print_call_rate(label: &str, cost: &Cost) {
     println!(
-        "{what:44} {:7.2} us/call {:7.0} calls/s",
-        cost.cpu.as_micros() as f64 / SMALL as f64,
-        SMALL as f64 / cost.wall.as_secs_f64()
+        "{label:44} {:7.2} us/call {:7.0} calls/s",
+        cost.cpu.as_micros() as f64 / SMALL_CALLS as f64,
+        SMALL_CALLS as f64 / cost.wall.as_secs_f64()
     );
 }
 
 /// Runs `call` `count` times, with up to `in_flight` calls at a time.
-async fn windowed<F: Future<Output = ()>>(count: usize, in_flight: usize, call: impl Fn() -> F) {
+async fn run_concurrently<F: Future<Output = ()>>(count: usize, in_flight: usize, call: impl Fn() -> F) {
     futures::stream::iter(0..count).map(|_| call()).buffer_unordered(in_flight).for_each(|()| async {}).await;
 }
 
 // ---- Block transport
 
-struct Node {
+struct FakeDatanode {
     chunk: Bytes,
     crcs: Vec<u32>,
 }
@@ -87,7 +87,7 @@ fn done() -> Response {
     Response { error: None, op: Some(response::Op::Done(Done {})) }
 }
 
-impl DataHandler for Node {
+impl DataHandler for FakeDatanode {
     type Connection = ();
     fn open(&self, _peer: PeerInfo) {}
     fn handle(&self, _connection: &mut (), request: Request, payload: Bytes, reply: Responder) {
@@ -105,11 +105,11 @@ impl DataHandler for Node {
     fn close(&self, (): ()) {}
 }
 
-async fn frames(chunk: &Bytes, small: &Bytes) {
+async fn bench_frames(chunk: &Bytes, small: &Bytes) {
     let (cluster, datanode) = (ClusterId::from_bytes([1; 16]), DatanodeId::from_bytes([2; 16]));
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = Target { datanode, host: "127.0.0.1".into(), port: socket.local_addr().unwrap().port() };
-    let node = Arc::new(Node { chunk: chunk.clone(), crcs: windows(chunk) });
+    let node = Arc::new(FakeDatanode { chunk: chunk.clone(), crcs: windows(chunk) });
     let shutdown = CancellationToken::new();
     tokio::spawn(serve(socket, DataServerConfig::new(cluster, datanode), node, shutdown.clone()));
     let client = DataClient::new(Some(cluster), ClientId::from_bytes([3; 16]), DataOptions::default());
@@ -119,20 +119,24 @@ async fn frames(chunk: &Bytes, small: &Bytes) {
         async move {
             let put = PutSmall { block: 1, crcs: windows(&payload), ..PutSmall::default() };
             let request = Request { request_id: "r".into(), op: Some(request::Op::PutSmall(put)) };
-            client.call(target, Lane::Bulk, &request, payload, deadline).await.unwrap();
+            client.call(target, ConnectionClass::Bulk, &request, payload, deadline).await.unwrap();
         }
     };
-    windowed(64, 4, || put(chunk)).await;
-    bulk_line("frames, write 1 MiB", &measure(windowed(BULK, 4, || put(chunk))).await);
+    run_concurrently(64, 4, || put(chunk)).await;
+    print_throughput("frames, write 1 MiB", &measure(run_concurrently(BULK_CALLS, 4, || put(chunk))).await);
     let read = || async {
         let read = ReadBlock { block: 1, length: MIB as u64, ..ReadBlock::default() };
         let request = Request { request_id: "r".into(), op: Some(request::Op::ReadBlock(read)) };
-        let (response, payload) = client.call(&target, Lane::Bulk, &request, Bytes::new(), deadline).await.unwrap();
+        let (response, payload) =
+            client.call(&target, ConnectionClass::Bulk, &request, Bytes::new(), deadline).await.unwrap();
         let Some(response::Op::ReadData(data)) = response.op else { panic!("{response:?}") };
         assert!(first_mismatch(&payload, &data.crcs).is_none());
     };
-    bulk_line("frames, read 1 MiB", &measure(windowed(BULK, 4, read)).await);
-    call_line("frames, put 4 KiB, 16 in flight", &measure(windowed(SMALL, IN_FLIGHT, || put(small))).await);
+    print_throughput("frames, read 1 MiB", &measure(run_concurrently(BULK_CALLS, 4, read)).await);
+    print_call_rate(
+        "frames, put 4 KiB, 16 in flight",
+        &measure(run_concurrently(SMALL_CALLS, IN_FLIGHT, || put(small))).await,
+    );
     shutdown.cancel();
 }
 
@@ -163,7 +167,7 @@ impl Sessions for Grpc {
     }
 }
 
-async fn grpc(chunk: &Bytes, small: &Bytes) {
+async fn bench_grpc(chunk: &Bytes, small: &Bytes) {
     let socket = listener::bind("127.0.0.1:0", false).await.unwrap();
     let address = listener::local_address(&socket).unwrap().to_string();
     let server = SessionsServer::new(Grpc { chunk: chunk.clone() }).max_decoding_message_size(16 * MIB);
@@ -175,10 +179,10 @@ async fn grpc(chunk: &Bytes, small: &Bytes) {
         let calls = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let mut client = SessionsClient::new(channel).max_decoding_message_size(16 * MIB);
         let mut replies = client.open(calls).await.unwrap().into_inner();
-        let (mut sent, mut answered) = (0, 0);
+        let (mut sent, mut received) = (0, 0);
         measure(async {
-            while answered < count {
-                while sent < count && sent - answered < in_flight {
+            while received < count {
+                while sent < count && sent - received < in_flight {
                     std::hint::black_box(windows(&payload));
                     let call = Call { sequence: sent as u64, request: payload.clone(), ..Call::default() };
                     let batch = CallBatch { hello: None, lowest_unanswered: 0, calls: vec![call] };
@@ -189,39 +193,39 @@ async fn grpc(chunk: &Bytes, small: &Bytes) {
                     if let Some(reply::Outcome::Response(response)) = reply.outcome {
                         std::hint::black_box(windows(&response));
                     }
-                    answered += 1;
+                    received += 1;
                 }
             }
         })
         .await
     };
     run(chunk.clone(), 64, 4).await;
-    bulk_line("gRPC stream, 1 MiB frames, write 1 MiB", &run(chunk.clone(), BULK, 4).await);
-    bulk_line("gRPC stream, 1 MiB frames, read 1 MiB", &run(Bytes::new(), BULK, 4).await);
-    call_line("gRPC stream, put 4 KiB, 16 in flight", &run(small.clone(), SMALL, IN_FLIGHT).await);
+    print_throughput("gRPC stream, 1 MiB frames, write 1 MiB", &run(chunk.clone(), BULK_CALLS, 4).await);
+    print_throughput("gRPC stream, 1 MiB frames, read 1 MiB", &run(Bytes::new(), BULK_CALLS, 4).await);
+    print_call_rate("gRPC stream, put 4 KiB, 16 in flight", &run(small.clone(), SMALL_CALLS, IN_FLIGHT).await);
     shutdown.cancel();
 }
 
 // ---- HTTP/1.1
 
-async fn http1(chunk: &Bytes, small: &Bytes) {
+async fn bench_http1(chunk: &Bytes, small: &Bytes) {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
-    let answer = chunk.clone();
+    let response_body = chunk.clone();
     let accepting = tokio::spawn(async move {
         loop {
             let (socket, _) = socket.accept().await.unwrap();
             socket.set_nodelay(true).unwrap();
-            let answer = answer.clone();
+            let response_body = response_body.clone();
             let serve = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                let answer = answer.clone();
+                let response_body = response_body.clone();
                 async move {
                     let read = request.method() == http::Method::GET;
                     let mut body = request.into_body();
                     while let Some(frame) = body.frame().await {
                         std::hint::black_box(windows(frame.unwrap().data_ref().unwrap()));
                     }
-                    let body = if read { answer } else { Bytes::new() };
+                    let body = if read { response_body } else { Bytes::new() };
                     Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(body)))
                 }
             });
@@ -229,7 +233,7 @@ async fn http1(chunk: &Bytes, small: &Bytes) {
         }
     });
     let run = async |payload: Bytes, read: bool, count: usize, connections: usize| {
-        let one = async |count: usize| {
+        let run_connection = async |count: usize| {
             let socket = TcpStream::connect(address).await.unwrap();
             socket.set_nodelay(true).unwrap();
             let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await.unwrap();
@@ -247,14 +251,14 @@ async fn http1(chunk: &Bytes, small: &Bytes) {
             }
         };
         measure(async {
-            futures::future::join_all((0..connections).map(|_| one(count / connections))).await;
+            futures::future::join_all((0..connections).map(|_| run_connection(count / connections))).await;
         })
         .await
     };
     run(chunk.clone(), false, 64, 4).await;
-    bulk_line("HTTP/1.1, write 1 MiB, 4 connections", &run(chunk.clone(), false, BULK, 4).await);
-    bulk_line("HTTP/1.1, read 1 MiB, 4 connections", &run(Bytes::new(), true, BULK, 4).await);
-    call_line("HTTP/1.1, put 4 KiB, 16 connections", &run(small.clone(), false, SMALL, IN_FLIGHT).await);
+    print_throughput("HTTP/1.1, write 1 MiB, 4 connections", &run(chunk.clone(), false, BULK_CALLS, 4).await);
+    print_throughput("HTTP/1.1, read 1 MiB, 4 connections", &run(Bytes::new(), true, BULK_CALLS, 4).await);
+    print_call_rate("HTTP/1.1, put 4 KiB, 16 connections", &run(small.clone(), false, SMALL_CALLS, IN_FLIGHT).await);
     accepting.abort();
 }
 
@@ -268,7 +272,7 @@ impl CallHandler for Echo {
     }
 }
 
-async fn sessions() {
+async fn bench_sessions() {
     let secret = ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32]);
     let shutdown = CancellationToken::new();
     let config = SessionConfig::new("om.Sessions", PeerRole::Om, secret.clone(), Env::system(), shutdown.clone());
@@ -299,7 +303,7 @@ async fn sessions() {
             futures::future::join_all(tasks).await;
         };
         run(2000).await;
-        call_line(&format!("session call, 200 B, {callers} callers"), &measure(run(SMALL)).await);
+        print_call_rate(&format!("session call, 200 B, {callers} callers"), &measure(run(SMALL_CALLS)).await);
     }
     shutdown.cancel();
 }
@@ -310,9 +314,9 @@ fn main() {
     let small = chunk.slice(..4096);
     for round in 1..=2 {
         println!("round {round}");
-        runtime.block_on(frames(&chunk, &small));
-        runtime.block_on(grpc(&chunk, &small));
-        runtime.block_on(http1(&chunk, &small));
-        runtime.block_on(sessions());
+        runtime.block_on(bench_frames(&chunk, &small));
+        runtime.block_on(bench_grpc(&chunk, &small));
+        runtime.block_on(bench_http1(&chunk, &small));
+        runtime.block_on(bench_sessions());
     }
 }

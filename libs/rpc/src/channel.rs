@@ -17,17 +17,17 @@ const STREAM_WINDOW: u32 = 8 << 20;
 /// The flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 16 << 20;
 /// The smaller windows and frame size of a [`high_fan_in_server`], in bytes.
-const STREAM_WINDOW_OF_MANY: u32 = 128 << 10;
-const CONNECTION_WINDOW_OF_MANY: u32 = 1 << 20;
-const FRAME_SIZE_OF_MANY: u32 = 16 << 10;
+const FAN_IN_STREAM_WINDOW: u32 = 128 << 10;
+const FAN_IN_CONNECTION_WINDOW: u32 = 1 << 20;
+const FAN_IN_FRAME_SIZE: u32 = 16 << 10;
 /// How often an idle connection is pinged.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a ping may go unacknowledged before the connection is closed.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The keep-alive settings for a member of a Raft group. By the time they expire, the other members have elected a new
 /// leader.
-const MEMBER_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
-const MEMBER_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+const MEMBER_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
+const MEMBER_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the configured endpoint for `address` (`host:port`), without connecting.
 ///
@@ -61,14 +61,15 @@ pub async fn connect(address: &str, connect_timeout: Duration) -> Result<Channel
 /// See [`connect`].
 pub async fn connect_member(address: &str, connect_timeout: Duration) -> Result<Channel, Error> {
     let endpoint = endpoint(address, connect_timeout)?;
-    let endpoint = endpoint.http2_keep_alive_interval(MEMBER_ALIVE_INTERVAL).keep_alive_timeout(MEMBER_ALIVE_TIMEOUT);
+    let endpoint =
+        endpoint.http2_keep_alive_interval(MEMBER_KEEP_ALIVE_INTERVAL).keep_alive_timeout(MEMBER_KEEP_ALIVE_TIMEOUT);
     open(address, endpoint).await
 }
 
 async fn open(address: &str, endpoint: Endpoint) -> Result<Channel, Error> {
     let connected = endpoint.connect().await;
     connected.map_err(|error| {
-        Error::new(ErrorCode::Unavailable, format!("failed to connect to {address}: {}", innermost(&error)))
+        Error::new(ErrorCode::Unavailable, format!("failed to connect to {address}: {}", root_cause(&error)))
     })
 }
 
@@ -88,15 +89,15 @@ pub fn server() -> Server {
 ///
 /// Its small windows leave unread data with the senders. Otherwise, a thousand peers that each send megabytes would
 /// fill the server's memory and keep its threads too busy reading to serve other requests.
-pub fn server_of_many() -> Server {
+pub fn high_fan_in_server() -> Server {
     server()
-        .initial_stream_window_size(STREAM_WINDOW_OF_MANY)
-        .initial_connection_window_size(CONNECTION_WINDOW_OF_MANY)
-        .max_frame_size(FRAME_SIZE_OF_MANY)
+        .initial_stream_window_size(FAN_IN_STREAM_WINDOW)
+        .initial_connection_window_size(FAN_IN_CONNECTION_WINDOW)
+        .max_frame_size(FAN_IN_FRAME_SIZE)
 }
 
 /// Returns the message of an error's root cause, because tonic's own errors say only "transport error".
-pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut error = error;
     while let Some(source) = error.source() {
         error = source;

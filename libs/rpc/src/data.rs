@@ -27,7 +27,7 @@ mod memory;
 mod payload;
 pub mod server;
 
-pub use client::{DataClient, DataOptions, Lane, Target};
-pub use connection::{Connection, PendingAnswer, ResponseStream};
+pub use client::{ConnectionClass, DataClient, DataOptions, Target};
+pub use connection::{Connection, PendingResponse, ResponseStream};
 pub use payload::Payload;
 pub use server::{DataHandler, DataServerConfig, Origin, PeerInfo, Responder, serve};

@@ -15,7 +15,7 @@ pub const MAGIC: [u8; 4] = *b"O3DF";
 pub const VERSION: u8 = 1;
 /// The length of the fixed prefix that precedes the header, in bytes.
 pub const PREFIX_LENGTH: usize = 28;
-const CRC_AT: usize = 24;
+const CRC_OFFSET: usize = 24;
 
 /// The type of message in a frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,13 +113,13 @@ impl Prefix {
             return Err(FrameError::Version(version));
         }
         let flags = u16::from_be_bytes([f0, f1]);
-        let known = match kind {
+        let known_kind = match kind {
             1 => Some(Kind::Hello),
             2 => Some(Kind::Request),
             3 => Some(Kind::Response),
             _ => None,
         };
-        let Some(kind) = known.filter(|_| flags & !(FLAG_LAST | FLAG_SHARED) == 0) else {
+        let Some(kind) = known_kind.filter(|_| flags & !(FLAG_LAST | FLAG_SHARED) == 0) else {
             return Err(FrameError::Kind { kind, flags });
         };
         let header = u64::from(u32::from_be_bytes([h0, h1, h2, h3]));
@@ -141,10 +141,10 @@ impl Prefix {
     ///
     /// # Errors
     /// `Checksum` if the checksum does not match.
-    pub fn check(bytes: &[u8; PREFIX_LENGTH], header: &[u8]) -> Result<(), FrameError> {
+    pub fn verify_checksum(bytes: &[u8; PREFIX_LENGTH], header: &[u8]) -> Result<(), FrameError> {
         let [.., a, b, c, d] = *bytes;
         let found = u32::from_be_bytes([a, b, c, d]);
-        let computed = checksum(&bytes[..CRC_AT], header);
+        let computed = checksum(&bytes[..CRC_OFFSET], header);
         if found == computed { Ok(()) } else { Err(FrameError::Checksum { found, computed }) }
     }
 }
@@ -160,10 +160,10 @@ fn checksum(prefix: &[u8], header: &[u8]) -> u32 {
 /// Writes the correct checksum into the frame at the start of `bytes`, if its prefix and header are present. Returns
 /// the frame's length if the whole frame is present.
 #[cfg(test)]
-pub(crate) fn repair(bytes: &mut [u8]) -> Option<usize> {
+pub(crate) fn fix_checksum(bytes: &mut [u8]) -> Option<usize> {
     let prefix = Prefix::decode(bytes.first_chunk()?).ok()?;
-    let crc = checksum(&bytes[..CRC_AT], bytes.get(PREFIX_LENGTH..)?.get(..prefix.header_length)?);
-    bytes[CRC_AT..PREFIX_LENGTH].copy_from_slice(&crc.to_be_bytes());
+    let crc = checksum(&bytes[..CRC_OFFSET], bytes.get(PREFIX_LENGTH..)?.get(..prefix.header_length)?);
+    bytes[CRC_OFFSET..PREFIX_LENGTH].copy_from_slice(&crc.to_be_bytes());
     let length = PREFIX_LENGTH + prefix.header_length + prefix.payload_length;
     (length <= bytes.len()).then_some(length)
 }
@@ -219,8 +219,8 @@ fn encode(
     bytes.put_u32(0);
     header.encode_raw(&mut bytes);
     debug_assert_eq!(bytes.len(), PREFIX_LENGTH + header_length);
-    let crc = checksum(&bytes[..CRC_AT], &bytes[PREFIX_LENGTH..]);
-    bytes[CRC_AT..PREFIX_LENGTH].copy_from_slice(&crc.to_be_bytes());
+    let crc = checksum(&bytes[..CRC_OFFSET], &bytes[PREFIX_LENGTH..]);
+    bytes[CRC_OFFSET..PREFIX_LENGTH].copy_from_slice(&crc.to_be_bytes());
     Ok(bytes.freeze())
 }
 
@@ -257,13 +257,13 @@ mod tests {
         let prefix_bytes: &[u8; PREFIX_LENGTH] = bytes[..PREFIX_LENGTH].try_into().unwrap();
         let prefix = Prefix::decode(prefix_bytes)?;
         let header = &bytes[PREFIX_LENGTH..PREFIX_LENGTH + prefix.header_length];
-        Prefix::check(prefix_bytes, header)?;
+        Prefix::verify_checksum(prefix_bytes, header)?;
         Ok((prefix, header))
     }
 
     /// Checks the example in docs/internals/formats/data-frame.md. Changing the example means changing the wire format.
     #[test]
-    fn golden_frame_is_the_documented_one() {
+    fn encoding_matches_documented_example() {
         let bytes = encode_head(Kind::Request, true, 7, &sample(), 5).unwrap();
         let document = include_str!("../../../docs/internals/formats/data-frame.md");
         let documented: String = document
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn detects_every_flipped_bit() {
         let good = encode_head(Kind::Request, false, 7, &sample(), 0).unwrap();
         for bit in 0..good.len() * 8 {
             let mut bytes = good.to_vec();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_on_both_sides() {
+    fn enforces_limits_when_encoding_and_decoding() {
         let header = Request { request_id: "x".repeat(FRAME_HEADER_MAX), op: None };
         assert!(matches!(encode_head(Kind::Request, true, 1, &header, 0), Err(FrameError::TooLarge { .. })));
         assert!(encode_head(Kind::Request, true, 1, &sample(), FRAME_PAYLOAD_MAX).is_ok());
@@ -325,12 +325,12 @@ mod tests {
             bytes[..start].copy_from_slice(&good[..start]);
             if let Ok(prefix) = Prefix::decode(&bytes) {
                 prop_assert!(prefix.header_length <= FRAME_HEADER_MAX && prefix.payload_length <= FRAME_PAYLOAD_MAX);
-                prop_assert!(Prefix::check(&bytes, &header).is_err() || header.len() < 8);
+                prop_assert!(Prefix::verify_checksum(&bytes, &header).is_err() || header.len() < 8);
             }
         }
 
         #[test]
-        fn what_is_written_is_read(call: u64, last: bool, shared: bool, payload in 0..=FRAME_PAYLOAD_MAX, id in "[a-z]{0,40}") {
+        fn frames_round_trip(call: u64, last: bool, shared: bool, payload in 0..=FRAME_PAYLOAD_MAX, id in "[a-z]{0,40}") {
             let header = Request { request_id: id, op: None };
             let encode = if shared { encode_shared_head } else { encode_head };
             let bytes = encode(Kind::Response, last, call, &header, payload).unwrap();

@@ -10,9 +10,9 @@ use ozone_proto::datanode::v1::{Request, Response};
 use ozone_proto::rpc::v1::Hello;
 use prost::Message;
 
-use crate::data::io::{Io, decode_hello};
-use crate::frame::{Kind, PREFIX_LENGTH, repair};
-use crate::session::hello::Doorkeeper;
+use crate::data::io::{FramedSocket, decode_hello};
+use crate::frame::{Kind, PREFIX_LENGTH, fix_checksum};
+use crate::session::hello::PeerAuthenticator;
 
 /// A fake socket that yields the given bytes and discards all writes.
 struct Input<'a>(&'a [u8]);
@@ -24,9 +24,9 @@ impl tokio::io::AsyncRead for Input<'_> {
         buffer: &mut tokio::io::ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
         let count = self.0.len().min(buffer.remaining());
-        let (now, later) = self.0.split_at(count);
-        buffer.put_slice(now);
-        self.0 = later;
+        let (head, rest) = self.0.split_at(count);
+        buffer.put_slice(head);
+        self.0 = rest;
         Poll::Ready(Ok(()))
     }
 }
@@ -44,8 +44,8 @@ impl tokio::io::AsyncWrite for Input<'_> {
 }
 
 /// Reads frames until the connection fails. Returns the kinds of the frames and the start of the error message.
-fn read(bytes: &[u8]) -> (Vec<u8>, String) {
-    let mut io = Io::new(Input(bytes));
+fn read_frames(bytes: &[u8]) -> (Vec<u8>, String) {
+    let mut io = FramedSocket::new(Input(bytes));
     let mut kinds = Vec::new();
     loop {
         match io.poll_frame(&mut Context::from_waker(Waker::noop())) {
@@ -65,31 +65,31 @@ fn read(bytes: &[u8]) -> (Vec<u8>, String) {
 }
 
 #[test]
-fn whatever_a_peer_sends_is_frames_or_ends_its_connection() {
+fn arbitrary_input_yields_valid_frames_or_an_error() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/frames");
     ozone_fuzz::fuzz(corpus, &[b"O3DF", &[0, 0, 0, 0]], |bytes| {
         // The checksum rejects nearly all mutations, so also test the input with corrected checksums.
         let mut repaired = bytes.to_vec();
-        let mut at = 0;
-        while let Some(length) = repair(&mut repaired[at..]) {
-            at += length;
+        let mut offset = 0;
+        while let Some(length) = fix_checksum(&mut repaired[offset..]) {
+            offset += length;
         }
-        assert!(at <= repaired.len() && (at == 0 || at >= PREFIX_LENGTH));
-        (read(bytes).1, read(&repaired))
+        assert!(offset <= repaired.len() && (offset == 0 || offset >= PREFIX_LENGTH));
+        (read_frames(bytes).1, read_frames(&repaired))
     });
 }
 
 #[test]
-fn a_greeting_that_is_not_whole_and_proven_is_refused() {
-    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/greeting");
+fn arbitrary_handshake_never_authenticates() {
+    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/handshake");
     let secret = ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]);
-    let door = Doorkeeper::new("om.Sessions", secret, true);
+    let authenticator = PeerAuthenticator::new("om.Sessions", secret, true);
     let now = Env::system().clock.now_ms();
     ozone_fuzz::fuzz(corpus, &[&[7; 16]], |bytes| {
         let hello = Hello::decode(bytes).ok()?;
-        match door.check(&hello, true, now) {
-            Ok(greeting) => {
-                assert!(!greeting.proven, "arbitrary bytes must not contain a valid MAC");
+        match authenticator.verify(&hello, true, now) {
+            Ok(peer) => {
+                assert!(!peer.authenticated, "arbitrary bytes must not contain a valid MAC");
                 Some(String::new())
             }
             Err(error) => Some(error.to_string().chars().take(16).collect()),

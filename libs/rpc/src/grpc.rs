@@ -31,7 +31,7 @@ use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
 /// The length of the prefix of each gRPC message, which consists of a flag and the big-endian length.
-const PREFIX: usize = 5;
+const PREFIX_LENGTH: usize = 5;
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
@@ -83,12 +83,12 @@ pub async fn serve(
         Some((Ok::<_, Infallible>(connection), (listener, slots)))
     });
     let memory = Arc::new(Semaphore::new(limits.first_messages_memory));
-    let service = Guarded { routes: routes.prepare(), limits, memory };
+    let service = LimitedService { routes: routes.prepare(), limits, memory };
     server
         .max_concurrent_streams(limits.streams_max)
         .serve_with_incoming_shutdown(service, Box::pin(incoming), shutdown.cancelled_owned())
         .await
-        .map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::innermost(&error))))
+        .map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::root_cause(&error))))
 }
 
 /// Returns the next connection that is within the limit.
@@ -98,8 +98,8 @@ async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) 
         let stream = match listener.accept().await.and_then(|(stream, _)| stream.set_nodelay(true).map(|()| stream)) {
             Ok(stream) => stream,
             Err(error) => {
-                if let Some(held_back) = WARNINGS.pass() {
-                    tracing::warn!(%error, held_back, "failed to accept a gRPC connection");
+                if let Some(suppressed) = WARNINGS.pass() {
+                    tracing::warn!(%error, suppressed, "failed to accept a gRPC connection");
                 }
                 // The process is probably out of file descriptors, so the next attempt would fail at once too.
                 sleep(Duration::from_millis(100)).await;
@@ -110,18 +110,18 @@ async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) 
             let (idle_timeout, timer) = (limits.idle_timeout, Box::pin(sleep(limits.idle_timeout)));
             return Connection { stream, requests: Arc::default(), idle_timeout, timer, _slot };
         }
-        refused("connections");
-        if let Some(held_back) = WARNINGS.pass() {
+        count_rejection("connections");
+        if let Some(suppressed) = WARNINGS.pass() {
             tracing::warn!(
                 limit = limits.connections_max,
-                held_back,
+                suppressed,
                 "closed a new gRPC connection: too many are open"
             );
         }
     }
 }
 
-fn refused(limit: &'static str) {
+fn count_rejection(limit: &'static str) {
     metrics::counter!("ozone_rpc_grpc_refused_total", "limit" => limit).increment(1);
 }
 
@@ -221,13 +221,13 @@ impl AsyncWrite for Connection {
 
 /// A service that applies the limits before it passes requests to the routes.
 #[derive(Clone)]
-struct Guarded {
+struct LimitedService {
     routes: Routes,
     limits: Limits,
     memory: Arc<Semaphore>,
 }
 
-impl Service<http::Request<Body>> for Guarded {
+impl Service<http::Request<Body>> for LimitedService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -242,7 +242,7 @@ impl Service<http::Request<Body>> for Guarded {
             requests.open()
         });
         let first = FirstMessage {
-            prefix: Vec::with_capacity(PREFIX),
+            prefix: Vec::with_capacity(PREFIX_LENGTH),
             received: 0,
             length_max: self.limits.first_message_max,
             memory: self.memory.clone(),
@@ -273,18 +273,18 @@ impl FirstMessage {
     /// Accounts for received bytes and returns whether the message is complete.
     fn receive(&mut self, bytes: &[u8]) -> Result<bool, Status> {
         self.received += bytes.len();
-        self.prefix.extend(bytes.iter().take(PREFIX - self.prefix.len()));
+        self.prefix.extend(bytes.iter().take(PREFIX_LENGTH - self.prefix.len()));
         let [_, a, b, c, d] = self.prefix[..] else { return Ok(false) };
         let length = u32::from_be_bytes([a, b, c, d]);
         if length as usize > self.length_max {
-            refused("first_message_size");
+            count_rejection("first_message_size");
             let text = format!("the first message of {length} bytes exceeds the maximum of {} bytes", self.length_max);
             return Err(Status::out_of_range(text));
         }
-        let is_complete = self.received >= PREFIX + length as usize;
+        let is_complete = self.received >= PREFIX_LENGTH + length as usize;
         if !is_complete && self.reserved.is_none() {
             self.reserved = Some(self.memory.clone().try_acquire_many_owned(length).map_err(|_| {
-                refused("first_message_memory");
+                count_rejection("first_message_memory");
                 Status::unavailable("too many requests are being opened; try again later")
             })?);
         }
@@ -314,7 +314,7 @@ impl http_body::Body for RequestBody {
             Poll::Ready(_) => {}
             Poll::Pending => {
                 ready!(first.deadline.as_mut().poll(cx));
-                refused("first_message_timeout");
+                count_rejection("first_message_timeout");
                 let status = Status::deadline_exceeded("timeout while waiting for the request's first message");
                 return Poll::Ready(Some(Err(status)));
             }
@@ -335,7 +335,7 @@ mod tests {
     use super::*;
     use crate::channel;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Acknowledges every message.
     struct Echo;
@@ -364,7 +364,7 @@ mod tests {
             sleep(pause).await;
             CallBatch { calls: vec![Call { request: vec![0; size].into(), ..Call::default() }], ..CallBatch::default() }
         });
-        let mut client = SessionsClient::new(channel::connect(address, PATIENCE).await.unwrap());
+        let mut client = SessionsClient::new(channel::connect(address, TEST_TIMEOUT).await.unwrap());
         let opened = client.open(batches.chain(futures::stream::pending())).await;
         let mut inbound = opened.map_err(|status| status.code())?.into_inner();
         for _ in 0..replies {
@@ -374,33 +374,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_first_message_is_limited_in_size() {
+    async fn limits_size_of_first_message_only() {
         let address = start(Limits { first_message_max: 1000, ..Limits::default() }).await;
         assert_eq!(exchange(&address, &[900, 100_000], Duration::ZERO, 2).await, Ok(()));
         assert_eq!(exchange(&address, &[1001], Duration::ZERO, 1).await, Err(Code::OutOfRange));
     }
 
     #[tokio::test]
-    async fn a_request_without_a_first_message_ends() {
+    async fn times_out_request_without_first_message() {
         let address = start(Limits { first_message_timeout: Duration::from_millis(50), ..Limits::default() }).await;
         assert_eq!(exchange(&address, &[], Duration::ZERO, 1).await, Err(Code::DeadlineExceeded));
     }
 
     #[tokio::test]
-    async fn a_connection_is_closed_only_while_it_has_no_request() {
+    async fn closes_only_connections_without_requests() {
         let idle_timeout = Duration::from_secs(1);
         let address = start(Limits { idle_timeout, ..Limits::default() }).await;
-        let mut silent = TcpStream::connect(&address).await.unwrap();
+        let mut idle = TcpStream::connect(&address).await.unwrap();
         assert_eq!(exchange(&address, &[1], 3 * idle_timeout, 1).await, Ok(()));
-        tokio::time::timeout(PATIENCE, silent.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+        tokio::time::timeout(TEST_TIMEOUT, idle.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
     }
 
     #[tokio::test]
-    async fn connections_beyond_the_limit_are_closed_at_once() {
-        let address = start(Limits { connections_max: 1, idle_timeout: 2 * PATIENCE, ..Limits::default() }).await;
+    async fn closes_connections_beyond_the_limit() {
+        let address = start(Limits { connections_max: 1, idle_timeout: 2 * TEST_TIMEOUT, ..Limits::default() }).await;
         let _first = TcpStream::connect(&address).await.unwrap();
         let mut second = TcpStream::connect(&address).await.unwrap();
-        assert_eq!(tokio::time::timeout(PATIENCE, second.read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert_eq!(tokio::time::timeout(TEST_TIMEOUT, second.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 
     #[tokio::test]
@@ -412,7 +412,7 @@ mod tests {
             length_max: 100,
             memory: memory.clone(),
             reserved: None,
-            deadline: Box::pin(sleep(PATIENCE)),
+            deadline: Box::pin(sleep(TEST_TIMEOUT)),
         };
         let mut split = first();
         assert!(!split.receive(&[0, 0, 0]).unwrap());

@@ -51,7 +51,7 @@ pub async fn bind(address: &str, security_enabled: bool) -> Result<TcpListener, 
         check_bind(*address, security_enabled)?;
     }
     listen(first).map_err(|error| {
-        let why = match error.kind() {
+        let reason = match error.kind() {
             io::ErrorKind::AddrInUse => {
                 "the port is in use; stop the process that holds it or choose another port (0 = any free one)"
                     .to_owned()
@@ -60,7 +60,7 @@ pub async fn bind(address: &str, security_enabled: bool) -> Result<TcpListener, 
             io::ErrorKind::AddrNotAvailable => "this machine has no such address".to_owned(),
             _ => error.to_string(),
         };
-        Error::new(ErrorCode::Unavailable, format!("cannot listen on {first}: {why}"))
+        Error::new(ErrorCode::Unavailable, format!("cannot listen on {first}: {reason}"))
     })
 }
 
@@ -97,20 +97,20 @@ pub async fn accept<F>(
     F: Future<Output = ()> + Send + 'static,
 {
     let connections = TaskTracker::new();
-    let places = Arc::new(Semaphore::new(connections_max));
+    let permits = Arc::new(Semaphore::new(connections_max));
     let warnings = RateLimit::every_ms(10_000);
     loop {
-        let place = tokio::select! {
+        let permit = tokio::select! {
             () = shutdown.cancelled() => break,
-            place = places.clone().acquire_owned() => place.expect("the semaphore is never closed"),
+            permit = permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
         };
         let stream = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => stream,
                 Err(error) => {
-                    if let Some(held_back) = warnings.pass() {
-                        tracing::warn!(%error, held_back, server = name, "failed to accept a connection");
+                    if let Some(suppressed) = warnings.pass() {
+                        tracing::warn!(%error, suppressed, server = name, "failed to accept a connection");
                     }
                     // The process is probably out of file descriptors, so an immediate retry would fail too.
                     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -121,7 +121,7 @@ pub async fn accept<F>(
         let served = serve(stream);
         connections.spawn(async move {
             served.await;
-            drop(place);
+            drop(permit);
         });
     }
     drop(listener);
@@ -142,7 +142,7 @@ pub async fn serve(listener: TcpListener, router: Router, shutdown: Cancellation
     router
         .serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned())
         .await
-        .map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::innermost(&error))))
+        .map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::root_cause(&error))))
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_loopback_without_security() {
+    fn allows_only_loopback_without_security() {
         for (address, secure, allowed) in [
             ("127.0.0.1:1", false, true),
             ("[::1]:1", false, true),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_told_in_one_line() {
+    async fn reports_port_in_use_in_one_line() {
         let listener = bind("127.0.0.1:0", false).await.unwrap();
         let address = local_address(&listener).unwrap();
         let error = bind(&address.to_string(), false).await.unwrap_err();

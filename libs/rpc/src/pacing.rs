@@ -175,10 +175,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stalled_write_is_copied_and_arrives_in_order() {
-        let ((near, mut far), pacing) = (duplex(1000), Pacing::new());
-        let mut stream = Paced::new(near, pacing.clone());
-        let sent: Vec<u8> = (0..50_000).map(|at| (at % 251) as u8).collect();
+    async fn copies_stalled_write_and_preserves_order() {
+        let ((server, mut client), pacing) = (duplex(1000), Pacing::new());
+        let mut stream = Paced::new(server, pacing.clone());
+        let sent: Vec<u8> = (0..50_000).map(|index| (index % 251) as u8).collect();
         stream.write_all(&sent[..30_000]).await.unwrap();
         assert!(!pacing.is_writable(), "the client has read nothing");
         let mut received = Vec::new();
@@ -186,16 +186,16 @@ mod tests {
             stream.write_all(&sent[30_000..]).await.unwrap();
             stream.shutdown().await.unwrap();
         };
-        tokio::join!(writing, far.read_to_end(&mut received)).1.unwrap();
+        tokio::join!(writing, client.read_to_end(&mut received)).1.unwrap();
         assert_eq!(received, sent);
         assert!(pacing.is_writable());
     }
 
     #[tokio::test]
-    async fn reads_are_small_while_the_transfer_asks_for_it() {
-        let ((near, mut far), pacing) = (duplex(1 << 20), Pacing::new());
-        let (mut stream, mut buffer) = (Paced::new(near, pacing.clone()), vec![0; 256 << 10]);
-        far.write_all(&vec![0; 1 << 20]).await.unwrap();
+    async fn limits_read_size_while_buffers_are_small() {
+        let ((server, mut client), pacing) = (duplex(1 << 20), Pacing::new());
+        let (mut stream, mut buffer) = (Paced::new(server, pacing.clone()), vec![0; 256 << 10]);
+        client.write_all(&vec![0; 1 << 20]).await.unwrap();
         for (small, expected) in [(true, READ_SMALL as usize), (false, buffer.len())] {
             pacing.set_small_buffers(small);
             assert_eq!(stream.read(&mut buffer).await.unwrap(), expected);

@@ -9,7 +9,7 @@ use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
 /// A congestion control algorithm without pacing, which every Linux kernel has and allows every user to select.
-const UNPACED: &str = "reno";
+const UNPACED_ALGORITHM: &str = "reno";
 
 /// TCP keep-alive: the idle time before the first probe, the interval between probes, and the maximum number of
 /// unacknowledged probes.
@@ -26,8 +26,8 @@ const KEEP_ALIVE_PROBES: u32 = 6;
 /// Fails if the connection is already broken.
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    if is_one_host(stream.local_addr()?.ip(), stream.peer_addr()?.ip())
-        && let Err(error) = rustix::net::sockopt::set_tcp_congestion(stream, UNPACED)
+    if is_same_host(stream.local_addr()?.ip(), stream.peer_addr()?.ip())
+        && let Err(error) = rustix::net::sockopt::set_tcp_congestion(stream, UNPACED_ALGORITHM)
     {
         tracing::debug!(%error, "failed to disable TCP pacing for a same-host connection");
     }
@@ -61,8 +61,8 @@ pub(crate) fn limit_unsent_bytes(stream: &TcpStream, bytes: u32) -> io::Result<(
     if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn is_one_host(own: IpAddr, peer: IpAddr) -> bool {
-    own == peer || peer.to_canonical().is_loopback()
+fn is_same_host(local: IpAddr, peer: IpAddr) -> bool {
+    local == peer || peer.to_canonical().is_loopback()
 }
 
 #[cfg(test)]
@@ -79,17 +79,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_connections_within_a_host_lose_their_congestion_control() {
+    async fn disables_pacing_only_within_one_host() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         tune(&stream).unwrap();
-        assert_eq!(rustix::net::sockopt::tcp_congestion(&stream).unwrap(), UNPACED);
-        for (own, peer, expected) in [
+        assert_eq!(rustix::net::sockopt::tcp_congestion(&stream).unwrap(), UNPACED_ALGORITHM);
+        for (local, peer, expected) in [
             ("10.0.0.1", "10.0.0.1", true),
             ("::ffff:127.0.0.2", "::ffff:127.0.0.1", true),
             ("10.0.0.1", "10.0.0.2", false),
         ] {
-            assert_eq!(is_one_host(own.parse().unwrap(), peer.parse().unwrap()), expected, "{own} {peer}");
+            assert_eq!(is_same_host(local.parse().unwrap(), peer.parse().unwrap()), expected, "{local} {peer}");
         }
     }
 }

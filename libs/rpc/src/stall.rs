@@ -23,19 +23,19 @@ const UNSENT_SMALL: u32 = 128 << 10;
 /// blocked.
 pub struct StallLimit<W> {
     writer: W,
-    patience: Duration,
-    waiting: Option<Waiting>,
+    timeout: Duration,
+    blocked: Option<BlockedWrite>,
     socket: Option<Socket<W>>,
 }
 
 /// The TCP socket behind a writer.
 struct Socket<W> {
-    of: fn(&W) -> &TcpStream,
+    tcp_stream: fn(&W) -> &TcpStream,
     pacing: Arc<Pacing>,
     has_small_buffers: bool,
 }
 
-struct Waiting {
+struct BlockedWrite {
     timer: Pin<Box<Sleep>>,
     /// The length of the kernel's send queue when the timer last fired.
     queued: Option<usize>,
@@ -44,16 +44,16 @@ struct Waiting {
 impl StallLimit<OwnedWriteHalf> {
     /// Wraps a TCP socket. Bytes that the client takes from the kernel's send queue count as progress, even if they are
     /// too few for the next write to succeed. The length of that queue follows `pacing`.
-    pub fn of_socket(writer: OwnedWriteHalf, patience: Duration, pacing: Arc<Pacing>) -> Self {
-        let socket = Socket { of: OwnedWriteHalf::as_ref, pacing, has_small_buffers: false };
-        Self { socket: Some(socket), ..Self::new(writer, patience) }
+    pub fn for_socket(writer: OwnedWriteHalf, timeout: Duration, pacing: Arc<Pacing>) -> Self {
+        let socket = Socket { tcp_stream: OwnedWriteHalf::as_ref, pacing, has_small_buffers: false };
+        Self { socket: Some(socket), ..Self::new(writer, timeout) }
     }
 }
 
 impl<W> StallLimit<W> {
     /// Wraps a writer. Only a successful write counts as progress.
-    pub fn new(writer: W, patience: Duration) -> Self {
-        Self { writer, patience, waiting: None, socket: None }
+    pub fn new(writer: W, timeout: Duration) -> Self {
+        Self { writer, timeout, blocked: None, socket: None }
     }
 
     fn resize_send_queue(&mut self) -> io::Result<()> {
@@ -61,29 +61,33 @@ impl<W> StallLimit<W> {
             && socket.has_small_buffers != socket.pacing.has_small_buffers()
         {
             socket.has_small_buffers = !socket.has_small_buffers;
-            limit_unsent_bytes((socket.of)(&self.writer), if socket.has_small_buffers { UNSENT_SMALL } else { 0 })?;
+            limit_unsent_bytes(
+                (socket.tcp_stream)(&self.writer),
+                if socket.has_small_buffers { UNSENT_SMALL } else { 0 },
+            )?;
         }
         Ok(())
     }
 
-    fn limit<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check_stall<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.waiting = None;
+            self.blocked = None;
             return written;
         }
         // The first sample of the send queue is taken after a short wait, so that fast clients cost no system call.
-        let first = if self.socket.is_some() { self.patience / 8 } else { self.patience };
-        let waiting = self.waiting.get_or_insert_with(|| Waiting { timer: Box::pin(sleep(first)), queued: None });
+        let first_delay = if self.socket.is_some() { self.timeout / 8 } else { self.timeout };
+        let blocked =
+            self.blocked.get_or_insert_with(|| BlockedWrite { timer: Box::pin(sleep(first_delay)), queued: None });
         loop {
-            ready!(waiting.timer.as_mut().poll(cx));
-            let queued = self.socket.as_ref().map(|socket| unacknowledged_bytes((socket.of)(&self.writer)));
+            ready!(blocked.timer.as_mut().poll(cx));
+            let queued = self.socket.as_ref().map(|socket| unacknowledged_bytes((socket.tcp_stream)(&self.writer)));
             let queued = queued.transpose()?;
-            if queued == waiting.queued {
-                let text = format!("write timeout: the client has read nothing for {:?}", self.patience);
+            if queued == blocked.queued {
+                let text = format!("write timeout: the client has read nothing for {:?}", self.timeout);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
             }
-            waiting.queued = queued;
-            waiting.timer.as_mut().reset(Instant::now() + self.patience);
+            blocked.queued = queued;
+            blocked.timer.as_mut().reset(Instant::now() + self.timeout);
         }
     }
 }
@@ -92,17 +96,17 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for StallLimit<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.resize_send_queue()?;
         let written = Pin::new(&mut self.writer).poll_write(cx, bytes);
-        self.limit(cx, written)
+        self.check_stall(cx, written)
     }
 
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.resize_send_queue()?;
-        let written = Pin::new(&mut self.writer).poll_write_vectored(cx, pieces);
-        self.limit(cx, written)
+        let written = Pin::new(&mut self.writer).poll_write_vectored(cx, slices);
+        self.check_stall(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -128,8 +132,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_is_cut_off_only_after_it_has_stopped_reading() {
-        const PATIENCE: Duration = Duration::from_secs(2);
+    async fn disconnects_client_only_after_it_stops_reading() {
+        const STALL_TIMEOUT: Duration = Duration::from_secs(2);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         rustix::net::sockopt::set_socket_recv_buffer_size(&client, 64 << 10).unwrap();
@@ -142,7 +146,7 @@ mod tests {
             }
             client
         });
-        let mut writer = StallLimit::of_socket(write, PATIENCE, Pacing::new());
+        let mut writer = StallLimit::for_socket(write, STALL_TIMEOUT, Pacing::new());
         let error = writer.write_all(&vec![0; 64 << 20]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         assert!(reading.is_finished(), "disconnected while the client was reading");

@@ -26,7 +26,7 @@ pub fn from_status(status: &Status) -> Error {
         Code::Unimplemented => Error::new(ErrorCode::NotSupported, "the server does not implement this RPC"),
         Code::ResourceExhausted | Code::OutOfRange => Error::new(ErrorCode::TooLarge, status.message()),
         _ => {
-            let cause = std::error::Error::source(status).map(crate::channel::innermost);
+            let cause = std::error::Error::source(status).map(crate::channel::root_cause);
             Error::new(ErrorCode::Unavailable, cause.unwrap_or_else(|| status.message().to_owned()))
         }
     }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_cross_whole_and_foreign_statuses_are_unavailable() {
+    fn round_trips_errors_and_maps_foreign_statuses() {
         let mut error = Error::new(ErrorCode::NotLeader, "member 2 is not the leader");
         error.leader = Some("127.0.0.1:9862".to_owned());
         assert_eq!(from_status(&to_status(error.clone())), error);

@@ -29,26 +29,26 @@ use crate::listener;
 
 // LIMIT: the maximum number of concurrent connections, and the timeouts for a request's headers and a whole connection.
 const CONNECTIONS_MAX: usize = 16;
-const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the reasons why a role cannot serve, or an empty list if it is ready. It is called once per request and must
 /// not block.
-pub type Ready = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+pub type ReadinessCheck = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
 /// Serves the status endpoints on `listener` until `shutdown` is cancelled. The returned task ends when all connections
 /// have closed.
 ///
 /// Create the listener with [`crate::listener::bind`], which allows only loopback addresses while security is disabled.
-pub fn serve(listener: TcpListener, ready: Ready, shutdown: CancellationToken) -> JoinHandle<()> {
+pub fn serve(listener: TcpListener, ready: ReadinessCheck, shutdown: CancellationToken) -> JoinHandle<()> {
     serve_with_warnings(listener, ready, Arc::new(Vec::new), shutdown)
 }
 
 /// Like [`serve`], and appends `warnings` to the readiness response: problems that do not stop the role from serving.
 pub fn serve_with_warnings(
     listener: TcpListener,
-    ready: Ready,
-    warnings: Ready,
+    ready: ReadinessCheck,
+    warnings: ReadinessCheck,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
     ozone_common::telemetry::install_metrics();
@@ -61,20 +61,20 @@ pub fn serve_with_warnings(
 async fn serve_connection(stream: TcpStream, router: Router, shutdown: CancellationToken) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(16 << 10)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
     tokio::pin!(connection);
-    let ended = tokio::time::timeout(CONNECTION_TIMEOUT, async {
+    let result = tokio::time::timeout(CONNECTION_TIMEOUT, async {
         tokio::select! {
-            ended = connection.as_mut() => ended,
+            result = connection.as_mut() => result,
             () = shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         }
     });
-    if let Ok(Err(error)) = ended.await {
+    if let Ok(Err(error)) = result.await {
         tracing::debug!(%error, "a connection to the status server failed");
     }
 }
@@ -82,8 +82,8 @@ async fn serve_connection(stream: TcpStream, router: Router, shutdown: Cancellat
 /// The callbacks behind `/health/ready`.
 #[derive(Clone)]
 struct Checks {
-    ready: Ready,
-    warnings: Ready,
+    ready: ReadinessCheck,
+    warnings: ReadinessCheck,
 }
 
 fn router(checks: Checks) -> Router {
@@ -125,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    async fn ask(address: std::net::SocketAddr, request: &str) -> String {
+    async fn send_request(address: std::net::SocketAddr, request: &str) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut text = String::new();
@@ -134,17 +134,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tells_metrics_and_health_and_nothing_else() {
+    async fn serves_only_metrics_and_health() {
         let reasons = Arc::new(Mutex::new(vec!["safe mode: 1 of 3 datanodes".to_owned(), "no leader".to_owned()]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();
-        let told = reasons.clone();
-        let server = serve(listener, Arc::new(move || told.lock().clone()), shutdown.clone());
+        let shared_reasons = reasons.clone();
+        let server = serve(listener, Arc::new(move || shared_reasons.lock().clone()), shutdown.clone());
         metrics::counter!("ozone_test_status_total").increment(1);
 
         let get = async |path: &str| {
-            ask(address, &format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")).await
+            send_request(address, &format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")).await
         };
         let metrics = get("/metrics").await;
         assert!(metrics.starts_with("HTTP/1.1 200") && metrics.contains("ozone_test_status_total 1\n"), "{metrics}");
@@ -159,19 +159,19 @@ mod tests {
             assert!(get(path).await.starts_with("HTTP/1.1 404"), "{path}");
         }
         assert!(
-            ask(address, "POST /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
+            send_request(address, "POST /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
                 .await
                 .starts_with("HTTP/1.1 405")
         );
-        let unknown = ask(address, "POST /conf HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+        let unknown = send_request(address, "POST /conf HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
         assert!(
             unknown.starts_with("HTTP/1.1 405") && unknown.ends_with("only GET and HEAD are allowed\n"),
             "{unknown}"
         );
-        let head = ask(address, "HEAD /health/live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
+        let head = send_request(address, "HEAD /health/live HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
         assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
         assert!(head.contains("content-type: text/plain; version=0.0.4; charset=utf-8\r\n"), "{head}");
-        assert!(ask(address, "nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
+        assert!(send_request(address, "nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
 
         // An idle connection must not prevent the shutdown.
         let mut idle = TcpStream::connect(address).await.unwrap();

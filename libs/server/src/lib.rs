@@ -12,8 +12,8 @@ mod start;
 
 pub use error::Error;
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
-pub use ozone_om::bulk::Fill;
+pub use ozone_om::bulk::FillOptions;
 pub use permissions::{keep_new_files_private, restrict_or_warn};
-pub use role::{Counts, Role};
+pub use role::{Role, RoleCounts};
 pub use settings::{ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, MANAGERS_MAX, Settings};
 pub use start::start_role;

@@ -9,8 +9,8 @@ use ozone_client::{CallContext, Client, Config, Identity};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::ClusterSecret;
-use ozone_consensus::network::Founding;
-use ozone_om::bulk::Fill;
+use ozone_consensus::network::FoundingPolicy;
+use ozone_om::bulk::FillOptions;
 
 use crate::{Error, Role, Settings};
 
@@ -29,14 +29,14 @@ pub fn new_secret(env: &Env) -> ClusterSecret {
 /// # Errors
 /// Returns [`Error::Role`] if the role is not an OM or an SCM, or if the directory cannot be initialized.
 pub fn found_group(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
-    let made = match role {
+    let result = match role {
         Role::Om(_) => ozone_om::init(&settings.om, secret, env),
         Role::Scm(_) => ozone_scm::init(&settings.scm, secret, env),
         Role::Datanode(_) | Role::S3g | Role::Httpfs => {
             Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize"))
         }
     };
-    made.map_err(|error| Error::role(role.to_string(), error.message))
+    result.map_err(|error| Error::role(role.to_string(), error.message))
 }
 
 /// Initializes a manager's empty data directory without creating a second group. Returns a message for the admin.
@@ -51,16 +51,16 @@ pub async fn init_member(
     force: bool,
 ) -> Result<String, Error> {
     let founding = match force {
-        true => Founding::Forced,
-        false if is_group_known(role, settings, secret, env).await? => Founding::Forbidden,
-        false => Founding::Allowed,
+        true => FoundingPolicy::Forced,
+        false if other_manager_knows_group(role, settings, secret, env).await? => FoundingPolicy::Forbidden,
+        false => FoundingPolicy::Allowed,
     };
-    let made = match role {
+    let result = match role {
         Role::Om(_) => ozone_om::init_member(&settings.om, secret, env, founding).await,
         Role::Scm(_) => ozone_scm::init_member(&settings.scm, secret, env, founding).await,
         _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize")),
     };
-    made.map_err(|error| Error::role(role.to_string(), error.message))
+    result.map_err(|error| Error::role(role.to_string(), error.message))
 }
 
 /// Makes a stopped manager the only voter of its group. Returns a message for the admin.
@@ -73,37 +73,47 @@ pub async fn recover_group(
     secret: &ClusterSecret,
     env: &Env,
 ) -> Result<String, Error> {
-    let made = match role {
+    let result = match role {
         Role::Om(_) => ozone_om::recover(&settings.om, secret, env).await,
         Role::Scm(_) => ozone_scm::recover(&settings.scm, secret, env).await,
         _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to recover")),
     };
-    made.map_err(|error| Error::role(role.to_string(), error.message))
+    result.map_err(|error| Error::role(role.to_string(), error.message))
 }
 
 /// Bulk-loads keys into the OM that `settings` describes. The OM must be stopped.
 ///
 /// # Errors
 /// Returns [`Error::Role`] if the load fails. The OM's state is then unchanged.
-pub async fn fill_om(settings: &Settings, secret: &ClusterSecret, env: &Env, fill: Fill<'_>) -> Result<(), Error> {
-    let filled = ozone_om::bulk::fill(&settings.om, secret, env, fill).await;
-    filled.map_err(|error| Error::role(Role::Om(1).to_string(), error.message))
+pub async fn fill_om(
+    settings: &Settings,
+    secret: &ClusterSecret,
+    env: &Env,
+    fill: FillOptions<'_>,
+) -> Result<(), Error> {
+    let result = ozone_om::bulk::fill(&settings.om, secret, env, fill).await;
+    result.map_err(|error| Error::role(Role::Om(1).to_string(), error.message))
 }
 
 /// Returns whether the other manager (the SCM for an OM, and the OM for an SCM) stores a high-water mark of this
 /// manager's group. Returns false if the other manager does not respond.
-async fn is_group_known(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<bool, Error> {
+async fn other_manager_knows_group(
+    role: Role,
+    settings: &Settings,
+    secret: &ClusterSecret,
+    env: &Env,
+) -> Result<bool, Error> {
     let oms = if settings.om.members.is_empty() { &settings.client.om_addresses } else { &settings.om.members };
     // Authenticating with the secret ensures that a manager of another cluster at one of these addresses is ignored.
     let config = Config::new(oms.clone(), Identity::Gateway(secret.clone()));
     let config = Config { scm_addresses: settings.om.scm_addresses.clone(), ..config };
     let client = Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))?;
     let context = CallContext::new("ozone-init", None, PROBE_TIMEOUT);
-    let known = match (role, client.scm()) {
+    let has_mark = match (role, client.scm()) {
         (Role::Om(_), Ok(scm)) => scm.rollback_status(&context, RollbackStatus {}).await.map(|scm| scm.knows_om),
         (Role::Scm(_), _) => client.rollback_status(&context, om::RollbackStatus {}).await.map(|om| om.knows_scm),
         _ => Ok(false),
     };
     client.shutdown().await;
-    Ok(known.unwrap_or(false))
+    Ok(has_mark.unwrap_or(false))
 }

@@ -70,21 +70,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_of_an_earlier_release_becomes_private_and_link_targets_stay() {
-        let top = tempfile::tempdir().unwrap();
-        let at = |name: &str| top.path().join(name);
+    fn restricts_an_existing_directory_but_not_symlink_targets() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
         let (directories, files) = (["om", "om/log"], ["om/OM", "om/log/1", "outside"]);
         for name in directories {
-            fs::create_dir(at(name)).unwrap();
-            fs::set_permissions(at(name), fs::Permissions::from_mode(0o755)).unwrap();
+            fs::create_dir(path(name)).unwrap();
+            fs::set_permissions(path(name), fs::Permissions::from_mode(0o755)).unwrap();
         }
         for name in files {
-            fs::File::create(at(name)).unwrap().set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+            fs::File::create(path(name)).unwrap().set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
         }
-        std::os::unix::fs::symlink(at("outside"), at("om/link")).unwrap();
-        std::os::unix::fs::symlink(at("om"), at("data")).unwrap();
-        restrict_or_warn(&at("data"));
-        let mode = |name| fs::metadata(at(name)).unwrap().mode() & 0o777;
+        std::os::unix::fs::symlink(path("outside"), path("om/link")).unwrap();
+        std::os::unix::fs::symlink(path("om"), path("data")).unwrap();
+        restrict_or_warn(&path("data"));
+        let mode = |name| fs::metadata(path(name)).unwrap().mode() & 0o777;
         assert_eq!((directories.map(mode), files.map(mode)), ([0o700; 2], [0o600, 0o600, 0o644]));
     }
 }

@@ -23,7 +23,7 @@ pub enum Role {
 
 /// The number of instances of each role that can have more than one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Counts {
+pub struct RoleCounts {
     /// Number of OMs.
     pub oms: u32,
     /// Number of SCMs.
@@ -34,7 +34,7 @@ pub struct Counts {
 
 impl Role {
     /// Returns all role instances of a cluster with the given counts, in startup order.
-    pub fn all(counts: Counts) -> impl Iterator<Item = Self> {
+    pub fn all(counts: RoleCounts) -> impl Iterator<Item = Self> {
         let managers = (1..=counts.scms).map(Self::Scm).chain((1..=counts.oms).map(Self::Om));
         managers.chain((1..=counts.datanodes).map(Self::Datanode)).chain([Self::S3g, Self::Httpfs])
     }
@@ -65,17 +65,18 @@ impl fmt::Display for Role {
 impl FromStr for Role {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let nth = |name: &str, from: u32| text.strip_prefix(name)?.parse().ok().filter(|n| *n >= from);
-        let several = || {
-            let manager = nth("om", 2).map(Self::Om).or_else(|| nth("scm", 2).map(Self::Scm));
-            manager.or_else(|| nth("dn", 1).map(Self::Datanode))
+        let parse_index =
+            |prefix: &str, minimum: u32| text.strip_prefix(prefix)?.parse().ok().filter(|n| *n >= minimum);
+        let numbered = || {
+            let manager = parse_index("om", 2).map(Self::Om).or_else(|| parse_index("scm", 2).map(Self::Scm));
+            manager.or_else(|| parse_index("dn", 1).map(Self::Datanode))
         };
         match text {
             "scm" => Ok(Self::Scm(1)),
             "om" => Ok(Self::Om(1)),
             "s3g" => Ok(Self::S3g),
             "httpfs" => Ok(Self::Httpfs),
-            _ => several()
+            _ => numbered()
                 .ok_or_else(|| format!("unknown role `{text}`: expected om, omN, scm, scmN, dnN, s3g or httpfs")),
         }
     }
@@ -86,15 +87,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_read_back() {
-        let counts = Counts { oms: 2, scms: 3, datanodes: 2 };
+    fn role_names_round_trip() {
+        let counts = RoleCounts { oms: 2, scms: 3, datanodes: 2 };
         let names: Vec<String> = Role::all(counts).map(|role| role.to_string()).collect();
         assert_eq!(names, ["scm", "scm2", "scm3", "om", "om2", "dn1", "dn2", "s3g", "httpfs"]);
         for (name, role) in names.iter().zip(Role::all(counts)) {
             assert_eq!(name.parse::<Role>(), Ok(role));
         }
-        for wrong in ["", "dn", "dn0", "dn-1", "datanode", "OM", "om0", "om1", "scm-2"] {
-            assert!(wrong.parse::<Role>().is_err(), "{wrong}");
+        for invalid in ["", "dn", "dn0", "dn-1", "datanode", "OM", "om0", "om1", "scm-2"] {
+            assert!(invalid.parse::<Role>().is_err(), "{invalid}");
         }
     }
 }

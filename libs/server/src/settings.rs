@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use ozone_client::Tuning;
 use ozone_common::config::{SecurityConfig, Sources, load};
 use ozone_common::telemetry::TelemetryConfig;
-use ozone_consensus::network::Beginning;
+use ozone_consensus::network::StartMode;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::role::{Counts, Role};
+use crate::role::{Role, RoleCounts};
 
 /// LIMIT: maximum number of OMs, and of SCMs, in a development cluster.
 pub const MANAGERS_MAX: u32 = 7;
@@ -126,15 +126,15 @@ impl Default for DevConfig {
 
 impl DevConfig {
     /// Returns the number of instances of each role.
-    pub const fn counts(&self) -> Counts {
-        Counts { oms: self.oms, scms: self.scms, datanodes: self.datanodes }
+    pub const fn counts(&self) -> RoleCounts {
+        RoleCounts { oms: self.oms, scms: self.scms, datanodes: self.datanodes }
     }
 }
 
 /// Returns the address of member `n`, counted from 1. `others` has the addresses of the members after the first.
-fn nth(first: &str, further: &[String], n: u32) -> String {
-    let further = (n as usize).checked_sub(2).and_then(|at| further.get(at));
-    further.map_or(first, String::as_str).to_owned()
+fn member_address(first: &str, others: &[String], n: u32) -> String {
+    let other = (n as usize).checked_sub(2).and_then(|index| others.get(index));
+    other.map_or(first, String::as_str).to_owned()
 }
 
 impl Settings {
@@ -145,8 +145,8 @@ impl Settings {
     /// Returns a one-line error that names the invalid setting, its source and the expected value.
     pub fn load(sources: &Sources) -> Result<Self, Error> {
         let mut settings: Self = load(sources)?;
-        let folder = sources.file.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
-        let folder = std::path::absolute(folder).or_else(|_| std::env::current_dir()).unwrap_or_default();
+        let directory = sources.file.as_deref().and_then(Path::parent).unwrap_or(Path::new(""));
+        let directory = std::path::absolute(directory).or_else(|_| std::env::current_dir()).unwrap_or_default();
         for path in [
             &mut settings.cluster.secret_file,
             &mut settings.om.data,
@@ -160,7 +160,7 @@ impl Settings {
         .chain(&mut settings.s3.tls_certificate)
         .chain(&mut settings.s3.tls_key)
         {
-            *path = folder.join(&*path);
+            *path = directory.join(&*path);
         }
         let secure = settings.security.enabled;
         settings.om.security_enabled = secure;
@@ -174,8 +174,8 @@ impl Settings {
 
     /// Sets the behavior of an OM or SCM whose data directory is empty at startup. If `bootstrap` is true, the manager
     /// joins its group. Otherwise it fails to start, because its disk may just not be mounted.
-    pub fn begin(&mut self, joins: bool) {
-        let beginning = if joins { Beginning::Join } else { Beginning::Known };
+    pub fn set_bootstrap(&mut self, bootstrap: bool) {
+        let beginning = if bootstrap { StartMode::Join } else { StartMode::RequireExisting };
         (self.om.beginning, self.scm.beginning) = (beginning, beginning);
     }
 
@@ -184,12 +184,12 @@ impl Settings {
     /// # Errors
     /// Returns [`Error::Settings`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), Error> {
-        let wrong = |error: ozone_common::Error| Error::Settings(error.message.to_string());
-        self.om.validate().map_err(wrong)?;
-        self.scm.validate().map_err(wrong)?;
-        self.datanode.validate().map_err(wrong)?;
-        self.s3.validate().map_err(wrong)?;
-        self.fs.validate().map_err(wrong)?;
+        let invalid = |error: ozone_common::Error| Error::Settings(error.message.to_string());
+        self.om.validate().map_err(invalid)?;
+        self.scm.validate().map_err(invalid)?;
+        self.datanode.validate().map_err(invalid)?;
+        self.s3.validate().map_err(invalid)?;
+        self.fs.validate().map_err(invalid)?;
         for (name, count) in [("dev.oms", self.dev.oms), ("dev.scms", self.dev.scms)] {
             if !(1..=MANAGERS_MAX).contains(&count) {
                 return Err(Error::Settings(format!("{name} must be between 1 and {MANAGERS_MAX}")));
@@ -206,51 +206,51 @@ impl Settings {
 
     /// Returns the settings of OM `n` in the development cluster whose directory is `home`. In a group of several, a
     /// member with an empty directory joins the group.
-    pub(crate) fn om(&self, n: u32, home: &Path) -> ozone_om::Config {
+    pub(crate) fn dev_om(&self, n: u32, home: &Path) -> ozone_om::Config {
         ozone_om::Config {
             data: home.join(Role::Om(n).to_string()),
-            rpc_bind: nth(&self.om.rpc_bind, &self.dev.om_rpc_binds, n),
-            http_bind: nth(&self.om.http_bind, &self.dev.om_http_binds, n),
-            beginning: if self.dev.oms == 1 { Beginning::Known } else { Beginning::Join },
+            rpc_bind: member_address(&self.om.rpc_bind, &self.dev.om_rpc_binds, n),
+            http_bind: member_address(&self.om.http_bind, &self.dev.om_http_binds, n),
+            beginning: if self.dev.oms == 1 { StartMode::RequireExisting } else { StartMode::Join },
             ..self.om.clone()
         }
     }
 
     /// Returns the settings of SCM `n` in the development cluster whose directory is `home`. In a group of several, a
     /// member with an empty directory joins the group.
-    pub(crate) fn scm(&self, n: u32, home: &Path) -> ozone_scm::Config {
+    pub(crate) fn dev_scm(&self, n: u32, home: &Path) -> ozone_scm::Config {
         ozone_scm::Config {
             data: home.join(Role::Scm(n).to_string()),
-            rpc_bind: nth(&self.scm.rpc_bind, &self.dev.scm_rpc_binds, n),
-            http_bind: nth(&self.scm.http_bind, &self.dev.scm_http_binds, n),
-            beginning: if self.dev.scms == 1 { Beginning::Known } else { Beginning::Join },
+            rpc_bind: member_address(&self.scm.rpc_bind, &self.dev.scm_rpc_binds, n),
+            http_bind: member_address(&self.scm.http_bind, &self.dev.scm_http_binds, n),
+            beginning: if self.dev.scms == 1 { StartMode::RequireExisting } else { StartMode::Join },
             ..self.scm.clone()
         }
     }
 
     /// Returns the settings of datanode `n` in the development cluster whose directory is `home`.
-    pub(crate) fn datanode(&self, n: u32, home: &Path) -> ozone_datanode::Config {
-        let nth =
+    pub(crate) fn dev_datanode(&self, n: u32, home: &Path) -> ozone_datanode::Config {
+        let own_address =
             |binds: &[String], default: &str| binds.get(n as usize - 1).cloned().unwrap_or_else(|| default.to_owned());
         let data = home.join(Role::Datanode(n).to_string());
-        let further = (2..=self.dev.volumes).map(|volume| data.join(format!("volume{volume}")));
+        let extra_volumes = (2..=self.dev.volumes).map(|volume| data.join(format!("volume{volume}")));
         ozone_datanode::Config {
-            volumes: std::iter::once(data.join("volume")).chain(further).map(Into::into).collect(),
+            volumes: std::iter::once(data.join("volume")).chain(extra_volumes).map(Into::into).collect(),
             data,
-            data_bind: nth(&self.dev.datanode_data_binds, &self.datanode.data_bind),
-            http_bind: nth(&self.dev.datanode_http_binds, &self.datanode.http_bind),
+            data_bind: own_address(&self.dev.datanode_data_binds, &self.datanode.data_bind),
+            http_bind: own_address(&self.dev.datanode_http_binds, &self.datanode.http_bind),
             ..self.datanode.clone()
         }
     }
 
     /// Returns a copy of the settings in which the section of `role` has that instance's directory and addresses.
     /// `home` is the directory of the development cluster.
-    pub(crate) fn of(&self, role: Role, home: &Path) -> Self {
+    pub(crate) fn with_dev_instance(&self, role: Role, home: &Path) -> Self {
         let mut settings = self.clone();
         match role {
-            Role::Om(n) => settings.om = self.om(n, home),
-            Role::Scm(n) => settings.scm = self.scm(n, home),
-            Role::Datanode(n) => settings.datanode = self.datanode(n, home),
+            Role::Om(n) => settings.om = self.dev_om(n, home),
+            Role::Scm(n) => settings.scm = self.dev_scm(n, home),
+            Role::Datanode(n) => settings.datanode = self.dev_datanode(n, home),
             Role::S3g | Role::Httpfs => {}
         }
         settings
@@ -260,15 +260,15 @@ impl Settings {
     pub fn addresses(&self, role: Role) -> (String, String) {
         match role {
             Role::Om(n) => {
-                let om = self.om(n, Path::new(""));
+                let om = self.dev_om(n, Path::new(""));
                 (om.rpc_bind, om.http_bind)
             }
             Role::Scm(n) => {
-                let scm = self.scm(n, Path::new(""));
+                let scm = self.dev_scm(n, Path::new(""));
                 (scm.rpc_bind, scm.http_bind)
             }
             Role::Datanode(n) => {
-                let datanode = self.datanode(n, Path::new(""));
+                let datanode = self.dev_datanode(n, Path::new(""));
                 (datanode.data_bind, datanode.http_bind)
             }
             Role::S3g => {
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid_and_reads_back() {
+    fn default_settings_are_valid_and_round_trip() {
         let settings = Settings::default();
         settings.validate().unwrap();
         let text = toml::to_string(&settings).unwrap();
@@ -293,16 +293,16 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_those_of_the_files_folder_and_security_is_one_switch() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("ozone.toml");
+    fn resolves_relative_paths_and_enables_security_for_all_roles() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("ozone.toml");
         let text = "[security]\nenabled = true\n[om]\ndata = '/elsewhere/om'\n[telemetry]\nlog_file = 'x.log'";
         std::io::Write::write_all(&mut std::fs::File::create(&file).unwrap(), text.as_bytes()).unwrap();
         let settings = Settings::load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
         assert_eq!(settings.om.data, Path::new("/elsewhere/om"));
-        assert_eq!(settings.scm.data, folder.path().join("scm"));
-        assert_eq!(settings.cluster.secret_file, folder.path().join("cluster.secret"));
-        assert_eq!(settings.telemetry.log_file, Some(folder.path().join("x.log")));
+        assert_eq!(settings.scm.data, directory.path().join("scm"));
+        assert_eq!(settings.cluster.secret_file, directory.path().join("cluster.secret"));
+        assert_eq!(settings.telemetry.log_file, Some(directory.path().join("x.log")));
         assert!(settings.om.security_enabled && settings.datanode.security_enabled && settings.s3.security_enabled);
     }
 }

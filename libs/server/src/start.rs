@@ -11,7 +11,7 @@ use crate::permissions::{data_directories, restrict_or_warn};
 use crate::{Error, Role, Settings};
 
 /// A future that completes when a role has stopped.
-type Join = BoxFuture<'static, Result<(), ozone_common::Error>>;
+type RoleFuture = BoxFuture<'static, Result<(), ozone_common::Error>>;
 
 /// Starts one role on the current runtime, with its section of the settings. The returned future completes when the
 /// role has stopped.
@@ -24,28 +24,28 @@ pub async fn start_role(
     secret: ClusterSecret,
     env: Env,
     stop: CancellationToken,
-) -> Result<Join, Error> {
-    let wrong = |error: ozone_common::Error| Error::role(role.to_string(), error.message);
+) -> Result<RoleFuture, Error> {
+    let role_error = |error: ozone_common::Error| Error::role(role.to_string(), error.message);
     let directories = data_directories(role, &settings);
-    let ended: Join = match role {
+    let running: RoleFuture = match role {
         Role::Om(_) => {
-            let handle = ozone_om::start(settings.om, secret, env, stop).await.map_err(wrong)?;
+            let handle = ozone_om::start(settings.om, secret, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Scm(_) => {
-            let handle = ozone_scm::start(settings.scm, secret, env, stop).await.map_err(wrong)?;
+            let handle = ozone_scm::start(settings.scm, secret, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Datanode(_) => {
-            let handle = ozone_datanode::start(settings.datanode, secret, env, stop).await.map_err(wrong)?;
+            let handle = ozone_datanode::start(settings.datanode, secret, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::S3g => {
-            let handle = ozone_s3_gateway::start(settings.s3, secret, env, stop).await.map_err(wrong)?;
+            let handle = ozone_s3_gateway::start(settings.s3, secret, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Httpfs => {
-            let handle = ozone_fs_gateway::start(settings.fs, secret, env, stop).await.map_err(wrong)?;
+            let handle = ozone_fs_gateway::start(settings.fs, secret, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
     };
@@ -56,12 +56,12 @@ pub async fn start_role(
             restrict_or_warn(directory);
         }
     });
-    Ok(ended)
+    Ok(running)
 }
 
 impl Settings {
     /// Returns the settings with which `role` starts in the development cluster whose directory is `home`.
     pub fn for_dev_role(&self, role: Role, home: &Path) -> Self {
-        self.of(role, home)
+        self.with_dev_instance(role, home)
     }
 }

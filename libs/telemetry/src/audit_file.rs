@@ -16,53 +16,53 @@ const WRITE_DELAY: Duration = Duration::from_millis(100);
 // LIMIT: maximum number of buffered bytes.
 const BUFFER_MAX: usize = 1 << 20;
 
-struct Trail {
+struct AuditWriter {
     buffer: Mutex<Vec<u8>>,
-    filled: Condvar,
+    not_empty: Condvar,
     file: Mutex<RotatingFile>,
 }
 
-static TRAIL: OnceLock<Trail> = OnceLock::new();
+static WRITER: OnceLock<AuditWriter> = OnceLock::new();
 
 /// Queues the line that `format` returns, which must end with a newline. Without an audit file, `format` is not called.
 pub fn append(format: impl FnOnce() -> String) {
-    let Some(trail) = TRAIL.get() else { return };
+    let Some(writer) = WRITER.get() else { return };
     let line = format();
-    let mut buffer = trail.buffer.lock();
+    let mut buffer = writer.buffer.lock();
     if buffer.is_empty() {
-        trail.filled.notify_one();
+        writer.not_empty.notify_one();
     }
     buffer.extend_from_slice(line.as_bytes());
     let full = buffer.len() >= BUFFER_MAX;
     drop(buffer);
     if full {
-        trail.write_out();
+        writer.flush();
     }
 }
 
 /// Writes all buffered audit lines. Call this before the process exits.
 pub fn flush_audit() {
-    if let Some(trail) = TRAIL.get() {
-        trail.write_out();
+    if let Some(writer) = WRITER.get() {
+        writer.flush();
     }
 }
 
 /// Makes `file` the audit file of this process and starts the writer thread. Later calls have no effect.
 pub fn start(file: RotatingFile) {
-    let trail = Trail { buffer: Mutex::default(), filled: Condvar::new(), file: Mutex::new(file) };
-    if TRAIL.set(trail).is_err() {
+    let writer = AuditWriter { buffer: Mutex::default(), not_empty: Condvar::new(), file: Mutex::new(file) };
+    if WRITER.set(writer).is_err() {
         return; // The writer has already been started.
     }
     let started = std::thread::Builder::new().name("audit".into()).stack_size(128 << 10).spawn(|| {
-        let trail = TRAIL.get().expect("the writer is set before this thread starts");
+        let writer = WRITER.get().expect("the writer is set before this thread starts");
         loop {
-            let mut buffer = trail.buffer.lock();
+            let mut buffer = writer.buffer.lock();
             while buffer.is_empty() {
-                trail.filled.wait(&mut buffer);
+                writer.not_empty.wait(&mut buffer);
             }
             drop(buffer);
             std::thread::sleep(WRITE_DELAY);
-            trail.write_out();
+            writer.flush();
         }
     });
     if let Err(error) = started {
@@ -70,8 +70,8 @@ pub fn start(file: RotatingFile) {
     }
 }
 
-impl Trail {
-    fn write_out(&self) {
+impl AuditWriter {
+    fn flush(&self) {
         // ORDER: lock the file before taking the buffer, so that buffers are written in the order in which they were
         // filled.
         let mut file = self.file.lock();
@@ -81,9 +81,9 @@ impl Trail {
         }
         if let Err(error) = file.append(&lines) {
             static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-            if let Some(held_back) = LIMIT.pass() {
+            if let Some(suppressed) = LIMIT.pass() {
                 let lines = String::from_utf8_lossy(&lines);
-                tracing::error!(%error, held_back, %lines, "failed to write to the audit file");
+                tracing::error!(%error, suppressed, %lines, "failed to write to the audit file");
             }
         }
     }

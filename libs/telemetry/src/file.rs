@@ -74,8 +74,8 @@ impl RotatingFile {
 
 #[expect(clippy::disallowed_methods, reason = "logs are not user data")]
 fn open_append(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory)?;
     }
     std::fs::OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
@@ -86,14 +86,14 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "logs are not user data")]
-    fn a_full_file_moves_aside_and_the_oldest_goes() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("logs/audit.log");
+    fn rotates_full_file_and_drops_the_oldest() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("logs/audit.log");
         let mut file = RotatingFile::with_limit(&path, 10, 4).unwrap();
         for line in ["aaaaaaaa\n", "b\n", "c\n", "dddddddd\n", "eeeeeeee\n", "ffffffff\n", "gggggggg\n"] {
             file.append(line.as_bytes()).unwrap();
         }
-        let read = |name: &str| std::fs::read_to_string(folder.path().join("logs").join(name)).ok();
+        let read = |name: &str| std::fs::read_to_string(directory.path().join("logs").join(name)).ok();
         assert_eq!(read("audit.log").as_deref(), Some("gggggggg\n"));
         assert_eq!(read("audit.log.1").as_deref(), Some("ffffffff\n"));
         assert_eq!(read("audit.log.4").as_deref(), Some("b\nc\n"), "lines that fit together stay together");
@@ -111,15 +111,15 @@ mod tests {
     #[test]
     fn the_configured_number_of_files_is_kept_with_their_mode() {
         use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit.log");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.log");
         let mut file = RotatingFile::with_limit(&path, 1, 7).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o660)).unwrap();
         for line in 0..20 {
             file.append(format!("{line}\n").as_bytes()).unwrap();
         }
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 8);
-        assert_eq!(std::fs::read_to_string(folder.path().join("audit.log.7")).unwrap(), "12\n");
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 8);
+        assert_eq!(std::fs::read_to_string(directory.path().join("audit.log.7")).unwrap(), "12\n");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
     }
 }

@@ -64,8 +64,8 @@ pub enum TelemetryError {
 /// See [`TelemetryError`].
 pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
     static STARTED: OnceLock<()> = OnceLock::new();
-    let asked = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
-    let mut filter = asked.unwrap_or_else(|| config.log_filter.clone());
+    let env_filter = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
+    let mut filter = env_filter.unwrap_or_else(|| config.log_filter.clone());
     if config.audit_file.is_some() && !filter.contains("audit") {
         filter.push_str(",audit=off"); // Audit lines go to their own file instead.
     }
@@ -82,8 +82,8 @@ pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
         Some(file) => Sink::File(Arc::new(Mutex::new(file))),
         None => Sink::Stderr,
     };
-    let logs = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(sink).with_ansi(false).finish();
-    tracing::subscriber::set_global_default(logs).map_err(|_| TelemetryError::Twice)?;
+    let subscriber = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(sink).with_ansi(false).finish();
+    tracing::subscriber::set_global_default(subscriber).map_err(|_| TelemetryError::Twice)?;
     if let Some(file) = audit_file {
         audit_file::start(file);
     }

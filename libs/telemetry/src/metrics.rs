@@ -11,13 +11,13 @@ use std::time::Duration;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 /// Interval at which histogram samples are aggregated into buckets.
-const FOLD_INTERVAL: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Bucket bounds of latency histograms (`…_seconds`).
-const SECONDS: [f64; 16] =
+const LATENCY_BUCKETS: [f64; 16] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];
 /// Bucket bounds of size histograms (`…_bytes`), from 256 B to 1 GiB.
-const BYTES: [f64; 12] = [
+const SIZE_BUCKETS: [f64; 12] = [
     256.0,
     1024.0,
     4096.0,
@@ -32,7 +32,7 @@ const BYTES: [f64; 12] = [
     1_073_741_824.0,
 ];
 /// Bucket bounds of all other histograms, which record counts such as the number of calls in a batch.
-const COUNTS: [f64; 13] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0, 16384.0];
+const COUNT_BUCKETS: [f64; 13] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0, 16384.0];
 
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
@@ -40,9 +40,9 @@ static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 pub fn install_metrics() {
     HANDLE.get_or_init(|| {
         let recorder = PrometheusBuilder::new()
-            .set_buckets(&COUNTS)
-            .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS))
-            .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_bytes".into()), &BYTES))
+            .set_buckets(&COUNT_BUCKETS)
+            .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &LATENCY_BUCKETS))
+            .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_bytes".into()), &SIZE_BUCKETS))
             .expect("the bounds are not empty")
             .build_recorder();
         let handle = recorder.handle();
@@ -50,14 +50,14 @@ pub fn install_metrics() {
             tracing::warn!("another metrics recorder is already installed; `/metrics` will be empty");
             return None;
         }
-        let fold = handle.clone();
-        let folding = std::thread::Builder::new().name("metrics".into()).stack_size(128 << 10).spawn(move || {
+        let upkeep_handle = handle.clone();
+        let spawned = std::thread::Builder::new().name("metrics".into()).stack_size(128 << 10).spawn(move || {
             loop {
-                std::thread::sleep(FOLD_INTERVAL);
-                fold.run_upkeep();
+                std::thread::sleep(UPKEEP_INTERVAL);
+                upkeep_handle.run_upkeep();
             }
         });
-        if let Err(error) = folding {
+        if let Err(error) = spawned {
             tracing::error!(%error, "failed to start the metrics thread; samples will accumulate until scraped");
         }
         Some(handle)
@@ -67,12 +67,12 @@ pub fn install_metrics() {
 /// Renders all metrics, including the process's CPU time, resident memory, threads and open files.
 pub fn render_metrics() -> String {
     let mut text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
-    let own = process();
+    let stats = process_stats();
     for (name, kind, value) in [
-        ("process_cpu_seconds_total", "counter", own.cpu_seconds),
-        ("process_resident_memory_bytes", "gauge", own.resident_bytes),
-        ("process_threads", "gauge", own.threads),
-        ("process_open_fds", "gauge", own.open_files),
+        ("process_cpu_seconds_total", "counter", stats.cpu_seconds),
+        ("process_resident_memory_bytes", "gauge", stats.resident_bytes),
+        ("process_threads", "gauge", stats.threads),
+        ("process_open_fds", "gauge", stats.open_files),
     ] {
         if let Some(value) = value {
             writeln!(text, "# TYPE {name} {kind}\n{name} {value}").expect("writing to a String does not fail");
@@ -82,21 +82,21 @@ pub fn render_metrics() -> String {
 }
 
 /// The resource usage of this process. A field is `None` if `/proc` does not provide it.
-struct Process {
+struct ProcessStats {
     cpu_seconds: Option<f64>,
     resident_bytes: Option<f64>,
     threads: Option<f64>,
     open_files: Option<f64>,
 }
 
-fn process() -> Process {
+fn process_stats() -> ProcessStats {
     let usage = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let field = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_ascii_whitespace().next()?.parse::<f64>().ok()
     };
-    Process {
+    ProcessStats {
         cpu_seconds: Some(usage.tv_sec as f64 + usage.tv_nsec as f64 / 1e9),
         resident_bytes: field("VmRSS:").map(|kib| kib * 1024.0),
         threads: field("Threads:"),
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_counted_and_rendered_with_the_process_own() {
+    fn renders_recorded_and_process_metrics() {
         install_metrics();
         install_metrics();
         metrics::counter!("ozone_test_things_total").increment(3);

@@ -18,13 +18,13 @@ pub struct RateLimit {
     interval_ms: u64,
     /// The time since boot, in milliseconds, at which the next message is allowed.
     next_ms: AtomicU64,
-    held_back: AtomicU64,
+    suppressed: AtomicU64,
 }
 
 impl RateLimit {
     /// Creates a limit of one message per `interval_ms` milliseconds.
     pub const fn every_ms(interval_ms: u64) -> Self {
-        Self { interval_ms, next_ms: AtomicU64::new(0), held_back: AtomicU64::new(0) }
+        Self { interval_ms, next_ms: AtomicU64::new(0), suppressed: AtomicU64::new(0) }
     }
 
     /// Checks whether a message may be logged now. If so, returns the number of messages suppressed since the last
@@ -36,15 +36,15 @@ impl RateLimit {
 
     fn pass_at(&self, now_ms: u64) -> Option<u64> {
         let next = self.next_ms.load(Ordering::Relaxed);
-        let free = now_ms >= next
+        let allowed = now_ms >= next
             && self
                 .next_ms
                 .compare_exchange(next, now_ms.saturating_add(self.interval_ms), Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok();
-        if free {
-            Some(self.held_back.swap(0, Ordering::Relaxed))
+        if allowed {
+            Some(self.suppressed.swap(0, Ordering::Relaxed))
         } else {
-            self.held_back.fetch_add(1, Ordering::Relaxed);
+            self.suppressed.fetch_add(1, Ordering::Relaxed);
             None
         }
     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_per_interval_passes_and_tells_how_many_did_not() {
+    fn allows_one_message_per_interval_and_counts_the_rest() {
         let limit = RateLimit::every_ms(100);
         let passed: Vec<_> = [1000, 1001, 1099, 1100, 1101, 5000].map(|now| limit.pass_at(now)).into();
         assert_eq!(passed, [Some(0), None, None, Some(2), None, Some(1)]);

@@ -23,21 +23,21 @@ const SCAN_MAX: usize = 1 << 16;
 /// The pause between scans is at least this multiple of a scan's duration.
 const SCAN_PAUSE_FACTOR: u64 = 50;
 /// Time that the loop waits beyond the next expiry, so that it can expire several grants in one batch.
-const GRANULE_MS: u64 = 1000;
+const BATCH_DELAY_MS: u64 = 1000;
 
 /// Returns the grants that have expired at `now_ms`, and the time of the next expiry. Has no side effects.
 pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<(Vec<GrantId>, Option<u64>)> {
-    let (mut over, mut next) = (Vec::new(), None::<u64>);
+    let (mut expired, mut next) = (Vec::new(), None::<u64>);
     for entry in view.scan(grant::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
         let (key, value) = entry?;
         let row: GrantRow = decode(grant::TABLE, value)?;
         if row.expires_ms > now_ms {
             next = Some(next.map_or(row.expires_ms, |next| next.min(row.expires_ms)));
-        } else if over.len() < SCAN_MAX {
-            over.push(grant::split(&key)?);
+        } else if expired.len() < SCAN_MAX {
+            expired.push(grant::split(&key)?);
         }
     }
-    Ok((over, next))
+    Ok((expired, next))
 }
 
 /// Runs the grant expiry loop until `shutdown` is cancelled.
@@ -46,7 +46,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
-    if !om.may_work().await {
+    if !om.can_run_background_work().await {
         return Ok(Step::Idle);
     }
     let now_ms = om.now_ms();
@@ -57,7 +57,7 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         .map_err(|error| crate::error::store(&error))?;
     let pause_ms = om.env.clock.boot().saturating_sub(started).as_millis() as u64 * SCAN_PAUSE_FACTOR;
     if grants.is_empty() {
-        return Ok(next.map_or(Step::Idle, |next| Step::After((next - now_ms + GRANULE_MS).max(pause_ms))));
+        return Ok(next.map_or(Step::Idle, |next| Step::After((next - now_ms + BATCH_DELAY_MS).max(pause_ms))));
     }
     for grants in grants.chunks(GRANTS_MAX) {
         om.log.propose_internal(Command::ExpireGrants { grants: grants.to_vec() }).await?;

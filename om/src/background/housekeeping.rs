@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::core::command::{Address, Command};
 use crate::core::directories::trash;
 use crate::core::versions::lifecycle;
-use crate::core::{NamespaceView, Stop};
+use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::open::{self, OpenRow};
@@ -47,10 +47,20 @@ impl Pass {
 }
 
 /// Returns the next commands that are due at `time`, and advances `pass`. Does not change any rows.
-pub(crate) fn plan(view: &dyn Read, config: &Config, time: GroupTime, pass: &mut Pass) -> Result<Vec<Command>, Stop> {
+pub(crate) fn plan(
+    view: &dyn Read,
+    config: &Config,
+    time: GroupTime,
+    pass: &mut Pass,
+) -> Result<Vec<Command>, CoreError> {
     let mut commands =
-        Vec::from_iter(leases(view, time.expiry_ms, config.lease_hard_limit.as_millis(), &mut pass.files)?);
-    commands.extend(uploads(view, time.expiry_ms, config.multipart_upload_ttl.as_millis(), &mut pass.uploads)?);
+        Vec::from_iter(plan_lease_expiry(view, time.expiry_ms, config.lease_hard_limit.as_millis(), &mut pass.files)?);
+    commands.extend(plan_upload_aborts(
+        view,
+        time.expiry_ms,
+        config.multipart_upload_ttl.as_millis(),
+        &mut pass.uploads,
+    )?);
     let interval_ms = config.trash_interval.as_millis();
     if std::mem::take(&mut pass.trash) && interval_ms != 0 {
         let due = trash::plan(&NamespaceView::uncached(view), time, interval_ms, STEP_MAX)?;
@@ -66,35 +76,46 @@ fn scan<T>(
     view: &dyn Read,
     table: Table,
     cursor: &mut Option<Bytes>,
-    mut pick: impl FnMut(&Bytes, Bytes) -> Result<Option<T>, Stop>,
-) -> Result<Vec<T>, Stop> {
-    let mut found = Vec::new();
-    let Some(after) = cursor.take() else { return Ok(found) };
-    for (at, entry) in view.scan(table, Bound::Excluded(&after[..]), Bound::Unbounded, Direction::Forward)?.enumerate()
+    mut pick: impl FnMut(&Bytes, Bytes) -> Result<Option<T>, CoreError>,
+) -> Result<Vec<T>, CoreError> {
+    let mut selected = Vec::new();
+    let Some(after) = cursor.take() else { return Ok(selected) };
+    for (index, entry) in
+        view.scan(table, Bound::Excluded(&after[..]), Bound::Unbounded, Direction::Forward)?.enumerate()
     {
         let (key, value) = entry?;
-        found.extend(pick(&key, value)?);
-        if found.len() == STEP_MAX || at + 1 == SCANNED_MAX {
+        selected.extend(pick(&key, value)?);
+        if selected.len() == STEP_MAX || index + 1 == SCANNED_MAX {
             *cursor = Some(key);
             break;
         }
     }
-    Ok(found)
+    Ok(selected)
 }
 
 /// Returns a command that closes the open files whose leases have not been renewed for `hard_limit_ms`.
-fn leases(view: &dyn Read, now_ms: u64, silent_ms: u64, cursor: &mut Option<Bytes>) -> Result<Option<Command>, Stop> {
+fn plan_lease_expiry(
+    view: &dyn Read,
+    now_ms: u64,
+    hard_limit_ms: u64,
+    cursor: &mut Option<Bytes>,
+) -> Result<Option<Command>, CoreError> {
     let files = scan(view, open::TABLE, cursor, |key, value| {
         let row: OpenRow = decode(open::TABLE, value)?;
         let renewed_ms = open::holder(view, &row.holder)?.map_or(0, |holder| holder.renewed_ms);
-        Ok((renewed_ms.saturating_add(silent_ms) <= now_ms).then(|| open::split(key)).transpose()?)
+        Ok((renewed_ms.saturating_add(hard_limit_ms) <= now_ms).then(|| open::split(key)).transpose()?)
     })?;
-    Ok((!files.is_empty()).then_some(Command::ExpireLeases { files, silent_ms }))
+    Ok((!files.is_empty()).then_some(Command::ExpireLeases { files, idle_ms: hard_limit_ms }))
 }
 
 /// Returns commands that abort the uploads that are older than `ttl_ms` or that a lifecycle rule of their bucket
 /// expires. A `ttl_ms` of 0 means no age limit.
-fn uploads(view: &dyn Read, now_ms: u64, life_ms: u64, cursor: &mut Option<Bytes>) -> Result<Vec<Command>, Stop> {
+fn plan_upload_aborts(
+    view: &dyn Read,
+    now_ms: u64,
+    ttl_ms: u64,
+    cursor: &mut Option<Bytes>,
+) -> Result<Vec<Command>, CoreError> {
     let mut rules = (BucketId(0), Vec::new());
     scan(view, upload::TABLE, cursor, |row_key, value| {
         let row: UploadRow = decode(upload::TABLE, value)?;
@@ -102,17 +123,17 @@ fn uploads(view: &dyn Read, now_ms: u64, life_ms: u64, cursor: &mut Option<Bytes
         if rules.0 != id {
             rules = (id, lifecycle::rules(view, id)?);
         }
-        let is_old = life_ms != 0 && row.initiated_ms.saturating_add(life_ms) <= now_ms;
-        let ends = |rule: &Rule| rule.abort_ms(&key, row.initiated_ms).is_some_and(|ms| ms <= now_ms);
-        if !is_old && !rules.1.iter().any(ends) {
+        let is_old = ttl_ms != 0 && row.initiated_ms.saturating_add(ttl_ms) <= now_ms;
+        let is_due = |rule: &Rule| rule.abort_ms(&key, row.initiated_ms).is_some_and(|ms| ms <= now_ms);
+        if !is_old && !rules.1.iter().any(is_due) {
             return Ok(None);
         }
         let key = KeyName::new(key)?;
-        Ok(address(view, id)?.map(|address| Command::AbortUpload { address, key, upload }))
+        Ok(bucket_address(view, id)?.map(|address| Command::AbortUpload { address, key, upload }))
     })
 }
 
-fn address(view: &dyn Read, id: BucketId) -> Result<Option<Address>, Stop> {
+fn bucket_address(view: &dyn Read, id: BucketId) -> Result<Option<Address>, CoreError> {
     let Some(name) = view.get(bucket::NAMES, &bucket::name_key(id))? else { return Ok(None) };
     let (volume, name) = bucket::split(&name)?;
     Ok(Some(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? }))
@@ -128,23 +149,23 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &Mutex<Pass>) -> Result<S
     let limits = [om.config.lease_hard_limit, om.config.multipart_upload_ttl, om.config.trash_interval];
     let idle = limits.iter().map(|limit| limit.as_millis()).filter(|ms| *ms != 0).min().map_or(Step::Idle, Step::After);
     let mut pass = std::mem::replace(&mut *progress.lock(), Pass::START);
-    if !om.may_work().await {
+    if !om.can_run_background_work().await {
         return Ok(idle);
     }
     let (time, store, config) = (om.time(), om.log.store(), om.config.clone());
     let planned = tokio::task::spawn_blocking(move || (plan(&*store, &config, time, &mut pass), pass)).await;
     let (commands, pass) =
         planned.map_err(|error| Error::internal(format!("the housekeeping scan was interrupted: {error}")))?;
-    let (commands, is_over) = (commands?, pass == Pass::END);
-    if !is_over {
+    let (commands, is_complete) = (commands?, pass == Pass::END);
+    if !is_complete {
         *progress.lock() = pass;
     }
     let outcomes = join_all(commands.into_iter().map(|command| om.log.propose_internal(command))).await;
     // A single command may be rejected because a client changed the row first. The loop backs off only if all commands
     // fail.
     if let Some(Err(error)) = outcomes.last().filter(|_| outcomes.iter().all(Result::is_err)) {
-        progress.lock().trash = is_over;
+        progress.lock().trash = is_complete;
         return Err(error.clone());
     }
-    Ok(if is_over { idle } else { Step::Again })
+    Ok(if is_complete { idle } else { Step::Again })
 }

@@ -16,7 +16,7 @@ use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
-use crate::blocks::scm_client::unexpected;
+use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::Command;
 use crate::log::Log;
 use crate::service::Om;
@@ -29,7 +29,7 @@ const ROWS_MAX: usize = 10_000;
 const SPANS_MAX: usize = 100_000;
 /// Time for which new rows accumulate after all due rows have been sent. Even the smallest batch costs one commit in
 /// the OM, two commits in the SCM, and a sync on each datanode.
-const GATHER: Duration = Duration::from_millis(500);
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 
 /// The next batch of blocks to send to the SCM.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -51,18 +51,18 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> 
     let mut plan = Plan::default();
     let mut spans: Vec<BlockSpan> = Vec::new();
     let rows = view.scan(deleted::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?;
-    for (at, entry) in rows.take(ROWS_MAX).enumerate() {
+    for (index, entry) in rows.take(ROWS_MAX).enumerate() {
         let (key, value) = entry?;
         let row: DeletedRow = decode(deleted::TABLE, value)?;
         if row.not_before_ms > now_ms {
             plan.due_ms = Some(row.not_before_ms);
             break;
         }
-        if at != 0 && spans.len() + row.ranges.len() > SPANS_MAX {
+        if index != 0 && spans.len() + row.ranges.len() > SPANS_MAX {
             break;
         }
         let sequence = deleted::split(&key)?;
-        if at == 0 {
+        if index == 0 {
             plan.from = sequence;
         }
         plan.through = sequence;
@@ -86,7 +86,7 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
         let next = step(&om).await?;
         if next != Step::Again {
             // Ignore hints during this delay, because every delete sends one.
-            shutdown.run_until_cancelled(tokio::time::sleep(GATHER)).await;
+            shutdown.run_until_cancelled(tokio::time::sleep(BATCH_DELAY)).await;
         }
         Ok(next)
     };
@@ -103,21 +103,21 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         .await
         .map_err(|error| Error::internal(format!("the scan for deleted blocks was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
-    if let Some(step) = om.hold_back_for_readers(&plan).await? {
+    if let Some(step) = om.defer_leased_blocks(&plan).await? {
         return Ok(step);
     }
-    let later = plan.due_ms.map(|due_ms| Step::After(due_ms - now_ms));
+    let wait_until_due = plan.due_ms.map(|due_ms| Step::After(due_ms - now_ms));
     if plan.through == 0 {
-        return Ok(later.unwrap_or(Step::Idle));
+        return Ok(wait_until_due.unwrap_or(Step::Idle));
     }
     let (from, through, blocks) = (plan.from, plan.through, plan.blocks);
     om.admit_deletes().await?;
     let deletes = scm::QueueDeletes { om_sequence: through, containers: plan.containers, marks: None };
     let op = scm_request::Op::QueueDeletes(deletes);
-    let scm_response::Op::Empty(_) = om.scm.call(op).await? else { return Err(unexpected("QueueDeletes")) };
+    let scm_response::Op::Empty(_) = om.scm.call(op).await? else { return Err(unexpected_response("QueueDeletes")) };
     // ORDER: remove the rows only after the SCM has stored their blocks durably. After a crash in between, the OM sends
     // the batch again.
     om.log.propose_internal(Command::Purged { from, through }).await?;
     om.metrics.purged_blocks.increment(blocks);
-    Ok(later.unwrap_or(Step::Again))
+    Ok(wait_until_due.unwrap_or(Step::Again))
 }

@@ -43,7 +43,7 @@ impl Wakers {
     /// Wakes the loop that handles `hint`.
     pub fn wake(&self, hint: Hint) {
         match hint {
-            Hint::Deleted => self.deleted.notify_one(),
+            Hint::DeletedBlocks => self.deleted.notify_one(),
             Hint::DeletedParts | Hint::DeletedDirectories | Hint::DeletedSnapshots => {
                 self.reclaim.notify_one();
             }
@@ -52,8 +52,8 @@ impl Wakers {
             Hint::EventDropped => {
                 static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
                 counter!("ozone_om_events_dropped_total").increment(1);
-                if let Some(held_back) = WARNINGS.pass() {
-                    tracing::warn!(held_back, "dropped an event notification: the bucket's event queue is full");
+                if let Some(suppressed) = WARNINGS.pass() {
+                    tracing::warn!(suppressed, "dropped an event notification: the bucket's event queue is full");
                 }
             }
         }
@@ -74,7 +74,7 @@ pub(crate) enum Step {
 /// Calls `step` until `shutdown` is cancelled. Sleeps between calls as each [`Step`] requests, and backs off after
 /// errors.
 async fn run<F: Future<Output = Result<Step, ozone_common::Error>>>(
-    what: &'static str,
+    task: &'static str,
     waker: &Notify,
     shutdown: CancellationToken,
     mut step: impl FnMut() -> F,
@@ -92,12 +92,12 @@ async fn run<F: Future<Output = Result<Step, ozone_common::Error>>>(
             }
             Err(error) => {
                 // The growing backoff limits the rate of this warning.
-                tracing::warn!(%error, what, retry_ms = backoff.as_millis() as u64, "background task failed; retrying");
-                let pause = backoff;
+                tracing::warn!(%error, task, retry_ms = backoff.as_millis() as u64, "background task failed; retrying");
+                let delay = backoff;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
                 tokio::select! {
                     () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep(pause) => continue,
+                    () = tokio::time::sleep(delay) => continue,
                 }
             }
         };

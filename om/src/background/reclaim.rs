@@ -27,7 +27,7 @@ use crate::tables::{deleted, snapshot};
 /// LIMIT: maximum number of parts, directory entries or snapshot changes that one command processes.
 const ROWS_MAX: usize = 64;
 /// Interval between two commands, which allows 32,000 rows per second.
-const PACE: Duration = Duration::from_millis(2);
+const COMMAND_INTERVAL: Duration = Duration::from_millis(2);
 /// LIMIT: maximum number of commands per queue in one step.
 const COMMANDS_MAX: u32 = 32;
 
@@ -36,42 +36,42 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdo
     // One command empties most queues. While work remains, each step doubles the number of commands.
     let commands = AtomicU32::new(1);
     run("reclaim", &wakers.reclaim, shutdown, || async {
-        let done = step(&om, commands.load(Ordering::Relaxed)).await;
-        let next = if matches!(done, Ok(Step::Again)) { 2 * commands.load(Ordering::Relaxed) } else { 1 };
+        let result = step(&om, commands.load(Ordering::Relaxed)).await;
+        let next = if matches!(result, Ok(Step::Again)) { 2 * commands.load(Ordering::Relaxed) } else { 1 };
         commands.store(next.min(COMMANDS_MAX), Ordering::Relaxed);
-        done
+        result
     })
     .await;
 }
 
 pub(crate) async fn step<L: Log>(om: &Om<L>, commands: u32) -> Result<Step, Error> {
-    if !om.may_work().await {
+    if !om.can_run_background_work().await {
         return Ok(Step::Idle);
     }
-    let work = [
+    let queues = [
         (deleted::DIRECTORIES, Command::ReclaimDirectory { limit: ROWS_MAX }),
         (snapshot::DELETED, Command::ReclaimSnapshot { limit: ROWS_MAX }),
         (deleted::PARTS, Command::ReclaimParts { limit: ROWS_MAX }),
     ];
-    let mut done = Step::Idle;
+    let mut next_step = Step::Idle;
     // Each step serves every queue, so that a tree of millions of directories does not delay freeing other space.
-    for (queue, command) in work {
+    for (queue, command) in queues {
         let first = {
             let store = om.log.store();
             let rows = store.scan(queue, Bound::Unbounded, Bound::Unbounded, Direction::Forward);
             rows.and_then(|mut rows| rows.next().transpose()).map_err(|error| crate::error::store(&error))?
         };
         if first.is_some() {
-            let paced = (0..commands).map(|at| {
+            let paced = (0..commands).map(|index| {
                 let command = command.clone();
                 async move {
-                    tokio::time::sleep(at * PACE).await;
+                    tokio::time::sleep(index * COMMAND_INTERVAL).await;
                     om.log.propose_internal(command).await
                 }
             });
             try_join_all(paced).await?;
-            done = Step::Again;
+            next_step = Step::Again;
         }
     }
-    Ok(done)
+    Ok(next_step)
 }

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::{Step, run};
-use crate::blocks::scm_client::unexpected;
+use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::Command;
 use crate::core::maintenance::time_repair::{Lifetimes, SLACK_MS, TABLES, plan};
 use crate::log::Log;
@@ -22,24 +22,25 @@ use crate::service::Om;
 const IDLE: Step = Step::After(500);
 
 /// The term, and the offset of the group's time from the boot clock, for which all rows have been repaired.
-pub(crate) type Repaired = Mutex<Option<(u64, i64)>>;
+pub(crate) type RepairState = Mutex<Option<(u64, i64)>>;
 
 /// Runs the time comparison and the timestamp repair until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
-    let (repaired, never) = (Repaired::default(), Notify::new());
-    let witness = run("time comparison with the SCM", &never, shutdown.clone(), || ask_witness(&om));
-    let repair = run("repair of future timestamps", &never, shutdown.clone(), || repair(&om, &repaired));
-    shutdown.run_until_cancelled(futures::future::join(witness, repair)).await;
+    let (repaired, unused_waker) = (RepairState::default(), Notify::new());
+    let comparison =
+        run("time comparison with the SCM", &unused_waker, shutdown.clone(), || compare_with_scm_time(&om));
+    let repair = run("repair of future timestamps", &unused_waker, shutdown.clone(), || repair(&om, &repaired));
+    shutdown.run_until_cancelled(futures::future::join(comparison, repair)).await;
 }
 
 /// Requests the SCM's time if this OM is the group's only member and its clock differs from the group's time.
-async fn ask_witness<L: Log>(om: &Om<L>) -> Result<Step, Error> {
-    if om.log.state().members > 1 || om.now_ms().abs_diff(om.env.clock.now_ms()) < 1_000 {
+async fn compare_with_scm_time<L: Log>(om: &Om<L>) -> Result<Step, Error> {
+    if om.log.state().voters > 1 || om.now_ms().abs_diff(om.env.clock.now_ms()) < 1_000 {
         return Ok(IDLE);
     }
     let describe = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
     let scm_response::Op::Group(group) = om.scm.call(scm_request::Op::Group(describe)).await? else {
-        return Err(unexpected("Group"));
+        return Err(unexpected_response("Group"));
     };
     if let Some(time) = group.time {
         om.log.witness_time(time.now_ms);
@@ -49,10 +50,11 @@ async fn ask_witness<L: Log>(om: &Om<L>) -> Result<Step, Error> {
 
 /// Repairs future timestamps in all rows if the group's time has moved back and this leader has not repaired them
 /// since.
-pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &Repaired) -> Result<Step, Error> {
+pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &RepairState) -> Result<Step, Error> {
     let (state, time) = (om.log.state(), om.time());
     let offset = time.now_ms as i64 - om.env.clock.boot().as_millis() as i64;
-    let is_done = |(term, then): &(u64, i64)| *term == state.term && then.abs_diff(offset) <= SLACK_MS;
+    let is_done =
+        |(term, repaired_offset): &(u64, i64)| *term == state.term && repaired_offset.abs_diff(offset) <= SLACK_MS;
     repaired.lock().take_if(|done| !is_done(done));
     if repaired.lock().is_some() || !state.leader || time.latest_ms <= time.now_ms + SLACK_MS {
         return Ok(IDLE);
@@ -64,14 +66,14 @@ pub(crate) async fn repair<L: Log>(om: &Om<L>, repaired: &Repaired) -> Result<St
         let mut next = Some(Bytes::new());
         while let Some(after) = next {
             let (store, now_ms) = (om.log.store(), om.now_ms());
-            let found = tokio::task::spawn_blocking(move || plan(&*store, table, &after, now_ms, lifetimes))
+            let planned = tokio::task::spawn_blocking(move || plan(&*store, table, &after, now_ms, lifetimes))
                 .await
                 .map_err(|error| Error::internal(format!("the scan for future timestamps was interrupted: {error}")))?
                 .map_err(|error| crate::error::store(&error))?;
-            next = found.1;
-            if !found.0.keys.is_empty() {
-                rows += found.0.keys.len();
-                om.log.propose_internal(Command::RepairTimes(found.0)).await?;
+            next = planned.1;
+            if !planned.0.keys.is_empty() {
+                rows += planned.0.keys.len();
+                om.log.propose_internal(Command::RepairTimes(planned.0)).await?;
             }
         }
     }

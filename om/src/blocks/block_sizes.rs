@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_class_follows_its_own_blocks() {
+    fn averages_small_and_large_blocks_separately() {
         let sizes = BlockSizes::default();
         let record = |length, count| sizes.record(&vec![Block { length, ..Block::default() }; count]);
         record(1100 << 10, 1);

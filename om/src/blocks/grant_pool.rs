@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 use super::block_sizes::BlockSizes;
 use super::location_cache::{Location, LocationCache};
-use super::scm_client::{Scm, unexpected};
+use super::scm_client::{Scm, unexpected_response};
 use crate::tables::grant::GrantRange;
 
 /// LIMIT: containers that one grant is striped over. Every commit decodes its grant's ranges.
@@ -43,14 +43,14 @@ const CHECK_MAX: usize = 1000;
 
 /// The properties that make block ids interchangeable. Each class is pooled separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Class {
+struct BlockClass {
     replication: Replication,
     large: bool,
 }
 
 /// A writer's request for block ids.
 #[derive(Clone, Debug)]
-pub struct Want {
+pub struct BlockRequest {
     /// The replication of the blocks.
     pub replication: Replication,
     /// Number of blocks requested.
@@ -61,15 +61,15 @@ pub struct Want {
     pub exclude: Vec<Bytes>,
 }
 
-impl Want {
-    const fn class(&self) -> Class {
-        Class { replication: self.replication, large: self.max_block_length > SMALL_BLOCK_MAX as u64 }
+impl BlockRequest {
+    const fn class(&self) -> BlockClass {
+        BlockClass { replication: self.replication, large: self.max_block_length > SMALL_BLOCK_MAX as u64 }
     }
 }
 
 /// The block ids that the pool allocated for one request.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Taken {
+pub struct Allocation {
     /// The block ranges, at most one per container.
     pub ranges: Vec<GrantRange>,
     /// Minimum number of replicas with which a block may be committed.
@@ -77,19 +77,19 @@ pub struct Taken {
 }
 
 /// A prefetched block range.
-struct Stocked {
+struct PooledRange {
     range: BlockRange,
     container: ContainerId,
-    good_until_ms: u64,
+    expires_ms: u64,
 }
 
 /// The prefetched ranges of one block class.
 #[derive(Default)]
-struct Stock {
-    ranges: VecDeque<Stocked>,
+struct ClassPool {
+    ranges: VecDeque<PooledRange>,
     min_replicas: u32,
     /// Number of containers in the last fetch.
-    stripe: usize,
+    stripe_width: usize,
     /// Number of block ids in the last fetch.
     fetched: u32,
     /// Boot time at which the containers must be checked again.
@@ -104,7 +104,7 @@ pub struct PoolSettings {
     /// Number of ids to fetch at once for large blocks.
     pub large_blocks: u32,
     /// How long fetched ids remain usable.
-    pub life_ms: u64,
+    pub ttl_ms: u64,
 }
 
 /// Prefetches block ids from the SCM and allocates them to grants.
@@ -113,7 +113,7 @@ pub struct GrantPool {
     locations: Arc<LocationCache>,
     clock: Arc<dyn Clock>,
     settings: PoolSettings,
-    stocks: Mutex<BTreeMap<Class, Stock>>,
+    pools: Mutex<BTreeMap<BlockClass, ClassPool>>,
     /// Allows one fetch at a time. Callers that wait for the lock use the result of the previous fetch.
     fetching: tokio::sync::Mutex<()>,
     /// Allows one check at a time. It is separate from `fetching`, which is held for seconds while the SCM is down.
@@ -133,9 +133,9 @@ impl GrantPool {
         misses: metrics::Counter,
         size: metrics::Gauge,
     ) -> Self {
-        let (stocks, fetching) = (Mutex::default(), tokio::sync::Mutex::new(()));
+        let (pools, fetching) = (Mutex::default(), tokio::sync::Mutex::new(()));
         let (checking, sizes) = (tokio::sync::Mutex::new(()), BlockSizes::default());
-        Self { scm, locations, clock, settings, stocks, fetching, checking, sizes, misses, size }
+        Self { scm, locations, clock, settings, pools, fetching, checking, sizes, misses, size }
     }
 
     /// Records the lengths of blocks that are being committed, which determine later reservations.
@@ -147,7 +147,7 @@ impl GrantPool {
         self.clock.boot().as_millis() as u64
     }
 
-    const fn fetch_count(&self, class: Class) -> u32 {
+    const fn fetch_count(&self, class: BlockClass) -> u32 {
         if class.large { self.settings.large_blocks } else { self.settings.small_blocks }
     }
 
@@ -157,18 +157,18 @@ impl GrantPool {
     ///
     /// # Errors
     /// The SCM's error, such as `SafeMode` or `InsufficientDatanodes`.
-    pub async fn take(&self, want: &Want) -> Result<Taken, Error> {
-        self.drop_closed(want.class()).await;
-        if let Some(taken) = self.take_stocked(want) {
-            return Ok(taken);
+    pub async fn take(&self, request: &BlockRequest) -> Result<Allocation, Error> {
+        self.drop_closed(request.class()).await;
+        if let Some(allocation) = self.take_pooled(request) {
+            return Ok(allocation);
         }
-        let _one = self.fetching.lock().await;
-        if let Some(taken) = self.take_stocked(want) {
-            return Ok(taken);
+        let _guard = self.fetching.lock().await;
+        if let Some(allocation) = self.take_pooled(request) {
+            return Ok(allocation);
         }
         self.misses.increment(1);
-        self.fetch(want).await?;
-        self.take_stocked(want).ok_or_else(|| {
+        self.fetch(request).await?;
+        self.take_pooled(request).ok_or_else(|| {
             // Concurrent requests used up the whole fetch. The retry hint tells the writer that this is not an outage.
             let text = "no block ids are left outside the excluded datanodes; try again";
             Error { retry_after_ms: Some(1), ..Error::new(ErrorCode::InsufficientDatanodes, text) }
@@ -176,20 +176,19 @@ impl GrantPool {
     }
 
     /// Returns the pooled containers of a class if they are due for a check.
-    fn unchecked(&self, class: Class) -> Option<BTreeSet<u64>> {
-        let stocks = self.stocks.lock();
-        let stock =
-            stocks.get(&class).filter(|stock| stock.check_at_ms <= self.now_ms() && !stock.ranges.is_empty())?;
-        Some(stock.ranges.iter().take(CHECK_MAX).map(|stocked| stocked.container.get()).collect())
+    fn containers_to_check(&self, class: BlockClass) -> Option<BTreeSet<u64>> {
+        let pools = self.pools.lock();
+        let pool = pools.get(&class).filter(|pool| pool.check_at_ms <= self.now_ms() && !pool.ranges.is_empty())?;
+        Some(pool.ranges.iter().take(CHECK_MAX).map(|pooled| pooled.container.get()).collect())
     }
 
     /// Drops the ranges of containers that were closed since they were fetched, for example by a datanode's restart.
-    async fn drop_closed(&self, class: Class) {
-        if self.unchecked(class).is_none() {
+    async fn drop_closed(&self, class: BlockClass) {
+        if self.containers_to_check(class).is_none() {
             return;
         }
-        let _one = self.checking.lock().await;
-        let Some(mut closed) = self.unchecked(class) else { return };
+        let _guard = self.checking.lock().await;
+        let Some(mut closed) = self.containers_to_check(class) else { return };
         let op = scm_request::Op::GetContainers(scm::GetContainers { containers: closed.iter().copied().collect() });
         let mut valid_ms = CHECK_INTERVAL_MS;
         match tokio::time::timeout(CHECK_WAIT, self.scm.call(op)).await {
@@ -206,123 +205,126 @@ impl GrantPool {
                 valid_ms = UNCHECKED_MS;
             }
         }
-        let mut stocks = self.stocks.lock();
-        let stock = stocks.entry(class).or_default();
-        stock.ranges.retain(|stocked| !closed.contains(&stocked.container.get()));
-        stock.check_at_ms = self.now_ms().saturating_add(valid_ms);
-        self.report(&stocks);
+        let mut pools = self.pools.lock();
+        let pool = pools.entry(class).or_default();
+        pool.ranges.retain(|pooled| !closed.contains(&pooled.container.get()));
+        pool.check_at_ms = self.now_ms().saturating_add(valid_ms);
+        self.update_gauge(&pools);
     }
 
     /// Returns whether the pool needs a refill, because fewer than half of the ids of the last fetch remain.
-    pub fn is_low(&self, want: &Want) -> bool {
-        let stocks = self.stocks.lock();
-        let left = |stock: &Stock| stock.ranges.iter().map(|stocked| stocked.range.count).sum::<u32>();
-        stocks.get(&want.class()).is_none_or(|stock| left(stock) < stock.fetched / 2)
+    pub fn is_low(&self, request: &BlockRequest) -> bool {
+        let pools = self.pools.lock();
+        let remaining = |pool: &ClassPool| pool.ranges.iter().map(|pooled| pooled.range.count).sum::<u32>();
+        pools.get(&request.class()).is_none_or(|pool| remaining(pool) < pool.fetched / 2)
     }
 
     /// Prefetches ids if the pool is low and no other fetch is in progress.
-    pub async fn refill(&self, want: &Want) -> Result<(), Error> {
+    pub async fn refill(&self, request: &BlockRequest) -> Result<(), Error> {
         match self.fetching.try_lock() {
-            Ok(_one) if self.is_low(want) => self.fetch(&Want { exclude: Vec::new(), ..want.clone() }).await,
+            Ok(_guard) if self.is_low(request) => {
+                self.fetch(&BlockRequest { exclude: Vec::new(), ..request.clone() }).await
+            }
             _ => Ok(()),
         }
     }
 
-    async fn fetch(&self, want: &Want) -> Result<(), Error> {
-        let class = want.class();
-        let count = self.fetch_count(class).max(want.count * if class.large { GRANTS_PER_FETCH } else { 1 });
+    async fn fetch(&self, request: &BlockRequest) -> Result<(), Error> {
+        let class = request.class();
+        let count = self.fetch_count(class).max(request.count * if class.large { GRANTS_PER_FETCH } else { 1 });
         let length = if class.large { ozone_common::limits::BLOCK_LENGTH_MAX } else { SMALL_BLOCK_MAX as u64 };
         let reserve = self.sizes.expected(class.large);
         let op = scm_request::Op::AllocateBlocks(scm::AllocateBlocks {
             marks: None,
-            replication: want.replication.to_string(),
+            replication: request.replication.to_string(),
             count,
             max_block_length: length,
-            exclude: want.exclude.clone(),
+            exclude: request.exclude.clone(),
             reserve_bytes: u64::from(count) * reserve,
         });
-        let scm_response::Op::AllocatedBlocks(got) = self.scm.call(op).await? else {
-            return Err(unexpected("AllocateBlocks"));
+        let scm_response::Op::AllocatedBlocks(response) = self.scm.call(op).await? else {
+            return Err(unexpected_response("AllocateBlocks"));
         };
-        let good_until_ms = self.now_ms().saturating_add(self.settings.life_ms);
-        let mut new = Vec::with_capacity(got.ranges.len());
-        for range in got.ranges {
+        let expires_ms = self.now_ms().saturating_add(self.settings.ttl_ms);
+        let mut new = Vec::with_capacity(response.ranges.len());
+        for range in response.ranges {
             let container = container_id(range.container)?;
-            let (replication, members) = (want.replication, range.replicas.iter().cloned().map(Arc::new).collect());
-            let location = Location { replication, members, outsiders: Vec::new(), epoch: range.epoch, packed: None };
-            self.locations.learn(container, location);
+            let (replication, members) = (request.replication, range.replicas.iter().cloned().map(Arc::new).collect());
+            let location =
+                Location { replication, members, non_members: Vec::new(), epoch: range.epoch, packed_into: None };
+            self.locations.insert(container, location);
             if range.count != 0 && !range.replicas.is_empty() {
-                new.push(Stocked { range, container, good_until_ms });
+                new.push(PooledRange { range, container, expires_ms });
             }
         }
-        let mut stocks = self.stocks.lock();
-        let stock = stocks.entry(class).or_default();
-        if stock.ranges.is_empty() {
-            stock.check_at_ms = self.now_ms().saturating_add(CHECK_INTERVAL_MS);
+        let mut pools = self.pools.lock();
+        let pool = pools.entry(class).or_default();
+        if pool.ranges.is_empty() {
+            pool.check_at_ms = self.now_ms().saturating_add(CHECK_INTERVAL_MS);
         }
-        (stock.stripe, stock.fetched) = (new.len(), new.iter().map(|stocked| stocked.range.count).sum());
-        stock.ranges.extend(new);
-        stock.min_replicas = got.min_replicas.max(1);
-        self.report(&stocks);
+        (pool.stripe_width, pool.fetched) = (new.len(), new.iter().map(|pooled| pooled.range.count).sum());
+        pool.ranges.extend(new);
+        pool.min_replicas = response.min_replicas.max(1);
+        self.update_gauge(&pools);
         Ok(())
     }
 
-    fn report(&self, stocks: &BTreeMap<Class, Stock>) {
-        let blocks: u64 = stocks.values().flat_map(|s| &s.ranges).map(|r| u64::from(r.range.count)).sum();
+    fn update_gauge(&self, pools: &BTreeMap<BlockClass, ClassPool>) {
+        let blocks: u64 = pools.values().flat_map(|s| &s.ranges).map(|r| u64::from(r.range.count)).sum();
         self.size.set(blocks as f64);
     }
 
     /// Allocates block ids from the pooled ranges, or returns `None` if no range is suitable.
-    fn take_stocked(&self, want: &Want) -> Option<Taken> {
+    fn take_pooled(&self, request: &BlockRequest) -> Option<Allocation> {
         let now_ms = self.now_ms();
-        let mut stocks = self.stocks.lock();
-        let stock = stocks.get_mut(&want.class())?;
-        stock.ranges.retain(|stocked| stocked.good_until_ms > now_ms);
+        let mut pools = self.pools.lock();
+        let pool = pools.get_mut(&request.class())?;
+        pool.ranges.retain(|pooled| pooled.expires_ms > now_ms);
         let mut ranges: Vec<GrantRange> = Vec::new();
-        let run_min = if want.class().large { 1 } else { SMALL_RUN_MIN };
-        let stripe = stock.stripe.min(STRIPE_MAX).min((want.count / run_min) as usize).max(1);
-        let (mut got, mut visited) = (0, 0);
-        for stocked in &mut stock.ranges {
+        let run_min = if request.class().large { 1 } else { SMALL_RUN_MIN };
+        let stripe_width = pool.stripe_width.min(STRIPE_MAX).min((request.count / run_min) as usize).max(1);
+        let (mut allocated, mut visited) = (0, 0);
+        for pooled in &mut pool.ranges {
             visited += 1;
-            let excluded = stocked.range.replicas.iter().any(|node| want.exclude.contains(&node.datanode));
-            if excluded || ranges.iter().any(|range| range.container == stocked.container.get()) {
+            let excluded = pooled.range.replicas.iter().any(|node| request.exclude.contains(&node.datanode));
+            if excluded || ranges.iter().any(|range| range.container == pooled.container.get()) {
                 continue;
             }
-            let portion = (want.count - got).div_ceil(stripe.saturating_sub(ranges.len()).max(1) as u32);
-            let count = stocked.range.count.min(portion);
+            let portion = (request.count - allocated).div_ceil(stripe_width.saturating_sub(ranges.len()).max(1) as u32);
+            let count = pooled.range.count.min(portion);
             ranges.push(GrantRange {
-                container: stocked.container.get(),
-                first_local: stocked.range.first_local,
+                container: pooled.container.get(),
+                first_local: pooled.range.first_local,
                 count,
-                epoch: stocked.range.epoch,
-                epoch_raised: 0,
+                epoch: pooled.range.epoch,
+                epoch_increase: 0,
             });
-            stocked.range.first_local += count;
-            stocked.range.count -= count;
-            got += count;
+            pooled.range.first_local += count;
+            pooled.range.count -= count;
+            allocated += count;
             // Prefer a grant of only half the requested ids to one that spans more containers than the stripe.
-            let is_enough = ranges.len() >= stripe && got >= want.count.div_ceil(2);
-            if is_enough || got == want.count || ranges.len() == STRIPE_MAX {
+            let is_enough = ranges.len() >= stripe_width && allocated >= request.count.div_ceil(2);
+            if is_enough || allocated == request.count || ranges.len() == STRIPE_MAX {
                 break;
             }
         }
-        if stock.stripe > 1 {
+        if pool.stripe_width > 1 {
             // The next grant starts with other containers.
-            stock.ranges.rotate_left(visited);
+            pool.ranges.rotate_left(visited);
         }
-        stock.ranges.retain(|stocked| stocked.range.count != 0);
-        let min_replicas = stock.min_replicas;
-        self.report(&stocks);
-        (!ranges.is_empty()).then_some(Taken { ranges, min_replicas })
+        pool.ranges.retain(|pooled| pooled.range.count != 0);
+        let min_replicas = pool.min_replicas;
+        self.update_gauge(&pools);
+        (!ranges.is_empty()).then_some(Allocation { ranges, min_replicas })
     }
 
     /// Returns an allocation to the pool after it was not used for a grant.
-    pub fn give_back(&self, want: &Want, taken: &Taken) {
-        let good_until_ms = self.now_ms().saturating_add(self.settings.life_ms);
-        let mut stocks = self.stocks.lock();
-        let stock = stocks.entry(want.class()).or_default();
-        stock.min_replicas = taken.min_replicas;
-        for range in &taken.ranges {
+    pub fn put_back(&self, request: &BlockRequest, allocation: &Allocation) {
+        let expires_ms = self.now_ms().saturating_add(self.settings.ttl_ms);
+        let mut pools = self.pools.lock();
+        let pool = pools.entry(request.class()).or_default();
+        pool.min_replicas = allocation.min_replicas;
+        for range in &allocation.ranges {
             let Some(container) = ContainerId::new(range.container) else { continue };
             let Some(location) = self.locations.peek(container, false) else { continue };
             let range = BlockRange {
@@ -333,17 +335,17 @@ impl GrantPool {
                 replicas: location.addresses(),
                 token: None,
             };
-            stock.ranges.push_front(Stocked { range, container, good_until_ms });
+            pool.ranges.push_front(PooledRange { range, container, expires_ms });
         }
-        self.report(&stocks);
+        self.update_gauge(&pools);
     }
 
     /// Discards the ranges of a container that lost replicas or no longer accepts blocks.
-    pub fn forget(&self, container: ContainerId) {
-        let mut stocks = self.stocks.lock();
-        for stock in stocks.values_mut() {
-            stock.ranges.retain(|stocked| stocked.container != container);
+    pub fn discard_container(&self, container: ContainerId) {
+        let mut pools = self.pools.lock();
+        for pool in pools.values_mut() {
+            pool.ranges.retain(|pooled| pooled.container != container);
         }
-        self.report(&stocks);
+        self.update_gauge(&pools);
     }
 }

@@ -7,38 +7,38 @@ use ozone_proto::scm::v1::{scm_request, scm_response};
 
 use super::*;
 
-const LIFE_MS: u64 = 60_000;
+const TTL_MS: u64 = 60_000;
 
 #[derive(Clone, Copy)]
-enum Behaviour {
-    Silent,
+enum Behavior {
+    Unresponsive,
     /// Returns `ContainerNotFound`, as an SCM on older state does.
     NotFound,
     /// Describes every container with this epoch.
     Epoch(u32),
 }
 
-struct Scripted {
-    behaviour: Mutex<Behaviour>,
+struct FakeScm {
+    behavior: Mutex<Behavior>,
     members: Vec<Arc<dyn Scm>>,
     calls: AtomicU64,
 }
 
-fn scripted(behaviour: Behaviour, members: &[Behaviour]) -> Arc<Scripted> {
-    let members = members.iter().map(|member| scripted(*member, &[]) as Arc<dyn Scm>).collect();
-    Arc::new(Scripted { behaviour: Mutex::new(behaviour), members, calls: AtomicU64::new(0) })
+fn fake_scm(behavior: Behavior, members: &[Behavior]) -> Arc<FakeScm> {
+    let members = members.iter().map(|member| fake_scm(*member, &[]) as Arc<dyn Scm>).collect();
+    Arc::new(FakeScm { behavior: Mutex::new(behavior), members, calls: AtomicU64::new(0) })
 }
 
-impl Scm for Scripted {
+impl Scm for FakeScm {
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>> {
         let (scm_request::Op::GetContainers(request) | scm_request::Op::LocateContainers(request)) = op else {
             panic!("unexpected {op:?}")
         };
         self.calls.fetch_add(1, Ordering::SeqCst);
-        let response = match *self.behaviour.lock() {
-            Behaviour::Silent => return std::future::pending().boxed(),
-            Behaviour::NotFound => Err(Error::new(ErrorCode::ContainerNotFound, "scripted")),
-            Behaviour::Epoch(epoch) => {
+        let response = match *self.behavior.lock() {
+            Behavior::Unresponsive => return std::future::pending().boxed(),
+            Behavior::NotFound => Err(Error::new(ErrorCode::ContainerNotFound, "scripted")),
+            Behavior::Epoch(epoch) => {
                 let members = vec![NodeAddress { datanode: vec![1; 16].into(), ..NodeAddress::default() }];
                 let info = |id| scm::ContainerInfo { id, epoch, members: members.clone(), ..Default::default() };
                 let containers = request.containers.into_iter().map(info).collect();
@@ -53,9 +53,9 @@ impl Scm for Scripted {
     }
 }
 
-fn cache(scm: &Arc<Scripted>) -> (LocationCache, Arc<ManualClock>) {
+fn cache(scm: &Arc<FakeScm>) -> (LocationCache, Arc<ManualClock>) {
     let clock = Arc::new(ManualClock::at(1_000_000));
-    (LocationCache::new(scm.clone(), clock.clone(), LIFE_MS, metrics::Counter::noop(), metrics::Gauge::noop()), clock)
+    (LocationCache::new(scm.clone(), clock.clone(), TTL_MS, metrics::Counter::noop(), metrics::Gauge::noop()), clock)
 }
 
 async fn epoch(cache: &LocationCache, id: u64, refresh: bool) -> Result<u32, Error> {
@@ -64,37 +64,37 @@ async fn epoch(cache: &LocationCache, id: u64, refresh: bool) -> Result<u32, Err
 
 #[tokio::test]
 async fn without_a_leader_the_member_with_the_highest_epoch_locates_an_uncached_container() {
-    use Behaviour::{Epoch, NotFound, Silent};
-    for leader in [Silent, NotFound] {
-        let (cache, _) = cache(&scripted(leader, &[Silent, Epoch(2), NotFound, Epoch(3), Epoch(1)]));
+    use Behavior::{Epoch, NotFound, Unresponsive};
+    for leader in [Unresponsive, NotFound] {
+        let (cache, _) = cache(&fake_scm(leader, &[Unresponsive, Epoch(2), NotFound, Epoch(3), Epoch(1)]));
         assert_eq!(epoch(&cache, 7, false).await.unwrap(), 3);
     }
 }
 
 #[tokio::test]
-async fn a_cached_location_outlives_an_scm_that_is_silent_or_has_older_state() {
-    use Behaviour::{Epoch, NotFound, Silent};
-    for later in [Silent, NotFound, Epoch(1)] {
-        let scm = scripted(Epoch(2), &[later]);
+async fn keeps_cached_location_if_scm_is_unresponsive_or_has_older_state() {
+    use Behavior::{Epoch, NotFound, Unresponsive};
+    for later in [Unresponsive, NotFound, Epoch(1)] {
+        let scm = fake_scm(Epoch(2), &[later]);
         let (cache, clock) = cache(&scm);
         assert_eq!(epoch(&cache, 7, false).await.unwrap(), 2);
-        *scm.behaviour.lock() = later;
-        clock.advance(LIFE_MS);
+        *scm.behavior.lock() = later;
+        clock.advance(TTL_MS);
         assert_eq!(epoch(&cache, 7, false).await.unwrap(), 2);
         clock.advance(REFRESH_FLOOR_MS);
         assert_eq!(epoch(&cache, 7, true).await.unwrap(), 2);
-        if matches!(later, Silent) {
+        if matches!(later, Unresponsive) {
             assert_eq!(scm.calls.load(Ordering::SeqCst), 2, "only the first reader waits for an unresponsive SCM");
         }
-        *scm.behaviour.lock() = Epoch(3);
+        *scm.behavior.lock() = Epoch(3);
         clock.advance(OUTAGE_MS);
         assert_eq!(epoch(&cache, 7, true).await.unwrap(), 3);
     }
 }
 
 #[tokio::test]
-async fn a_container_that_nobody_knows_is_an_error_that_names_it() {
-    let (cache, _) = cache(&scripted(Behaviour::NotFound, &[Behaviour::NotFound]));
+async fn error_for_unknown_container_includes_its_id() {
+    let (cache, _) = cache(&fake_scm(Behavior::NotFound, &[Behavior::NotFound]));
     let error = epoch(&cache, 7, false).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::ContainerNotFound);
     assert!(error.message.contains("failed to locate container 7"), "{error}");
@@ -102,11 +102,11 @@ async fn a_container_that_nobody_knows_is_an_error_that_names_it() {
 
 #[tokio::test]
 async fn the_cache_is_bounded_and_stores_each_address_once() {
-    let (cache, _) = cache(&scripted(Behaviour::Epoch(1), &[]));
+    let (cache, _) = cache(&fake_scm(Behavior::Epoch(1), &[]));
     for id in 1..=2 * ENTRIES_MAX as u64 {
         epoch(&cache, id, false).await.unwrap();
     }
-    let count = cache.known.lock().len();
+    let count = cache.entries.lock().len();
     assert!((ENTRIES_MAX * 9 / 10..=ENTRIES_MAX).contains(&count), "{count}");
     let addresses = cache.addresses.lock();
     assert_eq!(addresses.values().map(Arc::strong_count).collect::<Vec<_>>(), [count + 1]);

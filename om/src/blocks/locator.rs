@@ -13,12 +13,12 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::scm::v1::{ContainerInfo, GetContainers, scm_request, scm_response};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::scm_client::{Scm, unexpected};
+use super::scm_client::{Scm, unexpected_response};
 
 /// How long to wait for the leader before querying all members.
 pub(super) const LEADER_WAIT: Duration = Duration::from_millis(250);
 /// How long to wait for the members after the leader returned an error.
-const AFTER_REFUSAL_WAIT: Duration = Duration::from_secs(1);
+const AFTER_LEADER_ERROR_WAIT: Duration = Duration::from_secs(1);
 /// How long to wait for more members once every container has been located.
 const MEMBERS_WAIT: Duration = Duration::from_millis(50);
 
@@ -33,7 +33,7 @@ pub(super) struct Located {
 async fn list(scm: &dyn Scm, op: scm_request::Op) -> Result<Vec<ContainerInfo>, Error> {
     match scm.call(op).await? {
         scm_response::Op::Containers(list) => Ok(list.containers),
-        _ => Err(unexpected("GetContainers")),
+        _ => Err(unexpected_response("GetContainers")),
     }
 }
 
@@ -48,12 +48,12 @@ pub(super) async fn locate(scm: &dyn Scm, ids: &[u64], leader_wait: Duration, li
         Ok(Err(error)) => Some(error),
         Err(_) => None,
     };
-    let ask = |member| list(member, scm_request::Op::LocateContainers(request.clone()));
-    let mut members: FuturesUnordered<_> = scm.members().iter().map(|member| ask(&**member)).collect();
+    let query = |member| list(member, scm_request::Op::LocateContainers(request.clone()));
+    let mut members: FuturesUnordered<_> = scm.members().iter().map(|member| query(&**member)).collect();
     let (mut containers, mut missing) = (Vec::new(), ids.iter().copied().collect::<BTreeSet<u64>>());
     while leader_error.is_none() || !members.is_empty() {
         if leader_error.is_some() {
-            deadline = deadline.min(Instant::now() + AFTER_REFUSAL_WAIT);
+            deadline = deadline.min(Instant::now() + AFTER_LEADER_ERROR_WAIT);
         }
         let next = async {
             tokio::select! {
@@ -77,6 +77,7 @@ pub(super) async fn locate(scm: &dyn Scm, ids: &[u64], leader_wait: Duration, li
             Err(_) => break,
         }
     }
-    let silent = || Error::new(ErrorCode::Unavailable, "the SCM has no reachable leader; see `ozone admin scm roles`");
-    Located { containers, leader_error: Some(leader_error.unwrap_or_else(silent)) }
+    let no_leader =
+        || Error::new(ErrorCode::Unavailable, "the SCM has no reachable leader; see `ozone admin scm roles`");
+    Located { containers, leader_error: Some(leader_error.unwrap_or_else(no_leader)) }
 }

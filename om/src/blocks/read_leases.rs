@@ -13,13 +13,13 @@ use ozone_common::{Error, ErrorCode};
 use parking_lot::Mutex;
 
 /// Minimum TTL of a lease. Readers on a busy machine could fail to renew a shorter lease in time.
-const LIFE_MIN: Duration = Duration::from_secs(5);
+const TTL_MIN: Duration = Duration::from_secs(5);
 /// LIMIT: leased blocks, at about 50 bytes each.
 const BLOCKS_MAX: usize = 4 << 20;
 
 /// The leases that this member has granted.
 pub struct ReadLeases {
-    life: Duration,
+    ttl: Duration,
     state: Mutex<State>,
     leased: metrics::Gauge,
 }
@@ -34,15 +34,15 @@ struct State {
 
 impl ReadLeases {
     /// Creates an empty set. `leading` is the current term if this member is the leader already.
-    pub fn new(token_life: Duration, leading: Option<u64>, now: Duration) -> Self {
+    pub fn new(token_ttl: Duration, leading: Option<u64>, now: Duration) -> Self {
         let state = State { ends: BTreeMap::new(), pruned_at: now, leading: leading.map(|term| (term, now)) };
         let leased = metrics::gauge!("ozone_om_read_lease_blocks");
-        Self { life: token_life.max(LIFE_MIN), state: Mutex::new(state), leased }
+        Self { ttl: token_ttl.max(TTL_MIN), state: Mutex::new(state), leased }
     }
 
     /// Returns how long a lease lasts.
-    pub const fn life(&self) -> Duration {
-        self.life
+    pub const fn ttl(&self) -> Duration {
+        self.ttl
     }
 
     /// Grants or renews the leases of `blocks`.
@@ -55,7 +55,7 @@ impl ReadLeases {
         let mut outcome = Ok(());
         for block in blocks {
             if state.ends.len() < BLOCKS_MAX || state.ends.contains_key(&block) {
-                state.ends.insert(block, now + self.life);
+                state.ends.insert(block, now + self.ttl);
             } else if outcome.is_ok() {
                 let text = format!("cannot grant a read lease: {BLOCKS_MAX} blocks are leased already");
                 outcome = Err(Error::new(ErrorCode::Overloaded, text));
@@ -66,7 +66,7 @@ impl ReadLeases {
     }
 
     fn prune(&self, state: &mut State, now: Duration) {
-        if now >= state.pruned_at + self.life {
+        if now >= state.pruned_at + self.ttl {
             state.ends.retain(|_, end| *end > now);
             state.pruned_at = now;
             self.leased.set(state.ends.len() as f64);
@@ -75,12 +75,12 @@ impl ReadLeases {
 
     /// Returns how long the leader of `term` must still wait until all running readers have renewed their leases with
     /// it.
-    pub fn unknown_for(&self, term: u64, now: Duration) -> Duration {
+    pub fn remaining_grace_period(&self, term: u64, now: Duration) -> Duration {
         let mut state = self.state.lock();
         self.prune(&mut state, now);
-        let (_, since) = state.leading.filter(|(known, _)| *known == term).unwrap_or((term, now));
+        let (_, since) = state.leading.filter(|(seen_term, _)| *seen_term == term).unwrap_or((term, now));
         state.leading = Some((term, since));
-        (since + self.life).saturating_sub(now)
+        (since + self.ttl).saturating_sub(now)
     }
 
     /// Returns up to `limit` leased blocks within the ranges, each of which is a first id and a count.
@@ -95,25 +95,25 @@ impl ReadLeases {
 mod tests {
     use super::*;
 
-    const LIFE: Duration = Duration::from_secs(60);
+    const TTL: Duration = Duration::from_secs(60);
 
     #[test]
-    fn a_lease_lasts_one_life_from_its_latest_renewal() {
-        let leases = ReadLeases::new(LIFE, None, Duration::ZERO);
+    fn lease_expires_one_ttl_after_its_latest_renewal() {
+        let leases = ReadLeases::new(TTL, None, Duration::ZERO);
         let leased = |now| leases.leased_among([(1, 2), (7, 1)].into_iter(), 10, now);
         leases.renew([1, 3, 7].into_iter(), Duration::ZERO).unwrap();
-        leases.renew([7].into_iter(), LIFE / 2).unwrap();
-        assert_eq!((leased(LIFE / 2), leased(LIFE), leased(2 * LIFE)), (vec![1, 7], vec![7], vec![]));
-        leases.renew([].into_iter(), 2 * LIFE).unwrap();
+        leases.renew([7].into_iter(), TTL / 2).unwrap();
+        assert_eq!((leased(TTL / 2), leased(TTL), leased(2 * TTL)), (vec![1, 7], vec![7], vec![]));
+        leases.renew([].into_iter(), 2 * TTL).unwrap();
         assert!(leases.state.lock().ends.is_empty());
     }
 
     #[test]
-    fn each_new_term_waits_one_life_for_the_readers() {
-        let leases = ReadLeases::new(LIFE, Some(1), Duration::ZERO);
-        assert_eq!(leases.unknown_for(1, LIFE), Duration::ZERO);
-        assert_eq!(leases.unknown_for(3, 5 * LIFE), LIFE);
-        assert_eq!(leases.unknown_for(3, 5 * LIFE + LIFE / 4), LIFE / 4 * 3);
-        assert_eq!(leases.unknown_for(3, 6 * LIFE), Duration::ZERO);
+    fn each_new_term_waits_one_ttl_for_the_readers() {
+        let leases = ReadLeases::new(TTL, Some(1), Duration::ZERO);
+        assert_eq!(leases.remaining_grace_period(1, TTL), Duration::ZERO);
+        assert_eq!(leases.remaining_grace_period(3, 5 * TTL), TTL);
+        assert_eq!(leases.remaining_grace_period(3, 5 * TTL + TTL / 4), TTL / 4 * 3);
+        assert_eq!(leases.remaining_grace_period(3, 6 * TTL), Duration::ZERO);
     }
 }

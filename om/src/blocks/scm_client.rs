@@ -74,6 +74,6 @@ impl Scm for ScmClient {
 }
 
 /// Returns the error for an SCM response whose type does not match the request.
-pub(crate) fn unexpected(asked: &str) -> Error {
-    Error::new(ErrorCode::Internal, format!("the SCM sent an unexpected response to {asked}"))
+pub(crate) fn unexpected_response(operation: &str) -> Error {
+    Error::new(ErrorCode::Internal, format!("the SCM sent an unexpected response to {operation}"))
 }

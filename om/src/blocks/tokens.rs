@@ -12,14 +12,14 @@ use ozone_proto::common::v1::Token;
 const FROM_LEASE: u64 = 1;
 
 /// Issues signed block tokens.
-pub struct TokenMaker {
+pub struct TokenIssuer {
     key: TokenKey,
-    read_life_ms: u64,
+    read_ttl_ms: u64,
 }
 
 /// The consecutive blocks of one container that a token covers.
 #[derive(Clone, Copy, Debug)]
-pub struct Span {
+pub struct TokenRange {
     /// The container of the blocks.
     pub container: ContainerId,
     /// The local id of the first block.
@@ -30,13 +30,13 @@ pub struct Span {
     pub epoch: u32,
 }
 
-impl TokenMaker {
+impl TokenIssuer {
     /// Creates an issuer that signs with the cluster's `key`. Read tokens expire after `read_ttl_ms`.
-    pub const fn new(key: TokenKey, read_life_ms: u64) -> Self {
-        Self { key, read_life_ms }
+    pub const fn new(key: TokenKey, read_ttl_ms: u64) -> Self {
+        Self { key, read_ttl_ms }
     }
 
-    fn make(&self, claims: &Claims) -> Token {
+    fn sign(&self, claims: &Claims) -> Token {
         Token::from_claims(claims, &self.key.sign(claims))
     }
 
@@ -70,39 +70,39 @@ impl TokenMaker {
     }
 
     fn read_token(&self, block: BlockId, epoch: u32, now_ms: u64, max_length: u64) -> Token {
-        self.make(&Claims {
+        self.sign(&Claims {
             operations: Operations::READ,
             container: block.container(),
             first_local: block.local(),
             count: 1,
             epoch,
-            expires_ms: now_ms.saturating_add(self.read_life_ms),
+            expires_ms: now_ms.saturating_add(self.read_ttl_ms),
             max_length,
         })
     }
 
     /// Issues a token for writing and reading the blocks of a grant. It expires [`CLOCK_SKEW_MS`] before the grant
     /// does.
-    pub fn write(&self, span: Span, grant_expires_ms: u64, max_length: u64) -> Token {
-        self.make(&Claims {
+    pub fn write(&self, range: TokenRange, grant_expires_ms: u64, max_length: u64) -> Token {
+        self.sign(&Claims {
             operations: Operations::WRITE.and(Operations::READ),
-            container: span.container,
-            first_local: span.first_local,
-            count: span.count,
-            epoch: span.epoch,
+            container: range.container,
+            first_local: range.first_local,
+            count: range.count,
+            epoch: range.epoch,
             expires_ms: grant_expires_ms.saturating_sub(CLOCK_SKEW_MS),
             max_length,
         })
     }
 
     /// Issues a token for sealing and reading the blocks of a grant on the replicas that survived a failed write.
-    pub fn seal(&self, span: Span, grant_expires_ms: u64) -> Token {
-        self.make(&Claims {
+    pub fn seal(&self, range: TokenRange, grant_expires_ms: u64) -> Token {
+        self.sign(&Claims {
             operations: Operations::SEAL.and(Operations::READ),
-            container: span.container,
-            first_local: span.first_local,
-            count: span.count,
-            epoch: span.epoch,
+            container: range.container,
+            first_local: range.first_local,
+            count: range.count,
+            epoch: range.epoch,
             expires_ms: grant_expires_ms.saturating_sub(CLOCK_SKEW_MS),
             max_length: 0,
         })

@@ -34,9 +34,9 @@ use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::event;
 use crate::tables::grant::{self, GrantRow};
-use crate::tables::identity::{self, IdentityRow, Kind, PolicyRow};
+use crate::tables::identity::{self, IdentityKind, IdentityRow, PolicyRow};
 use crate::tables::key::{self, KeyRow};
-use crate::tables::meta::{self, Fact};
+use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
@@ -55,27 +55,27 @@ use crate::tables::{corrupt, decode, split_u64, value};
 /// # Errors
 /// Fails if a row cannot be read or decoded.
 pub fn check(view: &dyn Read) -> Result<Vec<String>> {
-    let mut check = Check::default();
-    check.grants(view)?;
-    check.keys(view)?;
-    check.parts(view)?;
-    check.queues(view)?;
-    check.snapshots(view)?;
-    check.counters(view)?;
-    check.names(view)?;
-    check.leases(view)?;
-    check.identities(view)?;
-    check.tokens(view)?;
-    Ok(check.broken)
+    let mut checker = Checker::default();
+    checker.check_grants(view)?;
+    checker.check_keys(view)?;
+    checker.check_parts(view)?;
+    checker.check_delete_queue(view)?;
+    checker.check_snapshots(view)?;
+    checker.check_usage(view)?;
+    checker.check_volumes_and_buckets(view)?;
+    checker.check_leases(view)?;
+    checker.check_identities(view)?;
+    checker.check_tokens(view)?;
+    Ok(checker.violations)
 }
 
 /// The state that the checks collect while they scan the tables.
 #[derive(Default)]
-struct Check {
-    broken: Vec<String>,
+struct Checker {
+    violations: Vec<String>,
     /// For each block, a description of the row that references it.
     owners: BTreeMap<u64, String>,
-    used: BTreeSet<u64>,
+    used_blocks: BTreeSet<u64>,
     usage: BTreeMap<(u64, u64), UsageRow>,
     /// The parent of each directory in the FSO buckets, by bucket ID and directory ID.
     parents: BTreeMap<(u64, u64), u64>,
@@ -86,23 +86,23 @@ struct Check {
     uploads: BTreeSet<(u64, Bytes)>,
     /// Uploads in progress, each with its replication if that differs from the bucket's.
     open_uploads: BTreeMap<(u64, Bytes), Option<Replication>>,
-    values: BTreeSet<[u8; 16]>,
+    inline_values: BTreeSet<[u8; 16]>,
 }
 
 fn rows(view: &dyn Read, table: Table) -> Result<Vec<(Bytes, Bytes)>> {
     view.scan(table, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?.collect()
 }
 
-impl Check {
-    fn own(&mut self, block: u64, owner: String) {
-        if let Some(before) = self.owners.get(&block) {
-            self.broken.push(format!("block {block:#x} is referenced by both {before} and {owner}"));
+impl Checker {
+    fn add_owner(&mut self, block: u64, owner: String) {
+        if let Some(previous) = self.owners.get(&block) {
+            self.violations.push(format!("block {block:#x} is referenced by both {previous} and {owner}"));
         } else {
             self.owners.insert(block, owner);
         }
     }
 
-    fn grants(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_grants(&mut self, view: &dyn Read) -> Result<()> {
         let mut count = 0;
         for (row_key, row_value) in rows(view, grant::TABLE)? {
             count += 1;
@@ -110,15 +110,15 @@ impl Check {
             let row: GrantRow = decode(grant::TABLE, row_value)?;
             let mut number = 0;
             for range in &row.ranges {
-                for at in 0..range.count {
-                    let block = range.container << 24 | u64::from(range.first_local + at);
+                for offset in 0..range.count {
+                    let block = range.container << 24 | u64::from(range.first_local + offset);
                     let word = grant::get_used(view, id, (number / 64) as u8)?;
                     if word >> (number % 64) & 1 == 1 {
-                        if !self.used.insert(block) {
-                            self.broken.push(format!("block {block:#x} is used in two grants"));
+                        if !self.used_blocks.insert(block) {
+                            self.violations.push(format!("block {block:#x} is used in two grants"));
                         }
                     } else {
-                        self.own(block, format!("live grant {id}"));
+                        self.add_owner(block, format!("live grant {id}"));
                     }
                     number += 1;
                 }
@@ -127,28 +127,28 @@ impl Check {
         for (row_key, _) in rows(view, grant::USED)? {
             let (id, _) = grant::split_used(&row_key)?;
             if grant::get(view, id)?.is_none() {
-                self.broken.push(format!("used-block bitmap exists for missing grant {id}"));
+                self.violations.push(format!("used-block bitmap exists for missing grant {id}"));
             }
         }
-        let counted = meta::get(view, Fact::Grants)?;
-        if counted != count {
-            self.broken.push(format!("grant counter is {counted}, but {count} grants exist"));
+        let recorded = meta::get(view, GlobalCounter::Grants)?;
+        if recorded != count {
+            self.violations.push(format!("grant counter is {recorded}, but {count} grants exist"));
         }
         Ok(())
     }
 
     /// Loads and checks the directory trees. Returns the IDs of the FSO buckets.
-    fn tree(&mut self, view: &dyn Read) -> Result<BTreeSet<u64>> {
+    fn load_directories(&mut self, view: &dyn Read) -> Result<BTreeSet<u64>> {
         for (_, row_value) in rows(view, deleted::DIRECTORIES)? {
             let row: DeletedDirectoryRow = decode(deleted::DIRECTORIES, row_value)?;
             self.detached.insert((row.bucket, row.directory));
         }
         // A bucket can be deleted before its deleted directories are freed.
-        let mut paths: BTreeSet<u64> = self.detached.iter().map(|(bucket, _)| *bucket).collect();
+        let mut fso_buckets: BTreeSet<u64> = self.detached.iter().map(|(bucket, _)| *bucket).collect();
         for (_, row_value) in rows(view, bucket::TABLE)? {
             let row: BucketRow = decode(bucket::TABLE, row_value)?;
             if row.layout() == Layout::FileSystemOptimized {
-                paths.insert(row.id);
+                fso_buckets.insert(row.id);
             }
         }
         for (row_key, row_value) in rows(view, key::TABLE)? {
@@ -156,117 +156,117 @@ impl Check {
             let row: KeyRow = decode(key::TABLE, row_value)?;
             if row.directory != 0 {
                 let parent = name.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
-                let at = (bucket.get(), row.directory);
-                if self.parents.insert(at, parent).is_some() || !name.ends_with(b"/") {
-                    self.broken.push(format!("directory {at:?} exists twice or has a file's name"));
+                let directory = (bucket.get(), row.directory);
+                if self.parents.insert(directory, parent).is_some() || !name.ends_with(b"/") {
+                    self.violations.push(format!("directory {directory:?} exists twice or has a file's name"));
                 }
                 if row.implicit {
-                    self.implicit.insert(at);
+                    self.implicit.insert(directory);
                 }
             }
         }
-        Ok(paths)
+        Ok(fso_buckets)
     }
 
     /// Adds an entry of `directory` to the usage of that directory and all its ancestors. Entries below a detached
     /// directory are not counted anywhere.
-    fn count(&mut self, bucket: u64, directory: u64, entry: &UsageRow) {
-        let (mut above, mut at) = (vec![0], directory);
-        while at != 0 {
-            if self.detached.contains(&(bucket, at)) {
+    fn add_usage(&mut self, bucket: u64, directory: u64, entry: &UsageRow) {
+        let (mut ancestors, mut current) = (vec![0], directory);
+        while current != 0 {
+            if self.detached.contains(&(bucket, current)) {
                 return;
             }
-            above.push(at);
-            match self.parents.get(&(bucket, at)) {
-                Some(parent) if above.len() <= 1 + self.parents.len() => at = *parent,
-                _ => return self.broken.push(format!("directory {at} of bucket {bucket} is unreachable")),
+            ancestors.push(current);
+            match self.parents.get(&(bucket, current)) {
+                Some(parent) if ancestors.len() <= 1 + self.parents.len() => current = *parent,
+                _ => return self.violations.push(format!("directory {current} of bucket {bucket} is unreachable")),
             }
         }
-        for directory in above {
+        for directory in ancestors {
             self.usage.entry((bucket, directory)).or_default().add(entry);
         }
     }
 
-    fn keys(&mut self, view: &dyn Read) -> Result<()> {
-        let paths = self.tree(view)?;
+    fn check_keys(&mut self, view: &dyn Read) -> Result<()> {
+        let fso_buckets = self.load_directories(view)?;
         for (row_key, row_value) in rows(view, key::TABLE)? {
             let (bucket, name) = key::split(&row_key)?;
-            let directory = match paths.contains(&bucket.get()) {
+            let directory = match fso_buckets.contains(&bucket.get()) {
                 true => name.first_chunk().map_or(0, |id| u64::from_be_bytes(*id)),
                 false => 0,
             };
             let name = format!("key {:?} of bucket {bucket}", String::from_utf8_lossy(name));
             let row: KeyRow = decode(key::TABLE, row_value)?;
-            self.count(bucket.get(), directory, &UsageRow::of(&row));
-            self.content(view, bucket, &name, &row)?;
+            self.add_usage(bucket.get(), directory, &UsageRow::of(&row));
+            self.check_content(view, bucket, &name, &row)?;
         }
-        self.past(view)?;
-        self.versions(view)?;
+        self.check_past_rows(view)?;
+        self.check_versions(view)?;
         for (row_key, _) in rows(view, event::TABLE)? {
             self.usage.entry((event::split(&row_key)?.0.get(), 0)).or_default().events += 1;
         }
         for (row_key, _) in rows(view, value::TABLE)? {
-            if !self.values.iter().any(|at| at.as_slice() == row_key) {
-                self.broken.push(format!("inline value {row_key:02x?} belongs to no key"));
+            if !self.inline_values.iter().any(|value_key| value_key.as_slice() == row_key) {
+                self.violations.push(format!("inline value {row_key:02x?} belongs to no key"));
             }
         }
         Ok(())
     }
 
     /// Checks that every row of `past` is visible in a snapshot or is about to be reclaimed.
-    fn past(&mut self, view: &dyn Read) -> Result<()> {
-        let settled = rows(view, snapshot::DELETED)?.is_empty();
+    fn check_past_rows(&mut self, view: &dyn Read) -> Result<()> {
+        let is_fully_reclaimed = rows(view, snapshot::DELETED)?.is_empty();
         for (row_key, row_value) in rows(view, past::TABLE)? {
             let (id, _) = split_u64(past::TABLE, &row_key)?;
             let (bucket, (name, _)) = (BucketId(id), past::split(&row_key)?);
             let name = format!("past key {:?} of bucket {bucket}", String::from_utf8_lossy(&name));
             let past: PastRow = decode(past::TABLE, row_value)?;
             let latest = snapshot::latest_before(view, bucket, past.removed)?;
-            if settled && (latest == 0 || latest < past.needed_from()) {
-                self.broken.push(format!("{name} is not visible in any snapshot"));
+            if is_fully_reclaimed && (latest == 0 || latest < past.needed_from()) {
+                self.violations.push(format!("{name} is not visible in any snapshot"));
             }
-            if let Some(row) = past.row.filter(|_| !past.earlier) {
+            if let Some(row) = past.row.filter(|_| !past.shares_data) {
                 if bucket::by_id(view, bucket)?.is_some() {
                     let counted = self.usage.entry((id, 0)).or_default();
-                    counted.kept += 1;
-                    counted.kept_bytes += row.replicated_bytes();
+                    counted.retained_keys += 1;
+                    counted.retained_bytes += row.replicated_bytes();
                 }
-                self.content(view, bucket, &name, &row)?;
+                self.check_content(view, bucket, &name, &row)?;
             }
         }
         Ok(())
     }
 
     /// Checks the snapshots of individual directories.
-    fn snapshots(&mut self, view: &dyn Read) -> Result<()> {
-        for (row_key, _) in rows(view, snapshot::ALLOWED)? {
+    fn check_snapshots(&mut self, view: &dyn Read) -> Result<()> {
+        for (row_key, _) in rows(view, snapshot::SNAPSHOTTABLE)? {
             let (bucket, directory) = usage::split(&row_key)?;
-            let at = (bucket.get(), directory.get());
-            if !self.parents.contains_key(&at) && !self.is_detached(at) {
-                self.broken.push(format!("snapshottable directory {at:?} does not exist"));
+            let id = (bucket.get(), directory.get());
+            if !self.parents.contains_key(&id) && !self.is_detached(id) {
+                self.violations.push(format!("snapshottable directory {id:?} does not exist"));
             }
         }
-        for (row_key, row_value) in rows(view, snapshot::OF_DIRECTORIES)? {
-            let (id, rest) = split_u64(snapshot::OF_DIRECTORIES, &row_key)?;
-            let (directory, name) = split_u64(snapshot::OF_DIRECTORIES, rest)?;
-            let SnapshotRow { moment, .. } = decode(snapshot::OF_DIRECTORIES, row_value)?;
+        for (row_key, row_value) in rows(view, snapshot::DIRECTORY_SNAPSHOTS)? {
+            let (id, rest) = split_u64(snapshot::DIRECTORY_SNAPSHOTS, &row_key)?;
+            let (directory, name) = split_u64(snapshot::DIRECTORY_SNAPSHOTS, rest)?;
+            let SnapshotRow { sequence, .. } = decode(snapshot::DIRECTORY_SNAPSHOTS, row_value)?;
             let scope = Scope { bucket: BucketId(id), directory: DirectoryId(directory) };
-            if !scope.is_allowed(view)? || self.is_detached((id, directory)) {
-                self.broken.push(format!("{scope:?} has a snapshot but is deleted or not snapshottable"));
+            if !scope.is_snapshottable(view)? || self.is_detached((id, directory)) {
+                self.violations.push(format!("{scope:?} has a snapshot but is deleted or not snapshottable"));
             }
             let last = bucket::by_id(view, scope.bucket)?.map_or(0, |row| row.last_snapshot);
-            let named = view.get(snapshot::NAMES, &snapshot::name_key(scope.bucket, moment))?;
-            if last < moment || named.as_deref() != Some(name) {
-                self.broken.push(format!("bucket does not record snapshot sequence {moment} of {scope:?}"));
+            let recorded_name = view.get(snapshot::NAMES, &snapshot::name_key(scope.bucket, sequence))?;
+            if last < sequence || recorded_name.as_deref() != Some(name) {
+                self.violations.push(format!("bucket does not record snapshot sequence {sequence} of {scope:?}"));
             }
-            self.count(id, directory, &UsageRow { snapshots: 1, ..UsageRow::default() });
+            self.add_usage(id, directory, &UsageRow { snapshots: 1, ..UsageRow::default() });
         }
         Ok(())
     }
 
     /// Checks noncurrent versions and delete markers.
-    fn versions(&mut self, view: &dyn Read) -> Result<()> {
-        let mut seen = None;
+    fn check_versions(&mut self, view: &dyn Read) -> Result<()> {
+        let mut previous_key = None;
         for (row_key, row_value) in rows(view, version::TABLE)? {
             let (id, _) = split_u64(version::TABLE, &row_key)?;
             let (bucket, (key, generation)) = (BucketId(id), past::split(&row_key)?);
@@ -275,20 +275,20 @@ impl Check {
             let row = version.into_row();
             let name = format!("version {generation} of key {:?} of bucket {bucket}", String::from_utf8_lossy(&key));
             if row.generation != generation {
-                self.broken.push(format!("{name} has a row of generation {}", row.generation));
+                self.violations.push(format!("{name} has a row of generation {}", row.generation));
             }
             self.usage.entry((id, 0)).or_default().add_version(&row);
-            let is_first = seen.replace((id, key.clone())) != Some((id, key.clone()));
+            let is_first = previous_key.replace((id, key.clone())) != Some((id, key.clone()));
             if is_first && !is_marker && key::get(view, bucket, &key)?.is_none() {
-                self.broken.push(format!("{name} is the latest version, but the key has no current row"));
+                self.violations.push(format!("{name} is the latest version, but the key has no current row"));
             }
-            self.content(view, bucket, &name, &row)?;
+            self.check_content(view, bucket, &name, &row)?;
         }
         Ok(())
     }
 
     /// Checks that open files and lease rows match each other, and that each lease holder counts its open files.
-    fn leases(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_leases(&mut self, view: &dyn Read) -> Result<()> {
         let (mut open, mut files) = (BTreeMap::new(), BTreeMap::<String, u64>::new());
         for (row_key, row_value) in rows(view, open::TABLE)? {
             let row: OpenRow = decode(open::TABLE, row_value)?;
@@ -299,138 +299,138 @@ impl Check {
             let (bucket, name) = key::split(&row_key)?;
             let row: KeyRow = decode(key::TABLE, row_value)?;
             if row.lease != 0 && open.remove(&(bucket, row.lease)).as_deref() != Some(name) {
-                self.broken.push(format!("lease {} in bucket {bucket} is missing or names another key", row.lease));
+                self.violations.push(format!("lease {} in bucket {bucket} is missing or names another key", row.lease));
             }
         }
-        self.broken.extend(
+        self.violations.extend(
             open.into_keys().map(|(bucket, lease)| format!("lease {lease} in bucket {bucket} belongs to no key")),
         );
         for (row_key, row_value) in rows(view, open::HOLDERS)? {
             let (name, row) = (String::from_utf8_lossy(&row_key), decode::<HolderRow>(open::HOLDERS, row_value)?);
             if files.remove(&*name) != Some(row.files) {
-                self.broken.push(format!("lease holder {name} has a wrong open file counter of {}", row.files));
+                self.violations.push(format!("lease holder {name} has a wrong open file counter of {}", row.files));
             }
         }
-        self.broken.extend(files.into_keys().map(|name| format!("lease holder {name} does not exist")));
+        self.violations.extend(files.into_keys().map(|name| format!("lease holder {name} does not exist")));
         Ok(())
     }
 
     /// Checks that the data that a row references exists, has the right length and belongs to no other row.
-    fn content(&mut self, view: &dyn Read, bucket: BucketId, name: &str, row: &KeyRow) -> Result<()> {
-        let mut sum = 0;
+    fn check_content(&mut self, view: &dyn Read, bucket: BucketId, name: &str, row: &KeyRow) -> Result<()> {
+        let mut length = 0;
         for (id, block) in row.blocks()? {
-            sum += block.length;
-            self.own(id.get(), name.to_owned());
+            length += block.length;
+            self.add_owner(id.get(), name.to_owned());
         }
-        if row.inline_copies != 0 {
-            let at = value::key(bucket, row.generation);
-            let bytes = view.get(value::TABLE, &at)?.unwrap_or_default();
+        if row.inline_replicas != 0 {
+            let value_key = value::key(bucket, row.generation);
+            let bytes = view.get(value::TABLE, &value_key)?.unwrap_or_default();
             if row.inline_crc32c.is_some_and(|crc| crc != ozone_common::checksum::crc32c(&bytes)) {
-                self.broken.push(format!("inline value {at:02x?} does not match its checksum"));
+                self.violations.push(format!("inline value {value_key:02x?} does not match its checksum"));
             }
-            sum += bytes.len() as u64;
-            self.values.insert(at);
+            length += bytes.len() as u64;
+            self.inline_values.insert(value_key);
         }
         if !row.upload.is_empty() {
             let mut prefix = bucket.get().to_be_bytes().to_vec();
             prefix.extend_from_slice(&row.upload);
             for entry in view.scan_prefix(part::TABLE, &prefix, Bound::Unbounded)? {
-                sum += decode::<PartRow>(part::TABLE, entry?.1)?.length;
+                length += decode::<PartRow>(part::TABLE, entry?.1)?.length;
             }
             if !self.uploads.insert((bucket.get(), row.upload.clone())) {
-                self.broken.push(format!("{name} shares its parts with another key"));
+                self.violations.push(format!("{name} shares its parts with another key"));
             }
         }
-        if sum != row.length {
-            self.broken.push(format!("{name} has {sum} bytes of data, but its row records {}", row.length));
+        if length != row.length {
+            self.violations.push(format!("{name} has {length} bytes of data, but its row records {}", row.length));
         }
         Ok(())
     }
 
-    fn parts(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_parts(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, row_value) in rows(view, upload::TABLE)? {
             let (bucket, _, id) = upload::split(&row_key)?;
             let row: UploadRow = decode(upload::TABLE, row_value)?;
             self.usage.entry((bucket.get(), 0)).or_default().uploads += 1;
-            let at = (bucket.get(), Bytes::copy_from_slice(&id.0));
-            if !self.uploads.insert(at.clone()) {
-                self.broken.push(format!("upload {id} is both completed and in progress"));
+            let upload_key = (bucket.get(), Bytes::copy_from_slice(&id.0));
+            if !self.uploads.insert(upload_key.clone()) {
+                self.violations.push(format!("upload {id} is both completed and in progress"));
             }
-            self.open_uploads.insert(at, row.replication());
+            self.open_uploads.insert(upload_key, row.replication());
         }
         for (_, row_value) in rows(view, deleted::PARTS)? {
             let row: DeletedPartsRow = decode(deleted::PARTS, row_value)?;
             if !self.uploads.insert((row.bucket, row.upload)) {
-                self.broken.push("an upload is queued for deletion but still in use".to_owned());
+                self.violations.push("an upload is queued for deletion but still in use".to_owned());
             }
         }
         for (row_key, row_value) in rows(view, part::TABLE)? {
             let (bucket, id, number) = part::split(&row_key)?;
             let row: PartRow = decode(part::TABLE, row_value)?;
-            let at = (bucket.get(), Bytes::copy_from_slice(&id.0));
-            if let Some(replication) = self.open_uploads.get(&at) {
+            let upload_key = (bucket.get(), Bytes::copy_from_slice(&id.0));
+            if let Some(replication) = self.open_uploads.get(&upload_key) {
                 self.usage.entry((bucket.get(), 0)).or_default().add_part(*replication, row.length);
             }
-            if !self.uploads.contains(&at) {
-                self.broken.push(format!("part {number} of upload {id} is orphaned"));
+            if !self.uploads.contains(&upload_key) {
+                self.violations.push(format!("part {number} of upload {id} is orphaned"));
             }
             for slice in &row.slices {
-                self.own(slice.block, format!("part {number} of upload {id}"));
+                self.add_owner(slice.block, format!("part {number} of upload {id}"));
             }
         }
         Ok(())
     }
 
-    fn queues(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_delete_queue(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, row_value) in rows(view, deleted::TABLE)? {
             let sequence = deleted::split(&row_key)?;
             let row: DeletedRow = decode(deleted::TABLE, row_value)?;
             for span in &row.ranges {
-                for at in 0..span.count() {
-                    self.own(span.first + at, format!("delete {sequence}"));
+                for offset in 0..span.count() {
+                    self.add_owner(span.first + offset, format!("delete {sequence}"));
                 }
             }
         }
         Ok(())
     }
 
-    fn counters(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_usage(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, row_value) in rows(view, usage::TABLE)? {
             let (bucket, directory) = usage::split(&row_key)?;
-            let at = (bucket.get(), directory.get());
+            let id = (bucket.get(), directory.get());
             let row: UsageRow = decode(usage::TABLE, row_value)?;
-            let mut counted = self.usage.remove(&at).unwrap_or_default();
-            if self.parents.contains_key(&at) {
+            let mut counted = self.usage.remove(&id).unwrap_or_default();
+            if self.parents.contains_key(&id) {
                 (counted.quota_bytes, counted.quota_names) = (row.quota_bytes, row.quota_names);
             }
             // Entries below a detached directory are not counted. Their usage rows are freed with the directory.
-            if row != counted && !self.is_detached(at) {
-                self.broken.push(format!("usage of {at:?}: {row:?} recorded, {counted:?} counted"));
+            if row != counted && !self.is_detached(id) {
+                self.violations.push(format!("usage of {id:?}: {row:?} recorded, {counted:?} counted"));
             }
-            if row.is_empty() && self.implicit.contains(&at) {
-                self.broken.push(format!("directory {at:?} is implicit and empty"));
+            if row.is_empty() && self.implicit.contains(&id) {
+                self.violations.push(format!("directory {id:?} is implicit and empty"));
             }
         }
-        for (at, counted) in std::mem::take(&mut self.usage) {
+        for (id, counted) in std::mem::take(&mut self.usage) {
             if counted.encoded_len() != 0 {
-                self.broken.push(format!("usage of {at:?}: nothing recorded, {counted:?} counted"));
+                self.violations.push(format!("usage of {id:?}: nothing recorded, {counted:?} counted"));
             }
         }
         Ok(())
     }
 
     fn is_detached(&self, (bucket, directory): (u64, u64)) -> bool {
-        let mut at = directory;
-        while at != 0 {
-            if self.detached.contains(&(bucket, at)) {
+        let mut current = directory;
+        while current != 0 {
+            if self.detached.contains(&(bucket, current)) {
                 return true;
             }
-            at = self.parents.get(&(bucket, at)).copied().unwrap_or(0);
+            current = self.parents.get(&(bucket, current)).copied().unwrap_or(0);
         }
         false
     }
 
-    fn tokens(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_tokens(&mut self, view: &dyn Read) -> Result<()> {
         let mut expected = BTreeSet::new();
         for (identifier, value) in rows(view, delegation::TABLE)? {
             let row: TokenRow = decode(delegation::TABLE, value)?;
@@ -438,57 +438,58 @@ impl Check {
         }
         let listed: BTreeSet<_> = rows(view, delegation::EXPIRIES)?.iter().map(|(key, _)| key.to_vec()).collect();
         if listed != expected {
-            self.broken.push("delegation tokens do not match their expiry index".to_owned());
+            self.violations.push("delegation tokens do not match their expiry index".to_owned());
         }
-        let counted = meta::get(view, Fact::Tokens)?;
-        if counted != expected.len() as u64 {
-            self.broken.push(format!("delegation token counter is {counted}, but {} tokens exist", expected.len()));
+        let recorded = meta::get(view, GlobalCounter::Tokens)?;
+        if recorded != expected.len() as u64 {
+            self.violations
+                .push(format!("delegation token counter is {recorded}, but {} tokens exist", expected.len()));
         }
         Ok(())
     }
 
-    fn identities(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_identities(&mut self, view: &dyn Read) -> Result<()> {
         let (mut attached, mut pairs) = (BTreeMap::<String, u64>::new(), BTreeMap::<(String, String), u32>::new());
         for (row_key, row_value) in rows(view, identity::TABLE)? {
             let (name, row) = (identity::name(&row_key)?, decode::<IdentityRow>(identity::TABLE, row_value)?);
             for policy in row.policies {
                 *attached.entry(policy).or_default() += 1;
             }
-            let is_group = row_key == Kind::Group.key(&name);
-            for other in row.others {
+            let is_group = row_key == IdentityKind::Group.key(&name);
+            for other in row.memberships {
                 let pair = if is_group { (name.clone(), other) } else { (other, name.clone()) };
                 *pairs.entry(pair).or_default() += 1;
             }
         }
-        let halves = pairs.into_iter().filter(|(_, count)| *count != 2);
-        self.broken
-            .extend(halves.map(|((group, user), _)| format!("membership of {user} in group {group} is one-sided")));
+        let one_sided = pairs.into_iter().filter(|(_, count)| *count != 2);
+        self.violations
+            .extend(one_sided.map(|((group, user), _)| format!("membership of {user} in group {group} is one-sided")));
         for (row_key, row_value) in rows(view, identity::POLICIES)? {
             let name = String::from_utf8_lossy(&row_key).into_owned();
-            let (counted, found) =
+            let (recorded, found) =
                 (decode::<PolicyRow>(identity::POLICIES, row_value)?.attached, attached.remove(&name));
-            if counted != found.unwrap_or(0) {
-                self.broken.push(format!("policy {name} records {counted} attachments, but has {found:?}"));
+            if recorded != found.unwrap_or(0) {
+                self.violations.push(format!("policy {name} records {recorded} attachments, but has {found:?}"));
             }
         }
-        self.broken.extend(attached.into_keys().map(|name| format!("attached policy {name} does not exist")));
+        self.violations.extend(attached.into_keys().map(|name| format!("attached policy {name} does not exist")));
         Ok(())
     }
 
-    fn names(&mut self, view: &dyn Read) -> Result<()> {
+    fn check_volumes_and_buckets(&mut self, view: &dyn Read) -> Result<()> {
         for (row_key, row_value) in rows(view, volume::USAGE)? {
             let (name, row) = (String::from_utf8_lossy(&row_key), decode::<VolumeUsageRow>(volume::USAGE, row_value)?);
-            let counted = match super::buckets::quota::count_volume(view, &name) {
+            let counted = match super::buckets::quota::compute_volume_bytes(view, &name) {
                 Ok(counted) => counted,
-                Err(super::Stop::Store(error)) => return Err(error),
-                Err(super::Stop::Refused(error)) => return Err(corrupt(volume::USAGE, error)),
+                Err(super::CoreError::Store(error)) => return Err(error),
+                Err(super::CoreError::Rejected(error)) => return Err(corrupt(volume::USAGE, error)),
             };
             if row.used != counted {
-                self.broken.push(format!("volume {name} uses {counted} bytes, but {} are recorded", row.used));
+                self.violations.push(format!("volume {name} uses {counted} bytes, but {} are recorded", row.used));
             }
         }
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-        let (mut ids, mut set) = (BTreeSet::new(), BTreeSet::new());
+        let (mut ids, mut with_settings) = (BTreeSet::new(), BTreeSet::new());
         let (mut count, shards) = (0, ShardMap::read(view)?.version());
         for (row_key, row_value) in rows(view, bucket::TABLE)? {
             let (volume_name, name) = bucket::split(&row_key)?;
@@ -496,51 +497,53 @@ impl Check {
             *counts.entry(volume_name.to_owned()).or_default() += 1;
             count += 1;
             ids.insert(row.id);
-            if row.settings != 0 {
-                set.insert(row.id);
+            if row.settings_revision != 0 {
+                with_settings.insert(row.id);
             }
             if u64::from(BucketId(row.id).shard()) >= shards {
-                self.broken.push(format!("bucket {volume_name}/{name} is outside the map's {shards} shards"));
+                self.violations.push(format!("bucket {volume_name}/{name} is outside the map's {shards} shards"));
             }
             if view.get(bucket::NAMES, &bucket::name_key(BucketId(row.id)))?.as_ref() != Some(&row_key) {
-                self.broken.push(format!("bucket {volume_name}/{name} cannot be found by its ID {}", row.id));
+                self.violations.push(format!("bucket {volume_name}/{name} cannot be found by its ID {}", row.id));
             }
         }
         if rows(view, bucket::NAMES)?.len() != ids.len() {
-            self.broken.push("a bucket ID maps to no bucket, or two buckets share an ID".to_owned());
+            self.violations.push("a bucket ID maps to no bucket, or two buckets share an ID".to_owned());
         }
-        if meta::get(view, Fact::Buckets)? != count {
-            self.broken
-                .push(format!("bucket counter is {}, but {count} buckets exist", meta::get(view, Fact::Buckets)?));
+        if meta::get(view, GlobalCounter::Buckets)? != count {
+            self.violations.push(format!(
+                "bucket counter is {}, but {count} buckets exist",
+                meta::get(view, GlobalCounter::Buckets)?
+            ));
         }
         for (row_key, row_value) in rows(view, volume::TABLE)? {
             let name = String::from_utf8_lossy(&row_key).into_owned();
             let row: VolumeRow = decode(volume::TABLE, row_value)?;
             let found = counts.remove(&name).unwrap_or(0);
             if row.bucket_count != found {
-                self.broken.push(format!("volume {name} records {} buckets, but has {found}", row.bucket_count));
+                self.violations.push(format!("volume {name} records {} buckets, but has {found}", row.bucket_count));
             }
         }
         for (name, _) in counts {
-            self.broken.push(format!("buckets exist in missing volume {name}"));
+            self.violations.push(format!("buckets exist in missing volume {name}"));
         }
         for (row_key, _) in rows(view, usage::TABLE)? {
             let (bucket, directory) = usage::split(&row_key)?;
             if !ids.contains(&bucket.get()) && directory == DirectoryId::ROOT {
-                self.broken.push(format!("usage row exists for missing bucket {bucket}"));
+                self.violations.push(format!("usage row exists for missing bucket {bucket}"));
             }
         }
         for (row_key, _) in rows(view, setting::TABLE)? {
             let (bucket, kind) = setting::split(&row_key)?;
-            if !set.contains(&bucket.get()) {
-                self.broken.push(format!("bucket {bucket} is missing or does not record its setting {kind:?}"));
+            if !with_settings.contains(&bucket.get()) {
+                self.violations.push(format!("bucket {bucket} is missing or does not record its setting {kind:?}"));
             }
         }
-        let leaving: BTreeSet<u64> = self.detached.iter().map(|(bucket, _)| *bucket).collect();
+        let reclaiming: BTreeSet<u64> = self.detached.iter().map(|(bucket, _)| *bucket).collect();
         for (row_key, _) in rows(view, key::TABLE)? {
             let (bucket, _) = key::split(&row_key)?;
-            if !ids.contains(&bucket.get()) && !leaving.contains(&bucket.get()) {
-                self.broken.push(format!("a key exists in missing bucket {bucket}"));
+            if !ids.contains(&bucket.get()) && !reclaiming.contains(&bucket.get()) {
+                self.violations.push(format!("a key exists in missing bucket {bucket}"));
             }
         }
         Ok(())
@@ -554,21 +557,22 @@ impl Check {
 ///
 /// # Errors
 /// Fails if a row cannot be read or decoded.
-pub fn check_none_lost(view: &dyn Read, granted: &BTreeSet<u64>, purged: &BTreeSet<u64>) -> Result<Vec<String>> {
-    let mut check = Check::default();
-    check.grants(view)?;
-    check.keys(view)?;
-    check.parts(view)?;
-    check.queues(view)?;
-    let mut broken = check.broken;
+pub fn check_no_leaked_blocks(view: &dyn Read, granted: &BTreeSet<u64>, purged: &BTreeSet<u64>) -> Result<Vec<String>> {
+    let mut checker = Checker::default();
+    checker.check_grants(view)?;
+    checker.check_keys(view)?;
+    checker.check_parts(view)?;
+    checker.check_delete_queue(view)?;
+    let mut violations = checker.violations;
     for block in granted {
-        let (owned, gone) = (check.owners.contains_key(block), purged.contains(block));
-        if owned == gone {
-            broken.push(format!("block {block:#x} must be either referenced ({owned}) or purged ({gone})"));
+        let (is_referenced, is_purged) = (checker.owners.contains_key(block), purged.contains(block));
+        if is_referenced == is_purged {
+            violations
+                .push(format!("block {block:#x} must be either referenced ({is_referenced}) or purged ({is_purged})"));
         }
     }
-    for block in check.owners.keys().filter(|block| !granted.contains(block)) {
-        broken.push(format!("block {block:#x} was never granted"));
+    for block in checker.owners.keys().filter(|block| !granted.contains(block)) {
+        violations.push(format!("block {block:#x} was never granted"));
     }
-    Ok(broken)
+    Ok(violations)
 }

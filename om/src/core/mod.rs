@@ -41,8 +41,8 @@ use ozone_proto::om::v1::om_response::Op;
 
 pub(crate) use buckets::shard::ShardMap;
 use buckets::{bucket, setting, shard, volume};
-use command::{Change, Command};
-pub use directories::cache::Directories;
+use command::{Command, CommandRequest};
+pub use directories::cache::DirectoryCache;
 use directories::tree;
 use files::{attributes, file};
 use grants::grant;
@@ -52,7 +52,7 @@ use keys::{key, metadata};
 use maintenance::{purge, rollback, time_repair};
 pub(crate) use multipart::checksum::value_length as checksum_length;
 use multipart::upload;
-pub(crate) use multipart::upload::no_upload;
+pub(crate) use multipart::upload::upload_not_found;
 pub use queries::{list, read};
 use snapshots::snapshot;
 use transaction::Tx;
@@ -64,7 +64,7 @@ pub use view::NamespaceView;
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// TTL of read tokens, in milliseconds. Deleted blocks are kept for at least this long before they are freed.
-    pub read_token_life_ms: u64,
+    pub read_token_ttl_ms: u64,
     /// Maximum size of an inline value in bytes, for buckets that allow inline values.
     pub inline_max: u32,
     /// Whether native ACLs are enforced.
@@ -77,7 +77,7 @@ pub struct Settings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Hint {
     /// Blocks were queued for deletion.
-    Deleted,
+    DeletedBlocks,
     /// The parts of an upload were queued for deletion.
     DeletedParts,
     /// The contents of a directory were queued for deletion.
@@ -94,19 +94,19 @@ pub enum Hint {
 
 /// The reason why a command or query failed. A failed command has no effects.
 #[derive(Debug)]
-pub(crate) enum Stop {
+pub(crate) enum CoreError {
     /// The request is invalid or not allowed. The client receives this error.
-    Refused(Error),
+    Rejected(Error),
     /// The view could not be read.
     Store(ozone_kvstore::Error),
 }
 
-impl From<Error> for Stop {
+impl From<Error> for CoreError {
     fn from(error: Error) -> Self {
-        Self::Refused(error)
+        Self::Rejected(error)
     }
 }
-impl From<ozone_kvstore::Error> for Stop {
+impl From<ozone_kvstore::Error> for CoreError {
     fn from(error: ozone_kvstore::Error) -> Self {
         Self::Store(error)
     }
@@ -116,7 +116,7 @@ impl From<ozone_kvstore::Error> for Stop {
 #[derive(Clone, Debug)]
 pub struct Core {
     settings: Settings,
-    directories: Arc<Directories>,
+    directories: Arc<DirectoryCache>,
     expiry_ms: u64,
 }
 
@@ -128,7 +128,7 @@ impl Core {
 }
 
 impl Executor for Core {
-    type Command = Change;
+    type Command = CommandRequest;
     type Hint = Hint;
 
     const EXPIRES_DATA: bool = true;
@@ -137,17 +137,22 @@ impl Executor for Core {
         self.expiry_ms = expiry_ms;
     }
 
-    fn frees(change: &Change) -> bool {
-        change.command.frees()
+    fn frees_space(request: &CommandRequest) -> bool {
+        request.command.may_use_reserved_space()
     }
 
-    fn sequence_floor(change: &Change) -> u64 {
-        if let Command::AcceptRollback { next_sequence, .. } = change.command { next_sequence } else { 0 }
+    fn sequence_floor(request: &CommandRequest) -> u64 {
+        if let Command::AcceptRollback { next_sequence, .. } = request.command { next_sequence } else { 0 }
     }
 
-    fn execute(&mut self, view: &dyn Read, stamp: Stamp, change: Change) -> ozone_kvstore::Result<Effects<Hint>> {
-        self.directories.begin(stamp);
-        execute_until(self.expiry_ms, &self.settings, &NamespaceView::cached(view, &self.directories), stamp, change)
+    fn execute(
+        &mut self,
+        view: &dyn Read,
+        stamp: Stamp,
+        request: CommandRequest,
+    ) -> ozone_kvstore::Result<Effects<Hint>> {
+        self.directories.begin_command(stamp);
+        execute_until(self.expiry_ms, &self.settings, &NamespaceView::cached(view, &self.directories), stamp, request)
     }
 }
 
@@ -159,9 +164,9 @@ pub fn execute(
     settings: &Settings,
     view: &NamespaceView<'_>,
     stamp: Stamp,
-    change: impl Into<Change>,
+    request: impl Into<CommandRequest>,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
-    execute_until(stamp.now_ms, settings, view, stamp, change.into())
+    execute_until(stamp.now_ms, settings, view, stamp, request.into())
 }
 
 /// Computes the effects of a command. Data expires and object locks end only up to the confirmed time `expiry_ms`.
@@ -170,29 +175,29 @@ fn execute_until(
     settings: &Settings,
     view: &NamespaceView<'_>,
     stamp: Stamp,
-    Change { by, needs, command }: Change,
+    CommandRequest { caller, acl_checks, command }: CommandRequest,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
-    let allowed = needs.iter().try_for_each(|need| acl::require(view, &by, need));
-    let mut tx = Tx::new(settings, view, stamp, by);
+    let authorized = acl_checks.iter().try_for_each(|check| acl::check_access(view, &caller, check));
+    let mut tx = Tx::new(settings, view, stamp, caller);
     tx.expiry_ms = expiry_ms.min(stamp.now_ms);
-    match allowed.and_then(|()| run(&mut tx, command)).and_then(|reply| tx.finish(reply)) {
+    match authorized.and_then(|()| run(&mut tx, command)).and_then(|reply| tx.finish(reply)) {
         Ok(effects) => Ok(effects),
-        Err(Stop::Refused(error)) => Ok(Effects::refuse(error)),
-        Err(Stop::Store(error)) => Err(error),
+        Err(CoreError::Rejected(error)) => Ok(Effects::reject(error)),
+        Err(CoreError::Store(error)) => Err(error),
     }
 }
 
-fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
+fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
     match command {
         Command::CreateVolume { volume, owner, quota, tenant } => volume::create(tx, &volume, &owner, quota, tenant),
         Command::DeleteVolume { volume } => volume::delete(tx, &volume),
         Command::CreateBucket(create) => bucket::create(tx, &create),
-        Command::UpdateVolume { volume, by, change } => volume::update(tx, &volume, &by, change),
-        Command::UpdateBucket { address, by, change } => bucket::update(tx, &address, &by, change),
+        Command::UpdateVolume { volume, caller, change } => volume::update(tx, &volume, &caller, change),
+        Command::UpdateBucket { address, caller, change } => bucket::update(tx, &address, &caller, change),
         Command::DeleteBucket { address } => bucket::delete(tx, &address),
-        Command::PutSetting { address, by, kind, document } => setting::put(tx, &address, &by, kind, document),
+        Command::PutSetting { address, caller, kind, document } => setting::put(tx, &address, &caller, kind, document),
         Command::AcquireGrant(acquire) => grant::acquire(tx, acquire),
-        Command::RenewGrant { holder, grant, life_ms } => grant::renew(tx, holder, grant, life_ms),
+        Command::RenewGrant { holder, grant, ttl_ms } => grant::renew(tx, holder, grant, ttl_ms),
         Command::ReleaseGrant { holder, grant } => grant::release(tx, holder, grant),
         Command::RecordEpoch { holder, grant, container, epoch } => {
             grant::record_epoch(tx, holder, grant, container, epoch)
@@ -205,28 +210,30 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::CommitPart(part) => upload::commit_part(tx, part),
         Command::CompleteUpload(complete) => upload::complete(tx, complete),
         Command::AbortUpload { address, key, upload } => upload::abort(tx, &address, &key, upload),
-        Command::GetSecret { user, create, fresh } => secret::get(tx, &user, create, fresh),
-        Command::CreateAccessKey { user, access_key, fresh } => {
-            secret::create_access_key(tx, &user, &access_key, fresh)
+        Command::GetSecret { user, create, new_secret } => secret::get(tx, &user, create, new_secret),
+        Command::CreateAccessKey { user, access_key, new_secret } => {
+            secret::create_access_key(tx, &user, &access_key, new_secret)
         }
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),
         Command::Token(change) => delegation::change(tx, change),
         Command::PutPolicy { name, document } => policy::put_policy(tx, &name, document),
         Command::ChangeIdentity { kind, name, change } => policy::change(tx, kind, &name, &change),
-        Command::ChangeTenantUser { tenant, user, change, fresh } => tenant::change(tx, &tenant, &user, change, fresh),
+        Command::ChangeTenantUser { tenant, user, change, new_secret } => {
+            tenant::change(tx, &tenant, &user, change, new_secret)
+        }
         Command::DeferDeletes { from, through, blocks } => purge::defer(tx, from, through, &blocks),
-        Command::Purged { from, through } => purge::purged(tx, from, through),
+        Command::Purged { from, through } => purge::remove_purged(tx, from, through),
         Command::ReclaimParts { limit } => purge::reclaim_parts(tx, limit),
         Command::Expire { bucket, pass } => lifecycle::expire(tx, bucket, &pass),
-        Command::EventsTold { bucket, through } => event::told(tx, bucket, through),
+        Command::EventsDelivered { bucket, through } => event::remove_delivered(tx, bucket, through),
         Command::Checkpoint { scm } => rollback::checkpoint(tx, scm),
         Command::AcceptRollback { lost, .. } => rollback::accept_rollback(tx, lost),
         Command::RepairTimes(repair) => time_repair::repair(tx, repair),
         Command::AddShard => shard::add(tx),
         Command::SetMeta(set) => metadata::set(tx, &set),
         Command::ChangeAcl { object, change } => acl::change(tx, &object, &change),
-        Command::CreateDirectory { address, path, attributes, only_last } => {
-            tree::make_directory(tx, &address, &path, attributes, only_last)
+        Command::CreateDirectory { address, path, attributes, require_parent } => {
+            tree::create_directory(tx, &address, &path, attributes, require_parent)
         }
         Command::UpdateDirectory(update) => tree::update_directory(tx, &update),
         Command::Rename(rename) => tree::rename(tx, &rename),
@@ -239,10 +246,10 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, Stop> {
         Command::ResumeFile { address, lease, holder, epoch } => file::resume(tx, &address, lease, &holder, epoch),
         Command::RecoverLease { address, path } => file::recover(tx, &address, &path),
         Command::RenewLease { holder } => file::renew(tx, &holder),
-        Command::ExpireLeases { files, silent_ms } => file::expire(tx, &files, silent_ms),
-        Command::CreateSnapshot { address, by, name } => snapshot::create(tx, &address, &by, &name),
-        Command::DeleteSnapshot { address, by, name } => snapshot::delete(tx, &address, &by, &name),
-        Command::RenameSnapshot { address, by, name, to } => snapshot::rename(tx, &address, &by, &name, &to),
+        Command::ExpireLeases { files, idle_ms } => file::expire(tx, &files, idle_ms),
+        Command::CreateSnapshot { address, caller, name } => snapshot::create(tx, &address, &caller, &name),
+        Command::DeleteSnapshot { address, caller, name } => snapshot::delete(tx, &address, &caller, &name),
+        Command::RenameSnapshot { address, caller, name, to } => snapshot::rename(tx, &address, &caller, &name, &to),
         Command::ReclaimSnapshot { limit } => snapshot::reclaim(tx, limit),
         Command::ReclaimDirectory { limit } => tree::reclaim(tx, limit),
     }
@@ -257,8 +264,8 @@ pub fn lookup(
     address: &command::Address,
     key: &ozone_common::name::KeyName,
 ) -> Result<ozone_proto::om::v1::KeyInfo, Error> {
-    let at = read::find_key(view, address, key, read::Wanted::default())?;
-    Ok(read::describe_key(view, key, &at, true)?.info)
+    let found = read::find_key(view, address, key, read::KeySelector::default())?;
+    Ok(read::describe_key(view, key, &found, true)?.info)
 }
 
 /// Returns one page of a bucket's keys. Used by benchmarks and offline tools.

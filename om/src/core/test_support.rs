@@ -18,37 +18,37 @@ use ozone_proto::om::v1::{OmResponse, om_response::Op};
 use prost::Message;
 
 use super::command::*;
-use super::{Directories, NamespaceView, Settings, execute_until};
+use super::{DirectoryCache, NamespaceView, Settings, execute_until};
 use crate::tables::TABLES;
 
 pub(super) const SETTINGS: Settings =
-    Settings { read_token_life_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
+    Settings { read_token_ttl_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
 
 pub(super) type Outcome = Result<Op, ErrorCode>;
 
 /// An in-memory namespace in which the most recent effects can still be in the overlay.
-pub(super) struct World {
+pub(super) struct CoreFixture {
     pub store: MemStore,
     pub overlay: Overlay,
-    waiting: Vec<(u64, Batch)>,
+    unapplied: Vec<(u64, Batch)>,
     pub sequence: u64,
     term: u64,
-    directories: Directories,
+    directories: DirectoryCache,
     pub now_ms: u64,
     /// The confirmed time, which limits expiry.
     pub expiry_ms: u64,
     pub rng: SeededRng,
 }
 
-impl World {
+impl CoreFixture {
     pub fn new(seed: u64) -> Self {
         Self {
             store: MemStore::new(Arc::new(MemDisk::new()), TABLES),
             overlay: Overlay::default(),
-            waiting: Vec::new(),
+            unapplied: Vec::new(),
             sequence: 0,
             term: 1,
-            directories: Directories::default(),
+            directories: DirectoryCache::default(),
             now_ms: 1_000_000,
             expiry_ms: u64::MAX,
             rng: SeededRng::new(seed),
@@ -60,27 +60,27 @@ impl World {
         NamespaceView::uncached(&self.store)
     }
 
-    pub fn pick(&self, bound: usize) -> usize {
+    pub fn random_below(&self, bound: usize) -> usize {
         self.rng.below(bound as u64) as usize
     }
-    pub fn chance(&self, of: u64) -> bool {
-        self.rng.below(of) == 0
+    pub fn one_in(&self, n: u64) -> bool {
+        self.rng.below(n) == 0
     }
 
     /// Executes a command and applies a random number of the unapplied effects.
-    pub fn run(&mut self, command: impl Into<Change>) -> Outcome {
-        let outcome = self.run_held(command);
-        let keep = self.pick(4);
+    pub fn run(&mut self, command: impl Into<CommandRequest>) -> Outcome {
+        let outcome = self.run_unapplied(command);
+        let keep = self.random_below(4);
         self.apply(keep);
         outcome
     }
 
     /// Executes a command and leaves its effects in the overlay.
-    pub fn run_held(&mut self, command: impl Into<Change>) -> Outcome {
+    pub fn run_unapplied(&mut self, command: impl Into<CommandRequest>) -> Outcome {
         self.sequence += 1;
         let stamp = Stamp { now_ms: self.now_ms, term: self.term, sequence: self.sequence, layout: FIRST_LAYOUT };
         let view = View::new(&self.store, &self.overlay);
-        self.directories.begin(stamp);
+        self.directories.begin_command(stamp);
         let effects = execute_until(
             self.expiry_ms,
             &SETTINGS,
@@ -93,7 +93,7 @@ impl World {
             assert!(effects.rows.is_empty(), "a rejected command must not change any rows");
         }
         self.overlay.add(self.sequence, &effects.rows);
-        self.waiting.push((self.sequence, effects.rows));
+        self.unapplied.push((self.sequence, effects.rows));
         match effects.reply {
             Ok(bytes) => Ok(OmResponse::decode(bytes).unwrap().op.unwrap()),
             Err(error) => Err(error.code),
@@ -101,72 +101,72 @@ impl World {
     }
 
     /// Returns the sequence number of the last applied command, which no failover can lose.
-    fn settled(&self) -> u64 {
-        self.waiting.first().map_or(self.sequence, |(number, _)| number - 1)
+    fn last_applied(&self) -> u64 {
+        self.unapplied.first().map_or(self.sequence, |(number, _)| number - 1)
     }
 
     /// Simulates a failover that loses all commands after `last`. The next leader reuses their sequence numbers.
     ///
     /// With `same_term`, the same leader continues in its term, as it does after a failed leadership transfer.
     pub fn fail_over(&mut self, last: u64, same_term: bool) {
-        self.waiting.retain(|(number, _)| *number <= last);
+        self.unapplied.retain(|(number, _)| *number <= last);
         self.overlay = Overlay::default();
-        self.waiting.iter().for_each(|(number, rows)| self.overlay.add(*number, rows));
+        self.unapplied.iter().for_each(|(number, rows)| self.overlay.add(*number, rows));
         self.sequence = last;
         self.term += u64::from(!same_term);
     }
 
     /// Applies all unapplied effects except those of the last `keep` commands.
     pub fn apply(&mut self, keep: usize) {
-        let count = self.waiting.len().saturating_sub(keep);
-        for (number, batch) in self.waiting.drain(..count) {
+        let count = self.unapplied.len().saturating_sub(keep);
+        for (number, batch) in self.unapplied.drain(..count) {
             self.store.write(&batch).unwrap();
-            self.overlay.applied(number, &batch);
+            self.overlay.remove_applied(number, &batch);
         }
     }
 }
 
 /// Returns a command that creates a directory and its ancestors.
 pub(super) fn directory(address: Address, path: &[u8]) -> Command {
-    Command::CreateDirectory { address, path: name(path), attributes: None, only_last: false }
+    Command::CreateDirectory { address, path: name(path), attributes: None, require_parent: false }
 }
 
 /// Returns the seeds that a randomized test runs. Setting `OZONE_SEEDS=50` multiplies their number by 50.
-pub(super) fn seeds(usual: u64) -> std::ops::Range<u64> {
-    let times = std::env::var("OZONE_SEEDS").ok().and_then(|times| times.parse().ok()).unwrap_or(1);
-    0..usual * times
+pub(super) fn seeds(default_count: u64) -> std::ops::Range<u64> {
+    let factor = std::env::var("OZONE_SEEDS").ok().and_then(|factor| factor.parse().ok()).unwrap_or(1);
+    0..default_count * factor
 }
 
 /// Copies of a test's model after each recent command, so that the model can be rolled back on a failover.
-pub(super) struct Lives<M>(Vec<(u64, M)>);
+pub(super) struct ModelHistory<M>(Vec<(u64, M)>);
 
-impl<M: Clone> Lives<M> {
+impl<M: Clone> ModelHistory<M> {
     pub fn new() -> Self {
         Self(Vec::new())
     }
 
     /// Records the model, and occasionally simulates a failover. After a failover, returns the model that matches the
     /// new leader's state.
-    pub fn go_on(&mut self, world: &mut World, model: &M) -> Option<M> {
-        self.0.push((world.sequence, model.clone()));
-        let settled = world.settled();
-        self.0.retain(|(number, _)| *number >= settled);
-        if !world.chance(10) {
+    pub fn record_and_maybe_fail_over(&mut self, fixture: &mut CoreFixture, model: &M) -> Option<M> {
+        self.0.push((fixture.sequence, model.clone()));
+        let last_applied = fixture.last_applied();
+        self.0.retain(|(number, _)| *number >= last_applied);
+        if !fixture.one_in(10) {
             return None;
         }
-        let (last, model) = self.0[world.pick(self.0.len())].clone();
+        let (last, model) = self.0[fixture.random_below(self.0.len())].clone();
         self.0.retain(|(number, _)| *number <= last);
-        world.fail_over(last, world.chance(2));
+        fixture.fail_over(last, fixture.one_in(2));
         Some(model)
     }
 }
 
-pub(super) fn client(at: usize) -> ClientId {
-    ClientId::from_bytes([at as u8 + 1; 16])
+pub(super) fn client(index: usize) -> ClientId {
+    ClientId::from_bytes([index as u8 + 1; 16])
 }
 
-pub(super) fn address(at: &(String, String)) -> Address {
-    Address { volume: VolumeName::new(&*at.0).unwrap(), bucket: BucketName::new(&*at.1).unwrap() }
+pub(super) fn address(names: &(String, String)) -> Address {
+    Address { volume: VolumeName::new(&*names.0).unwrap(), bucket: BucketName::new(&*names.1).unwrap() }
 }
 
 /// Returns the arguments to create a bucket that allows inline values, and its volume if needed.
@@ -198,10 +198,10 @@ pub(super) fn put(address: Address, key: &[u8], owner: &str, bytes: impl Into<By
         bucket: None,
         key: name(key),
         length: bytes.len() as u64,
-        facts: Facts::default(),
+        metadata: ObjectMetadata::default(),
         data: Data::Inline(bytes),
         append: false,
-        event: What::Put,
+        event: EventType::Put,
         conditions: Conditions::default(),
         members: 1,
     }

@@ -15,12 +15,12 @@ use ozone_proto::om::v1::{OmResponse, om_response::Op};
 use prost::Message;
 
 use super::buckets::link;
-use super::buckets::quota::{self, Limits};
+use super::buckets::quota::{self, BucketQuota};
 use super::command::{Address, Caller};
-use super::directories::path::{Directory, Entry, Place};
-use super::files::file::Holders;
-use super::snapshots::history::Leaving;
-use super::{Hint, NamespaceView, Settings, Stop};
+use super::directories::path::{Directory, Entry, EntryLocation};
+use super::files::file::LeaseHolders;
+use super::snapshots::history::Removal;
+use super::{CoreError, Hint, NamespaceView, Settings};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::deleted::{self, BlockSpan, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::key::{self, KeyRow, Slice};
@@ -37,7 +37,7 @@ pub(crate) struct Tx<'a> {
     /// The time up to which data expires and object locks end. It lags behind the stamp while the time is not
     /// confirmed.
     pub expiry_ms: u64,
-    pub by: Caller,
+    pub caller: Caller,
     pub batch: Batch,
     pub hints: Vec<Hint>,
     freed: Vec<BlockSpan>,
@@ -45,39 +45,39 @@ pub(crate) struct Tx<'a> {
     freed_uploads: u16,
     freed_directories: u16,
     new_directories: u16,
-    usage: BTreeMap<(BucketId, DirectoryId), Counted>,
-    limits: BTreeMap<BucketId, Limits>,
+    usage: BTreeMap<(BucketId, DirectoryId), UsageChange>,
+    limits: BTreeMap<BucketId, BucketQuota>,
     /// Whether the command is rejected if it exceeds a quota.
-    pub(super) is_judged: bool,
+    pub(super) enforces_quotas: bool,
     /// The sequence number of each bucket's latest snapshot, or 0 if the bucket has none.
-    snapshots: BTreeMap<BucketId, u64>,
+    last_snapshots: BTreeMap<BucketId, u64>,
     /// The lease holders that this command has read or updated.
-    pub(super) holders: Holders,
+    pub(super) holders: LeaseHolders,
     /// Number of rows that this command has written to the snapshot change journal.
-    pub(super) changes: u32,
+    pub(super) journal_entries: u32,
     /// Number of events that this command has queued.
-    pub(super) events: u16,
+    pub(super) queued_events: u16,
     /// Whether this command's deletes are lifecycle expirations.
     pub(super) is_expiry: bool,
     /// Buckets in which this command changed or removed an existing directory.
     pub(super) changed_directories: BTreeSet<BucketId>,
     /// Removed buckets and directories, whose usage rows must be deleted.
-    gone: BTreeSet<(BucketId, DirectoryId)>,
+    deleted_usage: BTreeSet<(BucketId, DirectoryId)>,
 }
 
 /// A usage row before and after the command.
-struct Counted {
+struct UsageChange {
     before: UsageRow,
-    now: UsageRow,
+    after: UsageRow,
 }
 
 /// How to treat an implicit directory when its last entry is removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Emptied {
+pub(crate) enum EmptyDirectoryPolicy {
     /// Remove the directory, because it was never visible to S3 clients.
-    Goes,
+    Remove,
     /// Keep the directory and make it explicit, because filesystem clients could see it.
-    Stays,
+    Keep,
 }
 
 /// LIMIT: maximum number of blocks that one background command frees, and maximum bytes of rows that it writes. The
@@ -87,30 +87,30 @@ pub(super) const FREED_MAX: usize = 50_000;
 const ROWS_BYTES_MAX: usize = 1 << 20;
 
 impl<'a> Tx<'a> {
-    pub fn new(settings: &'a Settings, view: &'a NamespaceView<'a>, stamp: Stamp, by: Caller) -> Self {
+    pub fn new(settings: &'a Settings, view: &'a NamespaceView<'a>, stamp: Stamp, caller: Caller) -> Self {
         Self {
             settings,
             view,
             stamp,
             expiry_ms: stamp.now_ms,
-            by,
+            caller,
             batch: Batch::new(),
             hints: Vec::new(),
             freed: Vec::new(),
-            freed_not_before_ms: stamp.now_ms.saturating_add(settings.read_token_life_ms),
+            freed_not_before_ms: stamp.now_ms.saturating_add(settings.read_token_ttl_ms),
             freed_uploads: 0,
             freed_directories: 0,
             new_directories: 0,
             usage: BTreeMap::new(),
             limits: BTreeMap::new(),
-            is_judged: true,
-            snapshots: BTreeMap::new(),
-            holders: Holders::new(),
-            changes: 0,
-            events: 0,
+            enforces_quotas: true,
+            last_snapshots: BTreeMap::new(),
+            holders: LeaseHolders::new(),
+            journal_entries: 0,
+            queued_events: 0,
             is_expiry: false,
             changed_directories: BTreeSet::new(),
-            gone: BTreeSet::new(),
+            deleted_usage: BTreeSet::new(),
         }
     }
 
@@ -123,16 +123,16 @@ impl<'a> Tx<'a> {
     ///
     /// # Errors
     /// `VolumeNotFound`, `BucketNotFound` or `LinkLoop` if the address does not resolve to a bucket.
-    pub fn bucket(&mut self, address: &Address) -> Result<BucketRow, Stop> {
-        let (real, row) = link::follow(self.view, address)?;
-        let volume = &real.as_ref().unwrap_or(address).volume;
-        self.snapshots.insert(BucketId(row.id), row.last_snapshot);
-        self.limits.entry(BucketId(row.id)).or_insert_with(|| Limits::of(volume.as_str(), &row));
+    pub fn bucket(&mut self, address: &Address) -> Result<BucketRow, CoreError> {
+        let (target, row) = link::follow(self.view, address)?;
+        let volume = &target.as_ref().unwrap_or(address).volume;
+        self.last_snapshots.insert(BucketId(row.id), row.last_snapshot);
+        self.limits.entry(BucketId(row.id)).or_insert_with(|| BucketQuota::new(volume.as_str(), &row));
         Ok(row)
     }
 
     /// Writes a bucket's row. Finds the row key by bucket ID, because the caller may have reached the bucket by a link.
-    pub fn put_bucket(&mut self, row: &BucketRow) -> Result<(), Stop> {
+    pub fn put_bucket(&mut self, row: &BucketRow) -> Result<(), CoreError> {
         let name = self.view.get(bucket::NAMES, &bucket::name_key(BucketId(row.id)))?;
         let name = name.ok_or_else(|| corrupt(bucket::NAMES, format_args!("no name for bucket {}", row.id)))?;
         self.batch.put(bucket::TABLE, name, encode(row));
@@ -140,47 +140,47 @@ impl<'a> Tx<'a> {
     }
 
     /// Returns the sequence number of a bucket's latest snapshot, or 0 if the bucket has none.
-    pub fn last_snapshot(&mut self, bucket: BucketId) -> Result<u64, Stop> {
-        if let Some(moment) = self.snapshots.get(&bucket) {
-            return Ok(*moment);
+    pub fn last_snapshot(&mut self, bucket: BucketId) -> Result<u64, CoreError> {
+        if let Some(sequence) = self.last_snapshots.get(&bucket) {
+            return Ok(*sequence);
         }
-        let moment = bucket::by_id(self.view, bucket)?.map_or(0, |row| row.last_snapshot);
-        self.snapshots.insert(bucket, moment);
-        Ok(moment)
+        let sequence = bucket::by_id(self.view, bucket)?.map_or(0, |row| row.last_snapshot);
+        self.last_snapshots.insert(bucket, sequence);
+        Ok(sequence)
     }
 
     /// Returns the usage counters of a bucket or one of its directories for updating.
-    pub fn usage(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<&mut UsageRow, Stop> {
+    pub fn usage(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<&mut UsageRow, CoreError> {
         Ok(match self.usage.entry((bucket, directory)) {
-            std::collections::btree_map::Entry::Occupied(row) => &mut row.into_mut().now,
-            std::collections::btree_map::Entry::Vacant(place) => {
+            std::collections::btree_map::Entry::Occupied(row) => &mut row.into_mut().after,
+            std::collections::btree_map::Entry::Vacant(slot) => {
                 let before = usage::get(self.view, bucket, directory)?;
-                &mut place.insert(Counted { before, now: before }).now
+                &mut slot.insert(UsageChange { before, after: before }).after
             }
         })
     }
 
     /// Applies `change` to the usage counters of a bucket and of an entry's ancestor directories.
-    pub fn count(
+    pub fn update_usage(
         &mut self,
         bucket: BucketId,
-        above: &[Arc<Directory>],
+        ancestors: &[Arc<Directory>],
         change: impl Fn(&mut UsageRow),
-    ) -> Result<(), Stop> {
+    ) -> Result<(), CoreError> {
         change(self.usage(bucket, DirectoryId::ROOT)?);
-        above.iter().try_for_each(|directory| {
+        ancestors.iter().try_for_each(|directory| {
             change(self.usage(bucket, directory.id)?);
             Ok(())
         })
     }
 
     /// Deletes the usage row of a removed bucket or directory when the command finishes.
-    pub fn forget_usage(&mut self, bucket: BucketId, directory: DirectoryId) {
-        self.gone.insert((bucket, directory));
+    pub fn delete_usage(&mut self, bucket: BucketId, directory: DirectoryId) {
+        self.deleted_usage.insert((bucket, directory));
     }
 
     /// Allocates the ID of a new directory.
-    pub fn directory_id(&mut self) -> DirectoryId {
+    pub fn next_directory_id(&mut self) -> DirectoryId {
         let id = DirectoryId(self.stamp.sequence << 16 | u64::from(self.new_directories));
         self.new_directories += 1; // Bounded by the number of components in a path.
         id
@@ -199,7 +199,7 @@ impl<'a> Tx<'a> {
 
     /// Queues the blocks of `slices` for deletion.
     pub fn free_slices(&mut self, slices: &[Slice]) {
-        self.free(slices.iter().map(|slice| BlockSpan { first: slice.block, more: 0 }));
+        self.free(slices.iter().map(|slice| BlockSpan { first: slice.block, extra_count: 0 }));
     }
 
     /// Queues all parts of an upload for deletion by a background task.
@@ -221,12 +221,12 @@ impl<'a> Tx<'a> {
 
     /// Queues the contents of an unreachable directory for deletion by a background task.
     pub fn free_directory(&mut self, bucket: BucketId, directory: DirectoryId) {
-        self.free_directory_as(bucket, directory, self.freed_not_before_ms, self.stamp.sequence);
+        self.free_directory_at(bucket, directory, self.freed_not_before_ms, self.stamp.sequence);
     }
 
     /// Like [`Self::free_directory`], but frees no blocks before `not_before_ms`, and records `removed` as the sequence
     /// number of the command that deleted the directory.
-    pub fn free_directory_as(&mut self, bucket: BucketId, directory: DirectoryId, not_before_ms: u64, removed: u64) {
+    pub fn free_directory_at(&mut self, bucket: BucketId, directory: DirectoryId, not_before_ms: u64, removed: u64) {
         let (bucket, directory) = (bucket.get(), directory.get());
         let row = DeletedDirectoryRow { not_before_ms, bucket, directory, removed, ..Default::default() };
         let key = deleted::parts_key(self.stamp.sequence, self.freed_directories);
@@ -238,8 +238,11 @@ impl<'a> Tx<'a> {
     /// Frees the blocks, inline value or parts that `row` references. Blocks are freed no earlier than `not_before_ms`,
     /// if that is later than the default time. The caller must update or delete the row itself.
     pub fn free_content(&mut self, bucket: BucketId, row: &KeyRow, not_before_ms: u64) {
-        self.free_not_before(row.slices.iter().map(|slice| BlockSpan { first: slice.block, more: 0 }), not_before_ms);
-        if row.inline_copies != 0 {
+        self.free_not_before(
+            row.slices.iter().map(|slice| BlockSpan { first: slice.block, extra_count: 0 }),
+            not_before_ms,
+        );
+        if row.inline_replicas != 0 {
             self.batch.delete(value::TABLE, value::key(bucket, row.generation).to_vec());
         }
         if !row.upload.is_empty() {
@@ -248,36 +251,36 @@ impl<'a> Tx<'a> {
     }
 
     /// Writes an entry at a vacant location and adds it to the usage counters.
-    pub fn put_entry(&mut self, bucket: BucketId, place: &Place, row: &KeyRow) -> Result<(), Stop> {
-        self.put_row(bucket, &place.name, row)?;
-        let more = UsageRow::of(row);
-        self.count(bucket, &place.above, |usage| usage.add(&more))
+    pub fn put_entry(&mut self, bucket: BucketId, location: &EntryLocation, row: &KeyRow) -> Result<(), CoreError> {
+        self.put_row(bucket, &location.name, row)?;
+        let added = UsageRow::of(row);
+        self.update_usage(bucket, &location.ancestors, |usage| usage.add(&added))
     }
 
     /// Retires an entry's content and subtracts it from the usage counters. The caller must overwrite or delete the
     /// row.
-    pub fn replace_entry(&mut self, bucket: BucketId, place: &Place, row: &KeyRow) -> Result<(), Stop> {
-        self.retire(bucket, &place.name, row, Leaving::default())?;
-        let less = UsageRow::of(row);
-        self.count(bucket, &place.above, |usage| usage.subtract(&less))
+    pub fn retire_entry(&mut self, bucket: BucketId, location: &EntryLocation, row: &KeyRow) -> Result<(), CoreError> {
+        self.retire(bucket, &location.name, row, Removal::default())?;
+        let removed = UsageRow::of(row);
+        self.update_usage(bucket, &location.ancestors, |usage| usage.subtract(&removed))
     }
 
     /// Removes a key, or a directory whose contents are no longer counted in the usage of its ancestors.
     ///
     /// # Errors
     /// `ContainsSnapshot` if the directory contains snapshots. In that case the transaction is unchanged.
-    pub fn remove_entry(&mut self, bucket: BucketId, entry: &Entry) -> Result<(), Stop> {
+    pub fn remove_entry(&mut self, bucket: BucketId, entry: &Entry) -> Result<(), CoreError> {
         if entry.row.directory != 0 {
             self.require_no_snapshots(bucket, &entry.row)?;
-            self.forget_snapshottable(bucket, DirectoryId(entry.row.directory))?;
-            self.forget_usage(bucket, DirectoryId(entry.row.directory));
+            self.clear_snapshottable(bucket, DirectoryId(entry.row.directory))?;
+            self.delete_usage(bucket, DirectoryId(entry.row.directory));
         }
-        self.batch.delete(key::TABLE, key::key(bucket, &entry.place.name));
-        self.replace_entry(bucket, &entry.place, &entry.row)
+        self.batch.delete(key::TABLE, key::key(bucket, &entry.location.name));
+        self.retire_entry(bucket, &entry.location, &entry.row)
     }
 
     /// Makes an implicit directory explicit. Does nothing if the directory is already explicit.
-    pub fn make_explicit(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), Stop> {
+    pub fn make_explicit(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
         if !row.implicit {
             return Ok(());
         }
@@ -286,43 +289,48 @@ impl<'a> Tx<'a> {
     }
 
     /// Applies `policy` to the implicit ancestors of a removed entry that are now empty, innermost first.
-    pub fn settle(&mut self, bucket: BucketId, above: &[Arc<Directory>], emptied: Emptied) -> Result<(), Stop> {
-        for (at, directory) in above.iter().enumerate().rev() {
-            let known_gone = self.gone.contains(&(bucket, directory.id));
-            if known_gone || !directory.row.implicit || !self.usage(bucket, directory.id)?.is_empty() {
+    pub fn handle_empty_ancestors(
+        &mut self,
+        bucket: BucketId,
+        ancestors: &[Arc<Directory>],
+        policy: EmptyDirectoryPolicy,
+    ) -> Result<(), CoreError> {
+        for (depth, directory) in ancestors.iter().enumerate().rev() {
+            let is_removed = self.deleted_usage.contains(&(bucket, directory.id));
+            if is_removed || !directory.row.implicit || !self.usage(bucket, directory.id)?.is_empty() {
                 return Ok(());
             }
-            if emptied == Emptied::Stays || self.usage(bucket, directory.id)?.snapshots != 0 {
+            if policy == EmptyDirectoryPolicy::Keep || self.usage(bucket, directory.id)?.snapshots != 0 {
                 return self.make_explicit(bucket, &directory.name, &directory.row);
             }
-            let place = Place { name: directory.name.clone(), above: above[..at].to_vec() };
-            self.remove_entry(bucket, &Entry { place, row: directory.row.clone() })?;
+            let location = EntryLocation { name: directory.name.clone(), ancestors: ancestors[..depth].to_vec() };
+            self.remove_entry(bucket, &Entry { location, row: directory.row.clone() })?;
         }
         Ok(())
     }
 
     /// Writes the accumulated rows, checks quotas and returns the command's effects.
-    pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, Stop> {
+    pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, CoreError> {
         if !self.freed.is_empty() {
             deleted::merge(&mut self.freed);
             let row = DeletedRow { not_before_ms: self.freed_not_before_ms, ranges: std::mem::take(&mut self.freed) };
             self.batch.put(deleted::TABLE, deleted::key(self.stamp.sequence).to_vec(), encode(&row));
-            self.hints.push(Hint::Deleted);
+            self.hints.push(Hint::DeletedBlocks);
         }
         for bucket in std::mem::take(&mut self.changed_directories) {
             if let Some(row) = bucket::by_id(self.view, bucket)? {
                 self.put_bucket(&BucketRow { directories_changed: self.stamp.sequence, ..row })?;
             }
         }
-        self.follow_volumes()?;
-        for (of, row) in &self.usage {
-            if self.is_judged {
-                quota::check_directory(self.view, *of, &row.before, &row.now)?;
+        self.update_volume_usage()?;
+        for (id, row) in &self.usage {
+            if self.enforces_quotas {
+                quota::check_directory(self.view, *id, &row.before, &row.after)?;
             }
-            let key = usage::key(of.0, of.1);
-            match self.gone.contains(of) {
+            let key = usage::key(id.0, id.1);
+            match self.deleted_usage.contains(id) {
                 true => self.batch.delete(usage::TABLE, key),
-                false => self.batch.put(usage::TABLE, key, encode(&row.now)),
+                false => self.batch.put(usage::TABLE, key, encode(&row.after)),
             }
         }
         for (name, row) in &self.holders {
@@ -338,19 +346,22 @@ impl<'a> Tx<'a> {
 
 impl Tx<'_> {
     /// Checks the new usage of each bucket against the bucket and volume quotas, and updates the volume's usage.
-    fn follow_volumes(&mut self) -> Result<(), Stop> {
+    fn update_volume_usage(&mut self) -> Result<(), CoreError> {
         let buckets = self.usage.iter().filter(|((_, directory), _)| *directory == DirectoryId::ROOT);
-        for ((bucket, _), Counted { before, now }) in buckets {
-            let now = if self.gone.contains(&(*bucket, DirectoryId::ROOT)) { &UsageRow::default() } else { now };
-            let counted = match self.limits.get(bucket).filter(|_| self.is_judged) {
-                Some(limits) => limits.check(self.view, before, now)?.map(|(volume, row)| (volume.to_owned(), row)),
+        for ((bucket, _), UsageChange { before, after }) in buckets {
+            let after =
+                if self.deleted_usage.contains(&(*bucket, DirectoryId::ROOT)) { &UsageRow::default() } else { after };
+            let volume_usage = match self.limits.get(bucket).filter(|_| self.enforces_quotas) {
+                Some(limits) => limits.check(self.view, before, after)?.map(|(volume, row)| (volume.to_owned(), row)),
                 // A quota must not block background work, so only update the counter.
-                None => match Limits::of_bucket(self.view, *bucket)? {
-                    Some(limits) => limits.follow(self.view, before, now)?.map(|row| (limits.volume().to_owned(), row)),
+                None => match BucketQuota::load(self.view, *bucket)? {
+                    Some(limits) => limits
+                        .updated_volume_usage(self.view, before, after)?
+                        .map(|row| (limits.volume().to_owned(), row)),
                     None => None,
                 },
             };
-            if let Some((volume, row)) = counted {
+            if let Some((volume, row)) = volume_usage {
                 self.batch.put(volume::USAGE, volume::key(&volume), encode(&row));
             }
         }
@@ -359,7 +370,7 @@ impl Tx<'_> {
 }
 
 /// Returns the row of the bucket at `address`, following links.
-pub(crate) fn find_bucket(view: &dyn Read, address: &Address) -> Result<BucketRow, Stop> {
+pub(crate) fn find_bucket(view: &dyn Read, address: &Address) -> Result<BucketRow, CoreError> {
     Ok(link::follow(view, address)?.1)
 }
 
@@ -367,22 +378,22 @@ pub(crate) fn find_bucket(view: &dyn Read, address: &Address) -> Result<BucketRo
 ///
 /// # Errors
 /// `VolumeNotFound` or `BucketNotFound`, depending on which name does not exist.
-pub(crate) fn find_own_bucket(view: &dyn Read, address: &Address) -> Result<BucketRow, Stop> {
+pub(crate) fn find_bucket_or_link(view: &dyn Read, address: &Address) -> Result<BucketRow, CoreError> {
     match bucket::get(view, address.volume.as_str(), address.bucket.as_str())? {
         Some(row) => Ok(row),
         None if crate::tables::volume::get(view, address.volume.as_str())?.is_none() => {
-            Err(no_volume(address.volume.as_str()).into())
+            Err(volume_not_found(address.volume.as_str()).into())
         }
         None => Err(Error::new(ErrorCode::BucketNotFound, format!("bucket `{address}` does not exist")).into()),
     }
 }
 
 /// Returns the error for a volume that does not exist.
-pub(crate) fn no_volume(name: &str) -> Error {
+pub(crate) fn volume_not_found(name: &str) -> Error {
     Error::new(ErrorCode::VolumeNotFound, format!("volume `{name}` does not exist"))
 }
 
 /// Returns the response of a command that succeeded without a result.
-pub(crate) fn empty() -> Op {
+pub(crate) fn empty_response() -> Op {
     Op::Empty(ozone_proto::om::v1::Empty {})
 }

@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_kvstore::{Direction, Read, Result, Rows, Table};
 
-use super::Directories;
+use super::DirectoryCache;
 
 /// A view of the OM's rows with an optional cache of directories and snapshot gaps.
 ///
@@ -13,7 +13,7 @@ use super::Directories;
 /// which this type implements. The cache changes the cost of a read, never its result.
 pub struct NamespaceView<'a> {
     rows: &'a dyn Read,
-    cache: Option<&'a Directories>,
+    cache: Option<&'a DirectoryCache>,
 }
 
 impl<'a> NamespaceView<'a> {
@@ -21,7 +21,7 @@ impl<'a> NamespaceView<'a> {
     ///
     /// A cache must serve either committed rows or the rows of one leader, never both, because a new leader reuses
     /// the sequence numbers of uncommitted commands.
-    pub fn cached(rows: &'a dyn Read, cache: &'a Directories) -> Self {
+    pub fn cached(rows: &'a dyn Read, cache: &'a DirectoryCache) -> Self {
         Self { rows, cache: Some(cache) }
     }
 
@@ -31,7 +31,7 @@ impl<'a> NamespaceView<'a> {
     }
 
     /// Returns the cache, if this view has one.
-    pub(super) fn cache(&self) -> Option<&'a Directories> {
+    pub(super) fn cache(&self) -> Option<&'a DirectoryCache> {
         self.cache
     }
 }

@@ -8,25 +8,25 @@ use ozone_proto::convert::required;
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::convert;
-use crate::core::command::{AclChange, Need, Object, VersionId};
+use crate::core::command::{AclChange, AclTarget, RequiredAccess, VersionId};
 
 /// Parses the ACL target of a request.
-pub fn object(named: Option<om::AclObject>) -> Result<Object, Error> {
-    let om::AclObject { volume, bucket, key, prefix } = required(named, "object")?;
+pub fn acl_target(object: Option<om::AclObject>) -> Result<AclTarget, Error> {
+    let om::AclObject { volume, bucket, key, prefix } = required(object, "object")?;
     if bucket.is_empty() {
-        return Ok(Object::Volume(VolumeName::new(volume)?));
+        return Ok(AclTarget::Volume(VolumeName::new(volume)?));
     }
     let address = convert::address(Some(om::BucketAddress { volume, bucket }))?;
     match prefix {
         true if !key.ends_with(b"/") => Err(Error::new(ErrorCode::InvalidPath, "a prefix must end in `/`")),
-        true => Ok(Object::Prefix(address, convert::key(key)?)),
-        false if key.is_empty() => Ok(Object::Bucket(address)),
-        false => Ok(Object::Key(address, convert::key(key)?, None)),
+        true => Ok(AclTarget::Prefix(address, convert::key(key)?)),
+        false if key.is_empty() => Ok(AclTarget::Bucket(address)),
+        false => Ok(AclTarget::Key(address, convert::key(key)?, None)),
     }
 }
 
 /// Parses an ACL change from its mode and entries.
-pub fn change(mode: i32, entries: &[String]) -> Result<AclChange, Error> {
+pub fn acl_change(mode: i32, entries: &[String]) -> Result<AclChange, Error> {
     let entries = entries.iter().map(|entry| entry.parse()).collect::<Result<_, _>>()?;
     match om::AclMode::try_from(mode) {
         Ok(om::AclMode::Add) => Ok(AclChange::Add(entries)),
@@ -36,16 +36,16 @@ pub fn change(mode: i32, entries: &[String]) -> Result<AclChange, Error> {
     }
 }
 
-fn volume(name: &str, right: Right) -> Result<Vec<Need>, Error> {
-    Ok(vec![Need { object: Object::Volume(VolumeName::new(name)?), right }])
+fn volume(name: &str, right: Right) -> Result<Vec<RequiredAccess>, Error> {
+    Ok(vec![RequiredAccess { target: AclTarget::Volume(VolumeName::new(name)?), right }])
 }
 
-fn bucket(address: &Option<om::BucketAddress>, right: Right) -> Result<Vec<Need>, Error> {
-    Ok(vec![Need { object: Object::Bucket(convert::address(address.clone())?), right }])
+fn bucket(address: &Option<om::BucketAddress>, right: Right) -> Result<Vec<RequiredAccess>, Error> {
+    Ok(vec![RequiredAccess { target: AclTarget::Bucket(convert::address(address.clone())?), right }])
 }
 
 /// Requires `right` on a key. An empty key is the bucket's root directory, which requires `right` on the bucket.
-fn key(address: &Option<om::BucketAddress>, key: &Bytes, right: Right) -> Result<Vec<Need>, Error> {
+fn key(address: &Option<om::BucketAddress>, key: &Bytes, right: Right) -> Result<Vec<RequiredAccess>, Error> {
     version(address, key, None, right)
 }
 
@@ -54,23 +54,23 @@ fn version(
     key: &Bytes,
     version: Option<VersionId>,
     right: Right,
-) -> Result<Vec<Need>, Error> {
-    let object = match convert::path(key.clone())? {
+) -> Result<Vec<RequiredAccess>, Error> {
+    let target = match convert::path(key.clone())? {
         None => return bucket(address, right),
-        Some(key) => Object::Key(convert::address(address.clone())?, key, version),
+        Some(key) => AclTarget::Key(convert::address(address.clone())?, key, version),
     };
-    Ok(vec![Need { object, right }])
+    Ok(vec![RequiredAccess { target, right }])
 }
 
 /// Returns the permissions that a `CheckAccess` request tests for.
-fn asked_about(request: &om::CheckAccess) -> Result<Vec<Need>, Error> {
+fn access_to_check(request: &om::CheckAccess) -> Result<Vec<RequiredAccess>, Error> {
     if request.object.is_none() {
         return Ok(Vec::new());
     }
-    let object = object(request.object.clone())?;
-    let to_read = if matches!(object, Object::Volume(_)) { Right::List } else { Right::Read };
-    let rights = [request.read.then_some(to_read), request.write.then_some(Right::Write)];
-    Ok(rights.into_iter().flatten().map(|right| Need { object: object.clone(), right }).collect())
+    let target = acl_target(request.object.clone())?;
+    let read_right = if matches!(target, AclTarget::Volume(_)) { Right::List } else { Right::Read };
+    let rights = [request.read.then_some(read_right), request.write.then_some(Right::Write)];
+    Ok(rights.into_iter().flatten().map(|right| RequiredAccess { target: target.clone(), right }).collect())
 }
 
 /// Returns the permissions that an operation requires. Owner-only changes, and the individual keys of `DeleteKeys`, are
@@ -78,7 +78,7 @@ fn asked_about(request: &om::CheckAccess) -> Result<Vec<Need>, Error> {
 ///
 /// # Errors
 /// Fails if the request contains an invalid name.
-pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
+pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
     match op {
         Op::CreateVolume(r) => volume(&r.volume, Right::Create),
         Op::InfoVolume(r) => volume(&r.volume, Right::Read),
@@ -127,9 +127,9 @@ pub fn needs(op: &Op) -> Result<Vec<Need>, Error> {
         Op::RenameKey(r) => {
             Ok([key(&r.bucket, &r.from, Right::Delete)?, key(&r.bucket, &r.to, Right::Create)?].concat())
         }
-        Op::GetAcl(r) => Ok(vec![Need { object: object(r.object.clone())?, right: Right::ReadAcl }]),
-        Op::ChangeAcl(r) => Ok(vec![Need { object: object(r.object.clone())?, right: Right::WriteAcl }]),
-        Op::CheckAccess(r) => asked_about(r),
+        Op::GetAcl(r) => Ok(vec![RequiredAccess { target: acl_target(r.object.clone())?, right: Right::ReadAcl }]),
+        Op::ChangeAcl(r) => Ok(vec![RequiredAccess { target: acl_target(r.object.clone())?, right: Right::WriteAcl }]),
+        Op::CheckAccess(r) => access_to_check(r),
         // Restricted to owners and admins, which is checked elsewhere.
         Op::UpdateVolume(_)
         | Op::UpdateBucket(_)

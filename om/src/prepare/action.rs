@@ -227,23 +227,25 @@ impl fmt::Display for Resource {
     }
 }
 
-fn acl_object(object: Option<&ozone_proto::om::v1::AclObject>) -> Resource {
+fn acl_resource(object: Option<&ozone_proto::om::v1::AclObject>) -> Resource {
     match object.cloned().unwrap_or_default() {
-        at if at.bucket.is_empty() => Resource::Volume(at.volume),
-        at if at.key.is_empty() => Resource::Bucket(at.volume, at.bucket),
-        at => Resource::Key(at.volume, at.bucket, at.key),
+        target if target.bucket.is_empty() => Resource::Volume(target.volume),
+        target if target.key.is_empty() => Resource::Bucket(target.volume, target.bucket),
+        target => Resource::Key(target.volume, target.bucket, target.key),
     }
 }
 
 /// Returns the action and the resource of a request.
-pub fn of(op: &Op) -> (Action, Resource) {
+pub fn classify(op: &Op) -> (Action, Resource) {
     let bucket = |address: &Option<ozone_proto::om::v1::BucketAddress>| {
-        address.as_ref().map_or(Resource::Cluster, |at| Resource::Bucket(at.volume.clone(), at.bucket.clone()))
-    };
-    let key = |address: &Option<ozone_proto::om::v1::BucketAddress>, key: &Bytes| {
         address
             .as_ref()
-            .map_or(Resource::Cluster, |at| Resource::Key(at.volume.clone(), at.bucket.clone(), key.clone()))
+            .map_or(Resource::Cluster, |address| Resource::Bucket(address.volume.clone(), address.bucket.clone()))
+    };
+    let key = |address: &Option<ozone_proto::om::v1::BucketAddress>, key: &Bytes| {
+        address.as_ref().map_or(Resource::Cluster, |address| {
+            Resource::Key(address.volume.clone(), address.bucket.clone(), key.clone())
+        })
     };
     match op {
         Op::CreateVolume(r) => (Action::CreateVolume, Resource::Volume(r.volume.clone())),
@@ -295,10 +297,10 @@ pub fn of(op: &Op) -> (Action, Resource) {
         Op::ListSnapshots(r) => (Action::ListSnapshots, bucket(&r.bucket)),
         Op::ListSnapshottable(r) => (Action::ListSnapshottable, bucket(&r.bucket)),
         Op::DiffSnapshots(r) => (Action::DiffSnapshots, bucket(&r.bucket)),
-        Op::GetAcl(r) => (Action::GetAcl, acl_object(r.object.as_ref())),
-        Op::ChangeAcl(r) => (Action::ChangeAcl, acl_object(r.object.as_ref())),
+        Op::GetAcl(r) => (Action::GetAcl, acl_resource(r.object.as_ref())),
+        Op::ChangeAcl(r) => (Action::ChangeAcl, acl_resource(r.object.as_ref())),
         Op::CheckAccess(r) if r.object.is_none() => (Action::CheckAccess, Resource::Cluster),
-        Op::CheckAccess(r) => (Action::CheckAccess, acl_object(r.object.as_ref())),
+        Op::CheckAccess(r) => (Action::CheckAccess, acl_resource(r.object.as_ref())),
         Op::InitiateUpload(r) => (Action::InitiateUpload, key(&r.bucket, &r.key)),
         Op::CommitPart(r) => (Action::CommitPart, key(&r.bucket, &r.key)),
         Op::ListParts(r) => (Action::ListParts, key(&r.bucket, &r.key)),

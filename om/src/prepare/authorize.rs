@@ -19,13 +19,13 @@ pub struct Identity {
     /// The role of the calling process.
     pub role: PeerRole,
     /// Whether the process authenticated with the cluster secret.
-    pub proven: bool,
+    pub authenticated: bool,
     /// The user on whose behalf the call is made, or empty if the call is anonymous.
     pub user: String,
     /// Whether the user is a cluster admin.
     pub admin: bool,
     /// Whether a gateway has already authorized this call under S3's access rules.
-    pub judged: bool,
+    pub gateway_authorized: bool,
 }
 
 impl Identity {
@@ -34,13 +34,13 @@ impl Identity {
     ///
     /// `gateway_authorized` is the flag in the request, and is trusted only from an authenticated gateway. Such a
     /// gateway could also act as an admin, so trusting the flag gives it no additional privilege.
-    pub fn of(call: &IncomingCall, judged: bool, admins: &[String]) -> Self {
-        let proven = call.peer.proven;
+    pub fn from_call(call: &IncomingCall, gateway_authorized: bool, admins: &[String]) -> Self {
+        let authenticated = call.peer.authenticated;
         // An unauthenticated client can act only as its session's user, regardless of the user in the call.
-        let user = if proven { call.user.clone() } else { call.peer.user.clone() };
+        let user = if authenticated { call.user.clone() } else { call.peer.user.clone() };
         let admin = !user.is_empty() && admins.contains(&user);
-        let judged = judged && proven && call.peer.role == PeerRole::Gateway;
-        Self { client: call.peer.client, role: call.peer.role, proven, user, admin, judged }
+        let gateway_authorized = gateway_authorized && authenticated && call.peer.role == PeerRole::Gateway;
+        Self { client: call.peer.client, role: call.peer.role, authenticated, user, admin, gateway_authorized }
     }
 }
 
@@ -48,21 +48,21 @@ impl Identity {
 ///
 /// # Errors
 /// `PermissionDenied` if it may not, or `Unauthenticated` if the action requires a user and the call has none.
-pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Result<(), Error> {
-    let denied = |why: &str| {
+pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Result<(), Error> {
+    let denied = |reason: &str| {
         Err(Error::new(
             ErrorCode::PermissionDenied,
-            format!("user `{}` may not {} {resource}: {why}", identity.user, action.name()),
+            format!("user `{}` may not {} {resource}: {reason}", identity.user, action.name()),
         ))
     };
     match identity.role {
         PeerRole::Client => {}
-        PeerRole::Gateway if identity.proven => {}
+        PeerRole::Gateway if identity.authenticated => {}
         _ => return denied("only clients and authenticated gateways may call the OM"),
     }
     match action {
         Action::LookupSecret | Action::LookupBucket | Action::LookupToken
-            if identity.role == PeerRole::Gateway && identity.proven =>
+            if identity.role == PeerRole::Gateway && identity.authenticated =>
         {
             Ok(())
         }
@@ -78,7 +78,7 @@ pub fn authorise(identity: &Identity, action: Action, resource: &Resource) -> Re
         // The block tokens in the request are its authorization.
         Action::RenewRead => Ok(()),
         // An anonymous call is allowed only if a gateway has authorized it under S3's access rules.
-        _ if identity.user.is_empty() && !identity.judged => Err(Error::new(
+        _ if identity.user.is_empty() && !identity.gateway_authorized => Err(Error::new(
             ErrorCode::Unauthenticated,
             format!("{} {resource}: the request must have an authenticated user", action.name()),
         )),
@@ -110,17 +110,17 @@ mod tests {
 
     use super::*;
 
-    fn identity(role: PeerRole, proven: bool, user: &str) -> Identity {
+    fn identity(role: PeerRole, authenticated: bool, user: &str) -> Identity {
         let client = ClientId::from_bytes([1; 16]);
-        Identity { client, role, proven, user: user.into(), admin: user == "root", judged: false }
+        Identity { client, role, authenticated, user: user.into(), admin: user == "root", gateway_authorized: false }
     }
 
     #[test]
-    fn only_proven_gateways_say_that_a_call_was_judged() {
-        let call = |role, proven| IncomingCall {
+    fn trusts_authorization_only_from_authenticated_gateways() {
+        let call = |role, authenticated| IncomingCall {
             peer: Arc::new(Peer {
                 role,
-                proven,
+                authenticated,
                 client: ClientId::from_bytes([1; 16]),
                 user: "alice".into(),
                 address: None,
@@ -133,16 +133,19 @@ mod tests {
             request: Bytes::new(),
         };
         for role in [PeerRole::Client, PeerRole::Gateway, PeerRole::Datanode, PeerRole::Om, PeerRole::Scm] {
-            for proven in [false, true] {
-                let believed = Identity::of(&call(role, proven), true, &[]).judged;
-                assert_eq!(believed, proven && role == PeerRole::Gateway, "{role:?} {proven}");
-                assert!(!Identity::of(&call(role, proven), false, &[]).judged);
+            for authenticated in [false, true] {
+                let trusted = Identity::from_call(&call(role, authenticated), true, &[]).gateway_authorized;
+                assert_eq!(trusted, authenticated && role == PeerRole::Gateway, "{role:?} {authenticated}");
+                assert!(!Identity::from_call(&call(role, authenticated), false, &[]).gateway_authorized);
             }
         }
-        let nobody = Identity::of(&call(PeerRole::Gateway, true), true, &[]);
+        let anonymous = Identity::from_call(&call(PeerRole::Gateway, true), true, &[]);
         let bucket = Resource::Bucket("s3v".into(), "photos".into());
-        assert!(authorise(&nobody, Action::LookupKey, &bucket).is_ok());
-        assert!(authorise(&Identity { judged: false, ..nobody.clone() }, Action::LookupKey, &bucket).is_err());
+        assert!(authorize(&anonymous, Action::LookupKey, &bucket).is_ok());
+        assert!(
+            authorize(&Identity { gateway_authorized: false, ..anonymous.clone() }, Action::LookupKey, &bucket)
+                .is_err()
+        );
         for action in [
             Action::GetSecret,
             Action::RevokeSecret,
@@ -151,16 +154,16 @@ mod tests {
             Action::PutPolicy,
             Action::ChangeIdentity,
         ] {
-            assert!(authorise(&nobody, action, &Resource::Secret("alice".into())).is_err(), "{action:?}");
+            assert!(authorize(&anonymous, action, &Resource::Secret("alice".into())).is_err(), "{action:?}");
         }
     }
 
     #[test]
-    fn the_matrix_of_roles_users_and_actions() {
+    fn authorizes_by_role_user_and_action() {
         let alice = Resource::Secret("alice".into());
         let bucket = Resource::Bucket("s3v".into(), "photos".into());
         let (client, gateway) = (PeerRole::Client, PeerRole::Gateway);
-        for (who, action, resource, allowed) in [
+        for (caller, action, resource, allowed) in [
             (identity(client, false, "alice"), Action::CommitKey, &bucket, true),
             (identity(client, false, ""), Action::CommitKey, &bucket, false),
             (identity(client, false, ""), Action::Status, &Resource::Cluster, true),
@@ -189,7 +192,7 @@ mod tests {
             (identity(PeerRole::Datanode, true, "root"), Action::CommitKey, &bucket, false),
             (identity(PeerRole::Scm, true, "root"), Action::Status, &Resource::Cluster, false),
         ] {
-            assert_eq!(authorise(&who, action, resource).is_ok(), allowed, "{who:?} {action:?} {resource}");
+            assert_eq!(authorize(&caller, action, resource).is_ok(), allowed, "{caller:?} {action:?} {resource}");
         }
     }
 }

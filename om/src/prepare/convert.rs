@@ -19,9 +19,9 @@ use ozone_proto::om::v1 as om;
 
 use crate::core::checksum_length;
 use crate::core::command::{
-    Address, BucketLockRow, Conditions, Data, Facts, SetAttributes, VersionId, Versioning, What,
+    Address, BucketLockRow, Conditions, Data, EventType, ObjectMetadata, SetAttributes, VersionId, Versioning,
 };
-use crate::tables::key::{AttributesRow, ChecksumRow, Pair, pack_meta, pairs};
+use crate::tables::key::{AttributesRow, ChecksumRow, Pair, pack_meta, to_pairs};
 use crate::tables::upload::UploadId;
 
 /// LIMIT: grants in an S3 ACL.
@@ -31,7 +31,7 @@ const HEADERS_MAX: usize = 8 << 10;
 /// LIMIT: total bytes of an object's encryption metadata: the key name, the wrapped key and the context.
 const ENCRYPTION_MAX: usize = 8 << 10;
 /// Length of an encryption salt, in bytes.
-const SALT: usize = 16;
+const SALT_LENGTH: usize = 16;
 
 /// Validates a bucket's address.
 pub fn address(address: Option<om::BucketAddress>) -> Result<Address, Error> {
@@ -51,7 +51,7 @@ pub fn path(path: Bytes) -> Result<Option<KeyName>, Error> {
 
 /// Parses an upload id. A malformed id is reported as `UploadNotFound`.
 pub fn upload(text: &str) -> Result<UploadId, Error> {
-    UploadId::parse(text).ok_or_else(|| crate::core::no_upload(text.escape_debug()))
+    UploadId::parse(text).ok_or_else(|| crate::core::upload_not_found(text.escape_debug()))
 }
 
 /// Parses a version id. Returns `None` for an empty string.
@@ -59,8 +59,8 @@ pub fn version(text: &str) -> Result<Option<VersionId>, Error> {
     if text.is_empty() {
         return Ok(None);
     }
-    let unknown = || Error::invalid(format!("invalid version id `{}`", text.escape_debug()));
-    VersionId::parse(text).map(Some).ok_or_else(unknown)
+    let invalid = || Error::invalid(format!("invalid version id `{}`", text.escape_debug()));
+    VersionId::parse(text).map(Some).ok_or_else(invalid)
 }
 
 /// Converts a bucket's versioning state.
@@ -117,17 +117,17 @@ pub fn checksum_kind(sum: Option<&om::Checksum>) -> Result<Option<ChecksumRow>, 
 /// Validates the preconditions of a request.
 pub fn conditions(wire: Option<om::Conditions>) -> Result<Conditions, Error> {
     let wire = wire.unwrap_or_default();
-    let tag = |bytes, parts| Ok::<_, Error>(Some((md5(bytes)?, parts)).filter(|(md5, _)| !md5.is_empty()));
+    let etag = |bytes, parts| Ok::<_, Error>(Some((md5(bytes)?, parts)).filter(|(md5, _)| !md5.is_empty()));
     Ok(Conditions {
         if_absent: wire.if_absent,
         if_present: wire.if_present,
-        if_match: tag(wire.if_match_md5, wire.if_match_parts)?,
-        unless: tag(wire.unless_md5, wire.unless_parts)?,
+        if_match: etag(wire.if_match_md5, wire.if_match_parts)?,
+        if_none_match: etag(wire.unless_md5, wire.unless_parts)?,
         if_generation: wire.if_generation,
     })
 }
 
-fn check_sizes(meta: &om::ObjectMeta) -> Result<(), Error> {
+fn check_metadata(meta: &om::ObjectMeta) -> Result<(), Error> {
     let size =
         |map: &std::collections::HashMap<String, String>| map.iter().map(|(n, v)| n.len() + v.len()).sum::<usize>();
     let user = size(&meta.user);
@@ -135,7 +135,7 @@ fn check_sizes(meta: &om::ObjectMeta) -> Result<(), Error> {
         let message = format!("user metadata of {user} bytes exceeds the maximum of {USER_METADATA_MAX} bytes");
         return Err(Error::new(ErrorCode::MetadataTooLarge, message));
     }
-    s3_acl(meta.acl.as_ref())?;
+    check_s3_acl(meta.acl.as_ref())?;
     tag::check(meta.tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), OBJECT_TAGS_MAX)?;
     meta.lock.map(lock).transpose()?;
     let headers = size(&meta.headers);
@@ -157,8 +157,8 @@ fn check_sizes(meta: &om::ObjectMeta) -> Result<(), Error> {
 /// Validates the salt from which the data's encryption key is derived. The salt is empty for unencrypted data.
 pub fn salt(bytes: Bytes) -> Result<Bytes, Error> {
     match bytes.len() {
-        0 | SALT => Ok(bytes),
-        length => Err(Error::invalid(format!("an encryption salt must be {SALT} bytes long, not {length}"))),
+        0 | SALT_LENGTH => Ok(bytes),
+        length => Err(Error::invalid(format!("an encryption salt must be {SALT_LENGTH} bytes long, not {length}"))),
     }
 }
 
@@ -171,7 +171,7 @@ pub fn overhead(overhead: u64, length: u64) -> Result<u64, Error> {
 }
 
 /// Validates an object's S3 ACL.
-pub fn s3_acl(acl: Option<&om::S3Acl>) -> Result<(), Error> {
+pub fn check_s3_acl(acl: Option<&om::S3Acl>) -> Result<(), Error> {
     let grants = acl.map_or(&[][..], |acl| &acl.grants);
     if grants.len() > S3_GRANTS_MAX {
         return Err(Error::invalid(format!("ACL of {} grants exceeds the maximum of {S3_GRANTS_MAX}", grants.len())));
@@ -180,9 +180,9 @@ pub fn s3_acl(acl: Option<&om::S3Acl>) -> Result<(), Error> {
 }
 
 /// Validates at most `limit` tags of an object or bucket, and sorts them by name.
-pub fn tags(tags: HashMap<String, String>, most: usize) -> Result<Vec<Pair>, Error> {
-    tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), most)?;
-    Ok(pairs(tags))
+pub fn tags(tags: HashMap<String, String>, limit: usize) -> Result<Vec<Pair>, Error> {
+    tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), limit)?;
+    Ok(to_pairs(tags))
 }
 
 /// Validates an object lock. A retention mode and a retain-until time must be set together.
@@ -215,56 +215,57 @@ fn replication(text: &str) -> Result<Option<Replication>, Error> {
 }
 
 /// Converts the origin of a new key to its S3 event type.
-pub fn origin(number: i32) -> Result<What, Error> {
+pub fn origin(number: i32) -> Result<EventType, Error> {
     match om::KeyOrigin::try_from(number) {
-        Ok(om::KeyOrigin::Put) => Ok(What::Put),
-        Ok(om::KeyOrigin::Copy) => Ok(What::Copy),
-        Ok(om::KeyOrigin::Form) => Ok(What::Post),
+        Ok(om::KeyOrigin::Put) => Ok(EventType::Put),
+        Ok(om::KeyOrigin::Copy) => Ok(EventType::Copy),
+        Ok(om::KeyOrigin::Form) => Ok(EventType::Post),
         Err(_) => Err(Error::invalid(format!("unknown key origin {number}"))),
     }
 }
 
 /// Validates an object's metadata and converts it to its stored form.
-pub fn facts(meta: Option<om::ObjectMeta>) -> Result<Facts, Error> {
+pub fn object_metadata(meta: Option<om::ObjectMeta>) -> Result<ObjectMetadata, Error> {
     let meta = meta.unwrap_or_default();
-    check_sizes(&meta)?;
+    check_metadata(&meta)?;
     let (etag_md5, etag_parts) = (md5(meta.etag_md5.clone())?, meta.etag_parts);
     let (checksum, replication) = (checksum(meta.checksum.clone())?, replication(&meta.replication)?);
     let (content_type, meta) = pack_meta(meta);
-    Ok(Facts { etag_md5, etag_parts, checksum, content_type, meta, attributes: None, replication })
+    Ok(ObjectMetadata { etag_md5, etag_parts, checksum, content_type, meta, attributes: None, replication })
 }
 
 /// Validates and converts the metadata of a new multipart upload, which has no ETag and no checksum value yet.
-pub fn upload_facts(meta: Option<om::ObjectMeta>) -> Result<Facts, Error> {
+pub fn upload_metadata(meta: Option<om::ObjectMeta>) -> Result<ObjectMetadata, Error> {
     let meta = meta.unwrap_or_default();
-    check_sizes(&meta)?;
+    check_metadata(&meta)?;
     let (checksum, replication) = (checksum_kind(meta.checksum.as_ref())?, replication(&meta.replication)?);
     let (content_type, meta) = pack_meta(meta);
-    Ok(Facts { checksum, content_type, meta, replication, ..Facts::default() })
+    Ok(ObjectMetadata { checksum, content_type, meta, replication, ..ObjectMetadata::default() })
 }
 
 /// Validates a change to filesystem attributes.
 ///
 /// # Errors
 /// `InvalidArgument` if the mode exceeds 07777, or the name of an owner, group or attribute is empty or too long.
-pub fn attributes(set: om::SetAttributes) -> Result<SetAttributes, Error> {
-    check_mode(set.mode)?;
-    let mut extended: Vec<(String, Bytes)> = set.extended.into_iter().collect();
+pub fn attributes(request: om::SetAttributes) -> Result<SetAttributes, Error> {
+    check_mode(request.mode)?;
+    let mut extended: Vec<(String, Bytes)> = request.extended.into_iter().collect();
     extended.sort_unstable();
-    let names = extended.iter().map(|(name, _)| name).chain(&set.removed).chain(&set.owner).chain(&set.group);
+    let names =
+        extended.iter().map(|(name, _)| name).chain(&request.removed).chain(&request.owner).chain(&request.group);
     for name in names {
         self::name(name, "an owner, group or attribute")?;
     }
     Ok(SetAttributes {
-        address: address(set.bucket)?,
-        path: key(set.path)?,
-        mode: set.mode,
-        owner: set.owner,
-        group: set.group,
-        modified_ms: set.modified_ms,
-        accessed_ms: set.accessed_ms,
+        address: address(request.bucket)?,
+        path: key(request.path)?,
+        mode: request.mode,
+        owner: request.owner,
+        group: request.group,
+        modified_ms: request.modified_ms,
+        accessed_ms: request.accessed_ms,
         extended,
-        removed: set.removed,
+        removed: request.removed,
     })
 }
 
@@ -294,12 +295,12 @@ fn check_mode(mode: Option<u32>) -> Result<(), Error> {
 }
 
 /// Checks that a name is 1 to 255 bytes long. `subject` describes its bearer in the error message.
-pub fn name(name: &str, of: &str) -> Result<(), Error> {
+pub fn name(name: &str, subject: &str) -> Result<(), Error> {
     match name.len() {
         1..=PATH_PART_LENGTH_MAX => Ok(()),
-        length => {
-            Err(Error::invalid(format!("the name of {of} must be 1 to {PATH_PART_LENGTH_MAX} bytes, not {length}")))
-        }
+        length => Err(Error::invalid(format!(
+            "the name of {subject} must be 1 to {PATH_PART_LENGTH_MAX} bytes, not {length}"
+        ))),
     }
 }
 
@@ -310,7 +311,7 @@ pub fn name(name: &str, of: &str) -> Result<(), Error> {
 /// - `ChecksumMismatch` if the inline bytes do not match the writer's `crc`.
 pub fn data(
     blocks: Vec<Block>,
-    ids: Vec<u64>,
+    grant_ids: Vec<u64>,
     inline: Bytes,
     is_inline: bool,
     crc: Option<u32>,
@@ -323,7 +324,7 @@ pub fn data(
         )),
         true => Ok(Data::Inline(inline)),
         false if !inline.is_empty() => Err(Error::invalid("a commit has inline bytes but is not marked as inline")),
-        false => Ok(Data::Blocks { blocks, grants: grants(ids) }),
+        false => Ok(Data::Blocks { blocks, grants: grants(grant_ids) }),
     }
 }
 
@@ -340,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_of_everything_that_arrives() {
+    fn validates_request_fields() {
         assert!(part(0).is_err() && part(10_001).is_err() && part(65_537).is_err());
         assert_eq!((part(1).unwrap(), part(10_000).unwrap()), (1, 10_000));
         assert!(md5(Bytes::from(vec![0; 15])).is_err());
@@ -356,7 +357,7 @@ mod tests {
         assert_eq!(upload("zzz").unwrap_err().code, ErrorCode::UploadNotFound);
         let meta = |bytes: usize| {
             let user = [("k".to_owned(), "v".repeat(bytes - 1))].into();
-            facts(Some(om::ObjectMeta { user, ..Default::default() })).map(|_| ())
+            object_metadata(Some(om::ObjectMeta { user, ..Default::default() })).map(|_| ())
         };
         assert!(meta(USER_METADATA_MAX).is_ok());
         assert_eq!(meta(USER_METADATA_MAX + 1).unwrap_err().code, ErrorCode::MetadataTooLarge);

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::marked_scm::MarkedScm;
-use crate::blocks::scm_client::unexpected;
+use crate::blocks::scm_client::unexpected_response;
 use crate::core::command::Command;
 use crate::error::store;
 use crate::log::Log;
@@ -96,7 +96,7 @@ impl Fence {
     }
 
     /// Returns a message with the cause and the admin's next step if this OM is behind.
-    pub fn behind(&self) -> Option<String> {
+    pub fn behind_reason(&self) -> Option<String> {
         let Verdict::Behind { lost, sequence } = *self.verdict.lock() else { return None };
         let seen = if sequence > lost.sequence { format!("command {sequence}") } else { lost.to_string() };
         Some(format!(
@@ -107,12 +107,12 @@ impl Fence {
     }
 
     fn refuse_if_behind(&self) -> Result<(), Error> {
-        self.behind().map_or(Ok(()), |cause| Err(refusal(cause)))
+        self.behind_reason().map_or(Ok(()), |cause| Err(fenced_error(cause)))
     }
 
     fn refuse_if_either_is_behind(&self) -> Result<(), Error> {
         if let Verdict::ScmBehind(cause) = &*self.verdict.lock() {
-            return Err(refusal(cause.clone()));
+            return Err(fenced_error(cause.clone()));
         }
         self.refuse_if_behind()
     }
@@ -121,7 +121,7 @@ impl Fence {
         *self.verdict.lock() == Verdict::Unknown
     }
 
-    fn conclude(&self, verdict: Verdict) {
+    fn set_verdict(&self, verdict: Verdict) {
         let is_behind = matches!(verdict, Verdict::Behind { .. });
         let mut current = self.verdict.lock();
         self.is_open.store(!is_behind, Ordering::Relaxed);
@@ -131,7 +131,7 @@ impl Fence {
 }
 
 /// Returns the error for a fenced request. It is not retryable, because an admin must act first.
-fn refusal(cause: String) -> Error {
+fn fenced_error(cause: String) -> Error {
     Error::new(ErrorCode::SafeMode, cause).with_retry(RetryClass::Never)
 }
 
@@ -145,8 +145,8 @@ impl<L: Log> Om<L> {
             // Check for a quorum first, so that its absence is reported as such and does not use up the wait for the
             // SCM.
             self.log.read_barrier().await?;
-            let running = self.env.clock.boot().saturating_sub(self.fence.started);
-            let wait = FIRST_COMPARISON_WAIT.saturating_sub(running).max(FIRST_COMPARISON_WAIT_MIN);
+            let uptime = self.env.clock.boot().saturating_sub(self.fence.started);
+            let wait = FIRST_COMPARISON_WAIT.saturating_sub(uptime).max(FIRST_COMPARISON_WAIT_MIN);
             let cause = match tokio::time::timeout(wait, Box::pin(self.compare_once())).await {
                 Ok(compared) => compared.err().map(|error| error.to_string()),
                 Err(elapsed) => Some(elapsed.to_string()),
@@ -160,7 +160,7 @@ impl<L: Log> Om<L> {
     }
 
     /// Returns whether background tasks may change the state, which requires that this member leads and is not behind.
-    pub(crate) async fn may_work(&self) -> bool {
+    pub(crate) async fn can_run_background_work(&self) -> bool {
         self.log.state().leader && self.admit_change().await.is_ok()
     }
 
@@ -225,7 +225,8 @@ impl<L: Log> Om<L> {
     async fn compare(&self, exchange: &mut Exchange) -> Result<(), Error> {
         let stored = marks::scm(&*self.log.store()).map_err(|error| store(&error))?;
         let (seen, state) = (self.fence.scm.raise(stored), self.log.state());
-        if state.leader && self.fence.behind().is_none() && (state.applied > exchange.covered || seen != stored) {
+        if state.leader && self.fence.behind_reason().is_none() && (state.applied > exchange.covered || seen != stored)
+        {
             exchange.is_recorded = false;
             self.log.propose_internal(Command::Checkpoint { scm: seen }).await?;
             // The checkpoint is in the next entry at the earliest, and covers everything up to its own entry.
@@ -239,7 +240,7 @@ impl<L: Log> Om<L> {
         };
         let reply = match self.scm.call(scm_request::Op::CompareMarks(request.clone())).await {
             Ok(scm_response::Op::MarksCompared(reply)) => reply,
-            Ok(_) => return Err(unexpected("CompareMarks")),
+            Ok(_) => return Err(unexpected_response("CompareMarks")),
             // An SCM of an earlier release does not store marks.
             Err(error) if error.code == ErrorCode::NotSupported => {
                 scm::MarksCompared { marks: request.marks, ..Default::default() }
@@ -250,26 +251,26 @@ impl<L: Log> Om<L> {
         // sent to the SCM.
         self.log.read_barrier().await?;
         let (view, marks) = (self.log.store(), reply.marks.unwrap_or_default());
-        let held = Mark::from(marks.om);
+        let mark_at_scm = Mark::from(marks.om);
         let mut missing = Vec::new();
-        for mark in reply.om_witnessed.iter().map(|mark| Mark::from(Some(*mark))).chain([held]) {
+        for mark in reply.om_witnessed.iter().map(|mark| Mark::from(Some(*mark))).chain([mark_at_scm]) {
             if !TIMELINE.contains(&*view, mark).map_err(|error| store(&error))? {
                 missing.push(mark);
             }
         }
         // State written by an earlier SCM release has no mark, only the position of the last delete. The leader's
         // checkpoint is newer than any delete that its history sent to the SCM, but a follower's may not be.
-        let lacks_deletes = state.leader && held.sequence == 0 && reply.om_delete_sequence > head.sequence;
+        let lacks_deletes = state.leader && mark_at_scm.sequence == 0 && reply.om_delete_sequence > head.sequence;
         let is_current = missing.is_empty() && !lacks_deletes;
-        let lost = missing.into_iter().fold(held, Mark::later);
-        exchange.verified = is_current.then_some(held);
-        exchange.is_recorded = is_current && held.later(head) == held && reply.om_witnessed.is_empty();
+        let lost = missing.into_iter().fold(mark_at_scm, Mark::later);
+        exchange.verified = is_current.then_some(mark_at_scm);
+        exchange.is_recorded = is_current && mark_at_scm.later(head) == mark_at_scm && reply.om_witnessed.is_empty();
         exchange.witnessed_verified = if is_current { reply.om_witnessed } else { Vec::new() };
         exchange.datanodes_pending = reply.datanodes_pending;
         if reply.scm_behind.is_empty() {
             self.fence.scm.raise(marks.into());
         }
-        self.fence.conclude(match is_current {
+        self.fence.set_verdict(match is_current {
             false => Verdict::Behind { lost, sequence: lost.sequence.max(reply.om_delete_sequence) },
             true if reply.scm_behind.is_empty() => Verdict::Current,
             true => Verdict::ScmBehind(reply.scm_behind),
@@ -288,12 +289,12 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
             let is_current = *om.fence.verdict.lock() == Verdict::Current;
             let has_changes = state.leader && is_current && (state.applied > exchange.covered || !exchange.is_recorded);
             // A follower that was current stays current by replicating its leader, so it needs no further comparisons.
-            let is_idle_due = state.led && (state.leader || !is_current) && now >= next_idle;
+            let is_idle_due = state.has_leader && (state.leader || !is_current) && now >= next_idle;
             let compared = if has_changes || is_idle_due { Some(om.compare(&mut exchange).await) } else { None };
             drop(exchange);
             if let Some(compared) = compared {
                 next_idle = now + IDLE_INTERVAL;
-                report(&om.fence, compared);
+                log_comparison(&om.fence, compared);
             }
             tokio::time::sleep(CHECKPOINT_INTERVAL).await;
         }
@@ -301,16 +302,16 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
     shutdown.run_until_cancelled(running).await;
 }
 
-fn report(fence: &Fence, compared: Result<(), Error>) {
+fn log_comparison(fence: &Fence, compared: Result<(), Error>) {
     static FAILURES: RateLimit = RateLimit::every_ms(60_000);
     static BEHIND: RateLimit = RateLimit::every_ms(60_000);
     if let Err(error) = compared
         && error.code != ErrorCode::NotLeader
-        && let Some(held_back) = FAILURES.pass()
+        && let Some(suppressed) = FAILURES.pass()
     {
-        tracing::warn!(%error, held_back, "failed to compare high-water marks with the SCM; retrying");
+        tracing::warn!(%error, suppressed, "failed to compare high-water marks with the SCM; retrying");
     }
-    if let Some(cause) = fence.behind()
+    if let Some(cause) = fence.behind_reason()
         && BEHIND.pass().is_some()
     {
         tracing::error!("{cause}");

@@ -13,7 +13,7 @@ use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 
 use crate::blocks::location_cache::Location;
-use crate::blocks::scm_client::unexpected;
+use crate::blocks::scm_client::unexpected_response;
 use crate::log::Log;
 use crate::service::Om;
 
@@ -40,14 +40,14 @@ impl<L: Log> Om<L> {
     async fn locate_one(&self, id: ContainerId, replication: Replication) -> Result<Arc<Location>, Error> {
         match self.locations.get(&[id], false).await {
             Err(error) if error.code == ErrorCode::ContainerNotFound => {}
-            recorded => return recorded?.pop().ok_or_else(|| unexpected("GetContainers")),
+            recorded => return recorded?.pop().ok_or_else(|| unexpected_response("GetContainers")),
         }
         let op = scm_request::Op::GetReplicas(scm::GetReplicas { containers: vec![id.get()] });
         let scm_response::Op::Containers(mut list) = self.scm.call(op).await? else {
-            return Err(unexpected("GetReplicas"));
+            return Err(unexpected_response("GetReplicas"));
         };
         let replicas = list.containers.pop().map(|info| info.replicas).unwrap_or_default();
-        infer(replicas, replication).map(Arc::new).ok_or_else(|| {
+        infer_location(replicas, replication).map(Arc::new).ok_or_else(|| {
             let message = format!(
                 "the SCM has no record of container {id}, and the datanodes' reports are not enough to read it; see \
                  `ozone admin rollback status`"
@@ -58,13 +58,13 @@ impl<L: Log> Om<L> {
 }
 
 /// Infers a container's location from its replica reports, or returns `None` if the reports are ambiguous.
-fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Option<Location> {
+fn infer_location(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Option<Location> {
     replicas.retain(|replica| replica.blocks > 0);
     let epoch = replicas.iter().map(|replica| replica.epoch).max()?;
     let small = replication.small();
     let location = |replication, members: Vec<NodeAddress>| {
         let members = members.into_iter().map(Arc::new).collect();
-        Location { replication, members, outsiders: Vec::new(), epoch, packed: None }
+        Location { replication, members, non_members: Vec::new(), epoch, packed_into: None }
     };
     // Small blocks of an erasure-coded key are replicated instead. A shard number above their replica count proves
     // that the container holds shards.
@@ -74,10 +74,10 @@ fn infer(mut replicas: Vec<scm::ReplicaInfo>, replication: Replication) -> Optio
     }
     // Two members with the same digest prove that the container is replicated, because closed shards never share a
     // digest. Open replicas have no digest, and an open container of shards has a shard on each member.
-    let has_twin = |one: &scm::ReplicaInfo| {
+    let has_identical_replica = |one: &scm::ReplicaInfo| {
         !one.digest.is_empty() && replicas.iter().any(|other| other.shard != one.shard && other.digest == one.digest)
     };
-    if replication.scheme().is_some() && !replicas.iter().any(has_twin) {
+    if replication.scheme().is_some() && !replicas.iter().any(has_identical_replica) {
         return None;
     }
     Some(location(small, replicas.into_iter().filter_map(|replica| replica.address).collect()))
@@ -96,12 +96,12 @@ mod tests {
             digest: vec![*digest; if *digest == 0 { 0 } else { 32 }].into(),
             ..Default::default()
         };
-        let location = infer(replicas.iter().map(report).collect(), replication.parse().unwrap())?;
+        let location = infer_location(replicas.iter().map(report).collect(), replication.parse().unwrap())?;
         Some((location.replication.scheme().is_some(), location.members.iter().map(|node| node.data_port).collect()))
     }
 
     #[test]
-    fn a_shard_is_never_taken_for_a_copy() {
+    fn never_mistakes_a_shard_for_a_full_replica() {
         assert_eq!(check("THREE", &[(2, 0)]), Some((false, vec![2])));
         assert_eq!(check("THREE", &[]), None);
         let coded = "rs-3-2-1024k";

@@ -13,14 +13,15 @@ use crate::prepare::access;
 
 impl<L: Log> Om<L> {
     pub(super) async fn get_acl(&self, request: om::GetAcl) -> Result<Bytes, Error> {
-        let object = access::object(request.object)?;
+        let object = access::acl_target(request.object)?;
         self.log.read_barrier().await?;
         Ok(reply(Op::Acl(acl::get(&NamespaceView::uncached(&*self.log.store()), &object)?)))
     }
 
     pub(super) async fn change_acl(&self, context: &Context<'_>, request: om::ChangeAcl) -> Result<Bytes, Error> {
-        let (object, change) = (access::object(request.object)?, access::change(request.mode, &request.entries)?);
-        self.change(context, Command::ChangeAcl { object, change }).await
+        let (object, change) =
+            (access::acl_target(request.object)?, access::acl_change(request.mode, &request.entries)?);
+        self.propose_change(context, Command::ChangeAcl { object, change }).await
     }
 
     /// Completes an access check. The required ACL permissions were already checked, as for every read. Only write

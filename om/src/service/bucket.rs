@@ -18,18 +18,18 @@ impl<L: Log> Om<L> {
         let volume = VolumeName::new(request.volume)?;
         let quota = Quota { bytes: request.quota_bytes, names: request.quota_buckets };
         let owner = context.owner(request.owner)?;
-        self.change(context, Command::CreateVolume { volume, owner, quota, tenant: request.tenant }).await
+        self.propose_change(context, Command::CreateVolume { volume, owner, quota, tenant: request.tenant }).await
     }
 
     pub(super) async fn info_volume(&self, request: om::InfoVolume) -> Result<Bytes, Error> {
         let volume = VolumeName::new(request.volume)?;
         // For a volume without a quota, the usage is summed over all of its buckets.
-        let info = self.read_many(move |view| read::info_volume(view, volume.as_str())).await?;
+        let info = self.read_blocking(move |view| read::info_volume(view, volume.as_str())).await?;
         Ok(reply(Op::Volume(info)))
     }
 
     pub(super) async fn list_volumes(&self, request: om::ListVolumes) -> Result<Bytes, Error> {
-        let page = self.read_many(move |view| list::volumes(view, &request)).await?;
+        let page = self.read_blocking(move |view| list::volumes(view, &request)).await?;
         Ok(reply(Op::Volumes(page)))
     }
 
@@ -42,13 +42,13 @@ impl<L: Log> Om<L> {
             tenant: request.tenant,
         };
         let name = volume.as_str().to_owned();
-        self.change(context, Command::UpdateVolume { volume, by: context.caller(), change }).await?;
+        self.propose_change(context, Command::UpdateVolume { volume, caller: context.caller(), change }).await?;
         self.info_volume(om::InfoVolume { volume: name }).await
     }
 
     pub(super) async fn delete_volume(&self, context: &Context<'_>, request: om::DeleteVolume) -> Result<Bytes, Error> {
         let volume = VolumeName::new(request.volume)?;
-        self.change(context, Command::DeleteVolume { volume }).await
+        self.propose_change(context, Command::DeleteVolume { volume }).await
     }
 
     pub(super) async fn create_bucket(&self, context: &Context<'_>, request: om::CreateBucket) -> Result<Bytes, Error> {
@@ -65,7 +65,8 @@ impl<L: Log> Om<L> {
         };
         let address = convert::address(request.address)?;
         // If ACLs are enabled, only admins may create a volume, except for the S3 volume.
-        let may_make = address.volume.as_str() == S3_VOLUME || context.identity.admin || !self.config.acl_enabled;
+        let may_create_volume =
+            address.volume.as_str() == S3_VOLUME || context.identity.admin || !self.config.acl_enabled;
         let create = CreateBucket {
             address,
             owner: context.owner(request.owner)?,
@@ -83,25 +84,25 @@ impl<L: Log> Om<L> {
             source: request.source.map(|source| convert::address(Some(source))).transpose()?,
             quota: Quota { bytes: request.quota_bytes, names: request.quota_names },
             lock: request.lock.map(convert::bucket_lock).transpose()?,
-            create_volume: request.create_volume && may_make,
-            members: self.members(),
-            settings: request.settings.into_iter().map(super::setting::first).collect::<Result<_, _>>()?,
+            create_volume: request.create_volume && may_create_volume,
+            members: self.member_count(),
+            settings: request.settings.into_iter().map(super::setting::initial_setting).collect::<Result<_, _>>()?,
             tags: convert::tags(request.tags, BUCKET_TAGS_MAX)?,
         };
-        self.change(context, Command::CreateBucket(create)).await
+        self.propose_change(context, Command::CreateBucket(create)).await
     }
 
     pub(super) async fn info_bucket(&self, request: om::InfoBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
         self.log.read_barrier().await?;
-        let info = read::info_bucket(&*self.log.store(), &address, self.inline_setting(), self.members())?;
+        let info = read::info_bucket(&*self.log.store(), &address, self.inline_max_setting(), self.member_count())?;
         Ok(reply(Op::Bucket(info)))
     }
 
     pub(super) async fn list_buckets(&self, request: om::ListBuckets) -> Result<Bytes, Error> {
-        let (setting, members) = (self.inline_setting(), self.members());
+        let (inline_max, members) = (self.inline_max_setting(), self.member_count());
         VolumeName::new(request.volume.clone())?;
-        let page = self.read_many(move |view| list::buckets(view, &request, setting, members)).await?;
+        let page = self.read_blocking(move |view| list::buckets(view, &request, inline_max, members)).await?;
         Ok(reply(Op::Buckets(page)))
     }
 
@@ -115,11 +116,11 @@ impl<L: Log> Om<L> {
             versioning: request.versioning.map(convert::versioning).transpose()?,
             lock: request.lock.map(convert::bucket_lock).transpose()?,
         };
-        self.change(context, Command::UpdateBucket { address, by: context.caller(), change }).await
+        self.propose_change(context, Command::UpdateBucket { address, caller: context.caller(), change }).await
     }
 
     pub(super) async fn delete_bucket(&self, context: &Context<'_>, request: om::DeleteBucket) -> Result<Bytes, Error> {
         let address = convert::address(request.address)?;
-        self.change(context, Command::DeleteBucket { address }).await
+        self.propose_change(context, Command::DeleteBucket { address }).await
     }
 }

@@ -17,15 +17,15 @@ impl<L: Log> Om<L> {
         let renewer = if request.renewer.is_empty() { String::new() } else { check_name(request.renewer, "renewer")? };
         let mut password = vec![0; 32];
         self.env.rng.fill(&mut password);
-        self.change(context, Command::Token(TokenChange::Issue { renewer, password: password.into() })).await
+        self.propose_change(context, Command::Token(TokenChange::Issue { renewer, password: password.into() })).await
     }
 
     pub(super) async fn renew_token(&self, context: &Context<'_>, request: om::RenewToken) -> Result<Bytes, Error> {
-        self.change(context, Command::Token(TokenChange::Renew(request))).await
+        self.propose_change(context, Command::Token(TokenChange::Renew(request))).await
     }
 
     pub(super) async fn cancel_token(&self, context: &Context<'_>, request: om::CancelToken) -> Result<Bytes, Error> {
-        self.change(context, Command::Token(TokenChange::Cancel(request))).await
+        self.propose_change(context, Command::Token(TokenChange::Cancel(request))).await
     }
 
     /// Looks up a token. The read is linearizable, so no gateway finds a token after its cancellation was acknowledged.

@@ -5,7 +5,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
-use crate::core::command::{Command, Facts, OpenFile, OpenMode, SyncFile};
+use crate::core::command::{Command, ObjectMetadata, OpenFile, OpenMode, SyncFile};
 use crate::core::files::file;
 use crate::log::Log;
 use crate::prepare::convert;
@@ -22,18 +22,18 @@ impl<L: Log> Om<L> {
         if request.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
             return Err(Error::invalid("encryption is not supported for files that are readable while being written"));
         }
-        let Facts { content_type, meta, .. } = convert::facts(request.meta)?;
+        let ObjectMetadata { content_type, meta, .. } = convert::object_metadata(request.meta)?;
         let attributes = convert::new_attributes(request.attributes)?;
         let open = OpenFile {
             address: convert::address(request.bucket)?,
             path: convert::key(request.path)?,
             holder: request.holder,
             mode,
-            facts: Facts { content_type, meta, attributes, ..Facts::default() },
-            only_last: request.only_last,
-            call: request.call,
+            metadata: ObjectMetadata { content_type, meta, attributes, ..ObjectMetadata::default() },
+            require_parent: request.only_last,
+            call_id: request.call,
         };
-        self.change(context, Command::OpenFile(open)).await
+        self.propose_change(context, Command::OpenFile(open)).await
     }
 
     pub(super) async fn sync_file(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Bytes, Error> {
@@ -52,29 +52,30 @@ impl<L: Log> Om<L> {
                 request.inline_crc32c,
             )?,
             close: request.close,
-            anew: request.anew,
-            replaces: request.replaces as usize,
+            replace_content: request.anew,
+            replaced_blocks: request.replaces as usize,
             epoch: request.epoch,
-            concat: request.concat,
-            members: self.members(),
+            concat_id: request.concat,
+            members: self.member_count(),
         };
-        self.change(context, Command::SyncFile(sync)).await
+        self.propose_change(context, Command::SyncFile(sync)).await
     }
 
     pub(super) async fn resume_file(&self, context: &Context<'_>, request: om::ResumeFile) -> Result<Bytes, Error> {
         let om::ResumeFile { bucket, lease, holder, epoch } = request;
         convert::name(&holder, "a writer")?;
-        self.change(context, Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch }).await
+        self.propose_change(context, Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch })
+            .await
     }
 
     pub(super) async fn recover_lease(&self, context: &Context<'_>, request: om::RecoverLease) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
-        self.change(context, Command::RecoverLease { address, path }).await
+        self.propose_change(context, Command::RecoverLease { address, path }).await
     }
 
     pub(super) async fn renew_lease(&self, context: &Context<'_>, request: om::RenewLease) -> Result<Bytes, Error> {
         convert::name(&request.holder, "a writer")?;
-        self.change(context, Command::RenewLease { holder: request.holder }).await
+        self.propose_change(context, Command::RenewLease { holder: request.holder }).await
     }
 
     pub(super) async fn list_open_files(
@@ -86,7 +87,7 @@ impl<L: Log> Om<L> {
             return Err(Error::new(ErrorCode::PermissionDenied, "only admins may list the open files of all buckets"));
         }
         let address = request.bucket.clone().map(|address| convert::address(Some(address))).transpose()?;
-        let page = self.read_many(move |view| file::list(view, address.as_ref(), &request)).await?;
+        let page = self.read_blocking(move |view| file::list(view, address.as_ref(), &request)).await?;
         Ok(reply(Op::OpenFiles(page)))
     }
 }

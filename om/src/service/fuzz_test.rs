@@ -8,7 +8,7 @@ use ozone_rpc::session::IncomingCall;
 use prost::Message;
 use tokio::time::Instant;
 
-use super::service_test::{Setup, address, gateway, setup};
+use super::service_test::{ServiceFixture, address, gateway, setup};
 
 const POLICY: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}"#;
 const TOKEN: &str = "\0\x05alice\x04yarn\0\x01\x02\x03\0";
@@ -277,40 +277,40 @@ fn samples() -> Vec<Op> {
 
 /// Sends `bytes` as a call, and returns the operation and a summary of the result: the error code of a failure, or the
 /// low bits of a response's length.
-async fn outcome(it: &Setup, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op>>, u64) {
+async fn outcome(fixture: &ServiceFixture, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op>>, u64) {
     let op = OmRequest::decode(bytes).ok().and_then(|request| request.op);
     let call = IncomingCall {
         peer: gateway().into(),
-        sequence: it.sequence(),
+        sequence: fixture.sequence(),
         lowest_unanswered: 0,
         deadline: Instant::now() + std::time::Duration::from_secs(10),
         request_id: "fuzz".into(),
         user: "alice".into(),
         request: Bytes::copy_from_slice(bytes),
     };
-    let answered = match it.om.serve(call).await {
+    let summary = match fixture.om.serve(call).await {
         Ok(reply) => OmResponse::decode(reply).expect("failed to decode the response").encoded_len() as u64 & 0xf,
         Err(error) => 1 << 32 | error.code as u64,
     };
-    (op.as_ref().map(std::mem::discriminant), answered)
+    (op.as_ref().map(std::mem::discriminant), summary)
 }
 
 #[test]
-fn whatever_a_program_sends_is_answered_and_the_tables_stay_whole() {
+fn arbitrary_requests_keep_tables_consistent() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let it = setup(1000, |_| {});
+    let fixture = setup(1000, |_| {});
     runtime.block_on(async {
-        it.bucket().await;
-        it.grant(100).await;
+        fixture.create_bucket().await;
+        fixture.acquire_grant(100).await;
     });
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/request");
     let dictionary: [&[u8]; 5] = [b"s3v", b"photos", b"cat.jpg", b"alice", &[0x08, 0x01]];
-    ozone_fuzz::fuzz(corpus, &dictionary, |bytes| runtime.block_on(outcome(&it, bytes)));
-    it.check();
+    ozone_fuzz::fuzz(corpus, &dictionary, |bytes| runtime.block_on(outcome(&fixture, bytes)));
+    fixture.check_invariants();
 }
 
 #[test]
-fn the_corpus_has_each_operation() {
+fn corpus_covers_every_operation() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/request");
     let encode = |op: Op| {
         (ozone_fuzz::variant(&op), OmRequest { shard_map_version: 1, judged: false, op: Some(op) }.encode_to_vec())

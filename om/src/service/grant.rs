@@ -11,10 +11,10 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 
 use super::{Context, Om, decode_reply, reply};
-use crate::blocks::grant_pool::Want;
+use crate::blocks::grant_pool::BlockRequest;
 use crate::blocks::location_cache::Location;
-use crate::blocks::scm_client::unexpected;
-use crate::blocks::tokens::Span;
+use crate::blocks::scm_client::unexpected_response;
+use crate::blocks::tokens::TokenRange;
 use crate::core::command::{AcquireGrant, Command};
 use crate::log::Log;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
@@ -44,63 +44,63 @@ impl<L: Log> Om<L> {
                 "cannot grant blocks with replication `{replication}`: it is reserved for containers that the SCM packs"
             )));
         }
-        let want = Want {
+        let demand = BlockRequest {
             replication,
             count: request.blocks,
             max_block_length: request.max_block_length,
             exclude: request.exclude,
         };
         self.admit_allocation().await?;
-        let taken = self.pool.take(&want).await?;
+        let taken = self.pool.take(&demand).await?;
         self.record_allocation().await?;
         let acquire = AcquireGrant {
             holder: context.identity.client,
-            replication: want.replication,
-            max_block_length: want.max_block_length,
+            replication: demand.replication,
+            max_block_length: demand.max_block_length,
             ranges: taken.ranges.clone(),
-            life_ms: self.config.grant_ttl.as_millis(),
+            ttl_ms: self.config.grant_ttl.as_millis(),
             min_replicas: taken.min_replicas,
         };
-        let bytes = self.change(context, Command::AcquireGrant(acquire)).await?;
-        let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected("AcquireGrant")) };
+        let bytes = self.propose_change(context, Command::AcquireGrant(acquire)).await?;
+        let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected_response("AcquireGrant")) };
         // A retried call gets the reply of its first attempt. That reply does not contain the blocks that were just
         // taken from the pool, so return them to the pool.
-        let ours =
+        let uses_taken_blocks =
             granted.ranges.iter().zip(&taken.ranges).all(|(granted, taken)| {
                 granted.container == taken.container && granted.first_local == taken.first_local
             });
-        if !ours {
-            self.pool.give_back(&want, &taken);
+        if !uses_taken_blocks {
+            self.pool.put_back(&demand, &taken);
         }
-        if self.pool.is_low(&want) {
+        if self.pool.is_low(&demand) {
             let pool = self.pool.clone();
             self.tasks.spawn(async move {
-                if let Err(error) = pool.refill(&want).await {
+                if let Err(error) = pool.refill(&demand).await {
                     tracing::warn!(%error, "failed to prefetch block IDs from the SCM; the next grant retries");
                 }
             });
         }
-        self.dress(granted).await
+        self.add_tokens_and_addresses(granted).await
     }
 
     pub(super) async fn renew_grant(&self, context: &Context<'_>, request: om::RenewGrant) -> Result<Bytes, Error> {
         let command = Command::RenewGrant {
             holder: context.identity.client,
             grant: GrantId(request.grant),
-            life_ms: self.config.grant_ttl.as_millis(),
+            ttl_ms: self.config.grant_ttl.as_millis(),
         };
-        let bytes = self.change(context, command).await?;
-        let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected("RenewGrant")) };
-        self.dress(granted).await
+        let bytes = self.propose_change(context, command).await?;
+        let Op::Grant(granted) = decode_reply(bytes)? else { return Err(unexpected_response("RenewGrant")) };
+        self.add_tokens_and_addresses(granted).await
     }
 
     pub(super) async fn release_grant(&self, context: &Context<'_>, request: om::ReleaseGrant) -> Result<Bytes, Error> {
         let command = Command::ReleaseGrant { holder: context.identity.client, grant: GrantId(request.grant) };
-        self.change(context, command).await
+        self.propose_change(context, command).await
     }
 
     /// Adds write tokens and datanode addresses to a grant, and encodes the response.
-    async fn dress(&self, mut granted: om::Grant) -> Result<Bytes, Error> {
+    async fn add_tokens_and_addresses(&self, mut granted: om::Grant) -> Result<Bytes, Error> {
         let containers = granted
             .ranges
             .iter()
@@ -108,7 +108,7 @@ impl<L: Log> Om<L> {
             .collect::<Result<Vec<ContainerId>, _>>()?;
         let locations = self.locations.get(&containers, false).await?;
         for ((range, container), location) in granted.ranges.iter_mut().zip(containers).zip(locations) {
-            let span = Span { container, first_local: range.first_local, count: range.count, epoch: range.epoch };
+            let span = TokenRange { container, first_local: range.first_local, count: range.count, epoch: range.epoch };
             range.token = Some(self.tokens.write(span, granted.expires_ms, granted.max_block_length));
             range.replicas = location.addresses();
         }
@@ -130,7 +130,7 @@ impl<L: Log> Om<L> {
         check_nodes(&request.failed)?;
         let id = GrantId(request.grant);
         // Only a writer with a grant in this container may report a failure.
-        self.own_grant(context, id, container).await?;
+        self.get_caller_grant(context, id, container).await?;
         let op = scm_request::Op::ReportFailedReplicas(scm::ReportFailedReplicas {
             container: container.get(),
             epoch: request.epoch,
@@ -139,29 +139,36 @@ impl<L: Log> Om<L> {
             marks: None,
         });
         let scm_response::Op::Container(info) = self.scm.call(op).await? else {
-            return Err(unexpected("ReportFailedReplicas"));
+            return Err(unexpected_response("ReportFailedReplicas"));
         };
         // The container has lost a replica and will be closed, so do not grant its blocks to new writers.
-        self.pool.forget(container);
+        self.pool.discard_container(container);
         let holder = context.identity.client;
         let record = Command::RecordEpoch { holder, grant: id, container, epoch: info.epoch };
-        let bytes = self.change(context, record).await?;
-        let Op::FailedWrite(mut answer) = decode_reply(bytes)? else { return Err(unexpected("ReportFailedWrite")) };
-        let location = Location::of(info)?;
-        let row = self.own_grant(context, id, container).await?;
+        let bytes = self.propose_change(context, record).await?;
+        let Op::FailedWrite(mut response) = decode_reply(bytes)? else {
+            return Err(unexpected_response("ReportFailedWrite"));
+        };
+        let location = Location::from_info(info)?;
+        let row = self.get_caller_grant(context, id, container).await?;
         let range = row.ranges.iter().find(|range| range.container == container.get());
         let range =
             range.ok_or_else(|| Error::internal(format!("grant {id} has no range in container {container}")))?;
-        let span = Span { container, first_local: range.first_local, count: range.count, epoch: answer.epoch };
-        answer.seal_token = Some(self.tokens.seal(span, row.expires_ms));
-        answer.members = location.addresses();
-        self.locations.learn(container, location);
+        let span = TokenRange { container, first_local: range.first_local, count: range.count, epoch: response.epoch };
+        response.seal_token = Some(self.tokens.seal(span, row.expires_ms));
+        response.members = location.addresses();
+        self.locations.insert(container, location);
         self.metrics.tokens.increment(1);
-        Ok(reply(Op::FailedWrite(answer)))
+        Ok(reply(Op::FailedWrite(response)))
     }
 
     /// Returns the grant `id` if it is live, belongs to the caller, and has blocks in `container`.
-    async fn own_grant(&self, context: &Context<'_>, id: GrantId, container: ContainerId) -> Result<GrantRow, Error> {
+    async fn get_caller_grant(
+        &self,
+        context: &Context<'_>,
+        id: GrantId,
+        container: ContainerId,
+    ) -> Result<GrantRow, Error> {
         self.log.read_barrier().await?;
         let row = grant::get(&*self.log.store(), id).map_err(|error| crate::error::store(&error))?;
         let holder = context.identity.client.as_bytes().as_slice();

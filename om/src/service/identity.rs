@@ -8,7 +8,7 @@ use ozone_proto::om::v1::{self as om, TenantRole, TenantUserChange, om_response:
 
 use super::secret::check_name;
 use super::{Context, Om, reply};
-use crate::core::command::{Command, IdentityChange, Kind, TenantChange};
+use crate::core::command::{Command, IdentityChange, IdentityKind, TenantChange};
 use crate::core::identity::{policy, tenant};
 use crate::log::Log;
 
@@ -19,25 +19,25 @@ const SECRET_LENGTH: std::ops::RangeInclusive<usize> = 8..=128;
 
 /// Validates a policy document. A policy that gateways cannot parse would lock out every user that it is attached to.
 fn check_policy(document: &str) -> Result<(), Error> {
-    let malformed = |why: String| Error::new(ErrorCode::MalformedPolicy, why);
+    let malformed = |message: String| Error::new(ErrorCode::MalformedPolicy, message);
     if document.len() > POLICY_LENGTH_MAX {
         return Err(malformed(format!(
             "policy of {} bytes exceeds the maximum of {POLICY_LENGTH_MAX}",
             document.len()
         )));
     }
-    Policy::of_identity(document).map(|_| ()).map_err(|error| malformed(error.to_string()))
+    Policy::parse_identity_policy(document).map(|_| ()).map_err(|error| malformed(error.to_string()))
 }
 
 impl<L: Log> Om<L> {
     pub(super) async fn put_policy(&self, context: &Context<'_>, request: om::PutPolicy) -> Result<Bytes, Error> {
         let om::PutPolicy { name, document } = request;
         document.as_deref().map_or(Ok(()), check_policy)?;
-        self.change(context, Command::PutPolicy { name: check_name(name, "policy")?, document }).await
+        self.propose_change(context, Command::PutPolicy { name: check_name(name, "policy")?, document }).await
     }
 
     pub(super) async fn list_policies(&self, request: om::ListPolicies) -> Result<Bytes, Error> {
-        Ok(reply(Op::Policies(self.read_many(move |view| policy::list_policies(view, &request)).await?)))
+        Ok(reply(Op::Policies(self.read_blocking(move |view| policy::list_policies(view, &request)).await?)))
     }
 
     pub(super) async fn change_identity(
@@ -45,17 +45,19 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::ChangeIdentity,
     ) -> Result<Bytes, Error> {
-        let kind = if request.group { Kind::Group } else { Kind::User };
+        let kind = if request.group { IdentityKind::Group } else { IdentityKind::User };
         let name = check_name(request.name, if request.group { "group" } else { "user" })?;
-        let what = request.what;
+        let target = request.what;
         let change = match (om::IdentityChange::try_from(request.change), kind) {
-            (Ok(om::IdentityChange::AttachPolicy), _) => IdentityChange::Attach(what),
-            (Ok(om::IdentityChange::DetachPolicy), _) => IdentityChange::Detach(what),
-            (Ok(om::IdentityChange::AddUser), Kind::Group) => IdentityChange::AddUser(check_name(what, "user")?),
-            (Ok(om::IdentityChange::RemoveUser), Kind::Group) => IdentityChange::RemoveUser(what),
+            (Ok(om::IdentityChange::AttachPolicy), _) => IdentityChange::Attach(target),
+            (Ok(om::IdentityChange::DetachPolicy), _) => IdentityChange::Detach(target),
+            (Ok(om::IdentityChange::AddUser), IdentityKind::Group) => {
+                IdentityChange::AddUser(check_name(target, "user")?)
+            }
+            (Ok(om::IdentityChange::RemoveUser), IdentityKind::Group) => IdentityChange::RemoveUser(target),
             _ => return Err(Error::invalid(format!("identity change {} is not valid for a {kind:?}", request.change))),
         };
-        self.change(context, Command::ChangeIdentity { kind, name, change }).await
+        self.propose_change(context, Command::ChangeIdentity { kind, name, change }).await
     }
 
     pub(super) async fn list_identities(
@@ -63,15 +65,16 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::ListIdentities,
     ) -> Result<Bytes, Error> {
-        let by = context.caller();
-        let page = self.read_many(move |view| {
-            let tenant = tenant::of(&request.prefix).filter(|_| !request.groups);
-            let may = by.admin || tenant.map_or(Ok(false), |tenant| tenant::is_admin(view, &by, tenant))?;
-            match may {
+        let caller = context.caller();
+        let page = self.read_blocking(move |view| {
+            let tenant = tenant::tenant_of(&request.prefix).filter(|_| !request.groups);
+            let is_allowed =
+                caller.admin || tenant.map_or(Ok(false), |tenant| tenant::is_admin(view, &caller, tenant))?;
+            match is_allowed {
                 true => policy::list(view, &request),
                 false => {
                     let text =
-                        format!("user `{}` may not list users and groups: admin privileges are required", by.user);
+                        format!("user `{}` may not list users and groups: admin privileges are required", caller.user);
                     Err(Error::new(ErrorCode::PermissionDenied, text).into())
                 }
             }
@@ -94,9 +97,9 @@ impl<L: Log> Om<L> {
             Ok(TenantUserChange::RevokeUser) => TenantChange::Revoke,
             Ok(TenantUserChange::GetTenantSecret) => TenantChange::Secret,
             Ok(TenantUserChange::SetTenantSecret) => {
-                let fits =
+                let is_valid =
                     SECRET_LENGTH.contains(&secret_key.len()) && secret_key.bytes().all(|b| b.is_ascii_graphic());
-                if !fits {
+                if !is_valid {
                     return Err(Error::invalid("a secret key must have 8 to 128 visible ASCII characters"));
                 }
                 TenantChange::SetSecret(secret_key)
@@ -106,61 +109,68 @@ impl<L: Log> Om<L> {
             Ok(TenantUserChange::RevokeAdmin) => TenantChange::Role(TenantRole::TenantUser as u32),
             _ => return Err(Error::invalid(format!("unknown tenant user change {change}"))),
         };
-        self.change(context, Command::ChangeTenantUser { tenant, user, change, fresh: self.fresh_secret() }).await
+        self.propose_change(
+            context,
+            Command::ChangeTenantUser { tenant, user, change, new_secret: self.generate_secret() },
+        )
+        .await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use ozone_proto::om::v1::OmRequest;
-    use ozone_proto::om::v1::om_request::Op as Ask;
+    use ozone_proto::om::v1::om_request::Op as RequestOp;
 
     use super::*;
-    use crate::service::service_test::{Setup, client, gateway, setup};
+    use crate::service::service_test::{ServiceFixture, client, gateway, setup};
 
-    const READ: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}"#;
+    const READ_POLICY: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}"#;
 
-    async fn ask(setup: &Setup, user: &str, op: Ask) -> Result<Op, ErrorCode> {
+    async fn call_as(setup: &ServiceFixture, user: &str, op: RequestOp) -> Result<Op, ErrorCode> {
         let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) };
         let peer = if user.is_empty() { gateway() } else { client(7, user) };
         setup.call_as(peer, setup.sequence(), user, request).await.map_err(|error| error.code)
     }
 
-    fn put(document: &str) -> Ask {
-        Ask::PutPolicy(om::PutPolicy { name: "read".into(), document: Some(document.into()) })
+    fn put_policy(document: &str) -> RequestOp {
+        RequestOp::PutPolicy(om::PutPolicy { name: "read".into(), document: Some(document.into()) })
     }
 
-    fn attach(name: &str, group: bool) -> Ask {
-        Ask::ChangeIdentity(om::ChangeIdentity { name: name.into(), group, change: 1, what: "read".into() })
+    fn attach(name: &str, group: bool) -> RequestOp {
+        RequestOp::ChangeIdentity(om::ChangeIdentity { name: name.into(), group, change: 1, what: "read".into() })
     }
 
-    async fn look_up(setup: &Setup, request: om::LookupSecret) -> om::Secret {
-        match ask(setup, "", Ask::LookupSecret(request)).await.unwrap() {
+    async fn lookup_secret(setup: &ServiceFixture, request: om::LookupSecret) -> om::Secret {
+        match call_as(setup, "", RequestOp::LookupSecret(request)).await.unwrap() {
             Op::Secret(secret) => secret,
             other => panic!("{other:?}"),
         }
     }
 
     #[tokio::test]
-    async fn gateways_get_a_secret_with_what_its_user_was_given() {
-        let it = setup(10, |config| config.groups = [("ops".to_owned(), vec!["carol".to_owned()])].into());
+    async fn secret_lookup_returns_user_and_group_policies() {
+        let fixture = setup(10, |config| config.groups = [("ops".to_owned(), vec!["carol".to_owned()])].into());
         for (document, expected) in [
-            (READ, Ok(())),
+            (READ_POLICY, Ok(())),
             ("{}", Err(ErrorCode::MalformedPolicy)),
-            (&READ.replace("Get*", "Gte"), Err(ErrorCode::MalformedPolicy)),
-            (&format!("{READ}{}", " ".repeat(POLICY_LENGTH_MAX)), Err(ErrorCode::MalformedPolicy)),
+            (&READ_POLICY.replace("Get*", "Gte"), Err(ErrorCode::MalformedPolicy)),
+            (&format!("{READ_POLICY}{}", " ".repeat(POLICY_LENGTH_MAX)), Err(ErrorCode::MalformedPolicy)),
         ] {
-            assert_eq!(ask(&it, "root", put(document)).await.map(|_| ()), expected, "{document}");
+            assert_eq!(call_as(&fixture, "root", put_policy(document)).await.map(|_| ()), expected, "{document}");
         }
-        for op in [put(READ), attach("bob", false), Ask::ListPolicies(om::ListPolicies::default())] {
-            assert_eq!(ask(&it, "bob", op).await.err(), Some(ErrorCode::PermissionDenied));
+        for op in [put_policy(READ_POLICY), attach("bob", false), RequestOp::ListPolicies(om::ListPolicies::default())]
+        {
+            assert_eq!(call_as(&fixture, "bob", op).await.err(), Some(ErrorCode::PermissionDenied));
         }
-        ask(&it, "root", attach("bob", false)).await.unwrap();
-        ask(&it, "root", attach("ops", true)).await.unwrap();
-        for (user, policies) in [("alice", &[][..]), ("bob", &[READ]), ("carol", &[READ])] {
-            let get = Ask::GetSecret(om::GetSecret { user: user.into(), create: true, another: user == "bob" });
-            let Op::Secret(made) = ask(&it, "root", get).await.unwrap() else { panic!() };
-            let found = look_up(&it, om::LookupSecret { access_key: made.access_key, ..Default::default() }).await;
+        call_as(&fixture, "root", attach("bob", false)).await.unwrap();
+        call_as(&fixture, "root", attach("ops", true)).await.unwrap();
+        for (user, policies) in [("alice", &[][..]), ("bob", &[READ_POLICY]), ("carol", &[READ_POLICY])] {
+            let get = RequestOp::GetSecret(om::GetSecret { user: user.into(), create: true, another: user == "bob" });
+            let Op::Secret(created) = call_as(&fixture, "root", get).await.unwrap() else { panic!() };
+            let found =
+                lookup_secret(&fixture, om::LookupSecret { access_key: created.access_key, ..Default::default() })
+                    .await;
             assert_eq!(found.user, user);
             assert_eq!(found.policies, policies);
         }
@@ -169,18 +179,18 @@ mod tests {
             groups: groups.iter().map(|group| (*group).to_owned()).collect(),
             ..Default::default()
         };
-        assert_eq!(look_up(&it, federated(&["none"])).await.policies, Vec::<String>::new());
-        assert_eq!(look_up(&it, federated(&["ops"])).await.policies, [READ]);
-        it.check();
+        assert_eq!(lookup_secret(&fixture, federated(&["none"])).await.policies, Vec::<String>::new());
+        assert_eq!(lookup_secret(&fixture, federated(&["ops"])).await.policies, [READ_POLICY]);
+        fixture.check_invariants();
     }
 
     #[tokio::test]
-    async fn a_tenants_users_are_told_to_its_admins_only() {
-        let it = setup(10, |_| {});
+    async fn only_tenant_admins_can_list_tenant_users() {
+        let fixture = setup(10, |_| {});
         let create = om::CreateVolume { volume: "acme".into(), tenant: true, ..Default::default() };
-        ask(&it, "root", Ask::CreateVolume(create)).await.unwrap();
+        call_as(&fixture, "root", RequestOp::CreateVolume(create)).await.unwrap();
         let change = |user: &str, change: TenantUserChange| {
-            Ask::ChangeTenantUser(om::ChangeTenantUser {
+            RequestOp::ChangeTenantUser(om::ChangeTenantUser {
                 tenant: "acme".into(),
                 user: user.into(),
                 change: change as i32,
@@ -188,22 +198,28 @@ mod tests {
             })
         };
         for user in ["bob", "eve"] {
-            ask(&it, "root", change(user, TenantUserChange::AssignUser)).await.unwrap();
+            call_as(&fixture, "root", change(user, TenantUserChange::AssignUser)).await.unwrap();
         }
-        ask(&it, "root", change("bob", TenantUserChange::AssignAdmin)).await.unwrap();
+        call_as(&fixture, "root", change("bob", TenantUserChange::AssignAdmin)).await.unwrap();
         assert_eq!(
-            ask(&it, "root", change("a$b", TenantUserChange::AssignUser)).await.err(),
+            call_as(&fixture, "root", change("a$b", TenantUserChange::AssignUser)).await.err(),
             Some(ErrorCode::InvalidArgument)
         );
-        let found = look_up(&it, om::LookupSecret { access_key: "acme$bob".into(), ..Default::default() }).await;
+        let found =
+            lookup_secret(&fixture, om::LookupSecret { access_key: "acme$bob".into(), ..Default::default() }).await;
         assert_eq!((found.tenant.as_str(), found.role()), ("acme", TenantRole::TenantAdmin));
-        let list =
-            |prefix: &str| Ask::ListIdentities(om::ListIdentities { prefix: prefix.into(), ..Default::default() });
-        let Op::Identities(users) = ask(&it, "bob", list("acme$")).await.unwrap() else { panic!() };
+        let list = |prefix: &str| {
+            RequestOp::ListIdentities(om::ListIdentities { prefix: prefix.into(), ..Default::default() })
+        };
+        let Op::Identities(users) = call_as(&fixture, "bob", list("acme$")).await.unwrap() else { panic!() };
         assert_eq!(users.identities.iter().map(|user| &*user.name).collect::<Vec<_>>(), ["acme$bob", "acme$eve"]);
         for (user, prefix) in [("eve", "acme$"), ("bob", "acme"), ("bob", "other$"), ("bob", "")] {
-            assert_eq!(ask(&it, user, list(prefix)).await.err(), Some(ErrorCode::PermissionDenied), "{user} {prefix}");
+            assert_eq!(
+                call_as(&fixture, user, list(prefix)).await.err(),
+                Some(ErrorCode::PermissionDenied),
+                "{user} {prefix}"
+            );
         }
-        it.check();
+        fixture.check_invariants();
     }
 }

@@ -11,20 +11,20 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
 use crate::core::NamespaceView;
-use crate::core::command::{Address, Command, CommitKey, DeleteKey, Facts, LockChange, MetaChange, SetMeta};
+use crate::core::command::{Address, Command, CommitKey, DeleteKey, LockChange, MetaChange, ObjectMetadata, SetMeta};
 use crate::core::queries::list;
-use crate::core::queries::read::{self, Found};
+use crate::core::queries::read::{self, KeyDetails};
 use crate::core::versions::version;
 use crate::log::Log;
 use crate::prepare::convert;
 
 /// Maximum number of parts that a lookup reads on a runtime thread. Objects with more parts are read on a blocking
 /// thread.
-const PARTS_INLINE_MAX: u32 = 64;
+const NONBLOCKING_PARTS_MAX: u32 = 64;
 
 /// Removes the blocks that do not overlap the requested range. A `length` of 0 means to the end of the object. In an
 /// encrypted object, a byte is stored up to `overhead` bytes after its plaintext offset.
-fn keep_range(blocks: &mut Vec<(BlockId, Block, u64)>, offset: u64, length: u64, overhead: u64) {
+fn retain_blocks_in_range(blocks: &mut Vec<(BlockId, Block, u64)>, offset: u64, length: u64, overhead: u64) {
     let end = if length == 0 { u64::MAX } else { offset.saturating_add(length).saturating_add(overhead) };
     blocks.retain(|(_, block, start)| *start < end && start.saturating_add(block.length) > offset);
 }
@@ -42,7 +42,10 @@ impl<L: Log> Om<L> {
             bucket: (request.bucket_id != 0).then_some(BucketId(request.bucket_id)),
             key: convert::key(request.key)?,
             length: request.length,
-            facts: Facts { attributes: convert::new_attributes(request.attributes)?, ..convert::facts(request.meta)? },
+            metadata: ObjectMetadata {
+                attributes: convert::new_attributes(request.attributes)?,
+                ..convert::object_metadata(request.meta)?
+            },
             data: convert::data(
                 request.blocks,
                 request.grants,
@@ -53,37 +56,37 @@ impl<L: Log> Om<L> {
             event: convert::origin(request.origin)?,
             append: request.append,
             conditions: convert::conditions(request.conditions)?,
-            members: self.members(),
+            members: self.member_count(),
         };
-        self.change(context, Command::CommitKey(commit)).await
+        self.propose_change(context, Command::CommitKey(commit)).await
     }
 
     pub(super) async fn lookup_key(&self, mut request: om::LookupKey) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.take())?;
         let key = convert::key(std::mem::take(&mut request.key))?;
         self.log.read_barrier().await?;
-        let found = self.find(address, key, &request).await?;
-        let Found { settings, info, mut blocks, inline, inline_crc32c } = found;
+        let found = self.read_key(address, key, &request).await?;
+        let KeyDetails { settings_revision: settings, info, mut blocks, inline, inline_crc32c } = found;
         let encryption = info.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         let overhead = encryption.map_or(0, |encryption| encryption.overhead);
-        keep_range(&mut blocks, request.data_offset, request.data_length, overhead);
-        let mut answer = om::KeyFound { info: Some(info), settings, inline_crc32c, ..Default::default() };
+        retain_blocks_in_range(&mut blocks, request.data_offset, request.data_length, overhead);
+        let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, ..Default::default() };
         if let Some(bytes) = inline {
-            answer.inline = bytes;
-            answer.is_inline = true;
+            response.inline = bytes;
+            response.is_inline = true;
         }
         if !blocks.is_empty() {
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();
             let locations = match self.locations.get(&containers, request.refresh).await {
                 Err(error) if error.code == ErrorCode::ContainerNotFound => {
-                    let replication = answer.info.as_ref().map_or("", |info| &info.replication).parse()?;
+                    let replication = response.info.as_ref().map_or("", |info| &info.replication).parse()?;
                     Box::pin(self.locate_unrecorded(&containers, replication)).await?
                 }
-                found => found?,
+                result => result?,
             };
             let now_ms = self.now_ms();
             self.metrics.tokens.increment(blocks.len() as u64);
-            answer.blocks = blocks
+            response.blocks = blocks
                 .into_iter()
                 .zip(locations)
                 .map(|((stored, block, offset), location)| {
@@ -98,32 +101,32 @@ impl<L: Log> Om<L> {
                 })
                 .collect();
         }
-        Ok(reply(Op::KeyFound(answer)))
+        Ok(reply(Op::KeyFound(response)))
     }
 
     /// Reads a key's row. If its data or parts are in other rows, reads all rows from one snapshot, so that a
     /// concurrent overwrite cannot produce a mix of two versions.
-    async fn find(&self, address: Address, key: KeyName, request: &om::LookupKey) -> Result<Found, Error> {
+    async fn read_key(&self, address: Address, key: KeyName, request: &om::LookupKey) -> Result<KeyDetails, Error> {
         let want_data = request.want_data;
-        let wanted = read::Wanted {
+        let selector = read::KeySelector {
             content: request.content,
             version: convert::version(&request.version)?,
-            markers: request.markers,
+            include_markers: request.markers,
         };
-        let many = {
+        let has_many_parts = {
             let store = self.log.store();
-            let at = read::find_key(&NamespaceView::cached(&*store, &self.directories), &address, &key, wanted)?;
-            if !at.spans_rows(want_data) {
-                return Ok(read::describe_key(&*store, &key, &at, want_data)?);
+            let found = read::find_key(&NamespaceView::cached(&*store, &self.directories), &address, &key, selector)?;
+            if !found.spans_rows(want_data) {
+                return Ok(read::describe_key(&*store, &key, &found, want_data)?);
             }
-            at.row.etag_parts > PARTS_INLINE_MAX
+            found.row.etag_parts > NONBLOCKING_PARTS_MAX
         };
         let read = move |view: &NamespaceView<'_>| {
-            let at = read::find_key(view, &address, &key, wanted)?;
-            read::describe_key(view, &key, &at, want_data)
+            let found = read::find_key(view, &address, &key, selector)?;
+            read::describe_key(view, &key, &found, want_data)
         };
-        if many {
-            self.read_many(read).await
+        if has_many_parts {
+            self.read_blocking(read).await
         } else {
             Ok(read(&NamespaceView::cached(&*self.log.store().snapshot(), &self.directories))?)
         }
@@ -138,19 +141,19 @@ impl<L: Log> Om<L> {
             )));
         }
         let keys = request.keys.into_iter().map(convert::key).collect::<Result<Vec<_>, _>>()?;
-        let stats = self.read_many(move |view| read::stat_keys(view, &address, &keys)).await?;
+        let stats = self.read_blocking(move |view| read::stat_keys(view, &address, &keys)).await?;
         Ok(reply(Op::KeyStats(stats)))
     }
 
     pub(super) async fn list_keys(&self, request: om::ListKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
         // Encode the page on the blocking thread too, because encoding takes too long for a runtime thread.
-        self.read_many(move |view| Ok(reply(Op::Keys(list::keys(view, &address, &request)?)))).await
+        self.read_blocking(move |view| Ok(reply(Op::Keys(list::keys(view, &address, &request)?)))).await
     }
 
     pub(super) async fn list_versions(&self, request: om::ListVersions) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_many(move |view| version::list(view, &address, &request)).await?;
+        let page = self.read_blocking(move |view| version::list(view, &address, &request)).await?;
         Ok(reply(Op::Versions(page)))
     }
 
@@ -162,11 +165,11 @@ impl<L: Log> Om<L> {
             if_generation: 0,
             change: MetaChange::Tags(convert::tags(request.tags, OBJECT_TAGS_MAX)?),
         };
-        self.change(context, Command::SetMeta(set)).await
+        self.propose_change(context, Command::SetMeta(set)).await
     }
 
     pub(super) async fn set_s3_acl(&self, context: &Context<'_>, request: om::SetS3Acl) -> Result<Bytes, Error> {
-        convert::s3_acl(request.acl.as_ref())?;
+        convert::check_s3_acl(request.acl.as_ref())?;
         let set = SetMeta {
             address: convert::address(request.bucket)?,
             key: convert::key(request.key)?,
@@ -174,7 +177,7 @@ impl<L: Log> Om<L> {
             if_generation: request.if_generation,
             change: MetaChange::S3Acl(request.acl.unwrap_or_default()),
         };
-        self.change(context, Command::SetMeta(set)).await
+        self.propose_change(context, Command::SetMeta(set)).await
     }
 
     pub(super) async fn set_lock(&self, context: &Context<'_>, request: om::SetLock) -> Result<Bytes, Error> {
@@ -185,9 +188,9 @@ impl<L: Log> Om<L> {
             key: convert::key(request.key)?,
             version: convert::version(&request.version)?,
             if_generation: 0,
-            change: MetaChange::Lock(LockChange { retention, held, bypass: request.bypass_governance }),
+            change: MetaChange::Lock(LockChange { retention, legal_hold: held, bypass: request.bypass_governance }),
         };
-        self.change(context, Command::SetMeta(set)).await
+        self.propose_change(context, Command::SetMeta(set)).await
     }
 
     pub(super) async fn delete_key(&self, context: &Context<'_>, request: om::DeleteKey) -> Result<Bytes, Error> {
@@ -199,7 +202,7 @@ impl<L: Log> Om<L> {
             must_exist: request.must_exist,
             bypass: request.bypass_governance,
         };
-        self.change(context, Command::DeleteKey(delete)).await
+        self.propose_change(context, Command::DeleteKey(delete)).await
     }
 
     pub(super) async fn delete_keys(&self, context: &Context<'_>, request: om::DeleteKeys) -> Result<Bytes, Error> {
@@ -213,8 +216,8 @@ impl<L: Log> Om<L> {
             )));
         }
         let mut versions = versions.iter().map(|version| convert::version(version));
-        let named = |key| Ok((convert::key(key)?, versions.next().transpose()?.flatten()));
-        let keys = keys.into_iter().map(named).collect();
-        self.change(context, Command::DeleteKeys { address, keys, bypass }).await
+        let with_version = |key| Ok((convert::key(key)?, versions.next().transpose()?.flatten()));
+        let keys = keys.into_iter().map(with_version).collect();
+        self.propose_change(context, Command::DeleteKeys { address, keys, bypass }).await
     }
 }

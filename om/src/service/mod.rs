@@ -50,15 +50,15 @@ use crate::blocks::grant_pool::{GrantPool, PoolSettings};
 use crate::blocks::location_cache::LocationCache;
 use crate::blocks::read_leases::ReadLeases;
 use crate::blocks::scm_client::Scm;
-use crate::blocks::tokens::TokenMaker;
+use crate::blocks::tokens::TokenIssuer;
 use crate::config::Config;
-use crate::core::command::{Caller, Change, Command, Need};
-use crate::core::{Directories, NamespaceView};
+use crate::core::command::{Caller, Command, CommandRequest, RequiredAccess};
+use crate::core::{DirectoryCache, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
 use crate::prepare::access;
 use crate::prepare::action::{self, Action, Resource};
-use crate::prepare::authorize::{Identity, authorise};
+use crate::prepare::authorize::{Identity, authorize};
 use crate::rollback::{Fence, MarkedScm};
 
 /// The state of a running OM, shared by the request handlers and the background loops.
@@ -71,12 +71,12 @@ pub(crate) struct Om<L> {
     pub fence: Fence,
     pub pool: Arc<GrantPool>,
     pub locations: Arc<LocationCache>,
-    pub tokens: TokenMaker,
+    pub tokens: TokenIssuer,
     read_leases: ReadLeases,
-    directories: Arc<Directories>,
+    directories: Arc<DirectoryCache>,
     pub metrics: Metrics,
     pub tasks: TaskTracker,
-    writable: status::Writable,
+    write_status: status::WriteStatusCache,
 }
 
 /// A call and the identity of its caller.
@@ -84,7 +84,7 @@ pub(crate) struct Context<'a> {
     pub call: &'a IncomingCall,
     pub identity: &'a Identity,
     /// The ACL permissions that the call requires.
-    pub needs: Vec<Need>,
+    pub required_access: Vec<RequiredAccess>,
     /// The groups that the calling user belongs to.
     pub groups: Vec<String>,
 }
@@ -101,19 +101,19 @@ impl Context<'_> {
 
     /// Returns the caller, for ownership and ACL checks.
     pub fn caller(&self) -> Caller {
-        let Identity { user, admin, judged, .. } = self.identity;
-        Caller { user: user.clone(), groups: self.groups.clone(), admin: *admin, judged: *judged }
+        let Identity { user, admin, gateway_authorized: judged, .. } = self.identity;
+        Caller { user: user.clone(), groups: self.groups.clone(), admin: *admin, gateway_authorized: *judged }
     }
 
     /// Returns the owner that the request specifies, or the calling user if `requested` is empty.
-    pub fn owner(&self, named: String) -> Result<String, Error> {
-        if named.len() > USER_LENGTH_MAX {
+    pub fn owner(&self, requested: String) -> Result<String, Error> {
+        if requested.len() > USER_LENGTH_MAX {
             return Err(Error::invalid(format!(
                 "owner name of {} bytes exceeds the maximum of {USER_LENGTH_MAX}",
-                named.len()
+                requested.len()
             )));
         }
-        Ok(if named.is_empty() { self.identity.user.clone() } else { named })
+        Ok(if requested.is_empty() { self.identity.user.clone() } else { requested })
     }
 }
 
@@ -133,7 +133,7 @@ impl<L: Log> Om<L> {
         let settings = PoolSettings {
             small_blocks: config.pool_small_blocks,
             large_blocks: config.pool_large_blocks,
-            life_ms: config.pool_ttl.as_millis(),
+            ttl_ms: config.pool_ttl.as_millis(),
         };
         let pool = Arc::new(GrantPool::new(
             scm.clone(),
@@ -143,9 +143,9 @@ impl<L: Log> Om<L> {
             metrics.pool_misses.clone(),
             metrics.pool_blocks.clone(),
         ));
-        let tokens = TokenMaker::new(key, config.read_token_ttl.as_millis());
-        let leading = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
-        let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leading, env.clock.boot());
+        let tokens = TokenIssuer::new(key, config.read_token_ttl.as_millis());
+        let leader_term = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
+        let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leader_term, env.clock.boot());
         Self {
             log,
             cluster,
@@ -159,7 +159,7 @@ impl<L: Log> Om<L> {
             directories: Arc::default(),
             metrics,
             tasks: TaskTracker::new(),
-            writable: status::Writable::default(),
+            write_status: status::WriteStatusCache::default(),
             config,
         }
     }
@@ -175,12 +175,12 @@ impl<L: Log> Om<L> {
     }
 
     /// Returns the number of group members, which determines whether the core allows inline values.
-    fn members(&self) -> u32 {
-        self.log.state().members
+    fn member_count(&self) -> u32 {
+        self.log.state().voters
     }
 
     /// Returns the maximum size in bytes of an inline value, for buckets that allow inline values.
-    fn inline_setting(&self) -> u32 {
+    fn inline_max_setting(&self) -> u32 {
         self.config.inline_max.get() as u32
     }
 
@@ -191,21 +191,21 @@ impl<L: Log> Om<L> {
         let op = request.op.ok_or_else(|| {
             Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
         })?;
-        let (action, resource) = action::of(&op);
-        let identity = Identity::of(&call, request.judged, &self.config.admins);
+        let (action, resource) = action::classify(&op);
+        let identity = Identity::from_call(&call, request.judged, &self.config.admins);
         let result = match self.check_shard_map(request.shard_map_version) {
-            Ok(()) => self.serve_authorised(&call, &identity, action, &resource, op).await,
+            Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
         };
         if action.changes() {
-            record(&identity, action, &resource, Outcome::from(&result), &call.request_id);
+            write_audit_record(&identity, action, &resource, Outcome::from(&result), &call.request_id);
         }
         if let Some(op) = self.metrics.op(action) {
-            if result.is_ok() { &op.done } else { &op.failed }.increment(1);
+            if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);
             op.seconds.record(self.env.clock.boot().saturating_sub(started).as_secs_f64());
         }
         match &result {
-            Err(error) if error.code == ErrorCode::Corrupt => self.log.report_damage(&error.message),
+            Err(error) if error.code == ErrorCode::Corrupt => self.log.report_corruption(&error.message),
             Err(error) if error.code == ErrorCode::Internal => {
                 tracing::error!(%error, op = action.name(), request_id = call.request_id, "request failed");
             }
@@ -214,7 +214,7 @@ impl<L: Log> Om<L> {
         result
     }
 
-    async fn serve_authorised(
+    async fn authorize_and_dispatch(
         &self,
         call: &IncomingCall,
         identity: &Identity,
@@ -222,15 +222,19 @@ impl<L: Log> Om<L> {
         resource: &Resource,
         op: om_request::Op,
     ) -> Result<Bytes, Error> {
-        let context =
-            Context { call, identity, needs: self.needs(&op)?, groups: self.config.groups_of(&identity.user) };
-        let allowed = match authorise(identity, action, resource) {
-            Ok(()) if !action.changes() => self.judge(&context).await,
-            judged => judged,
+        let context = Context {
+            call,
+            identity,
+            required_access: self.required_access(&op)?,
+            groups: self.config.groups_of(&identity.user),
+        };
+        let allowed = match authorize(identity, action, resource) {
+            Ok(()) if !action.changes() => self.check_read_acls(&context).await,
+            result => result,
         };
         if let Err(error) = allowed {
             if !action.changes() {
-                record(identity, action, resource, Outcome::Failure(&error), &call.request_id);
+                write_audit_record(identity, action, resource, Outcome::Failure(&error), &call.request_id);
             }
             return Err(error);
         }
@@ -238,19 +242,23 @@ impl<L: Log> Om<L> {
     }
 
     /// Returns the ACL permissions that an operation requires, or none if ACLs are disabled.
-    fn needs(&self, op: &om_request::Op) -> Result<Vec<Need>, Error> {
-        if self.config.acl_enabled { access::needs(op) } else { Ok(Vec::new()) }
+    fn required_access(&self, op: &om_request::Op) -> Result<Vec<RequiredAccess>, Error> {
+        if self.config.acl_enabled { access::required_access(op) } else { Ok(Vec::new()) }
     }
 
     /// Checks the ACLs for a read. For a write, the core checks the ACLs when it executes the command.
-    async fn judge(&self, context: &Context<'_>) -> Result<(), Error> {
-        if context.needs.is_empty() || context.identity.admin {
+    async fn check_read_acls(&self, context: &Context<'_>) -> Result<(), Error> {
+        if context.required_access.is_empty() || context.identity.admin {
             return Ok(());
         }
         self.log.read_barrier().await?;
-        let (store, by) = (self.log.store(), context.caller());
-        Ok(context.needs.iter().try_for_each(|need| {
-            crate::core::identity::acl::require(&NamespaceView::cached(&*store, &self.directories), &by, need)
+        let (store, caller) = (self.log.store(), context.caller());
+        Ok(context.required_access.iter().try_for_each(|required| {
+            crate::core::identity::acl::check_access(
+                &NamespaceView::cached(&*store, &self.directories),
+                &caller,
+                required,
+            )
         })?)
     }
 
@@ -330,11 +338,11 @@ impl<L: Log> Om<L> {
             Op::Status(_) => self.status().await,
             Op::AcceptRollback(_) => {
                 self.accept_rollback().await?;
-                Ok(reply(om_response::Op::Status(self.own_status()?)))
+                Ok(reply(om_response::Op::Status(self.local_status()?)))
             }
-            Op::RollbackStatus(_) => Ok(reply(om_response::Op::Status(self.own_status()?))),
+            Op::RollbackStatus(_) => Ok(reply(om_response::Op::Status(self.local_status()?))),
             Op::GetShardMap(_) => self.shard_map().await,
-            Op::AddShard(_) => self.change(context, Command::AddShard).await,
+            Op::AddShard(_) => self.propose_change(context, Command::AddShard).await,
             Op::Group(command) => Ok(reply(om_response::Op::Group(self.log.administer(command).await?))),
         }
     }
@@ -353,22 +361,22 @@ impl<L: Log> Om<L> {
     }
 
     /// Proposes the command of a call, unless the OM is fenced after a rollback.
-    async fn change(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
+    async fn propose_change(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
         self.admit_change().await?;
-        self.propose(context, command).await
+        self.propose_unfenced(context, command).await
     }
 
     /// Proposes the command of a call even if the OM is fenced after a rollback. Use it only for commands that write no
     /// rows.
-    async fn propose(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
-        let change = Change { by: context.caller(), needs: context.needs.clone(), command };
+    async fn propose_unfenced(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
+        let change = CommandRequest { caller: context.caller(), acl_checks: context.required_access.clone(), command };
         self.log.propose(context.id(), change).await
     }
 
     /// Waits for a read barrier and runs `read` on a blocking thread. Use it for requests that read many rows.
-    async fn read_many<T: Send + 'static>(
+    async fn read_blocking<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&NamespaceView<'_>) -> Result<T, crate::core::Stop> + Send + 'static,
+        read: impl FnOnce(&NamespaceView<'_>) -> Result<T, crate::core::CoreError> + Send + 'static,
     ) -> Result<T, Error> {
         self.log.read_barrier().await?;
         let (store, directories) = (self.log.store(), self.directories.clone());
@@ -399,6 +407,12 @@ fn decode_reply(bytes: Bytes) -> Result<om_response::Op, Error> {
     reply.op.ok_or_else(|| Error::internal("the command's reply is empty"))
 }
 
-fn record(identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>, request_id: &str) {
+fn write_audit_record(
+    identity: &Identity,
+    action: Action,
+    resource: &Resource,
+    outcome: Outcome<'_>,
+    request_id: &str,
+) {
     audit(&Record { role: "om", who: &identity.user, op: action.name(), resource, outcome, request_id });
 }

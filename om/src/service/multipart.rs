@@ -20,10 +20,10 @@ impl<L: Log> Om<L> {
             address: convert::address(request.bucket)?,
             key: convert::key(request.key)?,
             owner: context.owner(String::new())?,
-            facts: convert::upload_facts(request.meta)?,
+            metadata: convert::upload_metadata(request.meta)?,
             random: self.env.rng.next_u64(),
         };
-        self.change(context, Command::InitiateUpload(initiate)).await
+        self.propose_change(context, Command::InitiateUpload(initiate)).await
     }
 
     pub(super) async fn commit_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Bytes, Error> {
@@ -42,7 +42,7 @@ impl<L: Log> Om<L> {
             blocks: request.blocks,
             grants: convert::grants(request.grants),
         };
-        self.change(context, Command::CommitPart(part)).await
+        self.propose_change(context, Command::CommitPart(part)).await
     }
 
     pub(super) async fn list_parts(&self, request: om::ListParts) -> Result<Bytes, Error> {
@@ -50,13 +50,13 @@ impl<L: Log> Om<L> {
         let key = convert::key(request.key)?;
         let upload = convert::upload(&request.upload)?;
         let (after, limit) = (request.after_part, request.limit);
-        let page = self.read_many(move |view| list::parts(view, &address, &key, upload, after, limit)).await?;
+        let page = self.read_blocking(move |view| list::parts(view, &address, &key, upload, after, limit)).await?;
         Ok(reply(Op::Parts(page)))
     }
 
     pub(super) async fn list_uploads(&self, request: om::ListUploads) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_many(move |view| list::uploads(view, &address, &request)).await?;
+        let page = self.read_blocking(move |view| list::uploads(view, &address, &request)).await?;
         Ok(reply(Op::Uploads(page)))
     }
 
@@ -74,7 +74,7 @@ impl<L: Log> Om<L> {
             expected_length: request.expected_length,
             conditions: convert::conditions(request.conditions)?,
         };
-        self.change(context, Command::CompleteUpload(complete)).await
+        self.propose_change(context, Command::CompleteUpload(complete)).await
     }
 
     pub(super) async fn abort_upload(&self, context: &Context<'_>, request: om::AbortUpload) -> Result<Bytes, Error> {
@@ -83,6 +83,6 @@ impl<L: Log> Om<L> {
             key: convert::key(request.key)?,
             upload: convert::upload(&request.upload)?,
         };
-        self.change(context, command).await
+        self.propose_change(context, command).await
     }
 }

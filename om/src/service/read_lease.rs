@@ -29,12 +29,12 @@ impl<L: Log> Om<L> {
         // Only the leader purges, so only its leases count.
         self.log.read_barrier().await?;
         let now_ms = self.now_ms();
-        let checked = request.blocks.into_iter().map(|leased| self.check_leased(leased, now_ms));
+        let checked = request.blocks.into_iter().map(|leased| self.check_lease_token(leased, now_ms));
         // Without `locate`, one request serves many readers, and one expired lease must not fail the others.
         let blocks: Vec<_> =
             if request.locate { checked.collect::<Result<_, _>>()? } else { checked.flatten().collect() };
         self.read_leases.renew(blocks.iter().map(|(id, ..)| id.get()), self.env.clock.boot())?;
-        let mut renewed = om::ReadRenewed { life_ms: self.read_leases.life().as_millis() as u64, blocks: Vec::new() };
+        let mut renewed = om::ReadRenewed { life_ms: self.read_leases.ttl().as_millis() as u64, blocks: Vec::new() };
         if request.locate {
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();
             let locations = self.locations.get(&containers, true).await?;
@@ -52,7 +52,7 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::ReadRenewed(renewed)))
     }
 
-    fn check_leased(&self, leased: LocatedBlock, now_ms: u64) -> Result<(BlockId, Block, u64), Error> {
+    fn check_lease_token(&self, leased: LocatedBlock, now_ms: u64) -> Result<(BlockId, Block, u64), Error> {
         let (block, token) = (required(leased.block, "block")?, required(leased.token, "token")?);
         let id = block_id(block.id)?;
         let checked =
@@ -62,9 +62,9 @@ impl<L: Log> Om<L> {
     }
 
     /// Keeps the purge from freeing leased blocks. Returns the purge's next step, or `None` if `plan` may be executed.
-    pub(crate) async fn hold_back_for_readers(&self, plan: &Plan) -> Result<Option<Step>, Error> {
+    pub(crate) async fn defer_leased_blocks(&self, plan: &Plan) -> Result<Option<Step>, Error> {
         let now = self.env.clock.boot();
-        let unknown_for = self.read_leases.unknown_for(self.log.state().term, now);
+        let unknown_for = self.read_leases.remaining_grace_period(self.log.state().term, now);
         if plan.through == 0 {
             return Ok(None);
         }

@@ -6,7 +6,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
-use crate::core::command::{Command, Kind};
+use crate::core::command::{Command, IdentityKind};
 use crate::core::describe_secret;
 use crate::core::identity::{policy, tenant};
 use crate::log::Log;
@@ -14,21 +14,22 @@ use crate::tables;
 
 impl<L: Log> Om<L> {
     /// Generates a random secret key of 64 hexadecimal digits.
-    pub(super) fn fresh_secret(&self) -> String {
+    pub(super) fn generate_secret(&self) -> String {
         let mut random = [0; 32];
         self.env.rng.fill(&mut random);
         random.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     pub(super) async fn get_secret(&self, context: &Context<'_>, request: om::GetSecret) -> Result<Bytes, Error> {
-        let (user, fresh) = (check_name(request.user, "user")?, self.fresh_secret());
+        let (user, new_secret) = (check_name(request.user, "user")?, self.generate_secret());
         if !request.another {
-            if let Err(refusal) = self.admit_change().await {
+            if let Err(fence_error) = self.admit_change().await {
                 // An existing secret can still be read.
-                let existing = self.propose(context, Command::GetSecret { user, create: false, fresh }).await;
-                return existing.map_err(|error| if request.create { refusal } else { error });
+                let existing =
+                    self.propose_unfenced(context, Command::GetSecret { user, create: false, new_secret }).await;
+                return existing.map_err(|error| if request.create { fence_error } else { error });
             }
-            return self.change(context, Command::GetSecret { user, create: request.create, fresh }).await;
+            return self.propose_change(context, Command::GetSecret { user, create: request.create, new_secret }).await;
         }
         // Access keys have 20 characters, as in AWS, because some clients check the length.
         const DIGITS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
@@ -36,12 +37,12 @@ impl<L: Log> Om<L> {
         self.env.rng.fill(&mut random);
         let digits = random.iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)]));
         let access_key = ['O', 'Z'].into_iter().chain(digits).collect();
-        self.change(context, Command::CreateAccessKey { user, access_key, fresh }).await
+        self.propose_change(context, Command::CreateAccessKey { user, access_key, new_secret }).await
     }
 
     pub(super) async fn revoke_secret(&self, context: &Context<'_>, request: om::RevokeSecret) -> Result<Bytes, Error> {
         let om::RevokeSecret { user, access_key } = request;
-        self.change(context, Command::RevokeSecret { user: check_name(user, "user")?, access_key }).await
+        self.propose_change(context, Command::RevokeSecret { user: check_name(user, "user")?, access_key }).await
     }
 
     /// Returns the secret of an access key, with its user's policies and tenant role. A federated user has no secret,
@@ -50,22 +51,22 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         let store = self.log.store();
         let view = store.snapshot();
-        let broken = |error| crate::error::store(&error);
+        let store_error = |error| crate::error::store(&error);
         let mut secret = match request.federated {
             user if !user.is_empty() => om::Secret { user, ..om::Secret::default() },
             _ => {
-                let row = tables::secret::get(&*view, &request.access_key).map_err(broken)?;
+                let row = tables::secret::get(&*view, &request.access_key).map_err(store_error)?;
                 let row = row.ok_or_else(|| Error::new(ErrorCode::SecretNotFound, "access key not found"))?;
                 let secret = describe_secret(&request.access_key, row, false);
                 om::Secret { admin: self.config.admins.contains(&secret.user), ..secret }
             }
         };
-        let row = tables::identity::get(&*view, Kind::User, &secret.user).map_err(broken)?;
+        let row = tables::identity::get(&*view, IdentityKind::User, &secret.user).map_err(store_error)?;
         let groups = [request.groups, self.config.groups_of(&secret.user)].concat();
-        secret.policies = policy::documents(&*view, &row, &groups).map_err(broken)?;
+        secret.policies = policy::documents(&*view, &row, &groups).map_err(store_error)?;
         if row.role != 0 {
             secret.role = row.role as i32;
-            secret.tenant = tenant::of(&secret.user).unwrap_or_default().to_owned();
+            secret.tenant = tenant::tenant_of(&secret.user).unwrap_or_default().to_owned();
         }
         Ok(reply(Op::Secret(secret)))
     }
@@ -73,13 +74,13 @@ impl<L: Log> Om<L> {
 
 /// Validates the name of a user, group or policy. A user name also serves as an access key in HTTP headers and query
 /// strings, so names must not contain control characters, white space, `/`, `,` or `=`.
-pub(super) fn check_name(name: String, what: &str) -> Result<String, Error> {
-    let fits = !name.is_empty() && name.len() <= USER_LENGTH_MAX;
-    if fits && name.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b',' | b'=')) {
+pub(super) fn check_name(name: String, kind: &str) -> Result<String, Error> {
+    let has_valid_length = !name.is_empty() && name.len() <= USER_LENGTH_MAX;
+    if has_valid_length && name.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b',' | b'=')) {
         Ok(name)
     } else {
         Err(Error::invalid(format!(
-            "invalid {what} name `{}`: expected 1 to {USER_LENGTH_MAX} visible ASCII characters except \
+            "invalid {kind} name `{}`: expected 1 to {USER_LENGTH_MAX} visible ASCII characters except \
              `/`, `,` and `=`",
             name.escape_debug()
         )))

@@ -13,7 +13,7 @@ use crate::core::queries::read;
 use crate::log::Log;
 use crate::prepare::convert;
 
-fn kind(number: i32) -> Result<SettingKind, Error> {
+fn parse_kind(number: i32) -> Result<SettingKind, Error> {
     match SettingKind::try_from(number) {
         Ok(SettingKind::Unspecified) | Err(_) => {
             Err(Error::new(ErrorCode::NotSupported, format!("unknown bucket setting {number}")))
@@ -23,34 +23,35 @@ fn kind(number: i32) -> Result<SettingKind, Error> {
 }
 
 fn check_length(kind: SettingKind, document: &[u8]) -> Result<(), Error> {
-    let (length, most) = (document.len(), setting::length_max(kind));
-    if length > most {
-        let text = format!("bucket setting {} of {length} bytes exceeds the maximum of {most}", kind.as_str_name());
+    let (length, length_max) = (document.len(), setting::length_max(kind));
+    if length > length_max {
+        let text =
+            format!("bucket setting {} of {length} bytes exceeds the maximum of {length_max}", kind.as_str_name());
         return Err(Error::new(ErrorCode::TooLarge, text));
     }
     Ok(())
 }
 
 /// Validates a setting that is part of a request to create a bucket.
-pub(super) fn first(set: om::Setting) -> Result<(SettingKind, Bytes), Error> {
-    let (kind, document) = (kind(set.kind)?, set.document.unwrap_or_default());
+pub(super) fn initial_setting(requested: om::Setting) -> Result<(SettingKind, Bytes), Error> {
+    let (kind, document) = (parse_kind(requested.kind)?, requested.document.unwrap_or_default());
     check_length(kind, &document)?;
     Ok((kind, document))
 }
 
 impl<L: Log> Om<L> {
     pub(super) async fn put_setting(&self, context: &Context<'_>, request: om::PutSetting) -> Result<Bytes, Error> {
-        let (address, kind) = (convert::address(request.address)?, kind(request.kind)?);
+        let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
         check_length(kind, request.document.as_deref().unwrap_or_default())?;
         if let (SettingKind::Notification, Some(document)) = (kind, &request.document) {
-            notify::check(&self.config, document.clone())?;
+            notify::validate(&self.config, document.clone())?;
         }
-        let put = Command::PutSetting { address, by: context.caller(), kind, document: request.document };
-        self.change(context, put).await
+        let put = Command::PutSetting { address, caller: context.caller(), kind, document: request.document };
+        self.propose_change(context, put).await
     }
 
     pub(super) async fn get_setting(&self, request: om::GetSetting) -> Result<Bytes, Error> {
-        let (address, kind) = (convert::address(request.address)?, kind(request.kind)?);
+        let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
         self.log.read_barrier().await?;
         Ok(reply(Op::Setting(setting::get(&*self.log.store(), &address, kind)?)))
     }
@@ -61,23 +62,23 @@ impl<L: Log> Om<L> {
         let store = self.log.store();
         // Read from a snapshot, so that the settings match the revision in the bucket's row.
         let view = store.snapshot();
-        let info = read::info_bucket(&*view, &address, self.inline_setting(), self.members())?;
+        let info = read::info_bucket(&*view, &address, self.inline_max_setting(), self.member_count())?;
         let settings = match info.settings {
             0 => Vec::new(),
-            known if known == request.known_settings => Vec::new(),
+            revision if revision == request.known_settings => Vec::new(),
             _ => setting::all(&*view, BucketId(info.id))?,
         };
         let owner = setting::owner(&*view, &address)?;
-        let has_lists = self.config.acl_enabled;
-        Ok(reply(Op::BucketFound(om::BucketFound { info: Some(info), settings, owner, has_lists })))
+        let acl_enabled = self.config.acl_enabled;
+        Ok(reply(Op::BucketFound(om::BucketFound { info: Some(info), settings, owner, has_lists: acl_enabled })))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use ozone_common::ErrorCode;
-    use ozone_proto::om::v1::om_request::Op as Ask;
-    use ozone_proto::om::v1::{OmRequest, lifecycle::Rule, notification::Rule as Tell};
+    use ozone_proto::om::v1::om_request::Op as RequestOp;
+    use ozone_proto::om::v1::{OmRequest, lifecycle::Rule, notification::Rule as NotificationRule};
     use prost::Message;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
@@ -85,17 +86,17 @@ mod tests {
     use super::*;
     use crate::background::Step;
     use crate::background::lifecycle::{Progress, step};
-    use crate::service::service_test::{Setup, address, client, gateway, setup};
+    use crate::service::service_test::{ServiceFixture, address, client, gateway, setup};
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-    async fn ask_as_bob(setup: &Setup, op: Ask) -> Result<Op, Error> {
+    async fn call_as_bob(setup: &ServiceFixture, op: RequestOp) -> Result<Op, Error> {
         let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) };
         setup.call_as(client(2, "bob"), setup.sequence(), "bob", request).await
     }
 
-    async fn look_up(setup: &Setup, known_settings: u64) -> om::BucketFound {
-        let op = Ask::LookupBucket(om::LookupBucket { address: address(), known_settings });
+    async fn lookup_bucket(setup: &ServiceFixture, known_settings: u64) -> om::BucketFound {
+        let op = RequestOp::LookupBucket(om::LookupBucket { address: address(), known_settings });
         let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) };
         match setup.call_as(gateway(), setup.sequence(), "", request).await.unwrap() {
             Op::BucketFound(found) => found,
@@ -104,12 +105,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn settings_are_the_owners_and_gateways_hear_of_changes() {
+    async fn only_owner_changes_settings_and_lookup_returns_new_revisions() {
         let setup = setup(1000, |_| ());
-        setup.bucket().await;
-        assert_eq!(look_up(&setup, 0).await.settings, Vec::new());
+        setup.create_bucket().await;
+        assert_eq!(lookup_bucket(&setup, 0).await.settings, Vec::new());
         let put = |kind: SettingKind, length: usize| {
-            Ask::PutSetting(om::PutSetting {
+            RequestOp::PutSetting(om::PutSetting {
                 address: address(),
                 kind: kind as i32,
                 document: Some(vec![b'x'; length].into()),
@@ -123,29 +124,29 @@ mod tests {
             assert_eq!(setup.call(put(kind, length)).await.unwrap_err().code, code);
         }
         assert_eq!(
-            ask_as_bob(&setup, put(SettingKind::Policy, 1)).await.unwrap_err().code,
+            call_as_bob(&setup, put(SettingKind::Policy, 1)).await.unwrap_err().code,
             ErrorCode::PermissionDenied
         );
-        let found = look_up(&setup, 0).await;
+        let found = lookup_bucket(&setup, 0).await;
         let revision = found.info.unwrap().settings;
         assert_eq!((found.settings.len(), found.settings[0].document().len()), (1, 20 << 10));
-        assert_eq!(look_up(&setup, revision).await.settings, Vec::new(), "the caller already has this revision");
+        assert_eq!(lookup_bucket(&setup, revision).await.settings, Vec::new(), "the caller already has this revision");
     }
 
     #[tokio::test]
-    async fn the_leader_ends_what_expired() {
+    async fn lifecycle_loop_deletes_expired_keys() {
         let setup = setup(1000, |_| ());
-        setup.bucket().await;
-        let grant = setup.grant(2).await;
+        setup.create_bucket().await;
+        let grant = setup.acquire_grant(2).await;
         setup.put("old", &grant, 0).await.unwrap();
         let rules = vec![Rule { expire_days: 2, ..Rule::default() }];
         let document = Some(om::Lifecycle { rules }.encode_to_vec().into());
         let kind = SettingKind::Lifecycle as i32;
-        setup.call(Ask::PutSetting(om::PutSetting { address: address(), kind, document })).await.unwrap();
+        setup.call(RequestOp::PutSetting(om::PutSetting { address: address(), kind, document })).await.unwrap();
         for day in 1..=4 {
             setup.clock.advance(DAY_MS);
             if day == 2 {
-                let grant = setup.grant(2).await;
+                let grant = setup.acquire_grant(2).await;
                 setup.put("new", &grant, 1).await.unwrap();
             }
             let mut progress = Progress::default();
@@ -156,60 +157,71 @@ mod tests {
             assert_eq!(setup.get("old", false).await.is_ok(), day < 3, "day {day}");
             assert_eq!(setup.get("new", false).await.is_ok(), day >= 2, "day {day}");
         }
-        setup.check();
+        setup.check_invariants();
     }
 
     #[tokio::test]
-    async fn a_new_leader_goes_on_with_a_pass_where_the_last_one_was() {
+    async fn new_leader_resumes_lifecycle_pass() {
         let setup = setup(1000, |_| ());
-        setup.bucket().await;
-        let (keys, grant) = (["a", "b", "c", "d", "e", "f"], setup.grant(6).await);
-        for (at, key) in (0..).zip(keys) {
-            setup.put(key, &grant, at).await.unwrap();
+        setup.create_bucket().await;
+        let (keys, grant) = (["a", "b", "c", "d", "e", "f"], setup.acquire_grant(6).await);
+        for (block_index, key) in (0..).zip(keys) {
+            setup.put(key, &grant, block_index).await.unwrap();
         }
         let rules = vec![Rule { expire_days: 1, ..Rule::default() }];
         let document = Some(om::Lifecycle { rules }.encode_to_vec().into());
         let kind = SettingKind::Lifecycle as i32;
-        setup.call(Ask::PutSetting(om::PutSetting { address: address(), kind, document })).await.unwrap();
+        setup.call(RequestOp::PutSetting(om::PutSetting { address: address(), kind, document })).await.unwrap();
         setup.clock.advance(3 * DAY_MS);
-        let left = || {
-            crate::core::versions::lifecycle::next(&*setup.om.log.store(), b"", setup.om.env.clock.now_ms()).unwrap()
+        let pending_pass = || {
+            crate::core::versions::lifecycle::next_pending_pass(
+                &*setup.om.log.store(),
+                b"",
+                setup.om.env.clock.now_ms(),
+            )
+            .unwrap()
         };
         // Each step starts with empty progress, like a new leader that has only the rows.
         step(&setup.om, &mut Progress::default()).await.unwrap();
-        assert!(!left().expect("the pass is incomplete").pass.name.is_empty(), "the position must be saved");
+        assert!(!pending_pass().expect("the pass is incomplete").pass.name.is_empty(), "the position must be saved");
         assert!(setup.get("a", false).await.is_err());
         assert!(setup.get("f", false).await.is_ok());
         for _ in keys {
             step(&setup.om, &mut Progress::default()).await.unwrap();
         }
-        assert!(left().is_none());
+        assert!(pending_pass().is_none());
         for key in keys {
             assert_eq!(setup.get(key, false).await.unwrap_err().code, ErrorCode::KeyNotFound);
         }
-        setup.check();
+        setup.check_invariants();
     }
 
     #[tokio::test]
-    async fn only_owners_pass_by_a_retention() {
+    async fn only_owner_can_bypass_governance_retention() {
         let setup = setup(1000, |_| ());
         let lock = Some(om::BucketLock { mode: 1, days: 1, years: 0 });
         let create = om::CreateBucket { address: address(), create_volume: true, lock, ..Default::default() };
-        setup.call(Ask::CreateBucket(create)).await.unwrap();
-        let grant = setup.grant(1).await;
-        let Op::KeyCommitted(made) = setup.put("k", &grant, 0).await.unwrap() else { panic!() };
+        setup.call(RequestOp::CreateBucket(create)).await.unwrap();
+        let grant = setup.acquire_grant(1).await;
+        let Op::KeyCommitted(committed) = setup.put("k", &grant, 0).await.unwrap() else { panic!() };
         let delete = |bypass_governance| {
-            let (key, version) = ("k".into(), made.version.clone());
-            Ask::DeleteKey(om::DeleteKey { bucket: address(), key, version, bypass_governance, ..Default::default() })
+            let (key, version) = ("k".into(), committed.version.clone());
+            RequestOp::DeleteKey(om::DeleteKey {
+                bucket: address(),
+                key,
+                version,
+                bypass_governance,
+                ..Default::default()
+            })
         };
         assert_eq!(setup.call(delete(false)).await.unwrap_err().code, ErrorCode::ObjectLocked);
-        assert_eq!(ask_as_bob(&setup, delete(true)).await.unwrap_err().code, ErrorCode::ObjectLocked);
+        assert_eq!(call_as_bob(&setup, delete(true)).await.unwrap_err().code, ErrorCode::ObjectLocked);
         setup.call(delete(true)).await.unwrap();
-        setup.check();
+        setup.check_invariants();
     }
 
     /// Accepts one POST request, responds with `status`, and returns the request's JSON body.
-    async fn take(listener: &TcpListener, status: &str) -> serde_json::Value {
+    async fn receive_post(listener: &TcpListener, status: &str) -> serde_json::Value {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut request = Vec::new();
         let document = loop {
@@ -226,52 +238,59 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn events_are_told_until_somebody_takes_them() {
+    async fn retries_events_until_webhook_accepts_them() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
-        let it = setup(1000, |config| {
+        let fixture = setup(1000, |config| {
             config.webhooks = [("hook".to_owned(), url)].into();
             config.kafka_topics = [("lake".to_owned(), "127.0.0.1:1/events".to_owned())].into();
         });
-        it.bucket().await;
-        let rule = Tell {
+        fixture.create_bucket().await;
+        let rule = NotificationRule {
             id: "all".into(),
             target: "arn:aws:sqs:us-east-1:1:hook".into(),
             events: vec!["s3:ObjectCreated:*".into(), "s3:ObjectRemoved:Delete".into()],
             suffix: ".jpg".into(),
-            ..Tell::default()
+            ..NotificationRule::default()
         };
-        let put = |rule: &Tell| {
+        let put = |rule: &NotificationRule| {
             let document = Some(om::Notification { rules: vec![rule.clone()] }.encode_to_vec().into());
-            Ask::PutSetting(om::PutSetting { address: address(), kind: SettingKind::Notification as i32, document })
+            RequestOp::PutSetting(om::PutSetting {
+                address: address(),
+                kind: SettingKind::Notification as i32,
+                document,
+            })
         };
         for bad in [
-            Tell { target: "arn:aws:sqs:us-east-1:1:other".into(), ..rule.clone() },
-            Tell { events: vec!["s3:ObjectRestore:Post".into()], ..rule.clone() },
-            Tell { events: vec!["s3:*".into()], ..rule.clone() },
+            NotificationRule { target: "arn:aws:sqs:us-east-1:1:other".into(), ..rule.clone() },
+            NotificationRule { events: vec!["s3:ObjectRestore:Post".into()], ..rule.clone() },
+            NotificationRule { events: vec!["s3:*".into()], ..rule.clone() },
         ] {
-            assert!(it.call(put(&bad)).await.is_err(), "{bad:?}");
+            assert!(fixture.call(put(&bad)).await.is_err(), "{bad:?}");
         }
-        it.call(put(&Tell { target: "arn:aws:sqs:us-east-1:1:lake".into(), ..rule.clone() })).await.unwrap();
-        it.call(put(&rule)).await.unwrap();
-        let grant = it.grant(3).await;
-        it.put("a.jpg", &grant, 0).await.unwrap();
-        it.put("a.png", &grant, 1).await.unwrap();
+        fixture
+            .call(put(&NotificationRule { target: "arn:aws:sqs:us-east-1:1:lake".into(), ..rule.clone() }))
+            .await
+            .unwrap();
+        fixture.call(put(&rule)).await.unwrap();
+        let grant = fixture.acquire_grant(3).await;
+        fixture.put("a.jpg", &grant, 0).await.unwrap();
+        fixture.put("a.png", &grant, 1).await.unwrap();
         let delete = om::DeleteKey { bucket: address(), key: "a.jpg".into(), ..Default::default() };
-        it.call(Ask::DeleteKey(delete)).await.unwrap();
+        fixture.call(RequestOp::DeleteKey(delete)).await.unwrap();
 
-        let mut teller = notify::Teller::default();
-        let (_, refused) = tokio::join!(teller.step(&it.om), take(&listener, "500"));
-        assert!(matches!(teller.step(&it.om).await, Ok(Step::After(1000))), "the bucket backs off");
-        it.clock.advance(1000);
-        let (_, taken) = tokio::join!(teller.step(&it.om), take(&listener, "200"));
-        assert_eq!(refused, taken);
-        let told = |at: usize, name: &str| taken["Records"][at][name].as_str().map(str::to_owned);
-        assert_eq!(taken["Records"].as_array().unwrap().len(), 2);
-        assert_eq!(told(0, "eventName").as_deref(), Some("ObjectCreated:Put"));
-        assert_eq!(told(1, "eventName").as_deref(), Some("ObjectRemoved:Delete"));
-        assert_eq!(taken["Records"][0]["s3"]["object"]["key"], "a.jpg");
-        assert!(matches!(teller.step(&it.om).await, Ok(Step::Idle)), "the event queue is empty");
-        it.check();
+        let mut notifier = notify::Notifier::default();
+        let (_, rejected) = tokio::join!(notifier.step(&fixture.om), receive_post(&listener, "500"));
+        assert!(matches!(notifier.step(&fixture.om).await, Ok(Step::After(1000))), "the bucket backs off");
+        fixture.clock.advance(1000);
+        let (_, accepted) = tokio::join!(notifier.step(&fixture.om), receive_post(&listener, "200"));
+        assert_eq!(rejected, accepted);
+        let field = |index: usize, name: &str| accepted["Records"][index][name].as_str().map(str::to_owned);
+        assert_eq!(accepted["Records"].as_array().unwrap().len(), 2);
+        assert_eq!(field(0, "eventName").as_deref(), Some("ObjectCreated:Put"));
+        assert_eq!(field(1, "eventName").as_deref(), Some("ObjectRemoved:Delete"));
+        assert_eq!(accepted["Records"][0]["s3"]["object"]["key"], "a.jpg");
+        assert!(matches!(notifier.step(&fixture.om).await, Ok(Step::Idle)), "the event queue is empty");
+        fixture.check_invariants();
     }
 }

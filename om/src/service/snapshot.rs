@@ -17,8 +17,8 @@ use crate::prepare::convert;
 /// listing `.snapshot`.
 fn check_name(name: &str) -> Result<(), Error> {
     let is_reserved = matches!(name, "" | "." | ".." | ".snapshot");
-    let has_wrong_sign = name.chars().any(|sign| matches!(sign, '/' | ':') || sign.is_control());
-    if is_reserved || has_wrong_sign || name.len() > PATH_PART_LENGTH_MAX {
+    let has_invalid_char = name.chars().any(|character| matches!(character, '/' | ':') || character.is_control());
+    if is_reserved || has_invalid_char || name.len() > PATH_PART_LENGTH_MAX {
         let rule = format!("a file name of 1 to {PATH_PART_LENGTH_MAX} bytes without `:` or control characters");
         return Err(Error::invalid(format!("invalid snapshot name: must be {rule}")));
     }
@@ -33,7 +33,7 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let (address, name) = (convert::address(request.bucket)?, request.name);
         check_name(name.rsplit('/').next().unwrap_or_default())?;
-        self.change(context, Command::CreateSnapshot { address, by: context.caller(), name }).await
+        self.propose_change(context, Command::CreateSnapshot { address, caller: context.caller(), name }).await
     }
 
     pub(super) async fn delete_snapshot(
@@ -42,7 +42,8 @@ impl<L: Log> Om<L> {
         request: om::DeleteSnapshot,
     ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
-        self.change(context, Command::DeleteSnapshot { address, by: context.caller(), name: request.name }).await
+        self.propose_change(context, Command::DeleteSnapshot { address, caller: context.caller(), name: request.name })
+            .await
     }
 
     pub(super) async fn rename_snapshot(
@@ -52,7 +53,11 @@ impl<L: Log> Om<L> {
     ) -> Result<Bytes, Error> {
         let (address, to) = (convert::address(request.bucket)?, request.to);
         check_name(&to)?;
-        self.change(context, Command::RenameSnapshot { address, by: context.caller(), name: request.name, to }).await
+        self.propose_change(
+            context,
+            Command::RenameSnapshot { address, caller: context.caller(), name: request.name, to },
+        )
+        .await
     }
 
     pub(super) async fn info_snapshot(&self, request: om::InfoSnapshot) -> Result<Bytes, Error> {
@@ -63,19 +68,19 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn list_snapshots(&self, request: om::ListSnapshots) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_many(move |view| snapshot::list(view, &address, &request)).await?;
+        let page = self.read_blocking(move |view| snapshot::list(view, &address, &request)).await?;
         Ok(reply(Op::Snapshots(page)))
     }
 
     pub(super) async fn list_snapshottable(&self, request: om::ListSnapshottable) -> Result<Bytes, Error> {
         let (address, start) = (convert::address(request.bucket)?, DirectoryId(request.start));
-        let page = self.read_many(move |view| snapshottable::list(view, &address, start)).await?;
+        let page = self.read_blocking(move |view| snapshottable::list(view, &address, start)).await?;
         Ok(reply(Op::Snapshottable(page)))
     }
 
     pub(super) async fn diff_snapshots(&self, request: om::DiffSnapshots) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_many(move |view| snapshot::diff(view, &address, &request)).await?;
+        let page = self.read_blocking(move |view| snapshot::diff(view, &address, &request)).await?;
         Ok(reply(Op::SnapshotDiff(page)))
     }
 }
@@ -85,13 +90,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_one_that_every_client_can_have_in_a_path() {
+    fn snapshot_name_must_be_valid_path_component() {
         let longest = "n".repeat(PATH_PART_LENGTH_MAX);
-        for wrong in ["", ".", "..", ".snapshot", "a/b", "10:00", "a\nb", &format!("{longest}n")] {
-            assert!(check_name(wrong).is_err(), "{wrong}");
+        for invalid in ["", ".", "..", ".snapshot", "a/b", "10:00", "a\nb", &format!("{longest}n")] {
+            assert!(check_name(invalid).is_err(), "{invalid}");
         }
-        for right in ["monday", "s20261225-100000.000", "día 1", &longest] {
-            check_name(right).unwrap();
+        for valid in ["monday", "s20261225-100000.000", "día 1", &longest] {
+            check_name(valid).unwrap();
         }
     }
 }

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use crate::background::Wakers;
 use crate::blocks::scm_client::Scm;
-use crate::core::command::{Change, Command};
+use crate::core::command::{Command, CommandRequest};
 use crate::core::{Core, NamespaceView, Settings, execute};
 use crate::log::{Call, GroupState, Log};
 use crate::tables::TABLES;
@@ -52,11 +52,11 @@ impl LocalLog {
         }
     }
 
-    fn execute(&self, call: Option<Call>, change: Change) -> Result<Bytes, Error> {
+    fn execute(&self, call: Option<Call>, change: CommandRequest) -> Result<Bytes, Error> {
         let mut inner = self.inner.lock();
         let id = call.map(|call| (call.client, call.sequence));
-        if let Some(answer) = id.and_then(|id| inner.1.get(&id)) {
-            return answer.clone();
+        if let Some(reply) = id.and_then(|id| inner.1.get(&id)) {
+            return reply.clone();
         }
         inner.0 = Core::sequence_floor(&change).max(inner.0 + 1);
         let term = self.term.load(Ordering::SeqCst);
@@ -73,7 +73,7 @@ impl LocalLog {
 }
 
 impl Log for LocalLog {
-    async fn propose(&self, call: Call, change: Change) -> Result<Bytes, Error> {
+    async fn propose(&self, call: Call, change: CommandRequest) -> Result<Bytes, Error> {
         self.execute(Some(call), change)
     }
     async fn propose_internal(&self, command: Command) -> Result<Bytes, Error> {
@@ -85,12 +85,19 @@ impl Log for LocalLog {
     fn store(&self) -> Arc<dyn Store> {
         self.store.clone()
     }
-    fn report_damage(&self, found: &str) {
-        panic!("the in-memory store is corrupt: {found}");
+    fn report_corruption(&self, detail: &str) {
+        panic!("the in-memory store is corrupt: {detail}");
     }
     fn state(&self) -> GroupState {
         let members = self.members.load(Ordering::SeqCst) as u32;
-        GroupState { term: 1, applied: self.inner.lock().0, leader: true, led: true, voter: true, members }
+        GroupState {
+            term: 1,
+            applied: self.inner.lock().0,
+            leader: true,
+            has_leader: true,
+            voter: true,
+            voters: members,
+        }
     }
     async fn administer(&self, _command: GroupCommand) -> Result<GroupReply, Error> {
         Err(Error::new(ErrorCode::NotSupported, "the in-memory log has no Raft group"))
@@ -99,7 +106,7 @@ impl Log for LocalLog {
 
 /// A fake SCM that opens any number of containers on datanodes 1 to 3, each with `blocks_per_container` blocks.
 pub(crate) struct FakeScm {
-    pub room: u32,
+    pub blocks_per_container: u32,
     pub down: AtomicBool,
     pub calls: Mutex<Vec<scm_request::Op>>,
     /// The next local block ID, the epoch and the member datanodes of each container.
@@ -117,9 +124,9 @@ pub(crate) fn node(number: u8) -> NodeAddress {
 }
 
 impl FakeScm {
-    pub fn new(room: u32) -> Self {
+    pub fn new(blocks_per_container: u32) -> Self {
         Self {
-            room,
+            blocks_per_container,
             down: AtomicBool::new(false),
             calls: Mutex::default(),
             containers: Mutex::default(),
@@ -129,8 +136,8 @@ impl FakeScm {
         }
     }
 
-    pub fn count(&self, what: fn(&scm_request::Op) -> bool) -> usize {
-        self.calls.lock().iter().filter(|op| what(op)).count()
+    pub fn count(&self, predicate: fn(&scm_request::Op) -> bool) -> usize {
+        self.calls.lock().iter().filter(|op| predicate(op)).count()
     }
 
     fn info(&self, id: u64, (_, epoch, members): &(u32, u32, Vec<NodeAddress>)) -> scm::ContainerInfo {
@@ -138,7 +145,7 @@ impl FakeScm {
         scm::ContainerInfo { id, state, epoch: *epoch, members: members.clone(), ..Default::default() }
     }
 
-    fn answer(&self, op: scm_request::Op) -> Result<scm_response::Op, Error> {
+    fn handle(&self, op: scm_request::Op) -> Result<scm_response::Op, Error> {
         self.calls.lock().push(op.clone());
         if self.down.load(Ordering::SeqCst) {
             return Err(Error::new(ErrorCode::SafeMode, "too few datanodes"));
@@ -146,16 +153,16 @@ impl FakeScm {
         let mut containers = self.containers.lock();
         Ok(match op {
             scm_request::Op::AllocateBlocks(request) => {
-                let (mut ranges, mut left) = (Vec::new(), request.count);
-                while left > 0 {
-                    let room = self.room;
+                let (mut ranges, mut remaining) = (Vec::new(), request.count);
+                while remaining > 0 {
+                    let capacity = self.blocks_per_container;
                     let is_open = |id: &u64| !self.closed.lock().contains(id);
                     let open =
-                        containers.iter().rfind(|(id, (next, ..))| *next < room && is_open(id)).map(|(id, _)| *id);
+                        containers.iter().rfind(|(id, (next, ..))| *next < capacity && is_open(id)).map(|(id, _)| *id);
                     let id = open.unwrap_or(containers.len() as u64 + 1);
                     let nodes = [1, 2, 3].map(node).into_iter().filter(|n| !request.exclude.contains(&n.datanode));
                     let entry = containers.entry(id).or_insert_with(|| (0, 1, nodes.collect()));
-                    let count = left.min(room - entry.0);
+                    let count = remaining.min(capacity - entry.0);
                     ranges.push(BlockRange {
                         container: id,
                         first_local: entry.0,
@@ -165,16 +172,19 @@ impl FakeScm {
                         token: None,
                     });
                     entry.0 += count;
-                    left -= count;
+                    remaining -= count;
                 }
                 let marks = scm::Marks { container: containers.len() as u64, ..Default::default() };
                 let marks = self.marks.lock().is_some().then_some(marks);
                 scm_response::Op::AllocatedBlocks(scm::AllocatedBlocks { ranges, min_replicas: 2, marks })
             }
             scm_request::Op::GetContainers(request) => {
-                let known =
+                let existing =
                     request.containers.iter().filter_map(|id| containers.get(id).map(|entry| self.info(*id, entry)));
-                scm_response::Op::Containers(scm::ContainerList { containers: known.collect(), ..Default::default() })
+                scm_response::Op::Containers(scm::ContainerList {
+                    containers: existing.collect(),
+                    ..Default::default()
+                })
             }
             scm_request::Op::ReportFailedReplicas(request) => {
                 let entry = containers.get_mut(&request.container).expect("unknown container");
@@ -205,8 +215,8 @@ impl FakeScm {
 
 impl Scm for FakeScm {
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>> {
-        let answer = self.answer(op);
-        async move { answer }.boxed()
+        let response = self.handle(op);
+        async move { response }.boxed()
     }
 }
 

@@ -5,7 +5,7 @@ use ozone_common::env::Clock;
 use ozone_proto::om::v1::{self as om, om_request::Op};
 use parking_lot::Mutex;
 
-use super::service_test::{Setup, address, setup};
+use super::service_test::{ServiceFixture, address, setup};
 use crate::background::{Step, grant_expiry, housekeeping, key_purge};
 use crate::core::command::Command;
 use crate::core::maintenance::time_repair::{Lifetimes, TABLES, plan};
@@ -14,13 +14,13 @@ use crate::tables::upload;
 
 const DAY_MS: u64 = 86_400_000;
 
-async fn initiate(setup: &Setup, key: String) {
+async fn initiate(setup: &ServiceFixture, key: String) {
     let initiate = om::InitiateUpload { bucket: address(), key: key.into(), ..Default::default() };
     setup.call(Op::InitiateUpload(initiate)).await.unwrap();
 }
 
 /// Repairs all tables, and returns the number of repaired rows in each table.
-async fn repair(setup: &Setup) -> Vec<usize> {
+async fn repair(setup: &ServiceFixture) -> Vec<usize> {
     let config = &setup.om.config;
     let lifetimes =
         Lifetimes { read_token_ms: config.read_token_ttl.as_millis(), grant_ms: config.grant_ttl.as_millis() };
@@ -34,14 +34,14 @@ async fn repair(setup: &Setup) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn deadlines_in_the_future_move_back_and_keep_their_usual_delay() {
+async fn repair_moves_future_deadlines_back_and_keeps_their_delay() {
     let setup = setup(1000, |_| ());
-    setup.bucket().await;
+    setup.create_bucket().await;
     let now_ms = setup.clock.now_ms();
     setup.clock.jump_to(now_ms + 400 * DAY_MS);
-    let grant = setup.grant(4).await;
-    for at in 0..2 {
-        setup.put("k", &grant, at).await.unwrap();
+    let grant = setup.acquire_grant(4).await;
+    for block_index in 0..2 {
+        setup.put("k", &grant, block_index).await.unwrap();
     }
     initiate(&setup, "u".to_owned()).await;
     assert_eq!(repair(&setup).await, [0; 7], "nothing is in the future yet");
@@ -58,9 +58,9 @@ async fn deadlines_in_the_future_move_back_and_keep_their_usual_delay() {
 }
 
 #[tokio::test]
-async fn one_pass_of_housekeeping_aborts_all_old_uploads_and_no_new_one() {
+async fn one_housekeeping_pass_aborts_exactly_the_expired_uploads() {
     let setup = setup(1000, |config| config.multipart_upload_ttl = ozone_common::config::TimeSpan::secs(3600));
-    setup.bucket().await;
+    setup.create_bucket().await;
     for number in 0..200 {
         initiate(&setup, format!("{number:03}")).await;
     }
@@ -72,6 +72,7 @@ async fn one_pass_of_housekeeping_aborts_all_old_uploads_and_no_new_one() {
     }
     let store = setup.om.log.store();
     let rows = store.scan_prefix(upload::TABLE, b"", std::ops::Bound::Unbounded).unwrap();
-    let left: Vec<Bytes> = rows.map(|row| Bytes::from(upload::split(&row.unwrap().0).unwrap().1.to_vec())).collect();
-    assert_eq!((left, steps), (vec![Bytes::from("100 new")], 4));
+    let remaining: Vec<Bytes> =
+        rows.map(|row| Bytes::from(upload::split(&row.unwrap().0).unwrap().1.to_vec())).collect();
+    assert_eq!((remaining, steps), (vec![Bytes::from("100 new")], 4));
 }

@@ -20,7 +20,8 @@ impl<L: Log> Om<L> {
         let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
         let attributes = convert::new_attributes(request.attributes)?;
         let only_last = request.only_last;
-        self.change(context, Command::CreateDirectory { address, path, attributes, only_last }).await
+        self.propose_change(context, Command::CreateDirectory { address, path, attributes, require_parent: only_last })
+            .await
     }
 
     pub(super) async fn update_directory(
@@ -35,7 +36,7 @@ impl<L: Log> Om<L> {
             quota_names: request.quota_names,
             snapshottable: request.snapshottable,
         };
-        self.change(context, Command::UpdateDirectory(update)).await
+        self.propose_change(context, Command::UpdateDirectory(update)).await
     }
 
     pub(super) async fn rename_key(&self, context: &Context<'_>, request: om::RenameKey) -> Result<Bytes, Error> {
@@ -47,16 +48,16 @@ impl<L: Log> Om<L> {
             key_only: request.key_only,
             if_from: convert::conditions(request.if_from)?,
             if_to: convert::conditions(request.if_to)?,
-            call: request.call,
+            call_id: request.call,
         };
-        self.change(context, Command::Rename(rename)).await
+        self.propose_change(context, Command::Rename(rename)).await
     }
 
     pub(super) async fn delete_path(&self, context: &Context<'_>, request: om::DeletePath) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
         let to_trash = request.to_trash && self.config.trash_interval.as_millis() != 0;
         let (recursive, if_closed_at) = (request.recursive, request.if_closed_at);
-        self.change(context, Command::DeletePath { address, path, recursive, to_trash, if_closed_at }).await
+        self.propose_change(context, Command::DeletePath { address, path, recursive, to_trash, if_closed_at }).await
     }
 
     pub(super) async fn set_attributes(
@@ -64,7 +65,7 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::SetAttributes,
     ) -> Result<Bytes, Error> {
-        self.change(context, Command::SetAttributes(convert::attributes(request)?)).await
+        self.propose_change(context, Command::SetAttributes(convert::attributes(request)?)).await
     }
 
     pub(super) async fn get_status(&self, request: om::GetStatus) -> Result<Bytes, Error> {
@@ -79,7 +80,7 @@ impl<L: Log> Om<L> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         let (after, limit) = (request.start_after, request.limit);
         let list = move |view: &NamespaceView<'_>| stat::list(view, &address, path.as_ref(), &after, limit);
-        Ok(reply(Op::Keys(self.read_many(list).await?)))
+        Ok(reply(Op::Keys(self.read_blocking(list).await?)))
     }
 
     pub(super) async fn content_summary(&self, request: om::GetContentSummary) -> Result<Bytes, Error> {

@@ -43,14 +43,14 @@ pub struct PrefixRow {
 
 impl AclRow {
     /// Returns whether this entry grants `right` to a user with these groups.
-    pub fn gives(&self, user: &str, groups: &[String], right: Right) -> bool {
-        let is_meant = match self.kind {
+    pub fn allows(&self, user: &str, groups: &[String], right: Right) -> bool {
+        let matches_subject = match self.kind {
             0 => self.name == user,
             1 => groups.contains(&self.name),
             2 => !user.is_empty(),
             _ => true,
         };
-        is_meant && !self.default && Rights::from_bits(self.rights).has(right)
+        matches_subject && !self.default && Rights::from_bits(self.rights).has(right)
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example_and_whom_an_entry_means() {
+    fn matches_documented_example_and_subjects() {
         let entries = ["user:bob:rl", "group:dev:w", "world::d", "anonymous::x", "user:bob:y[DEFAULT]"];
         let entries = entries.map(|text| text.parse::<Entry>().unwrap());
         let rows: Vec<AclRow> = entries.iter().map(AclRow::from).collect();
@@ -104,11 +104,11 @@ mod tests {
             &PrefixRow { owner: "alice".into(), acl: rows[..2].to_vec() },
             "prefix",
         );
-        let gives = |user: &str, groups: &[&str], right| {
+        let allows = |user: &str, groups: &[&str], right| {
             let groups: Vec<String> = groups.iter().map(|group| (*group).to_owned()).collect();
-            rows.iter().any(|row| row.gives(user, &groups, right))
+            rows.iter().any(|row| row.allows(user, &groups, right))
         };
-        for (user, groups, right, given) in [
+        for (user, groups, right, expected) in [
             ("bob", &[][..], Right::Read, true),
             ("carol", &[], Right::Read, false),
             ("carol", &["dev"], Right::Write, true),
@@ -118,7 +118,7 @@ mod tests {
             ("", &[], Right::ReadAcl, true),
             ("bob", &[], Right::WriteAcl, false),
         ] {
-            assert_eq!(gives(user, groups, right), given, "{user} {groups:?} {right}");
+            assert_eq!(allows(user, groups, right), expected, "{user} {groups:?} {right}");
         }
     }
 }

@@ -120,7 +120,7 @@ pub struct BucketRow {
     pub acl: Vec<AclRow>,
     /// Number of prefix ACLs in the bucket.
     #[prost(uint64, tag = "14")]
-    pub prefixes: u64,
+    pub prefix_acl_count: u64,
     /// The bucket's tags, sorted by name.
     #[prost(message, repeated, tag = "15")]
     pub tags: Vec<Pair>,
@@ -132,13 +132,13 @@ pub struct BucketRow {
     pub directories_changed: u64,
     /// Sequence number of the last command that changed a bucket setting; 0 = the bucket never had one.
     #[prost(uint64, tag = "18")]
-    pub settings: u64,
+    pub settings_revision: u64,
     /// The object lock configuration, if object lock is enabled.
     #[prost(message, optional, tag = "19")]
     pub lock: Option<BucketLockRow>,
     /// Whether event notifications are configured for the bucket.
     #[prost(bool, tag = "20")]
-    pub notifies: bool,
+    pub has_notifications: bool,
 }
 
 impl BucketRow {
@@ -206,7 +206,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         let row = BucketRow {
             id: 7,
             owner: "root".into(),

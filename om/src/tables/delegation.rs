@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         crate::tables::test_support::check_example(&TokenRow { password: "pw".into(), expires_ms: 1000 }, "token");
     }
 }

@@ -42,17 +42,17 @@ pub struct BlockSpan {
     pub first: u64,
     /// Number of blocks after the first.
     #[prost(uint32, tag = "2")]
-    pub more: u32,
+    pub extra_count: u32,
 }
 
 impl BlockSpan {
     /// Returns the span of a single block.
     pub const fn one(block: BlockId) -> Self {
-        Self { first: block.get(), more: 0 }
+        Self { first: block.get(), extra_count: 0 }
     }
     /// Returns the number of blocks.
     pub const fn count(&self) -> u64 {
-        self.more as u64 + 1
+        self.extra_count as u64 + 1
     }
 }
 
@@ -70,7 +70,7 @@ pub struct DeletedPartsRow {
     pub upload: bytes::Bytes,
     /// Key of the last part row that was freed. The next step resumes after it.
     #[prost(bytes = "bytes", tag = "4")]
-    pub done: bytes::Bytes,
+    pub cursor: bytes::Bytes,
 }
 
 /// A deleted directory whose contents are waiting to be freed. Tags 1–5 in use.
@@ -90,7 +90,7 @@ pub struct DeletedDirectoryRow {
     pub removed: u64,
     /// Key of the last row that was freed. The next step resumes after it.
     #[prost(bytes = "bytes", tag = "5")]
-    pub done: bytes::Bytes,
+    pub cursor: bytes::Bytes,
 }
 
 /// Returns the row key in [`TABLE`] for the blocks that the command `sequence` freed.
@@ -107,18 +107,18 @@ pub fn split(key: &[u8]) -> Result<u64> {
 }
 
 /// Returns a row key in [`PARTS`] or [`DIRECTORIES`]. `index` distinguishes the rows that one command adds.
-pub fn parts_key(sequence: u64, number: u16) -> [u8; 10] {
+pub fn parts_key(sequence: u64, index: u16) -> [u8; 10] {
     let mut key = [0; 10];
     key[..8].copy_from_slice(&sequence.to_be_bytes());
-    key[8..].copy_from_slice(&number.to_be_bytes());
+    key[8..].copy_from_slice(&index.to_be_bytes());
     key
 }
 
 /// Splits a row key of [`PARTS`] into its sequence number and index.
 pub fn split_parts(key: &[u8]) -> Result<(u64, u16)> {
     let (sequence, rest) = super::split_u64(PARTS, key)?;
-    let number = rest.try_into().map_err(|_| super::corrupt(PARTS, "row key is not 10 bytes long"))?;
-    Ok((sequence, u16::from_be_bytes(number)))
+    let index = rest.try_into().map_err(|_| super::corrupt(PARTS, "row key is not 10 bytes long"))?;
+    Ok((sequence, u16::from_be_bytes(index)))
 }
 
 /// Sorts spans, and merges adjacent or overlapping spans of the same container.
@@ -130,7 +130,7 @@ pub fn merge(spans: &mut Vec<BlockSpan>) {
             let same_container = last.first >> 24 == span.first >> 24;
             if same_container && span.first <= last.first + last.count() {
                 let end = (span.first + span.count()).max(last.first + last.count());
-                last.more = (end - last.first - 1) as u32;
+                last.extra_count = (end - last.first - 1) as u32;
                 continue;
             }
         }
@@ -144,15 +144,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn examples() {
+    fn matches_documented_examples() {
         let row = DeletedRow {
             not_before_ms: 61_000,
-            ranges: vec![BlockSpan { first: 7 << 24 | 10, more: 0 }, BlockSpan { first: 7 << 24 | 20, more: 43 }],
+            ranges: vec![
+                BlockSpan { first: 7 << 24 | 10, extra_count: 0 },
+                BlockSpan { first: 7 << 24 | 20, extra_count: 43 },
+            ],
         };
         crate::tables::test_support::check_example(&row, "deleted");
-        let row = DeletedPartsRow { not_before_ms: 61_000, bucket: 7, upload: vec![0xab; 16].into(), done: "k".into() };
+        let row =
+            DeletedPartsRow { not_before_ms: 61_000, bucket: 7, upload: vec![0xab; 16].into(), cursor: "k".into() };
         crate::tables::test_support::check_example(&row, "deleted_parts");
-        let row = DeletedDirectoryRow { not_before_ms: 61_000, bucket: 7, directory: 9, removed: 11, done: "k".into() };
+        let row =
+            DeletedDirectoryRow { not_before_ms: 61_000, bucket: 7, directory: 9, removed: 11, cursor: "k".into() };
         crate::tables::test_support::check_example(&row, "deleted_directory");
         assert_eq!(split(&key(5)).unwrap(), 5);
         assert_eq!(split_parts(&parts_key(5, 6)).unwrap(), (5, 6));
@@ -161,22 +166,22 @@ mod tests {
     }
 
     #[test]
-    fn spans_that_touch_become_one_but_not_across_containers() {
+    fn merges_adjacent_spans_only_within_a_container() {
         let mut spans = vec![
-            BlockSpan { first: 8 << 24, more: 0 },
-            BlockSpan { first: (7 << 24) + 5, more: 4 },
-            BlockSpan { first: 7 << 24, more: 4 },
-            BlockSpan { first: (7 << 24) + 11, more: 0 },
-            BlockSpan { first: (7 << 24) + 0xff_ffff, more: 0 },
+            BlockSpan { first: 8 << 24, extra_count: 0 },
+            BlockSpan { first: (7 << 24) + 5, extra_count: 4 },
+            BlockSpan { first: 7 << 24, extra_count: 4 },
+            BlockSpan { first: (7 << 24) + 11, extra_count: 0 },
+            BlockSpan { first: (7 << 24) + 0xff_ffff, extra_count: 0 },
         ];
         merge(&mut spans);
         assert_eq!(
             spans,
             [
-                BlockSpan { first: 7 << 24, more: 9 },
-                BlockSpan { first: (7 << 24) + 11, more: 0 },
-                BlockSpan { first: (7 << 24) + 0xff_ffff, more: 0 },
-                BlockSpan { first: 8 << 24, more: 0 },
+                BlockSpan { first: 7 << 24, extra_count: 9 },
+                BlockSpan { first: (7 << 24) + 11, extra_count: 0 },
+                BlockSpan { first: (7 << 24) + 0xff_ffff, extra_count: 0 },
+                BlockSpan { first: 8 << 24, extra_count: 0 },
             ]
         );
     }

@@ -11,7 +11,7 @@ pub const TABLE: Table = Table("event");
 
 /// The type of an S3 event. The discriminants are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum What {
+pub enum EventType {
     /// A key was written.
     Put = 1,
     /// A multipart upload was completed.
@@ -19,7 +19,7 @@ pub enum What {
     /// A key or version was permanently deleted.
     Delete = 3,
     /// A delete marker was created.
-    Marker = 4,
+    DeleteMarker = 4,
     /// A lifecycle rule permanently deleted a key or version.
     Expire = 5,
     /// A lifecycle rule expired a key by creating a delete marker.
@@ -30,14 +30,14 @@ pub enum What {
     Post = 8,
 }
 
-impl What {
+impl EventType {
     /// Returns the event's name in S3 (S3 User Guide, "Event notification types and destinations").
     pub const fn name(self) -> &'static str {
         match self {
             Self::Put => "ObjectCreated:Put",
             Self::Complete => "ObjectCreated:CompleteMultipartUpload",
             Self::Delete => "ObjectRemoved:Delete",
-            Self::Marker => "ObjectRemoved:DeleteMarkerCreated",
+            Self::DeleteMarker => "ObjectRemoved:DeleteMarkerCreated",
             Self::Expire => "LifecycleExpiration:Delete",
             Self::ExpireToMarker => "LifecycleExpiration:DeleteMarkerCreated",
             Self::Copy => "ObjectCreated:Copy",
@@ -48,11 +48,11 @@ impl What {
     /// Returns the event type with a stored number, or `None` if a later build stored a type that this build does not
     /// know.
     pub fn from_number(number: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|what| *what as u32 == number)
+        Self::ALL.into_iter().find(|event_type| *event_type as u32 == number)
     }
 
     /// Returns whether the event is the creation of an object.
-    pub const fn is_made(self) -> bool {
+    pub const fn is_creation(self) -> bool {
         matches!(self, Self::Put | Self::Complete | Self::Copy | Self::Post)
     }
 
@@ -61,7 +61,7 @@ impl What {
         Self::Put,
         Self::Complete,
         Self::Delete,
-        Self::Marker,
+        Self::DeleteMarker,
         Self::Expire,
         Self::ExpireToMarker,
         Self::Copy,
@@ -74,7 +74,7 @@ impl What {
 pub struct EventRow {
     /// The number of the [`EventType`].
     #[prost(uint32, tag = "1")]
-    pub what: u32,
+    pub event_type: u32,
     /// The name of the affected key.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: Bytes,
@@ -99,8 +99,8 @@ pub struct EventRow {
 }
 
 /// Returns the row key of an event. `index` distinguishes the events of one command.
-pub fn key(bucket: BucketId, command: u64, number: u16) -> Vec<u8> {
-    [&bucket.get().to_be_bytes()[..], &command.to_be_bytes(), &number.to_be_bytes()].concat()
+pub fn key(bucket: BucketId, sequence: u64, index: u16) -> Vec<u8> {
+    [&bucket.get().to_be_bytes()[..], &sequence.to_be_bytes(), &index.to_be_bytes()].concat()
 }
 
 /// Returns the bucket and the sequence number in a row key.
@@ -114,8 +114,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example() {
-        let row = EventRow { what: What::Put as u32, key: "k".into(), time_ms: 1000, length: 5, ..EventRow::default() };
+    fn matches_documented_example() {
+        let row = EventRow {
+            event_type: EventType::Put as u32,
+            key: "k".into(),
+            time_ms: 1000,
+            length: 5,
+            ..EventRow::default()
+        };
         crate::tables::test_support::check_example(&row, "event");
         assert_eq!(split(&key(BucketId(7), 9, 1)).unwrap(), (BucketId(7), 9));
     }

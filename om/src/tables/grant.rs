@@ -53,13 +53,13 @@ pub struct GrantRange {
     pub epoch: u32,
     /// How much the epoch has increased since then, because of failed writes that this writer reported.
     #[prost(uint32, tag = "5")]
-    pub epoch_raised: u32,
+    pub epoch_increase: u32,
 }
 
 impl GrantRange {
     /// Returns the container's latest recorded epoch.
-    pub const fn epoch_now(&self) -> u32 {
-        self.epoch.saturating_add(self.epoch_raised)
+    pub const fn current_epoch(&self) -> u32 {
+        self.epoch.saturating_add(self.epoch_increase)
     }
     /// Returns the validated container id.
     pub fn container_id(&self) -> Result<ContainerId> {
@@ -79,10 +79,10 @@ impl GrantRow {
         let mut base = 0;
         for range in &self.ranges {
             if range.container == block.container().get()
-                && let Some(at) = block.local().checked_sub(range.first_local)
-                && at < range.count
+                && let Some(offset) = block.local().checked_sub(range.first_local)
+                && offset < range.count
             {
-                return Some((base + at, range));
+                return Some((base + offset, range));
             }
             base += range.count;
         }
@@ -162,25 +162,25 @@ mod tests {
             max_block_length: 1 << 20,
             replication: 3,
             ranges: vec![
-                GrantRange { container: 7, first_local: 100, count: 60, epoch: 1, epoch_raised: 0 },
-                GrantRange { container: 9, first_local: 0, count: 10, epoch: 2, epoch_raised: 3 },
+                GrantRange { container: 7, first_local: 100, count: 60, epoch: 1, epoch_increase: 0 },
+                GrantRange { container: 9, first_local: 0, count: 10, epoch: 2, epoch_increase: 3 },
             ],
         }
     }
 
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         crate::tables::test_support::check_example(&row(), "grant");
     }
 
     #[test]
-    fn ids_are_counted_through_the_ranges() {
+    fn numbers_blocks_across_ranges() {
         let row = row();
         let block = |container, local| ContainerId::new(container).unwrap().block(local).unwrap();
         assert_eq!(row.find(block(7, 100)).unwrap().0, 0);
         assert_eq!(row.find(block(7, 159)).unwrap().0, 59);
         assert_eq!(row.find(block(9, 0)).unwrap().0, 60);
-        assert_eq!(row.find(block(9, 9)).unwrap().1.epoch_now(), 5);
+        assert_eq!(row.find(block(9, 9)).unwrap().1.current_epoch(), 5);
         for outside in [block(7, 99), block(7, 160), block(9, 10), block(8, 0)] {
             assert!(row.find(outside).is_none(), "{outside}");
         }

@@ -16,7 +16,7 @@ pub const POLICIES: Table = Table("policy");
 
 /// The kind of an identity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum IdentityKind {
     /// A user.
     User,
     /// A group.
@@ -31,7 +31,7 @@ pub struct IdentityRow {
     pub policies: Vec<String>,
     /// The groups of a user, or the users of a group.
     #[prost(string, repeated, tag = "2")]
-    pub others: Vec<String>,
+    pub memberships: Vec<String>,
     /// A user's access keys, other than the one that equals the user name.
     #[prost(string, repeated, tag = "3")]
     pub access_keys: Vec<String>,
@@ -58,7 +58,7 @@ pub struct PolicyRow {
     pub attached: u64,
 }
 
-impl Kind {
+impl IdentityKind {
     /// Returns the row key of an identity of this kind.
     pub fn key(self, name: &str) -> Vec<u8> {
         let kind = match self {
@@ -76,7 +76,7 @@ pub fn name(key: &[u8]) -> Result<String> {
 }
 
 /// Reads the row of a user or group. A missing row reads as an empty one.
-pub fn get(view: &dyn Read, kind: Kind, name: &str) -> Result<IdentityRow> {
+pub fn get(view: &dyn Read, kind: IdentityKind, name: &str) -> Result<IdentityRow> {
     Ok(super::get(view, TABLE, &kind.key(name))?.unwrap_or_default())
 }
 
@@ -96,10 +96,10 @@ mod tests {
     use crate::tables::test_support::check_example;
 
     #[test]
-    fn examples() {
+    fn matches_documented_examples() {
         let row = IdentityRow {
             policies: vec!["readonly".into()],
-            others: vec!["dev".into()],
+            memberships: vec!["dev".into()],
             access_keys: vec!["OZ7".into()],
             role: 1,
         };
@@ -109,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn users_and_groups_of_one_name_are_two() {
-        assert_ne!(Kind::User.key("dev"), Kind::Group.key("dev"));
-        assert_eq!(name(&Kind::Group.key("dev")).unwrap(), "dev");
+    fn user_and_group_with_the_same_name_have_different_keys() {
+        assert_ne!(IdentityKind::User.key("dev"), IdentityKind::Group.key("dev"));
+        assert_eq!(name(&IdentityKind::Group.key("dev")).unwrap(), "dev");
         assert!(name(b"").is_err());
     }
 }

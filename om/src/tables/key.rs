@@ -52,7 +52,7 @@ pub struct KeyRow {
     pub checksum: Option<ChecksumRow>,
     /// For an inline value, the number of replicas that it was counted as when written; 0 = the data is not inline.
     #[prost(uint32, tag = "10")]
-    pub inline_copies: u32,
+    pub inline_replicas: u32,
     /// The 16-byte id of the upload whose part rows hold the data. Empty unless the key is a multipart object.
     #[prost(bytes = "bytes", tag = "11")]
     pub upload: Bytes,
@@ -92,7 +92,7 @@ pub struct KeyRow {
     pub appended: u64,
     /// One more than the number of leading slices that may be visible in snapshots; 0 = not recorded.
     #[prost(uint32, tag = "23")]
-    pub shown: u32,
+    pub snapshot_slice_bound: u32,
     /// Id of the call that renamed the key to this name, if the call may be retried in another session; otherwise 0.
     #[prost(fixed64, tag = "24")]
     pub renamed_by: u64,
@@ -146,9 +146,9 @@ pub struct ExtendedRow {
 impl AttributesRow {
     /// Converts the attributes to their wire form. Extended attributes are included only if `full` is set. Otherwise a
     /// POSIX ACL appears by name only, because its entries require read permission on the key.
-    fn describe(&self, whole: bool) -> om::Attributes {
-        let extended = self.extended.iter().filter(|row| whole || row.name == POSIX_ACL);
-        let value = |row: &ExtendedRow| if whole { row.value.clone() } else { Bytes::new() };
+    fn to_wire(&self, full: bool) -> om::Attributes {
+        let extended = self.extended.iter().filter(|row| full || row.name == POSIX_ACL);
+        let value = |row: &ExtendedRow| if full { row.value.clone() } else { Bytes::new() };
         om::Attributes {
             mode: self.mode.checked_sub(1),
             group: self.group.clone(),
@@ -170,7 +170,7 @@ pub struct Slice {
     pub epoch: u32,
     /// The block's final length in bytes; 0 = the row's length, if this is the row's only slice.
     #[prost(uint64, tag = "3")]
-    pub sealed: u64,
+    pub sealed_length: u64,
     /// CRC32C of the whole block.
     #[prost(fixed32, tag = "4")]
     pub crc32c: u32,
@@ -179,7 +179,7 @@ pub struct Slice {
     pub offset: u64,
     /// Number of bytes at the end of the block that do not belong to the key.
     #[prost(uint64, tag = "6")]
-    pub hidden: u64,
+    pub hidden_length: u64,
 }
 
 /// The retention and legal hold of a version. Tags 1–3 in use.
@@ -193,7 +193,7 @@ pub struct LockRow {
     pub until_ms: u64,
     /// Whether a legal hold prevents deletion until the hold is removed. `None` = never set.
     #[prost(bool, optional, tag = "3")]
-    pub held: Option<bool>,
+    pub legal_hold: Option<bool>,
 }
 
 /// The optional metadata of an object or upload. Tags 1–7 in use.
@@ -216,7 +216,7 @@ pub struct MetaRow {
     pub s3_acl: Option<om::S3Acl>,
     /// For an upload, whether the bucket's owner will own the completed object.
     #[prost(bool, tag = "6")]
-    pub is_bucket_owners: bool,
+    pub owned_by_bucket_owner: bool,
     /// The object lock.
     #[prost(message, optional, tag = "7")]
     pub lock: Option<LockRow>,
@@ -317,56 +317,56 @@ pub const CONTENT_TYPES: &[&str] = &[
 const CONTENT_TYPE: &str = "content-type";
 
 /// Converts a map to its stored form, which is sorted by name.
-pub fn pairs(map: HashMap<String, String>) -> Vec<Pair> {
+pub fn to_pairs(map: HashMap<String, String>) -> Vec<Pair> {
     let mut pairs: Vec<Pair> = map.into_iter().map(|(name, value)| Pair { name, value }).collect();
     pairs.sort_unstable();
     pairs
 }
 
 /// Converts stored pairs to a map.
-pub fn map(pairs: &[Pair]) -> HashMap<String, String> {
+pub fn to_map(pairs: &[Pair]) -> HashMap<String, String> {
     pairs.iter().map(|pair| (pair.name.clone(), pair.value.clone())).collect()
 }
 
 /// Converts object metadata to its stored form. Returns the content type's number in [`CONTENT_TYPES`], or 0, and the
 /// remaining metadata if there is any.
 pub fn pack_meta(meta: om::ObjectMeta) -> (u32, Option<MetaRow>) {
-    let mut headers = pairs(meta.headers);
+    let mut headers = to_pairs(meta.headers);
     let mut content_type = 0;
-    if let Some(at) = headers.iter().position(|pair| pair.name == CONTENT_TYPE)
-        && let Some(type_index) = CONTENT_TYPES.iter().position(|common| *common == headers[at].value)
+    if let Some(header_index) = headers.iter().position(|pair| pair.name == CONTENT_TYPE)
+        && let Some(type_index) = CONTENT_TYPES.iter().position(|common| *common == headers[header_index].value)
     {
         content_type = type_index as u32 + 1;
-        headers.remove(at);
+        headers.remove(header_index);
     }
-    let lock = meta.lock.map(|lock| LockRow { mode: lock.mode, until_ms: lock.until_ms, held: lock.held });
+    let lock = meta.lock.map(|lock| LockRow { mode: lock.mode, until_ms: lock.until_ms, legal_hold: lock.held });
     let row = MetaRow {
         headers,
-        user: pairs(meta.user),
-        tags: pairs(meta.tags),
+        user: to_pairs(meta.user),
+        tags: to_pairs(meta.tags),
         encryption: meta.encryption.map(Into::into),
         s3_acl: meta.acl,
-        is_bucket_owners: meta.is_bucket_owners,
+        owned_by_bucket_owner: meta.is_bucket_owners,
         lock,
     };
     (content_type, (row != MetaRow::default()).then_some(row))
 }
 
 /// Reverses [`pack_meta`]. Unless `full` is set, returns only the headers, as needed for listings.
-pub fn unpack_meta(content_type: u32, meta: Option<&MetaRow>, whole: bool) -> om::ObjectMeta {
-    let mut headers = meta.map_or_else(HashMap::new, |meta| map(&meta.headers));
-    let known = (content_type as usize).checked_sub(1).and_then(|at| CONTENT_TYPES.get(at));
-    if let Some(known) = known {
-        headers.insert(CONTENT_TYPE.to_owned(), (*known).to_owned());
+pub fn unpack_meta(content_type: u32, meta: Option<&MetaRow>, full: bool) -> om::ObjectMeta {
+    let mut headers = meta.map_or_else(HashMap::new, |meta| to_map(&meta.headers));
+    let common_type = (content_type as usize).checked_sub(1).and_then(|index| CONTENT_TYPES.get(index));
+    if let Some(common_type) = common_type {
+        headers.insert(CONTENT_TYPE.to_owned(), (*common_type).to_owned());
     }
-    let Some(meta) = meta.filter(|_| whole) else { return om::ObjectMeta { headers, ..Default::default() } };
+    let Some(meta) = meta.filter(|_| full) else { return om::ObjectMeta { headers, ..Default::default() } };
     om::ObjectMeta {
         headers,
-        user: map(&meta.user),
-        tags: map(&meta.tags),
+        user: to_map(&meta.user),
+        tags: to_map(&meta.tags),
         acl: meta.s3_acl.clone(),
-        is_bucket_owners: meta.is_bucket_owners,
-        lock: meta.lock.map(|LockRow { mode, until_ms, held }| om::Lock { mode, until_ms, held }),
+        is_bucket_owners: meta.owned_by_bucket_owner,
+        lock: meta.lock.map(|LockRow { mode, until_ms, legal_hold: held }| om::Lock { mode, until_ms, held }),
         encryption: meta.encryption.clone().map(Into::into),
         ..Default::default()
     }
@@ -400,16 +400,16 @@ impl From<&ChecksumRow> for om::Checksum {
 
 /// Converts a writer's blocks to the slices of a row that is `length` bytes long.
 pub fn slices(blocks: &[common::Block], length: u64) -> Vec<Slice> {
-    let only = blocks.len() == 1;
+    let is_single = blocks.len() == 1;
     blocks
         .iter()
         .map(|block| Slice {
             block: block.id,
             epoch: block.epoch,
-            sealed: if only && block.length == length { 0 } else { block.length },
+            sealed_length: if is_single && block.length == length { 0 } else { block.length },
             crc32c: block.crc32c,
             offset: 0,
-            hidden: 0,
+            hidden_length: 0,
         })
         .collect()
 }
@@ -422,7 +422,7 @@ pub fn blocks(slices: &[Slice], length: u64) -> Option<Vec<(BlockId, common::Blo
             let block = common::Block {
                 id: slice.block,
                 epoch: slice.epoch,
-                length: if slice.sealed == 0 { length } else { slice.sealed },
+                length: if slice.sealed_length == 0 { length } else { slice.sealed_length },
                 crc32c: slice.crc32c,
             };
             BlockId::new(slice.block).map(|id| (id, block))
@@ -438,40 +438,40 @@ impl KeyRow {
 
     /// Returns the sequence number of the command that last wrote or appended data. Clients see it as the key's
     /// generation.
-    pub fn written(&self) -> u64 {
+    pub fn client_generation(&self) -> u64 {
         self.generation.max(self.appended)
     }
 
     /// Returns the filesystem attributes in wire form. `full` includes the extended attributes.
-    pub fn attributes(&self, whole: bool) -> Option<om::Attributes> {
-        self.attributes.as_ref().map(|row| row.describe(whole))
+    pub fn attributes(&self, full: bool) -> Option<om::Attributes> {
+        self.attributes.as_ref().map(|row| row.to_wire(full))
     }
 
     /// Appends blocks whose lengths add up to `length`.
     pub fn append(&mut self, blocks: &[common::Block], length: u64) {
         if let [only] = &mut self.slices[..]
-            && only.sealed == 0
+            && only.sealed_length == 0
         {
-            only.sealed = self.length;
+            only.sealed_length = self.length;
         }
         self.length += length;
         self.slices.extend(slices(blocks, self.length));
     }
 
     /// Returns the total length of the last `count` blocks.
-    pub fn last_blocks(&self, count: usize) -> Result<u64> {
+    pub fn last_blocks_length(&self, count: usize) -> Result<u64> {
         Ok(self.blocks()?.iter().rev().take(count).map(|(_, block)| block.length).sum())
     }
 
     /// Removes the last `count` blocks, shortens the key accordingly, and returns their slices.
-    pub fn drop_last(&mut self, count: usize) -> Result<Vec<Slice>> {
-        let gone = self.last_blocks(count)?;
+    pub fn remove_last_blocks(&mut self, count: usize) -> Result<Vec<Slice>> {
+        let removed_length = self.last_blocks_length(count)?;
         if let [only] = &mut self.slices[..]
-            && only.sealed == 0
+            && only.sealed_length == 0
         {
-            only.sealed = self.length;
+            only.sealed_length = self.length;
         }
-        self.length -= gone;
+        self.length -= removed_length;
         Ok(self.slices.split_off(self.slices.len().saturating_sub(count)))
     }
 
@@ -481,7 +481,7 @@ impl KeyRow {
     }
 
     /// Returns the object's length as clients see it, which excludes the encryption overhead.
-    pub fn own_length(&self) -> u64 {
+    pub fn object_length(&self) -> u64 {
         self.length.saturating_sub(self.encryption().map_or(0, |encryption| encryption.overhead))
     }
 
@@ -497,19 +497,19 @@ impl KeyRow {
 
     /// Returns the number of bytes that the key occupies after replication.
     pub fn replicated_bytes(&self) -> u64 {
-        match self.inline_copies {
+        match self.inline_replicas {
             0 => self.replication().stored(self.length),
-            copies => self.length.saturating_mul(copies.into()),
+            replicas => self.length.saturating_mul(replicas.into()),
         }
     }
 
     /// Returns the object's metadata in wire form. `full` includes the metadata that listings omit.
-    pub fn object_meta(&self, with_user: bool) -> om::ObjectMeta {
+    pub fn object_meta(&self, full: bool) -> om::ObjectMeta {
         om::ObjectMeta {
             etag_md5: self.etag_md5.clone(),
             etag_parts: self.etag_parts,
             checksum: self.checksum.as_ref().map(Into::into),
-            ..unpack_meta(self.content_type, self.meta.as_ref(), with_user)
+            ..unpack_meta(self.content_type, self.meta.as_ref(), full)
         }
     }
 }
@@ -544,8 +544,8 @@ pub fn split(row: &[u8]) -> Result<(BucketId, &[u8])> {
 }
 
 /// Reads a key's row.
-pub fn get(view: &dyn Read, bucket: BucketId, of: &[u8]) -> Result<Option<KeyRow>> {
-    super::get(view, TABLE, &key(bucket, of))
+pub fn get(view: &dyn Read, bucket: BucketId, name: &[u8]) -> Result<Option<KeyRow>> {
+    super::get(view, TABLE, &key(bucket, name))
 }
 
 #[cfg(test)]
@@ -567,26 +567,26 @@ mod tests {
     }
 
     #[test]
-    fn example_and_size_of_a_small_file() {
+    fn small_file_matches_documented_example_and_size_budget() {
         crate::tables::test_support::check_example(&small(), "key");
         // The row key has 8 bytes of bucket id and a name of 40 bytes. RocksDB adds 8 bytes.
-        let whole = 8 + 40 + 8 + small().encoded_len();
-        assert!(whole <= 115, "{whole} bytes before compression; the budget is 130 bytes on disk");
+        let total = 8 + 40 + 8 + small().encoded_len();
+        assert!(total <= 115, "{total} bytes before compression; the budget is 130 bytes on disk");
     }
 
     #[test]
-    fn a_single_block_is_as_long_as_its_row() {
+    fn single_block_omits_its_length() {
         let block = common::Block { id: 7 << 24 | 10, epoch: 1, length: 4096, crc32c: 9 };
         let two = [block, common::Block { id: 7 << 24 | 11, ..block }];
-        assert_eq!(slices(&[block], 4096)[0].sealed, 0);
+        assert_eq!(slices(&[block], 4096)[0].sealed_length, 0);
         for (list, length) in [(&two[..1], 4096), (&two[..], 8192)] {
-            let back: Vec<_> = blocks(&slices(list, length), length).unwrap().into_iter().map(|(_, b)| b).collect();
-            assert_eq!(back, list);
+            let decoded: Vec<_> = blocks(&slices(list, length), length).unwrap().into_iter().map(|(_, b)| b).collect();
+            assert_eq!(decoded, list);
         }
     }
 
     #[test]
-    fn known_content_types_are_numbers_and_come_back() {
+    fn common_content_types_round_trip_as_numbers() {
         let map = |pairs: &[(&str, &str)]| -> HashMap<String, String> {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
@@ -596,11 +596,11 @@ mod tests {
             (map(&[(CONTENT_TYPE, "image/png"), ("cache-control", "no-cache")]), map(&[("a", "b"), ("c", "")]), 1),
             (map(&[]), map(&[]), 0),
         ] {
-            let whole = om::ObjectMeta { headers, tags: user.clone(), user, ..Default::default() };
-            let (content_type, meta) = pack_meta(whole.clone());
+            let original = om::ObjectMeta { headers, tags: user.clone(), user, ..Default::default() };
+            let (content_type, meta) = pack_meta(original.clone());
             assert_eq!(meta.as_ref().map_or(0, |meta| meta.headers.len()), rest);
-            assert_eq!(unpack_meta(content_type, meta.as_ref(), true), whole);
-            let listed = om::ObjectMeta { headers: whole.headers, ..Default::default() };
+            assert_eq!(unpack_meta(content_type, meta.as_ref(), true), original);
+            let listed = om::ObjectMeta { headers: original.headers, ..Default::default() };
             assert_eq!(unpack_meta(content_type, meta.as_ref(), false), listed);
         }
         let mut distinct = CONTENT_TYPES.to_vec();

@@ -18,7 +18,7 @@ pub struct PassRow {
     pub day: u64,
     /// Revision of the bucket's settings when the pass started.
     #[prost(uint64, tag = "2")]
-    pub settings: u64,
+    pub settings_revision: u64,
     /// Whether the pass has scanned all versions.
     #[prost(bool, tag = "3")]
     pub done: bool,
@@ -48,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example() {
-        let row = PassRow { day: 20_000, settings: 9, name: Bytes::from_static(b"k"), ..PassRow::default() };
+    fn matches_documented_example() {
+        let row = PassRow { day: 20_000, settings_revision: 9, name: Bytes::from_static(b"k"), ..PassRow::default() };
         crate::tables::test_support::check_example(&row, "lifecycle");
     }
 }

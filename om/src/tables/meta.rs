@@ -9,7 +9,7 @@ pub const TABLE: Table = Table("meta");
 
 /// A cluster-wide counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fact {
+pub enum GlobalCounter {
     /// Number of namespace shards. A missing row means one shard.
     Shards,
     /// Number of buckets in the cluster.
@@ -22,7 +22,7 @@ pub enum Fact {
     Tokens,
 }
 
-impl Fact {
+impl GlobalCounter {
     const fn key(self) -> &'static [u8] {
         match self {
             Self::Shards => b"shards",
@@ -35,8 +35,8 @@ impl Fact {
 }
 
 /// Reads a counter. A missing row reads as 0.
-pub fn get(view: &dyn Read, fact: Fact) -> Result<u64> {
-    match view.get(TABLE, fact.key())? {
+pub fn get(view: &dyn Read, counter: GlobalCounter) -> Result<u64> {
+    match view.get(TABLE, counter.key())? {
         None => Ok(0),
         Some(value) => value
             .as_ref()
@@ -47,6 +47,6 @@ pub fn get(view: &dyn Read, fact: Fact) -> Result<u64> {
 }
 
 /// Sets a counter.
-pub fn put(batch: &mut Batch, fact: Fact, number: u64) {
-    batch.put(TABLE, fact.key(), number.to_be_bytes().to_vec());
+pub fn put(batch: &mut Batch, counter: GlobalCounter, value: u64) {
+    batch.put(TABLE, counter.key(), value.to_be_bytes().to_vec());
 }

@@ -38,13 +38,13 @@ pub const LAYOUT: u32 = 1;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[
-    (volume::TABLE, TableOptions::Few),
+    (volume::TABLE, TableOptions::Resident),
     (acl::TABLE, TableOptions::Rows),
-    (volume::USAGE, TableOptions::Few),
-    (bucket::TABLE, TableOptions::Few),
-    (bucket::NAMES, TableOptions::Few),
+    (volume::USAGE, TableOptions::Resident),
+    (bucket::TABLE, TableOptions::Resident),
+    (bucket::NAMES, TableOptions::Resident),
     (setting::TABLE, TableOptions::Rows),
-    (lifecycle::TABLE, TableOptions::Few),
+    (lifecycle::TABLE, TableOptions::Resident),
     (event::TABLE, TableOptions::Queue),
     (key::TABLE, TableOptions::Listing),
     (value::TABLE, TableOptions::Values),
@@ -54,8 +54,8 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (past::DIRECTORIES, TableOptions::Rows),
     (version::TABLE, TableOptions::Listing),
     (snapshot::TABLE, TableOptions::Rows),
-    (snapshot::OF_DIRECTORIES, TableOptions::Rows),
-    (snapshot::ALLOWED, TableOptions::Rows),
+    (snapshot::DIRECTORY_SNAPSHOTS, TableOptions::Rows),
+    (snapshot::SNAPSHOTTABLE, TableOptions::Rows),
     (snapshot::NAMES, TableOptions::Rows),
     (snapshot::CHANGES, TableOptions::Rows),
     (snapshot::DELETED, TableOptions::Queue),
@@ -72,7 +72,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (identity::TABLE, TableOptions::Rows),
     (identity::POLICIES, TableOptions::Rows),
     (usage::TABLE, TableOptions::Rows),
-    (meta::TABLE, TableOptions::Few),
+    (meta::TABLE, TableOptions::Resident),
 ];
 
 /// Returns the error for a row that the OM cannot have written. The member stops rather than guess at its meaning.
@@ -141,8 +141,8 @@ pub(crate) mod test_support {
         let bytes = row.encode_to_vec();
         assert_eq!(&M::decode(Bytes::from(bytes.clone())).unwrap(), row);
         let doc = include_str!("../../../docs/internals/formats/om-rows.md");
-        let want = format!("<!-- {name} -->\n`{}`", hex(&bytes));
-        assert!(doc.contains(&want), "docs/internals/formats/om-rows.md should show\n{want}");
+        let expected = format!("<!-- {name} -->\n`{}`", hex(&bytes));
+        assert!(doc.contains(&expected), "docs/internals/formats/om-rows.md should show\n{expected}");
     }
 
     pub(crate) fn hex(bytes: &[u8]) -> String {

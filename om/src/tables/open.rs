@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn examples() {
+    fn matches_documented_examples() {
         let row = OpenRow { name: "cat.jpg".into(), holder: "spark-7".into(), opened_ms: 61_000, ..OpenRow::default() };
         crate::tables::test_support::check_example(&row, "open");
         crate::tables::test_support::check_example(&HolderRow { renewed_ms: 61_000, files: 2 }, "lease_holder");

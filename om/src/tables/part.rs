@@ -43,7 +43,7 @@ pub struct PartRow {
 
 impl PartRow {
     /// Returns the part's length as clients see it, which excludes the encryption overhead.
-    pub const fn own_length(&self) -> u64 {
+    pub const fn object_length(&self) -> u64 {
         self.length.saturating_sub(self.overhead)
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         let row = PartRow {
             length: 5 << 20,
             modified_ms: 1000,

@@ -32,7 +32,7 @@ pub struct PastRow {
     pub removed: u64,
     /// Whether a newer row owns the data, so that deleting this row must not free the data.
     #[prost(bool, tag = "3")]
-    pub earlier: bool,
+    pub shares_data: bool,
 }
 
 /// The location of a directory during one period of time. Tags 1–2 in use.
@@ -50,19 +50,19 @@ impl PastRow {
     /// Returns the lowest sequence number of a snapshot that needs this row, either for the row itself or for the data
     /// that it owns.
     pub fn needed_from(&self) -> u64 {
-        self.row.as_ref().map_or(0, |row| if self.earlier { row.since() } else { row.since().min(row.generation) })
+        self.row.as_ref().map_or(0, |row| if self.shares_data { row.since() } else { row.since().min(row.generation) })
     }
 }
 
 /// Returns the row key prefix of all rows with exactly this name.
 pub fn prefix(bucket: BucketId, name: &[u8]) -> Vec<u8> {
-    let mut out = beginning(bucket, name);
+    let mut out = partial_name_prefix(bucket, name);
     out.extend_from_slice(&[0, 0]);
     out
 }
 
 /// Returns the row key prefix of all rows whose names start with `name`.
-pub fn beginning(bucket: BucketId, name: &[u8]) -> Vec<u8> {
+pub fn partial_name_prefix(bucket: BucketId, name: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(8 + 2 * name.len() + 10);
     out.extend_from_slice(&bucket.get().to_be_bytes());
     escape(name, &mut out);
@@ -78,25 +78,25 @@ pub fn key(bucket: BucketId, name: &[u8], since: u64) -> Vec<u8> {
 
 /// Splits a row key into its name and the sequence number from which the row existed.
 pub fn split(key: &[u8]) -> Result<(Bytes, u64)> {
-    let bad = || super::corrupt(TABLE, "malformed row key");
+    let malformed = || super::corrupt(TABLE, "malformed row key");
     let (_, rest) = super::split_u64(TABLE, key)?;
-    let (escaped, since) = rest.split_last_chunk::<8>().ok_or_else(bad)?;
-    let escaped = escaped.strip_suffix(&[0, 0]).ok_or_else(bad)?;
-    Ok((unescape(escaped).ok_or_else(bad)?.into(), !u64::from_be_bytes(*since)))
+    let (escaped, since) = rest.split_last_chunk::<8>().ok_or_else(malformed)?;
+    let escaped = escaped.strip_suffix(&[0, 0]).ok_or_else(malformed)?;
+    Ok((unescape(escaped).ok_or_else(malformed)?.into(), !u64::from_be_bytes(*since)))
 }
 
 /// Returns the row key for the location that a directory has had since `sequence`.
-pub fn directory_key(bucket: BucketId, directory: DirectoryId, command: u64) -> Vec<u8> {
-    [bucket.get(), directory.get(), !command].map(u64::to_be_bytes).concat()
+pub fn directory_key(bucket: BucketId, directory: DirectoryId, sequence: u64) -> Vec<u8> {
+    [bucket.get(), directory.get(), !sequence].map(u64::to_be_bytes).concat()
 }
 
 /// Returns a directory's location at `sequence`, or `None` if the directory did not exist then.
-pub fn directory_at(view: &dyn Read, bucket: BucketId, directory: DirectoryId, moment: u64) -> Result<Option<Bytes>> {
+pub fn directory_at(view: &dyn Read, bucket: BucketId, directory: DirectoryId, sequence: u64) -> Result<Option<Bytes>> {
     let prefix = [bucket.get(), directory.get()].map(u64::to_be_bytes).concat();
-    let from = directory_key(bucket, directory, moment);
+    let from = directory_key(bucket, directory, sequence);
     let Some(entry) = view.scan_prefix(DIRECTORIES, &prefix, Bound::Included(&from))?.next() else { return Ok(None) };
     let row: DirectoryRow = super::decode(DIRECTORIES, entry?.1)?;
-    Ok((row.removed == 0 || row.removed > moment).then_some(row.name))
+    Ok((row.removed == 0 || row.removed > sequence).then_some(row.name))
 }
 
 #[cfg(test)]
@@ -104,8 +104,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn examples_and_order() {
-        let row = PastRow { row: Some(KeyRow { generation: 5, ..KeyRow::default() }), removed: 9, earlier: false };
+    fn matches_documented_examples_and_sorts_newest_first() {
+        let row = PastRow { row: Some(KeyRow { generation: 5, ..KeyRow::default() }), removed: 9, shares_data: false };
         crate::tables::test_support::check_example(&row, "past");
         let row = DirectoryRow { name: Bytes::from_static(b"\0\0\0\0\0\0\0\x07a/"), removed: 0 };
         crate::tables::test_support::check_example(&row, "directory");
@@ -115,7 +115,7 @@ mod tests {
             for since in [9, 5] {
                 let key = key(bucket, name, since);
                 assert_eq!(split(&key).unwrap(), (Bytes::copy_from_slice(name), since));
-                assert!(key.starts_with(&prefix(bucket, name)) && key.starts_with(&beginning(bucket, b"a")));
+                assert!(key.starts_with(&prefix(bucket, name)) && key.starts_with(&partial_name_prefix(bucket, b"a")));
                 keys.push(key);
             }
         }

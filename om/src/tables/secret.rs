@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example_and_no_secret_in_debug_output() {
+    fn matches_documented_example_and_hides_secret_from_debug() {
         let row = SecretRow { secret_key: "00ff".into(), created_ms: 1000, user: String::new() };
         crate::tables::test_support::check_example(&row, "secret");
         assert!(!format!("{row:?}").contains("00ff"));

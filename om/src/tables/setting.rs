@@ -52,13 +52,13 @@ mod tests {
     use crate::tables::test_support::check_example;
 
     #[test]
-    fn examples() {
+    fn matches_documented_examples() {
         let rule = Rule { origins: vec!["*".into()], methods: vec!["GET".into()], ..Rule::default() };
         check_example(&Cors { rules: vec![rule] }, "cors");
     }
 
     #[test]
-    fn keys_are_of_a_bucket_and_a_kind() {
+    fn row_key_encodes_bucket_and_kind() {
         let key = key(BucketId(7), SettingKind::Policy);
         assert_eq!(split(&key).unwrap(), (BucketId(7), SettingKind::Policy));
         assert!(first_key(BucketId(7)) < key && key < first_key(BucketId(8)));

@@ -11,9 +11,9 @@ use ozone_kvstore::{Direction, Read, Result, Table};
 /// Snapshots of whole buckets: bucket id ‖ name → [`SnapshotRow`].
 pub const TABLE: Table = Table("snapshot");
 /// Snapshots of directories: bucket id ‖ directory id ‖ name → [`SnapshotRow`].
-pub const OF_DIRECTORIES: Table = Table("directory_snapshot");
+pub const DIRECTORY_SNAPSHOTS: Table = Table("directory_snapshot");
 /// Snapshottable directories: bucket id ‖ directory id → empty.
-pub const ALLOWED: Table = Table("snapshottable");
+pub const SNAPSHOTTABLE: Table = Table("snapshottable");
 /// The index of both kinds of snapshots: bucket id ‖ sequence number → name.
 pub const NAMES: Table = Table("snapshot_name");
 /// The change journal: [`change_key`] → [`ChangeRow`].
@@ -26,7 +26,7 @@ pub const DELETED: Table = Table("deleted_snapshot");
 pub struct SnapshotRow {
     /// Sequence number of the command that created the snapshot.
     #[prost(uint64, tag = "1")]
-    pub moment: u64,
+    pub sequence: u64,
     /// Creation time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub created_ms: u64,
@@ -40,7 +40,7 @@ pub struct ChangeRow {
     pub name: Bytes,
     /// The `since` of the row that this change moved to `past`; 0 = no row was moved.
     #[prost(uint64, tag = "2")]
-    pub past: u64,
+    pub past_since: u64,
     /// Whether the row's removal took effect earlier, as when its directory was deleted. Diffs skip such entries.
     #[prost(bool, tag = "3")]
     pub with_directory: bool,
@@ -54,10 +54,10 @@ pub struct DeletedSnapshotRow {
     pub bucket: u64,
     /// The snapshot's sequence number.
     #[prost(uint64, tag = "2")]
-    pub moment: u64,
+    pub sequence: u64,
     /// Key of the last journal entry that was processed. The next step resumes after it.
     #[prost(bytes = "bytes", tag = "3")]
-    pub done: Bytes,
+    pub cursor: Bytes,
 }
 
 /// The bucket or directory that a snapshot covers.
@@ -72,7 +72,7 @@ pub struct Scope {
 impl Scope {
     /// Returns the table that stores this scope's snapshots.
     pub fn table(self) -> Table {
-        if self.directory == DirectoryId::ROOT { TABLE } else { OF_DIRECTORIES }
+        if self.directory == DirectoryId::ROOT { TABLE } else { DIRECTORY_SNAPSHOTS }
     }
 
     /// Returns the row key prefix of this scope's snapshots, which is also its row key in [`SNAPSHOTTABLE`].
@@ -91,8 +91,8 @@ impl Scope {
     }
 
     /// Returns whether this scope can have snapshots. A whole bucket always can.
-    pub fn is_allowed(self, view: &dyn Read) -> Result<bool> {
-        Ok(self.directory == DirectoryId::ROOT || view.get(ALLOWED, &self.prefix())?.is_some())
+    pub fn is_snapshottable(self, view: &dyn Read) -> Result<bool> {
+        Ok(self.directory == DirectoryId::ROOT || view.get(SNAPSHOTTABLE, &self.prefix())?.is_some())
     }
 
     /// Counts this scope's snapshots.
@@ -103,41 +103,41 @@ impl Scope {
 }
 
 /// Returns a snapshot's row key in [`NAMES`].
-pub fn name_key(bucket: BucketId, moment: u64) -> Vec<u8> {
-    [bucket.get(), moment].map(u64::to_be_bytes).concat()
+pub fn name_key(bucket: BucketId, sequence: u64) -> Vec<u8> {
+    [bucket.get(), sequence].map(u64::to_be_bytes).concat()
 }
 
 /// Returns the row key of a journal entry. The change took effect at `sequence`, and is entry number `index` of the
 /// command `written_by`.
-pub fn change_key(bucket: BucketId, moment: u64, by: u64, number: u32) -> Vec<u8> {
-    let mut key = [bucket.get(), moment, by].map(u64::to_be_bytes).concat();
-    key.extend_from_slice(&number.to_be_bytes());
+pub fn change_key(bucket: BucketId, sequence: u64, written_by: u64, index: u32) -> Vec<u8> {
+    let mut key = [bucket.get(), sequence, written_by].map(u64::to_be_bytes).concat();
+    key.extend_from_slice(&index.to_be_bytes());
     key
 }
 
 /// Returns the sequence number at which a journal entry's change took effect.
-pub fn change_moment(key: &[u8]) -> Result<u64> {
+pub fn change_sequence(key: &[u8]) -> Result<u64> {
     let (_, rest) = super::split_u64(CHANGES, key)?;
-    super::split_u64(CHANGES, rest).map(|(moment, _)| moment)
+    super::split_u64(CHANGES, rest).map(|(sequence, _)| sequence)
 }
 
 /// Returns the sequence number of the bucket's latest snapshot before `sequence`, or 0 if there is none.
-pub fn latest_before(view: &dyn Read, bucket: BucketId, moment: u64) -> Result<u64> {
-    let (from, to) = (name_key(bucket, 0), name_key(bucket, moment));
-    next(view.scan(NAMES, Bound::Included(&from), Bound::Excluded(&to), Direction::Reverse)?)
+pub fn latest_before(view: &dyn Read, bucket: BucketId, sequence: u64) -> Result<u64> {
+    let (from, to) = (name_key(bucket, 0), name_key(bucket, sequence));
+    first_sequence(view.scan(NAMES, Bound::Included(&from), Bound::Excluded(&to), Direction::Reverse)?)
 }
 
 /// Returns the sequence number of the bucket's first snapshot after `sequence`, or 0 if there is none.
-pub fn first_after(view: &dyn Read, bucket: BucketId, moment: u64) -> Result<u64> {
-    let (from, to) = (name_key(bucket, moment), name_key(bucket, u64::MAX));
-    next(view.scan(NAMES, Bound::Excluded(&from), Bound::Included(&to), Direction::Forward)?)
+pub fn first_after(view: &dyn Read, bucket: BucketId, sequence: u64) -> Result<u64> {
+    let (from, to) = (name_key(bucket, sequence), name_key(bucket, u64::MAX));
+    first_sequence(view.scan(NAMES, Bound::Excluded(&from), Bound::Included(&to), Direction::Forward)?)
 }
 
-fn next(mut rows: ozone_kvstore::Rows<'_>) -> Result<u64> {
+fn first_sequence(mut rows: ozone_kvstore::Rows<'_>) -> Result<u64> {
     let Some(entry) = rows.next() else { return Ok(0) };
     let (key, _) = entry?;
     let (_, rest) = super::split_u64(NAMES, &key)?;
-    super::split_u64(NAMES, rest).map(|(moment, _)| moment)
+    super::split_u64(NAMES, rest).map(|(sequence, _)| sequence)
 }
 
 #[cfg(test)]
@@ -145,13 +145,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn examples() {
+    fn matches_documented_examples() {
         let check = crate::tables::test_support::check_example::<SnapshotRow>;
-        check(&SnapshotRow { moment: 9, created_ms: 1000 }, "snapshot");
-        let row = ChangeRow { name: "a".into(), past: 5, with_directory: true };
+        check(&SnapshotRow { sequence: 9, created_ms: 1000 }, "snapshot");
+        let row = ChangeRow { name: "a".into(), past_since: 5, with_directory: true };
         crate::tables::test_support::check_example(&row, "change");
-        let row = DeletedSnapshotRow { bucket: 7, moment: 9, done: Bytes::new() };
+        let row = DeletedSnapshotRow { bucket: 7, sequence: 9, cursor: Bytes::new() };
         crate::tables::test_support::check_example(&row, "deleted_snapshot");
-        assert_eq!(change_moment(&change_key(BucketId(7), 9, 11, 0)).unwrap(), 9);
+        assert_eq!(change_sequence(&change_key(BucketId(7), 9, 11, 0)).unwrap(), 9);
     }
 }

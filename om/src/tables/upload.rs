@@ -110,17 +110,17 @@ pub fn key(bucket: BucketId, key: &[u8], upload: UploadId) -> Vec<u8> {
 
 /// Splits a row key into its bucket id, key name and upload id.
 pub fn split(row: &[u8]) -> Result<(BucketId, Bytes, UploadId)> {
-    let bad = || super::corrupt(TABLE, "malformed row key");
+    let malformed = || super::corrupt(TABLE, "malformed row key");
     let (bucket, rest) = super::split_u64(TABLE, row)?;
-    let (escaped, upload) = rest.split_last_chunk::<16>().ok_or_else(bad)?;
-    let escaped = escaped.strip_suffix(&[0, 0]).ok_or_else(bad)?;
-    let key = super::unescape(escaped).ok_or_else(bad)?;
+    let (escaped, upload) = rest.split_last_chunk::<16>().ok_or_else(malformed)?;
+    let escaped = escaped.strip_suffix(&[0, 0]).ok_or_else(malformed)?;
+    let key = super::unescape(escaped).ok_or_else(malformed)?;
     Ok((BucketId(bucket), key.into(), UploadId(*upload)))
 }
 
 /// Reads an upload's row.
-pub fn get(view: &dyn Read, bucket: BucketId, of: &[u8], upload: UploadId) -> Result<Option<UploadRow>> {
-    super::get(view, TABLE, &key(bucket, of, upload))
+pub fn get(view: &dyn Read, bucket: BucketId, name: &[u8], upload: UploadId) -> Result<Option<UploadRow>> {
+    super::get(view, TABLE, &key(bucket, name, upload))
 }
 
 #[cfg(test)]
@@ -129,7 +129,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         let row = UploadRow {
             initiated_ms: 1000,
             owner: "root".into(),
@@ -153,7 +153,7 @@ mod tests {
     proptest! {
         #[test]
         fn order_is_by_key_then_upload(a in any_key(), b in any_key()) {
-            let row = |(of, id): &(Vec<u8>, u8)| key(BucketId(1), of, UploadId([*id; 16]));
+            let row = |(name, id): &(Vec<u8>, u8)| key(BucketId(1), name, UploadId([*id; 16]));
             prop_assert_eq!(row(&a).cmp(&row(&b)), a.cmp(&b));
             prop_assert_eq!(split(&row(&a)).unwrap(), (BucketId(1), Bytes::from(a.0.clone()), UploadId([a.1; 16])));
             prop_assert_eq!(row(&a).starts_with(&prefix(BucketId(1), &b.0)), a.0.starts_with(&b.0));

@@ -37,10 +37,10 @@ pub struct UsageRow {
     pub directories: u64,
     /// Number of deleted or overwritten keys whose data is retained for snapshots.
     #[prost(uint64, tag = "7")]
-    pub kept: u64,
+    pub retained_keys: u64,
     /// Bytes retained for snapshots, after replication.
     #[prost(uint64, tag = "8")]
-    pub kept_bytes: u64,
+    pub retained_bytes: u64,
     /// Number of noncurrent versions and delete markers.
     #[prost(uint64, tag = "9")]
     pub versions: u64,
@@ -52,7 +52,7 @@ pub struct UsageRow {
     pub events: u64,
     /// Bytes in the parts of uploads that override the bucket's replication, after replication.
     #[prost(uint64, tag = "12")]
-    pub other_part_bytes: u64,
+    pub replicated_part_bytes: u64,
     /// A directory's maximum number of bytes after replication; 0 = no quota. The quota is stored here because every
     /// change under the directory already reads this row.
     #[prost(uint64, tag = "13")]
@@ -69,7 +69,12 @@ impl UsageRow {
     /// Returns the usage of a single key or directory, excluding the directory's contents.
     pub fn of(row: &KeyRow) -> Self {
         match row.directory {
-            0 => Self { keys: 1, bytes: row.own_length(), replicated_bytes: row.replicated_bytes(), ..Self::default() },
+            0 => Self {
+                keys: 1,
+                bytes: row.object_length(),
+                replicated_bytes: row.replicated_bytes(),
+                ..Self::default()
+            },
             _ => Self { directories: 1, ..Self::default() },
         }
     }
@@ -87,23 +92,23 @@ impl UsageRow {
     }
 
     /// Returns the counter for an upload's parts, and the amount that a part of `length` bytes adds to it.
-    fn of_part(&mut self, replication: Option<Replication>, length: u64) -> (&mut u64, u64) {
+    fn part_counter(&mut self, replication: Option<Replication>, length: u64) -> (&mut u64, u64) {
         match replication {
             None => (&mut self.part_bytes, length),
-            Some(replication) => (&mut self.other_part_bytes, replication.stored(length)),
+            Some(replication) => (&mut self.replicated_part_bytes, replication.stored(length)),
         }
     }
 
     /// Adds a part. `replication` is the upload's replication, if it overrides the bucket's.
     pub fn add_part(&mut self, replication: Option<Replication>, length: u64) {
-        let (bytes, more) = self.of_part(replication, length);
-        *bytes = bytes.saturating_add(more);
+        let (bytes, delta) = self.part_counter(replication, length);
+        *bytes = bytes.saturating_add(delta);
     }
 
     /// Subtracts a part that [`Self::add_part`] added.
     pub fn subtract_part(&mut self, replication: Option<Replication>, length: u64) {
-        let (bytes, less) = self.of_part(replication, length);
-        *bytes = bytes.saturating_sub(less);
+        let (bytes, delta) = self.part_counter(replication, length);
+        *bytes = bytes.saturating_sub(delta);
     }
 
     /// Returns whether there are no keys and no directories.
@@ -112,21 +117,21 @@ impl UsageRow {
     }
 
     /// Adds the counts of keys, bytes, directories and snapshots in `other`.
-    pub const fn add(&mut self, more: &Self) {
-        self.keys = self.keys.saturating_add(more.keys);
-        self.bytes = self.bytes.saturating_add(more.bytes);
-        self.replicated_bytes = self.replicated_bytes.saturating_add(more.replicated_bytes);
-        self.directories = self.directories.saturating_add(more.directories);
-        self.snapshots = self.snapshots.saturating_add(more.snapshots);
+    pub const fn add(&mut self, other: &Self) {
+        self.keys = self.keys.saturating_add(other.keys);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.replicated_bytes = self.replicated_bytes.saturating_add(other.replicated_bytes);
+        self.directories = self.directories.saturating_add(other.directories);
+        self.snapshots = self.snapshots.saturating_add(other.snapshots);
     }
 
     /// Subtracts the counts of keys, bytes, directories and snapshots in `other`.
-    pub const fn subtract(&mut self, less: &Self) {
-        self.keys = self.keys.saturating_sub(less.keys);
-        self.bytes = self.bytes.saturating_sub(less.bytes);
-        self.replicated_bytes = self.replicated_bytes.saturating_sub(less.replicated_bytes);
-        self.directories = self.directories.saturating_sub(less.directories);
-        self.snapshots = self.snapshots.saturating_sub(less.snapshots);
+    pub const fn subtract(&mut self, other: &Self) {
+        self.keys = self.keys.saturating_sub(other.keys);
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+        self.replicated_bytes = self.replicated_bytes.saturating_sub(other.replicated_bytes);
+        self.directories = self.directories.saturating_sub(other.directories);
+        self.snapshots = self.snapshots.saturating_sub(other.snapshots);
     }
 }
 
@@ -159,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         let row = UsageRow { keys: 1, bytes: 4096, replicated_bytes: 12288, ..UsageRow::default() };
         crate::tables::test_support::check_example(&row, "usage");
         for directory in [DirectoryId(0), DirectoryId(9)] {

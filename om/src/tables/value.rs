@@ -29,7 +29,7 @@ pub fn key(bucket: BucketId, generation: u64) -> [u8; 16] {
 /// # Errors
 /// `Corrupt` if the value is missing or does not match the row's length and checksum.
 pub fn get(view: &dyn Read, bucket: BucketId, row: &KeyRow) -> Result<Option<(Bytes, u32)>> {
-    if row.inline_copies == 0 {
+    if row.inline_replicas == 0 {
         return Ok(None);
     }
     let bytes = view.get(TABLE, &key(bucket, row.generation))?.filter(|bytes| bytes.len() as u64 == row.length);
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_must_match_its_row_and_a_row_without_checksum_still_reads() {
+    fn verifies_value_against_its_row_with_optional_checksum() {
         let store = MemStore::new(Arc::new(MemDisk::new()), crate::tables::TABLES);
         let (bucket, crc) = (BucketId(7), crc32c(b"hello"));
         let mut batch = Batch::new();
@@ -60,7 +60,11 @@ mod tests {
         batch.put(TABLE, key(bucket, 2).to_vec(), &b"hellO"[..]);
         store.write(&batch).unwrap();
         let read = |generation, inline_crc32c| {
-            get(&store, bucket, &KeyRow { generation, length: 5, inline_copies: 3, inline_crc32c, ..KeyRow::default() })
+            get(
+                &store,
+                bucket,
+                &KeyRow { generation, length: 5, inline_replicas: 3, inline_crc32c, ..KeyRow::default() },
+            )
         };
         assert_eq!(read(1, Some(crc)).unwrap(), Some(("hello".into(), crc)));
         assert_eq!(read(1, None).unwrap(), Some(("hello".into(), crc)));

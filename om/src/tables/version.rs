@@ -49,13 +49,13 @@ pub enum VersionId {
     /// The version that was written while versioning was off or suspended. Each key has at most one.
     Null,
     /// The version with this generation.
-    Of(u64),
+    Generation(u64),
 }
 
 impl VersionId {
     /// Returns the version id of a row.
     pub const fn of(row: &KeyRow) -> Self {
-        if row.versioned { Self::Of(row.generation) } else { Self::Null }
+        if row.versioned { Self::Generation(row.generation) } else { Self::Null }
     }
 
     /// Parses the output of [`fmt::Display`]. Returns `None` for any other text.
@@ -63,7 +63,7 @@ impl VersionId {
         match text {
             "null" => Some(Self::Null),
             _ if text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) => {
-                u64::from_str_radix(text, 16).ok().map(Self::Of)
+                u64::from_str_radix(text, 16).ok().map(Self::Generation)
             }
             _ => None,
         }
@@ -74,7 +74,7 @@ impl fmt::Display for VersionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Null => f.write_str("null"),
-            Self::Of(generation) => write!(f, "{generation:016x}"),
+            Self::Generation(generation) => write!(f, "{generation:016x}"),
         }
     }
 }
@@ -95,10 +95,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example_and_ids() {
+    fn matches_documented_example_and_parses_ids() {
         let row = KeyRow { generation: 5, versioned: true, null_version: 3, ..KeyRow::default() };
         crate::tables::test_support::check_example(&VersionRow { row: Some(row), removed: 9 }, "version");
-        for (id, text) in [(VersionId::Null, "null"), (VersionId::Of(0xab), "00000000000000ab")] {
+        for (id, text) in [(VersionId::Null, "null"), (VersionId::Generation(0xab), "00000000000000ab")] {
             assert_eq!((id.to_string(), VersionId::parse(text)), (text.to_owned(), Some(id)));
         }
         for bad in ["", "Null", "ab", "00000000000000AB", "+0000000000000ab", "00000000000000ab0"] {

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         let row = VolumeRow {
             owner: "root".into(),
             created_ms: 1000,

@@ -3,10 +3,10 @@
 
 use http::HeaderMap;
 use ozone_client::proto::om::v1 as om;
-use ozone_iam::{Acl, Canned, GRANTS_MAX, Grant, Grantee, Permission};
+use ozone_iam::{Acl, CannedAcl, GRANTS_MAX, Grant, Grantee, Permission};
 
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::op::{required_text, write_owner};
+use crate::op::{strict_text, write_owner};
 use crate::xml::{Writer, parse};
 
 /// The `x-amz-grant-*` headers and the permission that each one grants.
@@ -20,19 +20,19 @@ const GRANT_HEADERS: [(&str, Permission); 5] = [
 
 /// The ACL that a request sets.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum AskedAcl {
+pub(crate) enum RequestedAcl {
     /// A predefined ACL, such as `public-read`.
-    Canned(Canned),
+    Canned(CannedAcl),
     /// An explicit list of grants.
-    Granted(Acl),
+    Explicit(Acl),
 }
 
-impl AskedAcl {
+impl RequestedAcl {
     /// Returns the list of grants for a resource owned by `owner` in a bucket owned by `bucket_owner`.
-    pub fn of(&self, owner: &str, bucket_owner: &str) -> Acl {
+    pub fn to_acl(&self, owner: &str, bucket_owner: &str) -> Acl {
         match self {
-            Self::Canned(canned) => canned.of(owner, bucket_owner),
-            Self::Granted(acl) => acl.clone(),
+            Self::Canned(canned) => canned.to_acl(owner, bucket_owner),
+            Self::Explicit(acl) => acl.clone(),
         }
     }
 
@@ -40,7 +40,7 @@ impl AskedAcl {
     pub fn users(&self) -> impl Iterator<Item = &str> {
         let grants = match self {
             Self::Canned(_) => &[][..],
-            Self::Granted(acl) => &acl.grants,
+            Self::Explicit(acl) => &acl.grants,
         };
         grants.iter().filter_map(|grant| match &grant.grantee {
             Grantee::User(user) => Some(user.as_str()),
@@ -54,20 +54,20 @@ impl AskedAcl {
 /// # Errors
 /// `InvalidArgument` for an unknown canned ACL, an invalid grantee or a repeated header. `InvalidRequest` if the
 /// request has both a canned ACL and grant headers.
-pub(crate) fn acl_from_headers(headers: &HeaderMap) -> S3Result<Option<AskedAcl>> {
-    const CANNED: &str = "x-amz-acl";
-    let canned = match required_text(headers, CANNED)? {
+pub(crate) fn acl_from_headers(headers: &HeaderMap) -> S3Result<Option<RequestedAcl>> {
+    const CANNED_ACL_HEADER: &str = "x-amz-acl";
+    let canned = match strict_text(headers, CANNED_ACL_HEADER)? {
         None => None,
         Some(name) => Some(
-            Canned::parse(name)
-                .ok_or_else(|| S3Error::invalid_argument(CANNED, name.as_bytes(), "unknown canned ACL"))?,
+            CannedAcl::parse(name)
+                .ok_or_else(|| S3Error::invalid_argument(CANNED_ACL_HEADER, name.as_bytes(), "unknown canned ACL"))?,
         ),
     };
     let mut grants = Vec::new();
-    let mut any = false;
+    let mut has_grant_header = false;
     for (header, permission) in GRANT_HEADERS {
-        let Some(text) = required_text(headers, header)? else { continue };
-        any = true;
+        let Some(text) = strict_text(headers, header)? else { continue };
+        has_grant_header = true;
         for grantee in text.split(',') {
             let grantee = grantee_from_header(grantee.trim()).ok_or_else(|| {
                 S3Error::invalid_argument(header, text.as_bytes(), "a grantee must be id=USER or uri=GROUP")
@@ -75,10 +75,10 @@ pub(crate) fn acl_from_headers(headers: &HeaderMap) -> S3Result<Option<AskedAcl>
             grants.push(Grant { grantee, permission });
         }
     }
-    match (canned, any) {
+    match (canned, has_grant_header) {
         (None, false) => Ok(None),
-        (Some(canned), false) => Ok(Some(AskedAcl::Canned(canned))),
-        (None, true) => checked(grants).map(|acl| Some(AskedAcl::Granted(acl))),
+        (Some(canned), false) => Ok(Some(RequestedAcl::Canned(canned))),
+        (None, true) => acl_from_grants(grants).map(|acl| Some(RequestedAcl::Explicit(acl))),
         (Some(_), true) => {
             Err(S3Error::new(S3Code::InvalidRequest, "specifying both a canned ACL and grant headers is not allowed"))
         }
@@ -92,12 +92,12 @@ fn grantee_from_header(text: &str) -> Option<Grantee> {
     let name = name.trim().trim_matches('"');
     match kind.trim() {
         "id" if !name.is_empty() => Some(Grantee::User(name.to_owned())),
-        "uri" => Grantee::group(name),
+        "uri" => Grantee::from_group_uri(name),
         _ => None,
     }
 }
 
-fn checked(grants: Vec<Grant>) -> S3Result<Acl> {
+fn acl_from_grants(grants: Vec<Grant>) -> S3Result<Acl> {
     if grants.len() > GRANTS_MAX {
         let message = format!("the ACL has {} grants, which exceeds the maximum of {GRANTS_MAX}", grants.len());
         return Err(S3Error::new(S3Code::InvalidArgument, message));
@@ -110,12 +110,12 @@ fn checked(grants: Vec<Grant>) -> S3Result<Acl> {
 ///
 /// # Errors
 /// `MalformedACLError` or `InvalidArgument` if the document is invalid. `AccessDenied` if it names a different owner.
-pub(crate) fn acl_from_document(bytes: &[u8], owner: &str) -> S3Result<AskedAcl> {
+pub(crate) fn acl_from_document(bytes: &[u8], owner: &str) -> S3Result<RequestedAcl> {
     let malformed = |message: &'static str| S3Error::new(S3Code::MalformedACLError, message);
     let root =
         parse(bytes, "AccessControlPolicy").map_err(|error| S3Error::new(S3Code::MalformedACLError, error.message))?;
-    if let Some(named) = root.all("Owner").next()
-        && named.get("ID")?.is_some_and(|id| id != owner)
+    if let Some(owner_element) = root.all("Owner").next()
+        && owner_element.get("ID")?.is_some_and(|id| id != owner)
     {
         return Err(S3Code::AccessDenied.into());
     }
@@ -125,7 +125,7 @@ pub(crate) fn acl_from_document(bytes: &[u8], owner: &str) -> S3Result<AskedAcl>
         let grantee = grant.all("Grantee").next().ok_or_else(|| malformed("a Grant has no Grantee"))?;
         let grantee = match (grantee.get("ID")?, grantee.get("URI")?) {
             (Some(id), None) if !id.is_empty() => Grantee::User(id.to_owned()),
-            (None, Some(uri)) => Grantee::group(uri.trim())
+            (None, Some(uri)) => Grantee::from_group_uri(uri.trim())
                 .ok_or_else(|| S3Error::invalid_argument("URI", uri.as_bytes(), "unknown group URI"))?,
             _ => return Err(S3Error::new(S3Code::InvalidArgument, "a Grantee must have either an ID or a URI")),
         };
@@ -133,7 +133,7 @@ pub(crate) fn acl_from_document(bytes: &[u8], owner: &str) -> S3Result<AskedAcl>
         let permission = Permission::parse(permission).ok_or_else(|| malformed("unknown Permission in a Grant"))?;
         grants.push(Grant { grantee, permission });
     }
-    checked(grants).map(AskedAcl::Granted)
+    acl_from_grants(grants).map(RequestedAcl::Explicit)
 }
 
 /// Writes the content of an `AccessControlPolicy` document. If `acl` is `None`, the owner has full control.
@@ -142,7 +142,7 @@ pub(crate) fn write_acl(out: &mut Writer, owner: &str, acl: Option<&Acl>) {
     let acl = match acl {
         Some(acl) => acl,
         None => {
-            private = Canned::Private.of(owner, owner);
+            private = CannedAcl::Private.to_acl(owner, owner);
             &private
         }
     };
@@ -229,16 +229,16 @@ mod tests {
     }
 
     #[test]
-    fn headers_ask_for_acls() {
+    fn parses_acl_headers() {
         let read = |list: &[(&str, &str)]| acl_from_headers(&headers(list)).map_err(|error| error.code);
         assert_eq!(read(&[]), Ok(None));
-        assert_eq!(read(&[("x-amz-acl", "public-read")]), Ok(Some(AskedAcl::Canned(Canned::PublicRead))));
+        assert_eq!(read(&[("x-amz-acl", "public-read")]), Ok(Some(RequestedAcl::Canned(CannedAcl::PublicRead))));
         let all = "http://acs.amazonaws.com/groups/global/AllUsers";
         let grants = [("x-amz-grant-write", "id=bob"), ("x-amz-grant-read", &*format!("id=\"bob\", uri=\"{all}\""))];
         let user = |permission| Grant { grantee: Grantee::User("bob".into()), permission };
-        let everybody = Grant { grantee: Grantee::AllUsers, permission: Permission::Read };
-        let expected = Acl { grants: vec![user(Permission::Read), everybody, user(Permission::Write)] };
-        assert_eq!(read(&grants), Ok(Some(AskedAcl::Granted(expected))));
+        let all_users = Grant { grantee: Grantee::AllUsers, permission: Permission::Read };
+        let expected = Acl { grants: vec![user(Permission::Read), all_users, user(Permission::Write)] };
+        assert_eq!(read(&grants), Ok(Some(RequestedAcl::Explicit(expected))));
         for (list, code) in [
             (&[("x-amz-acl", "public")][..], S3Code::InvalidArgument),
             (&[("x-amz-acl", "private"), ("x-amz-acl", "public-read")], S3Code::InvalidArgument),
@@ -255,25 +255,27 @@ mod tests {
     }
 
     #[test]
-    fn documents_read_back_and_name_no_other_owner() {
-        for canned in [Canned::Private, Canned::PublicReadWrite, Canned::AuthenticatedRead, Canned::LogDeliveryWrite] {
-            let acl = canned.of("alice", "alice");
+    fn documents_round_trip_and_cannot_change_owner() {
+        for canned in
+            [CannedAcl::Private, CannedAcl::PublicReadWrite, CannedAcl::AuthenticatedRead, CannedAcl::LogDeliveryWrite]
+        {
+            let acl = canned.to_acl("alice", "alice");
             assert_eq!(acl_from_om(&acl_to_om(&acl)), acl);
             let text = document("AccessControlPolicy", |out| write_acl(out, "alice", Some(&acl)));
-            assert_eq!(acl_from_document(&text, "alice").unwrap(), AskedAcl::Granted(acl));
+            assert_eq!(acl_from_document(&text, "alice").unwrap(), RequestedAcl::Explicit(acl));
             assert_eq!(acl_from_document(&text, "bob").unwrap_err().code, S3Code::AccessDenied);
         }
-        let of = |list: &str| {
+        let parse_policy = |list: &str| {
             let text = format!("<AccessControlPolicy>{list}</AccessControlPolicy>");
             acl_from_document(text.as_bytes(), "alice").map_err(|error| error.code)
         };
-        assert_eq!(of("<AccessControlList/>"), Ok(AskedAcl::Granted(Acl::default())));
+        assert_eq!(parse_policy("<AccessControlList/>"), Ok(RequestedAcl::Explicit(Acl::default())));
         let grant = |grantee: &str, permission: &str| {
-            of(&format!(
+            parse_policy(&format!(
                 "<AccessControlList><Grant><Grantee>{grantee}</Grantee><Permission>{permission}</Permission></Grant></AccessControlList>"
             ))
         };
-        assert_eq!(of(""), Err(S3Code::MalformedACLError));
+        assert_eq!(parse_policy(""), Err(S3Code::MalformedACLError));
         assert_eq!(grant("<ID>bob</ID>", "OWN"), Err(S3Code::MalformedACLError));
         assert_eq!(grant("", "READ"), Err(S3Code::InvalidArgument));
         assert_eq!(grant("<URI>x</URI>", "READ"), Err(S3Code::InvalidArgument));

@@ -7,9 +7,9 @@ use crate::route::Op;
 
 /// Returns the action that `op` performs on the request's bucket or object (S3 API Reference, "Permissions" of each
 /// operation). `has_version_id` is true if the request names an object version.
-pub(crate) fn action(op: Op, version: bool) -> Action {
+pub(crate) fn action(op: Op, has_version_id: bool) -> Action {
     use Action as A;
-    let of = |latest, named| if version { named } else { latest };
+    let by_version = |latest, versioned| if has_version_id { versioned } else { latest };
     match op {
         Op::ListBuckets => A::ListAllMyBuckets,
         Op::CreateBucket => A::CreateBucket,
@@ -50,18 +50,18 @@ pub(crate) fn action(op: Op, version: bool) -> Action {
         Op::GetBucketWebsite => A::GetBucketWebsite,
         Op::PutBucketWebsite => A::PutBucketWebsite,
         Op::DeleteBucketWebsite => A::DeleteBucketWebsite,
-        Op::GetObject | Op::HeadObject => of(A::GetObject, A::GetObjectVersion),
-        Op::GetObjectAttributes => of(A::GetObjectAttributes, A::GetObjectVersionAttributes),
-        Op::GetObjectAcl => of(A::GetObjectAcl, A::GetObjectVersionAcl),
-        Op::PutObjectAcl => of(A::PutObjectAcl, A::PutObjectVersionAcl),
-        Op::GetObjectTagging => of(A::GetObjectTagging, A::GetObjectVersionTagging),
-        Op::PutObjectTagging => of(A::PutObjectTagging, A::PutObjectVersionTagging),
-        Op::DeleteObjectTagging => of(A::DeleteObjectTagging, A::DeleteObjectVersionTagging),
+        Op::GetObject | Op::HeadObject => by_version(A::GetObject, A::GetObjectVersion),
+        Op::GetObjectAttributes => by_version(A::GetObjectAttributes, A::GetObjectVersionAttributes),
+        Op::GetObjectAcl => by_version(A::GetObjectAcl, A::GetObjectVersionAcl),
+        Op::PutObjectAcl => by_version(A::PutObjectAcl, A::PutObjectVersionAcl),
+        Op::GetObjectTagging => by_version(A::GetObjectTagging, A::GetObjectVersionTagging),
+        Op::PutObjectTagging => by_version(A::PutObjectTagging, A::PutObjectVersionTagging),
+        Op::DeleteObjectTagging => by_version(A::DeleteObjectTagging, A::DeleteObjectVersionTagging),
         Op::GetObjectRetention => A::GetObjectRetention,
         Op::PutObjectRetention => A::PutObjectRetention,
         Op::GetObjectLegalHold => A::GetObjectLegalHold,
         Op::PutObjectLegalHold => A::PutObjectLegalHold,
-        Op::DeleteObject | Op::DeleteObjects => of(A::DeleteObject, A::DeleteObjectVersion),
+        Op::DeleteObject | Op::DeleteObjects => by_version(A::DeleteObject, A::DeleteObjectVersion),
         Op::PutObject
         | Op::PostObject
         | Op::CopyObject
@@ -92,7 +92,7 @@ pub(crate) const fn reads_object(op: Op) -> bool {
 
 /// Returns whether authorization depends on the request body. Such an operation authorizes the request after it has
 /// read the body.
-pub(crate) const fn shows_in_body(op: Op) -> bool {
+pub(crate) const fn is_authorized_after_body(op: Op) -> bool {
     matches!(
         op,
         Op::DeleteObjects

@@ -3,50 +3,56 @@
 
 mod acl;
 mod action;
-mod facts;
+mod request_context;
 
 use ozone_client::proto::om::v1::{self as om, SettingKind};
-use ozone_iam::{Acl, Block, Bucket, Ownership, Policy};
+use ozone_iam::{Acl, Bucket, Ownership, Policy, PublicAccessBlock};
 use prost::Message;
 
-pub(crate) use self::acl::{AskedAcl, acl_from_document, acl_from_headers, acl_from_om, acl_to_om, write_acl};
-pub(crate) use self::action::{action, reads_object, shows_in_body};
-pub(crate) use self::facts::Asked;
+pub(crate) use self::acl::{RequestedAcl, acl_from_document, acl_from_headers, acl_from_om, acl_to_om, write_acl};
+pub(crate) use self::action::{action, is_authorized_after_body, reads_object};
+pub(crate) use self::request_context::S3RequestContext;
 
 /// A policy that denies everything. It stands in for a bucket policy that cannot be parsed, so that the only possible
 /// operation is to replace that policy. It is simple enough that no later version can misread it.
-const CLOSED: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"}}"#;
+const DENY_ALL_POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"}}"#;
 
 /// A bucket's access control settings.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Access {
+pub(crate) struct BucketAccess {
     /// The bucket policy, if one is set.
     pub policy: Option<Policy>,
     /// The bucket ACL, if one is set.
     pub acl: Option<Acl>,
     /// The public access block. `None` if it was deleted.
-    pub block: Option<Block>,
+    pub public_access_block: Option<PublicAccessBlock>,
     /// The ownership controls. `None` if they were deleted, in which case the writer of an object owns it.
-    pub controls: Option<Ownership>,
+    pub ownership: Option<Ownership>,
 }
 
 /// The defaults are those of a new S3 bucket: ACLs are disabled and all public access is blocked. Buckets that were not
 /// created through S3 are therefore private too.
-impl Default for Access {
+impl Default for BucketAccess {
     fn default() -> Self {
-        let block = Block { block_acls: true, ignore_acls: true, block_policy: true, restrict: true };
-        Self { policy: None, acl: None, block: Some(block), controls: Some(Ownership::BucketOwnerEnforced) }
+        let block =
+            PublicAccessBlock { block_acls: true, ignore_acls: true, block_policy: true, restrict_public: true };
+        Self {
+            policy: None,
+            acl: None,
+            public_access_block: Some(block),
+            ownership: Some(Ownership::BucketOwnerEnforced),
+        }
     }
 }
 
-impl Access {
+impl BucketAccess {
     /// Parses and sets the bucket policy. A policy that this version cannot parse denies all access to the bucket, but
     /// can still be replaced.
     pub fn set_policy(&mut self, bucket: &str, document: &[u8]) {
         let text = String::from_utf8_lossy(document);
-        let policy = Policy::of_bucket(&text, bucket).unwrap_or_else(|error| {
+        let policy = Policy::parse_bucket_policy(&text, bucket).unwrap_or_else(|error| {
             tracing::error!(bucket, %error, "failed to parse bucket policy; denying access until it is replaced");
-            Policy::of_bucket(CLOSED, bucket).expect("the deny-all policy is valid")
+            Policy::parse_bucket_policy(DENY_ALL_POLICY, bucket).expect("the deny-all policy is valid")
         });
         self.policy = Some(policy);
     }
@@ -57,18 +63,18 @@ impl Access {
     }
 
     /// Sets or removes the public access block.
-    pub fn set_block(&mut self, block: &om::PublicAccessBlock) {
-        self.block = (!block.removed).then_some(Block {
+    pub fn set_public_access_block(&mut self, block: &om::PublicAccessBlock) {
+        self.public_access_block = (!block.removed).then_some(PublicAccessBlock {
             block_acls: block.block_public_acls,
             ignore_acls: block.ignore_public_acls,
             block_policy: block.block_public_policy,
-            restrict: block.restrict_public_buckets,
+            restrict_public: block.restrict_public_buckets,
         });
     }
 
     /// Sets or removes the ownership controls.
     pub fn set_ownership(&mut self, controls: &om::OwnershipControls) {
-        self.controls = match controls.ownership() {
+        self.ownership = match controls.ownership() {
             om::ObjectOwnership::BucketOwnerEnforced => Some(Ownership::BucketOwnerEnforced),
             om::ObjectOwnership::BucketOwnerPreferred => Some(Ownership::BucketOwnerPreferred),
             om::ObjectOwnership::ObjectWriter => Some(Ownership::ObjectWriter),
@@ -82,26 +88,26 @@ impl Access {
             owner,
             policy: self.policy.as_ref(),
             acl: self.acl.as_ref(),
-            block: self.block.unwrap_or_default(),
-            ownership: self.controls.unwrap_or(Ownership::ObjectWriter),
-            is_foreign: false,
+            public_access_block: self.public_access_block.unwrap_or_default(),
+            ownership: self.ownership.unwrap_or(Ownership::ObjectWriter),
+            is_cross_account: false,
         }
     }
 }
 
 /// Encodes a public access block as an OM bucket setting. `None` records that the block was deleted.
-pub(crate) fn block_setting(block: Option<Block>) -> om::Setting {
+pub(crate) fn public_access_block_setting(block: Option<PublicAccessBlock>) -> om::Setting {
     let document = match block {
         None => om::PublicAccessBlock { removed: true, ..Default::default() },
         Some(block) => om::PublicAccessBlock {
             block_public_acls: block.block_acls,
             ignore_public_acls: block.ignore_acls,
             block_public_policy: block.block_policy,
-            restrict_public_buckets: block.restrict,
+            restrict_public_buckets: block.restrict_public,
             removed: false,
         },
     };
-    setting(SettingKind::PublicAccessBlock, &document)
+    encode_setting(SettingKind::PublicAccessBlock, &document)
 }
 
 /// Encodes ownership controls as an OM bucket setting. `None` records that the controls were deleted.
@@ -112,45 +118,49 @@ pub(crate) fn ownership_setting(ownership: Option<Ownership>) -> om::Setting {
         Some(Ownership::BucketOwnerPreferred) => om::ObjectOwnership::BucketOwnerPreferred,
         Some(Ownership::ObjectWriter) => om::ObjectOwnership::ObjectWriter,
     };
-    setting(SettingKind::OwnershipControls, &om::OwnershipControls { ownership: ownership as i32 })
+    encode_setting(SettingKind::OwnershipControls, &om::OwnershipControls { ownership: ownership as i32 })
 }
 
 /// Encodes a bucket ACL as an OM bucket setting.
 pub(crate) fn acl_setting(acl: &Acl) -> om::Setting {
-    setting(SettingKind::Acl, &acl_to_om(acl))
+    encode_setting(SettingKind::Acl, &acl_to_om(acl))
 }
 
-fn setting(kind: SettingKind, document: &impl Message) -> om::Setting {
+fn encode_setting(kind: SettingKind, document: &impl Message) -> om::Setting {
     om::Setting { kind: kind as i32, document: Some(document.encode_to_vec().into()) }
 }
 
 #[cfg(test)]
 mod tests {
-    use ozone_iam::Canned;
+    use ozone_iam::CannedAcl;
 
     use super::*;
     use crate::op::Settings;
 
-    fn of(settings: &[om::Setting]) -> Access {
+    fn read_access(settings: &[om::Setting]) -> BucketAccess {
         Settings::read("b", 1, settings).unwrap().access
     }
 
     #[test]
-    fn settings_read_back_and_none_means_closed() {
-        assert_eq!(of(&[]), Access::default());
+    fn settings_round_trip_and_default_to_private() {
+        assert_eq!(read_access(&[]), BucketAccess::default());
         for controls in Ownership::ALL.map(Some).into_iter().chain([None]) {
-            assert_eq!(of(&[ownership_setting(controls)]).controls, controls);
+            assert_eq!(read_access(&[ownership_setting(controls)]).ownership, controls);
         }
-        for block in [None, Some(Block::default()), Some(Block { ignore_acls: true, ..Block::default() })] {
-            assert_eq!(of(&[block_setting(block)]).block, block);
+        for block in [
+            None,
+            Some(PublicAccessBlock::default()),
+            Some(PublicAccessBlock { ignore_acls: true, ..PublicAccessBlock::default() }),
+        ] {
+            assert_eq!(read_access(&[public_access_block_setting(block)]).public_access_block, block);
         }
-        let acl = Canned::PublicReadWrite.of("alice", "alice");
-        assert_eq!(of(&[acl_setting(&acl)]).acl, Some(acl));
+        let acl = CannedAcl::PublicReadWrite.to_acl("alice", "alice");
+        assert_eq!(read_access(&[acl_setting(&acl)]).acl, Some(acl));
     }
 
     #[test]
-    fn a_policy_that_cannot_be_read_closes_the_bucket() {
+    fn unparsable_policy_denies_all_access() {
         let policy = om::Setting { kind: SettingKind::Policy as i32, document: Some("{}".into()) };
-        assert_eq!(of(&[policy]).policy, Some(Policy::of_bucket(CLOSED, "b").unwrap()));
+        assert_eq!(read_access(&[policy]).policy, Some(Policy::parse_bucket_policy(DENY_ALL_POLICY, "b").unwrap()));
     }
 }

@@ -8,7 +8,7 @@ use ozone_iam::Policy;
 
 /// A policy that denies everything. It stands in for an identity policy that cannot be parsed, and is simple enough
 /// that no later version can misread it.
-const CLOSED: &str = r#"{"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*"}}"#;
+const DENY_ALL_POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*"}}"#;
 
 /// A user's name, volume, roles and identity policies.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Account {
 
 impl Account {
     /// Returns the account of the anonymous user.
-    pub fn nobody() -> Self {
+    pub fn anonymous() -> Self {
         Self::new("", false)
     }
 
@@ -64,31 +64,31 @@ impl Account {
     }
 
     /// Builds an account from the OM's response. Reuses `previous` if nothing has changed.
-    pub fn read(found: &Secret, before: Option<&Arc<Self>>) -> Arc<Self> {
-        let volume = if found.tenant.is_empty() { S3_VOLUME } else { &found.tenant };
-        let is_tenant_admin = matches!(found.role(), TenantRole::TenantAdmin | TenantRole::TenantDelegatedAdmin);
-        if let Some(before) = before
-            && before.documents == found.policies
-            && (&*before.user, before.is_admin, &*before.volume, before.is_tenant_admin)
-                == (found.user.as_str(), found.admin, volume, is_tenant_admin)
+    pub fn from_om(response: &Secret, previous: Option<&Arc<Self>>) -> Arc<Self> {
+        let volume = if response.tenant.is_empty() { S3_VOLUME } else { &response.tenant };
+        let is_tenant_admin = matches!(response.role(), TenantRole::TenantAdmin | TenantRole::TenantDelegatedAdmin);
+        if let Some(previous) = previous
+            && previous.documents == response.policies
+            && (&*previous.user, previous.is_admin, &*previous.volume, previous.is_tenant_admin)
+                == (response.user.as_str(), response.admin, volume, is_tenant_admin)
         {
-            return before.clone();
+            return previous.clone();
         }
-        let read = |document: &String| {
-            Policy::of_identity(document).unwrap_or_else(|error| {
-                tracing::error!(user = found.user, %error, "failed to parse identity policy; denying all access");
-                Policy::of_identity(CLOSED).expect("the deny-all policy is valid")
+        let parse_policy = |document: &String| {
+            Policy::parse_identity_policy(document).unwrap_or_else(|error| {
+                tracing::error!(user = response.user, %error, "failed to parse identity policy; denying all access");
+                Policy::parse_identity_policy(DENY_ALL_POLICY).expect("the deny-all policy is valid")
             })
         };
         // A federated user has no secret key and no default permissions, so without policies they have no access.
-        let is_account = found.policies.is_empty() && !found.secret_key.is_empty();
+        let has_default_permissions = response.policies.is_empty() && !response.secret_key.is_empty();
         Arc::new(Self {
-            user: found.user.as_str().into(),
-            is_admin: found.admin,
+            user: response.user.as_str().into(),
+            is_admin: response.admin,
             volume: volume.into(),
             is_tenant_admin,
-            policies: (!is_account).then(|| found.policies.iter().map(read).collect()),
-            documents: found.policies.clone(),
+            policies: (!has_default_permissions).then(|| response.policies.iter().map(parse_policy).collect()),
+            documents: response.policies.clone(),
         })
     }
 }
@@ -98,25 +98,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_om_says_is_read_once() {
-        let policy = CLOSED.replace("Deny", "Allow");
-        let found = Secret { user: "bob".into(), secret_key: "s".into(), ..Secret::default() };
-        let given = Secret { policies: vec![policy.clone(), "{}".into()], ..found.clone() };
-        let plain = Account::read(&found, None);
+    fn builds_account_from_om_response_and_reuses_unchanged() {
+        let policy = DENY_ALL_POLICY.replace("Deny", "Allow");
+        let response = Secret { user: "bob".into(), secret_key: "s".into(), ..Secret::default() };
+        let with_policies = Secret { policies: vec![policy.clone(), "{}".into()], ..response.clone() };
+        let plain = Account::from_om(&response, None);
         assert!(plain.policies.is_none() && *plain.volume == *S3_VOLUME);
-        assert!(Arc::ptr_eq(&plain, &Account::read(&found, Some(&plain))));
-        let account = Account::read(&given, Some(&plain));
-        let expected = [&policy, CLOSED].map(|text| Policy::of_identity(text).unwrap());
+        assert!(Arc::ptr_eq(&plain, &Account::from_om(&response, Some(&plain))));
+        let account = Account::from_om(&with_policies, Some(&plain));
+        let expected = [&policy, DENY_ALL_POLICY].map(|text| Policy::parse_identity_policy(text).unwrap());
         assert_eq!(account.policies.as_deref(), Some(&expected[..]), "an unparsable policy denies everything");
-        let of_tenant = Secret { tenant: "acme".into(), role: TenantRole::TenantAdmin as i32, ..found.clone() };
-        let account = Account::read(&of_tenant, Some(&plain));
+        let tenant_admin = Secret { tenant: "acme".into(), role: TenantRole::TenantAdmin as i32, ..response.clone() };
+        let account = Account::from_om(&tenant_admin, Some(&plain));
         assert!(*account.volume == *"acme" && account.is_tenant_admin && !account.is_admin);
         assert_eq!((plain.name(), plain.arn().as_str()), ("bob", "arn:aws:iam::bob:root"));
-        let of_acme = Account { user: "acme$bob".into(), ..Account::new("", false) };
-        let of_acme = Account { volume: "acme".into(), ..of_acme };
-        assert_eq!((of_acme.name(), of_acme.arn().as_str()), ("bob", "arn:aws:iam::acme:user/bob"));
-        assert_eq!((plain.id(), of_acme.id()), ("bob", "acme"));
-        let federated = Secret { secret_key: String::new(), ..found };
-        assert_eq!(Account::read(&federated, None).policies, Some(Vec::new()));
+        let acme_user = Account { user: "acme$bob".into(), ..Account::new("", false) };
+        let acme_user = Account { volume: "acme".into(), ..acme_user };
+        assert_eq!((acme_user.name(), acme_user.arn().as_str()), ("bob", "arn:aws:iam::acme:user/bob"));
+        assert_eq!((plain.id(), acme_user.id()), ("bob", "acme"));
+        let federated = Secret { secret_key: String::new(), ..response };
+        assert_eq!(Account::from_om(&federated, None).policies, Some(Vec::new()));
     }
 }

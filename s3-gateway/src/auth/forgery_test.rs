@@ -2,7 +2,7 @@
 //! access key but not the secret. Forged POST forms are tested with their operation, `PostObject`.
 
 use super::test_signer::{ACCESS_KEY, DATE, NOW_MS, SCOPE, SECRET, authorization, sha256};
-use crate::connection_test::{Answer, Call, Server, call};
+use crate::connection_test::{Call, Server, TestResponse, call};
 use crate::route::every_request;
 
 const MISMATCH: &[&str] = &["SignatureDoesNotMatch"];
@@ -17,52 +17,53 @@ const MISMATCH_OR_DENIED: &[&str] = &["SignatureDoesNotMatch", "AccessDenied"];
 fn forgeries(plain: &Call) -> [(Call, u16, &'static [&'static str]); 11] {
     let (signed, signature) = plain.signature();
     let guess = "0".repeat(64);
-    let (right, wrong) = (authorization(&signed, &signature), authorization(&signed, &guess));
-    let url_4 = format!(
+    let (valid, invalid) = (authorization(&signed, &signature), authorization(&signed, &guess));
+    let query_v4 = format!(
         "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={ACCESS_KEY}/{SCOPE}&X-Amz-Date={DATE}&X-Amz-Expires=60\
          &X-Amz-SignedHeaders={}&X-Amz-Signature={guess}",
         signed.replace(';', "%3B")
     );
-    let url_2 = format!("AWSAccessKeyId={ACCESS_KEY}&Expires={}&Signature={}%3D", NOW_MS / 1000 + 60, "A".repeat(27));
-    let join = if plain.uri.contains('?') { '&' } else { '?' };
-    let with = |query: &str| Call { uri: format!("{}{join}{query}", plain.uri), ..plain.clone() };
+    let query_v2 =
+        format!("AWSAccessKeyId={ACCESS_KEY}&Expires={}&Signature={}%3D", NOW_MS / 1000 + 60, "A".repeat(27));
+    let separator = if plain.uri.contains('?') { '&' } else { '?' };
+    let with_query = |query: &str| Call { uri: format!("{}{separator}{query}", plain.uri), ..plain.clone() };
     [
-        (plain.clone().header("authorization", &wrong), 403, MISMATCH),
-        (with(&url_4), 403, MISMATCH),
+        (plain.clone().header("authorization", &invalid), 403, MISMATCH),
+        (with_query(&query_v4), 403, MISMATCH),
         // Signature Version 2 does not support signed chunks.
-        (with(&url_2).header("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), 403, MISMATCH_OR_DENIED),
+        (with_query(&query_v2).header("x-amz-content-sha256", "UNSIGNED-PAYLOAD"), 403, MISMATCH_OR_DENIED),
         // A captured request, replayed with an added header or parameter.
-        (plain.clone().header("authorization", &right).header("x-amz-acl", "public-read"), 403, DENIED),
-        (with("versionId=null").header("authorization", &right), 403, MISMATCH),
-        (with(&url_4).header("authorization", &right), 400, AMBIGUOUS),
-        (with(&url_2).header("authorization", &right), 400, AMBIGUOUS),
+        (plain.clone().header("authorization", &valid).header("x-amz-acl", "public-read"), 403, DENIED),
+        (with_query("versionId=null").header("authorization", &valid), 403, MISMATCH),
+        (with_query(&query_v4).header("authorization", &valid), 400, AMBIGUOUS),
+        (with_query(&query_v2).header("authorization", &valid), 400, AMBIGUOUS),
         // Temporary credentials that were never issued.
-        (with("X-Amz-Security-Token=made-up"), 400, BAD_TOKEN),
-        (with(&format!("{url_4}&X-Amz-Security-Token=made-up")), 400, BAD_TOKEN),
-        (plain.clone().header("authorization", &right).header("x-amz-security-token", "made-up"), 400, BAD_TOKEN),
+        (with_query("X-Amz-Security-Token=made-up"), 400, BAD_TOKEN),
+        (with_query(&format!("{query_v4}&X-Amz-Security-Token=made-up")), 400, BAD_TOKEN),
+        (plain.clone().header("authorization", &valid).header("x-amz-security-token", "made-up"), 400, BAD_TOKEN),
         (plain.clone().header("authorization", &format!("AWS {ACCESS_KEY}:{guess}")), 400, UNSUPPORTED),
     ]
 }
 
-async fn check(server: &Server, forged: &Call, status: u16, codes: &[&str]) -> Answer {
+async fn assert_rejected(server: &Server, forged: &Call, status: u16, codes: &[&str]) -> TestResponse {
     let lines: Vec<String> = forged.headers.iter().map(|(name, value)| format!("{name}: {value}")).collect();
     let head = format!("{} {} HTTP/1.1\r\n{}\r\n\r\n", forged.method, forged.uri, lines.join("\r\n"));
     let mut client = server.connect().await;
     client.send(head.as_bytes()).await;
     let head_only = forged.method == "HEAD";
-    let answer = client.answer_to(head_only).await.expect("the server responds");
-    assert_eq!(answer.status, status, "{head}{}", answer.text());
-    let is_told = codes.iter().any(|code| answer.text().contains(&format!("<Code>{code}</Code>")));
-    assert!(head_only || is_told, "{head}{}", answer.text());
-    assert!(!answer.text().contains(SECRET), "{head}");
-    answer
+    let response = client.try_read_response(head_only).await.expect("the server responds");
+    assert_eq!(response.status, status, "{head}{}", response.text());
+    let has_expected_code = codes.iter().any(|code| response.text().contains(&format!("<Code>{code}</Code>")));
+    assert!(head_only || has_expected_code, "{head}{}", response.text());
+    assert!(!response.text().contains(SECRET), "{head}");
+    response
 }
 
 #[tokio::test]
-async fn no_operation_takes_a_forgery_of_any_form() {
+async fn every_operation_rejects_forged_signatures() {
     let server = Server::start(|_| ()).await;
     let empty = sha256(b"");
-    for (method, target, copies) in every_request() {
+    for (method, target, is_copy) in every_request() {
         for payload in [
             empty.as_str(),
             "UNSIGNED-PAYLOAD",
@@ -71,37 +72,37 @@ async fn no_operation_takes_a_forgery_of_any_form() {
             "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER",
         ] {
             let plain = call(method, &target).header("x-amz-content-sha256", payload);
-            let plain = if copies { plain.header("x-amz-copy-source", "bucket/other") } else { plain };
+            let plain = if is_copy { plain.header("x-amz-copy-source", "bucket/other") } else { plain };
             for (forged, status, codes) in forgeries(&plain) {
-                check(&server, &forged, status, codes).await;
+                assert_rejected(&server, &forged, status, codes).await;
             }
         }
     }
-    assert!(!server.has("k"));
+    assert!(!server.has_object("k"));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn wrong_guesses_learn_no_signature_and_lock_nobody_out() {
+async fn wrong_signatures_leak_nothing_and_cause_no_lockout() {
     let server = Server::start(|_| ()).await;
     let plain = call("GET", "/bucket");
     let (signed, signature) = plain.signature();
     for guess in 0..100_u32 {
         let forged = plain.clone().header("authorization", &authorization(&signed, &format!("{guess:064x}")));
-        assert!(!check(&server, &forged, 403, MISMATCH).await.text().contains(&signature));
+        assert!(!assert_rejected(&server, &forged, 403, MISMATCH).await.text().contains(&signature));
     }
-    assert_eq!(server.connect().await.ask(&plain.bytes()).await.status, 200);
+    assert_eq!(server.connect().await.round_trip(&plain.bytes()).await.status, 200);
     server.stop().await;
 }
 
 /// Paths at which other object stores expose their configuration (CVE-2023-28432) are ordinary bucket names here.
 #[tokio::test]
-async fn strangers_are_shown_no_settings() {
+async fn anonymous_requests_cannot_read_configuration() {
     let server = Server::start(|_| ()).await;
     for path in ["/conf", "/jmx", "/metrics", "/debug/vars", "/minio/bootstrap/v1/verify"] {
-        check(&server, &call("GET", path), 404, &["NoSuchBucket"]).await;
+        assert_rejected(&server, &call("GET", path), 404, &["NoSuchBucket"]).await;
     }
-    check(&server, &call("POST", "/minio/bootstrap/v1/verify"), 501, &["NotImplemented"]).await;
-    check(&server, &call("GET", "/"), 403, DENIED).await;
+    assert_rejected(&server, &call("POST", "/minio/bootstrap/v1/verify"), 501, &["NotImplemented"]).await;
+    assert_rejected(&server, &call("GET", "/"), 403, DENIED).await;
     server.stop().await;
 }

@@ -6,45 +6,45 @@ use base64::engine::general_purpose::STANDARD;
 use ozone_iam::FormPolicy;
 use ring::hmac;
 
-use super::{Gate, Means, Verified};
+use super::{AuthMethod, Authenticator, VerifiedIdentity};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::time::parse_amz_date;
 
 /// Signature fields, which are valid only together with a `policy` field.
-const OF_SIGNATURES: [&str; 6] =
+const SIGNATURE_FIELDS: [&str; 6] =
     ["signature", "awsaccesskeyid", "x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-security-token"];
 
 /// The result of authenticating a POST form.
-pub(crate) struct PassedForm {
-    pub identity: Verified,
+pub(crate) struct AuthenticatedForm {
+    pub identity: VerifiedIdentity,
     /// The minimum and maximum file size in bytes that the policy allows.
-    pub length: Option<(u64, u64)>,
+    pub length_range: Option<(u64, u64)>,
 }
 
-impl Gate {
+impl Authenticator {
     /// Verifies the signature of a form's policy, and checks that the fields satisfy the policy. A form without a
     /// policy is anonymous.
     ///
     /// # Errors
     /// The error code that S3 returns for the failed check.
-    pub async fn pass_form(&self, fields: &[(String, String)], now_ms: u64) -> S3Result<PassedForm> {
+    pub async fn authenticate_form(&self, fields: &[(String, String)], now_ms: u64) -> S3Result<AuthenticatedForm> {
         let field = |name: &str| fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str());
-        let needed = |name: &'static str| {
+        let required_field = |name: &'static str| {
             let missing = || S3Error::invalid_argument(name, b"", "a form with a policy must have this field");
             field(name).ok_or_else(missing)
         };
         let token = field("x-amz-security-token").map(str::as_bytes);
         let Some(policy) = field("policy") else {
-            return match OF_SIGNATURES.iter().find(|name| field(name).is_some()) {
+            return match SIGNATURE_FIELDS.iter().find(|name| field(name).is_some()) {
                 Some(name) => Err(S3Error::invalid_argument(name, b"", "a signed form must have a policy field")),
-                None => Ok(PassedForm { identity: Verified::nobody(), length: None }),
+                None => Ok(AuthenticatedForm { identity: VerifiedIdentity::anonymous(), length_range: None }),
             };
         };
         let identity = match (field("x-amz-algorithm"), field("awsaccesskeyid")) {
-            (Some(_), Some(_)) => return Err(super::one_mechanism()),
+            (Some(_), Some(_)) => return Err(super::multiple_mechanisms_error()),
             (Some("AWS4-HMAC-SHA256"), None) => {
-                let (credential, date) = (needed("x-amz-credential")?, needed("x-amz-date")?);
-                let signature = needed("x-amz-signature")?;
+                let (credential, date) = (required_field("x-amz-credential")?, required_field("x-amz-date")?);
+                let signature = required_field("x-amz-signature")?;
                 let invalid = |name, value: &str| {
                     S3Error::invalid_argument(name, value.as_bytes(), "the form field has an invalid value")
                 };
@@ -60,9 +60,9 @@ impl Gate {
                     return Err(invalid("x-amz-credential", credential).detail("Region", self.region.as_str()));
                 }
                 let signature = hex::decode(signature).map_err(|_| invalid("x-amz-signature", signature))?;
-                let holder = self.holder(access_key, token, now_ms).await?;
-                check(&holder.secret.signing_key(day, region), policy, &signature)?;
-                Verified::new(holder, Means::Form, Some(date_ms))
+                let key_owner = self.resolve_access_key(access_key, token, now_ms).await?;
+                verify_policy_signature(&key_owner.secret.signing_key(day, region), policy, &signature)?;
+                VerifiedIdentity::new(key_owner, AuthMethod::FormV4, Some(date_ms))
             }
             (Some(other), None) => {
                 return Err(S3Error::invalid_argument(
@@ -72,15 +72,15 @@ impl Gate {
                 ));
             }
             (None, _) => {
-                let (access_key, signature) = (needed("awsaccesskeyid")?, needed("signature")?);
-                let holder = self.holder(access_key, token, now_ms).await?;
+                let (access_key, signature) = (required_field("awsaccesskeyid")?, required_field("signature")?);
+                let key_owner = self.resolve_access_key(access_key, token, now_ms).await?;
                 let signature = STANDARD.decode(signature).map_err(|_| S3Code::SignatureDoesNotMatch)?;
-                let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, holder.secret.bytes());
-                check(&key, policy, &signature)?;
-                Verified::new(holder, Means::Form2, None)
+                let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key_owner.secret.bytes());
+                verify_policy_signature(&key, policy, &signature)?;
+                VerifiedIdentity::new(key_owner, AuthMethod::FormV2, None)
             }
         };
-        let malformed = |why: String| S3Error::new(S3Code::InvalidPolicyDocument, why);
+        let malformed = |reason: String| S3Error::new(S3Code::InvalidPolicyDocument, reason);
         let text = STANDARD
             .decode(policy.trim())
             .map_err(|error| malformed(format!("the policy is not valid base64: {error}")))?;
@@ -88,11 +88,11 @@ impl Gate {
         let policy = FormPolicy::parse(&text).map_err(|error| malformed(error.to_string()))?;
         policy
             .check(fields, now_ms)
-            .map_err(|why| S3Error::new(S3Code::AccessDenied, format!("invalid according to policy: {why}")))?;
-        Ok(PassedForm { identity, length: policy.length })
+            .map_err(|reason| S3Error::new(S3Code::AccessDenied, format!("invalid according to policy: {reason}")))?;
+        Ok(AuthenticatedForm { identity, length_range: policy.length_range })
     }
 }
 
-fn check(key: &hmac::Key, policy: &str, signature: &[u8]) -> S3Result<()> {
+fn verify_policy_signature(key: &hmac::Key, policy: &str, signature: &[u8]) -> S3Result<()> {
     hmac::verify(key, policy.as_bytes(), signature).map_err(|_| S3Code::SignatureDoesNotMatch.into())
 }

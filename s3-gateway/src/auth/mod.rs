@@ -11,10 +11,10 @@
 
 mod account;
 #[cfg(test)]
+mod authenticator_test;
+#[cfg(test)]
 mod forgery_test;
 mod form;
-#[cfg(test)]
-mod gate_test;
 mod secret_cache;
 mod session;
 mod sigv2;
@@ -32,61 +32,61 @@ use ozone_iam::Policy;
 use ring::digest;
 
 pub(crate) use self::account::Account;
-pub(crate) use self::secret_cache::Lookup;
+pub(crate) use self::secret_cache::SecretFetcher;
 use self::secret_cache::{Secret, SecretCache};
 use self::session::Sessions;
-pub(crate) use self::session::{Credentials, Session, Terms};
-pub(crate) use self::sigv2::is_own_parameter;
-use crate::body::{CONTENT_SHA256, ChunkSigner, HashHeader};
+pub(crate) use self::session::{Credentials, Session, SessionClaims};
+pub(crate) use self::sigv2::is_sigv2_parameter;
+use crate::body::{CONTENT_SHA256, ChunkVerifier, HashHeader};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::Query;
 use crate::time::iso_8601;
 
 /// Maximum difference between a client's clock and the gateway's clock.
 const SKEW_MAX_MS: u64 = 15 * 60 * 1000;
-const UNSIGNED: &[u8] = b"UNSIGNED-PAYLOAD";
+const UNSIGNED_PAYLOAD: &[u8] = b"UNSIGNED-PAYLOAD";
 static SECURITY_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
 
 /// How a request is authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Means {
+pub(crate) enum AuthMethod {
     /// The request is not signed.
-    Nothing,
+    Anonymous,
     /// Signature Version 4 in the `Authorization` header.
-    Header,
+    HeaderV4,
     /// Signature Version 4 in a presigned URL.
-    Url,
+    QueryV4,
     /// Signature Version 2 in a presigned URL.
-    Url2,
+    QueryV2,
     /// A POST form whose policy is signed with Signature Version 4.
-    Form,
+    FormV4,
     /// A POST form whose policy is signed with Signature Version 2.
-    Form2,
+    FormV2,
 }
 
-impl Means {
+impl AuthMethod {
     /// Returns the value of the condition key `s3:authType`.
     pub const fn auth_type(self) -> Option<&'static str> {
         match self {
-            Self::Nothing => None,
-            Self::Header => Some("REST-HEADER"),
-            Self::Url | Self::Url2 => Some("REST-QUERY-STRING"),
-            Self::Form | Self::Form2 => Some("POST"),
+            Self::Anonymous => None,
+            Self::HeaderV4 => Some("REST-HEADER"),
+            Self::QueryV4 | Self::QueryV2 => Some("REST-QUERY-STRING"),
+            Self::FormV4 | Self::FormV2 => Some("POST"),
         }
     }
 
     /// Returns the value of the condition key `s3:signatureversion`.
     pub const fn signature_version(self) -> Option<&'static str> {
         match self {
-            Self::Nothing => None,
-            Self::Header | Self::Url | Self::Form => Some("AWS4-HMAC-SHA256"),
-            Self::Url2 | Self::Form2 => Some("AWS"),
+            Self::Anonymous => None,
+            Self::HeaderV4 | Self::QueryV4 | Self::FormV4 => Some("AWS4-HMAC-SHA256"),
+            Self::QueryV2 | Self::FormV2 => Some("AWS"),
         }
     }
 }
 
 /// The account, STS session and secret that an access key belongs to.
-struct Holder {
+struct KeyOwner {
     account: Arc<Account>,
     session: Option<Arc<Session>>,
     secret: Arc<Secret>,
@@ -95,21 +95,26 @@ struct Holder {
 /// A user whose signature was verified, or the anonymous user for an unsigned request. The fields are private to
 /// `auth`, so only the [`Authenticator`] can create one.
 #[derive(Clone, Debug)]
-pub(crate) struct Verified {
+pub(crate) struct VerifiedIdentity {
     account: Arc<Account>,
     session: Option<Arc<Session>>,
-    means: Means,
+    auth_method: AuthMethod,
     signed_ms: Option<u64>,
 }
 
-impl Verified {
-    fn new(holder: Holder, means: Means, signed_ms: Option<u64>) -> Self {
-        let Holder { account, session, .. } = holder;
-        Self { account, session, means, signed_ms }
+impl VerifiedIdentity {
+    fn new(key_owner: KeyOwner, auth_method: AuthMethod, signed_ms: Option<u64>) -> Self {
+        let KeyOwner { account, session, .. } = key_owner;
+        Self { account, session, auth_method, signed_ms }
     }
 
-    fn nobody() -> Self {
-        Self { account: Arc::new(Account::nobody()), session: None, means: Means::Nothing, signed_ms: None }
+    fn anonymous() -> Self {
+        Self {
+            account: Arc::new(Account::anonymous()),
+            session: None,
+            auth_method: AuthMethod::Anonymous,
+            signed_ms: None,
+        }
     }
 
     /// Returns the user's name in the OM, or an empty string for the anonymous user.
@@ -133,8 +138,8 @@ impl Verified {
     }
 
     /// Returns how the request was authenticated.
-    pub const fn means(&self) -> Means {
-        self.means
+    pub const fn auth_method(&self) -> AuthMethod {
+        self.auth_method
     }
 
     /// Returns the signing time in milliseconds since the Unix epoch, if the signature includes one.
@@ -146,39 +151,39 @@ impl Verified {
     #[cfg(test)]
     pub fn for_tests(user: &str) -> Self {
         match user {
-            "" => Self::nobody(),
-            _ => Self::of_tests(Account::new(user, user == "root")),
+            "" => Self::anonymous(),
+            _ => Self::for_test_account(Account::new(user, user == "root")),
         }
     }
 
     /// Creates an identity for tests with the given account.
     #[cfg(test)]
-    pub fn of_tests(account: Account) -> Self {
-        Self { account: Arc::new(account), session: None, means: Means::Header, signed_ms: None }
+    pub fn for_test_account(account: Account) -> Self {
+        Self { account: Arc::new(account), session: None, auth_method: AuthMethod::HeaderV4, signed_ms: None }
     }
 }
 
 /// The result of authenticating a request.
-pub(crate) struct Passed {
+pub(crate) struct AuthenticatedRequest {
     /// The requester.
-    pub identity: Verified,
+    pub identity: VerifiedIdentity,
     /// How the signature covers the body.
     pub hash: HashHeader,
     /// Verifies the body's chunk signatures, if the chunks are signed.
-    pub signer: Option<Box<ChunkSigner>>,
+    pub verifier: Option<Box<ChunkVerifier>>,
     /// Whether the request uses a presigned URL.
     pub presigned: bool,
 }
 
 /// An authenticated caller of the Security Token Service (STS).
-pub(crate) struct Caller {
-    pub identity: Verified,
+pub(crate) struct StsCaller {
+    pub identity: VerifiedIdentity,
     access_key: String,
 }
 
 /// The method, URL and headers of a request.
 #[derive(Clone, Copy)]
-pub(crate) struct Head<'a> {
+pub(crate) struct RequestHead<'a> {
     pub method: &'a Method,
     /// The path as received, without percent-decoding.
     pub path: &'a str,
@@ -189,24 +194,24 @@ pub(crate) struct Head<'a> {
 }
 
 /// A request's parsed but not yet verified signature.
-enum Mechanism {
-    Nothing,
-    Version4(sigv4::Claimed),
-    Version2(sigv2::Claimed),
+enum ParsedSignature {
+    Unsigned,
+    Version4(sigv4::SignatureParams),
+    Version2(sigv2::SignatureParams),
 }
 
 /// Verifies request signatures and issues temporary credentials.
-pub(crate) struct Gate {
+pub(crate) struct Authenticator {
     secrets: SecretCache,
     sessions: Sessions,
     region: String,
 }
 
-impl Gate {
+impl Authenticator {
     /// Creates an authenticator for requests signed for `region`. Secrets are cached for `secret_ttl`, and session
     /// tokens are encrypted with `session_key`.
     pub fn new(
-        lookup: Lookup,
+        lookup: SecretFetcher,
         clock: Arc<dyn Clock>,
         region: String,
         secret_cache_ttl: Duration,
@@ -232,30 +237,30 @@ impl Gate {
     ///
     /// # Errors
     /// `InvalidAccessKeyId`, `InvalidToken` or `ExpiredToken` for invalid credentials. 503 if the OM is unavailable.
-    async fn holder(&self, access_key: &str, token: Option<&[u8]>, now_ms: u64) -> S3Result<Holder> {
+    async fn resolve_access_key(&self, access_key: &str, token: Option<&[u8]>, now_ms: u64) -> S3Result<KeyOwner> {
         let Some(token) = token else {
-            let known = self.secrets.get(access_key).await?;
-            return Ok(Holder { account: known.account.clone(), session: None, secret: known.secret.clone() });
+            let entry = self.secrets.get(access_key).await?;
+            return Ok(KeyOwner { account: entry.account.clone(), session: None, secret: entry.secret.clone() });
         };
-        let session = self.sessions.open(token)?;
+        let session = self.sessions.decode(token)?;
         if session.access_key != access_key {
             return Err(S3Error::new(S3Code::InvalidToken, "the security token belongs to a different access key"));
         }
-        let terms = &session.terms;
-        if now_ms >= terms.expires_ms {
+        let claims = &session.claims;
+        if now_ms >= claims.expires_ms {
             return Err(S3Error::new(S3Code::ExpiredToken, "the security token has expired"));
         }
-        let known = if terms.federated.is_empty() {
-            let known = self.secrets.get(&terms.access_key).await?;
-            if self.sessions.proof(&known.secret) != terms.proof {
+        let entry = if claims.federated_user.is_empty() {
+            let parent = self.secrets.get(&claims.access_key).await?;
+            if self.sessions.secret_mac(&parent.secret) != claims.secret_mac {
                 let message = "the secret key that created the security token has been revoked";
                 return Err(S3Error::new(S3Code::InvalidToken, message));
             }
-            known
+            parent
         } else {
-            self.secrets.get_federated(&terms.federated, &terms.groups).await?
+            self.secrets.get_federated(&claims.federated_user, &claims.groups).await?
         };
-        Ok(Holder { account: known.account.clone(), secret: session.secret.clone(), session: Some(session) })
+        Ok(KeyOwner { account: entry.account.clone(), secret: session.secret.clone(), session: Some(session) })
     }
 
     /// Issues temporary credentials to `caller`. Temporary credentials cannot create further ones, which could outlive
@@ -263,131 +268,159 @@ impl Gate {
     ///
     /// # Errors
     /// `AccessDenied` if the caller uses temporary credentials. Otherwise the same as [`Authenticator::authenticate`].
-    pub async fn begin_session(&self, caller: &Caller, terms: Terms, rng: &dyn Rng) -> S3Result<Credentials> {
+    pub async fn create_session(
+        &self,
+        caller: &StsCaller,
+        claims: SessionClaims,
+        rng: &dyn Rng,
+    ) -> S3Result<Credentials> {
         if caller.identity.session.is_some() {
             return Err(S3Error::new(S3Code::AccessDenied, "temporary credentials cannot be used to create a session"));
         }
-        let known = self.secrets.get(&caller.access_key).await?;
-        let terms = Terms { access_key: caller.access_key.clone(), proof: self.sessions.proof(&known.secret), ..terms };
-        Ok(self.sessions.begin(&terms, rng))
+        let entry = self.secrets.get(&caller.access_key).await?;
+        let claims = SessionClaims {
+            access_key: caller.access_key.clone(),
+            secret_mac: self.sessions.secret_mac(&entry.secret),
+            ..claims
+        };
+        Ok(self.sessions.issue(&claims, rng))
     }
 
     /// Issues temporary credentials to a federated user, who was authenticated by an external identity provider.
     ///
     /// # Errors
     /// `AccessDenied` if neither the user nor any of their groups has a policy. 503 if the OM is unavailable.
-    pub async fn begin_federated_session(&self, terms: &Terms, rng: &dyn Rng) -> S3Result<Credentials> {
-        let known = self.secrets.get_federated(&terms.federated, &terms.groups).await?;
-        if known.account.policies.as_ref().is_none_or(Vec::is_empty) {
-            let message = format!("no policy is attached to user `{}` or to any of their groups", terms.federated);
+    pub async fn create_federated_session(&self, claims: &SessionClaims, rng: &dyn Rng) -> S3Result<Credentials> {
+        let entry = self.secrets.get_federated(&claims.federated_user, &claims.groups).await?;
+        if entry.account.policies.as_ref().is_none_or(Vec::is_empty) {
+            let message =
+                format!("no policy is attached to user `{}` or to any of their groups", claims.federated_user);
             return Err(S3Error::new(S3Code::AccessDenied, message));
         }
-        Ok(self.sessions.begin(terms, rng))
+        Ok(self.sessions.issue(claims, rng))
     }
 
     /// Verifies the signature of an STS request, including its body.
     ///
     /// # Errors
     /// `AccessDenied` if the request is not signed. Otherwise the error code of the failed signature check.
-    pub async fn pass_sts(&self, head: Head<'_>, body: &[u8], now_ms: u64) -> S3Result<Caller> {
-        let Head { method, path, query, headers, .. } = head;
+    pub async fn authenticate_sts(&self, head: RequestHead<'_>, body: &[u8], now_ms: u64) -> S3Result<StsCaller> {
+        let RequestHead { method, path, query, headers, .. } = head;
         let Some(value) = headers.get(AUTHORIZATION) else {
             return Err(S3Error::new(S3Code::AccessDenied, "the request must be signed"));
         };
-        let claimed = sigv4::from_header(value.as_bytes(), headers, "sts")?;
-        self.check_region(&claimed)?;
-        check_time(&claimed, now_ms)?;
-        let holder = self.holder(&claimed.access_key, security_token(query, headers)?, now_ms).await?;
-        sigv4::check_signed_headers(&claimed, headers)?;
-        let key = sigv4::signing_key(holder.secret.bytes(), &claimed.day, &self.region, claimed.service);
+        let params = sigv4::from_header(value.as_bytes(), headers, "sts")?;
+        self.check_region(&params)?;
+        check_time(&params, now_ms)?;
+        let key_owner = self.resolve_access_key(&params.access_key, security_token(query, headers)?, now_ms).await?;
+        sigv4::check_signed_headers(&params, headers)?;
+        let key = sigv4::signing_key(key_owner.secret.bytes(), &params.day, &self.region, params.service);
         let payload = hex::encode(digest::digest(&digest::SHA256, body));
         let payload = payload.as_bytes();
-        sigv4::verify(&claimed, &sigv4::Signable { method: method.as_str(), path, query, headers, payload }, &key)?;
-        let identity = Verified::new(holder, Means::Header, Some(claimed.date_ms));
-        Ok(Caller { access_key: claimed.access_key, identity })
+        sigv4::verify(
+            &params,
+            &sigv4::SignableRequest { method: method.as_str(), path, query, headers, payload },
+            &key,
+        )?;
+        let identity = VerifiedIdentity::new(key_owner, AuthMethod::HeaderV4, Some(params.date_ms));
+        Ok(StsCaller { access_key: params.access_key, identity })
     }
 
     /// Verifies a request's signature. The body is verified later, as it is read.
     ///
     /// # Errors
     /// The error code that S3 returns for the failed check.
-    pub async fn pass(&self, head: Head<'_>, now_ms: u64) -> S3Result<Passed> {
-        let mechanism = mechanism(head.query, head.headers)?;
+    pub async fn authenticate(&self, head: RequestHead<'_>, now_ms: u64) -> S3Result<AuthenticatedRequest> {
+        let signature = parse_signature(head.query, head.headers)?;
         let token = security_token(head.query, head.headers)?;
-        match mechanism {
-            Mechanism::Nothing if token.is_some() => {
+        match signature {
+            ParsedSignature::Unsigned if token.is_some() => {
                 Err(S3Error::new(S3Code::InvalidToken, "a request with a security token must be signed"))
             }
-            Mechanism::Nothing => pass_nobody(head.headers),
-            Mechanism::Version4(claimed) => self.pass_v4(&claimed, head, token, now_ms).await,
-            Mechanism::Version2(claimed) => self.pass_v2(&claimed, head, token, now_ms).await,
+            ParsedSignature::Unsigned => authenticate_anonymous(head.headers),
+            ParsedSignature::Version4(params) => self.authenticate_v4(&params, head, token, now_ms).await,
+            ParsedSignature::Version2(params) => self.authenticate_v2(&params, head, token, now_ms).await,
         }
     }
 
-    async fn pass_v4(
+    async fn authenticate_v4(
         &self,
-        claimed: &sigv4::Claimed,
-        head: Head<'_>,
+        params: &sigv4::SignatureParams,
+        head: RequestHead<'_>,
         token: Option<&[u8]>,
         now_ms: u64,
-    ) -> S3Result<Passed> {
-        let Head { method, path, query, headers, .. } = head;
-        self.check_region(claimed)?;
-        check_time(claimed, now_ms)?;
-        let payload = payload(claimed, query, headers)?;
+    ) -> S3Result<AuthenticatedRequest> {
+        let RequestHead { method, path, query, headers, .. } = head;
+        self.check_region(params)?;
+        check_time(params, now_ms)?;
+        let payload = payload_hash(params, query, headers)?;
         let hash = HashHeader::parse(payload)?;
-        let holder = self.holder(&claimed.access_key, token, now_ms).await?;
-        sigv4::check_signed_headers(claimed, headers)?;
-        let key = holder.secret.signing_key(&claimed.day, &self.region);
-        sigv4::verify(claimed, &sigv4::Signable { method: method.as_str(), path, query, headers, payload }, &key)?;
-        let signer = hash
+        let key_owner = self.resolve_access_key(&params.access_key, token, now_ms).await?;
+        sigv4::check_signed_headers(params, headers)?;
+        let key = key_owner.secret.signing_key(&params.day, &self.region);
+        sigv4::verify(
+            params,
+            &sigv4::SignableRequest { method: method.as_str(), path, query, headers, payload },
+            &key,
+        )?;
+        let verifier = hash
             .signed_chunks
-            .then(|| Box::new(ChunkSigner::new(key, &claimed.date, &claimed.scope(), &claimed.signature)));
-        let presigned = claimed.expires.is_some();
-        let means = if presigned { Means::Url } else { Means::Header };
-        Ok(Passed { identity: Verified::new(holder, means, Some(claimed.date_ms)), hash, signer, presigned })
+            .then(|| Box::new(ChunkVerifier::new(key, &params.date, &params.scope(), &params.signature)));
+        let presigned = params.expires.is_some();
+        let auth_method = if presigned { AuthMethod::QueryV4 } else { AuthMethod::HeaderV4 };
+        Ok(AuthenticatedRequest {
+            identity: VerifiedIdentity::new(key_owner, auth_method, Some(params.date_ms)),
+            hash,
+            verifier,
+            presigned,
+        })
     }
 
-    async fn pass_v2(
+    async fn authenticate_v2(
         &self,
-        claimed: &sigv2::Claimed,
-        head: Head<'_>,
+        params: &sigv2::SignatureParams,
+        head: RequestHead<'_>,
         token: Option<&[u8]>,
         now_ms: u64,
-    ) -> S3Result<Passed> {
-        let Head { method, path, query, headers, host_bucket } = head;
-        if now_ms > claimed.expires_ms() {
+    ) -> S3Result<AuthenticatedRequest> {
+        let RequestHead { method, path, query, headers, host_bucket } = head;
+        if now_ms > params.expires_ms() {
             return Err(S3Error::new(S3Code::AccessDenied, "request has expired")
-                .detail("Expires", iso_8601(claimed.expires_ms()))
+                .detail("Expires", iso_8601(params.expires_ms()))
                 .detail("ServerTime", iso_8601(now_ms)));
         }
-        let hash = HashHeader::parse(headers.get(&CONTENT_SHA256).map_or(UNSIGNED, HeaderValue::as_bytes))?;
+        let hash = HashHeader::parse(headers.get(&CONTENT_SHA256).map_or(UNSIGNED_PAYLOAD, HeaderValue::as_bytes))?;
         if hash.signed_chunks {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
                 "signed chunks require a request signed with AWS4-HMAC-SHA256",
             ));
         }
-        let holder = self.holder(&claimed.access_key, token, now_ms).await?;
-        let request = sigv2::Signable { method: method.as_str(), host_bucket, path, query, headers };
-        sigv2::verify(claimed, &request, holder.secret.bytes())?;
-        Ok(Passed { identity: Verified::new(holder, Means::Url2, None), hash, signer: None, presigned: true })
+        let key_owner = self.resolve_access_key(&params.access_key, token, now_ms).await?;
+        let request = sigv2::SignableRequest { method: method.as_str(), host_bucket, path, query, headers };
+        sigv2::verify(params, &request, key_owner.secret.bytes())?;
+        Ok(AuthenticatedRequest {
+            identity: VerifiedIdentity::new(key_owner, AuthMethod::QueryV2, None),
+            hash,
+            verifier: None,
+            presigned: true,
+        })
     }
 
-    fn check_region(&self, claimed: &sigv4::Claimed) -> S3Result<()> {
-        if claimed.region == self.region {
+    fn check_region(&self, params: &sigv4::SignatureParams) -> S3Result<()> {
+        if params.region == self.region {
             return Ok(());
         }
-        let region: String = claimed.region.chars().take(64).collect();
-        let why = format!("the region '{region}' is wrong; expecting '{}'", self.region);
-        let error = match claimed.expires {
+        let region: String = params.region.chars().take(64).collect();
+        let reason = format!("the region '{region}' is wrong; expecting '{}'", self.region);
+        let error = match params.expires {
             None => S3Error::new(
                 S3Code::AuthorizationHeaderMalformed,
-                format!("the authorization header is malformed; {why}"),
+                format!("the authorization header is malformed; {reason}"),
             ),
             Some(_) => S3Error::new(
                 S3Code::AuthorizationQueryParametersError,
-                format!("error parsing X-Amz-Credential; {why}"),
+                format!("error parsing X-Amz-Credential; {reason}"),
             ),
         };
         Err(error.detail("Region", self.region.as_str()))
@@ -407,30 +440,30 @@ fn security_token<'a>(query: &'a Query, headers: &'a HeaderMap) -> S3Result<Opti
 
 /// Accepts an unsigned request as anonymous; policies and ACLs then decide whether it is allowed. Rejects signed
 /// chunks, because there is no request signature to verify them against.
-fn pass_nobody(headers: &HeaderMap) -> S3Result<Passed> {
-    let hash = HashHeader::parse(headers.get(&CONTENT_SHA256).map_or(UNSIGNED, HeaderValue::as_bytes))?;
+fn authenticate_anonymous(headers: &HeaderMap) -> S3Result<AuthenticatedRequest> {
+    let hash = HashHeader::parse(headers.get(&CONTENT_SHA256).map_or(UNSIGNED_PAYLOAD, HeaderValue::as_bytes))?;
     if hash.signed_chunks {
         return Err(S3Error::new(S3Code::AccessDenied, "signed chunks require a signed request"));
     }
-    Ok(Passed { identity: Verified::nobody(), hash, signer: None, presigned: false })
+    Ok(AuthenticatedRequest { identity: VerifiedIdentity::anonymous(), hash, verifier: None, presigned: false })
 }
 
-fn mechanism(query: &Query, headers: &HeaderMap) -> S3Result<Mechanism> {
+fn parse_signature(query: &Query, headers: &HeaderMap) -> S3Result<ParsedSignature> {
     let version_4 = query.has("X-Amz-Algorithm") || query.has("X-Amz-Signature") || query.has("X-Amz-Credential");
     let version_2 = query.has("AWSAccessKeyId") || query.has("Signature");
     let mut authorizations = headers.get_all(AUTHORIZATION).iter();
     match (authorizations.next(), authorizations.next(), version_4, version_2) {
         (Some(value), None, false, false) => {
-            sigv4::from_header(value.as_bytes(), headers, "s3").map(Mechanism::Version4)
+            sigv4::from_header(value.as_bytes(), headers, "s3").map(ParsedSignature::Version4)
         }
-        (None, None, true, false) => sigv4::from_query(query).map(Mechanism::Version4),
-        (None, None, false, true) => sigv2::from_query(query).map(Mechanism::Version2),
-        (None, None, false, false) => Ok(Mechanism::Nothing),
-        _ => Err(one_mechanism()),
+        (None, None, true, false) => sigv4::from_query(query).map(ParsedSignature::Version4),
+        (None, None, false, true) => sigv2::from_query(query).map(ParsedSignature::Version2),
+        (None, None, false, false) => Ok(ParsedSignature::Unsigned),
+        _ => Err(multiple_mechanisms_error()),
     }
 }
 
-fn one_mechanism() -> S3Error {
+fn multiple_mechanisms_error() -> S3Error {
     S3Error::new(
         S3Code::InvalidArgument,
         "only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string parameter or the \
@@ -438,23 +471,23 @@ fn one_mechanism() -> S3Error {
     )
 }
 
-fn check_time(claimed: &sigv4::Claimed, now_ms: u64) -> S3Result<()> {
-    let Some(expires) = claimed.expires else {
-        if claimed.date_ms.abs_diff(now_ms) <= SKEW_MAX_MS {
+fn check_time(params: &sigv4::SignatureParams, now_ms: u64) -> S3Result<()> {
+    let Some(expires) = params.expires else {
+        if params.date_ms.abs_diff(now_ms) <= SKEW_MAX_MS {
             return Ok(());
         }
         let message = "the difference between the request time and the current time is too large";
         return Err(S3Error::new(S3Code::RequestTimeTooSkewed, message)
-            .detail("RequestTime", claimed.date.as_str())
+            .detail("RequestTime", params.date.as_str())
             .detail("ServerTime", iso_8601(now_ms))
             .detail("MaxAllowedSkewMilliseconds", SKEW_MAX_MS.to_string()));
     };
-    if claimed.date_ms > now_ms + SKEW_MAX_MS {
+    if params.date_ms > now_ms + SKEW_MAX_MS {
         return Err(
             S3Error::new(S3Code::AccessDenied, "request is not valid yet").detail("ServerTime", iso_8601(now_ms))
         );
     }
-    let end_ms = claimed.date_ms + expires * 1000;
+    let end_ms = params.date_ms + expires * 1000;
     if now_ms > end_ms {
         return Err(S3Error::new(S3Code::AccessDenied, "request has expired")
             .detail("X-Amz-Expires", expires.to_string())
@@ -465,10 +498,10 @@ fn check_time(claimed: &sigv4::Claimed, now_ms: u64) -> S3Result<()> {
 }
 
 /// Returns the value of `x-amz-content-sha256`, which is optional in a presigned URL.
-fn payload<'a>(claimed: &sigv4::Claimed, query: &'a Query, headers: &'a HeaderMap) -> S3Result<&'a [u8]> {
-    match (headers.get(&CONTENT_SHA256), claimed.expires) {
+fn payload_hash<'a>(params: &sigv4::SignatureParams, query: &'a Query, headers: &'a HeaderMap) -> S3Result<&'a [u8]> {
+    match (headers.get(&CONTENT_SHA256), params.expires) {
         (Some(value), _) => Ok(value.as_bytes()),
-        (None, Some(_)) => Ok(query.bytes("X-Amz-Content-Sha256").unwrap_or(UNSIGNED)),
+        (None, Some(_)) => Ok(query.bytes("X-Amz-Content-Sha256").unwrap_or(UNSIGNED_PAYLOAD)),
         (None, None) => {
             Err(S3Error::new(S3Code::InvalidRequest, "missing required header for this request: x-amz-content-sha256"))
         }

@@ -19,7 +19,7 @@ use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::{Query, percent_decode, percent_encode};
 
 /// Query parameters that the signature covers.
-const SIGNED: [&str; 37] = [
+const SIGNED_PARAMETERS: [&str; 37] = [
     "accelerate",
     "acl",
     "analytics",
@@ -59,19 +59,19 @@ const SIGNED: [&str; 37] = [
     "legal-hold",
 ];
 /// Headers that SDKs copy into the query string of a presigned URL.
-const HEADERS: [&str; 2] = ["content-type", "content-md5"];
+const HEADERS_IN_QUERY: [&str; 2] = ["content-type", "content-md5"];
 static CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
 
 /// The signature parameters of a presigned URL, not yet verified.
 #[derive(Debug)]
-pub(super) struct Claimed {
+pub(super) struct SignatureParams {
     pub access_key: String,
     signature: [u8; 20],
     /// Expiry time, in seconds since the Unix epoch.
     expires: u64,
 }
 
-impl Claimed {
+impl SignatureParams {
     /// Returns the URL's expiry time, in milliseconds since the Unix epoch.
     pub fn expires_ms(&self) -> u64 {
         self.expires.saturating_mul(1000)
@@ -79,17 +79,17 @@ impl Claimed {
 }
 
 /// Returns whether a query parameter belongs to the signature rather than to the operation.
-pub(crate) fn is_own_parameter(name: &[u8]) -> bool {
+pub(crate) fn is_sigv2_parameter(name: &[u8]) -> bool {
     matches!(name, b"AWSAccessKeyId" | b"Signature" | b"Expires")
-        || HEADERS.iter().any(|known| known.as_bytes() == name)
+        || HEADERS_IN_QUERY.iter().any(|header_name| header_name.as_bytes() == name)
 }
 
 /// Parses the signature parameters of a presigned URL.
 ///
 /// # Errors
 /// `AccessDenied` if a parameter is missing, malformed, or not covered by the signature.
-pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
-    let denied = |why: String| S3Error::new(S3Code::AccessDenied, why);
+pub(super) fn from_query(query: &Query) -> S3Result<SignatureParams> {
+    let denied = |reason: String| S3Error::new(S3Code::AccessDenied, reason);
     let get = |name: &str| -> S3Result<&str> {
         query.text(name).ok().flatten().filter(|value| !value.is_empty()).ok_or_else(|| {
             denied(
@@ -98,13 +98,13 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
         })
     };
     let expires = get("Expires")?;
-    let digits = expires.bytes().all(|digit| digit.is_ascii_digit());
-    let expires = expires.parse::<u64>().ok().filter(|_| digits);
+    let is_decimal = expires.bytes().all(|digit| digit.is_ascii_digit());
+    let expires = expires.parse::<u64>().ok().filter(|_| is_decimal);
     let expires = expires.ok_or_else(|| denied("invalid date (Expires should be seconds since epoch)".to_owned()))?;
     let signature = STANDARD.decode(get("Signature")?).ok().and_then(|bytes| bytes.try_into().ok());
     let unsigned = query.names().find(|name| {
-        let signed = SIGNED.iter().any(|known| known.as_bytes() == *name);
-        !signed && !is_own_parameter(name) && !name.to_ascii_lowercase().starts_with(b"x-")
+        let signed = SIGNED_PARAMETERS.iter().any(|parameter| parameter.as_bytes() == *name);
+        !signed && !is_sigv2_parameter(name) && !name.to_ascii_lowercase().starts_with(b"x-")
     });
     if let Some(name) = unsigned {
         let name = String::from_utf8_lossy(name);
@@ -113,17 +113,18 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
         )));
     }
     // Values are signed without escaping, so `a=1&b=2` could be either one parameter or two.
-    let is_signed = |name: &[u8]| SIGNED.iter().any(|known| known.as_bytes() == name);
-    let begins = |part: &[u8]| is_signed(part.split(|byte| *byte == b'=').next().unwrap_or_default());
-    let is_ambiguous =
-        |(name, value): (&[u8], &[u8])| is_signed(name) && value.split(|byte| *byte == b'&').skip(1).any(begins);
+    let is_signed = |name: &[u8]| SIGNED_PARAMETERS.iter().any(|parameter| parameter.as_bytes() == name);
+    let starts_with_signed_name = |part: &[u8]| is_signed(part.split(|byte| *byte == b'=').next().unwrap_or_default());
+    let is_ambiguous = |(name, value): (&[u8], &[u8])| {
+        is_signed(name) && value.split(|byte| *byte == b'&').skip(1).any(starts_with_signed_name)
+    };
     if query.pairs().any(is_ambiguous) {
         return Err(denied(
             "a query value with an embedded parameter is ambiguous in signature version 2; please use AWS4-HMAC-SHA256"
                 .to_owned(),
         ));
     }
-    Ok(Claimed {
+    Ok(SignatureParams {
         access_key: get("AWSAccessKeyId")?.into(),
         signature: signature.ok_or(S3Code::SignatureDoesNotMatch)?,
         expires,
@@ -131,7 +132,7 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
 }
 
 /// The parts of a request that its signature covers.
-pub(super) struct Signable<'a> {
+pub(super) struct SignableRequest<'a> {
     pub method: &'a str,
     /// The bucket named in the `Host` header, for a virtual-hosted-style request.
     pub host_bucket: Option<&'a str>,
@@ -145,26 +146,26 @@ pub(super) struct Signable<'a> {
 ///
 /// # Errors
 /// `SignatureDoesNotMatch`, which includes the string to sign that the gateway computed.
-pub(super) fn verify(claimed: &Claimed, request: &Signable<'_>, secret: &[u8]) -> S3Result<()> {
+pub(super) fn verify(params: &SignatureParams, request: &SignableRequest<'_>, secret: &[u8]) -> S3Result<()> {
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret);
-    let text = string_to_sign(claimed, request, request.path.as_bytes());
-    if hmac::verify(&key, &text, &claimed.signature).is_ok() {
+    let text = string_to_sign(params, request, request.path.as_bytes());
+    if hmac::verify(&key, &text, &params.signature).is_ok() {
         return Ok(());
     }
     // Most clients sign the path as they send it, but some percent-encode more characters when signing.
     if let Ok(decoded) = percent_decode(request.path.as_bytes(), false) {
         let mut encoded = Vec::with_capacity(request.path.len());
         percent_encode(&decoded, true, &mut encoded);
-        if hmac::verify(&key, &string_to_sign(claimed, request, &encoded), &claimed.signature).is_ok() {
+        if hmac::verify(&key, &string_to_sign(params, request, &encoded), &params.signature).is_ok() {
             return Ok(());
         }
     }
     Err(S3Error::from(S3Code::SignatureDoesNotMatch)
-        .detail("AWSAccessKeyId", claimed.access_key.as_str())
+        .detail("AWSAccessKeyId", params.access_key.as_str())
         .detail("StringToSign", String::from_utf8_lossy(&text)))
 }
 
-fn string_to_sign(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> Vec<u8> {
+fn string_to_sign(params: &SignatureParams, request: &SignableRequest<'_>, path: &[u8]) -> Vec<u8> {
     let value = |name: &HeaderName| {
         let header = request.headers.get(name).map(HeaderValue::as_bytes);
         header.or_else(|| request.query.bytes(name.as_str())).unwrap_or_default().trim_ascii()
@@ -174,7 +175,7 @@ fn string_to_sign(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> Vec
         text.extend_from_slice(line);
         text.push(b'\n');
     }
-    text.extend_from_slice(claimed.expires.to_string().as_bytes());
+    text.extend_from_slice(params.expires.to_string().as_bytes());
     text.push(b'\n');
     write_amz_headers(request, &mut text);
     if let Some(bucket) = request.host_bucket {
@@ -188,7 +189,7 @@ fn string_to_sign(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> Vec
 
 /// Appends the `x-amz-*` headers as sorted `name:value` lines, joining the values of a repeated header. An `x-amz-*`
 /// query parameter is included if no header has the same name.
-fn write_amz_headers(request: &Signable<'_>, text: &mut Vec<u8>) {
+fn write_amz_headers(request: &SignableRequest<'_>, text: &mut Vec<u8>) {
     let mut lines: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
     let names = request.headers.keys().filter(|name| name.as_str().starts_with("x-amz-"));
     for name in names {
@@ -198,21 +199,23 @@ fn write_amz_headers(request: &Signable<'_>, text: &mut Vec<u8>) {
     }
     for (name, value) in request.query.pairs() {
         let name = name.to_ascii_lowercase();
-        if name.starts_with(b"x-amz-") && !lines.iter().any(|(known, _)| *known == name) {
+        if name.starts_with(b"x-amz-") && !lines.iter().any(|(existing, _)| *existing == name) {
             lines.push((name, value.trim_ascii().to_vec()));
         }
     }
     lines.sort();
     for (name, value) in lines {
-        for piece in [&name[..], b":", &value, b"\n"] {
-            text.extend_from_slice(piece);
+        for part in [&name[..], b":", &value, b"\n"] {
+            text.extend_from_slice(part);
         }
     }
 }
 
 fn write_parameters(query: &Query, text: &mut Vec<u8>) {
-    let mut signed: Vec<(&[u8], &[u8])> =
-        query.pairs().filter(|(name, _)| SIGNED.iter().any(|known| known.as_bytes() == *name)).collect();
+    let mut signed: Vec<(&[u8], &[u8])> = query
+        .pairs()
+        .filter(|(name, _)| SIGNED_PARAMETERS.iter().any(|parameter| parameter.as_bytes() == *name))
+        .collect();
     signed.sort();
     for (index, (name, value)) in signed.into_iter().enumerate() {
         text.push(if index == 0 { b'?' } else { b'&' });

@@ -18,7 +18,7 @@ const EXPIRES_MAX: u64 = 604_800;
 
 /// The signature parameters of a request, not yet verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Claimed {
+pub(super) struct SignatureParams {
     pub access_key: String,
     /// The date in the credential scope, such as `20130524`.
     pub day: String,
@@ -35,13 +35,13 @@ pub(super) struct Claimed {
     pub expires: Option<u64>,
 }
 
-impl Claimed {
+impl SignatureParams {
     /// Returns the credential scope, such as `20130524/us-east-1/s3/aws4_request`.
     pub fn scope(&self) -> String {
         [self.day.as_str(), &self.region, self.service, "aws4_request"].join("/")
     }
 
-    fn signs(&self, name: &str) -> bool {
+    fn signs_header(&self, name: &str) -> bool {
         self.signed_headers.split(';').any(|signed| signed == name)
     }
 }
@@ -52,11 +52,11 @@ struct Credential<'a> {
     region: &'a str,
 }
 
-fn credential<'a>(text: &'a str, of: &'static str) -> Result<Credential<'a>, String> {
+fn parse_credential<'a>(text: &'a str, expected_service: &'static str) -> Result<Credential<'a>, String> {
     let fields: Vec<&str> = text.split('/').collect();
-    let [access_key, day, region, service, last] = fields[..] else {
+    let [access_key, day, region, service, terminator] = fields[..] else {
         return Err(format!(
-            "the credential is mal-formed; expecting \"<access key>/YYYYMMDD/REGION/{of}/aws4_request\""
+            "the credential is mal-formed; expecting \"<access key>/YYYYMMDD/REGION/{expected_service}/aws4_request\""
         ));
     };
     if access_key.is_empty() {
@@ -65,11 +65,11 @@ fn credential<'a>(text: &'a str, of: &'static str) -> Result<Credential<'a>, Str
     if day.len() != 8 || !day.bytes().all(|digit| digit.is_ascii_digit()) {
         return Err(format!("invalid credential date \"{day}\"; this date is not in the form YYYYMMDD"));
     }
-    if service != of {
-        return Err(format!("incorrect service \"{service}\"; this endpoint belongs to \"{of}\""));
+    if service != expected_service {
+        return Err(format!("incorrect service \"{service}\"; this endpoint belongs to \"{expected_service}\""));
     }
-    if last != "aws4_request" {
-        return Err(format!("incorrect terminal \"{last}\"; this endpoint uses \"aws4_request\""));
+    if terminator != "aws4_request" {
+        return Err(format!("incorrect terminal \"{terminator}\"; this endpoint uses \"aws4_request\""));
     }
     Ok(Credential { access_key, day, region })
 }
@@ -87,9 +87,9 @@ fn parse_signature(text: &str) -> Option<[u8; 32]> {
 /// - `InvalidRequest` for Signature Version 2.
 /// - `AuthorizationHeaderMalformed` if the header cannot be parsed.
 /// - `AccessDenied` if the header is empty or the request has no valid date.
-pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static str) -> S3Result<Claimed> {
-    let malformed = |why: String| {
-        S3Error::new(S3Code::AuthorizationHeaderMalformed, format!("the authorization header is malformed: {why}"))
+pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static str) -> S3Result<SignatureParams> {
+    let malformed = |reason: String| {
+        S3Error::new(S3Code::AuthorizationHeaderMalformed, format!("the authorization header is malformed: {reason}"))
     };
     let text = std::str::from_utf8(value).map_err(|_| malformed("it is not valid UTF-8".into()))?.trim();
     if text.is_empty() {
@@ -106,22 +106,22 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
     };
     let (mut scope, mut signed_headers, mut signature) = (None, None, None);
     for field in fields.split(',').map(str::trim).filter(|field| !field.is_empty()) {
-        let place = match field.split_once('=') {
+        let slot_and_value = match field.split_once('=') {
             Some(("Credential", value)) => (&mut scope, value),
             Some(("SignedHeaders", value)) => (&mut signed_headers, value),
             Some(("Signature", value)) => (&mut signature, value),
             _ => return Err(malformed("unknown field; expecting Credential, SignedHeaders and Signature".into())),
         };
-        if place.0.replace(place.1).is_some() {
+        if slot_and_value.0.replace(slot_and_value.1).is_some() {
             return Err(malformed("duplicate field".into()));
         }
     }
     let (Some(scope), Some(signed_headers), Some(signature)) = (scope, signed_headers, signature) else {
         return Err(malformed("Credential, SignedHeaders and Signature are required".into()));
     };
-    let credential = credential(scope, service).map_err(malformed)?;
-    let (date, date_ms) = date_of(headers)?;
-    let claimed = Claimed {
+    let credential = parse_credential(scope, service).map_err(malformed)?;
+    let (date, date_ms) = request_date(headers)?;
+    let params = SignatureParams {
         access_key: credential.access_key.into(),
         day: credential.day.into(),
         region: credential.region.into(),
@@ -132,14 +132,14 @@ pub(super) fn from_header(value: &[u8], headers: &HeaderMap, service: &'static s
         date_ms,
         expires: None,
     };
-    if !claimed.date.starts_with(&claimed.day) {
-        let why = format!(
+    if !params.date.starts_with(&params.day) {
+        let reason = format!(
             "invalid credential date \"{}\"; it does not match the request date \"{}\"",
-            claimed.day, claimed.date
+            params.day, params.date
         );
-        return Err(malformed(why));
+        return Err(malformed(reason));
     }
-    Ok(claimed)
+    Ok(params)
 }
 
 /// Checks that no header is listed twice, because the canonical request would repeat the header's value each time.
@@ -147,13 +147,13 @@ fn parse_signed_headers(names: &str) -> Result<String, String> {
     let mut sorted: Vec<&str> = names.split(';').collect();
     sorted.sort_unstable();
     match sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(twice) => Err(format!("SignedHeaders lists `{}` more than once", twice[0])),
+        Some(duplicate) => Err(format!("SignedHeaders lists `{}` more than once", duplicate[0])),
         None => Ok(names.to_owned()),
     }
 }
 
 /// Returns the signing time of a header-signed request, from `x-amz-date` or else from `Date`.
-fn date_of(headers: &HeaderMap) -> S3Result<(String, u64)> {
+fn request_date(headers: &HeaderMap) -> S3Result<(String, u64)> {
     let denied = || S3Error::new(S3Code::AccessDenied, "AWS authentication requires a valid Date or x-amz-date header");
     if let Some(value) = headers.get(&AMZ_DATE) {
         let text = value.to_str().map_err(|_| denied())?.trim();
@@ -161,15 +161,15 @@ fn date_of(headers: &HeaderMap) -> S3Result<(String, u64)> {
             return Ok((text.to_owned(), ms));
         }
         let ms = parse_http_date(text.as_bytes()).ok_or_else(denied)?;
-        return Ok((basic(ms), ms));
+        return Ok((iso_8601_basic(ms), ms));
     }
     let value = headers.get(header::DATE).ok_or_else(denied)?;
     let ms = parse_http_date(value.as_bytes()).or_else(|| parse_amz_date(value.as_bytes())).ok_or_else(denied)?;
-    Ok((basic(ms), ms))
+    Ok((iso_8601_basic(ms), ms))
 }
 
 /// Formats a time in the ISO 8601 basic format, such as `20130524T000000Z`.
-fn basic(ms: u64) -> String {
+fn iso_8601_basic(ms: u64) -> String {
     let mut text = iso_8601(ms / 1000 * 1000);
     text.truncate("2013-05-24T00:00:00".len());
     text.retain(|character| character != '-' && character != ':');
@@ -181,8 +181,8 @@ fn basic(ms: u64) -> String {
 ///
 /// # Errors
 /// `AuthorizationQueryParametersError` if a parameter is missing or invalid.
-pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
-    let malformed = |why: String| S3Error::new(S3Code::AuthorizationQueryParametersError, why);
+pub(super) fn from_query(query: &Query) -> S3Result<SignatureParams> {
+    let malformed = |reason: String| S3Error::new(S3Code::AuthorizationQueryParametersError, reason);
     let get = |name: &str| -> S3Result<&str> {
         let value = query.text(name).map_err(|_| malformed(format!("{name} is not UTF-8")))?;
         value.filter(|value| !value.is_empty()).ok_or_else(|| {
@@ -196,8 +196,8 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
     if get("X-Amz-Algorithm")? != ALGORITHM {
         return Err(malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\"")));
     }
-    let credential = credential(get("X-Amz-Credential")?, "s3")
-        .map_err(|why| malformed(format!("error parsing X-Amz-Credential: {why}")))?;
+    let credential = parse_credential(get("X-Amz-Credential")?, "s3")
+        .map_err(|reason| malformed(format!("error parsing X-Amz-Credential: {reason}")))?;
     let date = get("X-Amz-Date")?;
     let date_ms = parse_amz_date(date.as_bytes())
         .ok_or_else(|| malformed("X-Amz-Date must be in the ISO8601 long format \"yyyyMMdd'T'HHmmss'Z'\"".into()))?;
@@ -212,7 +212,7 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
         }
         (false, Ok(seconds)) => seconds,
     };
-    let claimed = Claimed {
+    let params = SignatureParams {
         access_key: credential.access_key.into(),
         day: credential.day.into(),
         region: credential.region.into(),
@@ -223,14 +223,14 @@ pub(super) fn from_query(query: &Query) -> S3Result<Claimed> {
         date_ms,
         expires: Some(expires),
     };
-    if !claimed.date.starts_with(&claimed.day) {
-        return Err(malformed(format!("invalid credential date \"{}\"; it does not match X-Amz-Date", claimed.day)));
+    if !params.date.starts_with(&params.day) {
+        return Err(malformed(format!("invalid credential date \"{}\"; it does not match X-Amz-Date", params.day)));
     }
-    Ok(claimed)
+    Ok(params)
 }
 
 /// The parts of a request that its signature covers.
-pub(super) struct Signable<'a> {
+pub(super) struct SignableRequest<'a> {
     pub method: &'a str,
     /// The path as received, without percent-decoding.
     pub path: &'a str,
@@ -244,8 +244,8 @@ pub(super) struct Signable<'a> {
 ///
 /// # Errors
 /// `AccessDenied`, which lists the unsigned headers.
-pub(super) fn check_signed_headers(claimed: &Claimed, headers: &HeaderMap) -> S3Result<()> {
-    let unsigned = |name: &str| (name == "host" || name.starts_with("x-amz-")) && !claimed.signs(name);
+pub(super) fn check_signed_headers(params: &SignatureParams, headers: &HeaderMap) -> S3Result<()> {
+    let unsigned = |name: &str| (name == "host" || name.starts_with("x-amz-")) && !params.signs_header(name);
     let missing: Vec<&str> = headers.keys().map(HeaderName::as_str).filter(|name| unsigned(name)).collect();
     if missing.is_empty() {
         return Ok(());
@@ -259,31 +259,31 @@ pub(super) fn check_signed_headers(claimed: &Claimed, headers: &HeaderMap) -> S3
 /// # Errors
 /// `SignatureDoesNotMatch`, which includes the gateway's canonical request and string to sign so that client authors
 /// can find the difference. Neither reveals anything about the secret.
-pub(super) fn verify(claimed: &Claimed, request: &Signable<'_>, key: &hmac::Key) -> S3Result<()> {
+pub(super) fn verify(params: &SignatureParams, request: &SignableRequest<'_>, key: &hmac::Key) -> S3Result<()> {
     // Most clients sign the path as they send it, but some percent-encode more characters when signing.
-    let canonical = canonical_request(claimed, request, request.path.as_bytes());
-    let text = string_to_sign(claimed, &canonical);
-    if hmac::verify(key, &text, &claimed.signature).is_ok() {
+    let canonical = canonical_request(params, request, request.path.as_bytes());
+    let text = string_to_sign(params, &canonical);
+    if hmac::verify(key, &text, &params.signature).is_ok() {
         return Ok(());
     }
     if let Ok(decoded) = crate::route::percent_decode(request.path.as_bytes(), false) {
         let mut encoded = Vec::with_capacity(request.path.len());
         percent_encode(&decoded, true, &mut encoded);
         if encoded != request.path.as_bytes() {
-            let again = string_to_sign(claimed, &canonical_request(claimed, request, &encoded));
-            if hmac::verify(key, &again, &claimed.signature).is_ok() {
+            let reencoded_text = string_to_sign(params, &canonical_request(params, request, &encoded));
+            if hmac::verify(key, &reencoded_text, &params.signature).is_ok() {
                 return Ok(());
             }
         }
     }
     Err(S3Error::from(S3Code::SignatureDoesNotMatch)
-        .detail("AWSAccessKeyId", claimed.access_key.as_str())
+        .detail("AWSAccessKeyId", params.access_key.as_str())
         .detail("StringToSign", String::from_utf8_lossy(&text))
-        .detail("SignatureProvided", hex::encode(claimed.signature))
+        .detail("SignatureProvided", hex::encode(params.signature))
         .detail("CanonicalRequest", String::from_utf8_lossy(&canonical)))
 }
 
-fn canonical_request(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> Vec<u8> {
+fn canonical_request(params: &SignatureParams, request: &SignableRequest<'_>, path: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(1024);
     text.extend_from_slice(request.method.as_bytes());
     text.push(b'\n');
@@ -291,7 +291,7 @@ fn canonical_request(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> 
     text.push(b'\n');
     request.query.write_canonical(&mut text);
     text.push(b'\n');
-    for name in claimed.signed_headers.split(';') {
+    for name in params.signed_headers.split(';') {
         text.extend_from_slice(name.as_bytes());
         text.push(b':');
         for (index, value) in request.headers.get_all(name).iter().enumerate() {
@@ -303,7 +303,7 @@ fn canonical_request(claimed: &Claimed, request: &Signable<'_>, path: &[u8]) -> 
         text.push(b'\n');
     }
     text.push(b'\n');
-    text.extend_from_slice(claimed.signed_headers.as_bytes());
+    text.extend_from_slice(params.signed_headers.as_bytes());
     text.push(b'\n');
     text.extend_from_slice(request.payload);
     text
@@ -316,29 +316,29 @@ fn write_trimmed(value: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(value);
         return;
     }
-    let mut before = 0;
+    let mut previous = 0;
     for &byte in value {
-        if byte != b' ' || before != b' ' {
+        if byte != b' ' || previous != b' ' {
             out.push(byte);
         }
-        before = byte;
+        previous = byte;
     }
 }
 
-fn string_to_sign(claimed: &Claimed, canonical: &[u8]) -> Vec<u8> {
+fn string_to_sign(params: &SignatureParams, canonical: &[u8]) -> Vec<u8> {
     let mut hash = [0; 64];
     hex::encode_to_slice(digest::digest(&digest::SHA256, canonical), &mut hash)
         .expect("32 bytes encode to 64 hex digits");
-    let scope = claimed.scope();
-    [ALGORITHM.as_bytes(), claimed.date.as_bytes(), scope.as_bytes(), &hash].join(&b'\n')
+    let scope = params.scope();
+    [ALGORITHM.as_bytes(), params.date.as_bytes(), scope.as_bytes(), &hash].join(&b'\n')
 }
 
 /// Derives the signing key for a day, region and service.
 pub(super) fn signing_key(secret: &[u8], day: &str, region: &str, service: &str) -> hmac::Key {
     let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes());
-    let mut first = b"AWS4".to_vec();
-    first.extend_from_slice(secret);
-    let day = sign(&first, day);
+    let mut initial_key = b"AWS4".to_vec();
+    initial_key.extend_from_slice(secret);
+    let day = sign(&initial_key, day);
     let region = sign(day.as_ref(), region);
     let service = sign(region.as_ref(), service);
     let key = sign(service.as_ref(), "aws4_request");

@@ -6,7 +6,7 @@ use ozone_client::proto::om::v1::{LookupSecret, Secret};
 use ozone_common::{Error, ErrorCode};
 use ring::{digest, hmac};
 
-use super::Lookup;
+use super::SecretFetcher;
 
 pub(crate) const ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 pub(super) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
@@ -17,7 +17,7 @@ pub(crate) const NOW_MS: u64 = 1_369_353_600_000;
 pub(crate) const SCOPE: &str = "20130524/us-east-1/s3/aws4_request";
 
 /// Returns a fake OM lookup that has one access key, owned by `alice`.
-pub(crate) fn lookup() -> Lookup {
+pub(crate) fn lookup() -> SecretFetcher {
     Box::new(|LookupSecret { access_key, .. }| {
         Box::pin(async move {
             match access_key == ACCESS_KEY {
@@ -55,7 +55,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 
 /// Returns the signature of a request whose path and query are already canonical. `signed` lists the signed headers.
 pub(crate) fn signature(method: &str, path: &str, query: &str, headers: &[(String, String)], signed: &str) -> String {
-    let get = |name: &str| headers.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value.trim());
+    let get = |name: &str| headers.iter().find(|(header, _)| header == name).map_or("", |(_, value)| value.trim());
     let lines: String = signed.split(';').map(|name| format!("{name}:{}\n", get(name))).collect();
     let payload = get("x-amz-content-sha256");
     let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{signed}\n{payload}");

@@ -8,27 +8,27 @@ use super::*;
 const BODY: &str = "hello world";
 const SHA256: &str = "b94d27b9934d3e08a52e52d7da7dabfac484efe37a5380ee9088f7ace2efcde9";
 
-fn body(headers: &[(&str, &str)], hash: &str, pieces: &[&str]) -> S3Result<Body> {
+fn body(headers: &[(&str, &str)], hash: &str, fragments: &[&str]) -> S3Result<Body> {
     let mut map = HeaderMap::new();
     for (name, value) in headers {
         map.insert(HeaderName::from_bytes(name.as_bytes()).unwrap(), HeaderValue::from_str(value).unwrap());
     }
-    let claims = Claims::read(&map, HashHeader::parse(hash.as_bytes())?, None, true)?;
-    let pieces = pieces.iter().map(|piece| Bytes::copy_from_slice(piece.as_bytes())).collect();
-    Ok(Body::new(Source::Pieces(pieces), claims, Duration::from_secs(1), Pool::default()))
+    let claims = BodyClaims::from_headers(&map, HashHeader::parse(hash.as_bytes())?, None, true)?;
+    let fragments = fragments.iter().map(|fragment| Bytes::copy_from_slice(fragment.as_bytes())).collect();
+    Ok(Body::new(Source::InMemory(fragments), claims, Duration::from_secs(1), Pool::default()))
 }
 
 async fn read(body: &mut Body) -> S3Result<Vec<u8>> {
     let mut data = Vec::new();
-    while let Some(piece) = body.next().await? {
+    while let Some(fragment) = body.next().await? {
         assert!(body.digests().is_none(), "digests must not be available before the end");
-        data.extend_from_slice(&piece);
+        data.extend_from_slice(&fragment);
     }
     Ok(data)
 }
 
-async fn check(headers: &[(&str, &str)], hash: &str, pieces: &[&str], expected: Result<(), S3Code>) {
-    let outcome = match body(headers, hash, pieces) {
+async fn check(headers: &[(&str, &str)], hash: &str, fragments: &[&str], expected: Result<(), S3Code>) {
+    let outcome = match body(headers, hash, fragments) {
         Ok(mut body) => {
             let outcome = read(&mut body).await;
             if let Err(error) = &outcome {
@@ -40,16 +40,16 @@ async fn check(headers: &[(&str, &str)], hash: &str, pieces: &[&str], expected: 
         Err(error) => Err(error),
     };
     let code = outcome.as_ref().copied().map_err(|error| error.code);
-    assert_eq!(code, expected, "{headers:?} {hash} {pieces:?}: {outcome:?}");
+    assert_eq!(code, expected, "{headers:?} {hash} {fragments:?}: {outcome:?}");
 }
 
 #[tokio::test]
-async fn each_claim_holds_or_has_its_own_answer() {
+async fn verifies_declared_length_hashes_and_checksums() {
     use S3Code as S;
     let unsigned = "UNSIGNED-PAYLOAD";
     let length = ("content-length", "11");
     let other_hash = SHA256.replace('9', "8");
-    for (headers, hash, pieces, expected) in [
+    for (headers, hash, fragments, expected) in [
         (&[length][..], unsigned, &["hello", " world"][..], Ok(())),
         (&[length], SHA256, &[BODY], Ok(())),
         (&[length], SHA256, &["hello", " worle"], Err(S::XAmzContentSHA256Mismatch)),
@@ -117,7 +117,7 @@ async fn each_claim_holds_or_has_its_own_answer() {
             Ok(()),
         ),
     ] {
-        check(headers, hash, pieces, expected).await;
+        check(headers, hash, fragments, expected).await;
     }
 }
 
@@ -163,45 +163,45 @@ async fn trailers_are_verified_before_the_end() {
 }
 
 #[tokio::test]
-async fn digests_are_there_at_the_end() {
+async fn digests_are_available_after_last_read() {
     let mut plain = body(&[("content-length", "11")], "UNSIGNED-PAYLOAD", &["hello", "", " world"]).unwrap();
-    plain.want(Algorithm::Crc64Nvme);
+    plain.enable_digests(Algorithm::Crc64Nvme);
     assert_eq!(read(&mut plain).await.unwrap(), BODY.as_bytes());
     let mut hasher = Hasher::new(Algorithm::Crc64Nvme);
     hasher.update(BODY.as_bytes());
-    let kept = Some(hasher.finish());
-    let expected = Digests { md5: Some(md5(BODY.as_bytes())), sha256: None, named: None, kept };
+    let stored = Some(hasher.finish());
+    let expected = Digests { md5: Some(md5(BODY.as_bytes())), sha256: None, declared: None, stored };
     assert_eq!(plain.digests(), Some(expected));
     assert_eq!(plain.next().await.unwrap(), None, "reads after the end must return None");
 
     let headers = [("content-length", "11"), ("x-amz-checksum-crc32", "DUoRhQ==")];
-    let mut announced = body(&headers, SHA256, &[BODY]).unwrap();
-    assert_eq!(announced.announced_checksum(), Some(Algorithm::Crc32));
-    announced.want(Algorithm::Crc64Nvme);
-    read(&mut announced).await.unwrap();
-    let digests = announced.digests().unwrap();
-    assert_eq!((digests.named.unwrap().to_base64(), digests.kept), ("DUoRhQ==".to_owned(), kept));
+    let mut with_checksum = body(&headers, SHA256, &[BODY]).unwrap();
+    assert_eq!(with_checksum.declared_checksum(), Some(Algorithm::Crc32));
+    with_checksum.enable_digests(Algorithm::Crc64Nvme);
+    read(&mut with_checksum).await.unwrap();
+    let digests = with_checksum.digests().unwrap();
+    assert_eq!((digests.declared.unwrap().to_base64(), digests.stored), ("DUoRhQ==".to_owned(), stored));
     assert_eq!(hex::encode(digests.sha256.unwrap()), SHA256);
 }
 
 #[tokio::test]
-async fn documents_are_collected_up_to_their_limit() {
-    let read = async |max, pieces: &[&str], headers: &[(&str, &str)]| {
-        let mut body = body(headers, "UNSIGNED-PAYLOAD", pieces).unwrap();
+async fn collect_enforces_size_limit() {
+    let read = async |max, fragments: &[&str], headers: &[(&str, &str)]| {
+        let mut body = body(headers, "UNSIGNED-PAYLOAD", fragments).unwrap();
         body.collect(max).await.map_err(|error| error.code)
     };
     let chunked = [("transfer-encoding", "chunked")];
     assert_eq!(read(11, &["he", "llo", " world"], &chunked).await.unwrap(), BODY);
     assert_eq!(read(11, &[BODY], &chunked).await.unwrap(), BODY);
     assert_eq!(read(11, &[], &chunked).await.unwrap(), "");
-    for pieces in [&["hello world"][..], &["hello", " world"], &["h", "ello", " world"]] {
-        assert_eq!(read(10, pieces, &chunked).await, Err(S3Code::MaxMessageLengthExceeded), "{pieces:?}");
-        assert_eq!(read(10, pieces, &[("content-length", "11")]).await, Err(S3Code::MaxMessageLengthExceeded));
+    for fragments in [&["hello world"][..], &["hello", " world"], &["h", "ello", " world"]] {
+        assert_eq!(read(10, fragments, &chunked).await, Err(S3Code::MaxMessageLengthExceeded), "{fragments:?}");
+        assert_eq!(read(10, fragments, &[("content-length", "11")]).await, Err(S3Code::MaxMessageLengthExceeded));
     }
 }
 
 #[test]
-fn a_length_may_be_required() {
+fn require_length_rejects_missing_length() {
     assert_eq!(
         body(&[], "UNSIGNED-PAYLOAD", &[]).unwrap().require_length().unwrap_err().code,
         S3Code::MissingContentLength

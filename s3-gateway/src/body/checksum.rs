@@ -107,7 +107,7 @@ impl Checksum {
     /// Creates a checksum. Returns `None` if `value` has the wrong length for the algorithm.
     pub fn new(algorithm: Algorithm, value: &[u8]) -> Option<Self> {
         let mut bytes = [0; 32];
-        bytes.get_mut(..algorithm.length()).filter(|place| place.len() == value.len())?.copy_from_slice(value);
+        bytes.get_mut(..algorithm.length()).filter(|prefix| prefix.len() == value.len())?.copy_from_slice(value);
         Some(Self { algorithm, bytes })
     }
 
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_values() {
+    fn matches_test_vectors() {
         // The check values from the CRC catalog, and the FIPS 180 digests of "abc".
         for (algorithm, bytes, expected) in [
             (Algorithm::Crc32, "123456789", "cbf43926"),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn names_numbers_and_texts_read_back() {
+    fn names_numbers_and_base64_round_trip() {
         for algorithm in Algorithm::ALL {
             assert_eq!(Algorithm::from_number(algorithm as u32), Some(algorithm));
             assert_eq!(Algorithm::from_name(algorithm.name().to_lowercase().as_bytes()), Some(algorithm));

@@ -32,7 +32,7 @@ pub(crate) enum ChunkError {
 
 /// Verifies the chain of chunk signatures, which starts from the request's signature.
 #[derive(Clone)]
-pub(crate) struct ChunkSigner {
+pub(crate) struct ChunkVerifier {
     key: hmac::Key,
     /// `<date>\n<scope>\n`, as it appears in each string to sign.
     date_and_scope: String,
@@ -40,11 +40,11 @@ pub(crate) struct ChunkSigner {
     previous: [u8; 64],
 }
 
-impl ChunkSigner {
+impl ChunkVerifier {
     /// Starts a chain from `seed`, the request's signature. `date` is the value of `x-amz-date`, and `scope` is the
     /// credential without the access key.
     pub fn new(key: hmac::Key, date: &str, scope: &str, seed: &[u8; 32]) -> Self {
-        Self { key, date_and_scope: format!("{date}\n{scope}\n"), previous: hex_of(seed) }
+        Self { key, date_and_scope: format!("{date}\n{scope}\n"), previous: to_hex(seed) }
     }
 
     fn verify(&mut self, kind: &str, hashes: &[&[u8; 64]], signature: &[u8; 32]) -> Result<(), ChunkError> {
@@ -58,7 +58,7 @@ impl ChunkSigner {
             text.extend_from_slice(*hash);
         }
         hmac::verify(&self.key, &text, signature).map_err(|_| ChunkError::Signature)?;
-        self.previous = hex_of(signature);
+        self.previous = to_hex(signature);
         Ok(())
     }
 }
@@ -66,7 +66,7 @@ impl ChunkSigner {
 /// The hex-encoded SHA-256 of empty input.
 pub(crate) const EMPTY_SHA256: &[u8; 64] = b"e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-fn hex_of(bytes: &[u8]) -> [u8; 64] {
+fn to_hex(bytes: &[u8]) -> [u8; 64] {
     let mut text = [0; 64];
     hex::encode_to_slice(bytes, &mut text).expect("32 bytes encode to 64 hex digits");
     text
@@ -75,7 +75,7 @@ fn hex_of(bytes: &[u8]) -> [u8; 64] {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Size,
-    Data { left: u64 },
+    Data { remaining: u64 },
     EndOfData,
     Trailers,
     Done,
@@ -84,39 +84,39 @@ enum State {
 /// An incremental decoder for an `aws-chunked` body.
 pub(crate) struct Decoder {
     state: State,
-    signer: Option<ChunkSigner>,
+    verifier: Option<ChunkVerifier>,
     /// The signature of the current chunk. `hash` covers the chunk's bytes so far.
     signature: [u8; 32],
     hash: Option<digest::Context>,
     /// Number of payload bytes still expected, according to the declared length.
-    left: u64,
+    remaining: u64,
     line: Vec<u8>,
     /// Whether the request declared trailers.
-    trailing: bool,
+    has_trailers: bool,
     trailers: Vec<(String, String)>,
     /// `name:value\n` for each trailer, which is the text that the trailer signature covers.
     trailer_text: String,
     trailer_signature: Option<[u8; 32]>,
     /// Whether an empty line was seen between the trailers and their signature.
-    gap: bool,
+    saw_empty_line: bool,
 }
 
 impl Decoder {
     /// Creates a decoder for a body whose decoded length is `length` bytes. If a verifier is given, every chunk and the
     /// trailers must be signed.
-    pub fn new(length: u64, signer: Option<ChunkSigner>, trailing: bool) -> Self {
+    pub fn new(length: u64, verifier: Option<ChunkVerifier>, has_trailers: bool) -> Self {
         Self {
             state: State::Size,
-            signer,
+            verifier,
             signature: [0; 32],
             hash: None,
-            left: length,
+            remaining: length,
             line: Vec::new(),
-            trailing,
+            has_trailers,
             trailers: Vec::new(),
             trailer_text: String::new(),
             trailer_signature: None,
-            gap: false,
+            saw_empty_line: false,
         }
     }
 
@@ -130,16 +130,16 @@ impl Decoder {
                         self.begin_chunk()?;
                     }
                 }
-                State::Data { left } => {
-                    let take = usize::try_from(left).map_or(input.len(), |left| left.min(input.len()));
-                    let piece = input.split_to(take);
+                State::Data { remaining } => {
+                    let count = usize::try_from(remaining).map_or(input.len(), |remaining| remaining.min(input.len()));
+                    let fragment = input.split_to(count);
                     if let Some(hash) = &mut self.hash {
-                        hash.update(&piece);
+                        hash.update(&fragment);
                     }
-                    let left = left - take as u64;
-                    self.left -= take as u64;
-                    self.state = if left == 0 { State::EndOfData } else { State::Data { left } };
-                    return Ok(Some(piece));
+                    let remaining = remaining - count as u64;
+                    self.remaining -= count as u64;
+                    self.state = if remaining == 0 { State::EndOfData } else { State::Data { remaining } };
+                    return Ok(Some(fragment));
                 }
                 State::EndOfData => {
                     let error = ChunkError::Malformed("a chunk's data does not end with CRLF");
@@ -153,9 +153,9 @@ impl Decoder {
                     }
                 }
                 State::Trailers => {
-                    let room = TRAILERS_MAX - self.trailer_text.len().min(TRAILERS_MAX - 1);
-                    if self.take_line(input, room, ChunkError::Trailer("the trailers are too long"))? {
-                        self.trailer_line()?;
+                    let max_length = TRAILERS_MAX - self.trailer_text.len().min(TRAILERS_MAX - 1);
+                    if self.take_line(input, max_length, ChunkError::Trailer("the trailers are too long"))? {
+                        self.handle_trailer_line()?;
                     }
                 }
                 State::Done => return Err(ChunkError::Malformed("unexpected bytes after the last chunk")),
@@ -170,10 +170,10 @@ impl Decoder {
         match self.state {
             State::Done => {}
             // Some clients omit the final CRLF if there are no trailers.
-            State::Trailers if self.line.is_empty() && self.trailers.is_empty() && !self.trailing => {}
+            State::Trailers if self.line.is_empty() && self.trailers.is_empty() && !self.has_trailers => {}
             _ => return Err(ChunkError::Length),
         }
-        if self.left > 0 {
+        if self.remaining > 0 {
             return Err(ChunkError::Length);
         }
         Ok(std::mem::take(&mut self.trailers))
@@ -183,11 +183,11 @@ impl Decoder {
     /// removed.
     fn take_line(&mut self, input: &mut Bytes, max: usize, too_long: ChunkError) -> Result<bool, ChunkError> {
         let end = input.iter().position(|byte| *byte == b'\n');
-        let take = end.map_or(input.len(), |end| end + 1);
-        if self.line.len() + take > max {
+        let count = end.map_or(input.len(), |end| end + 1);
+        if self.line.len() + count > max {
             return Err(too_long);
         }
-        self.line.extend_from_slice(&input.split_to(take));
+        self.line.extend_from_slice(&input.split_to(count));
         if end.is_some() {
             self.line.pop();
         }
@@ -198,11 +198,11 @@ impl Decoder {
         let line =
             self.line.strip_suffix(b"\r").ok_or(ChunkError::Malformed("a chunk header does not end with CRLF"))?;
         let (digits, extension) = match line.iter().position(|byte| *byte == b';') {
-            Some(at) => (&line[..at], Some(&line[at + 1..])),
+            Some(index) => (&line[..index], Some(&line[index + 1..])),
             None => (line, None),
         };
         let size = parse_size(digits).ok_or(ChunkError::Malformed("a chunk's size is not hexadecimal"))?;
-        match (&self.signer, extension) {
+        match (&self.verifier, extension) {
             (Some(_), Some(extension)) => {
                 let digits = extension.strip_prefix(b"chunk-signature=");
                 let digits = digits.ok_or(ChunkError::Malformed("a chunk has no chunk-signature"))?;
@@ -216,11 +216,11 @@ impl Decoder {
             }
         }
         self.line.clear();
-        if size > self.left {
+        if size > self.remaining {
             return Err(ChunkError::Length);
         }
         if size > 0 {
-            self.state = State::Data { left: size };
+            self.state = State::Data { remaining: size };
         } else {
             self.end_chunk()?;
             self.state = State::Trailers;
@@ -229,50 +229,50 @@ impl Decoder {
     }
 
     fn end_chunk(&mut self) -> Result<(), ChunkError> {
-        let (Some(signer), Some(hash)) = (&mut self.signer, self.hash.take()) else { return Ok(()) };
-        let hash = hex_of(hash.finish().as_ref());
-        signer.verify("AWS4-HMAC-SHA256-PAYLOAD", &[EMPTY_SHA256, &hash], &self.signature)
+        let (Some(verifier), Some(hash)) = (&mut self.verifier, self.hash.take()) else { return Ok(()) };
+        let hash = to_hex(hash.finish().as_ref());
+        verifier.verify("AWS4-HMAC-SHA256-PAYLOAD", &[EMPTY_SHA256, &hash], &self.signature)
     }
 
     /// Handles one line after the last chunk: a trailer, the trailer signature, or the empty line that ends the body.
-    fn trailer_line(&mut self) -> Result<(), ChunkError> {
+    fn handle_trailer_line(&mut self) -> Result<(), ChunkError> {
         let line = std::mem::take(&mut self.line);
         let line = line.strip_suffix(b"\r").unwrap_or(&line);
         if line.is_empty() {
-            let signed = self.signer.is_none() || !self.trailing || self.trailer_signature.is_some();
-            if signed {
+            let is_complete = self.verifier.is_none() || !self.has_trailers || self.trailer_signature.is_some();
+            if is_complete {
                 self.state = State::Done;
                 return Ok(());
             }
             // Some clients send an empty line between the trailers and their signature. Accept at most one.
-            if self.gap || self.trailers.is_empty() {
+            if self.saw_empty_line || self.trailers.is_empty() {
                 return Err(ChunkError::Trailer("the trailers are not signed"));
             }
-            self.gap = true;
+            self.saw_empty_line = true;
             return Ok(());
         }
-        if !self.trailing || self.trailer_signature.is_some() {
+        if !self.has_trailers || self.trailer_signature.is_some() {
             return Err(ChunkError::Trailer("unexpected trailer"));
         }
         let text = std::str::from_utf8(line).map_err(|_| ChunkError::Trailer("a trailer is not valid UTF-8"))?;
         let (name, value) = text.split_once(':').ok_or(ChunkError::Trailer("a trailer has no colon"))?;
         let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
         if name == "x-amz-trailer-signature" {
-            let Some(signer) = &mut self.signer else {
+            let Some(verifier) = &mut self.verifier else {
                 return Err(ChunkError::Trailer("the trailers are signed, but the payload is declared unsigned"));
             };
             let mut signature = [0; 32];
             hex::decode_to_slice(value, &mut signature).map_err(|_| ChunkError::Signature)?;
-            let hash = hex_of(digest::digest(&digest::SHA256, self.trailer_text.as_bytes()).as_ref());
-            signer.verify("AWS4-HMAC-SHA256-TRAILER", &[&hash], &signature)?;
+            let hash = to_hex(digest::digest(&digest::SHA256, self.trailer_text.as_bytes()).as_ref());
+            verifier.verify("AWS4-HMAC-SHA256-TRAILER", &[&hash], &signature)?;
             self.trailer_signature = Some(signature);
             return Ok(());
         }
-        if self.trailers.iter().any(|(known, _)| *known == name) {
+        if self.trailers.iter().any(|(existing, _)| *existing == name) {
             return Err(ChunkError::Trailer("duplicate trailer"));
         }
-        for piece in [&name, ":", value, "\n"] {
-            self.trailer_text.push_str(piece);
+        for part in [&name, ":", value, "\n"] {
+            self.trailer_text.push_str(part);
         }
         self.trailers.push((name, value.to_owned()));
         Ok(())

@@ -4,33 +4,33 @@ use proptest::prelude::*;
 
 use bytes::Bytes;
 
-use super::chunked::{ChunkError, ChunkSigner, Decoder, LINE_MAX, TRAILERS_MAX};
+use super::chunked::{ChunkError, ChunkVerifier, Decoder, LINE_MAX, TRAILERS_MAX};
 use crate::auth::test_signer::{DATE, SCOPE, key, sha256, sign};
 use crate::body::Hasher;
 use crate::body::checksum::Algorithm;
 
-fn signer(seed: &str) -> ChunkSigner {
+fn verifier(seed: &str) -> ChunkVerifier {
     let mut bytes = [0; 32];
     hex::decode_to_slice(seed, &mut bytes).unwrap();
-    ChunkSigner::new(key(), DATE, SCOPE, &bytes)
+    ChunkVerifier::new(key(), DATE, SCOPE, &bytes)
 }
 
 type Outcome = Result<(Vec<u8>, Vec<(String, String)>), ChunkError>;
 
 /// Decodes a body that is fed in fragments, cycling through `lengths` for the fragment sizes.
-fn decode(body: &[u8], lengths: &[usize], length: u64, signer: Option<ChunkSigner>, trailing: bool) -> Outcome {
-    let mut decoder = Decoder::new(length, signer, trailing);
+fn decode(body: &[u8], lengths: &[usize], length: u64, verifier: Option<ChunkVerifier>, has_trailers: bool) -> Outcome {
+    let mut decoder = Decoder::new(length, verifier, has_trailers);
     let mut data = Vec::new();
     let mut rest = body;
-    let mut turn = 0;
+    let mut iteration = 0;
     while !rest.is_empty() {
-        let take = lengths[turn % lengths.len()].clamp(1, rest.len());
-        turn += 1;
-        let mut input = Bytes::copy_from_slice(&rest[..take]);
-        rest = &rest[take..];
-        while let Some(piece) = decoder.next(&mut input)? {
-            assert!(!piece.is_empty());
-            data.extend_from_slice(&piece);
+        let count = lengths[iteration % lengths.len()].clamp(1, rest.len());
+        iteration += 1;
+        let mut input = Bytes::copy_from_slice(&rest[..count]);
+        rest = &rest[count..];
+        while let Some(fragment) = decoder.next(&mut input)? {
+            assert!(!fragment.is_empty());
+            data.extend_from_slice(&fragment);
         }
         assert!(input.is_empty());
     }
@@ -69,13 +69,13 @@ const TRAILERS: &str = "x-amz-checksum-crc32c:sOO8/Q==\r\n\
 
 fn check(body: &[u8], expected: Result<usize, ChunkError>) {
     for lengths in [&[usize::MAX][..], &[1], &[7, 64], &[65_536]] {
-        let outcome = decode(body, lengths, 66_560, Some(signer(SEED)), false);
+        let outcome = decode(body, lengths, 66_560, Some(verifier(SEED)), false);
         assert_eq!(outcome.map(|(data, _)| data.len()), expected);
     }
 }
 
 #[test]
-fn the_published_example_is_decoded() {
+fn decodes_published_example() {
     let body = example(SIGNATURES, "");
     assert_eq!(body.len(), 66_824);
     check(&body, Ok(66_560));
@@ -83,11 +83,11 @@ fn the_published_example_is_decoded() {
 }
 
 #[test]
-fn the_published_example_with_trailers_is_decoded() {
+fn decodes_published_example_with_trailers() {
     let expected = [("x-amz-checksum-crc32c".to_owned(), "sOO8/Q==".to_owned())];
     for trailers in [TRAILERS.to_owned(), TRAILERS.replacen("\r\n", "\n\r\n", 1), TRAILERS.replace("\r\n", "\n")] {
         let body = example(TRAILER_SIGNATURES, &trailers);
-        let (data, found) = decode(&body, &[1000], 66_560, Some(signer(TRAILER_SEED)), true).unwrap();
+        let (data, found) = decode(&body, &[1000], 66_560, Some(verifier(TRAILER_SEED)), true).unwrap();
         assert_eq!(found, expected);
         let mut hasher = Hasher::new(Algorithm::Crc32c);
         hasher.update(&data);
@@ -96,8 +96,8 @@ fn the_published_example_with_trailers_is_decoded() {
 }
 
 #[test]
-fn trailers_that_are_wrong_are_refused() {
-    let trailer = |what| Err(ChunkError::Trailer(what));
+fn rejects_invalid_trailers() {
+    let trailer = |reason| Err(ChunkError::Trailer(reason));
     for (trailers, expected) in [
         ("", trailer("the trailers are not signed")),
         (&TRAILERS[..32], Err(ChunkError::Length)),
@@ -111,35 +111,35 @@ fn trailers_that_are_wrong_are_refused() {
         ("a:b\r\n\r\n\r\n", trailer("the trailers are not signed")),
     ] {
         let body = example(TRAILER_SIGNATURES, trailers);
-        let outcome = decode(&body, &[100], 66_560, Some(signer(TRAILER_SEED)), true);
+        let outcome = decode(&body, &[100], 66_560, Some(verifier(TRAILER_SEED)), true);
         assert_eq!(outcome.map(|_| ()), expected, "{trailers:?}");
     }
     let body = example(TRAILER_SIGNATURES, TRAILERS);
-    let outcome = decode(&body[..body.len() - 2], &[100], 66_560, Some(signer(TRAILER_SEED)), true);
+    let outcome = decode(&body[..body.len() - 2], &[100], 66_560, Some(verifier(TRAILER_SEED)), true);
     assert_eq!(outcome, Err(ChunkError::Length), "the empty line at the end is missing");
 }
 
 #[test]
-fn whatever_is_changed_after_signing_is_noticed() {
+fn rejects_body_modified_after_signing() {
     let good = example(SIGNATURES, "");
     let header = 5 + 17 + 64 + 2;
-    for at in [header, header + 65_535, 6 + 17, good.len() - 8] {
+    for offset in [header, header + 65_535, 6 + 17, good.len() - 8] {
         let mut body = good.clone();
-        body[at] ^= 1;
-        let outcome = decode(&body, &[4096], 66_560, Some(signer(SEED)), false);
-        assert_eq!(outcome.map(|_| ()), Err(ChunkError::Signature), "byte {at}");
+        body[offset] ^= 1;
+        let outcome = decode(&body, &[4096], 66_560, Some(verifier(SEED)), false);
+        assert_eq!(outcome.map(|_| ()), Err(ChunkError::Signature), "byte {offset}");
     }
     // Swap the two chunks, or omit one of them.
     let (first, second) = (&good[..header + 65_538], &good[header + 65_538..good.len() - 88 - 2]);
     let last = &good[good.len() - 88 - 2 + 2..];
     for body in [[second, first, last].concat(), [first, last].concat(), [second, last].concat()] {
-        assert!(decode(&body, &[4096], 66_560, Some(signer(SEED)), false).is_err());
+        assert!(decode(&body, &[4096], 66_560, Some(verifier(SEED)), false).is_err());
     }
 }
 
 #[test]
-fn framing_that_is_wrong_is_refused() {
-    let malformed = |what| Err(ChunkError::Malformed(what));
+fn rejects_invalid_framing() {
+    let malformed = |reason| Err(ChunkError::Malformed(reason));
     let check = |body: &str, expected: Result<(), ChunkError>| {
         for lengths in [&[usize::MAX][..], &[1], &[3]] {
             let outcome = decode(body.as_bytes(), lengths, 5, None, true);
@@ -177,14 +177,14 @@ fn framing_that_is_wrong_is_refused() {
         check(body, expected);
     }
     check(&"0".repeat(LINE_MAX + 1), malformed("a chunk header is too long"));
-    let unannounced = decode(b"0\r\na:b\r\n\r\n", &[9], 0, None, false);
-    assert_eq!(unannounced, Err(ChunkError::Trailer("unexpected trailer")));
-    let unsigned = decode(b"5\r\nhello\r\n0\r\n\r\n", &[9], 5, Some(signer(SEED)), false);
+    let undeclared = decode(b"0\r\na:b\r\n\r\n", &[9], 0, None, false);
+    assert_eq!(undeclared, Err(ChunkError::Trailer("unexpected trailer")));
+    let unsigned = decode(b"5\r\nhello\r\n0\r\n\r\n", &[9], 5, Some(verifier(SEED)), false);
     assert_eq!(unsigned.map(|_| ()), malformed("a chunk has no chunk-signature"));
 }
 
 /// Builds a valid signed body from these chunks, computing the signature chain independently of the decoder.
-fn signed(chunks: &[Vec<u8>], trailers: &[(String, String)]) -> Vec<u8> {
+fn signed_body(chunks: &[Vec<u8>], trailers: &[(String, String)]) -> Vec<u8> {
     let mut previous = SEED.to_owned();
     let mut body = Vec::new();
     let head = format!("{DATE}\n{SCOPE}\n");
@@ -217,8 +217,8 @@ proptest! {
     ) {
         let trailers = if with_trailers { vec![("x-amz-checksum-crc32".to_owned(), "AAAAAA==".to_owned())] } else { Vec::new() };
         let data = chunks.concat();
-        let body = signed(&chunks, &trailers);
-        let outcome = decode(&body, &lengths, data.len() as u64, Some(signer(SEED)), with_trailers);
+        let body = signed_body(&chunks, &trailers);
+        let outcome = decode(&body, &lengths, data.len() as u64, Some(verifier(SEED)), with_trailers);
         prop_assert_eq!(outcome, Ok((data, trailers)));
     }
 
@@ -229,10 +229,10 @@ proptest! {
         bit in 0_u8..8,
     ) {
         let data = chunks.concat();
-        let mut body = signed(&chunks, &[]);
+        let mut body = signed_body(&chunks, &[]);
         let at = at.index(body.len());
         body[at] ^= 1_u8 << bit;
-        if let Ok((decoded, _)) = decode(&body, &[17], data.len() as u64, Some(signer(SEED)), false) {
+        if let Ok((decoded, _)) = decode(&body, &[17], data.len() as u64, Some(verifier(SEED)), false) {
             // Only a change of case in a hex digit of a size or signature may be accepted.
             prop_assert_eq!(decoded, data, "byte {}", at);
             prop_assert_eq!(bit, 5);
@@ -241,21 +241,21 @@ proptest! {
 }
 
 #[test]
-fn arbitrary_bodies_are_decoded_or_refused() {
+fn fuzz_decoder() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/chunked");
     let words: [&[u8]; 5] = [b"\r\n", b"0\r\n\r\n", b";chunk-signature=", b"x-amz-checksum-crc32:", b"5\r\nhello\r\n"];
     ozone_fuzz::fuzz(corpus, &words, |bytes| {
         // The first byte selects the declared length, signing and trailers. The second selects the fragment size.
         let (&[mode, split], body) = bytes.split_first_chunk().unwrap_or((&[0, 0], &[]));
         let length = u64::from(mode >> 2);
-        let signer = (mode & 1 == 1).then(|| signer(SEED));
-        let trailing = mode & 2 == 2;
-        let whole = decode(body, &[usize::MAX], length, signer.clone(), trailing);
-        let pieces = decode(body, &[usize::from(split) % 16 + 1], length, signer, trailing);
-        assert_eq!(whole, pieces, "the split must not matter");
+        let verifier = (mode & 1 == 1).then(|| verifier(SEED));
+        let has_trailers = mode & 2 == 2;
+        let whole = decode(body, &[usize::MAX], length, verifier.clone(), has_trailers);
+        let fragmented = decode(body, &[usize::from(split) % 16 + 1], length, verifier, has_trailers);
+        assert_eq!(whole, fragmented, "the split must not matter");
         match whole {
             Ok((data, trailers)) => {
-                assert!(data.len() as u64 == length && (trailing || trailers.is_empty()));
+                assert!(data.len() as u64 == length && (has_trailers || trailers.is_empty()));
                 format!("{} {}", data.len(), trailers.len())
             }
             Err(error) => format!("{error:?}"),

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::{self, HeaderName};
 
-use super::{Algorithm, Checksum, ChunkSigner, EMPTY_SHA256};
+use super::{Algorithm, Checksum, ChunkVerifier, EMPTY_SHA256};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::check_header;
 
@@ -25,7 +25,7 @@ pub(crate) enum ContentHash {
     /// The body is `aws-chunked`. The chunks are signed if [`BodyClaims`] has a verifier.
     Chunks {
         /// Whether trailers follow the last chunk.
-        trailing: bool,
+        has_trailers: bool,
     },
 }
 
@@ -43,7 +43,8 @@ impl HashHeader {
     /// # Errors
     /// `InvalidArgument` if the value is neither a hash nor a known keyword. `NotImplemented` for SigV4A.
     pub fn parse(value: &[u8]) -> S3Result<Self> {
-        let chunks = |trailing, signed_chunks| Ok(Self { hash: ContentHash::Chunks { trailing }, signed_chunks });
+        let chunks =
+            |has_trailers, signed_chunks| Ok(Self { hash: ContentHash::Chunks { has_trailers }, signed_chunks });
         match value {
             b"UNSIGNED-PAYLOAD" => return Ok(Self { hash: ContentHash::Unsigned, signed_chunks: false }),
             b"STREAMING-AWS4-HMAC-SHA256-PAYLOAD" => return chunks(false, true),
@@ -69,45 +70,45 @@ impl HashHeader {
 
 /// The location of the checksum that the client sends for the body.
 #[derive(Clone, Debug)]
-enum Announced {
-    Nowhere,
+enum DeclaredChecksum {
+    Absent,
     Header(Checksum),
     Trailer(Algorithm),
 }
 
 /// The properties that a request declares for its body. All are verified before the end of the body is reported.
-pub(crate) struct Claims {
+pub(crate) struct BodyClaims {
     /// The payload length in bytes.
     pub length: Option<u64>,
     /// The minimum and maximum payload length that a form's policy allows.
-    pub between: Option<(u64, u64)>,
+    pub length_range: Option<(u64, u64)>,
     pub hash: ContentHash,
     /// Verifies the chunk signatures, if the chunks are signed.
-    pub signer: Option<Box<ChunkSigner>>,
+    pub verifier: Option<Box<ChunkVerifier>>,
     pub md5: Option<[u8; 16]>,
-    checksum: Announced,
+    checksum: DeclaredChecksum,
     /// The lowercase trailer names listed in `x-amz-trailer`.
     trailers: Vec<String>,
 }
 
-impl Claims {
+impl BodyClaims {
     /// Parses the headers. `with_checksum` is true if `x-amz-checksum-*` describes this body; in
     /// CompleteMultipartUpload it describes the object instead.
     ///
     /// # Errors
     /// `InvalidDigest`, `InvalidRequest`, `InvalidArgument` or `MissingContentLength` for malformed, missing or
     /// contradictory headers. `NotImplemented` for a trailer that the gateway cannot verify.
-    pub fn read(
+    pub fn from_headers(
         headers: &HeaderMap,
         hash: HashHeader,
-        signer: Option<Box<ChunkSigner>>,
+        verifier: Option<Box<ChunkVerifier>>,
         with_checksum: bool,
     ) -> S3Result<Self> {
         let HashHeader { hash, .. } = hash;
-        let content_length = number(headers, &header::CONTENT_LENGTH)?;
+        let content_length = parse_number(headers, &header::CONTENT_LENGTH)?;
         let chunked = headers.contains_key(header::TRANSFER_ENCODING);
         let length = match hash {
-            ContentHash::Chunks { .. } => match number(headers, &DECODED_LENGTH)? {
+            ContentHash::Chunks { .. } => match parse_number(headers, &DECODED_LENGTH)? {
                 None => {
                     return Err(S3Error::new(
                         S3Code::MissingContentLength,
@@ -117,7 +118,7 @@ impl Claims {
                 some => some,
             },
             ContentHash::Unsigned | ContentHash::Sha256(_) => match (content_length, chunked) {
-                (None, true) => number(headers, &DECODED_LENGTH)?,
+                (None, true) => parse_number(headers, &DECODED_LENGTH)?,
                 (length, _) => length,
             },
         };
@@ -136,19 +137,20 @@ impl Claims {
             }
         }
         let trailers = match headers.get(&TRAILER) {
-            Some(value) => names(value.as_bytes())?,
+            Some(value) => parse_trailer_names(value.as_bytes())?,
             None => Vec::new(),
         };
-        let checksum = if with_checksum { announced(headers, &trailers)? } else { Announced::Nowhere };
-        Ok(Self { length, between: None, hash, signer, md5, checksum, trailers })
+        let checksum =
+            if with_checksum { parse_declared_checksum(headers, &trailers)? } else { DeclaredChecksum::Absent };
+        Ok(Self { length, length_range: None, hash, verifier, md5, checksum, trailers })
     }
 
     /// Returns the algorithm of the checksum that the client sends in a header or trailer.
     pub fn algorithm(&self) -> Option<Algorithm> {
         match &self.checksum {
-            Announced::Nowhere => None,
-            Announced::Header(checksum) => Some(checksum.algorithm()),
-            Announced::Trailer(algorithm) => Some(*algorithm),
+            DeclaredChecksum::Absent => None,
+            DeclaredChecksum::Header(checksum) => Some(checksum.algorithm()),
+            DeclaredChecksum::Trailer(algorithm) => Some(*algorithm),
         }
     }
 
@@ -159,9 +161,9 @@ impl Claims {
             return Err(malformed("received a trailer that is not listed in x-amz-trailer"));
         }
         match &self.checksum {
-            Announced::Nowhere => Ok(None),
-            Announced::Header(checksum) => Ok(Some(*checksum)),
-            Announced::Trailer(algorithm) => {
+            DeclaredChecksum::Absent => Ok(None),
+            DeclaredChecksum::Header(checksum) => Ok(Some(*checksum)),
+            DeclaredChecksum::Trailer(algorithm) => {
                 let value = trailers.iter().find(|(name, _)| name == algorithm.header().as_str());
                 let (_, value) = value.ok_or_else(|| malformed("the trailer listed in x-amz-trailer is missing"))?;
                 Checksum::from_base64(*algorithm, value.as_bytes()).map(Some).ok_or_else(|| invalid_value(*algorithm))
@@ -174,22 +176,22 @@ fn invalid_value(algorithm: Algorithm) -> S3Error {
     S3Error::new(S3Code::InvalidRequest, format!("the value for {} is invalid", algorithm.header()))
 }
 
-fn announced(headers: &HeaderMap, trailers: &[String]) -> S3Result<Announced> {
-    let mut found = Announced::Nowhere;
+fn parse_declared_checksum(headers: &HeaderMap, trailers: &[String]) -> S3Result<DeclaredChecksum> {
+    let mut found = DeclaredChecksum::Absent;
     let mut count = 0;
     for algorithm in Algorithm::ALL {
         for value in headers.get_all(algorithm.header()) {
             count += 1;
             let checksum =
                 Checksum::from_base64(algorithm, value.as_bytes()).ok_or_else(|| invalid_value(algorithm))?;
-            found = Announced::Header(checksum);
+            found = DeclaredChecksum::Header(checksum);
         }
     }
     for name in trailers {
         check_header(name)?;
         if let Some(algorithm) = Algorithm::from_header(name.as_bytes()) {
             count += 1;
-            found = Announced::Trailer(algorithm);
+            found = DeclaredChecksum::Trailer(algorithm);
         }
     }
     if count > 1 {
@@ -199,16 +201,16 @@ fn announced(headers: &HeaderMap, trailers: &[String]) -> S3Result<Announced> {
         ));
     }
     if let Some(value) = headers.get(&SDK_ALGORITHM) {
-        let named = Algorithm::from_name(value.as_bytes()).ok_or_else(|| {
+        let sdk_algorithm = Algorithm::from_name(value.as_bytes()).ok_or_else(|| {
             S3Error::invalid_argument(SDK_ALGORITHM.as_str(), value.as_bytes(), "unknown checksum algorithm")
         })?;
         let sent = match &found {
-            Announced::Nowhere => None,
-            Announced::Header(checksum) => Some(checksum.algorithm()),
-            Announced::Trailer(algorithm) => Some(*algorithm),
+            DeclaredChecksum::Absent => None,
+            DeclaredChecksum::Header(checksum) => Some(checksum.algorithm()),
+            DeclaredChecksum::Trailer(algorithm) => Some(*algorithm),
         };
         // Some clients declare an algorithm but send only Content-MD5. Accept these requests.
-        if sent != Some(named) && (sent.is_some() || !headers.contains_key(&CONTENT_MD5)) {
+        if sent != Some(sdk_algorithm) && (sent.is_some() || !headers.contains_key(&CONTENT_MD5)) {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
                 "x-amz-sdk-checksum-algorithm requires a matching x-amz-checksum-* header or x-amz-trailer",
@@ -218,7 +220,7 @@ fn announced(headers: &HeaderMap, trailers: &[String]) -> S3Result<Announced> {
     Ok(found)
 }
 
-fn number(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option<u64>> {
+fn parse_number(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option<u64>> {
     let Some(value) = headers.get(name) else { return Ok(None) };
     let digits = value.as_bytes();
     let number = digits.iter().try_fold(0_u64, |number, digit| {
@@ -238,7 +240,7 @@ fn parse_md5(text: &[u8]) -> Option<[u8; 16]> {
 }
 
 /// Parses the comma-separated names in `x-amz-trailer`.
-fn names(value: &[u8]) -> S3Result<Vec<String>> {
+fn parse_trailer_names(value: &[u8]) -> S3Result<Vec<String>> {
     let text = std::str::from_utf8(value)
         .map_err(|_| S3Error::invalid_argument(TRAILER.as_str(), value, "x-amz-trailer is not a list of names"))?;
     Ok(text.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty()).collect())

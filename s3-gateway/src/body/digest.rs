@@ -22,17 +22,17 @@ use super::{Algorithm, Checksum, Hasher};
 /// Number of bytes at the start of a body that are hashed on the caller's thread. Their MD5 takes 0.1 ms.
 const INLINE_MAX: usize = 64 << 10;
 /// Number of bytes offloaded to a hashing thread at a time.
-const BATCH: usize = 1 << 20;
+const BATCH_SIZE: usize = 1 << 20;
 
 /// Selects the hashes to compute.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct DigestOptions {
     pub md5: bool,
     pub sha256: bool,
     /// The algorithm of the checksum that the client declares.
-    pub named: Option<Algorithm>,
+    pub declared: Option<Algorithm>,
     /// The algorithm of the checksum to store with the object. If it equals `declared`, the checksum is computed once.
-    pub kept: Option<Algorithm>,
+    pub stored: Option<Algorithm>,
 }
 
 /// The hashes of a complete body.
@@ -41,24 +41,24 @@ pub(crate) struct Digests {
     pub md5: Option<[u8; 16]>,
     pub sha256: Option<[u8; 32]>,
     /// The checksum selected by [`DigestOptions::declared`].
-    pub named: Option<Checksum>,
+    pub declared: Option<Checksum>,
     /// The checksum selected by [`DigestOptions::stored`].
-    pub kept: Option<Checksum>,
+    pub stored: Option<Checksum>,
 }
 
 /// The state of all hashes except MD5.
-struct Others {
+struct Hashers {
     sha256: Option<digest::Context>,
-    named: Option<Hasher>,
-    kept: Option<Hasher>,
+    declared: Option<Hasher>,
+    stored: Option<Hasher>,
 }
 
-impl Others {
-    fn new(wanted: Wanted) -> Self {
+impl Hashers {
+    fn new(options: DigestOptions) -> Self {
         Self {
-            sha256: wanted.sha256.then(|| digest::Context::new(&digest::SHA256)),
-            named: wanted.named.map(Hasher::new),
-            kept: wanted.kept.filter(|kept| wanted.named != Some(*kept)).map(Hasher::new),
+            sha256: options.sha256.then(|| digest::Context::new(&digest::SHA256)),
+            declared: options.declared.map(Hasher::new),
+            stored: options.stored.filter(|stored| options.declared != Some(*stored)).map(Hasher::new),
         }
     }
 
@@ -66,58 +66,58 @@ impl Others {
         if let Some(sha256) = &mut self.sha256 {
             sha256.update(bytes);
         }
-        for hasher in [&mut self.named, &mut self.kept].into_iter().flatten() {
+        for hasher in [&mut self.declared, &mut self.stored].into_iter().flatten() {
             hasher.update(bytes);
         }
     }
 
     /// Hashes `fragments` on a blocking thread, and returns a receiver for the updated state.
-    fn update_apart(mut self, pieces: Vec<Bytes>) -> oneshot::Receiver<Self> {
-        let (answer, answered) = oneshot::channel();
+    fn spawn_update(mut self, fragments: Vec<Bytes>) -> oneshot::Receiver<Self> {
+        let (sender, receiver) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
-            pieces.iter().for_each(|bytes| self.update(bytes));
-            let _ = answer.send(self); // The body may have been dropped.
+            fragments.iter().for_each(|bytes| self.update(bytes));
+            let _ = sender.send(self); // The body may have been dropped.
         });
-        answered
+        receiver
     }
 }
 
 /// Hash state that is either available locally or in use by another thread, in which case the future `W` returns it.
-enum Part<T, W> {
-    Here(T),
-    Away(W),
+enum HashState<T, W> {
+    Local(T),
+    Offloaded(W),
     /// The hashing thread died, or the final result was already taken.
     Lost,
 }
 
-impl<T, W: Future<Output = Result<T, RecvError>> + Unpin> Part<T, W> {
+impl<T, W: Future<Output = Result<T, RecvError>> + Unpin> HashState<T, W> {
     /// Returns the state if it is available locally.
-    fn here(&mut self) -> Option<&mut T> {
+    fn local_mut(&mut self) -> Option<&mut T> {
         match self {
-            Self::Here(hashes) => Some(hashes),
-            Self::Away(_) | Self::Lost => None,
+            Self::Local(hashes) => Some(hashes),
+            Self::Offloaded(_) | Self::Lost => None,
         }
     }
 
-    fn hand_over(&mut self, to: impl FnOnce(T) -> W) {
+    fn offload(&mut self, spawn: impl FnOnce(T) -> W) {
         *self = match std::mem::replace(self, Self::Lost) {
-            Self::Here(hashes) => Self::Away(to(hashes)),
+            Self::Local(hashes) => Self::Offloaded(spawn(hashes)),
             other => other,
         };
     }
 
     /// Waits until the state is available locally. This method is cancel-safe.
     async fn join(&mut self) -> Result<(), Error> {
-        if let Self::Away(answered) = self {
-            *self = answered.await.map_or(Self::Lost, Self::Here);
+        if let Self::Offloaded(pending) = self {
+            *self = pending.await.map_or(Self::Lost, Self::Local);
         }
-        self.here().map(|_| ()).ok_or_else(interrupted)
+        self.local_mut().map(|_| ()).ok_or_else(interrupted)
     }
 
-    fn end(&mut self) -> Result<T, Error> {
+    fn take(&mut self) -> Result<T, Error> {
         match std::mem::replace(self, Self::Lost) {
-            Self::Here(hashes) => Ok(hashes),
-            Self::Away(_) | Self::Lost => Err(interrupted()),
+            Self::Local(hashes) => Ok(hashes),
+            Self::Offloaded(_) | Self::Lost => Err(interrupted()),
         }
     }
 }
@@ -128,11 +128,11 @@ fn interrupted() -> Error {
 
 /// Computes the hashes of a body incrementally.
 pub(crate) struct Digester {
-    wanted: Wanted,
+    options: DigestOptions,
     pool: Pool,
     /// `None` if MD5 was not requested.
-    md5: Option<Part<Context, Batch>>,
-    others: Part<Others, oneshot::Receiver<Others>>,
+    md5: Option<HashState<Context, Batch>>,
+    hashers: HashState<Hashers, oneshot::Receiver<Hashers>>,
     /// Bytes that wait to be hashed. Small fragments are coalesced, because a body may arrive one byte at a time.
     batch: Payload,
     length: u64,
@@ -142,12 +142,12 @@ pub(crate) struct Digester {
 
 impl Digester {
     /// Creates a digester that computes the hashes selected by `options`.
-    pub fn new(wanted: Wanted, pool: Pool) -> Self {
+    pub fn new(options: DigestOptions, pool: Pool) -> Self {
         Self {
-            wanted,
+            options,
             pool,
-            md5: wanted.md5.then(|| Part::Here(Context::default())),
-            others: Part::Here(Others::new(wanted)),
+            md5: options.md5.then(|| HashState::Local(Context::default())),
+            hashers: HashState::Local(Hashers::new(options)),
             batch: Payload::default(),
             length: 0,
             is_inline: false,
@@ -162,9 +162,9 @@ impl Digester {
     /// # Errors
     /// `Internal` if a hashing thread died.
     pub async fn ready(&mut self) -> Result<(), Error> {
-        if self.batch.len() >= BATCH {
+        if self.batch.len() >= BATCH_SIZE {
             self.join().await?;
-            self.hand_over();
+            self.submit_batch();
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl Digester {
         if is_inline && !self.is_inline {
             self.join().await?;
             if !self.batch.is_empty() {
-                self.hand_over();
+                self.submit_batch();
                 self.join().await?;
             }
         }
@@ -190,43 +190,43 @@ impl Digester {
     /// Adds the next bytes of the body.
     pub fn push(&mut self, bytes: &Bytes) {
         self.length += bytes.len() as u64;
-        if self.wanted == Wanted::default() {
+        if self.options == DigestOptions::default() {
             return;
         }
         if self.length <= INLINE_MAX as u64 || self.is_inline {
             return self.update(bytes);
         }
         self.batch.push(bytes.clone());
-        if self.batch.len() >= BATCH {
-            self.hand_over();
+        if self.batch.len() >= BATCH_SIZE {
+            self.submit_batch();
         }
     }
 
     /// Hashes `bytes` on the current thread.
     fn update(&mut self, bytes: &[u8]) {
-        if let Some(md5) = self.md5.as_mut().and_then(Part::here) {
+        if let Some(md5) = self.md5.as_mut().and_then(HashState::local_mut) {
             md5.update(bytes);
         }
-        if let Some(others) = self.others.here() {
-            others.update(bytes);
+        if let Some(hashers) = self.hashers.local_mut() {
+            hashers.update(bytes);
         }
     }
 
     /// Starts hashing the current batch, unless the previous batch is still in progress.
-    fn hand_over(&mut self) {
-        if matches!(self.md5, Some(Part::Away(_))) || matches!(self.others, Part::Away(_)) {
+    fn submit_batch(&mut self) {
+        if matches!(self.md5, Some(HashState::Offloaded(_))) || matches!(self.hashers, HashState::Offloaded(_)) {
             return;
         }
-        let batch = std::mem::take(&mut self.batch).into_pieces();
-        let Wanted { sha256, named, kept, .. } = self.wanted;
+        let batch = std::mem::take(&mut self.batch).into_buffers();
+        let DigestOptions { sha256, declared, stored, .. } = self.options;
         // Offloading costs about as much as computing the CRCs of a batch (0.02 ms), so only SHAs justify it.
-        if sha256 || [named, kept].into_iter().flatten().any(|algorithm| !algorithm.is_crc()) {
-            self.others.hand_over(|others| others.update_apart(batch.clone()));
-        } else if let Some(others) = self.others.here() {
-            batch.iter().for_each(|bytes| others.update(bytes));
+        if sha256 || [declared, stored].into_iter().flatten().any(|algorithm| !algorithm.is_crc()) {
+            self.hashers.offload(|hashers| hashers.spawn_update(batch.clone()));
+        } else if let Some(hashers) = self.hashers.local_mut() {
+            batch.iter().for_each(|bytes| hashers.update(bytes));
         }
         if let Some(md5) = &mut self.md5 {
-            md5.hand_over(|context| self.pool.update(context, batch));
+            md5.offload(|context| self.pool.update(context, batch));
         }
     }
 
@@ -234,7 +234,7 @@ impl Digester {
         if let Some(md5) = &mut self.md5 {
             md5.join().await?;
         }
-        self.others.join().await
+        self.hashers.join().await
     }
 
     /// Returns the hashes of the whole body. This method is cancel-safe, but must not be called again after it
@@ -245,21 +245,21 @@ impl Digester {
     pub async fn finish(&mut self) -> Result<Digests, Error> {
         self.join().await?;
         if self.batch.len() > INLINE_MAX {
-            self.hand_over();
+            self.submit_batch();
             self.join().await?;
         }
-        for bytes in std::mem::take(&mut self.batch).into_pieces() {
+        for bytes in std::mem::take(&mut self.batch).into_buffers() {
             self.update(&bytes);
         }
-        let md5 = self.md5.as_mut().map(Part::end).transpose()?;
-        let Others { sha256, named, kept } = self.others.end()?;
-        let named = named.map(Hasher::finish);
-        let same = self.wanted.kept.is_some() && self.wanted.kept == self.wanted.named;
+        let md5 = self.md5.as_mut().map(HashState::take).transpose()?;
+        let Hashers { sha256, declared, stored } = self.hashers.take()?;
+        let declared = declared.map(Hasher::finish);
+        let is_same_algorithm = self.options.stored.is_some() && self.options.stored == self.options.declared;
         Ok(Digests {
             md5: md5.map(Context::finish),
             sha256: sha256.and_then(|sha256| sha256.finish().as_ref().try_into().ok()),
-            named,
-            kept: if same { named } else { kept.map(Hasher::finish) },
+            declared,
+            stored: if is_same_algorithm { declared } else { stored.map(Hasher::finish) },
         })
     }
 
@@ -278,56 +278,57 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn pieces_of_any_size_hash_as_the_whole() {
+    async fn digests_do_not_depend_on_fragment_size() {
         let whole: Bytes = (0..3_500_000_u32).map(|i| ((i * 7) >> 3) as u8).collect();
-        let wanted = Wanted { md5: true, sha256: true, named: Some(Algorithm::Sha1), kept: Some(Algorithm::Crc32c) };
-        for length in [0, 1, INLINE_MAX, INLINE_MAX + 1, BATCH, BATCH + 1, 3_500_000] {
-            for piece in [1000, INLINE_MAX, 1_200_000] {
-                let mut digester = Digester::new(wanted, Pool::default());
+        let options =
+            DigestOptions { md5: true, sha256: true, declared: Some(Algorithm::Sha1), stored: Some(Algorithm::Crc32c) };
+        for length in [0, 1, INLINE_MAX, INLINE_MAX + 1, BATCH_SIZE, BATCH_SIZE + 1, 3_500_000] {
+            for fragment_size in [1000, INLINE_MAX, 1_200_000] {
+                let mut digester = Digester::new(options, Pool::default());
                 let body = whole.slice(..length);
-                for at in (0..length).step_by(piece) {
+                for offset in (0..length).step_by(fragment_size) {
                     digester.ready().await.unwrap();
-                    digester.push(&body.slice(at..length.min(at + piece)));
-                    assert!(digester.batch.len() < 2 * BATCH + piece, "memory is bounded");
+                    digester.push(&body.slice(offset..length.min(offset + fragment_size)));
+                    assert!(digester.batch.len() < 2 * BATCH_SIZE + fragment_size, "memory is bounded");
                 }
                 assert_eq!(digester.length(), length as u64);
                 let digests = digester.finish().await.unwrap();
-                assert_eq!(digests.md5, Some(md5(&body)), "{length} bytes in fragments of {piece}");
+                assert_eq!(digests.md5, Some(md5(&body)), "{length} bytes in fragments of {fragment_size}");
                 let sha256 = digest::digest(&digest::SHA256, &body);
                 assert_eq!(digests.sha256.unwrap(), sha256.as_ref());
-                let kept = ozone_common::checksum::crc32c(&body).to_be_bytes();
-                assert_eq!(digests.kept.unwrap().value(), kept);
+                let crc32c = ozone_common::checksum::crc32c(&body).to_be_bytes();
+                assert_eq!(digests.stored.unwrap().value(), crc32c);
                 let mut sha1 = Hasher::new(Algorithm::Sha1);
                 sha1.update(&body);
-                assert_eq!(digests.named.unwrap(), sha1.finish());
+                assert_eq!(digests.declared.unwrap(), sha1.finish());
             }
         }
     }
 
     #[tokio::test]
-    async fn a_body_that_comes_byte_by_byte_is_not_kept_so() {
-        let wanted = Wanted { md5: true, ..Wanted::default() };
-        let mut digester = Digester::new(wanted, Pool::default());
+    async fn coalesces_single_byte_fragments() {
+        let options = DigestOptions { md5: true, ..DigestOptions::default() };
+        let mut digester = Digester::new(options, Pool::default());
         let byte = Bytes::from_static(b"x");
-        for _ in 0..BATCH {
+        for _ in 0..BATCH_SIZE {
             digester.push(&byte);
         }
-        assert!(digester.batch.clone().into_pieces().len() <= 1);
-        assert_eq!(digester.finish().await.unwrap().md5, Some(md5(&b"x".repeat(BATCH))));
+        assert!(digester.batch.clone().into_buffers().len() <= 1);
+        assert_eq!(digester.finish().await.unwrap().md5, Some(md5(&b"x".repeat(BATCH_SIZE))));
     }
 
     #[tokio::test]
-    async fn bodies_share_a_pool_and_waits_may_be_dropped() {
+    async fn shared_pool_tolerates_canceled_waits() {
         let pool = Pool::default();
         let bodies = (0..10_u8).map(|number| {
             let pool = pool.clone();
             tokio::spawn(async move {
-                let piece = Bytes::from(vec![number; BATCH / 3]);
-                let wanted = Wanted { md5: true, sha256: number % 2 == 0, ..Wanted::default() };
-                let mut digester = Digester::new(wanted, pool);
+                let fragment = Bytes::from(vec![number; BATCH_SIZE / 3]);
+                let options = DigestOptions { md5: true, sha256: number % 2 == 0, ..DigestOptions::default() };
+                let mut digester = Digester::new(options, pool);
                 for _ in 0..10 {
                     while tokio::time::timeout(Duration::from_micros(100), digester.ready()).await.is_err() {}
-                    digester.push(&piece);
+                    digester.push(&fragment);
                 }
                 if number == 9 {
                     return; // Simulates a client that disconnects.
@@ -337,7 +338,7 @@ mod tests {
                         break digests.unwrap();
                     }
                 };
-                assert_eq!(digests.md5, Some(md5(&piece.repeat(10))));
+                assert_eq!(digests.md5, Some(md5(&fragment.repeat(10))));
             })
         });
         for body in bodies.collect::<Vec<_>>() {
@@ -346,15 +347,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_wants_is_not_computed() {
-        let mut digester = Digester::new(Wanted::default(), Pool::default());
+    async fn computes_only_requested_digests() {
+        let mut digester = Digester::new(DigestOptions::default(), Pool::default());
         digester.push(&Bytes::from_static(&[0; 100]));
         assert_eq!(digester.finish().await.unwrap(), Digests::default());
-        let same = Wanted { named: Some(Algorithm::Crc32), kept: Some(Algorithm::Crc32), ..Wanted::default() };
+        let same = DigestOptions {
+            declared: Some(Algorithm::Crc32),
+            stored: Some(Algorithm::Crc32),
+            ..DigestOptions::default()
+        };
         let mut digester = Digester::new(same, Pool::default());
         digester.push(&Bytes::from_static(b"123456789"));
         let digests = digester.finish().await.unwrap();
-        assert_eq!(digests.named, digests.kept);
-        assert_eq!(digests.kept.unwrap().value(), [0xcb, 0xf4, 0x39, 0x26]);
+        assert_eq!(digests.declared, digests.stored);
+        assert_eq!(digests.stored.unwrap().value(), [0xcb, 0xf4, 0x39, 0x26]);
     }
 }

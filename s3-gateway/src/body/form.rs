@@ -16,20 +16,20 @@ const FIELDS_MAX: usize = 20 << 10;
 // LIMIT: maximum length of a boundary (RFC 2046).
 const BOUNDARY_MAX: usize = 70;
 /// The name of the field that contains the file. Later fields are ignored.
-const FILE: &str = "file";
+const FILE_FIELD: &str = "file";
 
 fn malformed(message: &'static str) -> S3Error {
     S3Error::new(S3Code::MalformedPOSTRequest, message)
 }
 
-fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
+fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
     // The needle's first byte is rare in the haystack, so search for that byte first.
     let mut from = 0;
-    while let Some(at) = text[from..].iter().position(|byte| *byte == wanted[0]) {
-        if text[from + at..].starts_with(wanted) {
-            return Some(from + at);
+    while let Some(offset) = haystack[from..].iter().position(|byte| *byte == needle[0]) {
+        if haystack[from + offset..].starts_with(needle) {
+            return Some(from + offset);
         }
-        from += at + 1;
+        from += offset + 1;
     }
     None
 }
@@ -61,20 +61,20 @@ pub(crate) struct FormFile {
     body: Body,
     /// The delimiter that marks the end of the file.
     delimiter: Vec<u8>,
-    held: BytesMut,
-    is_over: bool,
+    buffer: BytesMut,
+    is_finished: bool,
 }
 
-struct Part {
+struct PartHeaders {
     name: String,
     filename: Option<String>,
 }
 
 /// Returns the value of a header parameter such as `name="a\"b"`. Browsers also encode a quote as `%22`.
-fn parameter(line: &str, wanted: &str) -> Option<String> {
+fn header_parameter(line: &str, parameter_name: &str) -> Option<String> {
     let mut rest = line;
-    while let Some((_, behind)) = rest.split_once(';') {
-        let (name, value) = behind.split_once('=')?;
+    while let Some((_, after)) = rest.split_once(';') {
+        let (name, value) = after.split_once('=')?;
         let mut text = String::new();
         let quoted = value.trim_start().strip_prefix('"');
         rest = match quoted {
@@ -87,28 +87,29 @@ fn parameter(line: &str, wanted: &str) -> Option<String> {
                 let mut characters = quoted.char_indices();
                 loop {
                     match characters.next()? {
-                        (at, '"') => break &quoted[at + 1..],
+                        (index, '"') => break &quoted[index + 1..],
                         (_, '\\') => text.push(characters.next()?.1),
                         (_, character) => text.push(character),
                     }
                 }
             }
         };
-        if name.trim().eq_ignore_ascii_case(wanted) {
+        if name.trim().eq_ignore_ascii_case(parameter_name) {
             return Some(text.replace("%22", "\""));
         }
     }
     None
 }
 
-fn part(head: &[u8]) -> S3Result<Part> {
+fn parse_part_headers(head: &[u8]) -> S3Result<PartHeaders> {
     let head = std::str::from_utf8(head).map_err(|_| malformed("the headers of a form field are not valid UTF-8"))?;
-    let mut part = Part { name: String::new(), filename: None };
+    let mut part = PartHeaders { name: String::new(), filename: None };
     for line in head.split("\r\n") {
         let Some((name, _)) = line.split_once(':') else { continue };
         if name.eq_ignore_ascii_case("content-disposition") {
-            part.name = parameter(line, "name").ok_or_else(|| malformed("a form field has no name"))?.to_lowercase();
-            part.filename = parameter(line, "filename");
+            part.name =
+                header_parameter(line, "name").ok_or_else(|| malformed("a form field has no name"))?.to_lowercase();
+            part.filename = header_parameter(line, "filename");
         }
     }
     if part.name.is_empty() { Err(malformed("a form field has no name")) } else { Ok(part) }
@@ -123,40 +124,42 @@ impl Form {
     pub async fn read(mut body: Body, boundary: &str) -> S3Result<Self> {
         let delimiter = [b"\r\n--", boundary.as_bytes()].concat();
         // The first boundary is not preceded by a line break, so add one.
-        let mut held = BytesMut::from(&b"\r\n"[..]);
+        let mut buffer = BytesMut::from(&b"\r\n"[..]);
         let mut fields: Vec<(String, String)> = Vec::new();
-        let mut taken = 0;
+        let mut consumed = 0;
         loop {
             // At the start of a part, `buffer` starts with the delimiter.
-            let head = match find(&held, b"\r\n\r\n").filter(|at| *at >= delimiter.len()) {
-                Some(end) if held.starts_with(&delimiter) => {
-                    let head = held.split_to(end + 4);
-                    taken += head.len();
-                    part(&head[delimiter.len()..end])?
+            let head = match find(&buffer, b"\r\n\r\n").filter(|index| *index >= delimiter.len()) {
+                Some(end) if buffer.starts_with(&delimiter) => {
+                    let head = buffer.split_to(end + 4);
+                    consumed += head.len();
+                    parse_part_headers(&head[delimiter.len()..end])?
                 }
                 _ => {
-                    let begun = held.len().min(delimiter.len());
-                    if held[..begun] != delimiter[..begun] || held[begun..].starts_with(b"--") {
+                    let prefix_length = buffer.len().min(delimiter.len());
+                    if buffer[..prefix_length] != delimiter[..prefix_length]
+                        || buffer[prefix_length..].starts_with(b"--")
+                    {
                         return Err(malformed("the form has no file"));
                     }
-                    more(&mut body, &mut held, taken).await?;
+                    read_more(&mut body, &mut buffer, consumed).await?;
                     continue;
                 }
             };
-            if head.name == FILE {
+            if head.name == FILE_FIELD {
                 let filename = head.filename.unwrap_or_default();
                 let filename = filename.rsplit(['/', '\\']).next().unwrap_or_default().to_owned();
-                let file = FormFile { body, delimiter, held, is_over: false };
+                let file = FormFile { body, delimiter, buffer, is_finished: false };
                 return Ok(Self { fields, filename, file });
             }
             let end = loop {
-                match find(&held, &delimiter) {
+                match find(&buffer, &delimiter) {
                     Some(end) => break end,
-                    None => more(&mut body, &mut held, taken).await?,
+                    None => read_more(&mut body, &mut buffer, consumed).await?,
                 }
             };
-            let value = held.split_to(end);
-            taken += value.len();
+            let value = buffer.split_to(end);
+            consumed += value.len();
             let value = String::from_utf8(value.to_vec()).map_err(|_| malformed("a form field is not valid UTF-8"))?;
             if fields.iter().any(|(name, _)| *name == head.name) {
                 return Err(S3Error::invalid_argument(&head.name, value.as_bytes(), "duplicate form field"));
@@ -171,13 +174,13 @@ impl Form {
     }
 }
 
-async fn more(body: &mut Body, held: &mut BytesMut, taken: usize) -> S3Result<()> {
-    if taken + held.len() > FIELDS_MAX {
+async fn read_more(body: &mut Body, buffer: &mut BytesMut, consumed: usize) -> S3Result<()> {
+    if consumed + buffer.len() > FIELDS_MAX {
         let message = "the form fields before the file exceed the maximum size";
         return Err(S3Error::new(S3Code::MaxPostPreDataLengthExceededError, message));
     }
     match body.next().await? {
-        Some(bytes) => held.extend_from_slice(&bytes),
+        Some(bytes) => buffer.extend_from_slice(&bytes),
         None => return Err(malformed("the form is truncated")),
     }
     Ok(())
@@ -200,27 +203,27 @@ impl FormFile {
 
     async fn advance(&mut self) -> S3Result<Option<Bytes>> {
         loop {
-            if self.is_over {
+            if self.is_finished {
                 // Read the rest of the form, so that the length and digests of the whole body are verified.
                 while self.body.next().await?.is_some() {}
                 return Ok(None);
             }
-            if let Some(end) = find(&self.held, &self.delimiter) {
-                self.is_over = true;
-                let last = self.held.split_to(end).freeze();
-                self.held.clear();
+            if let Some(end) = find(&self.buffer, &self.delimiter) {
+                self.is_finished = true;
+                let last = self.buffer.split_to(end).freeze();
+                self.buffer.clear();
                 if !last.is_empty() {
                     return Ok(Some(last));
                 }
                 continue;
             }
             // Hold back the bytes that could be the start of the delimiter.
-            let sure = self.held.len().saturating_sub(self.delimiter.len() - 1);
-            if sure > 0 {
-                return Ok(Some(self.held.split_to(sure).freeze()));
+            let safe_length = self.buffer.len().saturating_sub(self.delimiter.len() - 1);
+            if safe_length > 0 {
+                return Ok(Some(self.buffer.split_to(safe_length).freeze()));
             }
             match self.body.next().await? {
-                Some(bytes) => self.held.extend_from_slice(&bytes),
+                Some(bytes) => self.buffer.extend_from_slice(&bytes),
                 None => return Err(malformed("the form is truncated within the file")),
             }
         }
@@ -232,13 +235,13 @@ mod tests {
     use http::HeaderMap;
 
     use super::*;
-    use crate::body::{Claims, ContentHash, HashHeader};
+    use crate::body::{BodyClaims, ContentHash, HashHeader};
 
-    async fn read(text: &[u8], piece: usize) -> Result<(Vec<(String, String)>, String, Vec<u8>), S3Code> {
+    async fn read(text: &[u8], fragment_size: usize) -> Result<(Vec<(String, String)>, String, Vec<u8>), S3Code> {
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
-        let claims = Claims::read(&HeaderMap::new(), hash, None, false).unwrap();
-        let pieces: Vec<Bytes> = text.chunks(piece).map(Bytes::copy_from_slice).collect();
-        let mut form = Form::read(Body::of_pieces(pieces, claims), "XX").await.map_err(|error| error.code)?;
+        let claims = BodyClaims::from_headers(&HeaderMap::new(), hash, None, false).unwrap();
+        let fragments: Vec<Bytes> = text.chunks(fragment_size).map(Bytes::copy_from_slice).collect();
+        let mut form = Form::read(Body::from_fragments(fragments, claims), "XX").await.map_err(|error| error.code)?;
         let mut file = Vec::new();
         while let Some(bytes) = form.file.next().await.map_err(|error| error.code)? {
             assert!(!bytes.is_empty());
@@ -251,20 +254,20 @@ mod tests {
                         --XX\r\ncontent-disposition: form-data; name=\"file\"; filename=\"C:\\\\dir\\\\x;\\\"%22.txt\"\r\n\r\n";
 
     #[tokio::test]
-    async fn forms_however_they_are_cut() {
+    async fn parses_form_with_any_fragment_size() {
         let body = b"\r\n--X\r\n--\r\n--XY XX--XX\r";
         let mut text = HEAD.as_bytes().to_vec();
         text.extend_from_slice(body);
         text.extend_from_slice(b"\r\n--XX\r\nContent-Disposition: form-data; name=\"late\"\r\n\r\nx\r\n--XX--\r\n");
-        for piece in 1..text.len() {
-            let (fields, filename, file) = read(&text, piece).await.unwrap();
+        for fragment_size in 1..text.len() {
+            let (fields, filename, file) = read(&text, fragment_size).await.unwrap();
             assert_eq!(fields, [("key".to_owned(), "a\r\nb".to_owned()), ("acl".to_owned(), String::new())]);
             assert_eq!((filename.as_str(), &file[..]), ("x;\"\".txt", &body[..]));
         }
     }
 
     #[tokio::test]
-    async fn forms_that_are_none() {
+    async fn rejects_malformed_forms() {
         let field = "--XX\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n";
         for (text, code) in [
             (String::new(), S3Code::MalformedPOSTRequest),
@@ -278,14 +281,14 @@ mod tests {
             (HEAD.into(), S3Code::MalformedPOSTRequest),
             (format!("{HEAD}x\r\n--X"), S3Code::MalformedPOSTRequest),
         ] {
-            for piece in [7, 1000] {
-                assert_eq!(read(text.as_bytes(), piece).await, Err(code), "{text}");
+            for fragment_size in [7, 1000] {
+                assert_eq!(read(text.as_bytes(), fragment_size).await, Err(code), "{text}");
             }
         }
     }
 
     #[test]
-    fn boundaries() {
+    fn parses_boundary_from_content_type() {
         for (text, expected) in [
             ("multipart/form-data; boundary=abc", Some("abc")),
             ("Multipart/Form-Data; charset=utf-8; Boundary=\"a b\"", Some("a b")),

@@ -19,9 +19,9 @@ mod digest;
 mod form;
 
 pub(crate) use checksum::{Algorithm, Checksum, Hasher};
-pub(crate) use chunked::{ChunkSigner, EMPTY_SHA256};
-pub(crate) use claims::{CONTENT_SHA256, Claims, ContentHash, HashHeader};
-pub(crate) use digest::{Digester, Digests, Wanted};
+pub(crate) use chunked::{ChunkVerifier, EMPTY_SHA256};
+pub(crate) use claims::{BodyClaims, CONTENT_SHA256, ContentHash, HashHeader};
+pub(crate) use digest::{DigestOptions, Digester, Digests};
 pub(crate) use form::{Form, FormFile, boundary};
 
 use std::future::Future;
@@ -41,22 +41,22 @@ use self::chunked::{ChunkError, Decoder};
 use crate::error::{S3Code, S3Error, S3Result};
 
 enum Source {
-    Network(Arriving),
+    Network(NetworkBody),
     /// The file of a browser POST form, which is nested in another body.
     Form(Box<FormFile>),
     #[cfg(test)]
-    Pieces(std::collections::VecDeque<Bytes>),
+    InMemory(std::collections::VecDeque<Bytes>),
 }
 
 /// LIMIT: minimum rate, in bytes per second, of an XML document or a form's fields, which are buffered in memory and
 /// may not be authenticated yet. A slower body times out as if it were idle. Object data has no minimum rate.
 const RATE_MIN: u64 = 1 << 10;
 /// LIMIT: maximum idle time of a body that has a minimum rate, even if `s3.body_timeout` is longer.
-const DOCUMENT_SILENCE_MAX: Duration = Duration::from_secs(60);
+const DOCUMENT_IDLE_MAX: Duration = Duration::from_secs(60);
 
 // LIMIT: maximum number of bytes and maximum time spent on discarding the rest of an unread body.
 const DRAIN_MAX: usize = 64 << 20;
-const DRAIN_TIME: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum State {
     Reading,
@@ -70,25 +70,25 @@ pub(crate) struct Body {
     // Fields that most requests do not use are boxed, because the request state is moved often.
     decoder: Option<Box<Decoder>>,
     input: Bytes,
-    claims: Claims,
+    claims: BodyClaims,
     /// The hashes for [`Body::digester`] to compute. The digester is created on the first read.
-    wanted: Wanted,
+    digest_options: DigestOptions,
     digester: Option<Box<Digester>>,
     pool: Pool,
     state: State,
     /// Maximum time to wait for the client's next bytes.
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
 /// A raw body received from the network. If it is dropped before its end, a [`Drain`] discards the rest.
-pub(crate) struct Arriving {
+pub(crate) struct NetworkBody {
     incoming: Option<Incoming>,
     drain: Drain,
     /// Whether the client has started to send the body. A client that expects `100 Continue` starts only on the first
     /// read, and a drain must not trigger that.
-    coming: bool,
+    is_sending: bool,
     /// Number of bytes received so far.
-    came: u64,
+    received_bytes: u64,
     /// Total time spent waiting for those bytes.
     waited: Duration,
     /// Start of the current wait. It is preserved if the wait is canceled.
@@ -96,28 +96,40 @@ pub(crate) struct Arriving {
     has_minimum_rate: bool,
 }
 
-impl Arriving {
+impl NetworkBody {
     /// Wraps the unread body of a request with these headers.
     pub fn new(incoming: Incoming, headers: &HeaderMap, drain: Drain) -> Self {
         let incoming = Some(incoming).filter(|incoming| !incoming.is_end_stream());
-        let coming = !headers.contains_key(header::EXPECT);
-        Self { incoming, drain, coming, came: 0, waited: Duration::ZERO, waiting_since: None, has_minimum_rate: true }
+        let is_sending = !headers.contains_key(header::EXPECT);
+        Self {
+            incoming,
+            drain,
+            is_sending,
+            received_bytes: 0,
+            waited: Duration::ZERO,
+            waiting_since: None,
+            has_minimum_rate: true,
+        }
     }
 
-    async fn receive(&mut self, patience: Duration) -> S3Result<Option<Bytes>> {
+    async fn receive(&mut self, idle_timeout: Duration) -> S3Result<Option<Bytes>> {
         let Some(incoming) = &mut self.incoming else { return Ok(None) };
-        self.coming = true;
+        self.is_sending = true;
         // With a minimum rate, each received byte extends the total time that the gateway waits. The limit is needed
         // because a request holds its permit while its body arrives.
-        let patience = if self.has_minimum_rate { patience.min(DOCUMENT_SILENCE_MAX) } else { patience };
-        let earned = patience + Duration::from_secs(self.came / RATE_MIN);
-        let patience = if self.has_minimum_rate { patience.min(earned.saturating_sub(self.waited)) } else { patience };
-        let begun = *self.waiting_since.get_or_insert_with(Instant::now);
-        let outcome = receive(incoming, begun + patience).await;
-        self.waited += begun.elapsed();
+        let idle_timeout = if self.has_minimum_rate { idle_timeout.min(DOCUMENT_IDLE_MAX) } else { idle_timeout };
+        let wait_budget = idle_timeout + Duration::from_secs(self.received_bytes / RATE_MIN);
+        let idle_timeout = if self.has_minimum_rate {
+            idle_timeout.min(wait_budget.saturating_sub(self.waited))
+        } else {
+            idle_timeout
+        };
+        let started = *self.waiting_since.get_or_insert_with(Instant::now);
+        let outcome = receive(incoming, started + idle_timeout).await;
+        self.waited += started.elapsed();
         self.waiting_since = None;
         if let Ok(Some(bytes)) = &outcome {
-            self.came += bytes.len() as u64;
+            self.received_bytes += bytes.len() as u64;
         }
         // After the end of the body, a timeout or a connection error, there is nothing left to drain.
         if !matches!(outcome, Ok(Some(_))) {
@@ -127,12 +139,12 @@ impl Arriving {
     }
 }
 
-impl Drop for Arriving {
+impl Drop for NetworkBody {
     fn drop(&mut self) {
         if let Some(incoming) = self.incoming.take()
-            && self.coming
+            && self.is_sending
         {
-            self.drain.rest_of(incoming);
+            self.drain.discard_rest(incoming);
         }
     }
 }
@@ -145,14 +157,14 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
-    fn rest_of(&self, mut incoming: Incoming) {
+    fn discard_rest(&self, mut incoming: Incoming) {
         self.tasks.spawn(async move {
-            let mut left = DRAIN_MAX;
-            let _ = tokio::time::timeout(DRAIN_TIME, async {
-                while let Ok(Some(bytes)) = receive(&mut incoming, Instant::now() + DRAIN_TIME).await
-                    && left > bytes.len()
+            let mut remaining = DRAIN_MAX;
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, async {
+                while let Ok(Some(bytes)) = receive(&mut incoming, Instant::now() + DRAIN_TIMEOUT).await
+                    && remaining > bytes.len()
                 {
-                    left -= bytes.len();
+                    remaining -= bytes.len();
                 }
             })
             .await; // If the client exceeds the size or time limit, its connection is closed.
@@ -168,61 +180,61 @@ impl Drain {
 
 impl Body {
     /// Creates a body that is read from the network. The client may be idle for at most `idle_timeout`.
-    pub fn arriving(arriving: Arriving, claims: Claims, patience: Duration, pool: Pool) -> Self {
-        Self::new(Source::Network(arriving), claims, patience, pool)
+    pub fn from_network(from_network: NetworkBody, claims: BodyClaims, idle_timeout: Duration, pool: Pool) -> Self {
+        Self::new(Source::Network(from_network), claims, idle_timeout, pool)
     }
 
     /// Creates the body of a request that has no payload.
-    pub fn none(pool: Pool) -> S3Result<Self> {
+    pub fn empty(pool: Pool) -> S3Result<Self> {
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
-        let claims = Claims::read(&HeaderMap::new(), hash, None, false)?;
+        let claims = BodyClaims::from_headers(&HeaderMap::new(), hash, None, false)?;
         let drain = Drain::default();
-        let arriving = Arriving {
+        let network_body = NetworkBody {
             incoming: None,
             drain,
-            coming: false,
-            came: 0,
+            is_sending: false,
+            received_bytes: 0,
             waited: Duration::ZERO,
             waiting_since: None,
             has_minimum_rate: true,
         };
-        Ok(Self::arriving(arriving, claims, Duration::ZERO, pool))
+        Ok(Self::from_network(network_body, claims, Duration::ZERO, pool))
     }
 
     /// Creates a body for the file of a POST form. `claims` holds the form's declarations about the file.
-    pub fn of_form(file: FormFile, claims: Claims, patience: Duration, pool: Pool) -> Self {
-        Self::new(Source::Form(Box::new(file)), claims, patience, pool)
+    pub fn from_form(file: FormFile, claims: BodyClaims, idle_timeout: Duration, pool: Pool) -> Self {
+        Self::new(Source::Form(Box::new(file)), claims, idle_timeout, pool)
     }
 
     /// Creates a body from in-memory fragments.
     #[cfg(test)]
-    pub fn of_pieces(pieces: impl IntoIterator<Item = Bytes>, claims: Claims) -> Self {
-        Self::new(Source::Pieces(pieces.into_iter().collect()), claims, Duration::from_secs(1), Pool::default())
+    pub fn from_fragments(fragments: impl IntoIterator<Item = Bytes>, claims: BodyClaims) -> Self {
+        Self::new(Source::InMemory(fragments.into_iter().collect()), claims, Duration::from_secs(1), Pool::default())
     }
 
-    fn new(source: Source, mut claims: Claims, patience: Duration, pool: Pool) -> Self {
+    fn new(source: Source, mut claims: BodyClaims, idle_timeout: Duration, pool: Pool) -> Self {
         let decoder = match claims.hash {
             ContentHash::Unsigned | ContentHash::Sha256(_) => None,
-            ContentHash::Chunks { trailing } => {
-                let signer = claims.signer.take().map(|signer| *signer);
-                Some(Box::new(Decoder::new(claims.length.unwrap_or(0), signer, trailing)))
+            ContentHash::Chunks { has_trailers } => {
+                let verifier = claims.verifier.take().map(|verifier| *verifier);
+                Some(Box::new(Decoder::new(claims.length.unwrap_or(0), verifier, has_trailers)))
             }
         };
         Self {
             source,
             decoder,
             input: Bytes::new(),
-            wanted: Wanted {
+            digest_options: DigestOptions {
                 md5: claims.md5.is_some(),
                 sha256: matches!(claims.hash, ContentHash::Sha256(_)),
-                named: claims.algorithm(),
-                kept: None,
+                declared: claims.algorithm(),
+                stored: None,
             },
             digester: None,
             pool,
             claims,
             state: State::Reading,
-            patience,
+            idle_timeout,
         }
     }
 
@@ -237,38 +249,38 @@ impl Body {
     /// # Errors
     /// `MissingContentLength` if the request has neither a length nor a chunked body.
     pub fn require_length(&self) -> S3Result<Option<u64>> {
-        let comes = match &self.source {
-            Source::Network(arriving) => arriving.incoming.is_some(),
+        let has_body = match &self.source {
+            Source::Network(network_body) => network_body.incoming.is_some(),
             Source::Form(_) => true,
             #[cfg(test)]
-            Source::Pieces(pieces) => !pieces.is_empty(),
+            Source::InMemory(fragments) => !fragments.is_empty(),
         };
         match self.claims.length {
-            None if !comes => Err(S3Code::MissingContentLength.into()),
+            None if !has_body => Err(S3Code::MissingContentLength.into()),
             length => Ok(length),
         }
     }
 
     /// Returns the algorithm of the checksum that the client sends in a header or trailer.
-    pub fn announced_checksum(&self) -> Option<Algorithm> {
+    pub fn declared_checksum(&self) -> Option<Algorithm> {
         self.claims.algorithm()
     }
 
     /// Enables the payload's MD5 and the checksum to store with the object. Must be called before the first
     /// [`Body::next`].
-    pub fn want(&mut self, kept: Algorithm) {
+    pub fn enable_digests(&mut self, stored_algorithm: Algorithm) {
         debug_assert!(self.digester.is_none(), "digests must be enabled before the body is read");
-        self.wanted.md5 = true;
-        self.wanted.kept = Some(kept);
+        self.digest_options.md5 = true;
+        self.digest_options.stored = Some(stored_algorithm);
     }
 
     /// Removes the minimum transfer rate. The idle timeout still applies.
     pub fn allow_any_rate(&mut self) {
         match &mut self.source {
-            Source::Network(arriving) => arriving.has_minimum_rate = false,
+            Source::Network(network_body) => network_body.has_minimum_rate = false,
             Source::Form(file) => file.allow_any_rate(),
             #[cfg(test)]
-            Source::Pieces(_) => {}
+            Source::InMemory(_) => {}
         }
     }
 
@@ -278,7 +290,8 @@ impl Body {
     /// # Errors
     /// `InternalError` if a hashing thread died.
     pub async fn prepare(&mut self, is_narrow: bool) -> S3Result<()> {
-        let digester = self.digester.get_or_insert_with(|| Box::new(Digester::new(self.wanted, self.pool.clone())));
+        let digester =
+            self.digester.get_or_insert_with(|| Box::new(Digester::new(self.digest_options, self.pool.clone())));
         digester.set_inline(is_narrow).await?;
         Ok(digester.ready().await?)
     }
@@ -298,7 +311,7 @@ impl Body {
             State::Failed(error) => return Err(error.clone()),
         }
         match self.advance().await {
-            Ok(Some(piece)) => Ok(Some(piece)),
+            Ok(Some(fragment)) => Ok(Some(fragment)),
             Ok(None) => Ok(None),
             Err(error) => {
                 self.state = State::Failed(error.clone());
@@ -330,58 +343,62 @@ impl Body {
             return Err(too_long());
         }
         // A document usually arrives in one fragment, which is returned without copying.
-        let mut only = Bytes::new();
-        let mut whole = BytesMut::new();
-        while let Some(piece) = self.next().await? {
-            if only.len().max(whole.len()) + piece.len() > max {
+        let mut first = Bytes::new();
+        let mut buffer = BytesMut::new();
+        while let Some(fragment) = self.next().await? {
+            if first.len().max(buffer.len()) + fragment.len() > max {
                 return Err(too_long());
             }
-            if only.is_empty() && whole.is_empty() {
-                only = piece;
+            if first.is_empty() && buffer.is_empty() {
+                first = fragment;
             } else {
-                whole.extend_from_slice(&std::mem::take(&mut only));
-                whole.extend_from_slice(&piece);
+                buffer.extend_from_slice(&std::mem::take(&mut first));
+                buffer.extend_from_slice(&fragment);
             }
         }
-        if !only.is_empty() {
-            return Ok(only);
+        if !first.is_empty() {
+            return Ok(first);
         }
-        Ok(whole.freeze())
+        Ok(buffer.freeze())
     }
 
     async fn advance(&mut self) -> S3Result<Option<Bytes>> {
-        self.digester.get_or_insert_with(|| Box::new(Digester::new(self.wanted, self.pool.clone()))).ready().await?;
+        self.digester
+            .get_or_insert_with(|| Box::new(Digester::new(self.digest_options, self.pool.clone())))
+            .ready()
+            .await?;
         loop {
             if self.input.is_empty() {
                 match self.receive().await? {
                     Some(bytes) => self.input = bytes,
                     None => {
-                        let digests = self.end().await?;
+                        let digests = self.verify().await?;
                         self.state = State::Done(digests);
                         return Ok(None);
                     }
                 }
             }
-            let piece = match &mut self.decoder {
+            let fragment = match &mut self.decoder {
                 Some(decoder) => decoder.next(&mut self.input).map_err(chunk_error)?,
                 None => Some(std::mem::take(&mut self.input)),
             };
-            if let Some(piece) = piece
-                && !piece.is_empty()
+            if let Some(fragment) = fragment
+                && !fragment.is_empty()
             {
-                self.take(&piece)?;
-                return Ok(Some(piece));
+                self.hash_and_check_length(&fragment)?;
+                return Ok(Some(fragment));
             }
         }
     }
 
-    fn take(&mut self, piece: &Bytes) -> S3Result<()> {
-        let digester = self.digester.get_or_insert_with(|| Box::new(Digester::new(self.wanted, self.pool.clone())));
-        digester.push(piece);
+    fn hash_and_check_length(&mut self, fragment: &Bytes) -> S3Result<()> {
+        let digester =
+            self.digester.get_or_insert_with(|| Box::new(Digester::new(self.digest_options, self.pool.clone())));
+        digester.push(fragment);
         if self.claims.length.is_some_and(|length| digester.length() > length) {
             return Err(S3Error::new(S3Code::IncompleteBody, "the request body is longer than its declared length"));
         }
-        if self.claims.between.is_some_and(|(_, most)| digester.length() > most) {
+        if self.claims.length_range.is_some_and(|(_, max)| digester.length() > max) {
             return Err(S3Error::new(S3Code::EntityTooLarge, "the file exceeds the maximum size in the form's policy"));
         }
         Ok(())
@@ -389,27 +406,28 @@ impl Body {
 
     async fn receive(&mut self) -> S3Result<Option<Bytes>> {
         match &mut self.source {
-            Source::Network(arriving) => arriving.receive(self.patience).await,
+            Source::Network(network_body) => network_body.receive(self.idle_timeout).await,
             Source::Form(file) => file.next().await,
             #[cfg(test)]
-            Source::Pieces(pieces) => Ok(pieces.pop_front()),
+            Source::InMemory(fragments) => Ok(fragments.pop_front()),
         }
     }
 
     /// Verifies the received body against the length, hashes and checksum that the request declared.
-    async fn end(&mut self) -> S3Result<Digests> {
+    async fn verify(&mut self) -> S3Result<Digests> {
         // Wait for the hashes before taking the trailers, so that canceling this future during the wait loses nothing.
-        let digester = self.digester.get_or_insert_with(|| Box::new(Digester::new(self.wanted, self.pool.clone())));
-        let seen = digester.length();
+        let digester =
+            self.digester.get_or_insert_with(|| Box::new(Digester::new(self.digest_options, self.pool.clone())));
+        let received = digester.length();
         let digests = digester.finish().await?;
         let trailers = match &mut self.decoder {
             Some(decoder) => decoder.finish().map_err(chunk_error)?,
             None => Vec::new(),
         };
-        if self.claims.length.is_some_and(|length| seen != length) {
+        if self.claims.length.is_some_and(|length| received != length) {
             return Err(S3Code::IncompleteBody.into());
         }
-        if self.claims.between.is_some_and(|(least, _)| seen < least) {
+        if self.claims.length_range.is_some_and(|(min, _)| received < min) {
             return Err(S3Error::new(
                 S3Code::EntityTooSmall,
                 "the file is below the minimum size in the form's policy",
@@ -424,7 +442,7 @@ impl Body {
             return Err(S3Error::new(S3Code::BadDigest, "Content-MD5 does not match the MD5 of the received body"));
         }
         if let Some(expected) = self.claims.expected_checksum(&trailers)?
-            && Some(expected) != digests.named
+            && Some(expected) != digests.declared
         {
             let name = expected.algorithm().name();
             return Err(S3Error::new(
@@ -439,7 +457,7 @@ impl Body {
 /// Returns the next bytes of a raw body, or `None` at its end.
 async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<Bytes>> {
     // The timer is created only if the read has to wait.
-    let mut silence = None;
+    let mut timer = None;
     let mut incoming = pin!(incoming);
     std::future::poll_fn(|cx| {
         loop {
@@ -454,8 +472,8 @@ async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok(None)),
                 Poll::Pending => {
-                    let silence = silence.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
-                    return silence.as_mut().poll(cx).map(|()| {
+                    let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
+                    return timer.as_mut().poll(cx).map(|()| {
                         Err(S3Error::new(S3Code::RequestTimeout, "timeout while waiting for the request body"))
                     });
                 }
@@ -467,13 +485,13 @@ async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<
 
 fn chunk_error(error: ChunkError) -> S3Error {
     match error {
-        ChunkError::Malformed(what) => {
-            S3Error::new(S3Code::InvalidRequest, format!("invalid aws-chunked body: {what}"))
+        ChunkError::Malformed(reason) => {
+            S3Error::new(S3Code::InvalidRequest, format!("invalid aws-chunked body: {reason}"))
         }
         ChunkError::Signature => {
             S3Error::new(S3Code::SignatureDoesNotMatch, "the signature of a body chunk or trailer does not match")
         }
         ChunkError::Length => S3Code::IncompleteBody.into(),
-        ChunkError::Trailer(what) => S3Error::new(S3Code::MalformedTrailerError, what),
+        ChunkError::Trailer(reason) => S3Error::new(S3Code::MalformedTrailerError, reason),
     }
 }

@@ -11,16 +11,16 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use super::wrap::DataKey;
 
 /// The number of plaintext bytes in every frame except the last.
-pub const FRAME: usize = 64 << 10;
+pub const FRAME_LEN: usize = 64 << 10;
 /// The length in bytes of the authentication tag that follows each frame.
-pub const TAG: usize = 16;
+pub const TAG_LEN: usize = 16;
 /// The length of a salt in bytes.
-pub const SALT: usize = 16;
-const PURPOSE: &[u8] = b"ozone object frames v1";
+pub const SALT_LEN: usize = 16;
+const HKDF_INFO: &[u8] = b"ozone object frames v1";
 
 /// Returns the stored length of an object or part that has `length` bytes of plaintext.
 pub(crate) const fn stored_length(length: u64) -> u64 {
-    length + length.div_ceil(FRAME as u64) * TAG as u64
+    length + length.div_ceil(FRAME_LEN as u64) * TAG_LEN as u64
 }
 
 /// The key that encrypts the frames of one object or part. A random salt makes it unique, even if objects share a data
@@ -31,7 +31,7 @@ impl FrameKey {
     /// Derives the key. The encryption context is an input, so decryption with a different context fails.
     pub fn new(data_key: &DataKey, salt: &[u8], context: &str) -> Self {
         let secret = Salt::new(HKDF_SHA256, salt).extract(data_key.bytes());
-        let info = [PURPOSE, context.as_bytes()];
+        let info = [HKDF_INFO, context.as_bytes()];
         let key = secret.expand(&info, &AES_256_GCM).expect("one key is within HKDF's output limit");
         Self(LessSafeKey::new(UnboundKey::from(key)))
     }
@@ -44,18 +44,18 @@ impl FrameKey {
     }
 
     /// Encrypts a frame in place and appends its tag.
-    fn seal(&self, number: u64, last: bool, frame: &mut BytesMut) {
-        let sealed = self.0.seal_in_place_append_tag(Self::nonce(number, last), Aad::empty(), frame);
-        sealed.expect("64 KiB is within GCM's input limit");
+    fn encrypt(&self, number: u64, last: bool, frame: &mut BytesMut) {
+        let result = self.0.seal_in_place_append_tag(Self::nonce(number, last), Aad::empty(), frame);
+        result.expect("64 KiB is within GCM's input limit");
     }
 
     /// Decrypts a frame and returns its plaintext.
     ///
     /// # Errors
     /// `Corrupt` if the frame was modified, or belongs to another position or object.
-    pub fn open(&self, number: u64, last: bool, mut frame: BytesMut) -> Result<Bytes, Error> {
-        let opened = self.0.open_in_place(Self::nonce(number, last), Aad::empty(), &mut frame).map(|bytes| bytes.len());
-        let length = opened.map_err(|_| {
+    pub fn decrypt(&self, number: u64, last: bool, mut frame: BytesMut) -> Result<Bytes, Error> {
+        let result = self.0.open_in_place(Self::nonce(number, last), Aad::empty(), &mut frame).map(|bytes| bytes.len());
+        let length = result.map_err(|_| {
             Error::new(
                 ErrorCode::Corrupt,
                 format!("failed to decrypt frame {number} of an object: the frame is corrupt"),
@@ -67,13 +67,13 @@ impl FrameKey {
 }
 
 /// Splits a byte stream into frames and encrypts them.
-pub(crate) struct Sealer {
+pub(crate) struct FrameEncryptor {
     key: FrameKey,
     number: u64,
     frame: BytesMut,
 }
 
-impl Sealer {
+impl FrameEncryptor {
     /// Creates an encryptor that starts at the first byte of an object or part.
     pub fn new(key: FrameKey) -> Self {
         Self { key, number: 0, frame: BytesMut::new() }
@@ -81,24 +81,24 @@ impl Sealer {
 
     /// Consumes input from `bytes`. Returns an encrypted frame if the frame is full and more input follows, or `None`
     /// once `bytes` is empty.
-    pub fn take(&mut self, bytes: &mut Bytes) -> Option<Bytes> {
-        let count = bytes.len().min(FRAME - self.frame.len());
+    pub fn next_frame(&mut self, bytes: &mut Bytes) -> Option<Bytes> {
+        let count = bytes.len().min(FRAME_LEN - self.frame.len());
         if self.frame.is_empty() {
-            self.frame.reserve(count + TAG);
+            self.frame.reserve(count + TAG_LEN);
         }
         // Copy the input, because it is still being hashed and cannot be encrypted in place.
         self.frame.extend_from_slice(&bytes.split_to(count));
-        (!bytes.is_empty()).then(|| self.seal(false))
+        (!bytes.is_empty()).then(|| self.encrypt_frame(false))
     }
 
     /// Returns the last frame, or `None` if there was no input.
     pub fn finish(mut self) -> Option<Bytes> {
-        (!self.frame.is_empty()).then(|| self.seal(true))
+        (!self.frame.is_empty()).then(|| self.encrypt_frame(true))
     }
 
-    fn seal(&mut self, last: bool) -> Bytes {
+    fn encrypt_frame(&mut self, last: bool) -> Bytes {
         let mut frame = std::mem::take(&mut self.frame);
-        self.key.seal(self.number, last, &mut frame);
+        self.key.encrypt(self.number, last, &mut frame);
         self.number += 1;
         frame.freeze()
     }
@@ -109,68 +109,68 @@ pub mod tests {
     use super::*;
 
     pub fn key(salt: u8) -> FrameKey {
-        FrameKey::new(&DataKey::new(vec![7; 32]), &[salt; SALT], "")
+        FrameKey::new(&DataKey::new(vec![7; 32]), &[salt; SALT_LEN], "")
     }
 
     /// Encrypts `bytes` into frames, passing the input in fragments of `fragment_size` bytes.
-    pub fn sealed(key: FrameKey, bytes: &[u8], piece: usize) -> Vec<Bytes> {
-        let mut sealer = Sealer::new(key);
+    pub fn encrypt_frames(key: FrameKey, bytes: &[u8], fragment_size: usize) -> Vec<Bytes> {
+        let mut encryptor = FrameEncryptor::new(key);
         let mut frames = Vec::new();
-        for fragment in bytes.chunks(piece) {
+        for fragment in bytes.chunks(fragment_size) {
             let mut fragment = Bytes::copy_from_slice(fragment);
-            while let Some(frame) = sealer.take(&mut fragment) {
+            while let Some(frame) = encryptor.next_frame(&mut fragment) {
                 frames.push(frame);
             }
         }
-        frames.extend(sealer.finish());
+        frames.extend(encryptor.finish());
         frames
     }
 
     #[test]
-    fn each_length_near_an_edge_comes_back() {
-        for length in [0, 1, FRAME - 1, FRAME, FRAME + 1, 3 * FRAME, 3 * FRAME + 5] {
-            let bytes: Vec<u8> = (0..length).map(|at| (at / 251) as u8 ^ at as u8).collect();
-            for piece in [1000, FRAME, FRAME + 1, 10 * FRAME] {
-                let frames = sealed(key(1), &bytes, piece);
+    fn round_trips_lengths_near_frame_boundaries() {
+        for length in [0, 1, FRAME_LEN - 1, FRAME_LEN, FRAME_LEN + 1, 3 * FRAME_LEN, 3 * FRAME_LEN + 5] {
+            let bytes: Vec<u8> = (0..length).map(|index| (index / 251) as u8 ^ index as u8).collect();
+            for fragment_size in [1000, FRAME_LEN, FRAME_LEN + 1, 10 * FRAME_LEN] {
+                let frames = encrypt_frames(key(1), &bytes, fragment_size);
                 let stored: usize = frames.iter().map(Bytes::len).sum();
                 assert_eq!(stored as u64, stored_length(length as u64), "{length}");
                 let count = frames.len();
-                let opened = frames
-                    .iter()
-                    .enumerate()
-                    .map(|(at, frame)| key(1).open(at as u64, at + 1 == count, BytesMut::from(&frame[..])).unwrap());
-                assert_eq!(opened.collect::<Vec<_>>().concat(), bytes, "{length} in fragments of {piece}");
+                let decrypted = frames.iter().enumerate().map(|(index, frame)| {
+                    key(1).decrypt(index as u64, index + 1 == count, BytesMut::from(&frame[..])).unwrap()
+                });
+                assert_eq!(decrypted.collect::<Vec<_>>().concat(), bytes, "{length} in fragments of {fragment_size}");
             }
         }
     }
 
     #[test]
-    fn a_frame_opens_as_itself_only() {
-        let frames = sealed(key(1), &vec![1; 2 * FRAME + 9], 5000);
-        let open = |key: FrameKey, number, last, frame: &[u8]| key.open(number, last, BytesMut::from(frame)).is_ok();
-        assert!(open(key(1), 1, false, &frames[1]));
-        assert!(!open(key(1), 0, false, &frames[1]), "frame moved to another position");
-        assert!(!open(key(1), 1, true, &frames[1]), "object truncated after this frame");
-        assert!(!open(key(1), 2, false, &frames[2]), "data appended after the last frame");
-        assert!(!open(key(2), 1, false, &frames[1]), "frame from another object or part");
+    fn rejects_moved_modified_and_foreign_frames() {
+        let frames = encrypt_frames(key(1), &vec![1; 2 * FRAME_LEN + 9], 5000);
+        let decrypts =
+            |key: FrameKey, number, last, frame: &[u8]| key.decrypt(number, last, BytesMut::from(frame)).is_ok();
+        assert!(decrypts(key(1), 1, false, &frames[1]));
+        assert!(!decrypts(key(1), 0, false, &frames[1]), "frame moved to another position");
+        assert!(!decrypts(key(1), 1, true, &frames[1]), "object truncated after this frame");
+        assert!(!decrypts(key(1), 2, false, &frames[2]), "data appended after the last frame");
+        assert!(!decrypts(key(2), 1, false, &frames[1]), "frame from another object or part");
         assert!(
-            !open(FrameKey::new(&DataKey::new(vec![7; 32]), &[1; SALT], "{}"), 1, false, &frames[1]),
+            !decrypts(FrameKey::new(&DataKey::new(vec![7; 32]), &[1; SALT_LEN], "{}"), 1, false, &frames[1]),
             "different encryption context"
         );
         assert!(
-            !open(FrameKey::new(&DataKey::new(vec![8; 32]), &[1; SALT], ""), 1, false, &frames[1]),
+            !decrypts(FrameKey::new(&DataKey::new(vec![8; 32]), &[1; SALT_LEN], ""), 1, false, &frames[1]),
             "different data key"
         );
-        let mut harmed = frames[1].to_vec();
-        harmed[100] ^= 1;
-        assert!(!open(key(1), 1, false, &harmed));
-        assert!(!open(key(1), 1, false, &[]) && !open(key(1), 1, false, &frames[1][1..]));
+        let mut corrupted = frames[1].to_vec();
+        corrupted[100] ^= 1;
+        assert!(!decrypts(key(1), 1, false, &corrupted));
+        assert!(!decrypts(key(1), 1, false, &[]) && !decrypts(key(1), 1, false, &frames[1][1..]));
     }
 
     /// Checks the example in docs/internals/formats/encrypted-object.md, because stored objects must stay readable
     /// forever.
     #[test]
-    fn example() {
+    fn matches_documented_example() {
         let text = include_str!("../../../docs/internals/formats/encrypted-object.md");
         let example = |name: &str| {
             let (_, rest) =
@@ -182,8 +182,8 @@ pub mod tests {
         let data_key = super::super::wrap::unwrap(&master, &example("wrapped")).expect("the data key should unwrap");
         assert_eq!(data_key.bytes(), example("data-key"));
         let key = || FrameKey::new(&data_key, &example("salt"), "");
-        let frames = sealed(key(), b"hello", 5);
+        let frames = encrypt_frames(key(), b"hello", 5);
         assert_eq!((frames.len(), hex::encode(&frames[0])), (1, hex::encode(example("frame"))));
-        assert_eq!(key().open(0, true, BytesMut::from(&frames[0][..])).unwrap(), "hello");
+        assert_eq!(key().decrypt(0, true, BytesMut::from(&frames[0][..])).unwrap(), "hello");
     }
 }

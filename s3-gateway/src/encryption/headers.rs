@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue};
 use ozone_client::proto::om::v1 as om;
 use ozone_md5::md5;
 
-use super::keys::{CLIENT, CLUSTER, KMS};
+use super::keys::{SSE_C, SSE_KMS, SSE_S3};
 use crate::error::{S3Code, S3Error, S3Result};
 
 const ALGORITHM: &str = "x-amz-server-side-encryption";
@@ -39,7 +39,7 @@ impl fmt::Debug for CustomerKey {
 
 /// The kind of server-side encryption for a new object.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Protection {
+pub(crate) enum EncryptionMode {
     /// SSE-S3, which uses the cluster's master key.
     Cluster,
     /// SSE-KMS, which uses a master key from the KMS.
@@ -53,13 +53,13 @@ pub(crate) enum Protection {
     Customer(CustomerKey),
 }
 
-impl Protection {
+impl EncryptionMode {
     /// Parses the mode from `x-amz-server-side-encryption` or a bucket's default encryption.
     ///
     /// # Errors
     /// `InvalidArgument` if the algorithm is unknown, or takes no KMS key or context but one is given. `NotImplemented`
     /// for dual-layer and FSx encryption.
-    pub fn named(algorithm: &str, key: Option<&str>, context: Option<&str>) -> S3Result<Self> {
+    pub fn from_algorithm(algorithm: &str, key: Option<&str>, context: Option<&str>) -> S3Result<Self> {
         let invalid = |message: &'static str| Err(S3Error::invalid_argument(ALGORITHM, algorithm.as_bytes(), message));
         match algorithm {
             "AES256" if key.is_some() || context.is_some() => {
@@ -77,7 +77,7 @@ impl Protection {
 }
 
 /// Returns the value of an optional header. Fails instead of ignoring a header that is repeated or not ASCII.
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
+fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     match value.to_str() {
@@ -88,8 +88,8 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
 }
 
 /// Parses and verifies the SSE-C headers, whose names start with `prefix` in place of `x-amz-`.
-fn customer_key(headers: &HeaderMap, prefix: &str) -> S3Result<Option<CustomerKey>> {
-    let get = |name: &str| text(headers, &name.replacen("x-amz-", prefix, 1));
+fn parse_customer_key(headers: &HeaderMap, prefix: &str) -> S3Result<Option<CustomerKey>> {
+    let get = |name: &str| single_header(headers, &name.replacen("x-amz-", prefix, 1));
     let (algorithm, key, digest) = (get(CUSTOMER_ALGORITHM)?, get(CUSTOMER_KEY)?, get(CUSTOMER_KEY_MD5)?);
     if (algorithm, key, digest) == (None, None, None) {
         return Ok(None);
@@ -113,7 +113,7 @@ fn customer_key(headers: &HeaderMap, prefix: &str) -> S3Result<Option<CustomerKe
 }
 
 /// Returns whether a request contains an SSE-C key.
-pub(crate) fn brings_key(headers: &HeaderMap) -> bool {
+pub(crate) fn has_customer_key(headers: &HeaderMap) -> bool {
     headers.contains_key(CUSTOMER_KEY) || headers.contains_key(SOURCE_KEY)
 }
 
@@ -122,16 +122,17 @@ pub(crate) fn brings_key(headers: &HeaderMap) -> bool {
 /// # Errors
 /// `InvalidArgument` or `InvalidEncryptionAlgorithmError` if the headers are invalid or contradict each other.
 /// `NotImplemented` if the algorithm is not supported.
-pub(crate) fn writing(headers: &HeaderMap) -> S3Result<Option<Protection>> {
-    let (algorithm, key, context) = (text(headers, ALGORITHM)?, text(headers, KMS_KEY)?, text(headers, CONTEXT)?);
-    match (algorithm, customer_key(headers, "x-amz-")?) {
+pub(crate) fn requested_encryption(headers: &HeaderMap) -> S3Result<Option<EncryptionMode>> {
+    let (algorithm, key, context) =
+        (single_header(headers, ALGORITHM)?, single_header(headers, KMS_KEY)?, single_header(headers, CONTEXT)?);
+    match (algorithm, parse_customer_key(headers, "x-amz-")?) {
         (None, None) if key.is_some() || context.is_some() => Err(S3Error::new(
             S3Code::InvalidArgument,
             format!("a KMS key ID or encryption context requires {ALGORITHM}: aws:kms"),
         )),
         (None, None) => Ok(None),
-        (None, Some(customer)) => Ok(Some(Protection::Customer(customer))),
-        (Some(algorithm), None) => Protection::named(algorithm, key, context).map(Some),
+        (None, Some(customer)) => Ok(Some(EncryptionMode::Customer(customer))),
+        (Some(algorithm), None) => EncryptionMode::from_algorithm(algorithm, key, context).map(Some),
         (Some(_), Some(_)) => {
             Err(S3Error::new(S3Code::InvalidArgument, "SSE-C cannot be combined with SSE-S3 or SSE-KMS"))
         }
@@ -143,10 +144,10 @@ pub(crate) fn writing(headers: &HeaderMap) -> S3Result<Option<Protection>> {
 /// # Errors
 /// The same as [`requested_encryption`]. Also `InvalidArgument` if the request has SSE-S3 or SSE-KMS headers, which
 /// apply only to writes.
-pub(crate) fn reading(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
+pub(crate) fn customer_key_for_read(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
     match [ALGORITHM, KMS_KEY, CONTEXT].into_iter().find(|name| headers.contains_key(*name)) {
         Some(name) => Err(S3Error::new(S3Code::InvalidArgument, format!("{name} is not valid in a read request"))),
-        None => customer_key(headers, "x-amz-"),
+        None => parse_customer_key(headers, "x-amz-"),
     }
 }
 
@@ -156,27 +157,30 @@ pub(crate) fn reading(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
 /// # Errors
 /// The same as [`requested_encryption`]. Also `InvalidArgument` if the part requests encryption but the upload is not
 /// encrypted.
-pub(crate) fn for_part(headers: &HeaderMap, upload: Option<&om::Encryption>) -> S3Result<Option<CustomerKey>> {
+pub(crate) fn customer_key_for_part(
+    headers: &HeaderMap,
+    upload: Option<&om::Encryption>,
+) -> S3Result<Option<CustomerKey>> {
     if upload.is_none() && headers.contains_key(ALGORITHM) {
         let message = "a part cannot be encrypted because its upload was initiated without encryption";
         return Err(S3Error::new(S3Code::InvalidArgument, message));
     }
-    customer_key(headers, "x-amz-")
+    parse_customer_key(headers, "x-amz-")
 }
 
 /// Returns the SSE-C key for the source of a copy, if any.
 ///
 /// # Errors
 /// The same as [`requested_encryption`].
-pub(crate) fn source_key(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
-    customer_key(headers, "x-amz-copy-source-").map_err(|error| {
+pub(crate) fn customer_key_for_source(headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
+    parse_customer_key(headers, "x-amz-copy-source-").map_err(|error| {
         let message = error.message.replace("x-amz-server-side", "x-amz-copy-source-server-side");
         S3Error { message: message.into(), ..error }
     })
 }
 
 /// Adds the response headers that describe an object's encryption.
-pub(crate) fn put_encryption(out: &mut HeaderMap, encryption: Option<&om::Encryption>) {
+pub(crate) fn put_encryption_headers(out: &mut HeaderMap, encryption: Option<&om::Encryption>) {
     let Some(encryption) = encryption else { return };
     let mut put = |name: &'static str, text: &str| {
         if let Some(value) = HeaderValue::from_str(text).ok().filter(|value| !value.is_empty()) {
@@ -184,12 +188,12 @@ pub(crate) fn put_encryption(out: &mut HeaderMap, encryption: Option<&om::Encryp
         }
     };
     match encryption.kind {
-        CLUSTER => put(ALGORITHM, "AES256"),
-        KMS => {
+        SSE_S3 => put(ALGORITHM, "AES256"),
+        SSE_KMS => {
             put(ALGORITHM, "aws:kms");
             put(KMS_KEY, &encryption.key);
         }
-        CLIENT => {
+        SSE_C => {
             put(CUSTOMER_ALGORITHM, "AES256");
             put(CUSTOMER_KEY_MD5, &encryption.key);
         }
@@ -209,18 +213,19 @@ mod tests {
     }
 
     #[test]
-    fn each_way_to_ask() {
-        let asked = |list: &[(&'static str, &str)]| writing(&headers(list)).map_err(|error| error.code);
-        let kms =
-            |key: &str, context: &str| Ok(Some(Protection::Kms { key: key.to_owned(), context: context.to_owned() }));
+    fn parses_and_validates_write_headers() {
+        let parse = |list: &[(&'static str, &str)]| requested_encryption(&headers(list)).map_err(|error| error.code);
+        let kms = |key: &str, context: &str| {
+            Ok(Some(EncryptionMode::Kms { key: key.to_owned(), context: context.to_owned() }))
+        };
         let customer = [(CUSTOMER_ALGORITHM, "AES256"), (CUSTOMER_KEY, KEY), (CUSTOMER_KEY_MD5, MD5)];
-        assert_eq!(asked(&[]), Ok(None));
-        assert_eq!(asked(&[(ALGORITHM, "AES256")]), Ok(Some(Protection::Cluster)));
-        assert_eq!(asked(&[(ALGORITHM, "aws:kms")]), kms(DEFAULT_KMS_KEY, ""));
-        assert_eq!(asked(&[(ALGORITHM, "aws:kms"), (KMS_KEY, "k"), (CONTEXT, "e30=")]), kms("k", "e30="));
-        assert!(matches!(asked(&customer), Ok(Some(Protection::Customer(_)))));
-        assert_eq!(asked(&[(ALGORITHM, "aws:kms:dsse")]), Err(S3Code::NotImplemented));
-        assert_eq!(asked(&[(CUSTOMER_ALGORITHM, "AES192")]), Err(S3Code::InvalidEncryptionAlgorithmError));
+        assert_eq!(parse(&[]), Ok(None));
+        assert_eq!(parse(&[(ALGORITHM, "AES256")]), Ok(Some(EncryptionMode::Cluster)));
+        assert_eq!(parse(&[(ALGORITHM, "aws:kms")]), kms(DEFAULT_KMS_KEY, ""));
+        assert_eq!(parse(&[(ALGORITHM, "aws:kms"), (KMS_KEY, "k"), (CONTEXT, "e30=")]), kms("k", "e30="));
+        assert!(matches!(parse(&customer), Ok(Some(EncryptionMode::Customer(_)))));
+        assert_eq!(parse(&[(ALGORITHM, "aws:kms:dsse")]), Err(S3Code::NotImplemented));
+        assert_eq!(parse(&[(CUSTOMER_ALGORITHM, "AES192")]), Err(S3Code::InvalidEncryptionAlgorithmError));
         for bad in [
             &[(ALGORITHM, "aes")][..],
             &[(ALGORITHM, "AES256"), (ALGORITHM, "AES256")],
@@ -234,18 +239,21 @@ mod tests {
             &[customer[0], (CUSTOMER_KEY, "AAAA"), customer[2]],
             &[customer[0], customer[1], (CUSTOMER_KEY_MD5, "AAAAAAAAAAAAAAAAAAAAAA==")],
         ] {
-            assert_eq!(asked(bad), Err(S3Code::InvalidArgument), "{bad:?}");
+            assert_eq!(parse(bad), Err(S3Code::InvalidArgument), "{bad:?}");
         }
     }
 
     #[test]
-    fn reads_take_the_clients_key_only() {
+    fn reads_accept_only_customer_key_headers() {
         let customer = [(CUSTOMER_ALGORITHM, "AES256"), (CUSTOMER_KEY, KEY), (CUSTOMER_KEY_MD5, MD5)];
-        assert_eq!(reading(&headers(&customer)).unwrap().unwrap().md5, MD5);
-        assert!(reading(&headers(&[])).unwrap().is_none());
-        assert_eq!(reading(&headers(&[(ALGORITHM, "AES256")])).unwrap_err().code, S3Code::InvalidArgument);
+        assert_eq!(customer_key_for_read(&headers(&customer)).unwrap().unwrap().md5, MD5);
+        assert!(customer_key_for_read(&headers(&[])).unwrap().is_none());
+        assert_eq!(
+            customer_key_for_read(&headers(&[(ALGORITHM, "AES256")])).unwrap_err().code,
+            S3Code::InvalidArgument
+        );
         let source = headers(&[("x-amz-copy-source-server-side-encryption-customer-algorithm", "AES256")]);
-        assert_eq!(source_key(&source).unwrap_err().code, S3Code::InvalidArgument);
-        assert!(source_key(&headers(&customer)).unwrap().is_none());
+        assert_eq!(customer_key_for_source(&source).unwrap_err().code, S3Code::InvalidArgument);
+        assert!(customer_key_for_source(&headers(&customer)).unwrap().is_none());
     }
 }

@@ -7,45 +7,45 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::Error;
 use ozone_common::env::Rng;
 
-use super::frame::{FrameKey, SALT, Sealer};
-use super::headers::{CustomerKey, Protection};
+use super::frame::{FrameEncryptor, FrameKey, SALT_LEN};
+use super::headers::{CustomerKey, EncryptionMode};
 use super::kms::{Kms, KmsError};
 use super::wrap::{self, DataKey};
 use crate::error::{S3Code, S3Error, S3Result};
 
 // The values of `om::Encryption::kind`.
-pub const CLUSTER: u32 = 1;
-pub const KMS: u32 = 2;
-pub const CLIENT: u32 = 3;
+pub const SSE_S3: u32 = 1;
+pub const SSE_KMS: u32 = 2;
+pub const SSE_C: u32 = 3;
 
 /// The key material that encrypts and decrypts one object or multipart upload.
 #[derive(Debug)]
-pub(crate) struct Lock {
+pub(crate) struct EncryptionKey {
     /// The plaintext data key, from which the frame keys are derived.
     pub data_key: DataKey,
     /// The encryption metadata that is stored with the object. For a new key, the salt is not set yet.
     pub encryption: om::Encryption,
 }
 
-impl Lock {
+impl EncryptionKey {
     /// Returns an encryptor for the object or one of its parts. Each needs its own `salt`.
-    pub fn sealer(&self, salt: &[u8]) -> Sealer {
-        Sealer::new(FrameKey::new(&self.data_key, salt, &self.encryption.context))
+    pub fn encryptor(&self, salt: &[u8]) -> FrameEncryptor {
+        FrameEncryptor::new(FrameKey::new(&self.data_key, salt, &self.encryption.context))
     }
 }
 
 /// The master keys that this gateway can use.
-pub(crate) struct Keys {
+pub(crate) struct Keyring {
     /// The SSE-S3 master key, which is the same on all gateways of the cluster.
-    cluster: [u8; 32],
+    cluster_key: [u8; 32],
     kms: Option<Arc<dyn Kms>>,
     rng: Arc<dyn Rng>,
 }
 
-impl Keys {
+impl Keyring {
     /// Creates a keyring from the cluster's master key and the configured KMS, if any.
-    pub fn new(cluster: [u8; 32], kms: Option<Arc<dyn Kms>>, rng: Arc<dyn Rng>) -> Self {
-        Self { cluster, kms, rng }
+    pub fn new(cluster_key: [u8; 32], kms: Option<Arc<dyn Kms>>, rng: Arc<dyn Rng>) -> Self {
+        Self { cluster_key, kms, rng }
     }
 
     fn kms(&self) -> S3Result<&dyn Kms> {
@@ -53,8 +53,8 @@ impl Keys {
     }
 
     /// Generates a random salt for a new object or part.
-    pub fn salt(&self) -> Bytes {
-        let mut salt = [0; SALT];
+    pub fn generate_salt(&self) -> Bytes {
+        let mut salt = [0; SALT_LEN];
         self.rng.fill(&mut salt);
         Bytes::copy_from_slice(&salt)
     }
@@ -63,31 +63,33 @@ impl Keys {
     ///
     /// # Errors
     /// For SSE-KMS, an error from the KMS, or `NotImplemented` if no KMS is configured.
-    pub async fn lock(&self, protection: Protection) -> S3Result<Lock> {
-        let (kind, (data_key, wrapped), key, context) = match protection {
-            Protection::Cluster => (CLUSTER, wrap::new_key(&self.cluster, &*self.rng), String::new(), String::new()),
-            Protection::Kms { key, context } => (KMS, self.kms()?.new_key(&key).await?, key, context),
-            Protection::Customer(CustomerKey { key, md5 }) => {
-                (CLIENT, wrap::new_key(&key, &*self.rng), md5, String::new())
+    pub async fn generate_key(&self, mode: EncryptionMode) -> S3Result<EncryptionKey> {
+        let (kind, (data_key, wrapped), key, context) = match mode {
+            EncryptionMode::Cluster => {
+                (SSE_S3, wrap::generate_key(&self.cluster_key, &*self.rng), String::new(), String::new())
+            }
+            EncryptionMode::Kms { key, context } => (SSE_KMS, self.kms()?.generate_key(&key).await?, key, context),
+            EncryptionMode::Customer(CustomerKey { key, md5 }) => {
+                (SSE_C, wrap::generate_key(&key, &*self.rng), md5, String::new())
             }
         };
         let encryption = om::Encryption { kind, key, wrapped, context, ..Default::default() };
-        Ok(Lock { data_key, encryption })
+        Ok(EncryptionKey { data_key, encryption })
     }
 
     /// Checks that a request has the correct key for an SSE-C object, and no SSE-C key for any other object.
     ///
     /// # Errors
     /// `InvalidRequest` if the key is missing, wrong or unexpected.
-    pub fn check(encryption: Option<&om::Encryption>, customer: Option<&CustomerKey>) -> S3Result<()> {
-        let refused = |message: &'static str| Err(S3Error::new(S3Code::InvalidRequest, message));
-        match (encryption.filter(|encryption| encryption.kind == CLIENT), customer) {
+    pub fn check_customer_key(encryption: Option<&om::Encryption>, customer: Option<&CustomerKey>) -> S3Result<()> {
+        let reject = |message: &'static str| Err(S3Error::new(S3Code::InvalidRequest, message));
+        match (encryption.filter(|encryption| encryption.kind == SSE_C), customer) {
             (None, None) => Ok(()),
-            (None, Some(_)) => refused("the request has an SSE-C key, but the object is not encrypted with SSE-C"),
-            (Some(_), None) => refused("the object is encrypted with SSE-C, so the request must provide its key"),
+            (None, Some(_)) => reject("the request has an SSE-C key, but the object is not encrypted with SSE-C"),
+            (Some(_), None) => reject("the object is encrypted with SSE-C, so the request must provide its key"),
             (Some(encryption), Some(customer)) => match wrap::unwrap(&customer.key, &encryption.wrapped) {
                 Some(_) => Ok(()),
-                None => refused("the object is encrypted with a different SSE-C key"),
+                None => reject("the object is encrypted with a different SSE-C key"),
             },
         }
     }
@@ -96,33 +98,33 @@ impl Keys {
     ///
     /// # Errors
     /// The errors of [`Keyring::check_customer_key`], or an error from the KMS.
-    pub async fn unlock(
+    pub async fn unwrap_key(
         &self,
         encryption: Option<&om::Encryption>,
         customer: Option<&CustomerKey>,
-    ) -> S3Result<Option<Lock>> {
-        Self::check(encryption, customer)?;
+    ) -> S3Result<Option<EncryptionKey>> {
+        Self::check_customer_key(encryption, customer)?;
         let Some(encryption) = encryption else { return Ok(None) };
         let data_key = match (encryption.kind, customer) {
-            (CLUSTER, _) => wrap::unwrap(&self.cluster, &encryption.wrapped),
-            (KMS, _) => Some(self.kms()?.open(&encryption.key, &encryption.wrapped).await?),
-            (CLIENT, Some(customer)) => wrap::unwrap(&customer.key, &encryption.wrapped),
+            (SSE_S3, _) => wrap::unwrap(&self.cluster_key, &encryption.wrapped),
+            (SSE_KMS, _) => Some(self.kms()?.unwrap_key(&encryption.key, &encryption.wrapped).await?),
+            (SSE_C, Some(customer)) => wrap::unwrap(&customer.key, &encryption.wrapped),
             _ => None,
         };
         let data_key = data_key.ok_or_else(|| {
             S3Error::from(Error::internal("failed to unwrap an object's data key; the cluster secret may have changed"))
         })?;
-        Ok(Some(Lock { data_key, encryption: encryption.clone() }))
+        Ok(Some(EncryptionKey { data_key, encryption: encryption.clone() }))
     }
 }
 
 impl From<KmsError> for S3Error {
     fn from(error: KmsError) -> Self {
         match error {
-            KmsError::NoKey(_) => Self::new(S3Code::InvalidArgument, error.to_string()),
+            KmsError::KeyNotFound(_) => Self::new(S3Code::InvalidArgument, error.to_string()),
             KmsError::Denied(_) => Self::new(S3Code::AccessDenied, error.to_string()),
-            KmsError::Failed(what) => {
-                tracing::warn!(error = what, "failed to get a data key from the KMS");
+            KmsError::Failed(reason) => {
+                tracing::warn!(error = reason, "failed to get a data key from the KMS");
                 Self::new(S3Code::ServiceUnavailable, "the KMS is temporarily unavailable")
             }
         }

@@ -13,11 +13,14 @@ mod frame;
 mod headers;
 mod keys;
 mod kms;
-mod opened;
+mod stream;
 mod wrap;
 
 pub(crate) use frame::stored_length;
-pub(crate) use headers::{Protection, brings_key, for_part, put_encryption, reading, source_key, writing};
-pub(crate) use keys::{Keys, Lock};
+pub(crate) use headers::{
+    EncryptionMode, customer_key_for_part, customer_key_for_read, customer_key_for_source, has_customer_key,
+    put_encryption_headers, requested_encryption,
+};
+pub(crate) use keys::{EncryptionKey, Keyring};
 pub(crate) use kms::find as find_kms;
-pub(crate) use opened::{Reading, Writing};
+pub(crate) use stream::{EncryptingWriter, PlaintextReader};

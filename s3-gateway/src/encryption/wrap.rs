@@ -8,8 +8,8 @@ use ozone_common::env::Rng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-const SALT: usize = 16;
-const PURPOSE: &[u8] = b"ozone wrapped key v1";
+const SALT_LEN: usize = 16;
+const HKDF_INFO: &[u8] = b"ozone wrapped key v1";
 
 /// The secret from which an object's frame keys are derived.
 #[derive(Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl fmt::Debug for DataKey {
 /// Derives the key that wraps one data key. Each salt yields a different key, so a constant nonce is safe.
 fn wrapping_key(master: &[u8; 32], salt: &[u8]) -> LessSafeKey {
     let secret = Salt::new(HKDF_SHA256, salt).extract(master);
-    let key = secret.expand(&[PURPOSE], &AES_256_GCM).expect("one key is within HKDF's output limit");
+    let key = secret.expand(&[HKDF_INFO], &AES_256_GCM).expect("one key is within HKDF's output limit");
     LessSafeKey::new(UnboundKey::from(key))
 }
 
@@ -51,22 +51,22 @@ fn nonce() -> Nonce {
 }
 
 /// Generates a data key, and returns it with its wrapped form: salt ‖ encrypted key ‖ tag.
-pub(crate) fn new_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes) {
+pub(crate) fn generate_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes) {
     let data_key = DataKey::random(rng);
-    let mut wrapped = vec![0; SALT];
+    let mut wrapped = vec![0; SALT_LEN];
     rng.fill(&mut wrapped);
     let key = wrapping_key(master, &wrapped);
-    let mut sealed = data_key.0.clone();
-    key.seal_in_place_append_tag(nonce(), Aad::empty(), &mut sealed).expect("32 bytes is within GCM's input limit");
-    wrapped.extend_from_slice(&sealed);
+    let mut ciphertext = data_key.0.clone();
+    key.seal_in_place_append_tag(nonce(), Aad::empty(), &mut ciphertext).expect("32 bytes is within GCM's input limit");
+    wrapped.extend_from_slice(&ciphertext);
     (data_key, wrapped.into())
 }
 
 /// Unwraps a data key. Returns `None` if it is corrupt or was wrapped with a different master key.
 pub(crate) fn unwrap(master: &[u8; 32], wrapped: &[u8]) -> Option<DataKey> {
-    let (salt, sealed) = wrapped.split_at_checked(SALT)?;
-    let mut sealed = sealed.to_vec();
-    let bytes = wrapping_key(master, salt).open_in_place(nonce(), Aad::empty(), &mut sealed).ok()?;
+    let (salt, ciphertext) = wrapped.split_at_checked(SALT_LEN)?;
+    let mut ciphertext = ciphertext.to_vec();
+    let bytes = wrapping_key(master, salt).open_in_place(nonce(), Aad::empty(), &mut ciphertext).ok()?;
     Some(DataKey(bytes.to_vec()))
 }
 
@@ -76,17 +76,17 @@ mod tests {
     use ozone_common::env::SeededRng;
 
     #[test]
-    fn a_key_opens_under_its_master_only() {
+    fn unwraps_only_with_the_correct_master_key() {
         let rng = SeededRng::new(1);
-        let ((one, wrapped), (two, again)) = (new_key(&[1; 32], &rng), new_key(&[1; 32], &rng));
-        assert!(one != two && wrapped != again, "each call should generate a different key");
-        assert_eq!(unwrap(&[1; 32], &wrapped), Some(one));
+        let ((first, wrapped), (second, second_wrapped)) = (generate_key(&[1; 32], &rng), generate_key(&[1; 32], &rng));
+        assert!(first != second && wrapped != second_wrapped, "each call should generate a different key");
+        assert_eq!(unwrap(&[1; 32], &wrapped), Some(first));
         assert_eq!(unwrap(&[2; 32], &wrapped), None);
-        for at in 0..wrapped.len() {
-            let mut harmed = wrapped.to_vec();
-            harmed[at] ^= 1;
-            assert_eq!(unwrap(&[1; 32], &harmed), None, "byte {at}");
-            assert_eq!(unwrap(&[1; 32], &wrapped[..at]), None, "{at} bytes");
+        for index in 0..wrapped.len() {
+            let mut corrupted = wrapped.to_vec();
+            corrupted[index] ^= 1;
+            assert_eq!(unwrap(&[1; 32], &corrupted), None, "byte {index}");
+            assert_eq!(unwrap(&[1; 32], &wrapped[..index]), None, "{index} bytes");
         }
     }
 }

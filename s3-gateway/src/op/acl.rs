@@ -4,12 +4,14 @@
 use bytes::Bytes;
 use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1 as om;
-use ozone_iam::{Acl, Action, Canned, Grant, Grantee, Ownership, Permission};
+use ozone_iam::{Acl, Action, CannedAcl, Grant, Grantee, Ownership, Permission};
 
 use super::backend::Backend;
 use super::version::{put_version, version_of};
 use super::{Admission, Bucket, Request};
-use crate::access::{AskedAcl, acl_from_document, acl_from_headers, acl_from_om, acl_setting, acl_to_om, write_acl};
+use crate::access::{
+    RequestedAcl, acl_from_document, acl_from_headers, acl_from_om, acl_setting, acl_to_om, write_acl,
+};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -19,18 +21,18 @@ use crate::xml::document;
 const ACL_MAX: usize = 128 << 10;
 
 /// Returns true if the ACL only grants full control to the bucket owner, which is equivalent to having ACLs disabled.
-fn is_bucket_owners(asked: &AskedAcl, owner: &str) -> bool {
-    match asked {
-        AskedAcl::Canned(canned) => *canned == Canned::BucketOwnerFullControl,
-        AskedAcl::Granted(acl) => {
+fn is_owner_full_control(requested: &RequestedAcl, owner: &str) -> bool {
+    match requested {
+        RequestedAcl::Canned(canned) => *canned == CannedAcl::BucketOwnerFullControl,
+        RequestedAcl::Explicit(acl) => {
             acl.grants == [Grant { grantee: Grantee::User(owner.to_owned()), permission: Permission::FullControl }]
         }
     }
 }
 
 /// Rejects a public ACL if the bucket's public access block forbids public ACLs.
-fn check_block(bucket: &Bucket, acl: &Acl) -> S3Result<()> {
-    if bucket.rules().block.block_acls && acl.is_public() {
+fn check_public_access_block(bucket: &Bucket, acl: &Acl) -> S3Result<()> {
+    if bucket.rules().public_access_block.block_acls && acl.is_public() {
         return Err(S3Error::new(S3Code::AccessDenied, "the bucket's BlockPublicAcls setting forbids public ACLs"));
     }
     Ok(())
@@ -39,9 +41,9 @@ fn check_block(bucket: &Bucket, acl: &Acl) -> S3Result<()> {
 impl<B: Backend> Gateway<B> {
     /// Rejects grants to users that do not exist. Otherwise a typo would grant access to any user created under that
     /// name later.
-    pub(super) async fn check_grantees(&self, asked: &AskedAcl) -> S3Result<()> {
-        for user in asked.users() {
-            if !self.gate.has_user(user).await? {
+    pub(super) async fn check_grantees(&self, requested: &RequestedAcl) -> S3Result<()> {
+        for user in requested.users() {
+            if !self.authenticator.has_user(user).await? {
                 return Err(S3Error::invalid_argument(
                     "CanonicalUser/ID",
                     user.as_bytes(),
@@ -58,100 +60,101 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// `AccessControlListNotSupported` if the bucket has ACLs disabled, `AccessDenied`, and the errors of
     /// [`acl_from_headers`].
-    pub(super) async fn own(
+    pub(super) async fn apply_ownership(
         &self,
         request: &Request,
         bucket: &Bucket,
         key: &[u8],
         meta: &mut om::ObjectMeta,
     ) -> S3Result<()> {
-        let asked = acl_from_headers(&request.headers)?;
+        let requested = acl_from_headers(&request.headers)?;
         let user = &**request.identity.user();
-        let leaves_it = asked.as_ref().is_some_and(|asked| is_bucket_owners(asked, &bucket.owner));
-        let is_buckets = match bucket.rules().ownership {
-            Ownership::BucketOwnerEnforced if asked.is_some() && !leaves_it => {
+        let yields_ownership =
+            requested.as_ref().is_some_and(|requested| is_owner_full_control(requested, &bucket.owner));
+        let is_bucket_owned = match bucket.rules().ownership {
+            Ownership::BucketOwnerEnforced if requested.is_some() && !yields_ownership => {
                 return Err(S3Code::AccessControlListNotSupported.into());
             }
             Ownership::BucketOwnerEnforced => true,
-            Ownership::BucketOwnerPreferred => leaves_it,
+            Ownership::BucketOwnerPreferred => yields_ownership,
             Ownership::ObjectWriter => false,
         };
         // A writer that native ACLs authorize owns the object, as it would with a native client.
-        let is_buckets = is_buckets && request.admission == Admission::ByRules;
+        let is_bucket_owned = is_bucket_owned && request.admission == Admission::ByS3Rules;
         // Anonymous uploads belong to the bucket owner.
-        let owner = if is_buckets || user.is_empty() { &bucket.owner } else { user };
-        if let Some(asked) = asked.filter(|_| !is_buckets) {
-            let acl = asked.of(owner, &bucket.owner);
-            check_block(bucket, &acl)?;
-            self.check_grantees(&asked).await?;
-            self.decide_new(request, bucket, Action::PutObjectAcl, key, !is_buckets)?;
+        let owner = if is_bucket_owned || user.is_empty() { &bucket.owner } else { user };
+        if let Some(requested) = requested.filter(|_| !is_bucket_owned) {
+            let acl = requested.to_acl(owner, &bucket.owner);
+            check_public_access_block(bucket, &acl)?;
+            self.check_grantees(&requested).await?;
+            self.authorize_on_new_object(request, bucket, Action::PutObjectAcl, key, !is_bucket_owned)?;
             meta.acl = Some(acl_to_om(&acl));
         }
         if !meta.tags.is_empty() {
-            self.decide_new(request, bucket, Action::PutObjectTagging, key, !is_buckets)?;
+            self.authorize_on_new_object(request, bucket, Action::PutObjectTagging, key, !is_bucket_owned)?;
         }
         // Owning an object does not imply permission to lock it, because a locked object stays in the bucket at the
         // bucket owner's expense.
         let lock = meta.lock.unwrap_or_default();
-        for (is_asked, action) in
+        for (is_requested, action) in
             [(lock.mode != 0, Action::PutObjectRetention), (lock.held.is_some(), Action::PutObjectLegalHold)]
         {
-            if is_asked {
-                self.decide_new(request, bucket, action, key, false)?;
+            if is_requested {
+                self.authorize_on_new_object(request, bucket, action, key, false)?;
             }
         }
-        meta.is_bucket_owners = is_buckets && user != bucket.owner;
+        meta.is_bucket_owners = is_bucket_owned && user != bucket.owner;
         Ok(())
     }
 
     /// Reads the ACL document from the request body. Returns `None` if the headers specify the ACL.
-    async fn acl_document(&self, request: &mut Request) -> S3Result<Option<(Bytes, Reservation)>> {
+    async fn read_acl_document(&self, request: &mut Request) -> S3Result<Option<(Bytes, Reservation)>> {
         match acl_from_headers(&request.headers)? {
             Some(_) => Ok(None),
-            None => self.document(request, ACL_MAX).await.map(Some),
+            None => self.read_document(request, ACL_MAX).await.map(Some),
         }
     }
 
-    async fn asked_acl(
+    async fn requested_acl(
         &self,
         request: &Request,
         document: Option<&(Bytes, Reservation)>,
         owner: &str,
-    ) -> S3Result<AskedAcl> {
-        let asked = match acl_from_headers(&request.headers)? {
-            Some(asked) => asked,
+    ) -> S3Result<RequestedAcl> {
+        let requested = match acl_from_headers(&request.headers)? {
+            Some(requested) => requested,
             None => acl_from_document(document.map_or(&[], |(bytes, _)| bytes), owner)?,
         };
-        self.check_grantees(&asked).await?;
-        Ok(asked)
+        self.check_grantees(&requested).await?;
+        Ok(requested)
     }
 
     /// Rejects an ACL for a bucket that has ACLs disabled, unless the ACL only grants full control to the bucket owner.
     /// The exception is for tools such as s3cmd, which read the ACL of a copy's source and set it on the destination.
-    async fn confirm_acl(
+    async fn check_acl_is_noop(
         &self,
         request: &Request,
         document: Option<&(Bytes, Reservation)>,
         bucket: &Bucket,
     ) -> S3Result<()> {
-        match self.asked_acl(request, document, &bucket.owner).await? {
-            asked @ AskedAcl::Granted(_) if is_bucket_owners(&asked, &bucket.owner) => Ok(()),
+        match self.requested_acl(request, document, &bucket.owner).await? {
+            requested @ RequestedAcl::Explicit(_) if is_owner_full_control(&requested, &bucket.owner) => Ok(()),
             _ => Err(S3Code::AccessControlListNotSupported.into()),
         }
     }
 
     /// Replaces a bucket's ACL.
     pub(super) async fn put_bucket_acl(&self, mut request: Request) -> S3Result<Response> {
-        let document = self.acl_document(&mut request).await?;
+        let document = self.read_acl_document(&mut request).await?;
         let bucket = self.fresh_bucket(&request).await?;
-        if !bucket.rules().ownership.has_acls() {
-            self.confirm_acl(&request, document.as_ref(), &bucket).await?;
+        if !bucket.rules().ownership.acls_enabled() {
+            self.check_acl_is_noop(&request, document.as_ref(), &bucket).await?;
             return Ok(Response::ok());
         }
-        let asked = self.asked_acl(&request, document.as_ref(), &bucket.owner).await?;
-        let acl = asked.of(&bucket.owner, &bucket.owner);
-        check_block(&bucket, &acl)?;
-        self.put_access(&request, acl_setting(&acl)).await?;
+        let requested = self.requested_acl(&request, document.as_ref(), &bucket.owner).await?;
+        let acl = requested.to_acl(&bucket.owner, &bucket.owner);
+        check_public_access_block(&bucket, &acl)?;
+        self.put_access_setting(&request, acl_setting(&acl)).await?;
         Ok(Response::ok())
     }
 
@@ -159,38 +162,38 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn get_bucket_acl(&self, request: Request) -> S3Result<Response> {
         let bucket = self.fresh_bucket(&request).await?;
         let rules = bucket.rules();
-        let acl = rules.acl.filter(|_| rules.ownership.has_acls());
+        let acl = rules.acl.filter(|_| rules.ownership.acls_enabled());
         Ok(Response::xml(document("AccessControlPolicy", |out| write_acl(out, rules.owner, acl))))
     }
 
     /// Replaces an object's ACL.
     pub(super) async fn put_object_acl(&self, mut request: Request) -> S3Result<Response> {
-        let document = self.acl_document(&mut request).await?;
+        let document = self.read_acl_document(&mut request).await?;
         // Authorize only now, because the object may have changed owner while the body was being received.
-        self.admit_read(&mut request).await?;
+        self.authorize_after_body(&mut request).await?;
         let bucket = self.fresh_bucket(&request).await?;
-        let place = self.place(&request)?;
+        let object = self.target_object(&request)?;
         let version = version_of(&request.query)?.to_owned();
         let lookup = om::LookupKey {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             version: version.clone(),
             ..Default::default()
         };
         let om::KeyInfo { owner, generation, .. } =
-            self.client.lookup_key(&place.ctx, lookup).await?.info.unwrap_or_default();
+            self.client.lookup_key(&object.ctx, lookup).await?.info.unwrap_or_default();
         // ORDER: authorize again after the lookup. Otherwise the ACL could be set on a different object than the one
         // that was authorized.
-        self.admit_read(&mut request).await?;
-        if !bucket.rules().ownership.has_acls() {
-            self.confirm_acl(&request, document.as_ref(), &bucket).await?;
+        self.authorize_after_body(&mut request).await?;
+        if !bucket.rules().ownership.acls_enabled() {
+            self.check_acl_is_noop(&request, document.as_ref(), &bucket).await?;
             return Ok(Response::ok());
         }
-        let acl = self.asked_acl(&request, document.as_ref(), &owner).await?.of(&owner, &bucket.owner);
-        check_block(&bucket, &acl)?;
+        let acl = self.requested_acl(&request, document.as_ref(), &owner).await?.to_acl(&owner, &bucket.owner);
+        check_public_access_block(&bucket, &acl)?;
         let set = om::SetS3Acl {
-            bucket: Some(place.address()),
-            key: place.key,
+            bucket: Some(object.address()),
+            key: object.key,
             version,
             acl: Some(acl_to_om(&acl)),
             if_generation: generation,
@@ -206,7 +209,7 @@ impl<B: Backend> Gateway<B> {
         let info = self.stat(&request).await?;
         let bucket = self.bucket(&request, request.bucket()?.as_str()).await?;
         let acl = info.meta.as_ref().and_then(|meta| meta.acl.as_ref()).map(acl_from_om);
-        let (owner, acl) = match bucket.rules().ownership.has_acls() {
+        let (owner, acl) = match bucket.rules().ownership.acls_enabled() {
             true => (&info.owner, acl.as_ref()),
             false => (&bucket.owner, None),
         };
@@ -221,16 +224,19 @@ mod tests {
     use crate::op::test_support::{Fixture, call};
 
     #[tokio::test]
-    async fn where_there_are_no_acls_only_what_holds_anyway_can_be_set() {
+    async fn accepts_only_owner_full_control_if_acls_are_disabled() {
         let fixture = Fixture::new().await;
         fixture.put("k", "x").await;
         for uri in ["/bucket?acl", "/bucket/k?acl"] {
-            let holds = String::from_utf8(fixture.send(call("GET", uri)).await.ok().body.to_vec()).unwrap();
-            fixture.send(call("PUT", uri).body(holds.clone())).await.ok();
-            let less = holds.replace("FULL_CONTROL", "READ");
-            fixture.send(call("PUT", uri).body(less)).await.is(400, "AccessControlListNotSupported");
+            let current_acl = String::from_utf8(fixture.send(call("GET", uri)).await.ok().body.to_vec()).unwrap();
+            fixture.send(call("PUT", uri).body(current_acl.clone())).await.ok();
+            let read_only_acl = current_acl.replace("FULL_CONTROL", "READ");
+            fixture
+                .send(call("PUT", uri).body(read_only_acl))
+                .await
+                .assert_status(400, "AccessControlListNotSupported");
             let canned = call("PUT", uri).header("x-amz-acl", "public-read");
-            fixture.send(canned).await.is(400, "AccessControlListNotSupported");
+            fixture.send(canned).await.assert_status(400, "AccessControlListNotSupported");
         }
     }
 }

@@ -9,10 +9,10 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::Action;
 
 use super::backend::Backend;
-use super::bucket_encryption::protection;
+use super::bucket_encryption::effective_encryption;
 use super::get::encryption_of;
-use super::object::{self, Origin, put_checksum, put_etag, required_text};
-use super::{Place, Request};
+use super::object::{self, Origin, put_checksum, put_etag, strict_text};
+use super::{ObjectRef, Request};
 use crate::body::Algorithm;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::etag::ETag;
@@ -27,14 +27,14 @@ const OFFSET: &str = "x-amz-write-offset-bytes";
 /// # Errors
 /// `InvalidArgument` if the offset is not a number.
 pub(super) fn offset(headers: &HeaderMap) -> S3Result<Option<u64>> {
-    let Some(text) = required_text(headers, OFFSET)? else { return Ok(None) };
+    let Some(text) = strict_text(headers, OFFSET)? else { return Ok(None) };
     let number = text
         .parse()
         .map_err(|_| S3Error::invalid_argument(OFFSET, text.as_bytes(), "the offset must be a non-negative integer"));
     number.map(Some)
 }
 
-fn other_length(offset: u64, length: u64) -> S3Error {
+fn offset_mismatch(offset: u64, length: u64) -> S3Error {
     S3Error::new(
         S3Code::InvalidWriteOffset,
         format!("the write offset {offset} does not match the object size {length}"),
@@ -42,7 +42,7 @@ fn other_length(offset: u64, length: u64) -> S3Error {
 }
 
 /// Maps a commit that failed because of a concurrent write to `InvalidWriteOffset`. Returns other errors unchanged.
-pub(super) fn raced(error: S3Error) -> S3Error {
+pub(super) fn map_write_conflict(error: S3Error) -> S3Error {
     match error.cause.as_ref().map(|cause| cause.code) {
         Some(ErrorCode::KeyChanged | ErrorCode::KeyAlreadyExists) => {
             S3Error::new(S3Code::InvalidWriteOffset, "the object was modified by a concurrent write")
@@ -58,30 +58,30 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// `InvalidWriteOffset` if the object does not end at `offset`. `NotImplemented` if the object is encrypted, or if
     /// the request or the bucket asks for encryption.
-    pub(super) async fn appended_to(
+    pub(super) async fn find_append_target(
         &self,
         request: &Request,
-        place: &Place,
+        object: &ObjectRef,
         offset: u64,
     ) -> S3Result<Option<om::KeyFound>> {
         let lookup = om::LookupKey {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             want_data: true,
             ..Default::default()
         };
-        let found = match self.client.lookup_key(&place.ctx, lookup).await {
+        let found = match self.client.lookup_key(&object.ctx, lookup).await {
             Ok(found) => found,
             Err(error) if error.code == ErrorCode::KeyNotFound && offset == 0 => return Ok(None),
-            Err(error) if error.code == ErrorCode::KeyNotFound => return Err(other_length(offset, 0)),
+            Err(error) if error.code == ErrorCode::KeyNotFound => return Err(offset_mismatch(offset, 0)),
             Err(error) => return Err(error.into()),
         };
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         if info.length != offset {
-            return Err(other_length(offset, info.length));
+            return Err(offset_mismatch(offset, info.length));
         }
         if encryption_of(info).is_some()
-            || protection(&request.headers, &*self.bucket(request, &place.bucket).await?)?.is_some()
+            || effective_encryption(&request.headers, &*self.bucket(request, &object.bucket).await?)?.is_some()
         {
             return Err(S3Error::not_implemented("appending to an encrypted object"));
         }
@@ -91,17 +91,17 @@ impl<B: Backend> Gateway<B> {
     /// Appends the request body to an object. If several requests append at the same offset, only one succeeds.
     pub(super) async fn append_object(
         &self,
-        place: Place,
+        object: ObjectRef,
         mut request: Request,
         found: om::KeyFound,
     ) -> S3Result<Response> {
         let conditions = object::put_conditions(&request.headers)?.unwrap_or_default();
         let info = found.info.unwrap_or_default();
-        let bucket = self.bucket(&request, &place.bucket).await?;
-        if found.is_inline && bucket.rules().ownership.has_acls() && info.owner != **request.identity.user() {
+        let bucket = self.bucket(&request, &object.bucket).await?;
+        if found.is_inline && bucket.rules().ownership.acls_enabled() && info.owner != **request.identity.user() {
             // Appending rewrites an inline value and makes the writer its owner. Require read access, so that an append
             // cannot be used to gain it.
-            self.decide_found(&request, &place, Action::GetObject, &info).await?;
+            self.authorize_on_found_object(&request, &object, Action::GetObject, &info).await?;
         }
         if ![0, info.generation].contains(&conditions.if_generation) {
             return Err(S3Code::PreconditionFailed.into());
@@ -109,27 +109,27 @@ impl<B: Backend> Gateway<B> {
         let conditions = om::Conditions { if_generation: info.generation, ..conditions };
         let mut meta = info.meta.unwrap_or_default();
         // Use the object's checksum algorithm if it is a CRC, because only CRCs can be combined.
-        let kept = meta.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
-        let kept = kept.filter(|kept| kept.is_crc()).unwrap_or(Algorithm::Crc64Nvme);
+        let algorithm = meta.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
+        let algorithm = algorithm.filter(|algorithm| algorithm.is_crc()).unwrap_or(Algorithm::Crc64Nvme);
         // Authorize only the metadata that the request sets. The existing metadata is kept and needs no permission.
-        let mut asked = object_meta::from_headers(&request.headers)?;
-        self.own(&request, &bucket, &place.key, &mut asked).await?;
-        meta.is_bucket_owners = asked.is_bucket_owners;
+        let mut requested_meta = object_meta::from_headers(&request.headers)?;
+        self.apply_ownership(&request, &bucket, &object.key, &mut requested_meta).await?;
+        meta.is_bucket_owners = requested_meta.is_bucket_owners;
         // An inline value is rewritten together with the new bytes. Existing blocks stay in place.
         let (bucket, origin) = match found.is_inline {
-            true => (self.kept_in(&bucket, &mut meta)?.into_owned(), Origin::Put),
+            true => (self.apply_storage_class(&bucket, &mut meta)?.into_owned(), Origin::Put),
             false => {
                 let bucket = (**bucket).clone();
                 (om::BucketInfo { replication: info.replication, inline_max: 0, ..bucket }, Origin::Appended)
             }
         };
-        let stored = self.store(&place, &bucket, found.inline, &mut request.body, kept, None).await?;
+        let stored = self.store_body(&object, &bucket, found.inline, &mut request.body, algorithm, None).await?;
         let added = stored.length;
         meta.checksum = Some(stored.checksum.to_om()).filter(|_| !found.is_inline);
         (meta.etag_md5, meta.etag_parts) = (Bytes::new(), 0);
-        let checksum = stored.named.unwrap_or(stored.checksum).to_om();
-        let committed = self.commit(&place, &bucket, stored.written, meta, Some(conditions), origin).await;
-        let committed = committed.map_err(raced)?;
+        let checksum = stored.client_checksum.unwrap_or(stored.checksum).to_om();
+        let committed = self.commit(&object, &bucket, stored.written, meta, Some(conditions), origin).await;
+        let committed = committed.map_err(map_write_conflict)?;
         let mut response = Response::ok();
         put_etag(&mut response.headers, ETag::Generation(committed.generation));
         put_checksum(&mut response.headers, Some(&checksum));

@@ -9,18 +9,18 @@ use super::get::encryption_of;
 use super::object::{self, text};
 use super::version::put_version;
 use super::{Request, write_checksum};
-use crate::encryption::{Keys, reading};
+use crate::encryption::{Keyring, customer_key_for_read};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::etag::ETag;
 use crate::gateway::Gateway;
-use crate::object_meta::class_of;
+use crate::object_meta::storage_class_of;
 use crate::response::Response;
 use crate::time::http_date;
 use crate::xml::{Writer, document};
 
 /// The attributes that a request selects.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Asked {
+struct RequestedAttributes {
     etag: bool,
     checksum: bool,
     parts: bool,
@@ -28,18 +28,18 @@ struct Asked {
     size: bool,
 }
 
-impl Asked {
-    fn read(headers: &HeaderMap) -> S3Result<Self> {
+impl RequestedAttributes {
+    fn from_headers(headers: &HeaderMap) -> S3Result<Self> {
         const NAME: &str = "x-amz-object-attributes";
-        let mut asked = Self::default();
+        let mut requested = Self::default();
         for value in headers.get_all(NAME) {
             for name in value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {
                 match name {
-                    b"ETag" => asked.etag = true,
-                    b"Checksum" => asked.checksum = true,
-                    b"ObjectParts" => asked.parts = true,
-                    b"StorageClass" => asked.class = true,
-                    b"ObjectSize" => asked.size = true,
+                    b"ETag" => requested.etag = true,
+                    b"Checksum" => requested.checksum = true,
+                    b"ObjectParts" => requested.parts = true,
+                    b"StorageClass" => requested.class = true,
+                    b"ObjectSize" => requested.size = true,
                     other => {
                         let message = "the attribute must be ETag, Checksum, ObjectParts, StorageClass or ObjectSize";
                         return Err(S3Error::invalid_argument(NAME, other, message));
@@ -47,15 +47,15 @@ impl Asked {
                 }
             }
         }
-        match asked == Self::default() {
+        match requested == Self::default() {
             true => Err(S3Error::new(S3Code::InvalidRequest, "the x-amz-object-attributes header is missing or empty")),
-            false => Ok(asked),
+            false => Ok(requested),
         }
     }
 }
 
 /// Parses a numeric header. Returns `default` if the header is absent.
-fn number(headers: &HeaderMap, name: &str, default: u32) -> S3Result<u32> {
+fn number_header(headers: &HeaderMap, name: &str, default: u32) -> S3Result<u32> {
     let Some(value) = headers.get(name) else { return Ok(default) };
     let parsed = text(headers, name).and_then(|text| text.trim().parse::<u32>().ok());
     parsed.ok_or_else(|| {
@@ -67,14 +67,14 @@ fn write_parts(out: &mut Writer, info: &om::KeyInfo, marker: u32, limit: u32) {
     if info.parts.is_empty() {
         return;
     }
-    let behind: Vec<&om::PartInfo> = info.parts.iter().filter(|part| part.part > marker).collect();
-    let page = &behind[..behind.len().min(limit as usize)];
+    let remaining: Vec<&om::PartInfo> = info.parts.iter().filter(|part| part.part > marker).collect();
+    let page = &remaining[..remaining.len().min(limit as usize)];
     out.element("ObjectParts", |out| {
         out.value("PartsCount", info.parts.len());
         out.value("PartNumberMarker", marker);
         out.value("NextPartNumberMarker", page.last().map_or(marker, |part| part.part));
         out.value("MaxParts", limit);
-        out.value("IsTruncated", page.len() < behind.len());
+        out.value("IsTruncated", page.len() < remaining.len());
         for part in page {
             out.element("Part", |out| {
                 out.value("PartNumber", part.part);
@@ -88,31 +88,31 @@ fn write_parts(out: &mut Writer, info: &om::KeyInfo, marker: u32, limit: u32) {
 impl<B: Backend> Gateway<B> {
     /// Returns an object's attributes without its data.
     pub(super) async fn get_object_attributes(&self, request: Request) -> S3Result<Response> {
-        let asked = Asked::read(&request.headers)?;
-        let limit = number(&request.headers, "x-amz-max-parts", LIST_LIMIT_MAX)?.min(LIST_LIMIT_MAX);
-        let marker = number(&request.headers, "x-amz-part-number-marker", 0)?.min(PART_NUMBER_MAX);
+        let requested = RequestedAttributes::from_headers(&request.headers)?;
+        let limit = number_header(&request.headers, "x-amz-max-parts", LIST_LIMIT_MAX)?.min(LIST_LIMIT_MAX);
+        let marker = number_header(&request.headers, "x-amz-part-number-marker", 0)?.min(PART_NUMBER_MAX);
         let info = self.stat(&request).await?;
-        Keys::check(encryption_of(&info), reading(&request.headers)?.as_ref())?;
-        if let Some(response) = object::judge(&request.headers, &info)? {
+        Keyring::check_customer_key(encryption_of(&info), customer_key_for_read(&request.headers)?.as_ref())?;
+        if let Some(response) = object::check_preconditions(&request.headers, &info)? {
             return Ok(response);
         }
         let meta = info.meta.as_ref();
         let response = Response::xml(document("GetObjectAttributesResponse", |out| {
-            if asked.etag {
-                out.value("ETag", ETag::of(&info));
+            if requested.etag {
+                out.value("ETag", ETag::from_key(&info));
             }
-            if asked.checksum
+            if requested.checksum
                 && let Some(sum) = meta.and_then(|meta| meta.checksum.as_ref())
             {
                 out.element("Checksum", |out| write_checksum(out, Some(sum), true));
             }
-            if asked.parts {
+            if requested.parts {
                 write_parts(out, &info, marker, limit);
             }
-            if asked.class {
-                out.text("StorageClass", class_of(meta));
+            if requested.class {
+                out.text("StorageClass", storage_class_of(meta));
             }
-            if asked.size {
+            if requested.size {
                 out.value("ObjectSize", info.length);
             }
         }));

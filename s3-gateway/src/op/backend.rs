@@ -11,7 +11,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_client::{CallContext, Client, KeyReader, KeyWriter, Written};
 use ozone_common::Error;
 
-use crate::response::Pieces;
+use crate::response::ByteStream;
 
 /// Writes the data of one object or part. Dropping the writer before `finish` discards the data.
 pub(crate) trait ObjectWriter: Send + 'static {
@@ -27,7 +27,7 @@ pub(crate) trait ObjectWriter: Send + 'static {
 }
 
 /// Reads a byte range of one object.
-pub(crate) trait ObjectReader: Pieces + 'static {
+pub(crate) trait ObjectReader: ByteStream + 'static {
     /// Returns the next chunk, which is never empty, or `None` at the end of the range. The context's deadline applies
     /// only until the first chunk arrives.
     fn next(&mut self) -> impl Future<Output = Result<Option<Bytes>, Error>> + Send;
@@ -162,7 +162,7 @@ impl ObjectReader for KeyReader {
     }
 }
 
-impl Pieces for KeyReader {
+impl ByteStream for KeyReader {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
         KeyReader::poll_next(self, cx)
     }

@@ -15,9 +15,9 @@ use ozone_iam::{Action, Ownership};
 
 use super::backend::Backend;
 use super::list::write_owner;
-use super::object::required_text;
+use super::object::strict_text;
 use super::{Request, page, tagging};
-use crate::access::{acl_from_headers, acl_setting, block_setting, ownership_setting};
+use crate::access::{acl_from_headers, acl_setting, ownership_setting, public_access_block_setting};
 use crate::config::ObjectOwnership;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
@@ -37,9 +37,9 @@ impl<B: Backend> Gateway<B> {
     /// Lists the user's buckets.
     pub(super) async fn list_buckets(&self, request: Request) -> S3Result<Response> {
         let query = &request.query;
-        let most = match query.number("max-buckets")? {
+        let max_buckets = match query.number("max-buckets")? {
             None => BUCKETS_MAX,
-            Some(most) if (1..=BUCKETS_MAX).contains(&most) => most,
+            Some(max_buckets) if (1..=BUCKETS_MAX).contains(&max_buckets) => max_buckets,
             Some(other) => {
                 let message = format!("max-buckets must be a number from 1 to {BUCKETS_MAX}");
                 return Err(S3Error::invalid_argument("max-buckets", other.to_string().as_bytes(), message));
@@ -54,16 +54,16 @@ impl<B: Backend> Gateway<B> {
         let ctx = self.ctx(&request);
         let (user, account) = (ctx.user.as_deref().unwrap_or_default(), request.identity.account());
         // Tenant admins and users with identity policies see all buckets of their account, not only their own.
-        let is_of_account = account.policies.is_some() || account.is_tenant_admin;
+        let lists_whole_account = account.policies.is_some() || account.is_tenant_admin;
         let mut buckets: Vec<om::BucketInfo> = Vec::new();
         let mut truncated = !other_region;
-        while truncated && (buckets.len() as u32) < most {
+        while truncated && (buckets.len() as u32) < max_buckets {
             let list = om::ListBuckets {
                 volume: account.volume.to_string(),
                 prefix: prefix.to_owned(),
                 start_after: start_after.clone(),
-                limit: (most - buckets.len() as u32).min(LIST_LIMIT_MAX),
-                owner: if is_of_account { String::new() } else { user.to_owned() },
+                limit: (max_buckets - buckets.len() as u32).min(LIST_LIMIT_MAX),
+                owner: if lists_whole_account { String::new() } else { user.to_owned() },
             };
             let page = match self.client.list_buckets(&ctx, list).await {
                 Ok(page) => page,
@@ -102,7 +102,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Creates a bucket.
     pub(super) async fn create_bucket(&self, mut request: Request) -> S3Result<Response> {
-        let (document, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
+        let (document, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
         let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
         let mut tags = HashMap::new();
         if !document.is_empty() {
@@ -121,29 +121,29 @@ impl<B: Backend> Gateway<B> {
                 .detail("LocationConstraint", location));
             }
             if let Some(set) = root.child("Tags")?.filter(|set| set.count() > 0) {
-                self.decide_without_bucket(&request, Action::TagResource)?;
-                tags = tagging::read_set(set, BUCKET_TAGS_MAX)?;
+                self.authorize_without_bucket(&request, Action::TagResource)?;
+                tags = tagging::parse_tag_set(set, BUCKET_TAGS_MAX)?;
             }
         }
-        let locks = request.headers.get("x-amz-bucket-object-lock-enabled");
-        let locks = locks.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
+        let object_lock = request.headers.get("x-amz-bucket-object-lock-enabled");
+        let object_lock = object_lock.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
         let create = om::CreateBucket {
             address: Some(address),
             // A tenant's volume is created together with the tenant.
             create_volume: **request.volume() == *S3_VOLUME,
-            lock: locks.then(om::BucketLock::default),
-            settings: self.first_settings(&request).await?,
+            lock: object_lock.then(om::BucketLock::default),
+            settings: self.initial_settings(&request).await?,
             tags,
             ..Default::default()
         };
         let created = self.client.create_bucket(&ctx, create).await;
-        self.buckets.forget(request.volume(), request.bucket()?.as_str());
+        self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
         match created {
             Ok(_) => {}
             Err(error) if error.code == ErrorCode::BucketAlreadyExists => {
-                let there = self.bucket(&request, request.bucket()?.as_str()).await?;
-                let own = ctx.user.as_deref() == Some(there.owner.as_str());
-                let code = if own { S3Code::BucketAlreadyOwnedByYou } else { S3Code::BucketAlreadyExists };
+                let existing = self.bucket(&request, request.bucket()?.as_str()).await?;
+                let is_owner = ctx.user.as_deref() == Some(existing.owner.as_str());
+                let code = if is_owner { S3Code::BucketAlreadyOwnedByYou } else { S3Code::BucketAlreadyExists };
                 return Err(S3Error::from(code).detail("BucketName", request.bucket()?.as_str()));
             }
             Err(error) => return Err(error.into()),
@@ -152,9 +152,9 @@ impl<B: Backend> Gateway<B> {
     }
 
     /// Returns a new bucket's access settings. Request headers override the gateway's configured defaults.
-    async fn first_settings(&self, request: &Request) -> S3Result<Vec<om::Setting>> {
+    async fn initial_settings(&self, request: &Request) -> S3Result<Vec<om::Setting>> {
         const OWNERSHIP: &str = "x-amz-object-ownership";
-        let ownership = match required_text(&request.headers, OWNERSHIP)? {
+        let ownership = match strict_text(&request.headers, OWNERSHIP)? {
             Some(name) => Some(Ownership::parse(name).ok_or_else(|| {
                 let message = "object ownership must be BucketOwnerEnforced, BucketOwnerPreferred or ObjectWriter";
                 S3Error::invalid_argument(OWNERSHIP, name.as_bytes(), message)
@@ -171,11 +171,11 @@ impl<B: Backend> Gateway<B> {
             settings.push(ownership_setting(ownership));
         }
         if !self.config.block_public_access {
-            settings.push(block_setting(None));
+            settings.push(public_access_block_setting(None));
         }
-        let Some(asked) = acl_from_headers(&request.headers)? else { return Ok(settings) };
+        let Some(requested) = acl_from_headers(&request.headers)? else { return Ok(settings) };
         let owner = request.identity.user();
-        let acl = asked.of(owner, owner);
+        let acl = requested.to_acl(owner, owner);
         if acl.is_private(owner) {
             return Ok(settings);
         }
@@ -185,7 +185,7 @@ impl<B: Backend> Gateway<B> {
         if self.config.block_public_access && acl.is_public() {
             return Err(S3Code::InvalidBucketAclWithBlockPublicAccessError.into());
         }
-        self.check_grantees(&asked).await?;
+        self.check_grantees(&requested).await?;
         settings.push(acl_setting(&acl));
         Ok(settings)
     }
@@ -204,7 +204,7 @@ impl<B: Backend> Gateway<B> {
     pub(super) async fn delete_bucket(&self, request: Request) -> S3Result<Response> {
         let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
         let delete = om::DeleteBucket { address: Some(address.clone()) };
-        self.buckets.forget(request.volume(), request.bucket()?.as_str());
+        self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
         match self.client.delete_bucket(&ctx, delete.clone()).await {
             Ok(om::Empty {}) => return Ok(Response::no_content()),
             Err(error) if error.code == ErrorCode::BucketNotEmpty => {}

@@ -26,11 +26,11 @@ use tokio::sync::Semaphore;
 use super::settings::Settings;
 
 /// How long a cache entry stays valid.
-const LIFE: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(1);
 /// LIMIT: maximum number of cached buckets, and separately of cached names of missing buckets.
 const BUCKETS_MAX: usize = 4096;
 /// LIMIT: maximum number of concurrent OM lookups for anonymous requests.
-const STRANGERS_MAX: usize = 16;
+const ANONYMOUS_LOOKUPS_MAX: usize = 16;
 
 /// A bucket and its settings.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) struct Bucket {
     /// The bucket's owner. For a link, this is the owner of its source bucket.
     pub owner: String,
     /// Whether native ACLs are enforced. They decide requests that the S3 rules neither allow nor deny.
-    pub has_lists: bool,
+    pub has_native_acls: bool,
     /// The bucket's decoded settings.
     pub settings: Arc<Settings>,
 }
@@ -59,7 +59,7 @@ impl Bucket {
             }
             (Some(source), _) => {
                 let is_foreign = volume != S3_VOLUME && source.volume != volume;
-                ozone_iam::Bucket { is_foreign, ..self.rules() }
+                ozone_iam::Bucket { is_cross_account: is_foreign, ..self.rules() }
             }
             (None, _) => self.rules(),
         }
@@ -78,26 +78,26 @@ impl Deref for Bucket {
     }
 }
 
-struct Known {
+struct CacheEntry {
     /// When the lookup of this entry started.
-    asked: Duration,
+    fetched_at: Duration,
     refreshing: bool,
     bucket: Arc<Bucket>,
 }
 
 #[derive(Default)]
 struct State {
-    known: HashMap<String, Known>,
+    entries: HashMap<String, CacheEntry>,
     /// Names of missing buckets, with the time of the lookup. Only anonymous requests use this negative cache, because
     /// a user that creates a bucket expects to use it immediately.
     absent: HashMap<String, Duration>,
     /// Number of invalidations so far. A lookup that overlaps an invalidation does not cache its result.
-    forgotten: u64,
+    invalidations: u64,
 }
 
 /// Returns a bucket's cache key: its name, prefixed with `volume/` for a tenant's bucket. Keys are unambiguous because
 /// bucket names contain no slash.
-fn key<'a>(volume: &str, name: &'a str) -> Cow<'a, str> {
+fn cache_key<'a>(volume: &str, name: &'a str) -> Cow<'a, str> {
     if volume == S3_VOLUME { name.into() } else { format!("{volume}/{name}").into() }
 }
 
@@ -105,13 +105,13 @@ fn key<'a>(volume: &str, name: &'a str) -> Cow<'a, str> {
 pub(crate) struct BucketCache {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
-    strangers: Semaphore,
+    anonymous_lookups: Semaphore,
 }
 
 impl BucketCache {
     /// Creates an empty cache.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, state: Mutex::default(), strangers: Semaphore::new(STRANGERS_MAX) }
+        Self { clock, state: Mutex::default(), anonymous_lookups: Semaphore::new(ANONYMOUS_LOOKUPS_MAX) }
     }
 
     /// Returns a bucket from the cache, or calls `fetch` to get it from the OM. `fetch` receives the revision of the
@@ -119,46 +119,46 @@ impl BucketCache {
     ///
     /// # Errors
     /// The errors of `fetch`, if the bucket does not exist or the cache has no valid entry to fall back on.
-    pub async fn get<F>(&self, volume: &str, name: &str, ask: impl FnOnce(u64) -> F) -> Result<Arc<Bucket>, Error>
+    pub async fn get<F>(&self, volume: &str, name: &str, fetch: impl FnOnce(u64) -> F) -> Result<Arc<Bucket>, Error>
     where
         F: Future<Output = Result<om::BucketFound, Error>>,
     {
-        let name = &*key(volume, name);
-        let asked = self.clock.boot();
-        let (before, forgotten) = {
+        let name = &*cache_key(volume, name);
+        let now = self.clock.boot();
+        let (cached, invalidations) = {
             let mut state = self.state.lock();
-            let before = state.known.get_mut(name).map(|known| {
-                let age = asked.saturating_sub(known.asked);
-                let fresh = age < LIFE / 2 || age < LIFE && std::mem::replace(&mut known.refreshing, true);
-                (known.bucket.clone(), fresh)
+            let cached = state.entries.get_mut(name).map(|entry| {
+                let age = now.saturating_sub(entry.fetched_at);
+                let fresh = age < TTL / 2 || age < TTL && std::mem::replace(&mut entry.refreshing, true);
+                (entry.bucket.clone(), fresh)
             });
-            (before, state.forgotten)
+            (cached, state.invalidations)
         };
-        let before = match before {
+        let cached = match cached {
             Some((bucket, true)) => return Ok(bucket),
-            before => before.map(|(bucket, _)| bucket),
+            cached => cached.map(|(bucket, _)| bucket),
         };
-        let settings = before.as_ref().map(|bucket| bucket.settings.clone()).unwrap_or_default();
-        let answer = ask(settings.revision).await;
+        let settings = cached.as_ref().map(|bucket| bucket.settings.clone()).unwrap_or_default();
+        let response = fetch(settings.revision).await;
         let mut state = self.state.lock();
-        match answer.and_then(|found| read(found, settings)) {
+        match response.and_then(|found| decode_bucket(found, settings)) {
             Ok(bucket) => {
                 let bucket = Arc::new(bucket);
-                if state.forgotten == forgotten {
-                    make_room(&mut state.known, |known| asked.saturating_sub(known.asked) < LIFE);
-                    let known = Known { asked, refreshing: false, bucket: bucket.clone() };
-                    state.known.insert(name.to_owned(), known);
+                if state.invalidations == invalidations {
+                    evict_if_full(&mut state.entries, |entry| now.saturating_sub(entry.fetched_at) < TTL);
+                    let entry = CacheEntry { fetched_at: now, refreshing: false, bucket: bucket.clone() };
+                    state.entries.insert(name.to_owned(), entry);
                 }
                 Ok(bucket)
             }
             Err(error) if is_absent(&error) => {
-                state.known.remove(name);
+                state.entries.remove(name);
                 Err(error)
             }
-            Err(error) => match state.known.get_mut(name) {
-                Some(known) if self.clock.boot().saturating_sub(known.asked) < LIFE => {
-                    known.refreshing = false;
-                    Ok(known.bucket.clone())
+            Err(error) => match state.entries.get_mut(name) {
+                Some(entry) if self.clock.boot().saturating_sub(entry.fetched_at) < TTL => {
+                    entry.refreshing = false;
+                    Ok(entry.bucket.clone())
                 }
                 _ => Err(error),
             },
@@ -170,62 +170,62 @@ impl BucketCache {
     ///
     /// # Errors
     /// Same as [`BucketCache::get`], and `Overloaded` if too many anonymous lookups are in flight.
-    pub async fn get_for_stranger<F>(&self, name: &str, ask: impl FnOnce(u64) -> F) -> Result<Arc<Bucket>, Error>
+    pub async fn get_anonymous<F>(&self, name: &str, fetch: impl FnOnce(u64) -> F) -> Result<Arc<Bucket>, Error>
     where
         F: Future<Output = Result<om::BucketFound, Error>>,
     {
-        let asked = self.clock.boot();
-        if self.state.lock().absent.get(name).is_some_and(|seen| asked.saturating_sub(*seen) < LIFE) {
+        let now = self.clock.boot();
+        if self.state.lock().absent.get(name).is_some_and(|seen| now.saturating_sub(*seen) < TTL) {
             return Err(Error::new(ErrorCode::BucketNotFound, "no such bucket"));
         }
-        let few = |known_settings| async move {
-            let _permit = self.strangers.try_acquire().map_err(|_| {
+        let limited_fetch = |known_settings| async move {
+            let _permit = self.anonymous_lookups.try_acquire().map_err(|_| {
                 Error::new(ErrorCode::Overloaded, "too many concurrent anonymous requests for uncached buckets")
             })?;
-            ask(known_settings).await
+            fetch(known_settings).await
         };
-        let found = self.get(S3_VOLUME, name, few).await;
+        let found = self.get(S3_VOLUME, name, limited_fetch).await;
         if found.as_ref().is_err_and(is_absent) {
             let absent = &mut self.state.lock().absent;
-            make_room(absent, |seen| asked.saturating_sub(*seen) < LIFE);
-            absent.insert(name.to_owned(), asked);
+            evict_if_full(absent, |seen| now.saturating_sub(*seen) < TTL);
+            absent.insert(name.to_owned(), now);
         }
         found
     }
 
     /// Returns the cached bucket, even if its entry has expired. Used for work that follows the response.
     pub fn peek(&self, volume: &str, name: &str) -> Option<Arc<Bucket>> {
-        self.state.lock().known.get(&*key(volume, name)).map(|known| known.bucket.clone())
+        self.state.lock().entries.get(&*cache_key(volume, name)).map(|entry| entry.bucket.clone())
     }
 
     /// Removes a bucket that has changed from the cache.
-    pub fn forget(&self, volume: &str, name: &str) {
-        let name = &*key(volume, name);
+    pub fn invalidate(&self, volume: &str, name: &str) {
+        let name = &*cache_key(volume, name);
         let mut state = self.state.lock();
-        state.known.remove(name);
+        state.entries.remove(name);
         state.absent.remove(name);
-        state.forgotten += 1;
+        state.invalidations += 1;
     }
 }
 
-fn read(found: om::BucketFound, known: Arc<Settings>) -> Result<Bucket, Error> {
+fn decode_bucket(found: om::BucketFound, cached_settings: Arc<Settings>) -> Result<Bucket, Error> {
     let info = found.info.ok_or_else(|| Error::internal("the OM's lookup response has no bucket info"))?;
     let address = info.source.as_ref().or(info.address.as_ref());
     let name = address.map_or_else(String::new, |address| address.bucket.clone());
-    let settings = match info.settings == known.revision {
-        true => known,
+    let settings = match info.settings == cached_settings.revision {
+        true => cached_settings,
         false => Arc::new(Settings::read(&name, info.settings, &found.settings)?),
     };
-    Ok(Bucket { info, name, owner: found.owner, has_lists: found.has_lists, settings })
+    Ok(Bucket { info, name, owner: found.owner, has_native_acls: found.has_lists, settings })
 }
 
 fn is_absent(error: &Error) -> bool {
     matches!(error.code, ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound)
 }
 
-fn make_room<T>(map: &mut HashMap<String, T>, is_young: impl Fn(&T) -> bool) {
+fn evict_if_full<T>(map: &mut HashMap<String, T>, is_fresh: impl Fn(&T) -> bool) {
     if map.len() >= BUCKETS_MAX {
-        map.retain(|_, entry| is_young(entry));
+        map.retain(|_, entry| is_fresh(entry));
         if map.len() >= BUCKETS_MAX {
             map.clear();
         }
@@ -241,100 +241,103 @@ mod tests {
     use super::*;
 
     /// A cache in front of a fake OM that has either one bucket, `b`, or none.
-    struct World {
+    struct Fixture {
         clock: Arc<ManualClock>,
         cache: BucketCache,
-        answer: RefCell<Result<u64, ErrorCode>>,
+        response: RefCell<Result<u64, ErrorCode>>,
         /// The cached settings revision that each lookup sent.
-        asked: RefCell<Vec<u64>>,
+        lookups: RefCell<Vec<u64>>,
     }
 
-    impl World {
+    impl Fixture {
         fn new() -> Self {
             let clock = Arc::new(ManualClock::at(0));
             let cache = BucketCache::new(clock.clone());
-            Self { clock, cache, answer: RefCell::new(Ok(0)), asked: RefCell::default() }
+            Self { clock, cache, response: RefCell::new(Ok(0)), lookups: RefCell::default() }
         }
 
-        async fn ask(&self, known: u64) -> Result<om::BucketFound, Error> {
-            self.asked.borrow_mut().push(known);
-            let settings = self.answer.borrow().map_err(|code| Error::new(code, "no"))?;
+        async fn fetch(&self, revision: u64) -> Result<om::BucketFound, Error> {
+            self.lookups.borrow_mut().push(revision);
+            let settings = self.response.borrow().map_err(|code| Error::new(code, "no"))?;
             let info = Some(om::BucketInfo { settings, ..Default::default() });
             Ok(om::BucketFound { info, ..Default::default() })
         }
 
-        async fn check(&self, expected: Result<u64, ErrorCode>, asked: &[u64]) {
-            let found = self.cache.get("s3v", "b", |known| self.ask(known)).await;
+        async fn check(&self, expected: Result<u64, ErrorCode>, expected_lookups: &[u64]) {
+            let found = self.cache.get("s3v", "b", |revision| self.fetch(revision)).await;
             assert_eq!(found.map(|bucket| bucket.settings.revision).map_err(|error| error.code), expected);
-            assert_eq!(self.asked.borrow()[..], *asked);
+            assert_eq!(self.lookups.borrow()[..], *expected_lookups);
         }
     }
 
     #[tokio::test]
-    async fn buckets_are_believed_for_a_second_and_renewed_in_its_second_half() {
-        let world = World::new();
-        world.check(Ok(0), &[0]).await;
-        world.clock.advance(499);
-        world.check(Ok(0), &[0]).await;
-        *world.answer.borrow_mut() = Ok(7);
-        world.clock.advance(1);
-        world.check(Ok(7), &[0, 0]).await;
-        world.clock.advance(500);
-        *world.answer.borrow_mut() = Err(ErrorCode::Unavailable);
-        world.check(Ok(7), &[0, 0, 7]).await;
-        world.clock.advance(500);
-        world.check(Err(ErrorCode::Unavailable), &[0, 0, 7, 7]).await;
-        *world.answer.borrow_mut() = Ok(8);
-        world.check(Ok(8), &[0, 0, 7, 7, 7]).await;
-        world.cache.forget("s3v", "b");
-        *world.answer.borrow_mut() = Err(ErrorCode::BucketNotFound);
-        world.check(Err(ErrorCode::BucketNotFound), &[0, 0, 7, 7, 7, 0]).await;
-        *world.answer.borrow_mut() = Ok(9);
-        world.check(Ok(9), &[0, 0, 7, 7, 7, 0, 0]).await;
+    async fn entries_are_refreshed_after_half_the_ttl_and_expire_after_it() {
+        let fixture = Fixture::new();
+        fixture.check(Ok(0), &[0]).await;
+        fixture.clock.advance(499);
+        fixture.check(Ok(0), &[0]).await;
+        *fixture.response.borrow_mut() = Ok(7);
+        fixture.clock.advance(1);
+        fixture.check(Ok(7), &[0, 0]).await;
+        fixture.clock.advance(500);
+        *fixture.response.borrow_mut() = Err(ErrorCode::Unavailable);
+        fixture.check(Ok(7), &[0, 0, 7]).await;
+        fixture.clock.advance(500);
+        fixture.check(Err(ErrorCode::Unavailable), &[0, 0, 7, 7]).await;
+        *fixture.response.borrow_mut() = Ok(8);
+        fixture.check(Ok(8), &[0, 0, 7, 7, 7]).await;
+        fixture.cache.invalidate("s3v", "b");
+        *fixture.response.borrow_mut() = Err(ErrorCode::BucketNotFound);
+        fixture.check(Err(ErrorCode::BucketNotFound), &[0, 0, 7, 7, 7, 0]).await;
+        *fixture.response.borrow_mut() = Ok(9);
+        fixture.check(Ok(9), &[0, 0, 7, 7, 7, 0, 0]).await;
     }
 
     #[tokio::test]
-    async fn one_renews_while_others_go_on_and_what_was_forgotten_meanwhile_is_not_kept() {
-        let world = &World::new();
-        world.check(Ok(0), &[0]).await;
-        world.clock.advance(500);
-        let late = world.cache.get("s3v", "b", |known| async move {
-            assert_eq!(world.cache.get("s3v", "b", |known| world.ask(known)).await.unwrap().settings.revision, 0);
-            world.cache.forget("s3v", "b");
-            world.ask(known).await
+    async fn refresh_does_not_block_readers_and_is_discarded_after_invalidation() {
+        let fixture = &Fixture::new();
+        fixture.check(Ok(0), &[0]).await;
+        fixture.clock.advance(500);
+        let refresh = fixture.cache.get("s3v", "b", |revision| async move {
+            assert_eq!(
+                fixture.cache.get("s3v", "b", |revision| fixture.fetch(revision)).await.unwrap().settings.revision,
+                0
+            );
+            fixture.cache.invalidate("s3v", "b");
+            fixture.fetch(revision).await
         });
-        late.await.unwrap();
-        world.check(Ok(0), &[0, 0, 0]).await;
+        refresh.await.unwrap();
+        fixture.check(Ok(0), &[0, 0, 0]).await;
     }
 
     #[tokio::test]
-    async fn strangers_make_little_work_for_the_om() {
-        let world = World::new();
-        *world.answer.borrow_mut() = Err(ErrorCode::BucketNotFound);
+    async fn anonymous_lookups_are_cached_and_limited() {
+        let fixture = Fixture::new();
+        *fixture.response.borrow_mut() = Err(ErrorCode::BucketNotFound);
         for _ in 0..3 {
-            let found = world.cache.get_for_stranger("b", |known| world.ask(known)).await;
+            let found = fixture.cache.get_anonymous("b", |revision| fixture.fetch(revision)).await;
             assert_eq!(found.unwrap_err().code, ErrorCode::BucketNotFound);
         }
-        assert_eq!(world.asked.borrow().len(), 1);
-        *world.answer.borrow_mut() = Ok(3);
-        world.check(Ok(3), &[0, 0]).await;
-        let _all = world.cache.strangers.try_acquire_many(STRANGERS_MAX as u32).unwrap();
-        let found = world.cache.get_for_stranger("c", |known| world.ask(known)).await;
+        assert_eq!(fixture.lookups.borrow().len(), 1);
+        *fixture.response.borrow_mut() = Ok(3);
+        fixture.check(Ok(3), &[0, 0]).await;
+        let _all = fixture.cache.anonymous_lookups.try_acquire_many(ANONYMOUS_LOOKUPS_MAX as u32).unwrap();
+        let found = fixture.cache.get_anonymous("c", |revision| fixture.fetch(revision)).await;
         assert_eq!(found.unwrap_err().code, ErrorCode::Overloaded);
-        world.check(Ok(3), &[0, 0]).await;
+        fixture.check(Ok(3), &[0, 0]).await;
     }
 
     #[tokio::test]
     async fn the_number_of_buckets_is_bounded() {
-        let world = World::new();
+        let fixture = Fixture::new();
         for number in 0..BUCKETS_MAX * 2 {
-            world.cache.get("s3v", &number.to_string(), |known| world.ask(known)).await.unwrap();
+            fixture.cache.get("s3v", &number.to_string(), |revision| fixture.fetch(revision)).await.unwrap();
         }
-        *world.answer.borrow_mut() = Err(ErrorCode::BucketNotFound);
+        *fixture.response.borrow_mut() = Err(ErrorCode::BucketNotFound);
         for number in 0..BUCKETS_MAX * 2 {
-            world.cache.get_for_stranger(&format!("x{number}"), |known| world.ask(known)).await.unwrap_err();
+            fixture.cache.get_anonymous(&format!("x{number}"), |revision| fixture.fetch(revision)).await.unwrap_err();
         }
-        let state = world.cache.state.lock();
-        assert!(state.known.len() <= BUCKETS_MAX && state.absent.len() <= BUCKETS_MAX);
+        let state = fixture.cache.state.lock();
+        assert!(state.entries.len() <= BUCKETS_MAX && state.absent.len() <= BUCKETS_MAX);
     }
 }

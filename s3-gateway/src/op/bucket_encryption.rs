@@ -6,7 +6,7 @@ use ozone_client::proto::om::v1::{self as om, SettingKind};
 use super::Request;
 use super::backend::Backend;
 use super::bucket_cache::Bucket;
-use crate::encryption::{Protection, writing};
+use crate::encryption::{EncryptionMode, requested_encryption};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -20,30 +20,30 @@ const ROOT: &str = "ServerSideEncryptionConfiguration";
 ///
 /// # Errors
 /// The errors of [`writing`].
-pub(super) fn protection(headers: &HeaderMap, bucket: &Bucket) -> S3Result<Option<Protection>> {
-    match (writing(headers)?, &bucket.settings.encryption) {
-        (None, Some(default)) => named(default).map(Some),
-        (asked, _) => Ok(asked),
+pub(super) fn effective_encryption(headers: &HeaderMap, bucket: &Bucket) -> S3Result<Option<EncryptionMode>> {
+    match (requested_encryption(headers)?, &bucket.settings.encryption) {
+        (None, Some(default)) => default_protection(default).map(Some),
+        (requested, _) => Ok(requested),
     }
 }
 
-fn named(default: &om::DefaultEncryption) -> S3Result<Protection> {
-    Protection::named(&default.algorithm, Some(default.key.as_str()).filter(|key| !key.is_empty()), None)
+fn default_protection(default: &om::DefaultEncryption) -> S3Result<EncryptionMode> {
+    EncryptionMode::from_algorithm(&default.algorithm, Some(default.key.as_str()).filter(|key| !key.is_empty()), None)
 }
 
-fn read(bytes: &[u8]) -> S3Result<om::DefaultEncryption> {
+fn parse_configuration(bytes: &[u8]) -> S3Result<om::DefaultEncryption> {
     let malformed = |message: &'static str| S3Error::new(S3Code::MalformedXML, message);
     let root = parse(bytes, ROOT)?;
-    root.only(&["Rule"])?;
+    root.allow_only(&["Rule"])?;
     let mut rules = root.all("Rule");
     let (Some(rule), None) = (rules.next(), rules.next()) else {
         return Err(malformed("the configuration must contain exactly one Rule"));
     };
-    rule.only(&["ApplyServerSideEncryptionByDefault", "BucketKeyEnabled"])?;
+    rule.allow_only(&["ApplyServerSideEncryptionByDefault", "BucketKeyEnabled"])?;
     let default = rule.all("ApplyServerSideEncryptionByDefault").next();
     let default = default.ok_or_else(|| malformed("a Rule must contain ApplyServerSideEncryptionByDefault"))?;
-    default.only(&["SSEAlgorithm", "KMSMasterKeyID"])?;
-    let read = om::DefaultEncryption {
+    default.allow_only(&["SSEAlgorithm", "KMSMasterKeyID"])?;
+    let parsed = om::DefaultEncryption {
         algorithm: default.require("SSEAlgorithm")?.trim().to_owned(),
         key: default.get("KMSMasterKeyID")?.unwrap_or_default().trim().to_owned(),
         bucket_key: match rule.get("BucketKeyEnabled")?.map(str::trim) {
@@ -53,14 +53,14 @@ fn read(bytes: &[u8]) -> S3Result<om::DefaultEncryption> {
             Some(_) => return Err(malformed("BucketKeyEnabled must be true or false")),
         },
     };
-    named(&read)?;
-    Ok(read)
+    default_protection(&parsed)?;
+    Ok(parsed)
 }
 
 impl<B: Backend> Gateway<B> {
     /// Returns a bucket's default encryption.
     pub(super) async fn get_bucket_encryption(&self, request: Request) -> S3Result<Response> {
-        let default: Option<om::DefaultEncryption> = self.setting(&request, SettingKind::Encryption).await?;
+        let default: Option<om::DefaultEncryption> = self.get_setting(&request, SettingKind::Encryption).await?;
         let om::DefaultEncryption { algorithm, key, bucket_key } =
             default.ok_or(S3Code::ServerSideEncryptionConfigurationNotFoundError)?;
         Ok(Response::xml(document(ROOT, |out| {
@@ -78,8 +78,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets a bucket's default encryption.
     pub(super) async fn put_bucket_encryption(&self, mut request: Request) -> S3Result<Response> {
-        let (document, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
-        self.put_setting(&request, SettingKind::Encryption, &read(&document)?).await?;
+        let (document, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        self.put_setting(&request, SettingKind::Encryption, &parse_configuration(&document)?).await?;
         Ok(Response::ok())
     }
 }

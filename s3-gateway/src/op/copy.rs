@@ -18,13 +18,13 @@ use ozone_iam::Action;
 use super::backend::{Backend, ObjectReader};
 use super::get::encryption_of;
 use super::lifecycle::put_expiration;
-use super::object::{Origin, put_conditions, required_text};
-use super::put::Stored;
+use super::object::{Origin, put_conditions, strict_text};
+use super::put::StoredBody;
 use super::version::{put_new_version, put_source_version, version_id};
-use super::{Place, Request, write_checksum};
-use crate::body::{Algorithm, Digester, Wanted};
-use crate::condition::{ReadConditions, Verdict};
-use crate::encryption::{Lock, put_encryption, source_key, writing};
+use super::{ObjectRef, Request, write_checksum};
+use crate::body::{Algorithm, DigestOptions, Digester};
+use crate::condition::{ConditionResult, ReadConditions};
+use crate::encryption::{EncryptionKey, customer_key_for_source, put_encryption_headers, requested_encryption};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::etag::ETag;
 use crate::gateway::Gateway;
@@ -54,12 +54,12 @@ impl CopySource {
     ///
     /// # Errors
     /// `InvalidArgument` if the value is malformed, `InvalidURI` for bad percent-encoding, and `KeyTooLongError`.
-    pub fn read(headers: &HeaderMap, name: &str) -> S3Result<Self> {
+    pub fn from_header(headers: &HeaderMap, name: &str) -> S3Result<Self> {
         let value = headers.get(name).map_or(&b""[..], |value| value.as_bytes());
         let invalid = |message: &'static str| S3Error::invalid_argument(name, value, message);
         // The version follows a literal `?`. A `?` within the key is percent-encoded.
         let (path, version) = match value.iter().position(|byte| *byte == b'?') {
-            Some(at) => (&value[..at], Some(&value[at + 1..])),
+            Some(index) => (&value[..index], Some(&value[index + 1..])),
             None => (value, None),
         };
         let version = match version {
@@ -71,9 +71,10 @@ impl CopySource {
         };
         let path = percent_decode(path, true)?;
         let path = path.strip_prefix(b"/").unwrap_or(&path);
-        let at = path.iter().position(|byte| *byte == b'/').ok_or_else(|| invalid("the source must be bucket/key"))?;
-        let bucket = std::str::from_utf8(&path[..at]).map_err(|_| invalid("the bucket name is not valid UTF-8"))?;
-        let key = Bytes::copy_from_slice(&path[at + 1..]);
+        let slash =
+            path.iter().position(|byte| *byte == b'/').ok_or_else(|| invalid("the source must be bucket/key"))?;
+        let bucket = std::str::from_utf8(&path[..slash]).map_err(|_| invalid("the bucket name is not valid UTF-8"))?;
+        let key = Bytes::copy_from_slice(&path[slash + 1..]);
         if bucket.is_empty() || key.is_empty() {
             return Err(invalid("the source must be bucket/key"));
         }
@@ -88,14 +89,14 @@ impl CopySource {
 }
 
 /// A copy source that exists and satisfies the request's preconditions.
-pub(super) struct Found {
+pub(super) struct ResolvedSource {
     pub source: CopySource,
     /// The source object, and the authorization with which it is read.
-    place: Place,
+    object: ObjectRef,
     found: om::KeyFound,
     pub info: om::KeyInfo,
     /// The decryption key, if the source is encrypted.
-    lock: Option<Lock>,
+    lock: Option<EncryptionKey>,
 }
 
 /// Whether a copy takes its metadata or tags from the source or from the request.
@@ -106,7 +107,7 @@ enum Directive {
 }
 
 impl Directive {
-    fn read(headers: &HeaderMap, name: &'static str) -> S3Result<Self> {
+    fn from_header(headers: &HeaderMap, name: &'static str) -> S3Result<Self> {
         match headers.get(name).map(|value| value.as_bytes()) {
             None | Some(b"COPY") => Ok(Self::Copy),
             Some(b"REPLACE") => Ok(Self::Replace),
@@ -121,27 +122,28 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// `NoSuchKey`, `NoSuchBucket`, `PreconditionFailed`, and the errors of [`CopySource::from_header`] and
     /// [`strict_text`].
-    pub(super) async fn find_source(&self, request: &Request) -> S3Result<Found> {
+    pub(super) async fn find_source(&self, request: &Request) -> S3Result<ResolvedSource> {
         let headers = &request.headers;
-        let source = CopySource::read(headers, COPY_SOURCE)?;
+        let source = CopySource::from_header(headers, COPY_SOURCE)?;
         let conditions = ReadConditions {
-            if_match: required_text(headers, "x-amz-copy-source-if-match")?,
-            if_none_match: required_text(headers, "x-amz-copy-source-if-none-match")?,
-            if_modified_since: required_text(headers, "x-amz-copy-source-if-modified-since")?,
-            if_unmodified_since: required_text(headers, "x-amz-copy-source-if-unmodified-since")?,
+            if_match: strict_text(headers, "x-amz-copy-source-if-match")?,
+            if_none_match: strict_text(headers, "x-amz-copy-source-if-none-match")?,
+            if_modified_since: strict_text(headers, "x-amz-copy-source-if-modified-since")?,
+            if_unmodified_since: strict_text(headers, "x-amz-copy-source-if-unmodified-since")?,
         };
-        let named = !source.version.is_empty();
-        let action = if named { Action::GetObjectVersion } else { Action::GetObject };
-        let mut place = self.place_beside(request, &source.bucket, source.key.clone());
+        let has_version = !source.version.is_empty();
+        let action = if has_version { Action::GetObjectVersion } else { Action::GetObject };
+        let mut object = self.other_object(request, &source.bucket, source.key.clone());
         let lookup = om::LookupKey { want_data: true, version: source.version.clone(), ..Default::default() };
-        let found = self.seek(request, action, &mut place, lookup).await?;
+        let found = self.lookup_authorized(request, action, &mut object, lookup).await?;
         let info = found.info.clone().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
-        match conditions.judge(&ETag::of(&info), info.modified_ms) {
-            Verdict::Holds => {
-                let lock = self.keys.unlock(encryption_of(&info), source_key(headers)?.as_ref()).await?;
-                Ok(Found { source, place, found, info, lock })
+        match conditions.evaluate(&ETag::from_key(&info), info.modified_ms) {
+            ConditionResult::Satisfied => {
+                let lock =
+                    self.keyring.unwrap_key(encryption_of(&info), customer_key_for_source(headers)?.as_ref()).await?;
+                Ok(ResolvedSource { source, object, found, info, lock })
             }
-            Verdict::NotModified | Verdict::Failed(_) => Err(S3Code::PreconditionFailed.into()),
+            ConditionResult::NotModified | ConditionResult::Failed(_) => Err(S3Code::PreconditionFailed.into()),
         }
     }
 
@@ -151,21 +153,22 @@ impl<B: Backend> Gateway<B> {
     /// The errors of the reader and the writer.
     pub(super) async fn store_copy(
         &self,
-        place: &Place,
+        destination: &ObjectRef,
         bucket: &om::BucketInfo,
-        found: &Found,
+        resolved: &ResolvedSource,
         range: Range<u64>,
-        kept: Algorithm,
-        lock: Option<&Lock>,
-    ) -> S3Result<Stored> {
+        algorithm: Algorithm,
+        lock: Option<&EncryptionKey>,
+    ) -> S3Result<StoredBody> {
         let length = range.end - range.start;
-        self.client.await_placement(&place.ctx, bucket, Some(length)).await?;
+        self.client.await_placement(&destination.ctx, bucket, Some(length)).await?;
         let _reservation = self.reserve_copy(length).await?;
-        let source = found.place.address();
-        let mut reader = self.read(&found.place.ctx, &source, &found.found, range, found.lock.as_ref())?;
-        let (mut writer, salt) = self.write(place, bucket, Some(length), lock)?;
-        let wanted = Wanted { md5: true, kept: Some(kept), ..Wanted::default() };
-        let mut digester = Digester::new(wanted, self.md5.clone());
+        let source = resolved.object.address();
+        let mut reader =
+            self.open_reader(&resolved.object.ctx, &source, &resolved.found, range, resolved.lock.as_ref())?;
+        let (mut writer, salt) = self.open_writer(destination, bucket, Some(length), lock)?;
+        let required_digests = DigestOptions { md5: true, stored: Some(algorithm), ..DigestOptions::default() };
+        let mut digester = Digester::new(required_digests, self.md5.clone());
         while let Some(bytes) = reader.next().await? {
             digester.ready().await?;
             digester.push(&bytes);
@@ -179,92 +182,96 @@ impl<B: Backend> Gateway<B> {
             .into());
         }
         let digests = digester.finish().await?;
-        let (Some(md5), Some(checksum)) = (digests.md5, digests.kept) else {
+        let (Some(md5), Some(checksum)) = (digests.md5, digests.stored) else {
             return Err(Error::internal("the copy finished without an MD5 or checksum").into());
         };
-        let written = writer.finish(&place.ctx.renewed(self.timeout())).await?;
+        let written = writer.finish(&destination.ctx.renewed(self.timeout())).await?;
         let overhead = written.length - length;
-        Ok(Stored { written, md5, checksum, named: None, salt, overhead, length })
+        Ok(StoredBody { written, md5, checksum, client_checksum: None, salt, overhead, length })
     }
 
     /// Creates an object by copying another object's data.
     pub(super) async fn copy_object(self: Arc<Self>, mut request: Request) -> S3Result<Response> {
-        let mut place = self.place(&request)?;
-        let directive = Directive::read(&request.headers, "x-amz-metadata-directive")?;
-        let tagging = Directive::read(&request.headers, "x-amz-tagging-directive")?;
-        let own_meta = object_meta::from_headers(&request.headers)?;
+        let mut destination = self.target_object(&request)?;
+        let directive = Directive::from_header(&request.headers, "x-amz-metadata-directive")?;
+        let tagging = Directive::from_header(&request.headers, "x-amz-tagging-directive")?;
+        let request_meta = object_meta::from_headers(&request.headers)?;
         let conditions = put_conditions(&request.headers)?;
-        let asked = asked_algorithm(&request.headers)?;
-        let found = self.find_source(&request).await?;
-        let to_itself =
-            found.source.bucket == place.bucket && found.source.key == place.key && found.source.version.is_empty();
+        let requested = requested_algorithm(&request.headers)?;
+        let resolved = self.find_source(&request).await?;
+        let to_itself = resolved.source.bucket == destination.bucket
+            && resolved.source.key == destination.key
+            && resolved.source.version.is_empty();
         let changes = directive == Directive::Replace
             || object_meta::NOT_COPIED.into_iter().any(|name| request.headers.contains_key(name))
-            || writing(&request.headers)?.is_some();
+            || requested_encryption(&request.headers)?.is_some();
         if to_itself && !changes {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
                 "an object cannot be copied to itself without changing its metadata, storage class or encryption",
             ));
         }
-        if found.info.length > PUT_LENGTH_MAX {
+        if resolved.info.length > PUT_LENGTH_MAX {
             let message = format!("the copy source exceeds the maximum of {PUT_LENGTH_MAX} bytes; use UploadPartCopy");
             return Err(S3Error::new(S3Code::InvalidRequest, message));
         }
-        let source_meta = found.info.meta.clone().unwrap_or_default();
+        let source_meta = resolved.info.meta.clone().unwrap_or_default();
         let from_source = source_meta.checksum.as_ref().and_then(|sum| Algorithm::from_number(sum.algorithm));
-        let kept = asked.or(from_source).unwrap_or(Algorithm::Crc64Nvme);
-        let tags = if tagging == Directive::Copy { source_meta.tags } else { own_meta.tags.clone() };
+        let algorithm = requested.or(from_source).unwrap_or(Algorithm::Crc64Nvme);
+        let tags = if tagging == Directive::Copy { source_meta.tags } else { request_meta.tags.clone() };
         let mut meta = match directive {
-            Directive::Replace => own_meta,
+            Directive::Replace => request_meta,
             Directive::Copy => {
                 let mut headers = source_meta.headers;
                 for name in object_meta::NOT_COPIED {
                     headers.remove(name);
-                    if let Some(text) = own_meta.headers.get(name) {
+                    if let Some(text) = request_meta.headers.get(name) {
                         headers.insert(name.to_owned(), text.clone());
                     }
                 }
-                om::ObjectMeta { headers, user: source_meta.user, lock: own_meta.lock, ..Default::default() }
+                om::ObjectMeta { headers, user: source_meta.user, lock: request_meta.lock, ..Default::default() }
             }
         };
         if tagging == Directive::Copy && !tags.is_empty() {
-            self.decide_found(&request, &found.place, Action::GetObjectTagging, &found.info).await?;
+            self.authorize_on_found_object(&request, &resolved.object, Action::GetObjectTagging, &resolved.info)
+                .await?;
         }
-        let bucket = self.bucket(&request, &place.bucket).await?;
+        let bucket = self.bucket(&request, &destination.bucket).await?;
         if tagging == Directive::Copy && (request.headers.contains_key(object_meta::TAGGING) || !tags.is_empty()) {
             // The new object's tags are known only now, so authorize again for policies with conditions on tags.
             request.tags = Some(tags.clone());
-            let given = self.decide_key(&request, &bucket, Action::PutObject, (&place.key, ""))?;
-            request.admission = request.admission.and(given);
-            place = self.place(&request)?;
+            let admission = self.authorize_key(&request, &bucket, Action::PutObject, (&destination.key, ""))?;
+            request.admission = request.admission.and(admission);
+            destination = self.target_object(&request)?;
         }
         meta.tags = tags;
-        self.own(&request, &bucket, &place.key, &mut meta).await?;
-        let lock = self.lock(&request.headers, &bucket).await?;
-        let kept_in = self.kept_in(&bucket, &mut meta)?.into_owned();
+        self.apply_ownership(&request, &bucket, &destination.key, &mut meta).await?;
+        let lock = self.new_object_key(&request.headers, &bucket).await?;
+        let write_bucket = self.apply_storage_class(&bucket, &mut meta)?.into_owned();
         let work = async move {
-            let length = found.info.length;
-            let stored = self.store_copy(&place, &kept_in, &found, 0..length, kept, lock.as_ref()).await?;
+            let length = resolved.info.length;
+            let stored =
+                self.store_copy(&destination, &write_bucket, &resolved, 0..length, algorithm, lock.as_ref()).await?;
             meta.encryption = stored.encryption(lock.as_ref());
             let encryption = meta.encryption.clone();
             let checksum = stored.checksum.to_om();
             meta.etag_md5 = Bytes::copy_from_slice(&stored.md5);
             meta.checksum = Some(checksum.clone());
             let tags = if bucket.settings.lifecycle.is_some() { meta.tags.clone() } else { HashMap::new() };
-            let committed = self.commit(&place, &kept_in, stored.written, meta, conditions, Origin::Copy).await?;
+            let committed =
+                self.commit(&destination, &write_bucket, stored.written, meta, conditions, Origin::Copy).await?;
             let mut response = Response::xml(document("CopyObjectResult", |out| {
                 out.value("LastModified", iso_8601(committed.modified_ms));
                 out.text("ETag", &ETag::Md5 { md5: stored.md5, parts: 0 }.quoted());
                 write_checksum(out, Some(&checksum), true);
             }));
-            put_encryption(&mut response.headers, encryption.as_ref());
+            put_encryption_headers(&mut response.headers, encryption.as_ref());
             put_new_version(&mut response.headers, &committed.version);
-            put_expiration(&mut response.headers, &bucket, &place.key, length, &tags, committed.modified_ms);
-            put_source_version(&mut response.headers, &found.info.version);
+            put_expiration(&mut response.headers, &bucket, &destination.key, length, &tags, committed.modified_ms);
+            put_source_version(&mut response.headers, &resolved.info.version);
             Ok(response)
         };
-        Response::eventually(request.id, work.boxed()).await
+        Response::with_keep_alive(request.id, work.boxed()).await
     }
 }
 
@@ -272,7 +279,7 @@ impl<B: Backend> Gateway<B> {
 ///
 /// # Errors
 /// `InvalidRequest` if the algorithm is not supported.
-pub(super) fn asked_algorithm(headers: &HeaderMap) -> S3Result<Option<Algorithm>> {
+pub(super) fn requested_algorithm(headers: &HeaderMap) -> S3Result<Option<Algorithm>> {
     match headers.get("x-amz-checksum-algorithm") {
         None => Ok(None),
         Some(name) => match Algorithm::from_name(name.as_bytes()) {
@@ -290,11 +297,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_taken_apart() {
+    fn parses_copy_sources() {
         let read = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("x-amz-copy-source", value.parse().unwrap());
-            CopySource::read(&headers, COPY_SOURCE)
+            CopySource::from_header(&headers, COPY_SOURCE)
                 .map(|source| (source.bucket, source.key.to_vec(), source.version))
                 .map_err(|error| error.code)
         };

@@ -38,30 +38,32 @@ pub(crate) struct CrossOrigin {
 
 impl CrossOrigin {
     /// Extracts the CORS fields of a request. Returns `None` if the request has no `Origin` header.
-    pub fn read(method: &http::Method, headers: &HeaderMap) -> Option<Self> {
-        let asked = headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned();
+    pub fn from_request(method: &http::Method, headers: &HeaderMap) -> Option<Self> {
+        let requested_method = headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned();
         Some(Self {
             origin: headers.get(header::ORIGIN)?.clone(),
-            method: asked.or_else(|| HeaderValue::from_str(method.as_str()).ok())?,
+            method: requested_method.or_else(|| HeaderValue::from_str(method.as_str()).ok())?,
             headers: headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned(),
         })
     }
 
     /// Returns the first rule that allows the request, and the origin pattern in that rule that matched.
-    fn judge<'r>(&self, cors: &'r om::Cors) -> Option<(&'r Rule, &'r str)> {
+    fn matching_rule<'r>(&self, cors: &'r om::Cors) -> Option<(&'r Rule, &'r str)> {
         let (origin, method) = (self.origin.to_str().ok()?, self.method.to_str().ok()?);
         let headers = self.headers.as_ref().map_or(Ok(""), HeaderValue::to_str).ok()?.to_ascii_lowercase();
         let headers = || headers.split(',').map(str::trim).filter(|name| !name.is_empty());
         cors.rules.iter().find_map(|rule| {
-            let allows = |name| rule.headers.iter().any(|allowed| fits(&allowed.to_ascii_lowercase(), name));
-            let named = rule.origins.iter().find(|allowed| fits(allowed, origin))?;
-            (rule.methods.iter().any(|allowed| allowed == method) && headers().all(allows)).then_some((rule, &**named))
+            let allows =
+                |name| rule.headers.iter().any(|allowed| matches_wildcard(&allowed.to_ascii_lowercase(), name));
+            let pattern = rule.origins.iter().find(|allowed| matches_wildcard(allowed, origin))?;
+            (rule.methods.iter().any(|allowed| allowed == method) && headers().all(allows))
+                .then_some((rule, &**pattern))
         })
     }
 
     /// Adds the CORS response headers to `out` if a rule allows the request.
-    fn allow(&self, cors: &om::Cors, out: &mut HeaderMap) {
-        let Some((rule, named)) = self.judge(cors) else { return };
+    fn add_response_headers(&self, cors: &om::Cors, out: &mut HeaderMap) {
+        let Some((rule, pattern)) = self.matching_rule(cors) else { return };
         let mut put = |name: HeaderName, value: &str| {
             if let Ok(value) = HeaderValue::from_str(value) {
                 out.insert(name, value);
@@ -74,7 +76,7 @@ impl CrossOrigin {
         if let Some(seconds) = rule.max_age {
             put(header::ACCESS_CONTROL_MAX_AGE, &seconds.to_string());
         }
-        if named == "*" {
+        if pattern == "*" {
             put(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
         } else {
             out.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, self.origin.clone());
@@ -88,17 +90,17 @@ impl CrossOrigin {
 }
 
 /// Returns true if `text` matches `pattern`, in which one `*` may stand for any sequence of characters.
-fn fits(pattern: &str, text: &str) -> bool {
+fn matches_wildcard(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
         Some((begin, end)) => text.strip_prefix(begin).is_some_and(|rest| rest.ends_with(end)),
     }
 }
 
-fn read(bytes: &[u8]) -> S3Result<om::Cors> {
+fn parse_configuration(bytes: &[u8]) -> S3Result<om::Cors> {
     let root = parse(bytes, "CORSConfiguration")?;
-    root.only(&["CORSRule"])?;
-    let rules: Vec<Rule> = root.all("CORSRule").map(read_rule).collect::<S3Result<_>>()?;
+    root.allow_only(&["CORSRule"])?;
+    let rules: Vec<Rule> = root.all("CORSRule").map(parse_rule).collect::<S3Result<_>>()?;
     match rules.len() {
         1..=RULES_MAX => Ok(om::Cors { rules }),
         count => {
@@ -107,10 +109,10 @@ fn read(bytes: &[u8]) -> S3Result<om::Cors> {
     }
 }
 
-fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
+fn parse_rule(rule: &Element<'_>) -> S3Result<Rule> {
     let invalid = |message: String| Err(S3Error::new(S3Code::InvalidRequest, message));
-    let known = ["ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds"];
-    rule.only(&known)?;
+    let allowed_elements = ["ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds"];
+    rule.allow_only(&allowed_elements)?;
     let rule = Rule {
         id: rule.get("ID")?.unwrap_or_default().to_owned(),
         origins: rule.texts("AllowedOrigin")?,
@@ -129,11 +131,11 @@ fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
     if let Some(method) = rule.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
         return invalid(format!("found unsupported HTTP method in CORS config; unsupported method is {method}"));
     }
-    let wild = |name: &&String| name.matches('*').count() > 1;
-    if let Some(origin) = rule.origins.iter().find(wild) {
+    let has_multiple_wildcards = |name: &&String| name.matches('*').count() > 1;
+    if let Some(origin) = rule.origins.iter().find(has_multiple_wildcards) {
         return invalid(format!("AllowedOrigin \"{origin}\" can not have more than one wildcard"));
     }
-    if let Some(name) = rule.headers.iter().find(wild) {
+    if let Some(name) = rule.headers.iter().find(has_multiple_wildcards) {
         return invalid(format!("AllowedHeader \"{name}\" can not have more than one wildcard"));
     }
     if let Some(name) =
@@ -144,7 +146,7 @@ fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
     Ok(rule)
 }
 
-fn write(cors: &om::Cors) -> Response {
+fn configuration_response(cors: &om::Cors) -> Response {
     Response::xml(document("CORSConfiguration", |out| {
         for rule in &cors.rules {
             out.element("CORSRule", |out| {
@@ -171,20 +173,20 @@ fn write(cors: &om::Cors) -> Response {
 impl<B: Backend> Gateway<B> {
     /// Returns a bucket's CORS rules.
     pub(super) async fn get_bucket_cors(&self, request: Request) -> S3Result<Response> {
-        let cors: Option<om::Cors> = self.setting(&request, SettingKind::Cors).await?;
-        cors.map(|cors| write(&cors)).ok_or_else(|| S3Code::NoSuchCORSConfiguration.into())
+        let cors: Option<om::Cors> = self.get_setting(&request, SettingKind::Cors).await?;
+        cors.map(|cors| configuration_response(&cors)).ok_or_else(|| S3Code::NoSuchCORSConfiguration.into())
     }
 
     /// Replaces a bucket's CORS rules.
     pub(super) async fn put_bucket_cors(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
-        self.put_setting(&request, SettingKind::Cors, &read(&bytes)?).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        self.put_setting(&request, SettingKind::Cors, &parse_configuration(&bytes)?).await?;
         Ok(Response::ok())
     }
 
     /// Looks up a bucket for a browser request, without authenticating the user.
-    pub(super) async fn bucket_of_page(&self, id: &Arc<str>, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
-        self.find_bucket_for_stranger(&CallContext::new(id.clone(), None, self.timeout()), bucket).await
+    pub(super) async fn bucket_for_browser(&self, id: &Arc<str>, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
+        self.bucket_for_anonymous(&CallContext::new(id.clone(), None, self.timeout()), bucket).await
     }
 
     /// Handles a CORS preflight request. [`Gateway::add_cors_headers`] adds the headers later, as for any other
@@ -193,22 +195,22 @@ impl<B: Backend> Gateway<B> {
         &self,
         id: &Arc<str>,
         headers: &HeaderMap,
-        asked: Option<&CrossOrigin>,
+        cross_origin: Option<&CrossOrigin>,
         bucket: Option<&BucketName>,
     ) -> S3Result<Response> {
-        let insufficient = |what: &str| {
-            Err(S3Error::new(S3Code::BadRequest, format!("insufficient information: {what} request header needed")))
+        let insufficient = |name: &str| {
+            Err(S3Error::new(S3Code::BadRequest, format!("insufficient information: {name} request header needed")))
         };
-        let Some(asked) = asked else { return insufficient("Origin") };
+        let Some(cross_origin) = cross_origin else { return insufficient("Origin") };
         if !headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
             return insufficient("Access-Control-Request-Method");
         }
         let bucket = match bucket {
-            Some(bucket) => self.bucket_of_page(id, bucket).await,
+            Some(bucket) => self.bucket_for_browser(id, bucket).await,
             None => Err(S3Code::NoSuchBucket.into()),
         };
-        let why = match bucket.as_ref().map(|bucket| &bucket.settings.cors) {
-            Ok(Some(cors)) if asked.judge(cors).is_some() => return Ok(Response::ok()),
+        let reason = match bucket.as_ref().map(|bucket| &bucket.settings.cors) {
+            Ok(Some(cors)) if cross_origin.matching_rule(cors).is_some() => return Ok(Response::ok()),
             Ok(Some(_)) => {
                 "this CORS request is not allowed: no rule of the bucket matches its origin, method and headers"
             }
@@ -216,29 +218,29 @@ impl<B: Backend> Gateway<B> {
             Err(error) if error.code == S3Code::NoSuchBucket => "bucket not found",
             Err(error) => return Err(error.clone()),
         };
-        Err(S3Error::new(S3Code::AccessForbidden, format!("CORSResponse: {why}")))
+        Err(S3Error::new(S3Code::AccessForbidden, format!("CORSResponse: {reason}")))
     }
 
     /// Adds CORS headers to a response, including an error response. Without them, a browser hides the response from a
     /// page of another origin.
-    pub(crate) async fn allow_origin(
+    pub(crate) async fn add_cors_headers(
         &self,
         id: &Arc<str>,
-        asked: &CrossOrigin,
+        cross_origin: &CrossOrigin,
         (volume, bucket): (&str, &BucketName),
         out: &mut HeaderMap,
     ) {
         let found = if volume == S3_VOLUME {
-            self.bucket_of_page(id, bucket).await
+            self.bucket_for_browser(id, bucket).await
         } else {
             let (ctx, name) = (CallContext::new(id.clone(), None, self.timeout()), bucket.as_str());
-            let ask = |known| self.ask_for_bucket(&ctx, volume, name, known);
-            self.buckets.get(volume, name, ask).await.map_err(S3Error::from)
+            let fetch = |revision| self.fetch_bucket(&ctx, volume, name, revision);
+            self.buckets.get(volume, name, fetch).await.map_err(S3Error::from)
         };
         match found {
             Ok(bucket) => {
                 if let Some(cors) = &bucket.settings.cors {
-                    asked.allow(cors, out);
+                    cross_origin.add_response_headers(cors, out);
                 }
             }
             // The request has already been served. The only effect is that the browser hides the response.
@@ -260,27 +262,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rules_are_kept_as_they_came() {
+    async fn rules_round_trip() {
         let fixture = Fixture::new().await;
         let rule = "<ID>a&amp;b</ID><AllowedOrigin>https://*.example</AllowedOrigin><AllowedOrigin>x</AllowedOrigin><AllowedMethod>GET</AllowedMethod>\
                     <AllowedHeader>x-amz-*</AllowedHeader><ExposeHeader>ETag</ExposeHeader><MaxAgeSeconds>0</MaxAgeSeconds>";
         let put = call("PUT", "/bucket?cors").body(configuration(&[rule]));
         fixture.send(put).await.ok();
-        let got = fixture.send(call("GET", "/bucket?cors")).await.ok();
-        assert!(String::from_utf8_lossy(&got.body).contains(rule));
+        let response = fixture.send(call("GET", "/bucket?cors")).await.ok();
+        assert!(String::from_utf8_lossy(&response.body).contains(rule));
         let other = call("PUT", "/bucket?cors").user("bob").body(configuration(&[rule]));
-        fixture.send(other).await.is(403, "AccessDenied");
-        fixture.send(call("DELETE", "/bucket?cors")).await.is(204, "");
-        fixture.send(call("GET", "/bucket?cors")).await.is(404, "NoSuchCORSConfiguration");
-        fixture.send(call("DELETE", "/bucket?cors")).await.is(204, "");
-        fixture.send(call("DELETE", "/absent?cors")).await.is(404, "NoSuchBucket");
+        fixture.send(other).await.assert_status(403, "AccessDenied");
+        fixture.send(call("DELETE", "/bucket?cors")).await.assert_status(204, "");
+        fixture.send(call("GET", "/bucket?cors")).await.assert_status(404, "NoSuchCORSConfiguration");
+        fixture.send(call("DELETE", "/bucket?cors")).await.assert_status(204, "");
+        fixture.send(call("DELETE", "/absent?cors")).await.assert_status(404, "NoSuchBucket");
     }
 
     #[tokio::test]
-    async fn what_is_no_rule_is_refused() {
+    async fn rejects_invalid_rules() {
         let fixture = Fixture::new().await;
         let good = "<AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod>";
-        let with = |more: &str| configuration(&[&format!("{good}{more}")]);
+        let with = |extra: &str| configuration(&[&format!("{good}{extra}")]);
         for (document, code) in [
             (configuration(&[]), "MalformedXML"),
             (configuration(&vec![good; RULES_MAX + 1]), "MalformedXML"),
@@ -296,13 +298,13 @@ mod tests {
             (with("<ExposeHeader>a\nb: c</ExposeHeader>"), "InvalidRequest"),
             (with(&format!("<ID>{}</ID>", "x".repeat(ID_LENGTH_MAX + 1))), "InvalidRequest"),
         ] {
-            fixture.send(call("PUT", "/bucket?cors").body(document)).await.is(400, code);
+            fixture.send(call("PUT", "/bucket?cors").body(document)).await.assert_status(400, code);
         }
-        fixture.send(call("GET", "/bucket?cors")).await.is(404, "NoSuchCORSConfiguration");
+        fixture.send(call("GET", "/bucket?cors")).await.assert_status(404, "NoSuchCORSConfiguration");
     }
 
     #[test]
-    fn the_first_rule_that_fits_holds() {
+    fn first_matching_rule_applies() {
         let rule = |origins: &[&str], methods: &[&str], headers: &[&str]| {
             let owned = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
             Rule { origins: owned(origins), methods: owned(methods), headers: owned(headers), ..Rule::default() }
@@ -331,21 +333,21 @@ mod tests {
             ("a.put", "DELETE", "range", None),
             ("a", "get", "", None),
         ] {
-            let mut asked = HeaderMap::new();
-            asked.insert(header::ORIGIN, HeaderValue::from_str(origin).unwrap());
+            let mut request_headers = HeaderMap::new();
+            request_headers.insert(header::ORIGIN, HeaderValue::from_str(origin).unwrap());
             if !headers.is_empty() {
-                asked.insert(header::ACCESS_CONTROL_REQUEST_HEADERS, HeaderValue::from_str(headers).unwrap());
+                request_headers.insert(header::ACCESS_CONTROL_REQUEST_HEADERS, HeaderValue::from_str(headers).unwrap());
             }
-            let asked = CrossOrigin::read(&method.parse().unwrap(), &asked).unwrap();
+            let cross_origin = CrossOrigin::from_request(&method.parse().unwrap(), &request_headers).unwrap();
             let mut out = HeaderMap::new();
-            asked.allow(&cors, &mut out);
+            cross_origin.add_response_headers(&cors, &mut out);
             let text = |name| out.get(name).map(|value| value.to_str().unwrap());
-            let got = text(header::ACCESS_CONTROL_ALLOW_ORIGIN).zip(text(header::ACCESS_CONTROL_ALLOW_METHODS));
-            assert_eq!(got, expected, "{origin} {method} {headers}");
+            let actual = text(header::ACCESS_CONTROL_ALLOW_ORIGIN).zip(text(header::ACCESS_CONTROL_ALLOW_METHODS));
+            assert_eq!(actual, expected, "{origin} {method} {headers}");
             assert_eq!(out.contains_key(header::VARY), expected.is_some());
             let credentials = expected.is_some_and(|(origin, _)| origin != "*");
             assert_eq!(out.contains_key(header::ACCESS_CONTROL_ALLOW_CREDENTIALS), credentials);
         }
-        assert!(CrossOrigin::read(&http::Method::GET, &HeaderMap::new()).is_none());
+        assert!(CrossOrigin::from_request(&http::Method::GET, &HeaderMap::new()).is_none());
     }
 }

@@ -11,10 +11,10 @@ use ozone_common::Error;
 use ozone_common::limits::DELETE_KEYS_MAX;
 use ozone_iam::Action;
 
-use super::admit::Admission;
+use super::authorize::Admission;
 use super::backend::Backend;
-use super::lock::bypasses;
-use super::object::required_text;
+use super::lock::requests_governance_bypass;
+use super::object::strict_text;
 use super::version::{DELETE_MARKER, put_version, version_of};
 use super::{Request, access};
 use crate::condition::must_match;
@@ -29,19 +29,19 @@ use crate::xml::{self, parse};
 const DELETE_MAX: usize = 8 << 20;
 
 /// How long one request may occupy a runtime thread before it yields.
-const TURN: Duration = Duration::from_millis(5);
+const YIELD_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The preconditions of a conditional delete.
 #[derive(Clone, Default, PartialEq, Debug)]
-struct Only {
+struct DeleteConditions {
     etag: Option<String>,
     /// The expected modification time in milliseconds since the Unix epoch, compared at a precision of one second.
     modified_ms: Option<u64>,
     size: Option<u64>,
 }
 
-impl Only {
-    fn is_any(&self) -> bool {
+impl DeleteConditions {
+    fn is_unconditional(&self) -> bool {
         *self == Self::default()
     }
 
@@ -51,12 +51,12 @@ impl Only {
         };
         let (modified, size) = ("x-amz-if-match-last-modified-time", "x-amz-if-match-size");
         Ok(Self {
-            etag: required_text(headers, header::IF_MATCH.as_str())?.map(|etag| etag.trim().to_owned()),
-            modified_ms: match required_text(headers, modified)? {
+            etag: strict_text(headers, header::IF_MATCH.as_str())?.map(|etag| etag.trim().to_owned()),
+            modified_ms: match strict_text(headers, modified)? {
                 None => None,
                 Some(text) => Some(parse_http_date(text.as_bytes()).ok_or_else(|| invalid(modified, text))?),
             },
-            size: match required_text(headers, size)? {
+            size: match strict_text(headers, size)? {
                 None => None,
                 Some(text) => Some(text.parse().map_err(|_| invalid(size, text))?),
             },
@@ -65,14 +65,14 @@ impl Only {
 }
 
 /// A key, or a version of a key, to delete.
-struct Named {
+struct DeleteEntry {
     key: Bytes,
     /// The version ID, or empty if the request names no version.
     version: String,
-    only: Only,
+    preconditions: DeleteConditions,
 }
 
-fn read_keys(bytes: &[u8]) -> S3Result<(Vec<Named>, bool)> {
+fn parse_entries(bytes: &[u8]) -> S3Result<(Vec<DeleteEntry>, bool)> {
     let malformed = |message: String| S3Error::new(S3Code::MalformedXML, message);
     let root = parse(bytes, "Delete")?;
     let quiet = match root.get("Quiet")?.map(str::trim) {
@@ -80,9 +80,9 @@ fn read_keys(bytes: &[u8]) -> S3Result<(Vec<Named>, bool)> {
         Some("true") => true,
         Some(_) => return Err(malformed("Quiet must be true or false".to_owned())),
     };
-    let mut named = Vec::new();
+    let mut entries = Vec::new();
     for object in root.all("Object") {
-        let only = Only {
+        let preconditions = DeleteConditions {
             etag: object.get("ETag")?.map(|etag| etag.trim().to_owned()),
             modified_ms: match object.get("LastModifiedTime")? {
                 None => None,
@@ -97,12 +97,16 @@ fn read_keys(bytes: &[u8]) -> S3Result<(Vec<Named>, bool)> {
             },
         };
         let key = Bytes::copy_from_slice(object.require("Key")?.as_bytes());
-        named.push(Named { key, version: object.get("VersionId")?.unwrap_or_default().to_owned(), only });
+        entries.push(DeleteEntry {
+            key,
+            version: object.get("VersionId")?.unwrap_or_default().to_owned(),
+            preconditions,
+        });
     }
-    if named.is_empty() || named.len() > DELETE_KEYS_MAX {
-        return Err(malformed(format!("expected 1 to {DELETE_KEYS_MAX} keys, found {}", named.len())));
+    if entries.is_empty() || entries.len() > DELETE_KEYS_MAX {
+        return Err(malformed(format!("expected 1 to {DELETE_KEYS_MAX} keys, found {}", entries.len())));
     }
-    Ok((named, quiet))
+    Ok((entries, quiet))
 }
 
 impl<B: Backend> Gateway<B> {
@@ -111,17 +115,17 @@ impl<B: Backend> Gateway<B> {
         &self,
         ctx: &CallContext,
         bucket: &om::BucketAddress,
-        named: &Named,
+        entry: &DeleteEntry,
         bypass_governance: bool,
     ) -> S3Result<om::KeyDeleted> {
-        let Named { key, version, only } = named;
+        let DeleteEntry { key, version, preconditions } = entry;
         key_name(key.clone())?;
-        let mut conditions = match only.etag.as_deref() {
+        let mut conditions = match preconditions.etag.as_deref() {
             None => om::Conditions::default(),
             Some("*") => om::Conditions { if_present: true, ..Default::default() },
             Some(etag) => must_match(etag),
         };
-        if only.modified_ms.is_some() || only.size.is_some() {
+        if preconditions.modified_ms.is_some() || preconditions.size.is_some() {
             // The OM cannot check these conditions. Check them here, and delete only the generation that was checked.
             let lookup = om::LookupKey {
                 bucket: Some(bucket.clone()),
@@ -131,9 +135,9 @@ impl<B: Backend> Gateway<B> {
             };
             let found = self.client.lookup_key(ctx, lookup).await?;
             let info = found.info.ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
-            let other_time = only.modified_ms.is_some_and(|ms| ms / 1000 != info.modified_ms / 1000);
-            let other_tag = conditions.if_generation != 0 && conditions.if_generation != info.generation;
-            if other_time || other_tag || only.size.is_some_and(|size| size != info.length) {
+            let time_differs = preconditions.modified_ms.is_some_and(|ms| ms / 1000 != info.modified_ms / 1000);
+            let etag_differs = conditions.if_generation != 0 && conditions.if_generation != info.generation;
+            if time_differs || etag_differs || preconditions.size.is_some_and(|size| size != info.length) {
                 return Err(S3Code::PreconditionFailed.into());
             }
             conditions.if_generation = info.generation;
@@ -146,15 +150,17 @@ impl<B: Backend> Gateway<B> {
             version: version.clone(),
             bypass_governance,
         };
-        self.client.delete_key(ctx, delete).await.map_err(S3Error::of_change)
+        self.client.delete_key(ctx, delete).await.map_err(S3Error::from_conditional_write)
     }
 
     /// Deletes an object. An unconditional delete succeeds even if the object does not exist.
     pub(super) async fn delete_object(&self, request: Request) -> S3Result<Response> {
-        let place = self.place(&request)?;
-        let only = Only::from_headers(&request.headers)?;
-        let named = Named { key: place.key.clone(), version: version_of(&request.query)?.to_owned(), only };
-        let deleted = self.delete_if(&place.ctx, &place.address(), &named, bypasses(&request)).await?;
+        let object = self.target_object(&request)?;
+        let preconditions = DeleteConditions::from_headers(&request.headers)?;
+        let entry =
+            DeleteEntry { key: object.key.clone(), version: version_of(&request.query)?.to_owned(), preconditions };
+        let deleted =
+            self.delete_if(&object.ctx, &object.address(), &entry, requests_governance_bypass(&request)).await?;
         let mut response = Response::no_content();
         put_version(&mut response.headers, &deleted.version);
         if deleted.delete_marker {
@@ -164,24 +170,24 @@ impl<B: Backend> Gateway<B> {
     }
 
     /// Deletes entries that have valid names and no preconditions in one RPC, and returns a result for each.
-    async fn delete_plain(
+    async fn delete_batch(
         &self,
         ctx: &CallContext,
         bucket: &om::BucketAddress,
-        named: &[&Named],
+        entries: &[&DeleteEntry],
         bypass_governance: bool,
     ) -> S3Result<Vec<S3Result<om::KeyDeleted>>> {
-        let keys = named.iter().map(|named| named.key.clone()).collect::<Vec<_>>();
+        let keys = entries.iter().map(|entry| entry.key.clone()).collect::<Vec<_>>();
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let mut versions: Vec<String> = named.iter().map(|named| named.version.clone()).collect();
+        let mut versions: Vec<String> = entries.iter().map(|entry| entry.version.clone()).collect();
         if versions.iter().all(String::is_empty) {
             versions.clear();
         }
         let delete = om::DeleteKeys { bucket: Some(bucket.clone()), keys, versions, bypass_governance };
         let om::DeleteKeysReply { errors, deleted } = self.client.delete_keys(ctx, delete).await?;
-        if errors.len() != named.len() || deleted.len() != named.len() {
+        if errors.len() != entries.len() || deleted.len() != entries.len() {
             return Err(Error::internal("the OM's DeleteKeys response has the wrong number of results").into());
         }
         let outcome = |(error, deleted): (proto::common::v1::Error, om::KeyDeleted)| match error.code {
@@ -193,78 +199,82 @@ impl<B: Backend> Gateway<B> {
 
     /// Deletes the entries of a DeleteObjects request. Authorizes each entry separately, because permissions can differ
     /// by key.
-    async fn delete_named(&self, request: &Request, named: &[Named]) -> S3Result<Vec<S3Result<om::KeyDeleted>>> {
+    async fn delete_entries(
+        &self,
+        request: &Request,
+        entries: &[DeleteEntry],
+    ) -> S3Result<Vec<S3Result<om::KeyDeleted>>> {
         let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
         let address = request.bucket_address()?;
-        let bypass = bypasses(request);
-        let judge = |named: &Named| {
-            let action = access::action(request.op, !named.version.is_empty());
-            let decide = |action| self.decide_key(request, &bucket, action, (&named.key, &named.version));
+        let bypass = requests_governance_bypass(request);
+        let authorize_entry = |entry: &DeleteEntry| {
+            let action = access::action(request.op, !entry.version.is_empty());
+            let decide = |action| self.authorize_key(request, &bucket, action, (&entry.key, &entry.version));
             let admission = decide(action)?;
             Ok(if bypass { admission.and(decide(Action::BypassGovernanceRetention)?) } else { admission })
         };
-        let mut admissions: Vec<S3Result<Admission>> = Vec::with_capacity(named.len());
-        let mut turn = Instant::now();
-        for named in named {
-            admissions.push(judge(named));
+        let mut admissions: Vec<S3Result<Admission>> = Vec::with_capacity(entries.len());
+        let mut last_yield = Instant::now();
+        for entry in entries {
+            admissions.push(authorize_entry(entry));
             // Evaluating long policies for many keys can starve other tasks on this thread.
-            if turn.elapsed() > TURN {
+            if last_yield.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;
-                turn = Instant::now();
+                last_yield = Instant::now();
             }
         }
-        let mut outcomes: Vec<Option<S3Result<om::KeyDeleted>>> = named.iter().map(|_| None).collect();
-        for by in [Admission::ByRules, Admission::ByLists] {
-            let ctx = request.context_by(by, self.timeout());
+        let mut outcomes: Vec<Option<S3Result<om::KeyDeleted>>> = entries.iter().map(|_| None).collect();
+        for by in [Admission::ByS3Rules, Admission::ByNativeAcls] {
+            let ctx = request.call_context(by, self.timeout());
             // Delete keys before versions, because a request may name both a key and one of its versions.
             for with_version in [false, true] {
-                let is_meant = |at: &usize| {
-                    let named = &named[*at];
-                    let is_plain = named.only.is_any() && key_name(named.key.clone()).is_ok();
-                    admissions[*at].as_ref().is_ok_and(|given| *given == by)
-                        && is_plain
-                        && named.version.is_empty() != with_version
+                let is_in_batch = |index: &usize| {
+                    let entry = &entries[*index];
+                    let is_batchable = entry.preconditions.is_unconditional() && key_name(entry.key.clone()).is_ok();
+                    admissions[*index].as_ref().is_ok_and(|actual| *actual == by)
+                        && is_batchable
+                        && entry.version.is_empty() != with_version
                 };
-                let meant: Vec<usize> = (0..named.len()).filter(is_meant).collect();
-                let plain: Vec<&Named> = meant.iter().map(|at| &named[*at]).collect();
-                let done = self.delete_plain(&ctx, &address, &plain, bypass).await?;
-                meant.into_iter().zip(done).for_each(|(at, done)| outcomes[at] = Some(done));
+                let indexes: Vec<usize> = (0..entries.len()).filter(is_in_batch).collect();
+                let batch: Vec<&DeleteEntry> = indexes.iter().map(|index| &entries[*index]).collect();
+                let results = self.delete_batch(&ctx, &address, &batch, bypass).await?;
+                indexes.into_iter().zip(results).for_each(|(index, result)| outcomes[index] = Some(result));
             }
         }
-        let mut all = Vec::with_capacity(named.len());
-        for ((named, admission), outcome) in named.iter().zip(admissions).zip(outcomes) {
-            all.push(match (outcome, admission) {
+        let mut all_results = Vec::with_capacity(entries.len());
+        for ((entry, admission), outcome) in entries.iter().zip(admissions).zip(outcomes) {
+            all_results.push(match (outcome, admission) {
                 (Some(outcome), _) => outcome,
                 (None, Err(error)) => Err(error),
-                (None, Ok(by)) => {
-                    let ctx = request.context_by(by, self.timeout());
-                    self.delete_if(&ctx, &address, named, bypass).await
+                (None, Ok(admission)) => {
+                    let ctx = request.call_context(admission, self.timeout());
+                    self.delete_if(&ctx, &address, entry, bypass).await
                 }
             });
         }
-        Ok(all)
+        Ok(all_results)
     }
 
     /// Deletes up to 1,000 objects.
     pub(super) async fn delete_objects(&self, mut request: Request) -> S3Result<Response> {
         // Require a checksum, so that a body that was corrupted in transit cannot delete the wrong keys.
-        if !request.headers.contains_key("content-md5") && request.body.announced_checksum().is_none() {
+        if !request.headers.contains_key("content-md5") && request.body.declared_checksum().is_none() {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
                 "DeleteObjects requires a Content-MD5 or x-amz-checksum-* header",
             ));
         }
-        let (document, _reservation) = self.document(&mut request, DELETE_MAX).await?;
-        let (named, quiet) = read_keys(&document)?;
-        let outcomes = self.delete_named(&request, &named).await?;
+        let (document, _reservation) = self.read_document(&mut request, DELETE_MAX).await?;
+        let (entries, quiet) = parse_entries(&document)?;
+        let outcomes = self.delete_entries(&request, &entries).await?;
         Ok(Response::xml(xml::document("DeleteResult", |out| {
-            for (named, outcome) in named.iter().zip(&outcomes) {
+            for (entry, outcome) in entries.iter().zip(&outcomes) {
                 match outcome {
                     Ok(_) if quiet => {}
                     Ok(deleted) => out.element("Deleted", |out| {
-                        out.bytes("Key", &named.key);
-                        if !named.version.is_empty() {
-                            out.text("VersionId", &named.version);
+                        out.bytes("Key", &entry.key);
+                        if !entry.version.is_empty() {
+                            out.text("VersionId", &entry.version);
                         }
                         if deleted.delete_marker {
                             out.value("DeleteMarker", true);
@@ -272,9 +282,9 @@ impl<B: Backend> Gateway<B> {
                         }
                     }),
                     Err(error) => out.element("Error", |out| {
-                        out.bytes("Key", &named.key);
-                        if !named.version.is_empty() {
-                            out.text("VersionId", &named.version);
+                        out.bytes("Key", &entry.key);
+                        if !entry.version.is_empty() {
+                            out.text("VersionId", &entry.version);
                         }
                         out.value("Code", error.code.name());
                         out.text("Message", &error.message);

@@ -19,13 +19,13 @@ use parking_lot::Mutex;
 
 use super::backend::{Backend, ObjectReader, ObjectWriter};
 use crate::body::{Algorithm, Hasher};
-use crate::response::Pieces;
+use crate::response::ByteStream;
 
 /// The number of bytes that a reader returns per call.
-const PIECE: usize = 1000;
+const FRAGMENT_SIZE: usize = 1000;
 
 #[derive(Clone, Default)]
-pub(crate) struct Twin {
+pub(crate) struct FakeBackend {
     pub state: Arc<Mutex<State>>,
 }
 
@@ -46,15 +46,15 @@ pub(crate) struct State {
     /// If set, the next commit fails with this error.
     pub fail_commit: Option<Error>,
     /// If set, another client creates an empty object at the same key just before the next commit.
-    pub is_raced: bool,
+    pub race_next_commit: bool,
     /// The number of calls so far, by method name.
     pub calls: BTreeMap<&'static str, u32>,
     /// The longest time that any call had left until its deadline.
-    pub longest: Duration,
+    pub longest_timeout: Duration,
     /// The owner of each link's source bucket, by the link's name.
-    pub owners: BTreeMap<String, String>,
+    pub link_owners: BTreeMap<String, String>,
     /// If set, native ACLs are enabled and give these users full access.
-    pub lists: Option<Vec<&'static str>>,
+    pub native_acl_users: Option<Vec<&'static str>>,
 }
 
 pub(crate) struct Bucket {
@@ -73,7 +73,7 @@ pub(crate) struct Upload {
     pub parts: BTreeMap<u32, (om::PartInfo, Bytes)>,
 }
 
-fn no_key() -> Error {
+fn key_not_found() -> Error {
     Error::new(ErrorCode::KeyNotFound, "no such key")
 }
 
@@ -86,24 +86,24 @@ fn require_null(version: &str) -> Result<(), Error> {
 }
 
 /// Returns a bucket's key in [`State::buckets`]. A tenant's bucket is prefixed with its volume.
-fn known_as(address: Option<om::BucketAddress>) -> String {
+fn bucket_map_key(address: Option<om::BucketAddress>) -> String {
     let om::BucketAddress { volume, bucket } = address.unwrap_or_default();
     if volume == "s3v" { bucket } else { format!("{volume}/{bucket}") }
 }
 
-fn no_upload() -> Error {
+fn upload_not_found() -> Error {
     Error::new(ErrorCode::UploadNotFound, "no such upload")
 }
 
 impl State {
     /// Records a call, and checks its deadline and authorization.
-    fn call(&mut self, ctx: &CallContext, name: &'static str) -> Result<(), Error> {
-        let left = ctx.deadline.saturating_duration_since(tokio::time::Instant::now());
-        assert!(!left.is_zero(), "{name} was called after its deadline; a slow body must not use up the timeout");
-        self.longest = self.longest.max(left);
+    fn check_call(&mut self, ctx: &CallContext, name: &'static str) -> Result<(), Error> {
+        let remaining = ctx.deadline.saturating_duration_since(tokio::time::Instant::now());
+        assert!(!remaining.is_zero(), "{name} was called after its deadline; a slow body must not use up the timeout");
+        self.longest_timeout = self.longest_timeout.max(remaining);
         *self.calls.entry(name).or_default() += 1;
         let user = ctx.user.as_deref();
-        match (name, &self.lists) {
+        match (name, &self.native_acl_users) {
             ("lookup_bucket", _) => Ok(()),
             _ if ctx.is_judged => Ok(()),
             // The S3 rules do not control which users may create and list buckets.
@@ -114,27 +114,29 @@ impl State {
         }
     }
 
-    fn next(&mut self) -> u64 {
+    fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
 
     fn bucket(&mut self, address: Option<om::BucketAddress>) -> Result<&mut Bucket, Error> {
-        self.buckets.get_mut(&known_as(address)).ok_or_else(|| Error::new(ErrorCode::BucketNotFound, "no such bucket"))
+        self.buckets
+            .get_mut(&bucket_map_key(address))
+            .ok_or_else(|| Error::new(ErrorCode::BucketNotFound, "no such bucket"))
     }
 
     fn take_blocks(&mut self, blocks: &[common::Block], replication: &str) -> Bytes {
         let mut bytes = BytesMut::new();
         for block in blocks {
-            let (written_for, more) = self.blocks.remove(&block.id).expect("a block should be committed only once");
+            let (written_for, data) = self.blocks.remove(&block.id).expect("a block should be committed only once");
             assert_eq!(written_for, replication, "a block's replication should match its key's");
-            bytes.extend_from_slice(&more);
+            bytes.extend_from_slice(&data);
         }
         bytes.freeze()
     }
 }
 
-impl Twin {
+impl FakeBackend {
     /// Returns the raw stored bytes of all parts and objects.
     pub fn stored(&self) -> Vec<Bytes> {
         let state = self.state.lock();
@@ -149,21 +151,21 @@ impl Twin {
     }
 
     /// Modifies the raw stored bytes of a key.
-    pub fn change(&self, bucket: &str, key: &str, change: impl FnOnce(&mut [u8])) {
+    pub fn modify_data(&self, bucket: &str, key: &str, modify_data: impl FnOnce(&mut [u8])) {
         let mut state = self.state.lock();
         let generation = state.buckets[bucket].keys[key.as_bytes()].content;
         let mut bytes = state.data[&generation].to_vec();
-        change(&mut bytes);
+        modify_data(&mut bytes);
         state.data.insert(generation, bytes.into());
     }
 }
 
-fn check(conditions: Option<&om::Conditions>, existing: Option<&om::KeyInfo>) -> Result<(), Error> {
+fn check_conditions(conditions: Option<&om::Conditions>, existing: Option<&om::KeyInfo>) -> Result<(), Error> {
     let Some(conditions) = conditions else { return Ok(()) };
     let by_tag = !conditions.if_match_md5.is_empty();
     let Some(key) = existing else {
-        let needs_one = conditions.if_present || by_tag || conditions.if_generation != 0;
-        return if needs_one { Err(no_key()) } else { Ok(()) };
+        let must_exist = conditions.if_present || by_tag || conditions.if_generation != 0;
+        return if must_exist { Err(key_not_found()) } else { Ok(()) };
     };
     let meta = key.meta.clone().unwrap_or_default();
     if conditions.if_absent {
@@ -194,30 +196,30 @@ fn page_limit(limit: u32) -> usize {
 
 /// Returns an object's replication, which defaults to its bucket's.
 fn replication_of(meta: Option<&om::ObjectMeta>, bucket: &om::BucketInfo) -> String {
-    let own = meta.map(|meta| &meta.replication).filter(|own| !own.is_empty());
-    own.unwrap_or(&bucket.replication).clone()
+    let requested = meta.map(|meta| &meta.replication).filter(|requested| !requested.is_empty());
+    requested.unwrap_or(&bucket.replication).clone()
 }
 
 /// Returns the common prefix under which a listing groups `name`, if any.
 pub(crate) fn common_prefix(name: &[u8], prefix: &[u8], delimiter: &[u8]) -> Option<Bytes> {
     let rest = name.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?;
-    let at = rest.windows(delimiter.len()).position(|window| window == delimiter)?;
-    Some(Bytes::copy_from_slice(&name[..prefix.len() + at + delimiter.len()]))
+    let offset = rest.windows(delimiter.len()).position(|window| window == delimiter)?;
+    Some(Bytes::copy_from_slice(&name[..prefix.len() + offset + delimiter.len()]))
 }
 
-impl Backend for Twin {
-    type Writer = TwinWriter;
-    type Reader = TwinReader;
+impl Backend for FakeBackend {
+    type Writer = FakeWriter;
+    type Reader = FakeReader;
 
     async fn create_bucket(&self, ctx: &CallContext, request: om::CreateBucket) -> Result<om::BucketInfo, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "create_bucket")?;
-        let name = known_as(request.address.clone());
+        state.check_call(ctx, "create_bucket")?;
+        let name = bucket_map_key(request.address.clone());
         if state.buckets.contains_key(&name) {
             return Err(Error::new(ErrorCode::BucketAlreadyExists, "the bucket exists"));
         }
         let info = om::BucketInfo {
-            id: state.next(),
+            id: state.next_sequence(),
             owner: ctx.user.as_deref().unwrap_or_default().to_owned(),
             replication: "RATIS/THREE".into(),
             durability: 1,
@@ -227,7 +229,7 @@ impl Backend for Twin {
             versioning: i32::from(request.lock.is_some()),
             lock: request.lock,
             tags: request.tags,
-            settings: if request.settings.is_empty() { 0 } else { state.next() },
+            settings: if request.settings.is_empty() { 0 } else { state.next_sequence() },
             ..Default::default()
         };
         let settings = request.settings.into_iter().map(|set| (set.kind, set.document.unwrap_or_default())).collect();
@@ -239,21 +241,21 @@ impl Backend for Twin {
 
     async fn info_bucket(&self, ctx: &CallContext, request: om::InfoBucket) -> Result<om::BucketInfo, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "info_bucket")?;
+        state.check_call(ctx, "info_bucket")?;
         state.bucket(request.address).map(|bucket| bucket.info.clone())
     }
 
     async fn lookup_bucket(&self, ctx: &CallContext, request: om::LookupBucket) -> Result<om::BucketFound, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "lookup_bucket")?;
-        let has_lists = state.lists.is_some();
-        let named = request.address.as_ref().and_then(|address| state.owners.get(&address.bucket)).cloned();
+        state.check_call(ctx, "lookup_bucket")?;
+        let has_lists = state.native_acl_users.is_some();
+        let link_owner = request.address.as_ref().and_then(|address| state.link_owners.get(&address.bucket)).cloned();
         let bucket = state.bucket(request.address)?;
-        let is_known = bucket.info.settings == request.known_settings;
+        let is_cached = bucket.info.settings == request.known_settings;
         let setting = |(kind, document): (&i32, &Bytes)| om::Setting { kind: *kind, document: Some(document.clone()) };
         Ok(om::BucketFound {
-            settings: bucket.settings.iter().filter(|_| !is_known).map(setting).collect(),
-            owner: named.unwrap_or_else(|| bucket.info.owner.clone()),
+            settings: bucket.settings.iter().filter(|_| !is_cached).map(setting).collect(),
+            owner: link_owner.unwrap_or_else(|| bucket.info.owner.clone()),
             info: Some(bucket.info.clone()),
             has_lists,
         })
@@ -261,15 +263,15 @@ impl Backend for Twin {
 
     async fn get_setting(&self, ctx: &CallContext, request: om::GetSetting) -> Result<om::Setting, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "get_setting")?;
+        state.check_call(ctx, "get_setting")?;
         let document = state.bucket(request.address)?.settings.get(&request.kind).cloned();
         Ok(om::Setting { kind: request.kind, document })
     }
 
     async fn put_setting(&self, ctx: &CallContext, request: om::PutSetting) -> Result<om::Empty, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "put_setting")?;
-        let revision = state.next();
+        state.check_call(ctx, "put_setting")?;
+        let revision = state.next_sequence();
         let bucket = state.bucket(request.address)?;
         match request.document {
             Some(document) => bucket.settings.insert(request.kind, document),
@@ -281,7 +283,7 @@ impl Backend for Twin {
 
     async fn list_buckets(&self, ctx: &CallContext, request: om::ListBuckets) -> Result<om::BucketList, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "list_buckets")?;
+        state.check_call(ctx, "list_buckets")?;
         if state.buckets.is_empty() {
             return Err(Error::new(ErrorCode::VolumeNotFound, "the volume is created with its first bucket"));
         }
@@ -301,7 +303,7 @@ impl Backend for Twin {
 
     async fn update_bucket(&self, ctx: &CallContext, request: om::UpdateBucket) -> Result<om::BucketInfo, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "update_bucket")?;
+        state.check_call(ctx, "update_bucket")?;
         let bucket = state.bucket(request.address)?;
         bucket.info.versioning = request.versioning.unwrap_or(bucket.info.versioning);
         bucket.info.lock = request.lock.or(bucket.info.lock);
@@ -313,26 +315,27 @@ impl Backend for Twin {
 
     async fn delete_bucket(&self, ctx: &CallContext, request: om::DeleteBucket) -> Result<om::Empty, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "delete_bucket")?;
+        state.check_call(ctx, "delete_bucket")?;
         let bucket = state.bucket(request.address.clone())?;
         if !bucket.keys.is_empty() || !bucket.uploads.is_empty() {
             return Err(Error::new(ErrorCode::BucketNotEmpty, "the bucket is not empty"));
         }
-        state.buckets.remove(&known_as(request.address));
+        state.buckets.remove(&bucket_map_key(request.address));
         Ok(om::Empty {})
     }
 
     async fn commit_key(&self, ctx: &CallContext, request: om::CommitKey) -> Result<om::KeyCommitted, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "commit_key")?;
+        state.check_call(ctx, "commit_key")?;
         if let Some(error) = state.fail_commit.take() {
             return Err(error);
         }
-        if std::mem::take(&mut state.is_raced) {
-            let rival = om::KeyInfo { key: request.key.clone(), generation: state.next(), ..Default::default() };
-            state.bucket(request.bucket.clone())?.keys.insert(request.key.clone(), rival);
+        if std::mem::take(&mut state.race_next_commit) {
+            let competing =
+                om::KeyInfo { key: request.key.clone(), generation: state.next_sequence(), ..Default::default() };
+            state.bucket(request.bucket.clone())?.keys.insert(request.key.clone(), competing);
         }
-        let (generation, now_ms) = (state.next(), state.now_ms);
+        let (generation, now_ms) = (state.next_sequence(), state.now_ms);
         state.origins.push(request.origin());
         let bucket = state.bucket(request.bucket.clone())?;
         let replication = match bucket.keys.get(&request.key).filter(|_| request.append) {
@@ -347,13 +350,13 @@ impl Backend for Twin {
         if request.bucket_id != bucket.info.id {
             return Err(Error::new(ErrorCode::BucketChanged, "the bucket ID has changed"));
         }
-        check(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
+        check_conditions(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
         if request.is_inline && bytes.len() > bucket.info.inline_max as usize {
             return Err(Error::new(ErrorCode::TooLarge, "the inline value is too large"));
         }
         assert_eq!(bytes.len() as u64, request.length);
         if request.append {
-            let key = bucket.keys.get_mut(&request.key).ok_or_else(no_key)?;
+            let key = bucket.keys.get_mut(&request.key).ok_or_else(key_not_found)?;
             // An append keeps the existing bytes, so `content` stays the same and identifies the old and the new data.
             (key.generation, key.length, key.modified_ms) = (generation, key.length + request.length, now_ms);
             key.meta = Some(om::ObjectMeta {
@@ -388,10 +391,10 @@ impl Backend for Twin {
 
     async fn lookup_key(&self, ctx: &CallContext, request: om::LookupKey) -> Result<om::KeyFound, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "lookup_key")?;
+        state.check_call(ctx, "lookup_key")?;
         let bucket = state.bucket(request.bucket)?;
         let (settings, inline_max) = (bucket.info.settings, bucket.info.inline_max);
-        let info = bucket.keys.get(&request.key).cloned().ok_or_else(no_key)?;
+        let info = bucket.keys.get(&request.key).cloned().ok_or_else(key_not_found)?;
         require_null(&request.version)?;
         if request.content != 0 && request.content != info.content {
             return Err(Error::new(ErrorCode::KeyChanged, "the generation has changed"));
@@ -403,7 +406,7 @@ impl Backend for Twin {
 
     async fn list_keys(&self, ctx: &CallContext, request: om::ListKeys) -> Result<om::KeyList, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "list_keys")?;
+        state.check_call(ctx, "list_keys")?;
         let bucket = state.bucket(request.bucket)?;
         let limit = page_limit(request.limit);
         let mut page = om::KeyList::default();
@@ -454,16 +457,16 @@ impl Backend for Twin {
 
     async fn set_tags(&self, ctx: &CallContext, request: om::SetTags) -> Result<om::KeyCommitted, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "set_tags")?;
-        let key = state.bucket(request.bucket)?.keys.get_mut(&request.key).ok_or_else(no_key)?;
+        state.check_call(ctx, "set_tags")?;
+        let key = state.bucket(request.bucket)?.keys.get_mut(&request.key).ok_or_else(key_not_found)?;
         key.meta.get_or_insert_default().tags = request.tags;
         Ok(om::KeyCommitted { generation: key.generation, modified_ms: key.modified_ms, ..Default::default() })
     }
 
     async fn set_s3_acl(&self, ctx: &CallContext, request: om::SetS3Acl) -> Result<om::KeyCommitted, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "set_s3_acl")?;
-        let key = state.bucket(request.bucket)?.keys.get_mut(&request.key).ok_or_else(no_key)?;
+        state.check_call(ctx, "set_s3_acl")?;
+        let key = state.bucket(request.bucket)?.keys.get_mut(&request.key).ok_or_else(key_not_found)?;
         if request.if_generation != 0 && request.if_generation != key.generation {
             return Err(Error::new(ErrorCode::KeyChanged, "the generation has changed"));
         }
@@ -473,36 +476,36 @@ impl Backend for Twin {
 
     async fn set_lock(&self, ctx: &CallContext, request: om::SetLock) -> Result<om::KeyCommitted, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "set_lock")?;
+        state.check_call(ctx, "set_lock")?;
         let bucket = state.bucket(request.bucket)?;
         if bucket.info.lock.is_none() {
             return Err(Error::new(ErrorCode::LockNotEnabled, "Object Lock is not enabled"));
         }
-        let key = bucket.keys.get_mut(&request.key).ok_or_else(no_key)?;
-        let (lock, wanted) = (key.meta.get_or_insert_default().lock.get_or_insert_default(), request.lock.unwrap());
+        let key = bucket.keys.get_mut(&request.key).ok_or_else(key_not_found)?;
+        let (lock, requested) = (key.meta.get_or_insert_default().lock.get_or_insert_default(), request.lock.unwrap());
         if request.retention {
-            (lock.mode, lock.until_ms) = (wanted.mode, wanted.until_ms);
+            (lock.mode, lock.until_ms) = (requested.mode, requested.until_ms);
         }
-        lock.held = wanted.held.or(lock.held);
+        lock.held = requested.held.or(lock.held);
         Ok(om::KeyCommitted { generation: key.generation, modified_ms: key.modified_ms, ..Default::default() })
     }
 
     async fn rename_key(&self, ctx: &CallContext, request: om::RenameKey) -> Result<om::Empty, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "rename_key")?;
+        state.check_call(ctx, "rename_key")?;
         let keys = &mut state.bucket(request.bucket)?.keys;
-        check(request.if_from.as_ref(), Some(keys.get(&request.from).ok_or_else(no_key)?))?;
-        check(request.if_to.as_ref(), keys.get(&request.to))?;
-        let info = keys.remove(&request.from).ok_or_else(no_key)?;
+        check_conditions(request.if_from.as_ref(), Some(keys.get(&request.from).ok_or_else(key_not_found)?))?;
+        check_conditions(request.if_to.as_ref(), keys.get(&request.to))?;
+        let info = keys.remove(&request.from).ok_or_else(key_not_found)?;
         keys.insert(request.to.clone(), om::KeyInfo { key: request.to, ..info });
         Ok(om::Empty {})
     }
 
     async fn delete_key(&self, ctx: &CallContext, request: om::DeleteKey) -> Result<om::KeyDeleted, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "delete_key")?;
+        state.check_call(ctx, "delete_key")?;
         let bucket = state.bucket(request.bucket)?;
-        check(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
+        check_conditions(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
         require_null(&request.version)?;
         bucket.keys.remove(&request.key);
         Ok(om::KeyDeleted { version: request.version, delete_marker: false })
@@ -510,18 +513,18 @@ impl Backend for Twin {
 
     async fn delete_keys(&self, ctx: &CallContext, request: om::DeleteKeys) -> Result<om::DeleteKeysReply, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "delete_keys")?;
+        state.check_call(ctx, "delete_keys")?;
         let bucket = state.bucket(request.bucket)?;
-        let version = |at: usize| request.versions.get(at).cloned().unwrap_or_default();
-        let name = |at: usize, key: &Bytes| {
-            require_null(&version(at))?;
+        let version = |index: usize| request.versions.get(index).cloned().unwrap_or_default();
+        let name = |index: usize, key: &Bytes| {
+            require_null(&version(index))?;
             ozone_common::name::KeyName::new(key.clone())
         };
         let errors: Vec<common::Error> = request
             .keys
             .iter()
             .enumerate()
-            .map(|(at, key)| match name(at, key) {
+            .map(|(index, key)| match name(index, key) {
                 Ok(_) => {
                     bucket.keys.remove(key);
                     common::Error::default()
@@ -529,7 +532,7 @@ impl Backend for Twin {
                 Err(error) => common::Error { code: error.code as u32, message: error.message, ..Default::default() },
             })
             .collect();
-        let deleted = (0..errors.len()).map(|at| om::KeyDeleted { version: version(at), delete_marker: false });
+        let deleted = (0..errors.len()).map(|index| om::KeyDeleted { version: version(index), delete_marker: false });
         Ok(om::DeleteKeysReply { deleted: deleted.collect(), errors })
     }
 
@@ -539,8 +542,8 @@ impl Backend for Twin {
         request: om::InitiateUpload,
     ) -> Result<om::UploadInitiated, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "initiate_upload")?;
-        let (id, now_ms) = (format!("{:032x}", state.next()), state.now_ms);
+        state.check_call(ctx, "initiate_upload")?;
+        let (id, now_ms) = (format!("{:032x}", state.next_sequence()), state.now_ms);
         let upload = Upload {
             meta: request.meta.unwrap_or_default(),
             owner: ctx.user.as_deref().unwrap_or_default().to_owned(),
@@ -553,15 +556,15 @@ impl Backend for Twin {
 
     async fn commit_part(&self, ctx: &CallContext, request: om::CommitPart) -> Result<om::PartCommitted, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "commit_part")?;
+        state.check_call(ctx, "commit_part")?;
         let (now_ms, id) = (state.now_ms, (request.key, request.upload));
         let bucket = state.bucket(request.bucket.clone())?;
         let replication = replication_of(bucket.uploads.get(&id).map(|upload| &upload.meta), &bucket.info);
         let bytes = state.take_blocks(&request.blocks, &replication);
         let bucket = state.bucket(request.bucket)?;
-        let upload = bucket.uploads.get_mut(&id).ok_or_else(no_upload)?;
-        let asked = upload.meta.checksum.as_ref().map_or(0, |sum| sum.algorithm);
-        if asked != 0 && request.checksum.as_ref().is_some_and(|sum| sum.algorithm != asked) {
+        let upload = bucket.uploads.get_mut(&id).ok_or_else(upload_not_found)?;
+        let upload_algorithm = upload.meta.checksum.as_ref().map_or(0, |sum| sum.algorithm);
+        if upload_algorithm != 0 && request.checksum.as_ref().is_some_and(|sum| sum.algorithm != upload_algorithm) {
             return Err(Error::invalid("the checksum algorithm differs from the upload's"));
         }
         let info = om::PartInfo {
@@ -579,9 +582,9 @@ impl Backend for Twin {
 
     async fn list_parts(&self, ctx: &CallContext, request: om::ListParts) -> Result<om::PartList, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "list_parts")?;
+        state.check_call(ctx, "list_parts")?;
         let bucket = state.bucket(request.bucket)?;
-        let upload = bucket.uploads.get(&(request.key, request.upload)).ok_or_else(no_upload)?;
+        let upload = bucket.uploads.get(&(request.key, request.upload)).ok_or_else(upload_not_found)?;
         let mut parts: Vec<om::PartInfo> =
             upload.parts.range(request.after_part + 1..).map(|(_, (info, _))| info.clone()).collect();
         let limit = page_limit(request.limit);
@@ -598,19 +601,19 @@ impl Backend for Twin {
 
     async fn list_uploads(&self, ctx: &CallContext, request: om::ListUploads) -> Result<om::UploadList, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "list_uploads")?;
+        state.check_call(ctx, "list_uploads")?;
         let bucket = state.bucket(request.bucket)?;
         let limit = page_limit(request.limit);
         let mut page = om::UploadList::default();
         let mut seen = BTreeSet::new();
         let after_common = common_prefix(&request.key_marker, &request.prefix, &request.delimiter);
         for ((name, id), upload) in &bucket.uploads {
-            let behind = match name.cmp(&request.key_marker) {
+            let is_after_marker = match name.cmp(&request.key_marker) {
                 std::cmp::Ordering::Greater => true,
                 std::cmp::Ordering::Equal => !request.upload_marker.is_empty() && *id > request.upload_marker,
                 std::cmp::Ordering::Less => false,
             };
-            if !behind || !name.starts_with(&request.prefix) {
+            if !is_after_marker || !name.starts_with(&request.prefix) {
                 continue;
             }
             let common = common_prefix(name, &request.prefix, &request.delimiter);
@@ -640,35 +643,41 @@ impl Backend for Twin {
 
     async fn complete_upload(&self, ctx: &CallContext, request: om::CompleteUpload) -> Result<om::KeyCommitted, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "complete_upload")?;
-        let (generation, now_ms) = (state.next(), state.now_ms);
+        state.check_call(ctx, "complete_upload")?;
+        let (generation, now_ms) = (state.next_sequence(), state.now_ms);
         let bucket = state.bucket(request.bucket)?;
         let id = (request.key.clone(), request.upload.clone());
         let Some(upload) = bucket.uploads.get(&id) else {
             return match (bucket.completed.get(&request.upload), bucket.keys.get(&request.key)) {
-                (Some(made), Some(key)) if *made == key.generation => {
-                    Ok(om::KeyCommitted { generation: *made, modified_ms: key.modified_ms, ..Default::default() })
+                (Some(completed_generation), Some(key)) if *completed_generation == key.generation => {
+                    Ok(om::KeyCommitted {
+                        generation: *completed_generation,
+                        modified_ms: key.modified_ms,
+                        ..Default::default()
+                    })
                 }
-                _ => Err(no_upload()),
+                _ => Err(upload_not_found()),
             };
         };
-        check(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
+        check_conditions(request.conditions.as_ref(), bucket.keys.get(&request.key))?;
         if request.parts.windows(2).any(|pair| pair[0].part >= pair[1].part) {
             return Err(Error::new(ErrorCode::InvalidPartOrder, "the parts are not in ascending order"));
         }
         let mut parts = Vec::new();
         let mut bytes = BytesMut::new();
-        for (at, named) in request.parts.iter().enumerate() {
-            let bad = || Error::new(ErrorCode::InvalidPart, "a listed part is missing or does not match");
-            let (info, data) = upload.parts.get(&named.part).ok_or_else(bad)?;
-            let sum = named.checksum.as_ref().filter(|sum| sum.algorithm != 0);
-            let same = |sum: &om::Checksum| {
-                info.checksum.as_ref().is_some_and(|ours| (ours.algorithm, &ours.value) == (sum.algorithm, &sum.value))
+        for (index, listed) in request.parts.iter().enumerate() {
+            let invalid_part = || Error::new(ErrorCode::InvalidPart, "a listed part is missing or does not match");
+            let (info, data) = upload.parts.get(&listed.part).ok_or_else(invalid_part)?;
+            let sum = listed.checksum.as_ref().filter(|sum| sum.algorithm != 0);
+            let matches_stored = |sum: &om::Checksum| {
+                info.checksum
+                    .as_ref()
+                    .is_some_and(|stored| (stored.algorithm, &stored.value) == (sum.algorithm, &sum.value))
             };
-            if info.md5 != named.md5 || !sum.is_none_or(same) {
-                return Err(bad());
+            if info.md5 != listed.md5 || !sum.is_none_or(matches_stored) {
+                return Err(invalid_part());
             }
-            if at + 1 < request.parts.len() && info.length < PART_LENGTH_MIN {
+            if index + 1 < request.parts.len() && info.length < PART_LENGTH_MIN {
                 return Err(Error::new(ErrorCode::EntityTooSmall, "a part is too small"));
             }
             parts.push(info.clone());
@@ -680,8 +689,9 @@ impl Backend for Twin {
         }
         let kind = upload.meta.checksum.clone().or_else(|| request.checksum.clone());
         // The fake cannot compute a full-object checksum from ciphertext. The real OM does not need the data for that.
-        let hashed = |kind: &om::Checksum| kind.algorithm != 0 && (kind.composite || upload.meta.encryption.is_none());
-        let computed = kind.filter(hashed).map(|kind| whole(&kind, &parts, &bytes));
+        let can_compute =
+            |kind: &om::Checksum| kind.algorithm != 0 && (kind.composite || upload.meta.encryption.is_none());
+        let computed = kind.filter(can_compute).map(|kind| object_checksum(&kind, &parts, &bytes));
         if let Some(expected) = request.checksum.as_ref().filter(|sum| sum.algorithm != 0)
             && computed.as_ref().is_none_or(|sum| (sum.algorithm, &sum.value) != (expected.algorithm, &expected.value))
         {
@@ -720,15 +730,15 @@ impl Backend for Twin {
 
     async fn abort_upload(&self, ctx: &CallContext, request: om::AbortUpload) -> Result<om::Empty, Error> {
         let mut state = self.state.lock();
-        state.call(ctx, "abort_upload")?;
+        state.check_call(ctx, "abort_upload")?;
         let bucket = state.bucket(request.bucket)?;
-        bucket.uploads.remove(&(request.key, request.upload)).map(|_| om::Empty {}).ok_or_else(no_upload)
+        bucket.uploads.remove(&(request.key, request.upload)).map(|_| om::Empty {}).ok_or_else(upload_not_found)
     }
 
-    fn writer(&self, ctx: &CallContext, bucket: &om::BucketInfo, _: Option<u64>) -> Result<TwinWriter, Error> {
-        self.state.lock().call(ctx, "writer")?;
+    fn writer(&self, ctx: &CallContext, bucket: &om::BucketInfo, _: Option<u64>) -> Result<FakeWriter, Error> {
+        self.state.lock().check_call(ctx, "writer")?;
         let (replication, inline_max) = (bucket.replication.clone(), bucket.inline_max as usize);
-        Ok(TwinWriter { twin: self.clone(), bytes: BytesMut::new(), replication, inline_max })
+        Ok(FakeWriter { backend: self.clone(), bytes: BytesMut::new(), replication, inline_max })
     }
 
     fn reader(
@@ -737,18 +747,18 @@ impl Backend for Twin {
         _: &om::BucketAddress,
         found: &om::KeyFound,
         range: Range<u64>,
-    ) -> Result<TwinReader, Error> {
+    ) -> Result<FakeReader, Error> {
         let info = found.info.as_ref().expect("the lookup result should contain a key");
         assert!(range.start <= range.end && range.end <= info.length, "{range:?} of {}", info.length);
         let mut state = self.state.lock();
-        state.call(ctx, "reader")?;
+        state.check_call(ctx, "reader")?;
         let bytes = state.data[&info.content].slice(range.start as usize..range.end as usize);
-        Ok(TwinReader { bytes, given: 0, fail_at: state.fail_read_at })
+        Ok(FakeReader { bytes, position: 0, fail_at: state.fail_read_at })
     }
 }
 
 /// Computes the checksum of a multipart object: from its data, or from its parts' checksums if `kind` is composite.
-fn whole(kind: &om::Checksum, parts: &[om::PartInfo], bytes: &[u8]) -> om::Checksum {
+fn object_checksum(kind: &om::Checksum, parts: &[om::PartInfo], bytes: &[u8]) -> om::Checksum {
     let algorithm = Algorithm::from_number(kind.algorithm).expect("the checksum algorithm should be known");
     let mut hasher = Hasher::new(algorithm);
     if !kind.composite {
@@ -761,14 +771,14 @@ fn whole(kind: &om::Checksum, parts: &[om::PartInfo], bytes: &[u8]) -> om::Check
     om::Checksum { composite: true, parts: parts.len() as u32, ..hasher.finish().to_om() }
 }
 
-pub(crate) struct TwinWriter {
-    twin: Twin,
+pub(crate) struct FakeWriter {
+    backend: FakeBackend,
     bytes: BytesMut,
     replication: String,
     inline_max: usize,
 }
 
-impl ObjectWriter for TwinWriter {
+impl ObjectWriter for FakeWriter {
     async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.bytes.extend_from_slice(&bytes);
         Ok(())
@@ -785,43 +795,43 @@ impl ObjectWriter for TwinWriter {
             written.inline = Some(bytes);
             return Ok(written);
         }
-        let mut state = self.twin.state.lock();
-        let id = state.next();
+        let mut state = self.backend.state.lock();
+        let id = state.next_sequence();
         written.blocks.push(common::Block { id, epoch: 1, length: written.length, crc32c: written.crc32c });
         state.blocks.insert(id, (self.replication, bytes));
         Ok(written)
     }
 }
 
-pub(crate) struct TwinReader {
+pub(crate) struct FakeReader {
     bytes: Bytes,
-    given: u64,
+    position: u64,
     fail_at: Option<u64>,
 }
 
-impl TwinReader {
-    fn give(&mut self) -> Result<Option<Bytes>, Error> {
-        if self.fail_at.is_some_and(|at| self.given >= at) {
+impl FakeReader {
+    fn next_fragment(&mut self) -> Result<Option<Bytes>, Error> {
+        if self.fail_at.is_some_and(|offset| self.position >= offset) {
             return Err(Error::new(ErrorCode::Corrupt, "no replica is readable"));
         }
         if self.bytes.is_empty() {
             return Ok(None);
         }
-        let piece = self.bytes.split_to(self.bytes.len().min(PIECE));
-        self.given += piece.len() as u64;
-        Ok(Some(piece))
+        let fragment = self.bytes.split_to(self.bytes.len().min(FRAGMENT_SIZE));
+        self.position += fragment.len() as u64;
+        Ok(Some(fragment))
     }
 }
 
-impl ObjectReader for TwinReader {
+impl ObjectReader for FakeReader {
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        self.give()
+        self.next_fragment()
     }
 }
 
-impl Pieces for TwinReader {
+impl ByteStream for FakeReader {
     fn poll_next(&mut self, _: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
-        Poll::Ready(self.give())
+        Poll::Ready(self.next_fragment())
     }
     fn remaining(&self) -> u64 {
         self.bytes.len() as u64

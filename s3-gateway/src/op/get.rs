@@ -10,34 +10,34 @@ use std::ops::Range;
 use super::backend::{Backend, ObjectReader};
 use super::lifecycle::put_expiration;
 use super::object::{self, PARTS_COUNT};
-use super::version::{refuse_marker, version_of};
-use super::{Place, Request, action};
-use crate::auth::Means;
-use crate::condition::range_fits;
-use crate::encryption::{Keys, Lock, Reading, reading};
+use super::version::{reject_delete_marker, version_of};
+use super::{ObjectRef, Request, action};
+use crate::auth::AuthMethod;
+use crate::condition::if_range_matches;
+use crate::encryption::{EncryptionKey, Keyring, PlaintextReader, customer_key_for_read};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::range::{ByteRange, NotSatisfiable};
-use crate::response::{Pieces, Response};
+use crate::response::{ByteStream, Response};
 
 /// Maximum number of lookups for an object that keeps being overwritten before its first byte is read.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Maximum size in bytes of a response that is sent without holding a memory reservation. A connection's buffers hold
 /// this much anyway.
-const SMALL_MAX: usize = 64 << 10;
+const SMALL_RESPONSE_MAX: usize = 64 << 10;
 
 /// The portion of an object that a request selects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Wanted {
+enum Selection {
     Whole,
     Range(ByteRange),
     Part(u32),
 }
 
-impl Wanted {
-    fn read(request: &Request) -> S3Result<Self> {
+impl Selection {
+    fn from_request(request: &Request) -> S3Result<Self> {
         let range = object::text(&request.headers, header::RANGE);
         let Some(text) = request.query.bytes("partNumber") else {
             return Ok(range.and_then(ByteRange::parse).map_or(Self::Whole, Self::Range));
@@ -98,7 +98,7 @@ fn not_satisfiable(length: u64) -> S3Error {
 }
 
 /// The headers of a response, and the byte range to send as its body.
-struct Answer {
+struct PreparedResponse {
     response: Response,
     length: u64,
     range: Range<u64>,
@@ -106,24 +106,30 @@ struct Answer {
 
 /// Evaluates preconditions and ranges, and builds the response headers. `Ok(Err(_))` is a complete response without a
 /// body (304 Not Modified).
-fn answer(request: &Request, wanted: Wanted, info: &om::KeyInfo) -> S3Result<Result<Answer, Response>> {
+fn prepare_response(
+    request: &Request,
+    selection: Selection,
+    info: &om::KeyInfo,
+) -> S3Result<Result<PreparedResponse, Response>> {
     // An anonymous override of `Content-Type` would let a web page run an uploaded image as a script.
-    if request.identity.means() == Means::Nothing && request.query.names().any(|name| name.starts_with(b"response-")) {
+    if request.identity.auth_method() == AuthMethod::Anonymous
+        && request.query.names().any(|name| name.starts_with(b"response-"))
+    {
         let message = "response-* header overrides cannot be used in anonymous requests";
         return Err(S3Error::new(S3Code::InvalidRequest, message));
     }
-    if let Some(response) = object::judge(&request.headers, info)? {
+    if let Some(response) = object::check_preconditions(&request.headers, info)? {
         return Ok(Err(response));
     }
     let if_range = object::text(&request.headers, header::IF_RANGE);
-    let wanted = match wanted {
-        Wanted::Range(_) if !range_fits(if_range, &ETag::of(info), info.modified_ms) => Wanted::Whole,
-        wanted => wanted,
+    let selection = match selection {
+        Selection::Range(_) if !if_range_matches(if_range, &ETag::from_key(info), info.modified_ms) => Selection::Whole,
+        other => other,
     };
-    let (range, part) = wanted.resolve(info)?;
+    let (range, part) = selection.resolve(info)?;
     let mut response = Response::new(if range.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK });
-    object::put_facts(&mut response.headers, info, |name| request.query.bytes(name))?;
-    let part_wanted = matches!(wanted, Wanted::Part(_));
+    object::put_object_headers(&mut response.headers, info, |name| request.query.bytes(name))?;
+    let is_part_request = matches!(selection, Selection::Part(_));
     if object::wants_checksum(&request.headers) {
         let whole = info.meta.as_ref().and_then(|meta| meta.checksum.as_ref());
         match (part, &range) {
@@ -134,12 +140,12 @@ fn answer(request: &Request, wanted: Wanted, info: &om::KeyInfo) -> S3Result<Res
                 object::put_checksum(&mut response.headers, sum.as_ref());
             }
             (None, None) => object::put_checksum(&mut response.headers, whole),
-            (None, Some(_)) if part_wanted => object::put_checksum(&mut response.headers, whole),
+            (None, Some(_)) if is_part_request => object::put_checksum(&mut response.headers, whole),
             // No checksum is stored for an arbitrary range.
             (None, Some(_)) => {}
         }
     }
-    if part_wanted && !info.parts.is_empty() {
+    if is_part_request && !info.parts.is_empty() {
         response.headers.insert(PARTS_COUNT.clone(), HeaderValue::from(info.parts.len()));
     }
     if let Some(range) = range.as_ref().filter(|range| !range.is_empty())
@@ -149,37 +155,37 @@ fn answer(request: &Request, wanted: Wanted, info: &om::KeyInfo) -> S3Result<Res
     }
     let range = range.unwrap_or(0..info.length);
     let length = range.end - range.start;
-    Ok(Ok(Answer { response, length, range }))
+    Ok(Ok(PreparedResponse { response, length, range }))
 }
 
 impl<B: Backend> Gateway<B> {
     /// Returns a reader for a byte range of an object that has been looked up. `lock` decrypts an encrypted object.
-    pub(super) fn read(
+    pub(super) fn open_reader(
         &self,
         ctx: &CallContext,
         bucket: &om::BucketAddress,
         found: &om::KeyFound,
         range: Range<u64>,
-        lock: Option<&Lock>,
-    ) -> Result<Reading<B::Reader>, Error> {
+        lock: Option<&EncryptionKey>,
+    ) -> Result<PlaintextReader<B::Reader>, Error> {
         match (lock, &found.info) {
             (Some(lock), Some(info)) => {
                 let stored = as_stored(found.clone());
-                Reading::opened(info, lock, range, |range| self.client.reader(ctx, bucket, &stored, range))
+                PlaintextReader::decrypting(info, lock, range, |range| self.client.reader(ctx, bucket, &stored, range))
             }
-            _ => self.client.reader(ctx, bucket, found, range).map(Reading::Plain),
+            _ => self.client.reader(ctx, bucket, found, range).map(PlaintextReader::Plain),
         }
     }
 
-    async fn look_up(
+    async fn lookup_for_read(
         &self,
         request: &Request,
-        place: &mut Place,
-        wanted: Wanted,
+        object: &mut ObjectRef,
+        selection: Selection,
         want_data: bool,
     ) -> S3Result<om::KeyFound> {
         let may_be_whole = request.headers.contains_key(header::IF_RANGE);
-        let (data_offset, data_length) = if may_be_whole { (0, 0) } else { wanted.hint() };
+        let (data_offset, data_length) = if may_be_whole { (0, 0) } else { selection.hint() };
         let version = version_of(&request.query)?;
         let lookup = om::LookupKey {
             want_data,
@@ -189,20 +195,20 @@ impl<B: Backend> Gateway<B> {
             markers: true,
             ..Default::default()
         };
-        refuse_marker(self.seek(request, action(request), place, lookup).await?, version)
+        reject_delete_marker(self.lookup_authorized(request, action(request), object, lookup).await?, version)
     }
 
     /// Returns an object's metadata.
     pub(super) async fn head_object(&self, request: Request) -> S3Result<Response> {
-        let mut place = self.place(&request)?;
-        let wanted = Wanted::read(&request)?;
-        let found = self.look_up(&request, &mut place, wanted, false).await?;
+        let mut object = self.target_object(&request)?;
+        let selection = Selection::from_request(&request)?;
+        let found = self.lookup_for_read(&request, &mut object, selection, false).await?;
         let info = found.info.clone().unwrap_or_default();
-        Keys::check(encryption_of(&info), reading(&request.headers)?.as_ref())?;
-        match answer(&request, wanted, &info)? {
-            Ok(mut answer) => {
-                self.put_expiration(&mut answer.response, &request, &place, &found).await?;
-                Ok(answer.response.number(header::CONTENT_LENGTH, answer.length))
+        Keyring::check_customer_key(encryption_of(&info), customer_key_for_read(&request.headers)?.as_ref())?;
+        match prepare_response(&request, selection, &info)? {
+            Ok(mut prepared) => {
+                self.put_expiration(&mut prepared.response, &request, &object, &found).await?;
+                Ok(prepared.response.number(header::CONTENT_LENGTH, prepared.length))
             }
             Err(response) => Ok(response),
         }
@@ -210,18 +216,18 @@ impl<B: Backend> Gateway<B> {
 
     /// Returns an object, or a range of it.
     pub(super) async fn get_object(&self, request: Request) -> S3Result<Response> {
-        let mut place = self.place(&request)?;
-        let wanted = Wanted::read(&request)?;
+        let mut object = self.target_object(&request)?;
+        let selection = Selection::from_request(&request)?;
         for _ in 1..ATTEMPTS_MAX {
-            match self.try_get(&request, &mut place, wanted).await? {
+            match self.try_get(&request, &mut object, selection).await? {
                 Ok(response) => return Ok(response),
                 // The object was overwritten between the lookup and the first byte.
                 Err(error) => {
-                    tracing::debug!(%error, request_id = &*place.ctx.request_id, "object changed; retrying the lookup")
+                    tracing::debug!(%error, request_id = &*object.ctx.request_id, "object changed; retrying the lookup")
                 }
             }
         }
-        self.try_get(&request, &mut place, wanted).await?.map_err(S3Error::from)
+        self.try_get(&request, &mut object, selection).await?.map_err(S3Error::from)
     }
 
     /// Sets the `x-amz-expiration` header. Skips the bucket lookup if the bucket has no settings.
@@ -229,11 +235,11 @@ impl<B: Backend> Gateway<B> {
         &self,
         response: &mut Response,
         request: &Request,
-        place: &Place,
+        object: &ObjectRef,
         found: &om::KeyFound,
     ) -> S3Result<()> {
         if found.settings != 0 && !request.query.has("versionId") {
-            let bucket = self.bucket(request, &place.bucket).await?;
+            let bucket = self.bucket(request, &object.bucket).await?;
             let info = found.info.as_ref();
             let tags = info.and_then(|info| info.meta.as_ref()).map(|meta| &meta.tags);
             if let (Some(info), Some(tags)) = (info, tags) {
@@ -244,19 +250,25 @@ impl<B: Backend> Gateway<B> {
     }
 
     /// Makes one attempt at a GET. An inner error means that the object changed, so a new lookup may succeed.
-    async fn try_get(&self, request: &Request, place: &mut Place, wanted: Wanted) -> S3Result<Result<Response, Error>> {
-        let found = self.look_up(request, place, wanted, true).await?;
+    async fn try_get(
+        &self,
+        request: &Request,
+        object: &mut ObjectRef,
+        selection: Selection,
+    ) -> S3Result<Result<Response, Error>> {
+        let found = self.lookup_for_read(request, object, selection, true).await?;
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
-        let lock = self.keys.unlock(encryption_of(info), reading(&request.headers)?.as_ref()).await?;
-        let Answer { mut response, length, range } = match answer(request, wanted, info)? {
-            Ok(answer) => answer,
+        let lock =
+            self.keyring.unwrap_key(encryption_of(info), customer_key_for_read(&request.headers)?.as_ref()).await?;
+        let PreparedResponse { mut response, length, range } = match prepare_response(request, selection, info)? {
+            Ok(prepared) => prepared,
             Err(response) => return Ok(Ok(response)),
         };
-        self.put_expiration(&mut response, request, place, &found).await?;
+        self.put_expiration(&mut response, request, object, &found).await?;
         if length == 0 {
             return Ok(Ok(response));
         }
-        let mut reader = self.read(&place.ctx, &place.address(), &found, range, lock.as_ref())?;
+        let mut reader = self.open_reader(&object.ctx, &object.address(), &found, range, lock.as_ref())?;
         let flow = self.memory.flow(length.min(self.read_window())).await?;
         reader.set_window(flow.window());
         // Read the first chunk before sending the headers, so that an early failure can still become an error response.
@@ -267,7 +279,7 @@ impl<B: Backend> Gateway<B> {
             Err(error) => return Err(error.into()),
         };
         Ok(Ok(match reader.remaining() {
-            0 if first.len() <= SMALL_MAX => response.bytes(first),
+            0 if first.len() <= SMALL_RESPONSE_MAX => response.bytes(first),
             _ => response.stream(first, Box::new(reader), flow),
         }))
     }

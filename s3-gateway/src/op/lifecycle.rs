@@ -27,7 +27,7 @@ const CONFIGURATION_MAX: usize = 512 << 10;
 const RULES_MAX: usize = 1000;
 const ID_LENGTH_MAX: usize = 255;
 /// Maximum number of noncurrent versions that a rule can retain, as in S3.
-const KEEP_MAX: u32 = 100;
+const NONCURRENT_VERSIONS_MAX: u32 = 100;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const ROOT: &str = "LifecycleConfiguration";
 static EXPIRATION: HeaderName = HeaderName::from_static("x-amz-expiration");
@@ -38,14 +38,14 @@ fn malformed<T>(message: &'static str) -> S3Result<T> {
     Err(S3Error::new(S3Code::MalformedXML, message))
 }
 
-fn refused<T>(code: S3Code, message: impl Into<std::borrow::Cow<'static, str>>) -> S3Result<T> {
+fn reject<T>(code: S3Code, message: impl Into<std::borrow::Cow<'static, str>>) -> S3Result<T> {
     Err(S3Error::new(code, message))
 }
 
-fn read(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
+fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
     let root = parse(bytes, ROOT)?;
-    root.only(&["Rule"])?;
-    let mut rules: Vec<Rule> = root.all("Rule").map(read_rule).collect::<S3Result<_>>()?;
+    root.allow_only(&["Rule"])?;
+    let mut rules: Vec<Rule> = root.all("Rule").map(parse_rule).collect::<S3Result<_>>()?;
     if !(1..=RULES_MAX).contains(&rules.len()) {
         return malformed("a lifecycle configuration must contain 1 to 1,000 rules");
     }
@@ -56,16 +56,26 @@ fn read(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
         }
         if !ids.insert(rule.id.clone()) {
             let message = format!("rule ID must be unique; found the same ID for more than one rule: {}", rule.id);
-            return refused(S3Code::InvalidArgument, message);
+            return reject(S3Code::InvalidArgument, message);
         }
     }
     Ok(om::Lifecycle { rules })
 }
 
-fn read_rule(element: &Element<'_>) -> S3Result<Rule> {
+fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
     let (expire, noncurrent, abort) = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload");
     let transitions = ["Transition", "NoncurrentVersionTransition"];
-    element.only(&["ID", "Status", "Prefix", "Filter", expire, noncurrent, abort, transitions[0], transitions[1]])?;
+    element.allow_only(&[
+        "ID",
+        "Status",
+        "Prefix",
+        "Filter",
+        expire,
+        noncurrent,
+        abort,
+        transitions[0],
+        transitions[1],
+    ])?;
     let disabled = match element.require("Status")? {
         "Enabled" => false,
         "Disabled" => true,
@@ -74,77 +84,77 @@ fn read_rule(element: &Element<'_>) -> S3Result<Rule> {
     let mut rule = Rule { id: element.get("ID")?.unwrap_or_default().to_owned(), disabled, ..Rule::default() };
     if rule.id.chars().count() > ID_LENGTH_MAX {
         let message = format!("ID length should not exceed allowed limit of {ID_LENGTH_MAX}");
-        return refused(S3Code::InvalidArgument, message);
+        return reject(S3Code::InvalidArgument, message);
     }
     match (element.get("Prefix")?, element.child("Filter")?) {
         (Some(prefix), None) => (rule.prefix, rule.prefix_alone) = (prefix.to_owned(), true),
-        (None, Some(filter)) => read_filter(filter, &mut rule)?,
+        (None, Some(filter)) => parse_filter(filter, &mut rule)?,
         _ => return malformed("a rule must contain either a Filter or a Prefix"),
     }
     if let Some(action) = element.child(expire)? {
-        read_expiration(action, &mut rule)?;
+        parse_expiration(action, &mut rule)?;
     }
     if let Some(action) = element.child(noncurrent)? {
-        action.only(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
-        rule.noncurrent_days = days(action, "NoncurrentDays")?;
+        action.allow_only(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
+        rule.noncurrent_days = parse_days(action, "NoncurrentDays")?;
         let keep = action.number("NewerNoncurrentVersions")?;
-        if keep.is_some_and(|keep| !(1..=KEEP_MAX).contains(&keep)) {
-            let message = format!("NewerNoncurrentVersions must be a number from 1 to {KEEP_MAX}");
-            return refused(S3Code::InvalidArgument, message);
+        if keep.is_some_and(|keep| !(1..=NONCURRENT_VERSIONS_MAX).contains(&keep)) {
+            let message = format!("NewerNoncurrentVersions must be a number from 1 to {NONCURRENT_VERSIONS_MAX}");
+            return reject(S3Code::InvalidArgument, message);
         }
         rule.noncurrent_keep = keep.unwrap_or_default();
     }
     if let Some(action) = element.child(abort)? {
-        action.only(&["DaysAfterInitiation"])?;
-        rule.abort_days = days(action, "DaysAfterInitiation")?;
+        action.allow_only(&["DaysAfterInitiation"])?;
+        rule.abort_days = parse_days(action, "DaysAfterInitiation")?;
     }
-    let mut moves = false;
+    let mut has_transition = false;
     for action in transitions.iter().flat_map(|name| element.all(name)) {
-        action.only(&["Days", "Date", "StorageClass", "NoncurrentDays", "NewerNoncurrentVersions"])?;
-        date(action)?;
-        moves = true;
+        action.allow_only(&["Days", "Date", "StorageClass", "NoncurrentDays", "NewerNoncurrentVersions"])?;
+        parse_date(action)?;
+        has_transition = true;
     }
     let expires = rule.expire_days != 0 || rule.expire_ms.is_some() || rule.expire_marker;
-    if moves {
+    if has_transition {
         // Reject transitions instead of ignoring them, because the client would assume that they take effect.
         return Err(S3Error::not_implemented("transitioning objects to another storage class"));
     }
     if !expires && rule.noncurrent_days == 0 && rule.abort_days == 0 {
-        return refused(S3Code::InvalidRequest, "at least one action needs to be specified in a rule");
+        return reject(S3Code::InvalidRequest, "at least one action needs to be specified in a rule");
     }
     let by_size = rule.larger_than.is_some() || rule.smaller_than.is_some();
     if rule.expire_marker && !rule.tags.is_empty() {
-        return refused(S3Code::InvalidRequest, "ExpiredObjectDeleteMarker cannot be specified with tags");
+        return reject(S3Code::InvalidRequest, "ExpiredObjectDeleteMarker cannot be specified with tags");
     }
     if rule.abort_days != 0 && (by_size || !rule.tags.is_empty()) {
         let message = "AbortIncompleteMultipartUpload cannot be specified with tags or object sizes";
-        return refused(S3Code::InvalidRequest, message);
+        return reject(S3Code::InvalidRequest, message);
     }
     Ok(rule)
 }
 
-fn read_filter(filter: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
+fn parse_filter(filter: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
     let and = filter.child("And")?;
-    let all = ["And", "Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"];
-    filter.only(&all)?;
+    let allowed_elements = ["And", "Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"];
+    filter.allow_only(&allowed_elements)?;
     if filter.count() > 1 {
         return malformed("a Filter can contain only one condition; use And to combine several");
     }
-    let of = and.unwrap_or(filter);
-    of.only(&all[1..])?;
-    rule.prefix = of.get("Prefix")?.unwrap_or_default().to_owned();
-    rule.larger_than = of.number("ObjectSizeGreaterThan")?;
-    rule.smaller_than = of.number("ObjectSizeLessThan")?;
+    let conditions = and.unwrap_or(filter);
+    conditions.allow_only(&allowed_elements[1..])?;
+    rule.prefix = conditions.get("Prefix")?.unwrap_or_default().to_owned();
+    rule.larger_than = conditions.number("ObjectSizeGreaterThan")?;
+    rule.smaller_than = conditions.number("ObjectSizeLessThan")?;
     if rule.larger_than.zip(rule.smaller_than).is_some_and(|(larger, smaller)| smaller <= larger) {
         let message = "ObjectSizeLessThan has to be a value greater than ObjectSizeGreaterThan";
-        return refused(S3Code::InvalidRequest, message);
+        return reject(S3Code::InvalidRequest, message);
     }
     let mut names = BTreeSet::new();
-    for tag in of.all("Tag") {
-        tag.only(&["Key", "Value"])?;
+    for tag in conditions.all("Tag") {
+        tag.allow_only(&["Key", "Value"])?;
         let (name, value) = (tag.require("Key")?.to_owned(), tag.require("Value")?.to_owned());
         if !names.insert(name.clone()) {
-            return refused(S3Code::InvalidRequest, "duplicate tag keys are not allowed");
+            return reject(S3Code::InvalidRequest, "duplicate tag keys are not allowed");
         }
         rule.tags.push(Tag { name, value });
     }
@@ -152,35 +162,35 @@ fn read_filter(filter: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
         .map_err(|error| S3Error::new(S3Code::InvalidRequest, error.message))
 }
 
-fn read_expiration(action: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
-    action.only(&["Days", "Date", "ExpiredObjectDeleteMarker"])?;
+fn parse_expiration(action: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
+    action.allow_only(&["Days", "Date", "ExpiredObjectDeleteMarker"])?;
     if action.count() != 1 {
         return malformed("an Expiration must contain exactly one of Days, Date and ExpiredObjectDeleteMarker");
     }
-    rule.expire_ms = date(action)?;
+    rule.expire_ms = parse_date(action)?;
     match action.get("ExpiredObjectDeleteMarker")?.map(str::trim) {
         None if rule.expire_ms.is_some() => {}
-        None => rule.expire_days = days(action, "Days")?,
+        None => rule.expire_days = parse_days(action, "Days")?,
         Some("true") => rule.expire_marker = true,
         Some(_) => return malformed("ExpiredObjectDeleteMarker must be true if it is present"),
     }
     Ok(())
 }
 
-fn days(action: &Element<'_>, name: &str) -> S3Result<u32> {
+fn parse_days(action: &Element<'_>, name: &str) -> S3Result<u32> {
     let days: i64 =
         action.number(name)?.ok_or_else(|| S3Error::new(S3Code::MalformedXML, format!("{name} is required")))?;
     match u32::try_from(days).ok().filter(|days| (1..=i32::MAX as u32).contains(days)) {
         Some(days) => Ok(days),
-        None => refused(S3Code::InvalidArgument, format!("'{name}' must be a positive integer")),
+        None => reject(S3Code::InvalidArgument, format!("'{name}' must be a positive integer")),
     }
 }
 
-fn date(action: &Element<'_>) -> S3Result<Option<u64>> {
+fn parse_date(action: &Element<'_>) -> S3Result<Option<u64>> {
     let Some(text) = action.get("Date")? else { return Ok(None) };
     match parse_iso_8601(text.trim()) {
         Some(ms) if ms.is_multiple_of(DAY_MS) => Ok(Some(ms)),
-        Some(_) => refused(S3Code::InvalidArgument, "'Date' must be at midnight GMT"),
+        Some(_) => reject(S3Code::InvalidArgument, "'Date' must be at midnight GMT"),
         None => malformed("a Date must have the form 2013-05-24T00:00:00Z"),
     }
 }
@@ -216,7 +226,7 @@ fn write_rule(out: &mut Writer, rule: &Rule) {
 fn write_filter(out: &mut Writer, rule: &Rule) {
     let sizes = usize::from(rule.larger_than.is_some()) + usize::from(rule.smaller_than.is_some());
     let conditions = usize::from(!rule.prefix.is_empty()) + rule.tags.len() + sizes;
-    let all = |out: &mut Writer| {
+    let write_conditions = |out: &mut Writer| {
         if !rule.prefix.is_empty() || conditions == 0 {
             out.text("Prefix", &rule.prefix);
         }
@@ -232,7 +242,7 @@ fn write_filter(out: &mut Writer, rule: &Rule) {
             }
         }
     };
-    if conditions > 1 { out.element("And", all) } else { all(out) }
+    if conditions > 1 { out.element("And", write_conditions) } else { write_conditions(out) }
 }
 
 /// Sets the `x-amz-expiration` header if a lifecycle rule expires the key. If several rules match, reports the earliest
@@ -250,7 +260,8 @@ pub(super) fn put_expiration(
     let covering = lifecycle.rules.iter().filter(|rule| rule.covers(key, length, tag));
     let expiring = covering.filter_map(|rule| Some((rule.expiry_ms(modified_ms)?, &rule.id)));
     let Some((ms, id)) = expiring.min_by_key(|(ms, _)| *ms) else { return };
-    if let Ok(value) = HeaderValue::try_from(format!("expiry-date=\"{}\", rule-id=\"{}\"", http_date(ms), encoded(id)))
+    if let Ok(value) =
+        HeaderValue::try_from(format!("expiry-date=\"{}\", rule-id=\"{}\"", http_date(ms), encode_rule_id(id)))
     {
         out.insert(EXPIRATION.clone(), value);
     }
@@ -259,16 +270,16 @@ pub(super) fn put_expiration(
 /// Sets the `x-amz-abort-date` and `x-amz-abort-rule-id` headers if a lifecycle rule aborts uploads of the key.
 pub(super) fn put_abort_date(out: &mut HeaderMap, bucket: &Bucket, key: &[u8], initiated_ms: u64) {
     let Some(lifecycle) = &bucket.settings.lifecycle else { return };
-    let ends = lifecycle.rules.iter().filter_map(|rule| Some((rule.abort_ms(key, initiated_ms)?, &rule.id)));
-    let Some((ms, id)) = ends.min_by_key(|(ms, _)| *ms) else { return };
-    if let (Ok(date), Ok(id)) = (HeaderValue::try_from(http_date(ms)), HeaderValue::try_from(encoded(id))) {
+    let abort_times = lifecycle.rules.iter().filter_map(|rule| Some((rule.abort_ms(key, initiated_ms)?, &rule.id)));
+    let Some((ms, id)) = abort_times.min_by_key(|(ms, _)| *ms) else { return };
+    if let (Ok(date), Ok(id)) = (HeaderValue::try_from(http_date(ms)), HeaderValue::try_from(encode_rule_id(id))) {
         out.insert(ABORT_DATE.clone(), date);
         out.insert(ABORT_RULE.clone(), id);
     }
 }
 
 /// Percent-encodes a rule ID for use in a header.
-fn encoded(id: &str) -> String {
+fn encode_rule_id(id: &str) -> String {
     let mut text = Vec::new();
     percent_encode(id.as_bytes(), true, &mut text);
     String::from_utf8_lossy(&text).into_owned()
@@ -277,7 +288,7 @@ fn encoded(id: &str) -> String {
 impl<B: Backend> Gateway<B> {
     /// Returns a bucket's lifecycle rules.
     pub(super) async fn get_bucket_lifecycle(&self, request: Request) -> S3Result<Response> {
-        let lifecycle: Option<om::Lifecycle> = self.setting(&request, SettingKind::Lifecycle).await?;
+        let lifecycle: Option<om::Lifecycle> = self.get_setting(&request, SettingKind::Lifecycle).await?;
         let lifecycle = lifecycle.ok_or(S3Code::NoSuchLifecycleConfiguration)?;
         Ok(Response::xml(document(ROOT, |out| {
             lifecycle.rules.iter().for_each(|rule| out.element("Rule", |out| write_rule(out, rule)));
@@ -286,8 +297,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Replaces a bucket's lifecycle rules.
     pub(super) async fn put_bucket_lifecycle(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
-        let lifecycle = read(&bytes, &*self.env.rng)?;
+        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        let lifecycle = parse_configuration(&bytes, &*self.env.rng)?;
         self.put_setting(&request, SettingKind::Lifecycle, &lifecycle).await?;
         Ok(Response::ok())
     }
@@ -304,7 +315,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rules_are_kept_as_they_came() {
+    async fn rules_round_trip() {
         let fixture = Fixture::new().await;
         let tag = |name: &str| format!("<Tag><Key>{name}</Key><Value>&lt;</Value></Tag>");
         let sizes = "<ObjectSizeGreaterThan>0</ObjectSizeGreaterThan><ObjectSizeLessThan>18446744073709551615</ObjectSizeLessThan>";
@@ -326,28 +337,28 @@ mod tests {
         ];
         let document = configuration(&rules.each_ref().map(String::as_str)).replace("&lt;", "v");
         fixture.send(call("PUT", "/bucket?lifecycle").body(document.clone())).await.ok();
-        let got = fixture.send(call("GET", "/bucket?lifecycle")).await.ok();
-        let got = String::from_utf8(got.body.to_vec()).unwrap();
-        assert_eq!(got.split_once("03-01/\">").unwrap().1, document.split_once('>').unwrap().1);
-        fixture.send(call("DELETE", "/bucket?lifecycle")).await.is(204, "");
-        fixture.send(call("GET", "/bucket?lifecycle")).await.is(404, "NoSuchLifecycleConfiguration");
+        let response = fixture.send(call("GET", "/bucket?lifecycle")).await.ok();
+        let body = String::from_utf8(response.body.to_vec()).unwrap();
+        assert_eq!(body.split_once("03-01/\">").unwrap().1, document.split_once('>').unwrap().1);
+        fixture.send(call("DELETE", "/bucket?lifecycle")).await.assert_status(204, "");
+        fixture.send(call("GET", "/bucket?lifecycle")).await.assert_status(404, "NoSuchLifecycleConfiguration");
 
         // Rules without an ID get a generated one.
         let unnamed = "<Prefix/><Status>Enabled</Status><Expiration><Days>1</Days></Expiration>";
         fixture.send(call("PUT", "/bucket?lifecycle").body(configuration(&[unnamed; 2]))).await.ok();
-        let names = fixture.send(call("GET", "/bucket?lifecycle")).await.ok().all(ROOT, "ID");
+        let names = fixture.send(call("GET", "/bucket?lifecycle")).await.ok().texts(ROOT, "ID");
         assert!(names.len() == 2 && names[0] != names[1] && names.iter().all(|name| !name.is_empty()));
     }
 
     #[tokio::test]
-    async fn what_is_no_rule_is_refused() {
+    async fn rejects_invalid_rules() {
         let fixture = Fixture::new().await;
         let rule = |filter: &str, actions: &str| format!("{filter}<Status>Enabled</Status>{actions}");
         let (prefix, days) = ("<Prefix>a</Prefix>", "<Expiration><Days>1</Days></Expiration>");
         let expiration = |text: &str| rule(prefix, &format!("<Expiration>{text}</Expiration>"));
         let filter = |text: &str, action: &str| rule(&format!("<Filter>{text}</Filter>"), action);
         let tag = "<Tag><Key>a</Key><Value/></Tag>";
-        let earlier = |text: &str| {
+        let noncurrent = |text: &str| {
             let action = format!("<NoncurrentVersionExpiration>{text}</NoncurrentVersionExpiration>");
             rule(prefix, &action)
         };
@@ -372,10 +383,10 @@ mod tests {
             (expiration("<Date>20200101</Date>"), 400, "MalformedXML"),
             (expiration("<Date>2017-09-27T00:00:01Z</Date>"), 400, "InvalidArgument"),
             (expiration("<ExpiredObjectDeleteMarker>false</ExpiredObjectDeleteMarker>"), 400, "MalformedXML"),
-            (earlier("<NewerNoncurrentVersions>1</NewerNoncurrentVersions>"), 400, "MalformedXML"),
-            (earlier("<NoncurrentDays>0</NoncurrentDays>"), 400, "InvalidArgument"),
+            (noncurrent("<NewerNoncurrentVersions>1</NewerNoncurrentVersions>"), 400, "MalformedXML"),
+            (noncurrent("<NoncurrentDays>0</NoncurrentDays>"), 400, "InvalidArgument"),
             (
-                earlier("<NoncurrentDays>1</NoncurrentDays><NewerNoncurrentVersions>101</NewerNoncurrentVersions>"),
+                noncurrent("<NoncurrentDays>1</NoncurrentDays><NewerNoncurrentVersions>101</NewerNoncurrentVersions>"),
                 400,
                 "InvalidArgument",
             ),
@@ -400,17 +411,23 @@ mod tests {
                 "NotImplemented",
             ),
         ] {
-            fixture.send(call("PUT", "/bucket?lifecycle").body(configuration(&[&rule]))).await.is(status, code);
+            fixture
+                .send(call("PUT", "/bucket?lifecycle").body(configuration(&[&rule])))
+                .await
+                .assert_status(status, code);
         }
         let same = format!("<ID>a</ID>{}", rule(prefix, days));
         let twice = call("PUT", "/bucket?lifecycle").body(configuration(&[&*same; 2]));
-        fixture.send(twice).await.is(400, "InvalidArgument");
-        fixture.send(call("PUT", "/bucket?lifecycle").body(configuration(&[]))).await.is(400, "MalformedXML");
-        fixture.send(call("GET", "/bucket?lifecycle")).await.is(404, "NoSuchLifecycleConfiguration");
+        fixture.send(twice).await.assert_status(400, "InvalidArgument");
+        fixture
+            .send(call("PUT", "/bucket?lifecycle").body(configuration(&[])))
+            .await
+            .assert_status(400, "MalformedXML");
+        fixture.send(call("GET", "/bucket?lifecycle")).await.assert_status(404, "NoSuchLifecycleConfiguration");
     }
 
     #[tokio::test]
-    async fn answers_say_when_a_key_expires() {
+    async fn responses_report_expiration() {
         let fixture = Fixture::new().await;
         let rule = |id: &str, filter: &str, days: u32| {
             format!(
@@ -420,44 +437,48 @@ mod tests {
         let rules = [rule("a rule", "<Prefix>a</Prefix>", 2), rule("t", "<Tag><Key>t</Key><Value>1</Value></Tag>", 1)];
         let before = fixture.put("a", "x").await;
         assert_eq!(before.header("x-amz-expiration"), None);
-        assert_eq!(fixture.twin.state.lock().calls.get("lookup_bucket"), Some(&1));
+        assert_eq!(fixture.backend.state.lock().calls.get("lookup_bucket"), Some(&1));
         fixture.get("a").await.ok();
-        assert_eq!(fixture.twin.state.lock().calls.get("lookup_bucket"), Some(&1), "GET needs no bucket lookup");
+        assert_eq!(fixture.backend.state.lock().calls.get("lookup_bucket"), Some(&1), "GET needs no bucket lookup");
         let document = configuration(&rules.each_ref().map(String::as_str));
         fixture.send(call("PUT", "/bucket?lifecycle").body(document)).await.ok();
 
         // The fixture's clock is at the morning of Sunday, November 6, 1994.
-        let (two, one) = (
+        let (after_two_days, after_one_day) = (
             "expiry-date=\"Wed, 09 Nov 1994 00:00:00 GMT\", rule-id=\"a%20rule\"",
             "expiry-date=\"Tue, 08 Nov 1994 00:00:00 GMT\", rule-id=\"t\"",
         );
-        for (key, tags, expected) in
-            [("a", "", Some(two)), ("a", "t=1", Some(one)), ("b", "t=1", Some(one)), ("b", "t=2", None)]
-        {
+        for (key, tags, expected) in [
+            ("a", "", Some(after_two_days)),
+            ("a", "t=1", Some(after_one_day)),
+            ("b", "t=1", Some(after_one_day)),
+            ("b", "t=2", None),
+        ] {
             let put = call("PUT", format!("/bucket/{key}")).header("x-amz-tagging", tags).body("x");
             let copy = call("PUT", format!("/bucket/{key}-copy")).header("x-amz-copy-source", format!("bucket/{key}"));
             let (get, head) = (call("GET", format!("/bucket/{key}")), call("HEAD", format!("/bucket/{key}")));
             for call in [put, copy, get, head] {
-                let answer = fixture.send(call).await.ok();
-                assert_eq!(answer.header("x-amz-expiration"), expected, "{key} {tags}");
+                let response = fixture.send(call).await.ok();
+                assert_eq!(response.header("x-amz-expiration"), expected, "{key} {tags}");
             }
         }
-        let old = fixture.send(call("GET", "/bucket/a?versionId=null")).await.ok();
-        assert_eq!(old.header("x-amz-expiration"), None, "a request for a version reports no expiration");
+        let by_version = fixture.send(call("GET", "/bucket/a?versionId=null")).await.ok();
+        assert_eq!(by_version.header("x-amz-expiration"), None, "a request for a version reports no expiration");
 
-        let begun = fixture.send(call("POST", "/bucket/a?uploads")).await.ok();
-        assert_eq!(begun.header("x-amz-abort-date"), None);
-        let upload = begun.one("InitiateMultipartUploadResult", "UploadId");
-        let of_upload = |method: &str, more: &str| call(method, format!("/bucket/a?uploadId={upload}{more}"));
-        let etag = fixture.send(of_upload("PUT", "&partNumber=1").body("x")).await.ok().etag();
+        let initiated = fixture.send(call("POST", "/bucket/a?uploads")).await.ok();
+        assert_eq!(initiated.header("x-amz-abort-date"), None);
+        let upload = initiated.text("InitiateMultipartUploadResult", "UploadId");
+        let upload_call =
+            |method: &str, extra_query: &str| call(method, format!("/bucket/a?uploadId={upload}{extra_query}"));
+        let etag = fixture.send(upload_call("PUT", "&partNumber=1").body("x")).await.ok().etag();
         let part = format!("<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>");
         let list = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
-        let made = fixture.send(of_upload("POST", "").body(list)).await.ok();
-        assert_eq!(made.header("x-amz-expiration"), Some(two));
+        let completed = fixture.send(upload_call("POST", "").body(list)).await.ok();
+        assert_eq!(completed.header("x-amz-expiration"), Some(after_two_days));
     }
 
     #[tokio::test]
-    async fn answers_say_when_an_upload_is_given_up() {
+    async fn responses_report_upload_abort_date() {
         let fixture = Fixture::new().await;
         let rule = |id: &str, prefix: &str, days: u32| {
             let abort = format!("<DaysAfterInitiation>{days}</DaysAfterInitiation>");
@@ -471,12 +492,12 @@ mod tests {
         for (key, date, id) in
             [("a", "Tue, 08 Nov 1994 00:00:00 GMT", "some"), ("b", "Mon, 14 Nov 1994 00:00:00 GMT", "all")]
         {
-            let begun = fixture.send(call("POST", format!("/bucket/{key}?uploads"))).await.ok();
-            let upload = begun.one("InitiateMultipartUploadResult", "UploadId");
+            let initiated = fixture.send(call("POST", format!("/bucket/{key}?uploads"))).await.ok();
+            let upload = initiated.text("InitiateMultipartUploadResult", "UploadId");
             let listed = fixture.send(call("GET", format!("/bucket/{key}?uploadId={upload}"))).await.ok();
-            for answer in [begun, listed] {
-                let told = [answer.header("x-amz-abort-date"), answer.header("x-amz-abort-rule-id")];
-                assert_eq!(told, [Some(date), Some(id)], "{key}");
+            for response in [initiated, listed] {
+                let reported = [response.header("x-amz-abort-date"), response.header("x-amz-abort-rule-id")];
+                assert_eq!(reported, [Some(date), Some(id)], "{key}");
             }
         }
     }

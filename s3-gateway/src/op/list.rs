@@ -16,17 +16,17 @@ use crate::body::Algorithm;
 use crate::error::S3Result;
 use crate::etag::ETag;
 use crate::gateway::Gateway;
-use crate::object_meta::class_of;
+use crate::object_meta::storage_class_of;
 use crate::response::Response;
 use crate::route::Query;
 use crate::xml::{Writer, document};
 
 /// Maximum number of keys in a page that is serialized on the async runtime. Larger pages take long enough to be
 /// serialized on a blocking thread.
-const INLINE_MAX: usize = 200;
+const NONBLOCKING_KEYS_MAX: usize = 200;
 
 /// Approximate size in bytes of one object's entry in a listing.
-const ENTRY: usize = 384;
+const ENTRY_SIZE_ESTIMATE: usize = 384;
 
 /// The start position of a page, in the form in which the response echoes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,8 +49,8 @@ pub(super) struct ListParams {
     prefix: String,
     delimiter: Option<String>,
     limit: u32,
-    url: bool,
-    owner: bool,
+    url_encode: bool,
+    with_owner: bool,
     start: Start,
 }
 
@@ -61,7 +61,7 @@ impl ListParams {
     /// `InvalidArgument`, with the name of the invalid parameter.
     pub fn v1(query: &Query) -> S3Result<Self> {
         let start = Start::Marker(query.text("marker")?.unwrap_or_default().to_owned());
-        Self::common(query, start, true)
+        Self::parse_common(query, start, true)
     }
 
     /// Parses the parameters of ListObjectsV2.
@@ -75,16 +75,16 @@ impl ListParams {
             Some(text) => Some((text.to_owned(), page::parse_token(key, text.as_bytes())?)),
         };
         let start = Start::After { start_after: query.text("start-after")?.map(str::to_owned), token };
-        Self::common(query, start, query.bytes("fetch-owner") == Some(b"true"))
+        Self::parse_common(query, start, query.bytes("fetch-owner") == Some(b"true"))
     }
 
-    fn common(query: &Query, start: Start, owner: bool) -> S3Result<Self> {
+    fn parse_common(query: &Query, start: Start, with_owner: bool) -> S3Result<Self> {
         Ok(Self {
             prefix: query.text("prefix")?.unwrap_or_default().to_owned(),
             delimiter: query.text("delimiter")?.filter(|delimiter| !delimiter.is_empty()).map(str::to_owned),
             limit: page::limit(query, "max-keys")?,
-            url: page::url_encoded(query)?,
-            owner,
+            url_encode: page::url_encoded(query)?,
+            with_owner,
             start,
         })
     }
@@ -112,35 +112,37 @@ impl ListParams {
     ///
     /// botocore URL-decodes the prefix only in ListObjectsV2, while other clients decode it in both versions. So
     /// ListObjects returns the prefix unencoded if decoding would not change it, which works for both kinds of client.
-    fn told_prefix(&self) -> Cow<'_, str> {
+    fn echoed_prefix(&self) -> Cow<'_, str> {
         let decodes_to_itself = |c: char| !matches!(c, '%' | '+') && (!c.is_control() || matches!(c, '\n' | '\t'));
-        let as_it_came = matches!(self.start, Start::Marker(_)) && self.prefix.chars().all(decodes_to_itself);
-        page::name(self.prefix.as_bytes(), self.url && !as_it_came)
+        let is_verbatim = matches!(self.start, Start::Marker(_)) && self.prefix.chars().all(decodes_to_itself);
+        page::format_name(self.prefix.as_bytes(), self.url_encode && !is_verbatim)
     }
 
     /// Builds the response document.
     pub fn document(&self, bucket: &str, page: &om::KeyList, key: &hmac::Key) -> Bytes {
         document("ListBucketResult", |out| {
             out.text("Name", bucket);
-            out.text("Prefix", &self.told_prefix());
+            out.text("Prefix", &self.echoed_prefix());
             self.write_start(out, page, key);
             out.value("MaxKeys", self.limit);
             if let Some(delimiter) = &self.delimiter {
-                out.text("Delimiter", &page::name(delimiter.as_bytes(), self.url));
+                out.text("Delimiter", &page::format_name(delimiter.as_bytes(), self.url_encode));
             }
-            if self.url {
+            if self.url_encode {
                 out.value("EncodingType", "url");
             }
             out.value("IsTruncated", page.truncated);
-            out.reserve(page.keys.len() * ENTRY);
+            out.reserve(page.keys.len() * ENTRY_SIZE_ESTIMATE);
             for key in &page.keys {
                 out.element("Contents", |out| {
-                    out.text("Key", &page::name(&key.key, self.url));
-                    write_facts(out, key, self.owner);
+                    out.text("Key", &page::format_name(&key.key, self.url_encode));
+                    write_object_summary(out, key, self.with_owner);
                 });
             }
-            for common in &page.common_prefixes {
-                out.element("CommonPrefixes", |out| out.text("Prefix", &page::name(common, self.url)));
+            for common_prefix in &page.common_prefixes {
+                out.element("CommonPrefixes", |out| {
+                    out.text("Prefix", &page::format_name(common_prefix, self.url_encode))
+                });
             }
         })
     }
@@ -148,9 +150,9 @@ impl ListParams {
     fn write_start(&self, out: &mut Writer, page: &om::KeyList, key: &hmac::Key) {
         match &self.start {
             Start::Marker(marker) => {
-                out.text("Marker", &page::name(marker.as_bytes(), self.url));
+                out.text("Marker", &page::format_name(marker.as_bytes(), self.url_encode));
                 if page.truncated && self.delimiter.is_some() {
-                    out.text("NextMarker", &page::name(&page.last, self.url));
+                    out.text("NextMarker", &page::format_name(&page.last, self.url_encode));
                 }
             }
             Start::After { start_after, token } => {
@@ -161,7 +163,7 @@ impl ListParams {
                     out.text("NextContinuationToken", &page::token(key, &page.last));
                 }
                 if let Some(after) = start_after {
-                    out.text("StartAfter", &page::name(after.as_bytes(), self.url));
+                    out.text("StartAfter", &page::format_name(after.as_bytes(), self.url_encode));
                 }
                 out.value("KeyCount", page.keys.len() + page.common_prefixes.len());
             }
@@ -170,19 +172,19 @@ impl ListParams {
 }
 
 /// Writes the elements of a listing entry other than its key: time, ETag, checksum, size, owner and storage class.
-pub(super) fn write_facts(out: &mut Writer, key: &om::KeyInfo, owner: bool) {
+pub(super) fn write_object_summary(out: &mut Writer, key: &om::KeyInfo, with_owner: bool) {
     out.value("LastModified", Utc::from_ms(key.modified_ms));
-    out.value("ETag", format_args!("&quot;{}&quot;", ETag::of(key)));
+    out.value("ETag", format_args!("&quot;{}&quot;", ETag::from_key(key)));
     let sum = key.meta.as_ref().and_then(|meta| meta.checksum.as_ref());
     if let Some((sum, algorithm)) = sum.and_then(|sum| Some((sum, Algorithm::from_number(sum.algorithm)?))) {
         out.value("ChecksumAlgorithm", algorithm.name());
         out.value("ChecksumType", checksum_type(sum.composite));
     }
     out.value("Size", key.length);
-    if owner {
+    if with_owner {
         write_owner(out, "Owner", &key.owner);
     }
-    out.text("StorageClass", class_of(key.meta.as_ref()));
+    out.text("StorageClass", storage_class_of(key.meta.as_ref()));
 }
 
 /// Writes an element that identifies a user. The user name serves as both ID and display name.
@@ -216,7 +218,7 @@ impl<B: Backend> Gateway<B> {
             }
         };
         let bucket = request.bucket()?.as_str().to_owned();
-        if page.keys.len() <= INLINE_MAX {
+        if page.keys.len() <= NONBLOCKING_KEYS_MAX {
             return Ok(Response::xml(parameters.document(&bucket, &page, &self.token_key)));
         }
         let key = self.token_key.clone();

@@ -11,12 +11,12 @@ use crate::body::Algorithm;
 use crate::error::S3Result;
 use crate::etag::ETag;
 use crate::gateway::Gateway;
-use crate::object_meta::class_of;
+use crate::object_meta::storage_class_of;
 use crate::response::Response;
 use crate::time::iso_8601;
 use crate::xml::{Writer, document};
 
-fn write_kind(out: &mut Writer, sum: Option<&om::Checksum>) {
+fn write_checksum_kind(out: &mut Writer, sum: Option<&om::Checksum>) {
     if let Some((sum, algorithm)) = sum.and_then(|sum| Some((sum, Algorithm::from_number(sum.algorithm)?))) {
         out.value("ChecksumAlgorithm", algorithm.name());
         out.value("ChecksumType", checksum_type(sum.composite));
@@ -26,42 +26,42 @@ fn write_kind(out: &mut Writer, sum: Option<&om::Checksum>) {
 impl<B: Backend> Gateway<B> {
     /// Lists a page of a multipart upload's parts.
     pub(super) async fn list_parts(&self, request: Request) -> S3Result<Response> {
-        let place = self.place(&request)?;
-        let upload = request.upload()?;
+        let object = self.target_object(&request)?;
+        let upload = request.upload_id()?;
         let limit = page::limit(&request.query, "max-parts")?;
         let marker = request.query.number("part-number-marker")?.unwrap_or(0);
-        let url = page::url_encoded(&request.query)?;
+        let url_encode = page::url_encoded(&request.query)?;
         let list = om::ListParts {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             upload: upload.clone(),
             // Query the OM even for an empty page, to check that the upload exists.
             after_part: if limit == 0 { PART_NUMBER_MAX } else { marker.min(PART_NUMBER_MAX) },
             limit: limit.max(1),
         };
-        let page = self.client.list_parts(&place.ctx, list).await?;
-        let bucket = self.bucket(&request, &place.bucket).await?;
-        let is_buckets = page.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);
-        let owner = if is_buckets { &bucket.owner } else { &page.owner };
+        let page = self.client.list_parts(&object.ctx, list).await?;
+        let bucket = self.bucket(&request, &object.bucket).await?;
+        let is_bucket_owned = page.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);
+        let owner = if is_bucket_owned { &bucket.owner } else { &page.owner };
         let next = page.parts.last().map_or(marker, |part| part.part);
         let kind = page.meta.as_ref().and_then(|meta| meta.checksum.as_ref());
         let mut response = Response::xml(document("ListPartsResult", |out| {
-            out.text("Bucket", &place.bucket);
-            out.text("Key", &page::name(&place.key, url));
+            out.text("Bucket", &object.bucket);
+            out.text("Key", &page::format_name(&object.key, url_encode));
             out.text("UploadId", &upload);
             write_owner(out, "Initiator", &page.owner);
             write_owner(out, "Owner", owner);
-            out.text("StorageClass", class_of(page.meta.as_ref()));
+            out.text("StorageClass", storage_class_of(page.meta.as_ref()));
             out.value("PartNumberMarker", marker);
             out.value("NextPartNumberMarker", next);
             out.value("MaxParts", limit);
             out.value("IsTruncated", page.truncated);
-            write_kind(out, kind);
+            write_checksum_kind(out, kind);
             for part in &page.parts {
                 out.element("Part", |out| {
                     out.value("PartNumber", part.part);
                     out.value("LastModified", iso_8601(part.modified_ms));
-                    if let Some(etag) = ETag::of_part(&part.md5) {
+                    if let Some(etag) = ETag::from_part_md5(&part.md5) {
                         out.text("ETag", &etag.quoted());
                     }
                     out.value("Size", part.length);
@@ -69,7 +69,7 @@ impl<B: Backend> Gateway<B> {
                 });
             }
         }));
-        put_abort_date(&mut response.headers, &bucket, &place.key, page.initiated_ms);
+        put_abort_date(&mut response.headers, &bucket, &object.key, page.initiated_ms);
         Ok(response)
     }
 
@@ -78,7 +78,7 @@ impl<B: Backend> Gateway<B> {
         let query = &request.query;
         let get = |name: &str| query.text(name).map(Option::unwrap_or_default);
         let limit = page::limit(query, "max-uploads")?;
-        let url = page::url_encoded(query)?;
+        let url_encode = page::url_encoded(query)?;
         let (prefix, delimiter, key_marker) = (get("prefix")?, get("delimiter")?, get("key-marker")?);
         // S3 ignores `upload-id-marker` unless `key-marker` is also set.
         let upload_marker = if key_marker.is_empty() { "" } else { get("upload-id-marker")? };
@@ -97,41 +97,41 @@ impl<B: Backend> Gateway<B> {
             };
             self.client.list_uploads(&ctx, list).await?
         };
-        let name = |text: &str| page::name(text.as_bytes(), url).into_owned();
+        let name = |text: &str| page::format_name(text.as_bytes(), url_encode).into_owned();
         let (next_key, next_upload) = next_markers(&page);
-        let name_of_bucket = request.bucket()?.as_str();
-        let bucket = self.bucket(&request, name_of_bucket).await?;
-        let has_acls = bucket.rules().ownership.has_acls();
+        let bucket_name = request.bucket()?.as_str();
+        let bucket = self.bucket(&request, bucket_name).await?;
+        let has_acls = bucket.rules().ownership.acls_enabled();
         Ok(Response::xml(document("ListMultipartUploadsResult", |out| {
-            out.text("Bucket", name_of_bucket);
+            out.text("Bucket", bucket_name);
             out.text("KeyMarker", &name(key_marker));
             out.text("UploadIdMarker", upload_marker);
             if page.truncated {
-                out.text("NextKeyMarker", &page::name(next_key, url));
+                out.text("NextKeyMarker", &page::format_name(next_key, url_encode));
                 out.text("NextUploadIdMarker", next_upload);
             }
             out.text("Prefix", &name(prefix));
             if !delimiter.is_empty() {
                 out.text("Delimiter", &name(delimiter));
             }
-            if url {
+            if url_encode {
                 out.value("EncodingType", "url");
             }
             out.value("MaxUploads", limit);
             out.value("IsTruncated", page.truncated);
             for upload in &page.uploads {
                 out.element("Upload", |out| {
-                    out.text("Key", &page::name(&upload.key, url));
+                    out.text("Key", &page::format_name(&upload.key, url_encode));
                     out.text("UploadId", &upload.upload);
                     write_owner(out, "Initiator", &upload.owner);
                     write_owner(out, "Owner", if has_acls { &upload.owner } else { &bucket.owner });
                     out.value("StorageClass", crate::object_meta::STANDARD);
                     out.value("Initiated", iso_8601(upload.initiated_ms));
-                    write_kind(out, upload.checksum.as_ref());
+                    write_checksum_kind(out, upload.checksum.as_ref());
                 });
             }
-            for common in &page.common_prefixes {
-                out.element("CommonPrefixes", |out| out.text("Prefix", &page::name(common, url)));
+            for common_prefix in &page.common_prefixes {
+                out.element("CommonPrefixes", |out| out.text("Prefix", &page::format_name(common_prefix, url_encode)));
             }
         })))
     }

@@ -7,46 +7,46 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::{RETENTION_DAYS_MAX, RETENTION_YEARS_MAX};
 
 use super::Request;
-use super::admit::Admission;
+use super::authorize::Admission;
 use super::backend::Backend;
 use super::version::version_of;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
-use crate::object_meta::{GOVERNANCE_BYPASS, lock_mode, lock_mode_name, tell_lock};
+use crate::object_meta::{GOVERNANCE_BYPASS, lock_mode, lock_mode_name, set_lock_headers};
 use crate::response::Response;
 use crate::time::{iso_8601, parse_iso_8601};
 use crate::xml::{document, parse};
 
 /// LIMIT: maximum size in bytes of an object lock, retention or legal hold document.
-const LOCK_MAX: usize = 4 << 10;
+const DOCUMENT_MAX: usize = 4 << 10;
 
 fn malformed(message: &'static str) -> S3Error {
     S3Error::new(S3Code::MalformedXML, message)
 }
 
 /// Returns true if the request asks to bypass retention in GOVERNANCE mode.
-pub(super) fn bypasses(request: &Request) -> bool {
+pub(super) fn requests_governance_bypass(request: &Request) -> bool {
     request.headers.get(&GOVERNANCE_BYPASS).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
-fn read_configuration(bytes: &[u8]) -> S3Result<om::BucketLock> {
+fn parse_configuration(bytes: &[u8]) -> S3Result<om::BucketLock> {
     let root = parse(bytes, "ObjectLockConfiguration")?;
-    root.only(&["ObjectLockEnabled", "Rule"])?;
+    root.allow_only(&["ObjectLockEnabled", "Rule"])?;
     if root.get("ObjectLockEnabled")? != Some("Enabled") {
         return Err(malformed("ObjectLockEnabled must be Enabled: object lock cannot be disabled"));
     }
     let Some(rule) = root.child("Rule")? else { return Ok(om::BucketLock::default()) };
-    rule.only(&["DefaultRetention"])?;
+    rule.allow_only(&["DefaultRetention"])?;
     let retention =
         rule.child("DefaultRetention")?.ok_or_else(|| malformed("a Rule must contain a DefaultRetention"))?;
-    retention.only(&["Mode", "Days", "Years"])?;
+    retention.allow_only(&["Mode", "Days", "Years"])?;
     let mode =
         lock_mode(retention.require("Mode")?).ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE"))?;
-    let period = |given: i64, most: u32| match u32::try_from(given).ok().filter(|given| (1..=most).contains(given)) {
-        Some(given) => Ok(given),
+    let period = |value: i64, max: u32| match u32::try_from(value).ok().filter(|value| (1..=max).contains(value)) {
+        Some(value) => Ok(value),
         None => Err(S3Error::new(
             S3Code::InvalidRetentionPeriod,
-            format!("default retention period must be a positive integer value of at most {most}"),
+            format!("default retention period must be a positive integer value of at most {max}"),
         )),
     };
     match (retention.number("Days")?, retention.number("Years")?) {
@@ -81,8 +81,8 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets a bucket's object lock configuration. This also enables object lock on a versioned bucket.
     pub(super) async fn put_object_lock_configuration(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, LOCK_MAX).await?;
-        let lock = Some(read_configuration(&bytes)?);
+        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
+        let lock = Some(parse_configuration(&bytes)?);
         let update = om::UpdateBucket { address: Some(request.bucket_address()?), lock, ..Default::default() };
         self.client.update_bucket(&self.ctx(&request), update).await?;
         Ok(Response::ok())
@@ -95,7 +95,7 @@ impl<B: Backend> Gateway<B> {
         let lock = info.meta.and_then(|meta| meta.lock);
         if lock.is_none() {
             // The user is authorized for the object, so it may also learn whether the bucket has object lock.
-            let ctx = request.context_by(Admission::ByRules, self.timeout());
+            let ctx = request.call_context(Admission::ByS3Rules, self.timeout());
             let bucket = om::InfoBucket { address: Some(request.bucket_address()?) };
             if self.client.info_bucket(&ctx, bucket).await?.lock.is_none() {
                 return Err(S3Error::new(S3Code::InvalidRequest, "bucket is missing object lock configuration"));
@@ -105,18 +105,18 @@ impl<B: Backend> Gateway<B> {
     }
 
     async fn set_lock(&self, mut request: Request, retention: bool, lock: om::Lock) -> S3Result<Response> {
-        tell_lock(&mut request.headers, &lock);
-        self.admit_read(&mut request).await?;
-        let place = self.place(&request)?;
+        set_lock_headers(&mut request.headers, &lock);
+        self.authorize_after_body(&mut request).await?;
+        let object = self.target_object(&request)?;
         let set = om::SetLock {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             version: version_of(&request.query)?.to_owned(),
             lock: Some(lock),
             retention,
-            bypass_governance: bypasses(&request),
+            bypass_governance: requests_governance_bypass(&request),
         };
-        self.client.set_lock(&place.ctx, set).await?;
+        self.client.set_lock(&object.ctx, set).await?;
         Ok(Response::ok())
     }
 
@@ -132,9 +132,9 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets an object's retention. An empty document removes the retention.
     pub(super) async fn put_object_retention(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, LOCK_MAX).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "Retention")?;
-        root.only(&["Mode", "RetainUntilDate"])?;
+        root.allow_only(&["Mode", "RetainUntilDate"])?;
         let mode = root
             .get("Mode")?
             .map(|name| lock_mode(name).ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE")));
@@ -158,9 +158,9 @@ impl<B: Backend> Gateway<B> {
 
     /// Sets or clears an object's legal hold.
     pub(super) async fn put_object_legal_hold(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, LOCK_MAX).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "LegalHold")?;
-        root.only(&["Status"])?;
+        root.allow_only(&["Status"])?;
         let held = match root.require("Status")? {
             "ON" => true,
             "OFF" => false,
@@ -180,7 +180,7 @@ mod tests {
         format!("<Retention><Mode>{mode}</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>")
     }
 
-    async fn locked() -> Fixture {
+    async fn fixture_with_object_lock() -> Fixture {
         let fixture = Fixture::new().await;
         fixture.send(call("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true")).await.ok();
         fixture.send(call("PUT", "/locked/k").body("x")).await.ok();
@@ -188,15 +188,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn configurations_of_buckets() {
-        let fixture = locked().await;
+    async fn validates_and_stores_bucket_configuration() {
+        let fixture = fixture_with_object_lock().await;
         let (get, put) = (call("GET", "/locked?object-lock"), |document: &str| {
             call("PUT", "/locked?object-lock").body(document.to_owned())
         });
         let versioning = fixture.send(call("GET", "/locked?versioning")).await.ok();
-        assert_eq!(versioning.one("VersioningConfiguration", "Status"), "Enabled");
-        assert!(fixture.send(get).await.ok().all("ObjectLockConfiguration", "Rule").is_empty());
-        let of = |rule: &str| {
+        assert_eq!(versioning.text("VersioningConfiguration", "Status"), "Enabled");
+        assert!(fixture.send(get).await.ok().texts("ObjectLockConfiguration", "Rule").is_empty());
+        let configuration = |rule: &str| {
             format!(
                 "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>{rule}</DefaultRetention></Rule>\
                  </ObjectLockConfiguration>"
@@ -213,30 +213,42 @@ mod tests {
             ("<Mode>GOVERNANCE</Mode><Years>-1</Years>", 400, "InvalidRetentionPeriod"),
             ("<Mode>GOVERNANCE</Mode><Years>101</Years>", 400, "InvalidRetentionPeriod"),
         ] {
-            fixture.send(put(&of(rule))).await.is(status, code);
+            fixture.send(put(&configuration(rule))).await.assert_status(status, code);
         }
-        let got = fixture.send(call("GET", "/locked?object-lock")).await.ok();
-        assert!(String::from_utf8_lossy(&got.body).contains("<Mode>COMPLIANCE</Mode><Years>100</Years>"));
+        let response = fixture.send(call("GET", "/locked?object-lock")).await.ok();
+        assert!(String::from_utf8_lossy(&response.body).contains("<Mode>COMPLIANCE</Mode><Years>100</Years>"));
         let disabled =
             "<ObjectLockConfiguration><ObjectLockEnabled>Disabled</ObjectLockEnabled></ObjectLockConfiguration>";
-        fixture.send(put(disabled)).await.is(400, "MalformedXML");
-        fixture.send(call("GET", "/bucket?object-lock")).await.is(404, "ObjectLockConfigurationNotFoundError");
+        fixture.send(put(disabled)).await.assert_status(400, "MalformedXML");
+        fixture
+            .send(call("GET", "/bucket?object-lock"))
+            .await
+            .assert_status(404, "ObjectLockConfigurationNotFoundError");
     }
 
     #[tokio::test]
     async fn retention_and_legal_hold() {
-        let fixture = locked().await;
-        let ask = |method: &str, what: &str, document: String| call(method, format!("/locked/k?{what}")).body(document);
-        let hold = |status: &str| ask("PUT", "legal-hold", format!("<LegalHold><Status>{status}</Status></LegalHold>"));
-        for what in ["retention", "legal-hold"] {
-            fixture.send(ask("GET", what, String::new())).await.is(404, "NoSuchObjectLockConfiguration");
+        let fixture = fixture_with_object_lock().await;
+        let request = |method: &str, sub_resource: &str, document: String| {
+            call(method, format!("/locked/k?{sub_resource}")).body(document)
+        };
+        let hold =
+            |status: &str| request("PUT", "legal-hold", format!("<LegalHold><Status>{status}</Status></LegalHold>"));
+        for sub_resource in ["retention", "legal-hold"] {
+            fixture
+                .send(request("GET", sub_resource, String::new()))
+                .await
+                .assert_status(404, "NoSuchObjectLockConfiguration");
         }
-        fixture.send(ask("PUT", "retention", retention("GOVERNANCE", YEAR_2140))).await.ok();
-        let got = fixture.send(ask("GET", "retention", String::new())).await.ok();
-        assert_eq!(got.one("Retention", "RetainUntilDate"), YEAR_2140);
+        fixture.send(request("PUT", "retention", retention("GOVERNANCE", YEAR_2140))).await.ok();
+        let response = fixture.send(request("GET", "retention", String::new())).await.ok();
+        assert_eq!(response.text("Retention", "RetainUntilDate"), YEAR_2140);
         fixture.send(hold("ON")).await.ok();
-        fixture.send(hold("on")).await.is(400, "MalformedXML");
-        assert_eq!(fixture.send(ask("GET", "legal-hold", String::new())).await.ok().one("LegalHold", "Status"), "ON");
+        fixture.send(hold("on")).await.assert_status(400, "MalformedXML");
+        assert_eq!(
+            fixture.send(request("GET", "legal-hold", String::new())).await.ok().text("LegalHold", "Status"),
+            "ON"
+        );
         let head = fixture.send(call("HEAD", "/locked/k")).await.ok();
         assert_eq!(head.header("x-amz-object-lock-mode"), Some("GOVERNANCE"));
         assert_eq!(head.header("x-amz-object-lock-retain-until-date"), Some(YEAR_2140));
@@ -246,43 +258,43 @@ mod tests {
             retention("GOVERNANCE", "tomorrow"),
             "<Retention><Mode>GOVERNANCE</Mode></Retention>".into(),
         ] {
-            fixture.send(ask("PUT", "retention", document)).await.is(400, "MalformedXML");
+            fixture.send(request("PUT", "retention", document)).await.assert_status(400, "MalformedXML");
         }
         // The fixture's default bucket does not have object lock enabled.
         fixture.put("k", "x").await;
-        for what in ["retention", "legal-hold"] {
-            fixture.send(call("GET", format!("/bucket/k?{what}"))).await.is(400, "InvalidRequest");
+        for sub_resource in ["retention", "legal-hold"] {
+            fixture.send(call("GET", format!("/bucket/k?{sub_resource}"))).await.assert_status(400, "InvalidRequest");
         }
         let put = call("PUT", "/bucket/k?retention").body(retention("GOVERNANCE", YEAR_2140));
-        fixture.send(put).await.is(400, "InvalidRequest");
+        fixture.send(put).await.assert_status(400, "InvalidRequest");
     }
 
     #[tokio::test]
-    async fn headers_of_new_objects() {
-        let fixture = locked().await;
+    async fn headers_lock_new_objects() {
+        let fixture = fixture_with_object_lock().await;
         let (mode, until, hold) =
             ("x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold");
         let put = || call("PUT", "/locked/new").body("x");
         let good = put().header(mode, "COMPLIANCE").header(until, YEAR_2140).header(hold, "OFF");
         fixture.send(good).await.ok();
-        let got = fixture.send(call("GET", "/locked/new")).await.ok();
-        assert_eq!((got.header(mode), got.header(hold)), (Some("COMPLIANCE"), Some("OFF")));
+        let response = fixture.send(call("GET", "/locked/new")).await.ok();
+        assert_eq!((response.header(mode), response.header(hold)), (Some("COMPLIANCE"), Some("OFF")));
         // A copy gets the lock from its own request, not from its source.
         let copy = || call("PUT", "/locked/copy").header("x-amz-copy-source", "locked/new");
         for (copy, held) in [(copy().header(hold, "ON"), Some("ON")), (copy(), None)] {
             fixture.send(copy).await.ok();
-            let got = fixture.send(call("HEAD", "/locked/copy")).await.ok();
-            assert_eq!((got.header(mode), got.header(hold)), (None, held));
+            let response = fixture.send(call("HEAD", "/locked/copy")).await.ok();
+            assert_eq!((response.header(mode), response.header(hold)), (None, held));
         }
-        let refused: [Call; 5] = [
+        let invalid: [Call; 5] = [
             put().header(mode, "COMPLIANCE"),
             put().header(until, YEAR_2140),
             put().header(mode, "compliance").header(until, YEAR_2140),
             put().header(mode, "COMPLIANCE").header(until, "soon"),
             put().header(hold, "yes"),
         ];
-        for call in refused {
-            fixture.send(call).await.is(400, "InvalidArgument");
+        for call in invalid {
+            fixture.send(call).await.assert_status(400, "InvalidArgument");
         }
     }
 }

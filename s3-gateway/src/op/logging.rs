@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
 use super::object::Origin;
-use super::{Admission, Place, Request};
+use super::{Admission, ObjectRef, Request};
 use crate::access_log::Batch;
 use crate::body::{Algorithm, Hasher};
 use crate::error::{S3Code, S3Error, S3Result};
@@ -24,17 +24,17 @@ use crate::xml::{document, parse};
 const CONFIGURATION_MAX: usize = 16 << 10;
 const ROOT: &str = "BucketLoggingStatus";
 /// Maximum time between deliveries of buffered log lines.
-const DELIVERY: Duration = Duration::from_secs(5 * 60);
+const DELIVERY_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// LIMIT: how long undeliverable log lines are retried. After that they are dropped to free the buffer for other lines.
-const LIFE: Duration = Duration::from_secs(60 * 60);
+const BATCH_TTL: Duration = Duration::from_secs(60 * 60);
 const DATE_SOURCES: [&str; 2] = ["EventTime", "DeliveryTime"];
 
 /// Parses a logging configuration. Returns `None` if it disables logging.
-fn read(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
+fn parse_configuration(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
     let root = parse(bytes, ROOT)?;
-    root.only(&["LoggingEnabled"])?;
+    root.allow_only(&["LoggingEnabled"])?;
     let Some(enabled) = root.child("LoggingEnabled")? else { return Ok(None) };
-    enabled.only(&["TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"])?;
+    enabled.allow_only(&["TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"])?;
     if enabled.child("TargetGrants")?.is_some_and(|grants| grants.count() != 0) {
         return Err(S3Error::not_implemented("TargetGrants (use a policy on the target bucket instead)"));
     }
@@ -42,15 +42,15 @@ fn read(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
     let partition = match enabled.child("TargetObjectKeyFormat")? {
         None => 0,
         Some(format) => {
-            format.only(&["SimplePrefix", "PartitionedPrefix"])?;
+            format.allow_only(&["SimplePrefix", "PartitionedPrefix"])?;
             match format.child("PartitionedPrefix")? {
                 None => 0,
                 Some(partitioned) => {
                     let source = partitioned.get("PartitionDateSource")?.unwrap_or(DATE_SOURCES[1]);
-                    let at = DATE_SOURCES.iter().position(|known| *known == source);
+                    let index = DATE_SOURCES.iter().position(|name| *name == source);
                     let unknown =
                         || S3Error::new(S3Code::MalformedXML, "PartitionDateSource must be EventTime or DeliveryTime");
-                    at.ok_or_else(unknown)? as u32 + 1
+                    index.ok_or_else(unknown)? as u32 + 1
                 }
             }
         }
@@ -61,7 +61,7 @@ fn read(bytes: &[u8]) -> S3Result<Option<om::Logging>> {
 impl<B: Backend> Gateway<B> {
     /// Returns a bucket's logging configuration.
     pub(super) async fn get_bucket_logging(&self, request: Request) -> S3Result<Response> {
-        let logging: Option<om::Logging> = self.setting(&request, SettingKind::Logging).await?;
+        let logging: Option<om::Logging> = self.get_setting(&request, SettingKind::Logging).await?;
         Ok(Response::xml(document(ROOT, |out| {
             let Some(logging) = &logging else { return };
             out.element("LoggingEnabled", |out| {
@@ -79,8 +79,8 @@ impl<B: Backend> Gateway<B> {
     /// Sets a bucket's logging configuration. The target bucket must have the same owner, because logs are written as
     /// that user.
     pub(super) async fn put_bucket_logging(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
-        let Some(logging) = read(&bytes)? else {
+        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        let Some(logging) = parse_configuration(&bytes)? else {
             self.delete_setting(request, SettingKind::Logging).await?;
             return Ok(Response::ok());
         };
@@ -89,8 +89,8 @@ impl<B: Backend> Gateway<B> {
             found.map(|info| info.owner)
         };
         let target = BucketAddress { volume: request.volume().to_string(), bucket: logging.bucket.clone() };
-        let own = owner_of(request.bucket_address()?).await?;
-        if owner_of(target).await.is_ok_and(|owner| owner == own) {
+        let source_owner = owner_of(request.bucket_address()?).await?;
+        if owner_of(target).await.is_ok_and(|owner| owner == source_owner) {
             self.put_setting(&request, SettingKind::Logging, &logging).await?;
             return Ok(Response::ok());
         }
@@ -101,33 +101,34 @@ impl<B: Backend> Gateway<B> {
     /// Delivers buffered log lines periodically, when the buffer is full, and once more at shutdown.
     pub(crate) async fn deliver_logs(self: Arc<Self>, shutdown: CancellationToken) {
         loop {
-            let ended = tokio::select! {
+            let is_shutting_down = tokio::select! {
                 () = shutdown.cancelled() => true,
-                () = self.access_log.full.notified() => false,
-                () = tokio::time::sleep(DELIVERY) => false,
+                () = self.access_log.flush_needed.notified() => false,
+                () = tokio::time::sleep(DELIVERY_INTERVAL) => false,
             };
             for batch in self.access_log.take() {
-                if let Err(error) = self.deliver(&batch).await {
-                    let waits = self.env.clock.now_ms().saturating_sub(batch.begun_ms) < LIFE.as_millis() as u64;
-                    tracing::warn!(%error, bucket = batch.bucket, to = batch.to.bucket, waits, "failed to deliver an access log");
-                    if waits {
-                        self.access_log.put_back(batch);
+                if let Err(error) = self.deliver_batch(&batch).await {
+                    let will_retry =
+                        self.env.clock.now_ms().saturating_sub(batch.started_ms) < BATCH_TTL.as_millis() as u64;
+                    tracing::warn!(%error, bucket = batch.bucket, to = batch.destination.bucket, will_retry, "failed to deliver an access log");
+                    if will_retry {
+                        self.access_log.requeue(batch);
                     }
                 }
             }
-            if ended {
+            if is_shutting_down {
                 return;
             }
         }
     }
 
-    async fn deliver(&self, batch: &Batch) -> S3Result<()> {
-        let ctx = CallContext::new("access-log", Some(batch.owner.as_str().into()), self.timeout()).judged();
+    async fn deliver_batch(&self, batch: &Batch) -> S3Result<()> {
+        let ctx = CallContext::new("access-log", Some(batch.owner.as_str().into()), self.timeout()).authorized();
         let key = batch.key(self.env.clock.now_ms(), &self.config.region, self.env.rng.next_u64());
-        let (volume, bucket) = (batch.volume.clone(), batch.to.bucket.clone());
-        let place = Place { ctx, admission: Admission::ByRules, volume, bucket, key };
-        let ask = |known| self.ask_for_bucket(&place.ctx, &place.volume, &place.bucket, known);
-        let bucket = self.buckets.get(&place.volume, &place.bucket, ask).await?;
+        let (volume, bucket) = (batch.volume.clone(), batch.destination.bucket.clone());
+        let object = ObjectRef { ctx, admission: Admission::ByS3Rules, volume, bucket, key };
+        let fetch = |revision| self.fetch_bucket(&object.ctx, &object.volume, &object.bucket, revision);
+        let bucket = self.buckets.get(&object.volume, &object.bucket, fetch).await?;
         if bucket.owner != batch.owner {
             // The target bucket now has a different owner than the logged bucket.
             return Err(S3Code::AccessDenied.into());
@@ -143,13 +144,13 @@ impl<B: Backend> Gateway<B> {
         };
         let length = text.len() as u64;
         let _reservation = self.reserve_write(length).await?;
-        let lock = self.lock(&HeaderMap::new(), &bucket).await?;
-        let (mut writer, salt) = self.write(&place, &bucket, Some(length), lock.as_ref())?;
+        let lock = self.new_object_key(&HeaderMap::new(), &bucket).await?;
+        let (mut writer, salt) = self.open_writer(&object, &bucket, Some(length), lock.as_ref())?;
         writer.write(text).await?;
-        let written = writer.finish(&place.ctx).await?;
+        let written = writer.finish(&object.ctx).await?;
         let overhead = written.length - length;
         meta.encryption = lock.map(|lock| om::Encryption { salt, overhead, ..lock.encryption });
-        self.commit(&place, &bucket, written, meta, None, Origin::Put).await?;
+        self.commit(&object, &bucket, written, meta, None, Origin::Put).await?;
         Ok(())
     }
 }
@@ -159,19 +160,19 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::access_log::{Line, Told};
-    use crate::auth::Means;
+    use crate::access_log::{LogEntry, LoggedHeaders};
+    use crate::auth::AuthMethod;
     use crate::op::test_support::{Fixture, NOW_MS, call};
 
     #[tokio::test]
-    async fn a_log_is_kept_where_the_owner_says() {
+    async fn configures_logging_and_delivers_to_target_bucket() {
         let fixture = Fixture::new().await;
         fixture.send(call("PUT", "/logs")).await.ok();
         fixture.send(call("PUT", "/of-bob").user("bob")).await.ok();
         let document = |text: &str| call("PUT", "/bucket?logging").body(format!("<{ROOT}>{text}</{ROOT}>"));
-        let enabled = |bucket: &str, more: &str| {
+        let enabled = |bucket: &str, extra: &str| {
             format!(
-                "<LoggingEnabled><TargetBucket>{bucket}</TargetBucket><TargetPrefix>l/</TargetPrefix>{more}</LoggingEnabled>"
+                "<LoggingEnabled><TargetBucket>{bucket}</TargetBucket><TargetPrefix>l/</TargetPrefix>{extra}</LoggingEnabled>"
             )
         };
         let format = |text: &str| format!("<TargetObjectKeyFormat>{text}</TargetObjectKeyFormat>");
@@ -179,8 +180,8 @@ mod tests {
             format("<PartitionedPrefix><PartitionDateSource>EventTime</PartitionDateSource></PartitionedPrefix>");
         for text in [enabled("logs", &by_event), enabled("logs", "")] {
             fixture.send(document(&text)).await.ok();
-            let got = fixture.send(call("GET", "/bucket?logging")).await.ok();
-            assert!(String::from_utf8_lossy(&got.body).contains(&text), "{:?}", got.body);
+            let response = fixture.send(call("GET", "/bucket?logging")).await.ok();
+            assert!(String::from_utf8_lossy(&response.body).contains(&text), "{:?}", response.body);
         }
         for (text, status, code) in [
             (enabled("of-bob", ""), 400, "InvalidTargetBucketForLogging"),
@@ -189,36 +190,36 @@ mod tests {
             (enabled("logs", &by_event.replace("EventTime", "Noon")), 400, "MalformedXML"),
             ("<LoggingEnabled/>".to_owned(), 400, "MalformedXML"),
         ] {
-            fixture.send(document(&text)).await.is(status, code);
+            fixture.send(document(&text)).await.assert_status(status, code);
         }
 
-        let (gateway, headers) = (&fixture.gateway, Told::default());
-        let line = Line {
+        let (gateway, headers) = (&fixture.gateway, LoggedHeaders::default());
+        let line = LogEntry {
             volume: "s3v",
             bucket: "bucket",
             owner: "alice",
             time_ms: NOW_MS,
             client: Ipv4Addr::LOCALHOST.into(),
             user: "bob",
-            means: Means::Header,
-            id: "ID",
+            auth_method: AuthMethod::HeaderV4,
+            request_id: "ID",
             operation: "GetObject",
             key: "k",
-            request: "GET /bucket/k HTTP/1.1",
+            request_line: "GET /bucket/k HTTP/1.1",
             status: 200,
             error: "",
-            sent: Some(1),
-            millis: 2,
+            bytes_sent: Some(1),
+            duration_ms: 2,
             headers: &headers,
         };
         gateway.access_log.record(&line, &om::Logging { bucket: "logs".into(), ..om::Logging::default() });
         let batch = gateway.access_log.take().pop().unwrap();
-        gateway.deliver(&batch).await.unwrap();
-        let key = fixture.twin.state.lock().buckets["logs"].keys.keys().next().unwrap().clone();
+        gateway.deliver_batch(&batch).await.unwrap();
+        let key = fixture.backend.state.lock().buckets["logs"].keys.keys().next().unwrap().clone();
         let log = fixture.send(call("GET", format!("/logs/{}", String::from_utf8_lossy(&key)))).await.ok();
         assert_eq!((&log.body[..], log.header("content-type")), (batch.text.as_bytes(), Some("text/plain")));
 
         fixture.send(document("")).await.ok();
-        assert!(fixture.send(call("GET", "/bucket?logging")).await.ok().all(ROOT, "TargetBucket").is_empty());
+        assert!(fixture.send(call("GET", "/bucket?logging")).await.ok().texts(ROOT, "TargetBucket").is_empty());
     }
 }

@@ -11,11 +11,11 @@
 //! grant ends.
 
 mod acl;
-mod admit;
-#[cfg(test)]
-mod admit_test;
 mod append;
 mod attributes;
+mod authorize;
+#[cfg(test)]
+mod authorize_test;
 mod backend;
 mod bucket;
 mod bucket_cache;
@@ -76,21 +76,21 @@ use ozone_common::Error;
 use ozone_common::name::{BucketName, KeyName, S3_VOLUME};
 use ozone_iam::Action;
 
-pub(crate) use self::admit::Admission;
+pub(crate) use self::authorize::Admission;
 pub(crate) use self::backend::{Backend, ObjectReader, ObjectWriter};
 pub(crate) use self::bucket_cache::{Bucket, BucketCache};
 pub(crate) use self::cors::CrossOrigin;
 pub(crate) use self::list::write_owner;
 use self::object::Origin;
-pub(crate) use self::object::required_text;
+pub(crate) use self::object::strict_text;
 #[cfg(test)]
 pub(crate) use self::settings::Settings;
-pub(crate) use self::website::browse;
+pub(crate) use self::website::serve_website;
 use crate::access;
-use crate::auth::Verified;
+use crate::auth::VerifiedIdentity;
 use crate::body::{Algorithm, Body};
 use crate::connection::Peer;
-use crate::encryption::brings_key;
+use crate::encryption::has_customer_key;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -100,7 +100,7 @@ use crate::xml::Writer;
 /// A request that has been authenticated and routed.
 pub(crate) struct Request {
     /// The caller's identity.
-    pub identity: Verified,
+    pub identity: VerifiedIdentity,
     /// The request ID, which is passed to every role that handles the request.
     pub id: Arc<str>,
     /// The requested operation.
@@ -161,7 +161,7 @@ impl Request {
     ///
     /// # Errors
     /// `NoSuchUpload` if the parameter is missing, empty or not valid text.
-    pub fn upload(&self) -> S3Result<String> {
+    pub fn upload_id(&self) -> S3Result<String> {
         match self.query.text("uploadId") {
             Ok(Some(upload)) if !upload.is_empty() => Ok(upload.to_owned()),
             _ => Err(S3Code::NoSuchUpload.into()),
@@ -169,11 +169,11 @@ impl Request {
     }
 
     /// Returns the context for calls to the cluster on the caller's behalf, with a deadline of `timeout` from now.
-    fn context_by(&self, admission: Admission, timeout: Duration) -> CallContext {
+    fn call_context(&self, admission: Admission, timeout: Duration) -> CallContext {
         // A request that has not been authorized carries no user, so the cluster rejects its calls.
         let user = (admission != Admission::None).then(|| self.identity.user().clone());
         let ctx = CallContext::new(self.id.clone(), user, timeout);
-        if admission == Admission::ByRules { ctx.judged() } else { ctx }
+        if admission == Admission::ByS3Rules { ctx.authorized() } else { ctx }
     }
 }
 
@@ -184,7 +184,7 @@ fn action(request: &Request) -> Action {
 
 /// Returns the copy source as it appears in policy conditions, or `None` if the header is missing or invalid.
 pub(crate) fn copy_source_name(headers: &HeaderMap) -> Option<Vec<u8>> {
-    copy::CopySource::read(headers, copy::COPY_SOURCE).ok().map(|source| source.name())
+    copy::CopySource::from_header(headers, copy::COPY_SOURCE).ok().map(|source| source.name())
 }
 
 fn misrouted(op: Op) -> S3Error {
@@ -192,7 +192,7 @@ fn misrouted(op: Op) -> S3Error {
 }
 
 /// The address of an object, together with the context and authorization with which a request accesses it.
-pub(crate) struct Place {
+pub(crate) struct ObjectRef {
     ctx: CallContext,
     admission: Admission,
     volume: Arc<str>,
@@ -200,7 +200,7 @@ pub(crate) struct Place {
     key: Bytes,
 }
 
-impl Place {
+impl ObjectRef {
     fn address(&self) -> BucketAddress {
         BucketAddress { volume: self.volume.to_string(), bucket: self.bucket.clone() }
     }
@@ -213,22 +213,22 @@ impl<B: Backend> Gateway<B> {
     }
 
     fn ctx(&self, request: &Request) -> CallContext {
-        request.context_by(request.admission, self.timeout())
+        request.call_context(request.admission, self.timeout())
     }
 
     /// Returns a reference to the request's target object.
-    fn place(&self, request: &Request) -> S3Result<Place> {
+    fn target_object(&self, request: &Request) -> S3Result<ObjectRef> {
         let (bucket, key) = (request.bucket()?.as_str().to_owned(), request.key()?.to_shared());
         let volume = request.volume().clone();
-        Ok(Place { ctx: self.ctx(request), admission: request.admission, volume, bucket, key })
+        Ok(ObjectRef { ctx: self.ctx(request), admission: request.admission, volume, bucket, key })
     }
 
     /// Returns a reference to an object other than the request's target, such as a copy source. Access to the object is
     /// authorized when it is looked up.
-    fn place_beside(&self, request: &Request, bucket: &str, key: Bytes) -> Place {
-        let ctx = request.context_by(Admission::None, self.timeout());
+    fn other_object(&self, request: &Request, bucket: &str, key: Bytes) -> ObjectRef {
+        let ctx = request.call_context(Admission::None, self.timeout());
         let volume = request.volume().clone();
-        Place { ctx, admission: Admission::None, volume, bucket: bucket.to_owned(), key }
+        ObjectRef { ctx, admission: Admission::None, volume, bucket: bucket.to_owned(), key }
     }
 
     /// Returns a bucket and its settings from the cache. The result may be up to one second old.
@@ -236,28 +236,28 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// `NoSuchBucket`, or an error from the call to the OM.
     async fn bucket(&self, request: &Request, name: &str) -> S3Result<Arc<Bucket>> {
-        let (ctx, volume) = (request.context_by(Admission::None, self.timeout()), request.volume());
-        let ask = |known| self.ask_for_bucket(&ctx, volume, name, known);
+        let (ctx, volume) = (request.call_context(Admission::None, self.timeout()), request.volume());
+        let fetch = |revision| self.fetch_bucket(&ctx, volume, name, revision);
         Ok(match request.identity.user().is_empty() {
-            true => self.buckets.get_for_stranger(name, ask).await?,
-            false => self.buckets.get(volume, name, ask).await?,
+            true => self.buckets.get_anonymous(name, fetch).await?,
+            false => self.buckets.get(volume, name, fetch).await?,
         })
     }
 
     /// Returns the request's bucket, bypassing the cache.
     async fn fresh_bucket(&self, request: &Request) -> S3Result<Arc<Bucket>> {
         let name = request.bucket()?.as_str();
-        self.buckets.forget(request.volume(), name);
+        self.buckets.invalidate(request.volume(), name);
         self.bucket(request, name).await
     }
 
     /// Returns a bucket of the default S3 volume for an unauthenticated request.
-    async fn find_bucket_for_stranger(&self, ctx: &CallContext, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
+    async fn bucket_for_anonymous(&self, ctx: &CallContext, bucket: &BucketName) -> S3Result<Arc<Bucket>> {
         let name = bucket.as_str();
-        Ok(self.buckets.get_for_stranger(name, |known| self.ask_for_bucket(ctx, S3_VOLUME, name, known)).await?)
+        Ok(self.buckets.get_anonymous(name, |revision| self.fetch_bucket(ctx, S3_VOLUME, name, revision)).await?)
     }
 
-    async fn ask_for_bucket(
+    async fn fetch_bucket(
         &self,
         ctx: &CallContext,
         volume: &str,
@@ -270,12 +270,12 @@ impl<B: Backend> Gateway<B> {
 
     /// Rejects an SSE-C key that an eavesdropper could have read (S3 User Guide, "Using server-side encryption with
     /// customer-provided keys"). Loopback clients are exempt, because their traffic does not leave the host.
-    fn check_keys_are_secret(&self, request: &Request) -> S3Result<()> {
+    fn require_tls_for_customer_keys(&self, request: &Request) -> S3Result<()> {
         let Peer { client, secure } = request.peer;
         if secure || self.config.plain_customer_keys || client.to_canonical().is_loopback() {
             return Ok(());
         }
-        match brings_key(&request.headers) {
+        match has_customer_key(&request.headers) {
             true => Err(S3Error::new(
                 S3Code::InvalidRequest,
                 "requests with an SSE-C key must be made over a secure connection",
@@ -286,9 +286,9 @@ impl<B: Backend> Gateway<B> {
 
     /// Rejects a request if a bucket's owner is not the owner that the client expects (S3 User Guide, "Verifying bucket
     /// ownership").
-    async fn check_owners(&self, request: &Request) -> S3Result<()> {
+    async fn check_expected_owners(&self, request: &Request) -> S3Result<()> {
         let check = async |bucket: &str, expected: &HeaderValue| match self.bucket(request, bucket).await? {
-            known if known.owner.as_bytes() == expected.as_bytes() => Ok(()),
+            found if found.owner.as_bytes() == expected.as_bytes() => Ok(()),
             _ => Err(S3Error::from(S3Code::AccessDenied)),
         };
         if request.op != Op::CreateBucket
@@ -300,7 +300,7 @@ impl<B: Backend> Gateway<B> {
         if let Some(expected) = request.headers.get("x-amz-source-expected-bucket-owner")
             && matches!(request.op, Op::CopyObject | Op::UploadPartCopy)
         {
-            check(&copy::CopySource::read(&request.headers, copy::COPY_SOURCE)?.bucket, expected).await?;
+            check(&copy::CopySource::from_header(&request.headers, copy::COPY_SOURCE)?.bucket, expected).await?;
         }
         Ok(())
     }
@@ -310,7 +310,7 @@ impl<B: Backend> Gateway<B> {
     ///
     /// # Errors
     /// `SlowDown` if no memory is available, or an error from [`Body::collect`].
-    async fn document(&self, request: &mut Request, max: usize) -> S3Result<(Bytes, Reservation)> {
+    async fn read_document(&self, request: &mut Request, max: usize) -> S3Result<(Bytes, Reservation)> {
         let bytes = request.body.length().unwrap_or(u64::MAX).min(max as u64);
         let reservation = self.memory.reserve(bytes).await?;
         Ok((request.body.collect(max).await?, reservation))
@@ -340,11 +340,11 @@ impl<B: Backend> Gateway<B> {
 }
 
 /// Formats a checksum for headers and documents. A composite checksum has the number of parts as a suffix.
-fn checksum_text(sum: &om::Checksum) -> String {
-    let mut text = STANDARD.encode(&sum.value);
-    if sum.composite && sum.parts != 0 {
+fn checksum_text(checksum: &om::Checksum) -> String {
+    let mut text = STANDARD.encode(&checksum.value);
+    if checksum.composite && checksum.parts != 0 {
         text.push('-');
-        text.push_str(&sum.parts.to_string());
+        text.push_str(&checksum.parts.to_string());
     }
     text
 }
@@ -354,12 +354,12 @@ const fn checksum_type(composite: bool) -> &'static str {
 }
 
 /// Writes a checksum element. `with_type` adds the `ChecksumType` element, which objects have but parts do not.
-fn write_checksum(out: &mut Writer, sum: Option<&om::Checksum>, with_type: bool) {
-    let Some(sum) = sum else { return };
-    let Some(algorithm) = Algorithm::from_number(sum.algorithm) else { return };
-    out.value(algorithm.element(), checksum_text(sum));
+fn write_checksum(out: &mut Writer, checksum: Option<&om::Checksum>, with_type: bool) {
+    let Some(checksum) = checksum else { return };
+    let Some(algorithm) = Algorithm::from_number(checksum.algorithm) else { return };
+    out.value(algorithm.element(), checksum_text(checksum));
     if with_type {
-        out.value("ChecksumType", checksum_type(sum.composite));
+        out.value("ChecksumType", checksum_type(checksum.composite));
     }
 }
 
@@ -368,9 +368,9 @@ fn write_checksum(out: &mut Writer, sum: Option<&om::Checksum>, with_type: bool)
 /// # Errors
 /// The error to return to the client.
 pub(crate) async fn serve<B: Backend>(gateway: &Arc<Gateway<B>>, mut request: Request) -> S3Result<Response> {
-    gateway.check_keys_are_secret(&request)?;
-    gateway.check_owners(&request).await?;
-    gateway.admit(&mut request).await?;
+    gateway.require_tls_for_customer_keys(&request)?;
+    gateway.check_expected_owners(&request).await?;
+    gateway.authorize(&mut request).await?;
     match request.op {
         Op::GetObject => gateway.get_object(request).await,
         Op::HeadObject => gateway.head_object(request).await,
@@ -425,7 +425,7 @@ pub(crate) async fn serve<B: Backend>(gateway: &Arc<Gateway<B>>, mut request: Re
         Op::PutBucketOwnershipControls => gateway.put_bucket_ownership_controls(request).await,
         Op::DeleteBucketOwnershipControls => gateway.delete_bucket_ownership_controls(request).await,
         Op::GetBucketRequestPayment | Op::GetBucketAccelerateConfiguration | Op::GetBucketReplication => {
-            gateway.bucket_setting(request).await
+            gateway.get_unsupported_setting(request).await
         }
         Op::GetObjectLockConfiguration => gateway.get_object_lock_configuration(request).await,
         Op::PutObjectLockConfiguration => gateway.put_object_lock_configuration(request).await,

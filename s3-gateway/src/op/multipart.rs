@@ -14,14 +14,14 @@ use ozone_md5::md5;
 use tokio::task::spawn_blocking;
 
 use super::backend::Backend;
-use super::copy::asked_algorithm;
+use super::copy::requested_algorithm;
 use super::lifecycle::{put_abort_date, put_expiration};
 use super::object::{self, CHECKSUM_TYPE, put_checksum, put_etag};
-use super::put::{Stored, too_large};
+use super::put::{StoredBody, too_large};
 use super::version::{put_new_version, put_source_version};
-use super::{Place, Request, checksum_type, write_checksum};
+use super::{ObjectRef, Request, checksum_type, write_checksum};
 use crate::body::{Algorithm, Checksum};
-use crate::encryption::{for_part, put_encryption};
+use crate::encryption::{customer_key_for_part, put_encryption_headers};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::etag::ETag;
 use crate::gateway::Gateway;
@@ -38,32 +38,32 @@ const COMPLETE_MAX: usize = 8 << 20;
 
 /// The checksum algorithm and type (composite or full-object) of a multipart object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Kind {
+struct ChecksumKind {
     algorithm: Algorithm,
     composite: bool,
 }
 
 /// The checksum that S3 stores if the client requests none.
-const DEFAULT_KIND: Kind = Kind { algorithm: Algorithm::Crc64Nvme, composite: false };
+const DEFAULT_CHECKSUM_KIND: ChecksumKind = ChecksumKind { algorithm: Algorithm::Crc64Nvme, composite: false };
 
-impl Kind {
+impl ChecksumKind {
     /// Parses the checksum headers of CreateMultipartUpload.
     ///
     /// # Errors
     /// `InvalidRequest` for combinations that S3 does not support: a full-object SHA hash, a composite CRC64NVME, or a
     /// type without an algorithm.
-    fn read(headers: &HeaderMap) -> S3Result<Option<Self>> {
+    fn from_headers(headers: &HeaderMap) -> S3Result<Option<Self>> {
         let invalid = |message: String| Err(S3Error::new(S3Code::InvalidRequest, message));
-        let composite = composite_asked(headers)?;
-        let Some(algorithm) = asked_algorithm(headers)? else {
+        let composite = is_composite_requested(headers)?;
+        let Some(algorithm) = requested_algorithm(headers)? else {
             return match composite {
                 Some(_) => invalid("x-amz-checksum-type requires x-amz-checksum-algorithm".to_owned()),
                 None => Ok(None),
             };
         };
         let composite = composite.unwrap_or(algorithm != Algorithm::Crc64Nvme);
-        let possible = if composite { algorithm != Algorithm::Crc64Nvme } else { algorithm.is_crc() };
-        if !possible {
+        let is_supported = if composite { algorithm != Algorithm::Crc64Nvme } else { algorithm.is_crc() };
+        if !is_supported {
             return invalid(format!(
                 "the checksum type {} cannot be used with {}",
                 checksum_type(composite),
@@ -73,14 +73,14 @@ impl Kind {
         Ok(Some(Self { algorithm, composite }))
     }
 
-    fn of(meta: Option<&om::ObjectMeta>) -> Option<Self> {
+    fn from_meta(meta: Option<&om::ObjectMeta>) -> Option<Self> {
         let sum = meta?.checksum.as_ref()?;
         Some(Self { algorithm: Algorithm::from_number(sum.algorithm)?, composite: sum.composite })
     }
 }
 
 /// Returns whether `x-amz-checksum-type` is `COMPOSITE`, or `None` if the header is absent.
-fn composite_asked(headers: &HeaderMap) -> S3Result<Option<bool>> {
+fn is_composite_requested(headers: &HeaderMap) -> S3Result<Option<bool>> {
     match headers.get(&CHECKSUM_TYPE).map(HeaderValue::as_bytes) {
         None => Ok(None),
         Some(b"COMPOSITE") => Ok(Some(true)),
@@ -90,21 +90,21 @@ fn composite_asked(headers: &HeaderMap) -> S3Result<Option<bool>> {
 }
 
 /// The settings that apply to all parts of an upload.
-struct Begun {
-    kind: Kind,
+struct UploadSettings {
+    kind: ChecksumKind,
     encryption: Option<om::Encryption>,
     /// The replication of the parts, or empty to use the bucket's.
     replication: String,
 }
 
 /// Returns the upload ID and part number of a request.
-fn part_of(request: &Request) -> S3Result<(String, u32)> {
+fn upload_and_part(request: &Request) -> S3Result<(String, u32)> {
     let part = object::part_number(request.query.bytes("partNumber").unwrap_or_default())?;
-    Ok((request.upload()?, part))
+    Ok((request.upload_id()?, part))
 }
 
 /// Parses the part list of a CompleteMultipartUpload request.
-fn read_parts(bytes: &[u8]) -> S3Result<Vec<om::CompletedPart>> {
+fn parse_parts(bytes: &[u8]) -> S3Result<Vec<om::CompletedPart>> {
     let malformed = |message: String| S3Error::new(S3Code::MalformedXML, message);
     let root = parse(bytes, "CompleteMultipartUpload")?;
     let mut parts = Vec::new();
@@ -125,7 +125,7 @@ fn read_parts(bytes: &[u8]) -> S3Result<Vec<om::CompletedPart>> {
             _ => Bytes::new(),
         };
         // If a part is listed twice in a row, the last entry wins.
-        parts.pop_if(|before: &mut om::CompletedPart| before.part == part);
+        parts.pop_if(|previous: &mut om::CompletedPart| previous.part == part);
         parts.push(om::CompletedPart { part, md5, checksum: part_checksum(element)? });
     }
     if parts.is_empty() || parts.len() > PART_NUMBER_MAX as usize {
@@ -179,7 +179,7 @@ fn expected_checksum(headers: &HeaderMap, parts: usize) -> S3Result<Option<om::C
 
 fn object_size(headers: &HeaderMap) -> S3Result<Option<u64>> {
     const NAME: &str = "x-amz-mp-object-size";
-    match object::required_text(headers, NAME)? {
+    match object::strict_text(headers, NAME)? {
         None => Ok(None),
         Some(text) => match text.parse() {
             Ok(size) => Ok(Some(size)),
@@ -189,15 +189,15 @@ fn object_size(headers: &HeaderMap) -> S3Result<Option<u64>> {
 }
 
 /// Returns the object's path-style URL.
-fn location(request: &Request, place: &Place) -> String {
-    let mut path = Vec::with_capacity(place.key.len());
-    percent_encode(&place.key, true, &mut path);
+fn location(request: &Request, object: &ObjectRef) -> String {
+    let mut path = Vec::with_capacity(object.key.len());
+    percent_encode(&object.key, true, &mut path);
     let host = object::text(&request.headers, http::header::HOST).unwrap_or_default();
-    format!("{}://{host}/{}/{}", request.peer.scheme(), place.bucket, String::from_utf8_lossy(&path))
+    format!("{}://{host}/{}/{}", request.peer.scheme(), object.bucket, String::from_utf8_lossy(&path))
 }
 
 /// Returns the ETag of a multipart object: the MD5 of the parts' MD5s.
-fn joined_etag(parts: &[om::CompletedPart]) -> ETag {
+fn multipart_etag(parts: &[om::CompletedPart]) -> ETag {
     let joined: Vec<u8> = parts.iter().flat_map(|part| part.md5.iter().copied()).collect();
     ETag::Md5 { md5: md5(&joined), parts: parts.len() as u32 }
 }
@@ -205,26 +205,26 @@ fn joined_etag(parts: &[om::CompletedPart]) -> ETag {
 impl<B: Backend> Gateway<B> {
     /// Starts a multipart upload.
     pub(super) async fn create_multipart_upload(&self, request: Request) -> S3Result<Response> {
-        let place = self.place(&request)?;
-        let asked = Kind::read(&request.headers)?;
+        let object = self.target_object(&request)?;
+        let requested = ChecksumKind::from_headers(&request.headers)?;
         let mut meta = object_meta::from_headers(&request.headers)?;
-        let Kind { algorithm, composite } = asked.unwrap_or(DEFAULT_KIND);
+        let ChecksumKind { algorithm, composite } = requested.unwrap_or(DEFAULT_CHECKSUM_KIND);
         meta.checksum = Some(om::Checksum { algorithm: algorithm as u32, composite, ..Default::default() });
-        let bucket = self.bucket(&request, &place.bucket).await?;
-        self.own(&request, &bucket, &place.key, &mut meta).await?;
-        meta.encryption = self.lock(&request.headers, &bucket).await?.map(|lock| lock.encryption);
+        let bucket = self.bucket(&request, &object.bucket).await?;
+        self.apply_ownership(&request, &bucket, &object.key, &mut meta).await?;
+        meta.encryption = self.new_object_key(&request.headers, &bucket).await?.map(|lock| lock.encryption);
         let encryption = meta.encryption.clone();
-        self.kept_in(&bucket, &mut meta)?;
-        let initiate = om::InitiateUpload { bucket: Some(place.address()), key: place.key.clone(), meta: Some(meta) };
-        let om::UploadInitiated { upload, initiated_ms } = self.client.initiate_upload(&place.ctx, initiate).await?;
+        self.apply_storage_class(&bucket, &mut meta)?;
+        let initiate = om::InitiateUpload { bucket: Some(object.address()), key: object.key.clone(), meta: Some(meta) };
+        let om::UploadInitiated { upload, initiated_ms } = self.client.initiate_upload(&object.ctx, initiate).await?;
         let mut response = Response::xml(document("InitiateMultipartUploadResult", |out| {
-            out.text("Bucket", &place.bucket);
-            out.bytes("Key", &place.key);
+            out.text("Bucket", &object.bucket);
+            out.bytes("Key", &object.key);
             out.text("UploadId", &upload);
         }));
-        put_encryption(&mut response.headers, encryption.as_ref());
-        put_abort_date(&mut response.headers, &bucket, &place.key, initiated_ms);
-        if let Some(Kind { algorithm, composite }) = asked {
+        put_encryption_headers(&mut response.headers, encryption.as_ref());
+        put_abort_date(&mut response.headers, &bucket, &object.key, initiated_ms);
+        if let Some(ChecksumKind { algorithm, composite }) = requested {
             let headers = &mut response.headers;
             headers.insert("x-amz-checksum-algorithm", HeaderValue::from_static(algorithm.name()));
             headers.insert(CHECKSUM_TYPE.clone(), HeaderValue::from_static(checksum_type(composite)));
@@ -234,31 +234,31 @@ impl<B: Backend> Gateway<B> {
 
     /// Fetches an upload's checksum, encryption and replication settings. This also verifies that the upload exists
     /// before any data of a part is read.
-    async fn begun(&self, place: &Place, upload: &str) -> Result<Begun, Error> {
+    async fn upload_settings(&self, object: &ObjectRef, upload: &str) -> Result<UploadSettings, Error> {
         let request = om::ListParts {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             upload: upload.to_owned(),
             after_part: PART_NUMBER_MAX,
             limit: 1,
         };
-        let meta = self.client.list_parts(&place.ctx, request).await?.meta;
-        let kind = Kind::of(meta.as_ref()).unwrap_or(DEFAULT_KIND);
+        let meta = self.client.list_parts(&object.ctx, request).await?.meta;
+        let kind = ChecksumKind::from_meta(meta.as_ref()).unwrap_or(DEFAULT_CHECKSUM_KIND);
         let om::ObjectMeta { encryption, replication, .. } = meta.unwrap_or_default();
-        Ok(Begun { kind, encryption, replication })
+        Ok(UploadSettings { kind, encryption, replication })
     }
 
     async fn commit_part(
         &self,
-        place: &Place,
+        object: &ObjectRef,
         upload: String,
         part: u32,
-        stored: Stored,
+        stored: StoredBody,
     ) -> S3Result<om::PartCommitted> {
-        let Stored { written, md5, checksum, salt, overhead, .. } = stored;
+        let StoredBody { written, md5, checksum, salt, overhead, .. } = stored;
         let commit = om::CommitPart {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             upload,
             part,
             length: written.length,
@@ -269,7 +269,7 @@ impl<B: Backend> Gateway<B> {
             salt,
             overhead,
         };
-        Ok(self.client.commit_part(&place.ctx.renewed(self.timeout()), commit).await?)
+        Ok(self.client.commit_part(&object.ctx.renewed(self.timeout()), commit).await?)
     }
 
     /// Returns the bucket info to write a part with.
@@ -277,23 +277,23 @@ impl<B: Backend> Gateway<B> {
     /// Bypasses the cache, and is called after the upload has been found. An upload cannot outlive its bucket, so the
     /// part gets the durability of the bucket that really contains the upload, and the upload's own `replication` if it
     /// has one. Inline storage is disabled because a part's row cannot hold data.
-    async fn bucket_of_parts(&self, place: &Place, replication: String) -> S3Result<om::BucketInfo> {
-        let info = self.client.info_bucket(&place.ctx, om::InfoBucket { address: Some(place.address()) }).await?;
+    async fn bucket_for_parts(&self, object: &ObjectRef, replication: String) -> S3Result<om::BucketInfo> {
+        let info = self.client.info_bucket(&object.ctx, om::InfoBucket { address: Some(object.address()) }).await?;
         let replication = if replication.is_empty() { info.replication } else { replication };
         Ok(om::BucketInfo { inline_max: 0, replication, ..info })
     }
 
     /// Stores the request body as a part.
     pub(super) async fn upload_part(&self, mut request: Request) -> S3Result<Response> {
-        let place = self.place(&request)?;
-        let (upload, part) = part_of(&request)?;
-        let Begun { kind, encryption, replication } = self.begun(&place, &upload).await?;
-        let customer = for_part(&request.headers, encryption.as_ref())?;
-        let lock = self.keys.unlock(encryption.as_ref(), customer.as_ref()).await?;
-        let announced = request.body.announced_checksum();
+        let object = self.target_object(&request)?;
+        let (upload, part) = upload_and_part(&request)?;
+        let UploadSettings { kind, encryption, replication } = self.upload_settings(&object, &upload).await?;
+        let customer_key = customer_key_for_part(&request.headers, encryption.as_ref())?;
+        let lock = self.keyring.unwrap_key(encryption.as_ref(), customer_key.as_ref()).await?;
+        let announced = request.body.declared_checksum();
         if let Some(announced) = announced
             && announced != kind.algorithm
-            && kind != DEFAULT_KIND
+            && kind != DEFAULT_CHECKSUM_KIND
         {
             let message = format!(
                 "the part has a {} checksum, but the upload was created with {}",
@@ -302,35 +302,35 @@ impl<B: Backend> Gateway<B> {
             );
             return Err(S3Error::new(S3Code::InvalidRequest, message));
         }
-        let bucket = self.bucket_of_parts(&place, replication).await?;
+        let bucket = self.bucket_for_parts(&object, replication).await?;
         let stored =
-            self.store(&place, &bucket, Bytes::new(), &mut request.body, kind.algorithm, lock.as_ref()).await?;
-        let (md5, answered) = (stored.md5, stored.named.unwrap_or(stored.checksum).to_om());
-        self.commit_part(&place, upload, part, stored).await?;
+            self.store_body(&object, &bucket, Bytes::new(), &mut request.body, kind.algorithm, lock.as_ref()).await?;
+        let (md5, response_checksum) = (stored.md5, stored.client_checksum.unwrap_or(stored.checksum).to_om());
+        self.commit_part(&object, upload, part, stored).await?;
         let mut response = Response::ok();
         put_etag(&mut response.headers, ETag::Md5 { md5, parts: 0 });
-        put_checksum(&mut response.headers, Some(&answered));
-        put_encryption(&mut response.headers, encryption.as_ref());
+        put_checksum(&mut response.headers, Some(&response_checksum));
+        put_encryption_headers(&mut response.headers, encryption.as_ref());
         response.headers.remove(&CHECKSUM_TYPE);
         Ok(response)
     }
 
     /// Copies an object, or a range of it, into a part.
     pub(super) async fn upload_part_copy(self: Arc<Self>, request: Request) -> S3Result<Response> {
-        let place = self.place(&request)?;
-        let (upload, part) = part_of(&request)?;
-        let range = match object::required_text(&request.headers, "x-amz-copy-source-range")? {
+        let object = self.target_object(&request)?;
+        let (upload, part) = upload_and_part(&request)?;
+        let range = match object::strict_text(&request.headers, "x-amz-copy-source-range")? {
             None => None,
             Some(text) => Some(parse_copy_range(text).ok_or_else(|| {
                 let message = "the range must be of the form bytes=first-last";
                 S3Error::invalid_argument("x-amz-copy-source-range", text.as_bytes(), message)
             })?),
         };
-        let Begun { kind, encryption, replication } = self.begun(&place, &upload).await?;
-        let customer = for_part(&request.headers, encryption.as_ref())?;
-        let lock = self.keys.unlock(encryption.as_ref(), customer.as_ref()).await?;
-        let found = self.find_source(&request).await?;
-        let length = found.info.length;
+        let UploadSettings { kind, encryption, replication } = self.upload_settings(&object, &upload).await?;
+        let customer_key = customer_key_for_part(&request.headers, encryption.as_ref())?;
+        let lock = self.keyring.unwrap_key(encryption.as_ref(), customer_key.as_ref()).await?;
+        let source = self.find_source(&request).await?;
+        let length = source.info.length;
         let range = match range {
             Some(range) if range.end > length => {
                 let message = format!("the range exceeds the source object's size of {length} bytes");
@@ -342,44 +342,44 @@ impl<B: Backend> Gateway<B> {
         if range.end - range.start > PUT_LENGTH_MAX {
             return Err(too_large(range.end - range.start));
         }
-        let bucket = self.bucket_of_parts(&place, replication).await?;
+        let bucket = self.bucket_for_parts(&object, replication).await?;
         let work = async move {
-            let stored = self.store_copy(&place, &bucket, &found, range, kind.algorithm, lock.as_ref()).await?;
+            let stored = self.store_copy(&object, &bucket, &source, range, kind.algorithm, lock.as_ref()).await?;
             let (md5, checksum) = (stored.md5, stored.checksum.to_om());
-            let committed = self.commit_part(&place, upload, part, stored).await?;
+            let committed = self.commit_part(&object, upload, part, stored).await?;
             let mut response = Response::xml(document("CopyPartResult", |out| {
                 out.value("LastModified", iso_8601(committed.modified_ms));
                 out.text("ETag", &ETag::Md5 { md5, parts: 0 }.quoted());
                 write_checksum(out, Some(&checksum), false);
             }));
-            put_encryption(&mut response.headers, encryption.as_ref());
-            put_source_version(&mut response.headers, &found.info.version);
+            put_encryption_headers(&mut response.headers, encryption.as_ref());
+            put_source_version(&mut response.headers, &source.info.version);
             Ok(response)
         };
-        Response::eventually(request.id, work.boxed()).await
+        Response::with_keep_alive(request.id, work.boxed()).await
     }
 
     /// Assembles the uploaded parts into an object.
     pub(super) async fn complete_multipart_upload(self: Arc<Self>, mut request: Request) -> S3Result<Response> {
-        let upload = request.upload()?;
+        let upload = request.upload_id()?;
         let conditions = object::put_conditions(&request.headers)?;
-        let (list, _reservation) = self.document(&mut request, COMPLETE_MAX).await?;
-        let place = self.place(&request)?;
+        let (list, _reservation) = self.read_document(&mut request, COMPLETE_MAX).await?;
+        let object = self.target_object(&request)?;
         // Parsing 10,000 parts takes milliseconds, which is too long for a runtime thread.
-        let read = spawn_blocking(move || read_parts(&list)).await;
-        let mut parts = read.map_err(|error| Error::internal(format!("failed to parse a part list: {error}")))??;
+        let parsed = spawn_blocking(move || parse_parts(&list)).await;
+        let mut parts = parsed.map_err(|error| Error::internal(format!("failed to parse a part list: {error}")))??;
         let checksum = expected_checksum(&request.headers, parts.len())?;
         let size = object_size(&request.headers)?;
-        let asked_composite = composite_asked(&request.headers)?;
+        let requested_composite = is_composite_requested(&request.headers)?;
         // If the upload is missing, an earlier attempt of this request may have completed it. The OM detects that case.
-        match self.begun(&place, &upload).await {
-            Ok(Begun { kind, .. }) => {
-                if asked_composite.is_some_and(|composite| composite != kind.composite) {
+        match self.upload_settings(&object, &upload).await {
+            Ok(UploadSettings { kind, .. }) => {
+                if requested_composite.is_some_and(|composite| composite != kind.composite) {
                     let message =
                         format!("the upload was created with the checksum type {}", checksum_type(kind.composite));
                     return Err(S3Error::new(S3Code::InvalidRequest, message));
                 }
-                if kind == DEFAULT_KIND {
+                if kind == DEFAULT_CHECKSUM_KIND {
                     // The parts could use any checksum algorithm. Those checksums were verified on upload, but only
                     // CRC64NVME was stored.
                     for part in &mut parts {
@@ -390,12 +390,12 @@ impl<B: Backend> Gateway<B> {
             Err(error) if error.code == ErrorCode::UploadNotFound => {}
             Err(error) => return Err(error.into()),
         }
-        let etag = joined_etag(&parts);
-        let location = location(&request, &place);
-        let bucket = self.bucket(&request, &place.bucket).await?;
+        let etag = multipart_etag(&parts);
+        let location = location(&request, &object);
+        let bucket = self.bucket(&request, &object.bucket).await?;
         let complete = om::CompleteUpload {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             upload,
             parts,
             checksum,
@@ -403,39 +403,41 @@ impl<B: Backend> Gateway<B> {
             conditions,
         };
         let work = async move {
-            let ctx = place.ctx.renewed(self.timeout());
-            let committed = self.client.complete_upload(&ctx, complete).await.map_err(S3Error::of_change)?;
-            let om::KeyInfo { meta, length, .. } = self.made(&place, committed.generation).await.unwrap_or_default();
+            let ctx = object.ctx.renewed(self.timeout());
+            let committed =
+                self.client.complete_upload(&ctx, complete).await.map_err(S3Error::from_conditional_write)?;
+            let om::KeyInfo { meta, length, .. } =
+                self.lookup_generation(&object, committed.generation).await.unwrap_or_default();
             let meta = meta.unwrap_or_default();
             let mut response = Response::xml(document("CompleteMultipartUploadResult", |out| {
                 out.text("Location", &location);
-                out.text("Bucket", &place.bucket);
-                out.bytes("Key", &place.key);
+                out.text("Bucket", &object.bucket);
+                out.bytes("Key", &object.key);
                 out.text("ETag", &etag.quoted());
                 write_checksum(out, meta.checksum.as_ref(), true);
             }));
-            put_encryption(&mut response.headers, meta.encryption.as_ref());
+            put_encryption_headers(&mut response.headers, meta.encryption.as_ref());
             put_new_version(&mut response.headers, &committed.version);
-            put_expiration(&mut response.headers, &bucket, &place.key, length, &meta.tags, committed.modified_ms);
+            put_expiration(&mut response.headers, &bucket, &object.key, length, &meta.tags, committed.modified_ms);
             Ok(response)
         };
-        Response::eventually(request.id, work.boxed()).await
+        Response::with_keep_alive(request.id, work.boxed()).await
     }
 
     /// Looks up one generation of an object. Returns `None` if the lookup fails, for example because the object was
     /// already overwritten.
-    async fn made(&self, place: &Place, generation: u64) -> Option<om::KeyInfo> {
+    async fn lookup_generation(&self, object: &ObjectRef, generation: u64) -> Option<om::KeyInfo> {
         let request = om::LookupKey {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             content: generation,
             ..Default::default()
         };
-        match self.client.lookup_key(&place.ctx.renewed(self.timeout()), request).await {
+        match self.client.lookup_key(&object.ctx.renewed(self.timeout()), request).await {
             Ok(found) => found.info,
             Err(error) => {
                 // The upload is complete, so omitting the checksum from the response is not a failure.
-                tracing::debug!(%error, request_id = &*place.ctx.request_id, "failed to look up a completed object");
+                tracing::debug!(%error, request_id = &*object.ctx.request_id, "failed to look up a completed object");
                 None
             }
         }
@@ -443,10 +445,10 @@ impl<B: Backend> Gateway<B> {
 
     /// Aborts a multipart upload.
     pub(super) async fn abort_multipart_upload(&self, request: Request) -> S3Result<Response> {
-        let place = self.place(&request)?;
+        let object = self.target_object(&request)?;
         let abort =
-            om::AbortUpload { bucket: Some(place.address()), key: place.key.clone(), upload: request.upload()? };
-        self.client.abort_upload(&place.ctx, abort).await?;
+            om::AbortUpload { bucket: Some(object.address()), key: object.key.clone(), upload: request.upload_id()? };
+        self.client.abort_upload(&object.ctx, abort).await?;
         Ok(Response::no_content())
     }
 }

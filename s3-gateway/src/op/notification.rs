@@ -23,16 +23,16 @@ const ROOT: &str = "NotificationConfiguration";
 const KINDS: [(&str, &str); 3] =
     [("QueueConfiguration", "Queue"), ("TopicConfiguration", "Topic"), ("CloudFunctionConfiguration", "CloudFunction")];
 
-fn read(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Notification> {
+fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Notification> {
     let root = parse(bytes, ROOT)?;
     if root.child("EventBridgeConfiguration")?.is_some() {
         return Err(S3Error::not_implemented("event delivery to EventBridge"));
     }
-    root.only(&KINDS.map(|(element, _)| element))?;
+    root.allow_only(&KINDS.map(|(element, _)| element))?;
     let mut rules = Vec::new();
-    for (at, (element, target)) in KINDS.into_iter().enumerate() {
+    for (index, (element, target)) in KINDS.into_iter().enumerate() {
         for found in root.all(element) {
-            rules.push(Rule { kind: at as u32 + 1, ..read_rule(found, target)? });
+            rules.push(Rule { kind: index as u32 + 1, ..parse_rule(found, target)? });
         }
     }
     let mut ids = BTreeSet::new();
@@ -56,8 +56,8 @@ fn read(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Notification> {
     Ok(om::Notification { rules })
 }
 
-fn read_rule(element: &Element<'_>, target: &'static str) -> S3Result<Rule> {
-    element.only(&["Id", target, "Event", "Filter"])?;
+fn parse_rule(element: &Element<'_>, target: &'static str) -> S3Result<Rule> {
+    element.allow_only(&["Id", target, "Event", "Filter"])?;
     let mut rule = Rule {
         id: element.get("Id")?.unwrap_or_default().to_owned(),
         target: element.require(target)?.to_owned(),
@@ -68,18 +68,18 @@ fn read_rule(element: &Element<'_>, target: &'static str) -> S3Result<Rule> {
         return Err(S3Error::new(S3Code::MalformedXML, "a target must specify at least one Event"));
     }
     let Some(filter) = element.child("Filter")? else { return Ok(rule) };
-    filter.only(&["S3Key"])?;
+    filter.allow_only(&["S3Key"])?;
     let Some(key) = filter.child("S3Key")? else { return Ok(rule) };
-    key.only(&["FilterRule"])?;
+    key.allow_only(&["FilterRule"])?;
     let (mut prefix, mut suffix) = (None, None);
     for condition in key.all("FilterRule") {
-        condition.only(&["Name", "Value"])?;
-        let place = match &*condition.require("Name")?.to_ascii_lowercase() {
+        condition.allow_only(&["Name", "Value"])?;
+        let slot = match &*condition.require("Name")?.to_ascii_lowercase() {
             "prefix" => &mut prefix,
             "suffix" => &mut suffix,
             _ => return Err(S3Error::new(S3Code::InvalidArgument, "filter rule name must be either prefix or suffix")),
         };
-        if place.replace(condition.require("Value")?.to_owned()).is_some() {
+        if slot.replace(condition.require("Value")?.to_owned()).is_some() {
             return Err(S3Error::new(
                 S3Code::InvalidArgument,
                 "cannot specify more than one prefix or suffix rule in a filter",
@@ -90,7 +90,7 @@ fn read_rule(element: &Element<'_>, target: &'static str) -> S3Result<Rule> {
     Ok(rule)
 }
 
-fn write(notification: &om::Notification) -> Response {
+fn configuration_response(notification: &om::Notification) -> Response {
     Response::xml(document(ROOT, |out| {
         for rule in &notification.rules {
             let Some((element, target)) = KINDS.get((rule.kind as usize).wrapping_sub(1)) else { continue };
@@ -119,14 +119,14 @@ fn write(notification: &om::Notification) -> Response {
 impl<B: Backend> Gateway<B> {
     /// Returns a bucket's notification configuration.
     pub(super) async fn get_bucket_notification(&self, request: Request) -> S3Result<Response> {
-        let set: Option<om::Notification> = self.setting(&request, SettingKind::Notification).await?;
-        Ok(write(&set.unwrap_or_default()))
+        let notification: Option<om::Notification> = self.get_setting(&request, SettingKind::Notification).await?;
+        Ok(configuration_response(&notification.unwrap_or_default()))
     }
 
     /// Replaces a bucket's notification configuration. An empty document disables notifications.
     pub(super) async fn put_bucket_notification(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
-        let notification = read(&bytes, &*self.env.rng)?;
+        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        let notification = parse_configuration(&bytes, &*self.env.rng)?;
         match notification.rules.is_empty() {
             true => drop(self.delete_setting(request, SettingKind::Notification).await?),
             false => self.put_setting(&request, SettingKind::Notification, &notification).await?,
@@ -141,7 +141,7 @@ mod tests {
     use crate::op::test_support::{Fixture, call};
 
     #[tokio::test]
-    async fn targets_are_kept_as_they_came() {
+    async fn targets_round_trip() {
         let fixture = Fixture::new().await;
         let document = |text: &str| format!("<{ROOT}>{text}</{ROOT}>");
         let rule = |name: &str| format!("<FilterRule><Name>{name}</Name><Value>a&amp;b</Value></FilterRule>");
@@ -156,8 +156,8 @@ mod tests {
             format!("<TopicConfiguration><Id>t</Id><Topic>arn:aws:sns:x:1:hook</Topic>{events}</TopicConfiguration>");
         let text = format!("{}{topic}", target(&both));
         fixture.send(call("PUT", "/bucket?notification").body(document(&text))).await.ok();
-        let got = fixture.send(call("GET", "/bucket?notification")).await.ok();
-        assert!(String::from_utf8_lossy(&got.body).contains(&text), "{:?}", got.body);
+        let response = fixture.send(call("GET", "/bucket?notification")).await.ok();
+        assert!(String::from_utf8_lossy(&response.body).contains(&text), "{:?}", response.body);
         for (text, status, code) in [
             ("<EventBridgeConfiguration/>".to_owned(), 501, "NotImplemented"),
             ("<Other/>".into(), 400, "MalformedXML"),
@@ -166,10 +166,10 @@ mod tests {
             (target(&rule("middle")), 400, "InvalidArgument"),
             ("<TopicConfiguration><Topic>arn:a</Topic></TopicConfiguration>".into(), 400, "MalformedXML"),
         ] {
-            fixture.send(call("PUT", "/bucket?notification").body(document(&text))).await.is(status, code);
+            fixture.send(call("PUT", "/bucket?notification").body(document(&text))).await.assert_status(status, code);
         }
         fixture.send(call("PUT", "/bucket?notification").body(document(""))).await.ok();
-        let got = fixture.send(call("GET", "/bucket?notification")).await.ok();
-        assert!(got.all(ROOT, "Id").is_empty());
+        let response = fixture.send(call("GET", "/bucket?notification")).await.ok();
+        assert!(response.texts(ROOT, "Id").is_empty());
     }
 }

@@ -9,9 +9,9 @@ use ozone_common::limits::PART_NUMBER_MAX;
 
 use super::backend::{Backend, ObjectWriter};
 use super::version::put_version;
-use super::{Place, checksum_text, checksum_type};
+use super::{ObjectRef, checksum_text, checksum_type};
 use crate::body::Algorithm;
-use crate::condition::{NotServed, ReadConditions, Verdict, write_conditions};
+use crate::condition::{ConditionResult, ReadConditions, UnsupportedCondition, write_conditions};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::etag::ETag;
 use crate::gateway::Gateway;
@@ -53,10 +53,11 @@ pub(super) fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -
 ///
 /// # Errors
 /// `InvalidArgument` if the value is not ASCII text, or if the header is repeated and therefore ambiguous.
-pub(crate) fn required_text<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
+pub(crate) fn strict_text<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
-    let invalid = |why: &str| S3Error::invalid_argument(name, value.as_bytes(), format!("the header {name} {why}"));
+    let invalid =
+        |reason: &str| S3Error::invalid_argument(name, value.as_bytes(), format!("the header {name} {reason}"));
     if values.next().is_some() {
         return Err(invalid("must not be repeated"));
     }
@@ -93,15 +94,15 @@ fn read_conditions(headers: &HeaderMap) -> ReadConditions<'_> {
 pub(super) fn put_conditions(headers: &HeaderMap) -> S3Result<Option<om::Conditions>> {
     for name in [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE] {
         if headers.contains_key(&name) {
-            return Err(condition_not_served(name.as_str()));
+            return Err(unsupported_condition(name.as_str()));
         }
     }
-    let if_match = required_text(headers, header::IF_MATCH.as_str())?;
-    let if_none_match = required_text(headers, header::IF_NONE_MATCH.as_str())?;
-    write_conditions(if_match, if_none_match).map_err(|NotServed(name)| condition_not_served(name))
+    let if_match = strict_text(headers, header::IF_MATCH.as_str())?;
+    let if_none_match = strict_text(headers, header::IF_NONE_MATCH.as_str())?;
+    write_conditions(if_match, if_none_match).map_err(|UnsupportedCondition(name)| unsupported_condition(name))
 }
 
-fn condition_not_served(name: &str) -> S3Error {
+fn unsupported_condition(name: &str) -> S3Error {
     S3Error::not_implemented(format_args!("this form of {name} on a write"))
 }
 
@@ -115,15 +116,15 @@ pub(super) fn wants_checksum(headers: &HeaderMap) -> bool {
 ///
 /// # Errors
 /// `PreconditionFailed` if a precondition does not hold.
-pub(super) fn judge(headers: &HeaderMap, info: &om::KeyInfo) -> S3Result<Option<Response>> {
-    match read_conditions(headers).judge(&ETag::of(info), info.modified_ms) {
-        Verdict::Holds => Ok(None),
-        Verdict::NotModified => {
+pub(super) fn check_preconditions(headers: &HeaderMap, info: &om::KeyInfo) -> S3Result<Option<Response>> {
+    match read_conditions(headers).evaluate(&ETag::from_key(info), info.modified_ms) {
+        ConditionResult::Satisfied => Ok(None),
+        ConditionResult::NotModified => {
             let mut response = Response::new(StatusCode::NOT_MODIFIED);
             put_validators(&mut response.headers, info);
             Ok(Some(response))
         }
-        Verdict::Failed(name) => Err(S3Error::from(S3Code::PreconditionFailed).detail("Condition", name)),
+        ConditionResult::Failed(name) => Err(S3Error::from(S3Code::PreconditionFailed).detail("Condition", name)),
     }
 }
 
@@ -146,7 +147,7 @@ pub(super) fn put_etag(out: &mut HeaderMap, etag: ETag) {
 
 /// Sets `ETag` and `Last-Modified`, which a 304 response also includes.
 fn put_validators(out: &mut HeaderMap, info: &om::KeyInfo) {
-    put_etag(out, ETag::of(info));
+    put_etag(out, ETag::from_key(info));
     if let Ok(value) = HeaderValue::try_from(http_date(info.modified_ms)) {
         out.insert(header::LAST_MODIFIED, value);
     }
@@ -156,7 +157,7 @@ fn put_validators(out: &mut HeaderMap, info: &om::KeyInfo) {
 ///
 /// # Errors
 /// `InvalidArgument` if a `response-*` override is not a valid header value.
-pub(super) fn put_facts<'q>(
+pub(super) fn put_object_headers<'q>(
     out: &mut HeaderMap,
     info: &om::KeyInfo,
     overrides: impl Fn(&str) -> Option<&'q [u8]>,
@@ -175,17 +176,17 @@ impl<B: Backend> Gateway<B> {
     /// retry then uses the new bucket.
     pub(super) async fn commit(
         &self,
-        place: &Place,
+        object: &ObjectRef,
         bucket: &om::BucketInfo,
         written: Written,
         meta: om::ObjectMeta,
         conditions: Option<om::Conditions>,
         origin: Origin,
     ) -> S3Result<om::KeyCommitted> {
-        let ctx = place.ctx.renewed(self.timeout());
+        let ctx = object.ctx.renewed(self.timeout());
         let (request, _hold) = written.into_commit(om::CommitKey {
-            bucket: Some(place.address()),
-            key: place.key.clone(),
+            bucket: Some(object.address()),
+            key: object.key.clone(),
             meta: Some(meta),
             conditions,
             bucket_id: bucket.id,
@@ -194,26 +195,27 @@ impl<B: Backend> Gateway<B> {
             ..om::CommitKey::default()
         });
         // Only the commit of an inline value is ever retried.
-        let again = request.is_inline.then(|| request.clone());
-        let refused = match self.client.commit_key(&ctx, request).await {
+        let retry_request = request.is_inline.then(|| request.clone());
+        let commit_error = match self.client.commit_key(&ctx, request).await {
             Ok(committed) => return Ok(committed),
             Err(error) => error,
         };
         // These errors mean that the cached bucket info is stale.
-        let stale = matches!(refused.code, ErrorCode::BucketNotFound | ErrorCode::BucketChanged | ErrorCode::TooLarge);
+        let stale =
+            matches!(commit_error.code, ErrorCode::BucketNotFound | ErrorCode::BucketChanged | ErrorCode::TooLarge);
         if stale {
-            self.buckets.forget(&place.volume, &place.bucket);
+            self.buckets.invalidate(&object.volume, &object.bucket);
         }
-        match (refused.code, again) {
+        match (commit_error.code, retry_request) {
             (ErrorCode::TooLarge, Some(mut request)) => {
                 // The bucket no longer accepts inline values of this size, so write the value to a block.
                 let bucket = om::BucketInfo { inline_max: 0, ..bucket.clone() };
                 let mut writer = self.client.writer(&ctx, &bucket, None)?;
                 writer.write(std::mem::take(&mut request.inline)).await?;
                 let (request, _hold) = writer.finish(&ctx).await?.into_commit(request);
-                self.client.commit_key(&ctx, request).await.map_err(S3Error::of_change)
+                self.client.commit_key(&ctx, request).await.map_err(S3Error::from_conditional_write)
             }
-            _ => Err(S3Error::of_change(refused)),
+            _ => Err(S3Error::from_conditional_write(commit_error)),
         }
     }
 }

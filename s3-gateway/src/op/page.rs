@@ -9,7 +9,7 @@ use ozone_common::limits::LIST_LIMIT_MAX;
 use ring::hmac;
 
 use crate::error::{S3Error, S3Result};
-use crate::route::{Query, is_plain, percent_encode};
+use crate::route::{Query, is_url_safe, percent_encode};
 
 /// The format version of continuation tokens. Tokens of any other version are rejected.
 const TOKEN_VERSION: u8 = 1;
@@ -36,9 +36,9 @@ pub(super) fn url_encoded(query: &Query) -> S3Result<bool> {
 }
 
 /// Formats a key or prefix for a listing, with percent-encoding if `url_encode` is true.
-pub(super) fn name(bytes: &[u8], url: bool) -> Cow<'_, str> {
-    match url {
-        true if !is_plain(bytes) => {
+pub(super) fn format_name(bytes: &[u8], url_encode: bool) -> Cow<'_, str> {
+    match url_encode {
+        true if !is_url_safe(bytes) => {
             let mut text = Vec::with_capacity(bytes.len() * 3);
             percent_encode(bytes, true, &mut text);
             // Percent-encoded text is always ASCII.
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn limits() {
+    fn parses_and_caps_page_size() {
         for (raw, expected) in [
             ("", Some(1000)),
             ("max-keys", Some(1000)),
@@ -113,20 +113,20 @@ mod tests {
     }
 
     #[test]
-    fn names_are_encoded_where_asked_for() {
+    fn encodes_names_on_request() {
         let key = "a b+c/é%~\u{1}".as_bytes();
-        assert_eq!(name(key, true), "a%20b%2Bc/%C3%A9%25~%01");
-        assert_eq!(name(key, false), "a b+c/é%~\u{1}");
-        assert_eq!(name(b"\xff", true), "%FF");
-        assert_eq!(name(b"\xff", false), "\u{fffd}");
-        assert!(matches!(name(b"plain/key-1_2.x~", true), Cow::Borrowed("plain/key-1_2.x~")));
+        assert_eq!(format_name(key, true), "a%20b%2Bc/%C3%A9%25~%01");
+        assert_eq!(format_name(key, false), "a b+c/é%~\u{1}");
+        assert_eq!(format_name(b"\xff", true), "%FF");
+        assert_eq!(format_name(b"\xff", false), "\u{fffd}");
+        assert!(matches!(format_name(b"plain/key-1_2.x~", true), Cow::Borrowed("plain/key-1_2.x~")));
         assert!(url_encoded(&query("encoding-type=URL")).is_err());
         assert!(url_encoded(&query("encoding-type=url")).unwrap() && !url_encoded(&query("")).unwrap());
     }
 
     proptest! {
         #[test]
-        fn tokens_read_back(last in proptest::collection::vec(any::<u8>(), 1..40), at in 0usize..40, bit in 0u8..6) {
+        fn tokens_round_trip(last in proptest::collection::vec(any::<u8>(), 1..40), at in 0usize..40, bit in 0u8..6) {
             let key = hmac::Key::new(hmac::HMAC_SHA256, b"a key");
             let text = token(&key, &last);
             prop_assert_eq!(parse_token(&key, text.as_bytes()).unwrap(), last.as_slice());
@@ -142,7 +142,7 @@ mod tests {
         }
 
         #[test]
-        fn anything_else_is_no_token(text in ".{0,40}") {
+        fn rejects_arbitrary_tokens(text in ".{0,40}") {
             let key = hmac::Key::new(hmac::HMAC_SHA256, b"a key");
             prop_assert_eq!(parse_token(&key, text.as_bytes()).unwrap_err().code, S3Code::InvalidArgument);
         }

@@ -5,11 +5,11 @@
 
 use http::header::{self, HeaderValue};
 use ozone_client::proto::om::v1::{self as om, SettingKind};
-use ozone_iam::{Acl, Block, Ownership, POLICY_LENGTH_MAX, Policy};
+use ozone_iam::{Acl, Ownership, POLICY_LENGTH_MAX, Policy, PublicAccessBlock};
 
 use super::Request;
 use super::backend::Backend;
-use crate::access::{block_setting, ownership_setting};
+use crate::access::{ownership_setting, public_access_block_setting};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -18,7 +18,7 @@ use crate::xml::{document, parse};
 /// LIMIT: maximum size in bytes of a public access block or ownership controls document.
 const DOCUMENT_MAX: usize = 16 << 10;
 
-fn truth(text: Option<&str>) -> S3Result<bool> {
+fn parse_bool(text: Option<&str>) -> S3Result<bool> {
     match text.map(str::trim) {
         None => Ok(false),
         Some(text) if text.eq_ignore_ascii_case("true") => Ok(true),
@@ -30,18 +30,18 @@ fn truth(text: Option<&str>) -> S3Result<bool> {
 impl<B: Backend> Gateway<B> {
     /// Changes an access setting of the request's bucket. The change takes effect immediately on this gateway, and
     /// within a second on all others.
-    pub(super) async fn put_access(&self, request: &Request, setting: om::Setting) -> S3Result<()> {
+    pub(super) async fn put_access_setting(&self, request: &Request, setting: om::Setting) -> S3Result<()> {
         self.change_setting(request, setting.kind(), setting.document).await
     }
 
     /// Replaces a bucket's policy.
     pub(super) async fn put_bucket_policy(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, POLICY_LENGTH_MAX).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, POLICY_LENGTH_MAX).await?;
         let malformed = |message: String| S3Error::new(S3Code::MalformedPolicy, message);
         let text = std::str::from_utf8(&bytes).map_err(|_| malformed("the policy is not valid UTF-8".to_owned()))?;
         let bucket = self.fresh_bucket(&request).await?;
-        let policy = Policy::of_bucket(text, &bucket.name).map_err(|error| malformed(error.to_string()))?;
-        if policy.is_public() && bucket.rules().block.block_policy {
+        let policy = Policy::parse_bucket_policy(text, &bucket.name).map_err(|error| malformed(error.to_string()))?;
+        if policy.is_public() && bucket.rules().public_access_block.block_policy {
             return Err(S3Error::new(
                 S3Code::AccessDenied,
                 "the bucket's BlockPublicPolicy setting forbids public policies",
@@ -72,40 +72,40 @@ impl<B: Backend> Gateway<B> {
 
     /// Replaces a bucket's public access block.
     pub(super) async fn put_public_access_block(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, DOCUMENT_MAX).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "PublicAccessBlockConfiguration")?;
-        let block = Block {
-            block_acls: truth(root.get("BlockPublicAcls")?)?,
-            ignore_acls: truth(root.get("IgnorePublicAcls")?)?,
-            block_policy: truth(root.get("BlockPublicPolicy")?)?,
-            restrict: truth(root.get("RestrictPublicBuckets")?)?,
+        let block = PublicAccessBlock {
+            block_acls: parse_bool(root.get("BlockPublicAcls")?)?,
+            ignore_acls: parse_bool(root.get("IgnorePublicAcls")?)?,
+            block_policy: parse_bool(root.get("BlockPublicPolicy")?)?,
+            restrict_public: parse_bool(root.get("RestrictPublicBuckets")?)?,
         };
-        self.put_access(&request, block_setting(Some(block))).await?;
+        self.put_access_setting(&request, public_access_block_setting(Some(block))).await?;
         Ok(Response::ok())
     }
 
     /// Returns a bucket's public access block.
     pub(super) async fn get_public_access_block(&self, request: Request) -> S3Result<Response> {
-        let block = self.fresh_bucket(&request).await?.settings.access.block;
+        let block = self.fresh_bucket(&request).await?.settings.access.public_access_block;
         let block = block.ok_or(S3Code::NoSuchPublicAccessBlockConfiguration)?;
         Ok(Response::xml(document("PublicAccessBlockConfiguration", |out| {
             out.value("BlockPublicAcls", block.block_acls);
             out.value("IgnorePublicAcls", block.ignore_acls);
             out.value("BlockPublicPolicy", block.block_policy);
-            out.value("RestrictPublicBuckets", block.restrict);
+            out.value("RestrictPublicBuckets", block.restrict_public);
         })))
     }
 
     /// Removes a bucket's public access block.
     pub(super) async fn delete_public_access_block(&self, request: Request) -> S3Result<Response> {
-        self.put_access(&request, block_setting(None)).await?;
+        self.put_access_setting(&request, public_access_block_setting(None)).await?;
         Ok(Response::no_content())
     }
 
     /// Sets a bucket's ownership controls. ACLs can be disabled only if the bucket's ACL is private, because its
     /// grantees would otherwise lose access without anyone noticing.
     pub(super) async fn put_bucket_ownership_controls(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, DOCUMENT_MAX).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, DOCUMENT_MAX).await?;
         let root = parse(&bytes, "OwnershipControls")?;
         let mut rules = root.all("Rule");
         let (Some(rule), None) = (rules.next(), rules.next()) else {
@@ -118,18 +118,18 @@ impl<B: Backend> Gateway<B> {
             )
         })?;
         let bucket = self.fresh_bucket(&request).await?;
-        let is_open = |acl: &Acl| !acl.is_private(&bucket.owner);
-        if ownership == Ownership::BucketOwnerEnforced && bucket.rules().acl.is_some_and(is_open) {
+        let grants_to_others = |acl: &Acl| !acl.is_private(&bucket.owner);
+        if ownership == Ownership::BucketOwnerEnforced && bucket.rules().acl.is_some_and(grants_to_others) {
             let message = "the bucket's ACL grants access to other users; make it private before disabling ACLs";
             return Err(S3Error::new(S3Code::InvalidBucketAclWithObjectOwnership, message));
         }
-        self.put_access(&request, ownership_setting(Some(ownership))).await?;
+        self.put_access_setting(&request, ownership_setting(Some(ownership))).await?;
         Ok(Response::ok())
     }
 
     /// Returns a bucket's ownership controls, if it has any.
     pub(super) async fn get_bucket_ownership_controls(&self, request: Request) -> S3Result<Response> {
-        let ownership = self.fresh_bucket(&request).await?.settings.access.controls;
+        let ownership = self.fresh_bucket(&request).await?.settings.access.ownership;
         let ownership = ownership.ok_or(S3Code::OwnershipControlsNotFoundError)?;
         Ok(Response::xml(document("OwnershipControls", |out| {
             out.element("Rule", |out| out.value("ObjectOwnership", ownership.name()));
@@ -138,7 +138,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Removes a bucket's ownership controls. Objects then belong to their writers.
     pub(super) async fn delete_bucket_ownership_controls(&self, request: Request) -> S3Result<Response> {
-        self.put_access(&request, ownership_setting(None)).await?;
+        self.put_access_setting(&request, ownership_setting(None)).await?;
         Ok(Response::no_content())
     }
 }

@@ -9,8 +9,8 @@ use ozone_common::tag::OBJECT_TAGS_MAX;
 use super::backend::Backend;
 use super::object::{Origin, text};
 use super::{Admission, Request, tagging};
-use crate::auth::Means;
-use crate::body::{Body, Claims, ContentHash, Form, HashHeader, boundary};
+use crate::auth::AuthMethod;
+use crate::body::{Body, BodyClaims, ContentHash, Form, HashHeader, boundary};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -18,7 +18,7 @@ use crate::route::{Op, Target, check_headers, key_name, percent_encode};
 use crate::xml::plain_document;
 
 /// Form fields that become request headers, in addition to fields that start with `x-amz-`.
-const HEADERS: [&str; 7] = [
+const HEADER_FIELDS: [&str; 7] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -29,13 +29,13 @@ const HEADERS: [&str; 7] = [
 ];
 
 /// The response that a form requests for a successful upload.
-struct Answer {
+struct SuccessAction {
     redirect: Option<String>,
     status: StatusCode,
 }
 
-impl Answer {
-    fn of(form: &Form) -> Self {
+impl SuccessAction {
+    fn from_form(form: &Form) -> Self {
         let redirect = form.field("success_action_redirect").or_else(|| form.field("redirect"));
         let is_url = |url: &&str| url.starts_with("http://") || url.starts_with("https://");
         let status = match form.field("success_action_status") {
@@ -48,14 +48,14 @@ impl Answer {
 }
 
 /// Converts a form's fields to request headers.
-fn headers_of(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
+fn headers_from_form(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, value) in &form.fields {
         let header = match name.as_str() {
             "acl" => "x-amz-acl",
             // Skip the signature fields, which have already been verified.
             "x-amz-signature" | "x-amz-credential" | "x-amz-algorithm" | "x-amz-date" => continue,
-            name if name.starts_with("x-amz-") || HEADERS.contains(&name) => name,
+            name if name.starts_with("x-amz-") || HEADER_FIELDS.contains(&name) => name,
             _ => continue,
         };
         let invalid = || S3Error::invalid_argument(name, value.as_bytes(), "the form field is not a valid header");
@@ -63,7 +63,7 @@ fn headers_of(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
         headers.insert(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
     }
     if let Some(xml) = form.field("tagging") {
-        let tags = tagging::read(xml.as_bytes(), OBJECT_TAGS_MAX)?;
+        let tags = tagging::parse_tagging(xml.as_bytes(), OBJECT_TAGS_MAX)?;
         let mut text = Vec::new();
         for (name, value) in &tags {
             text.push(b'&');
@@ -84,7 +84,7 @@ fn headers_of(form: &Form, host: Option<HeaderValue>) -> S3Result<HeaderMap> {
 impl<B: Backend> Gateway<B> {
     /// Creates an object from an HTML form upload.
     pub(super) async fn post_object(&self, request: Request) -> S3Result<Response> {
-        if request.identity.means() != Means::Nothing {
+        if request.identity.auth_method() != AuthMethod::Anonymous {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
                 "a POST upload must authenticate through its form fields, not through headers or the URL",
@@ -107,49 +107,49 @@ impl<B: Backend> Gateway<B> {
         form.fields.retain(|(name, _)| name != "key");
         form.fields.push(("key".to_owned(), key));
         match form.field("bucket") {
-            Some(named) if named != bucket.as_str() => {
+            Some(form_bucket) if form_bucket != bucket.as_str() => {
                 return Err(S3Error::new(S3Code::AccessDenied, "the form's `bucket` field does not match the URL"));
             }
             Some(_) => {}
             None => form.fields.push(("bucket".to_owned(), bucket.as_str().to_owned())),
         }
-        let passed = self.gate.pass_form(&form.fields, self.env.clock.now_ms()).await?;
-        let answer = Answer::of(&form);
-        let headers = headers_of(&form, headers.get(header::HOST).cloned())?;
+        let authenticated = self.authenticator.authenticate_form(&form.fields, self.env.clock.now_ms()).await?;
+        let success = SuccessAction::from_form(&form);
+        let headers = headers_from_form(&form, headers.get(header::HOST).cloned())?;
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
-        let mut claims = Claims::read(&headers, hash, None, true)?;
-        claims.between = passed.length;
-        let patience = self.config.body_timeout.duration();
+        let mut claims = BodyClaims::from_headers(&headers, hash, None, true)?;
+        claims.length_range = authenticated.length_range;
+        let body_timeout = self.config.body_timeout.duration();
         let mut put = Request {
-            identity: passed.identity,
+            identity: authenticated.identity,
             id,
             op: Op::PutObject,
             target: Target::Object(bucket.clone(), name),
             query,
             headers,
-            body: Body::of_form(form.file, claims, patience, self.md5.clone()),
+            body: Body::from_form(form.file, claims, body_timeout, self.md5.clone()),
             peer,
             tags: None,
             admission: Admission::None,
         };
-        self.check_keys_are_secret(&put)?;
-        self.admit(&mut put).await?;
+        self.require_tls_for_customer_keys(&put)?;
+        self.authorize(&mut put).await?;
         let host = text(&put.headers, header::HOST).unwrap_or_default().to_owned();
-        let made = self.put_object(put, Origin::Form).await?;
-        let etag = text(&made.headers, header::ETAG).unwrap_or_default();
+        let put_response = self.put_object(put, Origin::Form).await?;
+        let etag = text(&put_response.headers, header::ETAG).unwrap_or_default();
         let encoded = |bytes: &[u8], keep_slash| {
             let mut out = Vec::new();
             percent_encode(bytes, keep_slash, &mut out);
             String::from_utf8_lossy(&out).into_owned()
         };
-        if let Some(url) = answer.redirect {
-            let join = if url.contains('?') { '&' } else { '?' };
+        if let Some(url) = success.redirect {
+            let separator = if url.contains('?') { '&' } else { '?' };
             let (key, etag) = (encoded(&key_bytes, false), encoded(etag.as_bytes(), false));
-            let location = format!("{url}{join}bucket={bucket}&key={key}&etag={etag}");
-            return Response { status: StatusCode::SEE_OTHER, ..made }.text(header::LOCATION, &location);
+            let location = format!("{url}{separator}bucket={bucket}&key={key}&etag={etag}");
+            return Response { status: StatusCode::SEE_OTHER, ..put_response }.text(header::LOCATION, &location);
         }
         let location = format!("{}://{host}/{bucket}/{}", peer.scheme(), encoded(&key_bytes, true));
-        let mut response = match answer.status {
+        let mut response = match success.status {
             StatusCode::CREATED => Response::xml(plain_document("PostResponse", |out| {
                 out.text("Location", &location);
                 out.text("Bucket", bucket.as_str());
@@ -158,8 +158,8 @@ impl<B: Backend> Gateway<B> {
             })),
             _ => Response::ok(),
         };
-        response.status = answer.status;
-        response.headers.extend(made.headers);
+        response.status = success.status;
+        response.headers.extend(put_response.headers);
         response.text(header::LOCATION, &location)
     }
 }

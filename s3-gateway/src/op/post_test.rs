@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use ozone_client::proto::om::v1::KeyOrigin;
 use ring::hmac;
 
-use super::test_support::{Answer, Fixture, call};
+use super::test_support::{Fixture, TestResponse, call};
 use crate::config::ObjectOwnership;
 
 /// One day after the start of the fixture's clock.
@@ -15,7 +15,7 @@ const CONDITIONS: &str =
     r#"{"bucket": "bucket"}, ["starts-with", "$key", "user/"], {"acl": "private"}, ["content-length-range", 1, 10]"#;
 
 async fn fixture() -> Fixture {
-    Fixture::with(|config| {
+    Fixture::with_config(|config| {
         config.object_ownership = ObjectOwnership::ObjectWriter;
         config.block_public_access = false;
     })
@@ -32,7 +32,7 @@ fn sign(policy: &str) -> String {
     STANDARD.encode(hmac::sign(&key, policy.as_bytes()))
 }
 
-async fn post(fixture: &Fixture, fields: &[(&str, &str)], file: &str) -> Answer {
+async fn post(fixture: &Fixture, fields: &[(&str, &str)], file: &str) -> TestResponse {
     let mut form = String::new();
     for (name, value) in fields.iter().copied().chain([("file", file)]) {
         let filename = if name == "file" { "; filename=\"cat.txt\"" } else { "" };
@@ -44,7 +44,7 @@ async fn post(fixture: &Fixture, fields: &[(&str, &str)], file: &str) -> Answer 
 }
 
 #[tokio::test]
-async fn a_signed_form_makes_an_object_of_its_signer() {
+async fn signed_form_uploads_as_its_signer() {
     let fixture = fixture().await;
     let policy = policy(EXPIRATION, CONDITIONS);
     let signature = sign(&policy);
@@ -55,8 +55,8 @@ async fn a_signed_form_makes_an_object_of_its_signer() {
         ("signature", &*signature),
         ("policy", &*policy),
     ];
-    let made = post(&fixture, &fields, "0123456789").await.is(204, "");
-    assert_eq!(made.header("location"), Some("http://h/bucket/user/cat.txt"));
+    let response = post(&fixture, &fields, "0123456789").await.assert_status(204, "");
+    assert_eq!(response.header("location"), Some("http://h/bucket/user/cat.txt"));
     assert_eq!(fixture.get("user/cat.txt").await.ok().body, "0123456789");
 
     let without = |name: &str| fields.iter().copied().filter(|(field, _)| *field != name).collect::<Vec<_>>();
@@ -82,35 +82,37 @@ async fn a_signed_form_makes_an_object_of_its_signer() {
         // Bob's signature is valid, but the bucket belongs to Alice.
         (with("AWSAccessKeyId", "bob"), "x", 403, "AccessDenied"),
     ] {
-        post(&fixture, &fields, file).await.is(status, code);
+        post(&fixture, &fields, file).await.assert_status(status, code);
     }
     assert_eq!(fixture.key_count(), before, "rejected uploads must not create objects");
 }
 
 #[tokio::test]
-async fn a_form_without_a_policy_is_nobodys() {
+async fn form_without_policy_is_anonymous() {
     let fixture = fixture().await;
-    post(&fixture, &[("key", "k")], "x").await.is(403, "AccessDenied");
+    post(&fixture, &[("key", "k")], "x").await.assert_status(403, "AccessDenied");
     fixture.send(call("PUT", "/bucket?acl").header("x-amz-acl", "public-read-write")).await.ok();
-    let made = post(&fixture, &[("key", "k"), ("acl", "public-read"), ("success_action_status", "201")], "x").await;
-    assert_eq!((made.status, made.one("PostResponse", "Key")), (201, "k".to_owned()));
+    let response = post(&fixture, &[("key", "k"), ("acl", "public-read"), ("success_action_status", "201")], "x").await;
+    assert_eq!((response.status, response.text("PostResponse", "Key")), (201, "k".to_owned()));
     fixture.send(call("GET", "/bucket/k").user("")).await.ok();
-    let made = post(&fixture, &[("key", "k"), ("success_action_redirect", "http://h/page?a=b")], "x").await;
+    let response = post(&fixture, &[("key", "k"), ("success_action_redirect", "http://h/page?a=b")], "x").await;
     let etag = "%229dd4e461268c8034f5c8564e155c67a6%22";
     let expected = format!("http://h/page?a=b&bucket=bucket&key=k&etag={etag}");
-    assert_eq!((made.status, made.header("location")), (303, Some(&*expected)));
-    post(&fixture, &[("key", "k"), ("x-amz-object-lock-event-hold", "ON")], "x").await.is(501, "NotImplemented");
+    assert_eq!((response.status, response.header("location")), (303, Some(&*expected)));
+    post(&fixture, &[("key", "k"), ("x-amz-object-lock-event-hold", "ON")], "x")
+        .await
+        .assert_status(501, "NotImplemented");
     // A form upload must not also authenticate through headers.
     let form = call("POST", "/bucket").header("content-type", "multipart/form-data; boundary=X");
-    fixture.send(form).await.is(400, "InvalidRequest");
+    fixture.send(form).await.assert_status(400, "InvalidRequest");
 }
 
 #[tokio::test]
-async fn how_an_object_comes_about_is_told() {
+async fn commit_reports_object_origin() {
     let fixture = fixture().await;
     fixture.send(call("PUT", "/bucket?acl").header("x-amz-acl", "public-read-write")).await.ok();
     fixture.put("k", "x").await;
     fixture.send(call("PUT", "/bucket/copy").header("x-amz-copy-source", "bucket/k")).await.ok();
-    post(&fixture, &[("key", "form")], "x").await.is(204, "");
-    assert_eq!(fixture.twin.state.lock().origins, [KeyOrigin::Put, KeyOrigin::Copy, KeyOrigin::Form]);
+    post(&fixture, &[("key", "form")], "x").await.assert_status(204, "");
+    assert_eq!(fixture.backend.state.lock().origins, [KeyOrigin::Put, KeyOrigin::Copy, KeyOrigin::Form]);
 }

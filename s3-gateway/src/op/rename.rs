@@ -8,7 +8,7 @@ use ozone_iam::Action;
 use super::Request;
 use super::backend::Backend;
 use super::copy::CopySource;
-use super::object::{put_conditions, required_text};
+use super::object::{put_conditions, strict_text};
 use crate::condition::write_conditions;
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
@@ -19,39 +19,39 @@ const SOURCE: &str = "x-amz-rename-source";
 impl<B: Backend> Gateway<B> {
     /// Atomically renames an object within its bucket. Replaces any existing object at the destination key.
     pub(super) async fn rename_object(&self, request: Request) -> S3Result<Response> {
-        let place = self.place(&request)?;
+        let object = self.target_object(&request)?;
         let headers = &request.headers;
-        let source = CopySource::read(headers, SOURCE)?;
-        if source.bucket != place.bucket || !source.version.is_empty() {
+        let source = CopySource::from_header(headers, SOURCE)?;
+        if source.bucket != object.bucket || !source.version.is_empty() {
             return Err(S3Error::new(
                 S3Code::InvalidRequest,
                 "the rename source must be in the same bucket and must not specify a version",
             ));
         }
-        if place.key.ends_with(b"/") || source.key.ends_with(b"/") {
+        if object.key.ends_with(b"/") || source.key.ends_with(b"/") {
             return Err(S3Error::new(S3Code::InvalidRequest, "cannot rename from or to a key that ends in `/`"));
         }
-        let condition = |name: &str| required_text(headers, &format!("{SOURCE}-{name}"));
+        let condition = |name: &str| strict_text(headers, &format!("{SOURCE}-{name}"));
         let if_from = write_conditions(condition("if-match")?, condition("if-none-match")?)
             .map_err(|_| S3Error::not_implemented(format_args!("the header {SOURCE}-if-none-match")))?;
         // A rename effectively reads and deletes the source, so it needs both permissions in addition to the write.
-        let mut from = self.place_beside(&request, &place.bucket, source.key.clone());
-        self.seek(&request, Action::GetObject, &mut from, om::LookupKey::default()).await?;
-        let bucket = self.bucket(&request, &place.bucket).await?;
-        let may_delete = self.decide_key(&request, &bucket, Action::DeleteObject, (&source.key, ""))?;
-        let by = request.admission.and(from.admission).and(may_delete);
+        let mut from = self.other_object(&request, &object.bucket, source.key.clone());
+        self.lookup_authorized(&request, Action::GetObject, &mut from, om::LookupKey::default()).await?;
+        let bucket = self.bucket(&request, &object.bucket).await?;
+        let may_delete = self.authorize_key(&request, &bucket, Action::DeleteObject, (&source.key, ""))?;
+        let admission = request.admission.and(from.admission).and(may_delete);
         let rename = om::RenameKey {
-            bucket: Some(place.address()),
+            bucket: Some(object.address()),
             from: source.key,
-            to: place.key.clone(),
+            to: object.key.clone(),
             replace: true,
             key_only: true,
             if_from,
             if_to: put_conditions(headers)?,
             call: 0,
         };
-        let renamed = self.client.rename_key(&request.context_by(by, self.timeout()), rename).await;
-        renamed.map_err(S3Error::of_change)?;
+        let renamed = self.client.rename_key(&request.call_context(admission, self.timeout()), rename).await;
+        renamed.map_err(S3Error::from_conditional_write)?;
         Ok(Response::ok())
     }
 }

@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::Request;
 use super::backend::Backend;
-use crate::access::Access;
+use crate::access::BucketAccess;
 use crate::error::{S3Code, S3Result};
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -34,7 +34,7 @@ pub(crate) struct Settings {
     /// The default encryption, for writes that specify none.
     pub encryption: Option<om::DefaultEncryption>,
     /// The policy, ACL, public access block and ownership controls.
-    pub access: Access,
+    pub access: BucketAccess,
 }
 
 impl Settings {
@@ -42,9 +42,9 @@ impl Settings {
     ///
     /// # Errors
     /// Fails if a setting cannot be decoded, because ignoring it could grant access that it denies.
-    pub fn read(bucket: &str, revision: u64, all: &[om::Setting]) -> Result<Self, Error> {
+    pub fn read(bucket: &str, revision: u64, stored: &[om::Setting]) -> Result<Self, Error> {
         let mut settings = Self { revision, ..Self::default() };
-        for setting in all {
+        for setting in stored {
             let document = setting.document.clone().unwrap_or_default();
             match setting.kind() {
                 SettingKind::Cors => settings.cors = Some(decode(document)?),
@@ -54,7 +54,7 @@ impl Settings {
                 SettingKind::Encryption => settings.encryption = Some(decode(document)?),
                 SettingKind::Policy => settings.access.set_policy(bucket, &document),
                 SettingKind::Acl => settings.access.set_acl(&decode(document)?),
-                SettingKind::PublicAccessBlock => settings.access.set_block(&decode(document)?),
+                SettingKind::PublicAccessBlock => settings.access.set_public_access_block(&decode(document)?),
                 SettingKind::OwnershipControls => settings.access.set_ownership(&decode(document)?),
                 // The other settings are read only by their own operations.
                 _ => {}
@@ -70,7 +70,7 @@ fn decode<M: Message + Default>(document: Bytes) -> Result<M, Error> {
 
 impl<B: Backend> Gateway<B> {
     /// Fetches a setting from the OM, bypassing the cache. Returns `None` if it is not set.
-    pub(super) async fn setting<M: Message + Default>(
+    pub(super) async fn get_setting<M: Message + Default>(
         &self,
         request: &Request,
         kind: SettingKind,
@@ -106,13 +106,13 @@ impl<B: Backend> Gateway<B> {
         let put = om::PutSetting { address: Some(request.bucket_address()?), kind: kind as i32, document };
         let outcome = self.client.put_setting(&self.ctx(request), put).await;
         // Invalidate the cache even on an error, because the change may have been applied and only the response lost.
-        self.buckets.forget(request.volume(), request.bucket()?.as_str());
+        self.buckets.invalidate(request.volume(), request.bucket()?.as_str());
         outcome?;
         Ok(())
     }
 
     /// Responds to a GET of a setting that O3 does not support as if the setting were unset.
-    pub(super) async fn bucket_setting(&self, request: Request) -> S3Result<Response> {
+    pub(super) async fn get_unsupported_setting(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         self.client.info_bucket(&self.ctx(&request), info).await?;
         let empty = |root| Ok(Response::xml(document(root, |_| {})));

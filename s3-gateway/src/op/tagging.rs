@@ -22,20 +22,20 @@ const TAGGING_MAX: usize = 256 << 10;
 ///
 /// # Errors
 /// `MalformedXML` or `InvalidTag`.
-pub(super) fn read(bytes: &[u8], most: usize) -> S3Result<HashMap<String, String>> {
+pub(super) fn parse_tagging(bytes: &[u8], max_tags: usize) -> S3Result<HashMap<String, String>> {
     let root = parse(bytes, "Tagging")?;
     let mut sets = root.all("TagSet");
     let (Some(set), None) = (sets.next(), sets.next()) else {
         return Err(S3Error::new(S3Code::MalformedXML, "Tagging must contain exactly one TagSet"));
     };
-    read_set(set, most)
+    parse_tag_set(set, max_tags)
 }
 
 /// Parses the `Tag` children of an element.
 ///
 /// # Errors
 /// Same as [`parse_tagging`].
-pub(super) fn read_set(set: &Element<'_>, most: usize) -> S3Result<HashMap<String, String>> {
+pub(super) fn parse_tag_set(set: &Element<'_>, max_tags: usize) -> S3Result<HashMap<String, String>> {
     let mut tags = HashMap::new();
     for tag in set.all("Tag") {
         let (name, value) = (tag.require("Key")?, tag.require("Value")?);
@@ -43,11 +43,11 @@ pub(super) fn read_set(set: &Element<'_>, most: usize) -> S3Result<HashMap<Strin
             return Err(S3Error::new(S3Code::InvalidTag, format!("duplicate tag key `{name}`")));
         }
     }
-    tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), most)?;
+    tag::check(tags.iter().map(|(name, value)| (name.as_str(), value.as_str())), max_tags)?;
     Ok(tags)
 }
 
-fn write(tags: HashMap<String, String>) -> Response {
+fn tagging_response(tags: HashMap<String, String>) -> Response {
     let tags: BTreeMap<String, String> = tags.into_iter().collect();
     Response::xml(document("Tagging", |out| {
         out.element("TagSet", |out| {
@@ -65,17 +65,17 @@ impl<B: Backend> Gateway<B> {
     /// Returns an object's tags.
     pub(super) async fn get_object_tagging(&self, request: Request) -> S3Result<Response> {
         let info = self.stat(&request).await?;
-        let mut response = write(info.meta.unwrap_or_default().tags);
+        let mut response = tagging_response(info.meta.unwrap_or_default().tags);
         put_version(&mut response.headers, &info.version);
         Ok(response)
     }
 
     /// Replaces an object's tags.
     pub(super) async fn put_object_tagging(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, TAGGING_MAX).await?;
-        let tags = read(&bytes, OBJECT_TAGS_MAX)?;
+        let (bytes, _reservation) = self.read_document(&mut request, TAGGING_MAX).await?;
+        let tags = parse_tagging(&bytes, OBJECT_TAGS_MAX)?;
         request.tags = Some(tags.clone());
-        self.admit_read(&mut request).await?;
+        self.authorize_after_body(&mut request).await?;
         self.tag_object(&request, tags, Response::ok()).await
     }
 
@@ -88,27 +88,27 @@ impl<B: Backend> Gateway<B> {
         &self,
         request: &Request,
         tags: HashMap<String, String>,
-        mut done: Response,
+        mut response: Response,
     ) -> S3Result<Response> {
-        let place = self.place(request)?;
+        let object = self.target_object(request)?;
         let version = version_of(&request.query)?.to_owned();
-        let set = om::SetTags { bucket: Some(place.address()), key: place.key.clone(), version, tags };
-        let tagged = self.client.set_tags(&place.ctx, set).await?;
-        put_version(&mut done.headers, &tagged.version);
-        Ok(done)
+        let set = om::SetTags { bucket: Some(object.address()), key: object.key.clone(), version, tags };
+        let tagged = self.client.set_tags(&object.ctx, set).await?;
+        put_version(&mut response.headers, &tagged.version);
+        Ok(response)
     }
 
     /// Returns a bucket's tags.
     pub(super) async fn get_bucket_tagging(&self, request: Request) -> S3Result<Response> {
         let info = om::InfoBucket { address: Some(request.bucket_address()?) };
         let bucket = self.client.info_bucket(&self.ctx(&request), info).await?;
-        if bucket.tags.is_empty() { Err(S3Code::NoSuchTagSet.into()) } else { Ok(write(bucket.tags)) }
+        if bucket.tags.is_empty() { Err(S3Code::NoSuchTagSet.into()) } else { Ok(tagging_response(bucket.tags)) }
     }
 
     /// Replaces a bucket's tags.
     pub(super) async fn put_bucket_tagging(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, TAGGING_MAX).await?;
-        self.tag_bucket(&request, read(&bytes, BUCKET_TAGS_MAX)?).await
+        let (bytes, _reservation) = self.read_document(&mut request, TAGGING_MAX).await?;
+        self.tag_bucket(&request, parse_tagging(&bytes, BUCKET_TAGS_MAX)?).await
     }
 
     /// Removes a bucket's tags.

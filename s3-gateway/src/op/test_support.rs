@@ -17,13 +17,13 @@ use ozone_common::{Error, ErrorCode};
 use ozone_iam::Policy;
 use ozone_md5::md5;
 
-use super::fake_backend::Twin;
+use super::fake_backend::FakeBackend;
 use super::{Admission, Request, serve};
-use crate::auth::{Account, Verified};
-use crate::body::{Body, Claims, ContentHash, HashHeader};
+use crate::auth::{Account, VerifiedIdentity};
+use crate::body::{Body, BodyClaims, ContentHash, HashHeader};
 use crate::config::Config;
 use crate::connection::Peer;
-use crate::encryption::{Keys, find_kms};
+use crate::encryption::{Keyring, find_kms};
 use crate::error::S3Result;
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -39,8 +39,8 @@ pub(super) fn base64_md5(bytes: &[u8]) -> String {
 
 /// A gateway with a fake backend that contains a bucket named `bucket`.
 pub(super) struct Fixture {
-    pub gateway: Arc<Gateway<Twin>>,
-    pub twin: Twin,
+    pub gateway: Arc<Gateway<FakeBackend>>,
+    pub backend: FakeBackend,
 }
 
 /// A request builder.
@@ -53,7 +53,7 @@ pub(super) struct Call {
     user: &'static str,
     peer: Peer,
     /// The statements of the user's identity policy, if the user has one.
-    given: Option<String>,
+    policy_statements: Option<String>,
     tenant: Option<&'static str>,
 }
 
@@ -65,7 +65,7 @@ pub(super) fn call(method: &str, uri: impl Into<String>) -> Call {
         body: Vec::new(),
         user: "alice",
         peer: Peer { client: Ipv4Addr::LOCALHOST.into(), secure: false },
-        given: None,
+        policy_statements: None,
         tenant: None,
     }
 }
@@ -83,8 +83,11 @@ impl Call {
     }
 
     /// Sets a body that arrives in fragments of `fragment_size` bytes.
-    pub fn pieces(mut self, body: &Bytes, piece: usize) -> Self {
-        self.body = (0..body.len()).step_by(piece).map(|at| body.slice(at..body.len().min(at + piece))).collect();
+    pub fn fragmented_body(mut self, body: &Bytes, fragment_size: usize) -> Self {
+        self.body = (0..body.len())
+            .step_by(fragment_size)
+            .map(|offset| body.slice(offset..body.len().min(offset + fragment_size)))
+            .collect();
         self
     }
 
@@ -94,14 +97,14 @@ impl Call {
     }
 
     /// Sets the client's address and whether it uses TLS. The default is plain HTTP from localhost.
-    pub fn from(mut self, client: IpAddr, secure: bool) -> Self {
+    pub fn peer(mut self, client: IpAddr, secure: bool) -> Self {
         self.peer = Peer { client, secure };
         self
     }
 
     /// Gives the user an identity policy with these statements.
-    pub fn given(mut self, statements: impl Into<String>) -> Self {
-        self.given = Some(statements.into());
+    pub fn with_policy(mut self, statements: impl Into<String>) -> Self {
+        self.policy_statements = Some(statements.into());
         self
     }
 
@@ -111,40 +114,40 @@ impl Call {
         self
     }
 
-    fn identity(&self) -> Verified {
-        if self.given.is_none() && self.tenant.is_none() {
-            return Verified::for_tests(self.user);
+    fn identity(&self) -> VerifiedIdentity {
+        if self.policy_statements.is_none() && self.tenant.is_none() {
+            return VerifiedIdentity::for_tests(self.user);
         }
         let mut account = Account::new(self.user, self.user == "root");
-        let policy = |text: &String| Policy::of_identity(&format!(r#"{{"Statement": [{text}]}}"#)).unwrap();
-        account.policies = self.given.as_ref().map(|text| vec![policy(text)]);
+        let policy = |text: &String| Policy::parse_identity_policy(&format!(r#"{{"Statement": [{text}]}}"#)).unwrap();
+        account.policies = self.policy_statements.as_ref().map(|text| vec![policy(text)]);
         account.volume = self.tenant.unwrap_or("s3v").into();
-        Verified::of_tests(account)
+        VerifiedIdentity::for_test_account(account)
     }
 }
 
 /// A response whose body has been read to the end.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct TestResponse {
     pub status: u16,
     /// The S3 error code, or empty on success.
     pub code: &'static str,
     pub headers: HeaderMap,
     pub body: Bytes,
     /// The error that aborted the body, if any.
-    pub broken: Option<Error>,
+    pub body_error: Option<Error>,
 }
 
-impl Answer {
+impl TestResponse {
     #[track_caller]
-    pub fn is(self, status: u16, code: &str) -> Self {
+    pub fn assert_status(self, status: u16, code: &str) -> Self {
         assert_eq!((self.status, self.code), (status, code), "{self:?}");
         self
     }
 
     #[track_caller]
     pub fn ok(self) -> Self {
-        self.is(200, "")
+        self.assert_status(200, "")
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {
@@ -156,7 +159,7 @@ impl Answer {
     }
 
     /// Returns the text of every XML element called `name`, at any depth.
-    pub fn all(&self, root: &str, name: &str) -> Vec<String> {
+    pub fn texts(&self, root: &str, name: &str) -> Vec<String> {
         fn walk(element: &crate::xml::Element<'_>, name: &str, out: &mut Vec<String>) {
             if element.name() == name {
                 out.push(element.text().to_owned());
@@ -173,8 +176,8 @@ impl Answer {
 
     /// Returns the text of the XML element called `name`, and asserts that there is exactly one.
     #[track_caller]
-    pub fn one(&self, root: &str, name: &str) -> String {
-        let found = self.all(root, name);
+    pub fn text(&self, root: &str, name: &str) -> String {
+        let found = self.texts(root, name);
         assert_eq!(found.len(), 1, "{name}: {found:?}");
         found.into_iter().next().unwrap()
     }
@@ -182,19 +185,19 @@ impl Answer {
 
 impl Fixture {
     pub async fn new() -> Self {
-        Self::with(|_| ()).await
+        Self::with_config(|_| ()).await
     }
 
     /// Creates a fixture with custom settings.
-    pub async fn with(change: impl FnOnce(&mut Config)) -> Self {
+    pub async fn with_config(configure: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::default();
-        change(&mut config);
+        configure(&mut config);
         let clock = Arc::new(ManualClock::at(NOW_MS));
-        let twin = Twin::default();
-        twin.state.lock().now_ms = NOW_MS;
+        let backend = FakeBackend::default();
+        backend.state.lock().now_ms = NOW_MS;
         let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
         let kms = find_kms(&config.kms, &env).unwrap();
-        let keys = Keys::new([8; 32], kms, env.rng.clone());
+        let keyring = Keyring::new([8; 32], kms, env.rng.clone());
         // Every user exists except `nobody`.
         let lookup = Box::new(|om::LookupSecret { access_key: user, .. }| {
             let found = match &*user {
@@ -205,8 +208,8 @@ impl Fixture {
             };
             async { found }.boxed()
         });
-        let gateway = Gateway::new(twin.clone(), env.clone(), config, lookup, [7; 32], [6; 32], keys);
-        let fixture = Self { gateway, twin };
+        let gateway = Gateway::new(backend.clone(), env.clone(), config, lookup, [7; 32], [6; 32], keyring);
+        let fixture = Self { gateway, backend };
         fixture.send(call("PUT", "/bucket")).await.ok();
         fixture
     }
@@ -224,7 +227,7 @@ impl Fixture {
             headers.entry("content-length").or_insert(HeaderValue::from(length));
         }
         let hash = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
-        let claims = Claims::read(&headers, hash, None, op.checks_body())?;
+        let claims = BodyClaims::from_headers(&headers, hash, None, op.checks_body())?;
         let request = Request {
             identity,
             id: "ID".into(),
@@ -232,7 +235,7 @@ impl Fixture {
             target,
             query,
             headers,
-            body: Body::of_pieces(body, claims),
+            body: Body::from_fragments(body, claims),
             peer,
             tags: None,
             admission: Admission::None,
@@ -240,41 +243,41 @@ impl Fixture {
         serve(&self.gateway, request).await
     }
 
-    pub async fn send(&self, call: Call) -> Answer {
+    pub async fn send(&self, call: Call) -> TestResponse {
         match self.try_send(call).await {
             Ok(Response { status, headers, mut body }) => {
                 let mut bytes = BytesMut::new();
-                let mut broken = None;
+                let mut body_error = None;
                 while let Some(frame) = body.frame().await {
                     match frame {
                         Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap()),
                         Err(error) => {
-                            broken = Some(error);
+                            body_error = Some(error);
                             break;
                         }
                     }
                 }
-                Answer { status: status.as_u16(), code: "", headers, body: bytes.freeze(), broken }
+                TestResponse { status: status.as_u16(), code: "", headers, body: bytes.freeze(), body_error }
             }
             Err(error) => {
                 let headers = error.headers.iter().cloned().collect();
                 let status: StatusCode = error.code.status();
                 let body = error.document("", "ID");
-                Answer { status: status.as_u16(), code: error.code.name(), headers, body, broken: None }
+                TestResponse { status: status.as_u16(), code: error.code.name(), headers, body, body_error: None }
             }
         }
     }
 
-    pub async fn put(&self, key: &str, body: impl Into<Bytes>) -> Answer {
+    pub async fn put(&self, key: &str, body: impl Into<Bytes>) -> TestResponse {
         self.send(call("PUT", format!("/bucket/{key}")).body(body)).await.ok()
     }
 
-    pub async fn get(&self, key: &str) -> Answer {
+    pub async fn get(&self, key: &str) -> TestResponse {
         self.send(call("GET", format!("/bucket/{key}"))).await
     }
 
     /// Returns the number of keys in the bucket, which a failed request must not change.
     pub fn key_count(&self) -> usize {
-        self.twin.state.lock().buckets["bucket"].keys.len()
+        self.backend.state.lock().buckets["bucket"].keys.len()
     }
 }

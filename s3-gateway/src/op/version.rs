@@ -5,7 +5,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use ozone_client::proto::om::v1 as om;
 
 use super::backend::Backend;
-use super::list::{write_facts, write_owner};
+use super::list::{write_object_summary, write_owner};
 use super::{Request, action, page};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
@@ -38,7 +38,7 @@ pub(super) fn version_of(query: &Query) -> S3Result<&str> {
     query.bytes("versionId").map_or(Ok(""), version_id)
 }
 
-fn put(out: &mut HeaderMap, name: &HeaderName, version: &str) {
+fn put_version_header(out: &mut HeaderMap, name: &HeaderName, version: &str) {
     if let Some(value) = HeaderValue::from_str(version).ok().filter(|value| !value.is_empty()) {
         out.insert(name.clone(), value);
     }
@@ -46,7 +46,7 @@ fn put(out: &mut HeaderMap, name: &HeaderName, version: &str) {
 
 /// Sets `x-amz-version-id` if the object's bucket has or had versioning enabled.
 pub(super) fn put_version(out: &mut HeaderMap, version: &str) {
-    put(out, &VERSION_ID, version);
+    put_version_header(out, &VERSION_ID, version);
 }
 
 /// Sets `x-amz-version-id` for the version that a write created, unless the ID is `null`.
@@ -58,16 +58,16 @@ pub(super) fn put_new_version(out: &mut HeaderMap, version: &str) {
 
 /// Sets `x-amz-copy-source-version-id` to the version that was copied.
 pub(super) fn put_source_version(out: &mut HeaderMap, version: &str) {
-    put(out, &SOURCE_VERSION_ID, version);
+    put_version_header(out, &SOURCE_VERSION_ID, version);
 }
 
 /// Fails if the lookup found a delete marker, which has no data to read.
 ///
 /// # Errors
 /// `NoSuchKey` if the marker is the latest version, and `MethodNotAllowed` if the client requested it by version ID.
-pub(super) fn refuse_marker(found: om::KeyFound, named: &str) -> S3Result<om::KeyFound> {
+pub(super) fn reject_delete_marker(found: om::KeyFound, requested_version: &str) -> S3Result<om::KeyFound> {
     let Some(info) = found.info.as_ref().filter(|info| info.delete_marker) else { return Ok(found) };
-    let error = if named.is_empty() {
+    let error = if requested_version.is_empty() {
         S3Error::from(S3Code::NoSuchKey)
     } else {
         let modified = HeaderValue::try_from(http_date(info.modified_ms));
@@ -88,9 +88,12 @@ impl<B: Backend> Gateway<B> {
     /// # Errors
     /// The errors of [`Gateway::lookup_authorized`] and [`reject_delete_marker`].
     pub(super) async fn stat(&self, request: &Request) -> S3Result<om::KeyInfo> {
-        let (mut place, version) = (self.place(request)?, version_of(&request.query)?);
+        let (mut object, version) = (self.target_object(request)?, version_of(&request.query)?);
         let lookup = om::LookupKey { version: version.to_owned(), markers: true, ..Default::default() };
-        let found = refuse_marker(self.seek(request, action(request), &mut place, lookup).await?, version)?;
+        let found = reject_delete_marker(
+            self.lookup_authorized(request, action(request), &mut object, lookup).await?,
+            version,
+        )?;
         Ok(found.info.unwrap_or_default())
     }
 
@@ -107,7 +110,7 @@ impl<B: Backend> Gateway<B> {
 
     /// Enables or suspends versioning of a bucket.
     pub(super) async fn put_bucket_versioning(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, VERSIONING_MAX).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, VERSIONING_MAX).await?;
         let root = parse(&bytes, "VersioningConfiguration")?;
         if root.get("MfaDelete")?.is_some_and(|mfa| mfa.trim() != "Disabled") {
             return Err(S3Error::not_implemented("MFA delete"));
@@ -139,7 +142,7 @@ impl<B: Backend> Gateway<B> {
             let message = "version-id-marker requires key-marker";
             return Err(S3Error::invalid_argument("version-id-marker", version_marker.as_bytes(), message));
         }
-        let (limit, url) = (page::limit(query, "max-keys")?, page::url_encoded(query)?);
+        let (limit, url_encode) = (page::limit(query, "max-keys")?, page::url_encoded(query)?);
         let (ctx, address) = (self.ctx(&request), request.bucket_address()?);
         let page = if limit == 0 {
             self.client.info_bucket(&ctx, om::InfoBucket { address: Some(address) }).await?;
@@ -157,37 +160,37 @@ impl<B: Backend> Gateway<B> {
         };
         Ok(Response::xml(document("ListVersionsResult", |out| {
             out.text("Name", request.bucket().map_or("", |bucket| bucket.as_str()));
-            out.text("Prefix", &page::name(prefix.as_bytes(), url));
-            out.text("KeyMarker", &page::name(key_marker.as_bytes(), url));
+            out.text("Prefix", &page::format_name(prefix.as_bytes(), url_encode));
+            out.text("KeyMarker", &page::format_name(key_marker.as_bytes(), url_encode));
             out.text("VersionIdMarker", version_marker);
             if page.truncated {
-                out.text("NextKeyMarker", &page::name(&page.last_key, url));
+                out.text("NextKeyMarker", &page::format_name(&page.last_key, url_encode));
                 out.text("NextVersionIdMarker", &page.last_version);
             }
             out.value("MaxKeys", limit);
             if !delimiter.is_empty() {
-                out.text("Delimiter", &page::name(delimiter.as_bytes(), url));
+                out.text("Delimiter", &page::format_name(delimiter.as_bytes(), url_encode));
             }
-            if url {
+            if url_encode {
                 out.value("EncodingType", "url");
             }
             out.value("IsTruncated", page.truncated);
             for version in &page.versions {
                 let Some(info) = &version.info else { continue };
                 out.element(if info.delete_marker { "DeleteMarker" } else { "Version" }, |out| {
-                    out.text("Key", &page::name(&info.key, url));
+                    out.text("Key", &page::format_name(&info.key, url_encode));
                     out.text("VersionId", if info.version.is_empty() { "null" } else { &info.version });
                     out.value("IsLatest", version.latest);
                     if info.delete_marker {
                         out.value("LastModified", iso_8601(info.modified_ms));
                         write_owner(out, "Owner", &info.owner);
                     } else {
-                        write_facts(out, info, true);
+                        write_object_summary(out, info, true);
                     }
                 });
             }
-            for common in &page.common_prefixes {
-                out.element("CommonPrefixes", |out| out.text("Prefix", &page::name(common, url)));
+            for common_prefix in &page.common_prefixes {
+                out.element("CommonPrefixes", |out| out.text("Prefix", &page::format_name(common_prefix, url_encode)));
             }
         })))
     }

@@ -11,7 +11,7 @@ use ozone_client::proto::om::v1::{self as om, SettingKind};
 
 use super::backend::Backend;
 use super::{Admission, Request, serve};
-use crate::auth::Head;
+use crate::auth::RequestHead;
 use crate::body::Body;
 use crate::connection::Peer;
 use crate::error::{S3Code, S3Error, S3Result};
@@ -35,14 +35,14 @@ fn invalid<T>(message: impl Into<Cow<'static, str>>) -> S3Result<T> {
     Err(S3Error::new(S3Code::InvalidArgument, message))
 }
 
-fn protocol(element: &Element<'_>) -> S3Result<String> {
+fn parse_protocol(element: &Element<'_>) -> S3Result<String> {
     match element.get("Protocol")?.unwrap_or_default() {
-        known @ ("" | "http" | "https") => Ok(known.to_owned()),
+        name @ ("" | "http" | "https") => Ok(name.to_owned()),
         _ => invalid("Protocol must be http or https"),
     }
 }
 
-fn host(element: &Element<'_>) -> S3Result<String> {
+fn parse_host(element: &Element<'_>) -> S3Result<String> {
     let host = element.get("HostName")?.unwrap_or_default();
     // Restrict the characters, because the host name becomes part of a `Location` header.
     match host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.:[]_/~%".contains(&byte)) {
@@ -51,15 +51,15 @@ fn host(element: &Element<'_>) -> S3Result<String> {
     }
 }
 
-fn read(bytes: &[u8]) -> S3Result<om::Website> {
+fn parse_configuration(bytes: &[u8]) -> S3Result<om::Website> {
     let root = parse(bytes, ROOT)?;
-    root.only(&["IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules"])?;
+    root.allow_only(&["IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules"])?;
     if let Some(all) = root.child("RedirectAllRequestsTo")? {
-        all.only(&["HostName", "Protocol"])?;
+        all.allow_only(&["HostName", "Protocol"])?;
         if root.count() > 1 {
             return invalid("RedirectAllRequestsTo cannot be provided in conjunction with other elements");
         }
-        let redirect = Redirect { host: host(all)?, protocol: protocol(all)?, ..Redirect::default() };
+        let redirect = Redirect { host: parse_host(all)?, protocol: parse_protocol(all)?, ..Redirect::default() };
         if redirect.host.is_empty() {
             return invalid("RedirectAllRequestsTo must contain a HostName");
         }
@@ -68,7 +68,7 @@ fn read(bytes: &[u8]) -> S3Result<om::Website> {
     let Some(index) = root.child("IndexDocument")? else {
         return invalid("a value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty");
     };
-    index.only(&["Suffix"])?;
+    index.allow_only(&["Suffix"])?;
     let index = index.require("Suffix")?.to_owned();
     if index.is_empty() || index.contains('/') {
         return invalid("the IndexDocument Suffix is not well formed: it must not be empty or contain a slash");
@@ -76,15 +76,15 @@ fn read(bytes: &[u8]) -> S3Result<om::Website> {
     let error = match root.child("ErrorDocument")? {
         None => String::new(),
         Some(error) => {
-            error.only(&["Key"])?;
+            error.allow_only(&["Key"])?;
             error.require("Key")?.to_owned()
         }
     };
     let rules = match root.child("RoutingRules")? {
         None => Vec::new(),
         Some(list) => {
-            list.only(&["RoutingRule"])?;
-            list.all("RoutingRule").map(read_rule).collect::<S3Result<Vec<_>>>()?
+            list.allow_only(&["RoutingRule"])?;
+            list.all("RoutingRule").map(parse_rule).collect::<S3Result<Vec<_>>>()?
         }
     };
     if rules.len() > RULES_MAX {
@@ -93,29 +93,29 @@ fn read(bytes: &[u8]) -> S3Result<om::Website> {
     Ok(om::Website { index, error, all: None, rules })
 }
 
-fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
-    rule.only(&["Condition", "Redirect"])?;
-    let mut read = Rule::default();
+fn parse_rule(rule: &Element<'_>) -> S3Result<Rule> {
+    rule.allow_only(&["Condition", "Redirect"])?;
+    let mut parsed = Rule::default();
     if let Some(condition) = rule.child("Condition")? {
-        condition.only(&["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
+        condition.allow_only(&["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
         if condition.count() == 0 {
             return invalid("a Condition cannot be empty");
         }
-        read.is_conditional = true;
-        read.prefix = condition.get("KeyPrefixEquals")?.unwrap_or_default().to_owned();
-        read.error = condition.number("HttpErrorCodeReturnedEquals")?.unwrap_or_default();
-        if read.error != 0 && !(400..600).contains(&read.error) {
+        parsed.is_conditional = true;
+        parsed.prefix = condition.get("KeyPrefixEquals")?.unwrap_or_default().to_owned();
+        parsed.error = condition.number("HttpErrorCodeReturnedEquals")?.unwrap_or_default();
+        if parsed.error != 0 && !(400..600).contains(&parsed.error) {
             return invalid("the provided HTTP error code is not valid: valid codes are 4XX or 5XX");
         }
     }
     let Some(to) = rule.child("Redirect")? else { return malformed("a RoutingRule must contain a Redirect") };
-    to.only(&["HostName", "Protocol", "HttpRedirectCode", "ReplaceKeyPrefixWith", "ReplaceKeyWith"])?;
+    to.allow_only(&["HostName", "Protocol", "HttpRedirectCode", "ReplaceKeyPrefixWith", "ReplaceKeyWith"])?;
     if to.count() == 0 {
         return invalid("a Redirect cannot be empty");
     }
     let redirect = Redirect {
-        host: host(to)?,
-        protocol: protocol(to)?,
+        host: parse_host(to)?,
+        protocol: parse_protocol(to)?,
         code: to.number("HttpRedirectCode")?.unwrap_or_default(),
         prefix: to.get("ReplaceKeyPrefixWith")?.map(str::to_owned),
         key: to.get("ReplaceKeyWith")?.map(str::to_owned),
@@ -126,11 +126,11 @@ fn read_rule(rule: &Element<'_>) -> S3Result<Rule> {
     if redirect.prefix.is_some() && redirect.key.is_some() {
         return invalid("you can only define ReplaceKeyPrefix or ReplaceKey but not both");
     }
-    read.redirect = Some(redirect);
-    Ok(read)
+    parsed.redirect = Some(redirect);
+    Ok(parsed)
 }
 
-fn write_text(out: &mut Writer, name: &'static str, text: &str) {
+fn write_if_not_empty(out: &mut Writer, name: &'static str, text: &str) {
     if !text.is_empty() {
         out.text(name, text);
     }
@@ -149,11 +149,11 @@ fn write_rule(out: &mut Writer, rule: &Rule) {
     }
     let to = rule.redirect.clone().unwrap_or_default();
     out.element("Redirect", |out| {
-        write_text(out, "HostName", &to.host);
+        write_if_not_empty(out, "HostName", &to.host);
         if to.code != 0 {
             out.value("HttpRedirectCode", to.code);
         }
-        write_text(out, "Protocol", &to.protocol);
+        write_if_not_empty(out, "Protocol", &to.protocol);
         if let Some(prefix) = &to.prefix {
             out.text("ReplaceKeyPrefixWith", prefix);
         }
@@ -163,12 +163,12 @@ fn write_rule(out: &mut Writer, rule: &Rule) {
     });
 }
 
-fn write(website: &om::Website) -> Response {
+fn configuration_response(website: &om::Website) -> Response {
     Response::xml(document(ROOT, |out| {
         if let Some(all) = &website.all {
             return out.element("RedirectAllRequestsTo", |out| {
                 out.text("HostName", &all.host);
-                write_text(out, "Protocol", &all.protocol);
+                write_if_not_empty(out, "Protocol", &all.protocol);
             });
         }
         out.element("IndexDocument", |out| out.text("Suffix", &website.index));
@@ -186,24 +186,28 @@ fn write(website: &om::Website) -> Response {
 impl<B: Backend> Gateway<B> {
     /// Returns a bucket's website configuration.
     pub(super) async fn get_bucket_website(&self, request: Request) -> S3Result<Response> {
-        let website: Option<om::Website> = self.setting(&request, SettingKind::Website).await?;
-        website.map(|website| write(&website)).ok_or_else(|| S3Code::NoSuchWebsiteConfiguration.into())
+        let website: Option<om::Website> = self.get_setting(&request, SettingKind::Website).await?;
+        website.map(|website| configuration_response(&website)).ok_or_else(|| S3Code::NoSuchWebsiteConfiguration.into())
     }
 
     /// Replaces a bucket's website configuration.
     pub(super) async fn put_bucket_website(&self, mut request: Request) -> S3Result<Response> {
-        let (bytes, _reservation) = self.document(&mut request, CONFIGURATION_MAX).await?;
-        self.put_setting(&request, SettingKind::Website, &read(&bytes)?).await?;
+        let (bytes, _reservation) = self.read_document(&mut request, CONFIGURATION_MAX).await?;
+        self.put_setting(&request, SettingKind::Website, &parse_configuration(&bytes)?).await?;
         Ok(Response::ok())
     }
 }
 
 /// Applies the first routing rule that matches, and returns the redirect's status, destination and key. `error` is the
 /// error status of the object's lookup, or `None` before the lookup.
-fn redirect(website: &om::Website, key: &str, error: Option<StatusCode>) -> Option<(StatusCode, Redirect, String)> {
+fn find_redirect(
+    website: &om::Website,
+    key: &str,
+    error: Option<StatusCode>,
+) -> Option<(StatusCode, Redirect, String)> {
     let error = error.map_or(0, |status| u32::from(status.as_u16()));
-    let fits = |rule: &&Rule| key.starts_with(&*rule.prefix) && rule.error == error;
-    let rule = website.rules.iter().find(fits)?;
+    let is_match = |rule: &&Rule| key.starts_with(&*rule.prefix) && rule.error == error;
+    let rule = website.rules.iter().find(is_match)?;
     let to = rule.redirect.clone().unwrap_or_default();
     let rest = key.get(rule.prefix.len()..).unwrap_or_default();
     let key = match (&to.key, &to.prefix) {
@@ -216,26 +220,26 @@ fn redirect(website: &om::Website, key: &str, error: Option<StatusCode>) -> Opti
 }
 
 /// Builds a redirect response.
-fn send_to(code: StatusCode, to: &Redirect, key: &str, asked: &Asked<'_>) -> S3Result<Response> {
-    let host = if to.host.is_empty() { asked.host } else { &to.host };
-    let protocol = if to.protocol.is_empty() { asked.scheme } else { &to.protocol };
+fn redirect_response(code: StatusCode, to: &Redirect, key: &str, request: &PageRequest<'_>) -> S3Result<Response> {
+    let host = if to.host.is_empty() { request.host } else { &to.host };
+    let protocol = if to.protocol.is_empty() { request.scheme } else { &to.protocol };
     let mut path = Vec::new();
     percent_encode(key.as_bytes(), true, &mut path);
     let path = String::from_utf8_lossy(&path);
     // A browser would interpret the relative URL `//name/…` as a different host.
-    let stays = to.host.is_empty() && to.protocol.is_empty() && !path.starts_with('/');
-    let url = if stays { format!("/{path}") } else { format!("{protocol}://{host}/{path}") };
+    let is_relative = to.host.is_empty() && to.protocol.is_empty() && !path.starts_with('/');
+    let url = if is_relative { format!("/{path}") } else { format!("{protocol}://{host}/{path}") };
     Response::new(code).text(header::LOCATION, &url)
 }
 
 /// Returns a redirect if the object has `x-amz-website-redirect-location` set.
-fn moved(page: &Response) -> Option<Response> {
+fn object_redirect(page: &Response) -> Option<Response> {
     let location = page.headers.get(REDIRECT)?.clone();
     Some(Response::new(StatusCode::MOVED_PERMANENTLY).header(header::LOCATION, location))
 }
 
 /// A browser's request to a website endpoint.
-pub(crate) struct Asked<'a> {
+pub(crate) struct PageRequest<'a> {
     /// The connection's URL scheme: `http` or `https`.
     pub scheme: &'a str,
     /// The host name that the browser used.
@@ -251,41 +255,45 @@ pub(crate) struct Asked<'a> {
 ///
 /// # Errors
 /// Server errors (5xx). The error document does not replace them, so that the browser can retry.
-pub(crate) async fn show<F>(site: &om::Website, asked: &Asked<'_>, fetch: impl Fn(String) -> F) -> S3Result<Response>
+pub(crate) async fn serve_page<F>(
+    site: &om::Website,
+    request: &PageRequest<'_>,
+    fetch: impl Fn(String) -> F,
+) -> S3Result<Response>
 where
     F: Future<Output = S3Result<Response>>,
 {
     if let Some(all) = &site.all {
-        return send_to(StatusCode::MOVED_PERMANENTLY, all, asked.path, asked);
+        return redirect_response(StatusCode::MOVED_PERMANENTLY, all, request.path, request);
     }
-    if let Some((code, to, key)) = redirect(site, asked.path, None) {
-        return send_to(code, &to, &key, asked);
+    if let Some((code, to, key)) = find_redirect(site, request.path, None) {
+        return redirect_response(code, &to, &key, request);
     }
-    let is_directory = asked.path.is_empty() || asked.path.ends_with('/');
-    let key = if is_directory { format!("{}{}", asked.path, site.index) } else { asked.path.to_owned() };
+    let is_directory = request.path.is_empty() || request.path.ends_with('/');
+    let key = if is_directory { format!("{}{}", request.path, site.index) } else { request.path.to_owned() };
     let error = match fetch(key).await {
-        Ok(page) => return Ok(moved(&page).unwrap_or(page)),
+        Ok(page) => return Ok(object_redirect(&page).unwrap_or(page)),
         Err(error) if error.code.status().is_server_error() => return Err(error),
         Err(error) => error,
     };
     let status = error.code.status();
-    if let Some((code, to, key)) = redirect(site, asked.path, Some(status)) {
-        return send_to(code, &to, &key, asked);
+    if let Some((code, to, key)) = find_redirect(site, request.path, Some(status)) {
+        return redirect_response(code, &to, &key, request);
     }
-    if !is_directory && fetch(format!("{}/{}", asked.path, site.index)).await.is_ok() {
-        let (path, here) = (format!("{}/", asked.path), Redirect::default());
-        return send_to(StatusCode::FOUND, &here, &path, asked);
+    if !is_directory && fetch(format!("{}/{}", request.path, site.index)).await.is_ok() {
+        let (path, same_host) = (format!("{}/", request.path), Redirect::default());
+        return redirect_response(StatusCode::FOUND, &same_host, &path, request);
     }
     if !site.error.is_empty()
         && let Ok(page) = fetch(site.error.clone()).await
     {
         return Ok(Response { status, ..page });
     }
-    Ok(explain(&error, asked.is_head))
+    Ok(error_page(&error, request.is_head))
 }
 
 /// Handles a request to a bucket's website endpoint. The request is anonymous, so it can read only public objects.
-pub(crate) async fn browse<B: Backend>(
+pub(crate) async fn serve_website<B: Backend>(
     gateway: &Arc<Gateway<B>>,
     id: &Arc<str>,
     method: &Method,
@@ -296,14 +304,14 @@ pub(crate) async fn browse<B: Backend>(
 ) -> Response {
     let is_head = *method == Method::HEAD;
     let (bucket, host) = site;
-    let shown = async {
+    let result = async {
         if !is_head && *method != Method::GET {
             return Err(S3Error::new(S3Code::MethodNotAllowed, "a website endpoint supports only GET and HEAD"));
         }
         let target = Target::parse(path, Some(bucket))?;
         let (Target::Bucket(name) | Target::Object(name, _)) = &target else { return Err(S3Code::NoSuchBucket.into()) };
-        let known = gateway.bucket_of_page(id, name).await?;
-        let website = known.settings.website.as_ref().ok_or(S3Code::NoSuchWebsiteConfiguration)?;
+        let cached_bucket = gateway.bucket_for_browser(id, name).await?;
+        let website = cached_bucket.settings.website.as_ref().ok_or(S3Code::NoSuchWebsiteConfiguration)?;
         let key = match &target {
             Target::Object(_, key) => String::from_utf8_lossy(key.as_bytes()).into_owned(),
             _ => String::new(),
@@ -312,38 +320,39 @@ pub(crate) async fn browse<B: Backend>(
             let mut path = b"/".to_vec();
             percent_encode(key.as_bytes(), true, &mut path);
             let path = String::from_utf8(path).unwrap_or_default();
-            let (query, nothing) = (Query::default(), HeaderMap::new());
-            let head = Head { method, path: &path, query: &query, headers: &nothing, host_bucket: Some(bucket) };
-            let passed = gateway.gate.pass(head, gateway.env.clock.now_ms()).await?;
+            let (query, no_headers) = (Query::default(), HeaderMap::new());
+            let head =
+                RequestHead { method, path: &path, query: &query, headers: &no_headers, host_bucket: Some(bucket) };
+            let authenticated = gateway.authenticator.authenticate(head, gateway.env.clock.now_ms()).await?;
             // Forward only the range and cache validation headers, and the headers that policy conditions can test.
-            let asks = [header::RANGE, header::IF_RANGE, header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE];
-            let asks = asks.into_iter().chain([header::REFERER, header::USER_AGENT]);
-            let asks = asks.filter_map(|name| Some((name.clone(), headers.get(name)?.clone())));
+            let forwarded = [header::RANGE, header::IF_RANGE, header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE];
+            let forwarded = forwarded.into_iter().chain([header::REFERER, header::USER_AGENT]);
+            let forwarded = forwarded.filter_map(|name| Some((name.clone(), headers.get(name)?.clone())));
             let request = Request {
-                identity: passed.identity,
+                identity: authenticated.identity,
                 id: id.clone(),
                 op: if is_head { Op::HeadObject } else { Op::GetObject },
                 target: Target::parse(&path, Some(bucket))?,
                 query,
-                headers: asks.collect(),
-                body: Body::none(gateway.md5.clone())?,
+                headers: forwarded.collect(),
+                body: Body::empty(gateway.md5.clone())?,
                 peer,
                 tags: None,
                 admission: Admission::None,
             };
             serve(gateway, request).await
         };
-        show(website, &Asked { scheme: peer.scheme(), host, path: &key, is_head }, fetch).await
+        serve_page(website, &PageRequest { scheme: peer.scheme(), host, path: &key, is_head }, fetch).await
     };
-    let shown = shown.await;
-    shown.unwrap_or_else(|error| {
+    let result = result.await;
+    result.unwrap_or_else(|error| {
         error.log(id);
-        explain(&error, is_head)
+        error_page(&error, is_head)
     })
 }
 
 /// Renders an error as an HTML page.
-pub(crate) fn explain(error: &S3Error, is_head: bool) -> Response {
+pub(crate) fn error_page(error: &S3Error, is_head: bool) -> Response {
     let status = error.code.status();
     let html = HeaderValue::from_static("text/html; charset=utf-8");
     let response = Response::new(status).header(header::CONTENT_TYPE, html);
@@ -376,7 +385,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn configurations_are_kept_as_they_came() {
+    async fn validates_and_round_trips_configurations() {
         let fixture = Fixture::new().await;
         for text in [
             "<RedirectAllRequestsTo><HostName>example.com</HostName><Protocol>https</Protocol></RedirectAllRequestsTo>"
@@ -390,11 +399,11 @@ mod tests {
             ),
         ] {
             fixture.send(call("PUT", "/bucket?website").body(site(&text))).await.ok();
-            let got = fixture.send(call("GET", "/bucket?website")).await.ok();
-            assert!(String::from_utf8_lossy(&got.body).contains(&text), "{:?}", got.body);
+            let response = fixture.send(call("GET", "/bucket?website")).await.ok();
+            assert!(String::from_utf8_lossy(&response.body).contains(&text), "{:?}", response.body);
         }
-        fixture.send(call("DELETE", "/bucket?website")).await.is(204, "");
-        fixture.send(call("GET", "/bucket?website")).await.is(404, "NoSuchWebsiteConfiguration");
+        fixture.send(call("DELETE", "/bucket?website")).await.assert_status(204, "");
+        fixture.send(call("GET", "/bucket?website")).await.assert_status(404, "NoSuchWebsiteConfiguration");
         let rule = |text: &str| format!("{INDEX}<RoutingRules><RoutingRule>{text}</RoutingRule></RoutingRules>");
         for (text, code) in [
             (String::new(), "InvalidArgument"),
@@ -419,15 +428,15 @@ mod tests {
                 "InvalidArgument",
             ),
         ] {
-            fixture.send(call("PUT", "/bucket?website").body(site(&text))).await.is(400, code);
+            fixture.send(call("PUT", "/bucket?website").body(site(&text))).await.assert_status(400, code);
         }
     }
 
     #[tokio::test]
-    async fn an_object_sends_browsers_elsewhere_and_its_copy_does_not() {
-        let fixture = Fixture::with(|config| config.block_public_access = false).await;
+    async fn object_redirect_is_served_but_not_copied() {
+        let fixture = Fixture::with_config(|config| config.block_public_access = false).await;
         let public = r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/*"}}"#;
-        fixture.send(call("PUT", "/bucket?policy").body(public)).await.is(204, "");
+        fixture.send(call("PUT", "/bucket?policy").body(public)).await.assert_status(204, "");
         fixture.send(call("PUT", "/bucket?website").body(site(INDEX))).await.ok();
         fixture.send(call("PUT", "/bucket/old").header(REDIRECT, "/new").body("x")).await.ok();
         let copy = |from: &str, to: &str| call("PUT", to).header("x-amz-copy-source", from);
@@ -441,14 +450,15 @@ mod tests {
         {
             assert_eq!(fixture.get(key).await.ok().header(REDIRECT), to, "{key}");
             let path = format!("/{key}");
-            let page = browse(&fixture.gateway, &id, &Method::GET, peer, ("bucket", "site"), &path, &headers).await;
+            let page =
+                serve_website(&fixture.gateway, &id, &Method::GET, peer, ("bucket", "site"), &path, &headers).await;
             let location = page.headers.get(header::LOCATION).map(|url| url.to_str().unwrap());
             assert_eq!((page.status.as_u16(), location), (status, to), "{key}");
         }
     }
 
     #[tokio::test]
-    async fn pages_and_what_is_shown_in_their_place() {
+    async fn serves_pages_redirects_and_error_documents() {
         let objects: BTreeMap<&str, Result<&str, S3Code>> = [
             ("index.html", Ok("home")),
             ("docs/index.html", Ok("docs")),
@@ -493,20 +503,20 @@ mod tests {
             ("absent/", 404, "sorry"),
             ("secret", 403, "sorry"),
         ] {
-            let asked = Asked { scheme: "http", host: "site", path, is_head: false };
-            let Response { status: found, headers, body } = show(&site, &asked, fetch).await.unwrap();
+            let request = PageRequest { scheme: "http", host: "site", path, is_head: false };
+            let Response { status: found, headers, body } = serve_page(&site, &request, fetch).await.unwrap();
             assert_eq!(found.as_u16(), status, "{path}");
             match headers.get(header::LOCATION) {
                 Some(url) => assert_eq!(url, expected, "{path}"),
-                None => assert!(matches!(body, Payload::Whole(text) if text == expected), "{path}"),
+                None => assert!(matches!(body, Payload::Full(text) if text == expected), "{path}"),
             }
         }
-        let asked = |path| Asked { scheme: "https", host: "site", path, is_head: false };
-        assert_eq!(show(&site, &asked("busy"), fetch).await.err().unwrap().code, S3Code::SlowDown);
+        let request = |path| PageRequest { scheme: "https", host: "site", path, is_head: false };
+        assert_eq!(serve_page(&site, &request("busy"), fetch).await.err().unwrap().code, S3Code::SlowDown);
         let plain = om::Website { index: "index.html".into(), ..om::Website::default() };
-        let page = show(&plain, &asked("absent"), fetch).await.unwrap();
-        assert!(page.status == 404 && matches!(page.body, Payload::Whole(text) if text.starts_with(b"<html>")));
+        let page = serve_page(&plain, &request("absent"), fetch).await.unwrap();
+        assert!(page.status == 404 && matches!(page.body, Payload::Full(text) if text.starts_with(b"<html>")));
         let all = om::Website { all: Some(Redirect { host: "other".into(), ..to() }), ..om::Website::default() };
-        assert_eq!(show(&all, &asked("a"), fetch).await.unwrap().headers[header::LOCATION], "https://other/a");
+        assert_eq!(serve_page(&all, &request("a"), fetch).await.unwrap().headers[header::LOCATION], "https://other/a");
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ozone_common::limits::KEY_LENGTH_MAX;
 use ozone_common::name::{BucketName, KeyName};
 
-use super::query::{is_plain, percent_decode};
+use super::query::{is_url_safe, percent_decode};
 use super::table::Scope;
 use crate::error::{S3Code, S3Error, S3Result};
 
@@ -50,7 +50,7 @@ impl Target {
             return Ok(Self::Bucket(bucket));
         }
         let key =
-            if is_plain(key.as_bytes()) { Bytes::copy_from_slice(key.as_bytes()) } else { decode_text(key)?.into() };
+            if is_url_safe(key.as_bytes()) { Bytes::copy_from_slice(key.as_bytes()) } else { decode_text(key)?.into() };
         Ok(Self::Object(bucket, key_name(key)?))
     }
 
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_what_stands_there() {
+    fn parses_targets_without_normalizing_keys() {
         let long = format!("/abc/{}", "k".repeat(1024));
         for (path, host, expected) in [
             ("/", "h", Ok(("", ""))),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn arbitrary_hosts_and_paths_are_targets_or_refused() {
+    fn fuzz_hosts_and_paths() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/path");
         let words: [&[u8]; 5] = [b".localhost", b"/", b"%2F", b"..", b"\n/"];
         let domains = ["localhost".to_owned()];

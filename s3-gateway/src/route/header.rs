@@ -15,7 +15,7 @@ type Row = (&'static [&'static str], &'static str);
 /// Headers that the gateway reads or sends on the same operations as S3.
 #[cfg(test)]
 #[rustfmt::skip]
-const SERVED: &[Row] = &[
+const SUPPORTED: &[Row] = &[
     (&["authorization", "host", "date", "x-amz-date", "x-amz-content-sha256", "x-amz-security-token"], "See [authentication](#authentication)"),
     (&["content-length", "content-md5", "expect", "transfer-encoding", "x-amz-decoded-content-length", "x-amz-trailer", "x-amz-trailer-signature"], "See [objects](#objects) and [checksums](#checksums-and-etags)"),
     (&["x-amz-checksum-crc32", "x-amz-checksum-crc32c", "x-amz-checksum-crc64nvme", "x-amz-checksum-sha1", "x-amz-checksum-sha256"], "Also accepted as trailers"),
@@ -46,7 +46,7 @@ const SERVED: &[Row] = &[
 
 /// Unsupported headers that must be rejected, because the client would otherwise assume that they took effect.
 #[rustfmt::skip]
-const REFUSED: &[Row] = &[
+const REJECTED: &[Row] = &[
     (&["x-amz-checksum-md5", "x-amz-checksum-sha512", "x-amz-checksum-xxhash3", "x-amz-checksum-xxhash64", "x-amz-checksum-xxhash128"], "Also rejected as trailers"),
     (&["x-amz-if-match-initiated-time", "x-amz-rename-source-if-modified-since", "x-amz-rename-source-if-unmodified-since"], "Time-based conditions on aborts and renames"),
     (&["x-amz-object-lock-event-hold", "x-amz-object-lock-event-hold-duration-days", "x-amz-object-lock-event-hold-duration-years"], "Event-based holds"),
@@ -56,7 +56,7 @@ const REFUSED: &[Row] = &[
 /// Headers that are safe to ignore, because they concern features that O3 does not have or SDKs send them by default.
 #[cfg(test)]
 #[rustfmt::skip]
-const PASSED_OVER: &[Row] = &[
+const IGNORED: &[Row] = &[
     (&["x-amz-request-payer"], "O3 has no billing"),
     (&["x-amz-mfa"], "MFA delete cannot be enabled"),
     (&["x-amz-bucket-namespace"], "Bucket names are scoped to their volume"),
@@ -92,7 +92,7 @@ pub(crate) fn check_headers(headers: &HeaderMap) -> S3Result<()> {
 /// # Errors
 /// Same as [`check_headers`].
 pub(crate) fn check_header(name: &str) -> S3Result<()> {
-    if name.starts_with("x-amz-") && REFUSED.iter().any(|(names, _)| names.contains(&name)) {
+    if name.starts_with("x-amz-") && REJECTED.iter().any(|(names, _)| names.contains(&name)) {
         return Err(S3Error::not_implemented(format_args!("the header {name}")));
     }
     Ok(())
@@ -106,10 +106,10 @@ mod tests {
     use crate::route::check_documented;
 
     const TABLE: [(&str, &[Row]); 4] =
-        [("supported", SERVED), ("501 NotImplemented", REFUSED), ("ignored", PASSED_OVER), ("never sent", NEVER_SENT)];
+        [("supported", SUPPORTED), ("501 NotImplemented", REJECTED), ("ignored", IGNORED), ("never sent", NEVER_SENT)];
 
     #[test]
-    fn each_header_has_one_status_and_is_refused_by_it() {
+    fn each_header_is_listed_once_and_handled_as_listed() {
         let mut seen = BTreeSet::new();
         for (status, rows) in TABLE {
             for name in rows.iter().flat_map(|(names, _)| names.iter().copied()) {

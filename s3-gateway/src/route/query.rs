@@ -12,21 +12,21 @@ const PARAMETERS_MAX: usize = 128;
 ///
 /// # Errors
 /// `InvalidURI` if a `%` is not followed by two hexadecimal digits.
-pub(crate) fn percent_decode(text: &[u8], plus_is_blank: bool) -> S3Result<Vec<u8>> {
+pub(crate) fn percent_decode(text: &[u8], plus_is_space: bool) -> S3Result<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&byte, tail)) = rest.split_first() {
         rest = tail;
         match byte {
             b'%' => {
-                let digit = |at: usize| tail.get(at).and_then(|digit| (*digit as char).to_digit(16));
+                let digit = |index: usize| tail.get(index).and_then(|digit| (*digit as char).to_digit(16));
                 let (Some(high), Some(low)) = (digit(0), digit(1)) else {
                     return Err(S3Error::new(S3Code::InvalidURI, "`%` must be followed by two hexadecimal digits"));
                 };
                 decoded.push((high << 4 | low) as u8);
                 rest = &tail[2..];
             }
-            b'+' if plus_is_blank => decoded.push(b' '),
+            b'+' if plus_is_space => decoded.push(b' '),
             byte => decoded.push(byte),
         }
     }
@@ -51,7 +51,7 @@ pub(crate) fn percent_encode(bytes: &[u8], keep_slash: bool, out: &mut Vec<u8>) 
 }
 
 /// Returns true if percent-encoding with `keep_slash` would leave `bytes` unchanged.
-pub(crate) fn is_plain(bytes: &[u8]) -> bool {
+pub(crate) fn is_url_safe(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| unreserved(*byte) || *byte == b'/')
 }
 
@@ -74,16 +74,16 @@ impl Query {
     /// `InvalidURI` if the query is incorrectly encoded or has too many parameters.
     pub fn parse(raw: &str) -> S3Result<Self> {
         let mut parameters = Vec::new();
-        for piece in raw.as_bytes().split(|byte| *byte == b'&').filter(|piece| !piece.is_empty()) {
+        for pair in raw.as_bytes().split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
             if parameters.len() == PARAMETERS_MAX {
                 return Err(S3Error::new(
                     S3Code::InvalidURI,
                     format!("the query exceeds the maximum of {PARAMETERS_MAX} parameters"),
                 ));
             }
-            let (name, value) = match piece.iter().position(|byte| *byte == b'=') {
-                Some(at) => (&piece[..at], &piece[at + 1..]),
-                None => (piece, &[][..]),
+            let (name, value) = match pair.iter().position(|byte| *byte == b'=') {
+                Some(index) => (&pair[..index], &pair[index + 1..]),
+                None => (pair, &[][..]),
             };
             parameters.push(Parameter { name: percent_decode(name, true)?, value: percent_decode(value, true)? });
         }
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_found_decoded() {
+    fn decodes_parameters() {
         let query = Query::parse("acl&prefix=a%2Fb+c%2B&&max-keys=10&prefix=x&empty=&%41=%42=c").unwrap();
         assert_eq!(query.bytes("acl"), Some(&b""[..]));
         assert_eq!(query.text("prefix").unwrap(), Some("a/b c+"));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_refused() {
+    fn rejects_malformed_queries() {
         for raw in ["a=%", "a=%4", "%zz", "a=%+1"] {
             assert_eq!(Query::parse(raw).unwrap_err().code, S3Code::InvalidURI, "{raw}");
         }
@@ -210,11 +210,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_read_back(bytes in proptest::collection::vec(any::<u8>(), 0..64), keep in any::<bool>()) {
+        fn percent_encoding_round_trips(bytes in proptest::collection::vec(any::<u8>(), 0..64), keep in any::<bool>()) {
             let mut text = Vec::new();
             percent_encode(&bytes, keep, &mut text);
             prop_assert_eq!(percent_decode(&text, keep).unwrap(), bytes.clone());
-            if is_plain(&bytes) && keep {
+            if is_url_safe(&bytes) && keep {
                 prop_assert_eq!(text, bytes);
             }
         }

@@ -9,7 +9,7 @@
 use http::Method;
 
 use super::query::Query;
-use crate::auth::is_own_parameter;
+use crate::auth::is_sigv2_parameter;
 use crate::error::{S3Code, S3Error, S3Result};
 
 macro_rules! operations {
@@ -52,9 +52,9 @@ operations! {
 
 impl Op {
     /// Returns true if the operation modifies state. The audit log records rejected attempts of such operations.
-    pub fn changes(self) -> bool {
-        let is_own = |row: &Row| matches!(row.answer, Answer::Served(op, _) if op == self);
-        TABLE.iter().any(|row| is_own(row) && !matches!(row.verb, Verb::Get | Verb::Head))
+    pub fn is_mutating(self) -> bool {
+        let is_own_row = |row: &Row| matches!(row.route, Route::Supported(op, _) if op == self);
+        TABLE.iter().any(|row| is_own_row(row) && !matches!(row.verb, Verb::Get | Verb::Head))
     }
 
     /// Returns true if `x-amz-checksum-*` headers describe the request body. For other operations they describe an
@@ -107,34 +107,40 @@ enum Verb {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Answer {
-    Served(Op, &'static [&'static str]),
-    Unserved(&'static str),
+enum Route {
+    Supported(Op, &'static [&'static str]),
+    Unsupported(&'static str),
 }
 
 struct Row {
     verb: Verb,
     scope: Scope,
     /// The query parameter that selects the operation, or empty if there is none.
-    sub: &'static str,
+    sub_resource: &'static str,
     /// Whether the `x-amz-copy-source` header selects the operation.
     copy: bool,
-    answer: Answer,
+    route: Route,
 }
 
-const fn served(verb: Verb, scope: Scope, sub: &'static str, op: Op, parameters: &'static [&'static str]) -> Row {
-    Row { verb, scope, sub, copy: false, answer: Answer::Served(op, parameters) }
+const fn supported(verb: Verb, scope: Scope, sub: &'static str, op: Op, parameters: &'static [&'static str]) -> Row {
+    Row { verb, scope, sub_resource: sub, copy: false, route: Route::Supported(op, parameters) }
 }
 
 const fn copy(sub: &'static str, op: Op, parameters: &'static [&'static str]) -> Row {
-    Row { verb: Verb::Put, scope: Scope::Object, sub, copy: true, answer: Answer::Served(op, parameters) }
+    Row {
+        verb: Verb::Put,
+        scope: Scope::Object,
+        sub_resource: sub,
+        copy: true,
+        route: Route::Supported(op, parameters),
+    }
 }
 
-const fn unserved(verb: Verb, scope: Scope, sub: &'static str, name: &'static str) -> Row {
-    Row { verb, scope, sub, copy: false, answer: Answer::Unserved(name) }
+const fn unsupported(verb: Verb, scope: Scope, sub: &'static str, name: &'static str) -> Row {
+    Row { verb, scope, sub_resource: sub, copy: false, route: Route::Unsupported(name) }
 }
 
-const RESPONSE: &[&str] = &[
+const GET_OBJECT_PARAMETERS: &[&str] = &[
     "versionId",
     "partNumber",
     "response-cache-control",
@@ -150,113 +156,113 @@ const TABLE: &[Row] = {
     use Scope::{Bucket, Object, Service};
     use Verb::{Delete, Get, Head, Post, Put};
     &[
-        served(Get, Service, "", Op::ListBuckets, &["prefix", "max-buckets", "continuation-token", "bucket-region"]),
+        supported(Get, Service, "", Op::ListBuckets, &["prefix", "max-buckets", "continuation-token", "bucket-region"]),
 
-        served(Put, Bucket, "", Op::CreateBucket, &[]),
-        served(Head, Bucket, "", Op::HeadBucket, &[]),
-        served(Delete, Bucket, "", Op::DeleteBucket, &[]),
+        supported(Put, Bucket, "", Op::CreateBucket, &[]),
+        supported(Head, Bucket, "", Op::HeadBucket, &[]),
+        supported(Delete, Bucket, "", Op::DeleteBucket, &[]),
         // The last three parameters are the ones that a PostObject redirect appends to its URL.
-        served(Get, Bucket, "", Op::ListObjects, &["delimiter", "encoding-type", "marker", "max-keys", "prefix", "bucket", "key", "etag"]),
-        served(Get, Bucket, "list-type", Op::ListObjectsV2, &["delimiter", "encoding-type", "max-keys", "prefix", "continuation-token", "fetch-owner", "start-after"]),
-        served(Get, Bucket, "versions", Op::ListObjectVersions, &["delimiter", "encoding-type", "key-marker", "max-keys", "prefix", "version-id-marker"]),
-        served(Get, Bucket, "uploads", Op::ListMultipartUploads, &["delimiter", "encoding-type", "key-marker", "max-uploads", "prefix", "upload-id-marker"]),
-        served(Post, Bucket, "delete", Op::DeleteObjects, &[]),
-        served(Post, Bucket, "", Op::PostObject, &[]),
-        served(Get, Bucket, "location", Op::GetBucketLocation, &[]),
+        supported(Get, Bucket, "", Op::ListObjects, &["delimiter", "encoding-type", "marker", "max-keys", "prefix", "bucket", "key", "etag"]),
+        supported(Get, Bucket, "list-type", Op::ListObjectsV2, &["delimiter", "encoding-type", "max-keys", "prefix", "continuation-token", "fetch-owner", "start-after"]),
+        supported(Get, Bucket, "versions", Op::ListObjectVersions, &["delimiter", "encoding-type", "key-marker", "max-keys", "prefix", "version-id-marker"]),
+        supported(Get, Bucket, "uploads", Op::ListMultipartUploads, &["delimiter", "encoding-type", "key-marker", "max-uploads", "prefix", "upload-id-marker"]),
+        supported(Post, Bucket, "delete", Op::DeleteObjects, &[]),
+        supported(Post, Bucket, "", Op::PostObject, &[]),
+        supported(Get, Bucket, "location", Op::GetBucketLocation, &[]),
 
-        served(Get, Bucket, "accelerate", Op::GetBucketAccelerateConfiguration, &[]),
-        unserved(Put, Bucket, "accelerate", "PutBucketAccelerateConfiguration"),
-        served(Get, Bucket, "acl", Op::GetBucketAcl, &[]),
-        served(Put, Bucket, "acl", Op::PutBucketAcl, &[]),
-        unserved(Get, Bucket, "abac", "GetBucketAbac"),
-        unserved(Put, Bucket, "abac", "PutBucketAbac"),
-        unserved(Get, Bucket, "analytics", "GetBucketAnalyticsConfiguration"),
-        unserved(Put, Bucket, "analytics", "PutBucketAnalyticsConfiguration"),
-        unserved(Delete, Bucket, "analytics", "DeleteBucketAnalyticsConfiguration"),
-        served(Get, Bucket, "cors", Op::GetBucketCors, &[]),
-        served(Put, Bucket, "cors", Op::PutBucketCors, &[]),
-        served(Delete, Bucket, "cors", Op::DeleteBucketCors, &[]),
-        served(Get, Bucket, "encryption", Op::GetBucketEncryption, &[]),
-        served(Put, Bucket, "encryption", Op::PutBucketEncryption, &[]),
-        served(Delete, Bucket, "encryption", Op::DeleteBucketEncryption, &[]),
-        unserved(Get, Bucket, "intelligent-tiering", "GetBucketIntelligentTieringConfiguration"),
-        unserved(Put, Bucket, "intelligent-tiering", "PutBucketIntelligentTieringConfiguration"),
-        unserved(Delete, Bucket, "intelligent-tiering", "DeleteBucketIntelligentTieringConfiguration"),
-        unserved(Get, Bucket, "inventory", "GetBucketInventoryConfiguration"),
-        unserved(Put, Bucket, "inventory", "PutBucketInventoryConfiguration"),
-        unserved(Delete, Bucket, "inventory", "DeleteBucketInventoryConfiguration"),
-        served(Get, Bucket, "lifecycle", Op::GetBucketLifecycleConfiguration, &[]),
-        served(Put, Bucket, "lifecycle", Op::PutBucketLifecycleConfiguration, &[]),
-        served(Delete, Bucket, "lifecycle", Op::DeleteBucketLifecycle, &[]),
-        served(Get, Bucket, "logging", Op::GetBucketLogging, &[]),
-        served(Put, Bucket, "logging", Op::PutBucketLogging, &[]),
-        unserved(Get, Bucket, "metadataConfiguration", "GetBucketMetadataConfiguration"),
-        unserved(Post, Bucket, "metadataConfiguration", "CreateBucketMetadataConfiguration"),
-        unserved(Delete, Bucket, "metadataConfiguration", "DeleteBucketMetadataConfiguration"),
-        unserved(Get, Bucket, "metadataTable", "GetBucketMetadataTableConfiguration"),
-        unserved(Post, Bucket, "metadataTable", "CreateBucketMetadataTableConfiguration"),
-        unserved(Delete, Bucket, "metadataTable", "DeleteBucketMetadataTableConfiguration"),
-        unserved(Put, Bucket, "metadataInventoryTable", "UpdateBucketMetadataInventoryTableConfiguration"),
-        unserved(Put, Bucket, "metadataJournalTable", "UpdateBucketMetadataJournalTableConfiguration"),
-        unserved(Get, Bucket, "metrics", "GetBucketMetricsConfiguration"),
-        unserved(Put, Bucket, "metrics", "PutBucketMetricsConfiguration"),
-        unserved(Delete, Bucket, "metrics", "DeleteBucketMetricsConfiguration"),
-        served(Get, Bucket, "notification", Op::GetBucketNotificationConfiguration, &[]),
-        served(Put, Bucket, "notification", Op::PutBucketNotificationConfiguration, &[]),
-        served(Get, Bucket, "object-lock", Op::GetObjectLockConfiguration, &[]),
-        served(Put, Bucket, "object-lock", Op::PutObjectLockConfiguration, &[]),
-        served(Get, Bucket, "ownershipControls", Op::GetBucketOwnershipControls, &[]),
-        served(Put, Bucket, "ownershipControls", Op::PutBucketOwnershipControls, &[]),
-        served(Delete, Bucket, "ownershipControls", Op::DeleteBucketOwnershipControls, &[]),
-        served(Get, Bucket, "policy", Op::GetBucketPolicy, &[]),
-        served(Put, Bucket, "policy", Op::PutBucketPolicy, &[]),
-        served(Delete, Bucket, "policy", Op::DeleteBucketPolicy, &[]),
-        served(Get, Bucket, "policyStatus", Op::GetBucketPolicyStatus, &[]),
-        served(Get, Bucket, "publicAccessBlock", Op::GetPublicAccessBlock, &[]),
-        served(Put, Bucket, "publicAccessBlock", Op::PutPublicAccessBlock, &[]),
-        served(Delete, Bucket, "publicAccessBlock", Op::DeletePublicAccessBlock, &[]),
-        served(Get, Bucket, "replication", Op::GetBucketReplication, &[]),
-        unserved(Put, Bucket, "replication", "PutBucketReplication"),
-        unserved(Delete, Bucket, "replication", "DeleteBucketReplication"),
-        served(Get, Bucket, "requestPayment", Op::GetBucketRequestPayment, &[]),
-        unserved(Put, Bucket, "requestPayment", "PutBucketRequestPayment"),
-        unserved(Get, Bucket, "session", "CreateSession"),
-        served(Get, Bucket, "tagging", Op::GetBucketTagging, &[]),
-        served(Put, Bucket, "tagging", Op::PutBucketTagging, &[]),
-        served(Delete, Bucket, "tagging", Op::DeleteBucketTagging, &[]),
-        served(Get, Bucket, "versioning", Op::GetBucketVersioning, &[]),
-        served(Put, Bucket, "versioning", Op::PutBucketVersioning, &[]),
-        served(Get, Bucket, "website", Op::GetBucketWebsite, &[]),
-        served(Put, Bucket, "website", Op::PutBucketWebsite, &[]),
-        served(Delete, Bucket, "website", Op::DeleteBucketWebsite, &[]),
+        supported(Get, Bucket, "accelerate", Op::GetBucketAccelerateConfiguration, &[]),
+        unsupported(Put, Bucket, "accelerate", "PutBucketAccelerateConfiguration"),
+        supported(Get, Bucket, "acl", Op::GetBucketAcl, &[]),
+        supported(Put, Bucket, "acl", Op::PutBucketAcl, &[]),
+        unsupported(Get, Bucket, "abac", "GetBucketAbac"),
+        unsupported(Put, Bucket, "abac", "PutBucketAbac"),
+        unsupported(Get, Bucket, "analytics", "GetBucketAnalyticsConfiguration"),
+        unsupported(Put, Bucket, "analytics", "PutBucketAnalyticsConfiguration"),
+        unsupported(Delete, Bucket, "analytics", "DeleteBucketAnalyticsConfiguration"),
+        supported(Get, Bucket, "cors", Op::GetBucketCors, &[]),
+        supported(Put, Bucket, "cors", Op::PutBucketCors, &[]),
+        supported(Delete, Bucket, "cors", Op::DeleteBucketCors, &[]),
+        supported(Get, Bucket, "encryption", Op::GetBucketEncryption, &[]),
+        supported(Put, Bucket, "encryption", Op::PutBucketEncryption, &[]),
+        supported(Delete, Bucket, "encryption", Op::DeleteBucketEncryption, &[]),
+        unsupported(Get, Bucket, "intelligent-tiering", "GetBucketIntelligentTieringConfiguration"),
+        unsupported(Put, Bucket, "intelligent-tiering", "PutBucketIntelligentTieringConfiguration"),
+        unsupported(Delete, Bucket, "intelligent-tiering", "DeleteBucketIntelligentTieringConfiguration"),
+        unsupported(Get, Bucket, "inventory", "GetBucketInventoryConfiguration"),
+        unsupported(Put, Bucket, "inventory", "PutBucketInventoryConfiguration"),
+        unsupported(Delete, Bucket, "inventory", "DeleteBucketInventoryConfiguration"),
+        supported(Get, Bucket, "lifecycle", Op::GetBucketLifecycleConfiguration, &[]),
+        supported(Put, Bucket, "lifecycle", Op::PutBucketLifecycleConfiguration, &[]),
+        supported(Delete, Bucket, "lifecycle", Op::DeleteBucketLifecycle, &[]),
+        supported(Get, Bucket, "logging", Op::GetBucketLogging, &[]),
+        supported(Put, Bucket, "logging", Op::PutBucketLogging, &[]),
+        unsupported(Get, Bucket, "metadataConfiguration", "GetBucketMetadataConfiguration"),
+        unsupported(Post, Bucket, "metadataConfiguration", "CreateBucketMetadataConfiguration"),
+        unsupported(Delete, Bucket, "metadataConfiguration", "DeleteBucketMetadataConfiguration"),
+        unsupported(Get, Bucket, "metadataTable", "GetBucketMetadataTableConfiguration"),
+        unsupported(Post, Bucket, "metadataTable", "CreateBucketMetadataTableConfiguration"),
+        unsupported(Delete, Bucket, "metadataTable", "DeleteBucketMetadataTableConfiguration"),
+        unsupported(Put, Bucket, "metadataInventoryTable", "UpdateBucketMetadataInventoryTableConfiguration"),
+        unsupported(Put, Bucket, "metadataJournalTable", "UpdateBucketMetadataJournalTableConfiguration"),
+        unsupported(Get, Bucket, "metrics", "GetBucketMetricsConfiguration"),
+        unsupported(Put, Bucket, "metrics", "PutBucketMetricsConfiguration"),
+        unsupported(Delete, Bucket, "metrics", "DeleteBucketMetricsConfiguration"),
+        supported(Get, Bucket, "notification", Op::GetBucketNotificationConfiguration, &[]),
+        supported(Put, Bucket, "notification", Op::PutBucketNotificationConfiguration, &[]),
+        supported(Get, Bucket, "object-lock", Op::GetObjectLockConfiguration, &[]),
+        supported(Put, Bucket, "object-lock", Op::PutObjectLockConfiguration, &[]),
+        supported(Get, Bucket, "ownershipControls", Op::GetBucketOwnershipControls, &[]),
+        supported(Put, Bucket, "ownershipControls", Op::PutBucketOwnershipControls, &[]),
+        supported(Delete, Bucket, "ownershipControls", Op::DeleteBucketOwnershipControls, &[]),
+        supported(Get, Bucket, "policy", Op::GetBucketPolicy, &[]),
+        supported(Put, Bucket, "policy", Op::PutBucketPolicy, &[]),
+        supported(Delete, Bucket, "policy", Op::DeleteBucketPolicy, &[]),
+        supported(Get, Bucket, "policyStatus", Op::GetBucketPolicyStatus, &[]),
+        supported(Get, Bucket, "publicAccessBlock", Op::GetPublicAccessBlock, &[]),
+        supported(Put, Bucket, "publicAccessBlock", Op::PutPublicAccessBlock, &[]),
+        supported(Delete, Bucket, "publicAccessBlock", Op::DeletePublicAccessBlock, &[]),
+        supported(Get, Bucket, "replication", Op::GetBucketReplication, &[]),
+        unsupported(Put, Bucket, "replication", "PutBucketReplication"),
+        unsupported(Delete, Bucket, "replication", "DeleteBucketReplication"),
+        supported(Get, Bucket, "requestPayment", Op::GetBucketRequestPayment, &[]),
+        unsupported(Put, Bucket, "requestPayment", "PutBucketRequestPayment"),
+        unsupported(Get, Bucket, "session", "CreateSession"),
+        supported(Get, Bucket, "tagging", Op::GetBucketTagging, &[]),
+        supported(Put, Bucket, "tagging", Op::PutBucketTagging, &[]),
+        supported(Delete, Bucket, "tagging", Op::DeleteBucketTagging, &[]),
+        supported(Get, Bucket, "versioning", Op::GetBucketVersioning, &[]),
+        supported(Put, Bucket, "versioning", Op::PutBucketVersioning, &[]),
+        supported(Get, Bucket, "website", Op::GetBucketWebsite, &[]),
+        supported(Put, Bucket, "website", Op::PutBucketWebsite, &[]),
+        supported(Delete, Bucket, "website", Op::DeleteBucketWebsite, &[]),
 
-        served(Get, Object, "", Op::GetObject, RESPONSE),
-        served(Head, Object, "", Op::HeadObject, RESPONSE),
-        served(Put, Object, "", Op::PutObject, &[]),
+        supported(Get, Object, "", Op::GetObject, GET_OBJECT_PARAMETERS),
+        supported(Head, Object, "", Op::HeadObject, GET_OBJECT_PARAMETERS),
+        supported(Put, Object, "", Op::PutObject, &[]),
         copy("", Op::CopyObject, &[]),
-        served(Delete, Object, "", Op::DeleteObject, &["versionId"]),
-        served(Get, Object, "attributes", Op::GetObjectAttributes, &["versionId"]),
-        served(Get, Object, "acl", Op::GetObjectAcl, &["versionId"]),
-        served(Put, Object, "acl", Op::PutObjectAcl, &["versionId"]),
-        served(Get, Object, "tagging", Op::GetObjectTagging, &["versionId"]),
-        served(Put, Object, "tagging", Op::PutObjectTagging, &["versionId"]),
-        served(Delete, Object, "tagging", Op::DeleteObjectTagging, &["versionId"]),
-        served(Get, Object, "legal-hold", Op::GetObjectLegalHold, &["versionId"]),
-        served(Put, Object, "legal-hold", Op::PutObjectLegalHold, &["versionId"]),
-        served(Get, Object, "retention", Op::GetObjectRetention, &["versionId"]),
-        served(Put, Object, "retention", Op::PutObjectRetention, &["versionId"]),
-        unserved(Get, Object, "torrent", "GetObjectTorrent"),
-        unserved(Post, Object, "restore", "RestoreObject"),
-        unserved(Post, Object, "select", "SelectObjectContent"),
-        served(Put, Object, "renameObject", Op::RenameObject, &[]),
-        unserved(Put, Object, "encryption", "UpdateObjectEncryption"),
+        supported(Delete, Object, "", Op::DeleteObject, &["versionId"]),
+        supported(Get, Object, "attributes", Op::GetObjectAttributes, &["versionId"]),
+        supported(Get, Object, "acl", Op::GetObjectAcl, &["versionId"]),
+        supported(Put, Object, "acl", Op::PutObjectAcl, &["versionId"]),
+        supported(Get, Object, "tagging", Op::GetObjectTagging, &["versionId"]),
+        supported(Put, Object, "tagging", Op::PutObjectTagging, &["versionId"]),
+        supported(Delete, Object, "tagging", Op::DeleteObjectTagging, &["versionId"]),
+        supported(Get, Object, "legal-hold", Op::GetObjectLegalHold, &["versionId"]),
+        supported(Put, Object, "legal-hold", Op::PutObjectLegalHold, &["versionId"]),
+        supported(Get, Object, "retention", Op::GetObjectRetention, &["versionId"]),
+        supported(Put, Object, "retention", Op::PutObjectRetention, &["versionId"]),
+        unsupported(Get, Object, "torrent", "GetObjectTorrent"),
+        unsupported(Post, Object, "restore", "RestoreObject"),
+        unsupported(Post, Object, "select", "SelectObjectContent"),
+        supported(Put, Object, "renameObject", Op::RenameObject, &[]),
+        unsupported(Put, Object, "encryption", "UpdateObjectEncryption"),
 
-        served(Post, Object, "uploads", Op::CreateMultipartUpload, &[]),
-        served(Put, Object, "uploadId", Op::UploadPart, &["partNumber"]),
+        supported(Post, Object, "uploads", Op::CreateMultipartUpload, &[]),
+        supported(Put, Object, "uploadId", Op::UploadPart, &["partNumber"]),
         copy("uploadId", Op::UploadPartCopy, &["partNumber"]),
-        served(Post, Object, "uploadId", Op::CompleteMultipartUpload, &[]),
-        served(Delete, Object, "uploadId", Op::AbortMultipartUpload, &[]),
-        served(Get, Object, "uploadId", Op::ListParts, &["encoding-type", "max-parts", "part-number-marker"]),
+        supported(Post, Object, "uploadId", Op::CompleteMultipartUpload, &[]),
+        supported(Delete, Object, "uploadId", Op::AbortMultipartUpload, &[]),
+        supported(Get, Object, "uploadId", Op::ListParts, &["encoding-type", "max-parts", "part-number-marker"]),
     ]
 };
 
@@ -272,18 +278,20 @@ pub(crate) fn find(method: &Method, scope: Scope, query: &Query, has_copy_source
         Method::PUT => Verb::Put,
         Method::POST => Verb::Post,
         Method::DELETE => Verb::Delete,
-        _ => return Err(S3Error::not_implemented(format_args!("the method {}", clip(method.as_str().as_bytes())))),
+        _ => return Err(S3Error::not_implemented(format_args!("the method {}", truncate(method.as_str().as_bytes())))),
     };
-    let sub = sub_resource(query)?;
+    let sub = find_sub_resource(query)?;
     // A copy source is relevant only to a PUT of an object or part.
     let copy = has_copy_source && verb == Verb::Put && scope == Scope::Object && matches!(sub, "" | "uploadId");
-    let row = TABLE.iter().find(|row| row.verb == verb && row.scope == scope && row.sub == sub && row.copy == copy);
-    match row.map(|row| row.answer) {
-        Some(Answer::Served(op, parameters)) => {
+    let row =
+        TABLE.iter().find(|row| row.verb == verb && row.scope == scope && row.sub_resource == sub && row.copy == copy);
+    match row.map(|row| row.route) {
+        Some(Route::Supported(op, parameters)) => {
             for name in query.names() {
-                let known = name == sub.as_bytes() || parameters.iter().any(|parameter| parameter.as_bytes() == name);
-                if !known && !is_for_others(name) {
-                    let name = clip(name);
+                let is_accepted =
+                    name == sub.as_bytes() || parameters.iter().any(|parameter| parameter.as_bytes() == name);
+                if !is_accepted && !is_always_accepted(name) {
+                    let name = truncate(name);
                     return Err(S3Error::not_implemented(format_args!(
                         "{} with the query parameter `{name}`",
                         op.name()
@@ -292,25 +300,25 @@ pub(crate) fn find(method: &Method, scope: Scope, query: &Query, has_copy_source
             }
             Ok(op)
         }
-        Some(Answer::Unserved(name)) => Err(S3Error::not_implemented(name)),
+        Some(Route::Unsupported(name)) => Err(S3Error::not_implemented(name)),
         None => {
-            let at = match scope {
+            let resource = match scope {
                 Scope::Service => "the service",
                 Scope::Bucket => "a bucket",
                 Scope::Object => "an object",
             };
-            let with = if sub.is_empty() { String::new() } else { format!(" with `?{sub}`") };
-            Err(S3Error::not_implemented(format_args!("{method} of {at}{with}")))
+            let suffix = if sub.is_empty() { String::new() } else { format!(" with `?{sub}`") };
+            Err(S3Error::not_implemented(format_args!("{method} of {resource}{suffix}")))
         }
     }
 }
 
 /// Returns the query's sub-resource, regardless of verb and scope, or an empty string if it has none.
-fn sub_resource(query: &Query) -> S3Result<&'static str> {
+fn find_sub_resource(query: &Query) -> S3Result<&'static str> {
     let mut found = "";
     for name in query.names() {
-        let row = TABLE.iter().find(|row| !row.sub.is_empty() && row.sub.as_bytes() == name);
-        let Some(sub) = row.map(|row| row.sub) else { continue };
+        let row = TABLE.iter().find(|row| !row.sub_resource.is_empty() && row.sub_resource.as_bytes() == name);
+        let Some(sub) = row.map(|row| row.sub_resource) else { continue };
         if !found.is_empty() && found != sub {
             return Err(S3Error::new(S3Code::InvalidArgument, format!("conflicting query parameters: {found}, {sub}")));
         }
@@ -321,11 +329,11 @@ fn sub_resource(query: &Query) -> S3Result<&'static str> {
 
 /// Returns true for parameters that every operation accepts: signature parameters, the SDKs' `x-id`, and other `x-*`
 /// parameters, which S3 reserves for users' access logs.
-fn is_for_others(name: &[u8]) -> bool {
-    matches!(name, [b'x' | b'X', b'-', ..]) || is_own_parameter(name)
+fn is_always_accepted(name: &[u8]) -> bool {
+    matches!(name, [b'x' | b'X', b'-', ..]) || is_sigv2_parameter(name)
 }
 
-fn clip(name: &[u8]) -> String {
+fn truncate(name: &[u8]) -> String {
     String::from_utf8_lossy(name).chars().take(64).collect()
 }
 
@@ -344,7 +352,11 @@ pub(crate) fn every_request() -> impl Iterator<Item = (&'static str, String, boo
             Scope::Bucket => "/bucket",
             Scope::Object => "/bucket/k",
         };
-        (method, if row.sub.is_empty() { path.to_owned() } else { format!("{path}?{}", row.sub) }, row.copy)
+        (
+            method,
+            if row.sub_resource.is_empty() { path.to_owned() } else { format!("{path}?{}", row.sub_resource) },
+            row.copy,
+        )
     })
 }
 
@@ -355,7 +367,7 @@ mod tests {
     use super::*;
     use crate::route::check_documented;
 
-    fn ask(method: &str, scope: Scope, query: &str, copy: bool) -> Result<Op, (S3Code, String)> {
+    fn resolve(method: &str, scope: Scope, query: &str, copy: bool) -> Result<Op, (S3Code, String)> {
         let method = Method::from_bytes(method.as_bytes()).unwrap();
         find(&method, scope, &Query::parse(query).unwrap(), copy)
             .map_err(|error| (error.code, error.message.into_owned()))
@@ -363,29 +375,29 @@ mod tests {
 
     /// Tries every combination of verb, known sub-resource and scope.
     #[test]
-    fn every_verb_and_sub_resource_is_known_or_told_by_name() {
-        let subs: BTreeSet<&str> = TABLE.iter().map(|row| row.sub).collect();
-        let mut served = BTreeSet::new();
+    fn every_request_is_routed_or_rejected_by_name() {
+        let subs: BTreeSet<&str> = TABLE.iter().map(|row| row.sub_resource).collect();
+        let mut reached = BTreeSet::new();
         for scope in [Scope::Service, Scope::Bucket, Scope::Object] {
             for (method, verb) in VERBS {
                 for sub in &subs {
                     for copy in [false, true] {
-                        let found = ask(method, scope, sub, copy);
-                        let copies =
+                        let found = resolve(method, scope, sub, copy);
+                        let is_copy =
                             copy && verb == Verb::Put && scope == Scope::Object && matches!(*sub, "" | "uploadId");
-                        let key = (verb, scope, *sub, copies);
-                        let row = TABLE.iter().find(|row| (row.verb, row.scope, row.sub, row.copy) == key);
-                        match (row.map(|row| row.answer), found) {
-                            (Some(Answer::Served(op, _)), Ok(found)) => {
+                        let key = (verb, scope, *sub, is_copy);
+                        let row = TABLE.iter().find(|row| (row.verb, row.scope, row.sub_resource, row.copy) == key);
+                        match (row.map(|row| row.route), found) {
+                            (Some(Route::Supported(op, _)), Ok(found)) => {
                                 assert_eq!(op, found);
-                                served.insert(op.name());
+                                reached.insert(op.name());
                             }
-                            (Some(Answer::Unserved(name)), Err((S3Code::NotImplemented, message))) => {
+                            (Some(Route::Unsupported(name)), Err((S3Code::NotImplemented, message))) => {
                                 assert!(message.contains(name))
                             }
                             (None, Err((S3Code::NotImplemented, message))) => {
-                                let named = message.contains(method) || message.contains(sub);
-                                assert!(named, "{method} {scope:?} {sub}: {message}");
+                                let is_named = message.contains(method) || message.contains(sub);
+                                assert!(is_named, "{method} {scope:?} {sub}: {message}");
                             }
                             (row, found) => panic!("{method} {scope:?} {sub} {copy}: {row:?} {found:?}"),
                         }
@@ -393,13 +405,13 @@ mod tests {
                 }
             }
         }
-        assert_eq!(served.len(), Op::ALL.len(), "every operation must be reachable");
+        assert_eq!(reached.len(), Op::ALL.len(), "every operation must be reachable");
     }
 
     #[test]
     fn the_documentation_lists_every_operation() {
         let mut table = "| Request | Operation | Parameters |\n| --- | --- | --- |".to_owned();
-        for Row { verb, scope, sub, copy, answer } in TABLE {
+        for Row { verb, scope, sub_resource: sub, copy, route } in TABLE {
             let verb = VERBS.iter().find(|(_, other)| other == verb).unwrap().0;
             let path = match scope {
                 Scope::Service => "/",
@@ -408,9 +420,9 @@ mod tests {
             };
             let sub = if sub.is_empty() { String::new() } else { format!("?{sub}") };
             let copy = if *copy { " with `x-amz-copy-source`" } else { "" };
-            let (name, parameters) = match answer {
-                Answer::Served(op, parameters) => (op.name(), parameters.join(", ")),
-                Answer::Unserved(name) => (*name, "501 NotImplemented".to_owned()),
+            let (name, parameters) = match route {
+                Route::Supported(op, parameters) => (op.name(), parameters.join(", ")),
+                Route::Unsupported(name) => (*name, "501 NotImplemented".to_owned()),
             };
             table += &format!("\n| `{verb} {path}{sub}`{copy} | {name} | {parameters} |");
         }
@@ -418,11 +430,11 @@ mod tests {
     }
 
     #[test]
-    fn all_but_reads_are_changes_and_all_that_is_put_is_checked() {
+    fn non_reads_are_mutating_and_puts_check_their_body() {
         for op in Op::ALL {
             let name = op.name();
             let reads = ["Get", "Head", "List"].into_iter().any(|verb| name.starts_with(verb));
-            assert_eq!(op.changes(), !reads, "{name}");
+            assert_eq!(op.is_mutating(), !reads, "{name}");
             assert!(op.checks_body() || !name.starts_with("Put"), "{name}");
         }
     }
@@ -431,14 +443,15 @@ mod tests {
     fn rows_are_distinct() {
         for (index, row) in TABLE.iter().enumerate() {
             let same = |other: &Row| {
-                (other.verb, other.scope, other.sub, other.copy) == (row.verb, row.scope, row.sub, row.copy)
+                (other.verb, other.scope, other.sub_resource, other.copy)
+                    == (row.verb, row.scope, row.sub_resource, row.copy)
             };
-            assert!(!TABLE[..index].iter().any(same), "{:?} {:?} {}", row.verb, row.scope, row.sub);
+            assert!(!TABLE[..index].iter().any(same), "{:?} {:?} {}", row.verb, row.scope, row.sub_resource);
         }
     }
 
     #[test]
-    fn nothing_falls_through() {
+    fn unknown_requests_never_match_another_operation() {
         use Scope::{Bucket, Object, Service};
         let unknown = |text: &str| Err((S3Code::NotImplemented, format!("{text} is not implemented by this server")));
         for (method, scope, query, copy, expected) in [
@@ -481,7 +494,7 @@ mod tests {
                 Err((S3Code::InvalidArgument, "conflicting query parameters: acl, tagging".to_owned())),
             ),
         ] {
-            assert_eq!(ask(method, scope, query, copy), expected, "{method} {scope:?} {query}");
+            assert_eq!(resolve(method, scope, query, copy), expected, "{method} {scope:?} {query}");
         }
     }
 }

@@ -15,9 +15,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LENGTH_MAX: usize = 256 << 10;
 
 /// Returns whether `location` is an absolute `file:` path or an HTTP(S) URL, which [`fetch`] supports.
-pub(crate) fn is_place(from: &str) -> bool {
-    from.strip_prefix("file:").is_some_and(|path| path.starts_with('/'))
-        || from
+pub(crate) fn is_valid_location(location: &str) -> bool {
+    location.strip_prefix("file:").is_some_and(|path| path.starts_with('/'))
+        || location
             .parse::<Uri>()
             .is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some())
 }
@@ -26,11 +26,11 @@ pub(crate) fn is_place(from: &str) -> bool {
 ///
 /// # Errors
 /// A message for the admin that describes the failure.
-pub(super) async fn fetch(from: &str, env: &Env) -> Result<Bytes, String> {
-    if let Some(path) = from.strip_prefix("file:") {
+pub(super) async fn fetch(location: &str, env: &Env) -> Result<Bytes, String> {
+    if let Some(path) = location.strip_prefix("file:") {
         return env.disk.read(Path::new(path)).map(Bytes::from).map_err(|error| error.to_string());
     }
-    let request = Request::get(from).header(header::ACCEPT, "application/json").body(Bytes::new());
+    let request = Request::get(location).header(header::ACCEPT, "application/json").body(Bytes::new());
     let request = request.map_err(|error| format!("invalid URL: {error}"))?;
     let response = Client::new(TIMEOUT, BodyLimit::Reject(LENGTH_MAX)).send(request).await;
     let response = response.map_err(|error| error.to_string())?;
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn documents_come_by_http() {
+    async fn fetches_over_http_and_validates_locations() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/keys?a=b", listener.local_addr().unwrap());
         for (status, expected) in [("200 OK", Some(&b"{}"[..])), ("404 Not Found", None)] {
@@ -68,7 +68,7 @@ mod tests {
             let (found, ()) = tokio::join!(fetch(&url, &env), server);
             assert_eq!(found.ok().as_deref(), expected);
         }
-        for (from, is) in [
+        for (location, is_valid) in [
             ("file:/keys", true),
             ("https://idp/keys", true),
             ("file:keys", false),
@@ -76,7 +76,7 @@ mod tests {
             ("ftp://idp/keys", false),
             ("", false),
         ] {
-            assert_eq!(is_place(from), is, "{from}");
+            assert_eq!(is_valid_location(location), is_valid, "{location}");
         }
     }
 }

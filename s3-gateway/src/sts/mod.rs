@@ -10,17 +10,17 @@ mod oidc;
 use ozone_common::telemetry::{Outcome, Record, audit};
 use ozone_iam::Policy;
 
-pub(crate) use self::fetch::is_place;
-pub(crate) use self::oidc::Provider;
-use crate::auth::{Credentials, Head, Session, Terms, Verified};
-use crate::body::{Arriving, Body, Claims, ContentHash, HashHeader};
+pub(crate) use self::fetch::is_valid_location;
+pub(crate) use self::oidc::OidcProvider;
+use crate::auth::{Credentials, RequestHead, Session, SessionClaims, VerifiedIdentity};
+use crate::body::{Body, BodyClaims, ContentHash, HashHeader, NetworkBody};
 use crate::error::{S3Code, S3Error, S3Result};
 use crate::gateway::Gateway;
 use crate::op::Backend;
 use crate::response::Response;
 use crate::route::Query;
 use crate::time::iso_8601;
-use crate::xml::{Writer, document_of};
+use crate::xml::{Writer, document_in_namespace};
 
 /// The XML namespace of STS responses.
 const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
@@ -30,13 +30,13 @@ const REQUEST_MAX: usize = 64 << 10;
 /// LIMIT: maximum length of a session policy, as in STS.
 const POLICY_LENGTH_MAX: usize = 2048;
 /// The valid range of a session's duration in seconds, as in STS.
-const DURATION: std::ops::RangeInclusive<u64> = 900..=43_200;
+const DURATION_RANGE: std::ops::RangeInclusive<u64> = 900..=43_200;
 const DURATION_DEFAULT: u64 = 3600;
 
 /// Returns whether a request is for STS: a form that is posted to the root path, which is not an S3 operation.
-pub(crate) fn is_asked(head: &Head<'_>) -> bool {
-    let kind = head.headers.get(http::header::CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
-    let is_form = kind.to_ascii_lowercase().starts_with(b"application/x-www-form-urlencoded");
+pub(crate) fn is_sts_request(head: &RequestHead<'_>) -> bool {
+    let content_type = head.headers.get(http::header::CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
+    let is_form = content_type.to_ascii_lowercase().starts_with(b"application/x-www-form-urlencoded");
     head.method == http::Method::POST && head.path == "/" && head.host_bucket.is_none() && is_form
 }
 
@@ -48,13 +48,13 @@ fn invalid(message: impl Into<String>) -> S3Error {
 struct Form(Query);
 
 impl Form {
-    fn read(bytes: &[u8]) -> S3Result<Self> {
+    fn parse(bytes: &[u8]) -> S3Result<Self> {
         let text = std::str::from_utf8(bytes).map_err(|_| invalid("the request body is not valid UTF-8"))?;
         Ok(Self(Query::parse(text).map_err(|error| invalid(error.message))?))
     }
 
     fn get(&self, name: &str) -> S3Result<Option<&str>> {
-        if self.0.names().filter(|known| *known == name.as_bytes()).count() > 1 {
+        if self.0.names().filter(|parameter| *parameter == name.as_bytes()).count() > 1 {
             return Err(invalid(format!("{name} is specified more than once")));
         }
         let value = self.0.text(name).map_err(|error| invalid(error.message))?;
@@ -67,7 +67,7 @@ impl Form {
 
     /// Rejects parameters other than `names`. Ignoring a parameter is unsafe, because it may be meant to restrict
     /// permissions.
-    fn only(&self, names: &[&str]) -> S3Result<()> {
+    fn allow_only(&self, names: &[&str]) -> S3Result<()> {
         let is_allowed =
             |name: &[u8]| names.iter().chain(&["Action", "Version"]).any(|allowed| allowed.as_bytes() == name);
         match self.0.names().find(|name| !is_allowed(name)) {
@@ -78,13 +78,13 @@ impl Form {
 }
 
 /// The validated parameters of a request for a session.
-struct Asked {
+struct SessionRequest {
     role: String,
-    terms: Terms,
+    claims: SessionClaims,
 }
 
-impl Asked {
-    fn read(form: &Form, now_ms: u64) -> S3Result<Self> {
+impl SessionRequest {
+    fn from_form(form: &Form, now_ms: u64) -> S3Result<Self> {
         let arn = form.require("RoleArn")?;
         let role = match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
             ["arn", _, "iam", _, _, role] => role.strip_prefix("role/").filter(|role| !role.is_empty()),
@@ -92,14 +92,18 @@ impl Asked {
         };
         let role = role.ok_or_else(|| invalid(format!("{arn} is not a role ARN such as arn:aws:iam:::role/any")))?;
         let name = form.require("RoleSessionName")?;
-        let fits = |b: u8| b.is_ascii_alphanumeric() || b"_+=,.@-".contains(&b);
-        if !(2..=64).contains(&name.len()) || !name.bytes().all(fits) {
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"_+=,.@-".contains(&b);
+        if !(2..=64).contains(&name.len()) || !name.bytes().all(is_allowed) {
             return Err(invalid("RoleSessionName must consist of 2 to 64 letters, digits or any of _+=,.@-"));
         }
         let seconds = match form.get("DurationSeconds")? {
             None => DURATION_DEFAULT,
-            Some(text) => text.parse().ok().filter(|seconds| DURATION.contains(seconds)).ok_or_else(|| {
-                invalid(format!("DurationSeconds must be a number from {} to {}", DURATION.start(), DURATION.end()))
+            Some(text) => text.parse().ok().filter(|seconds| DURATION_RANGE.contains(seconds)).ok_or_else(|| {
+                invalid(format!(
+                    "DurationSeconds must be a number from {} to {}",
+                    DURATION_RANGE.start(),
+                    DURATION_RANGE.end()
+                ))
             })?,
         };
         let policy = form.get("Policy")?.unwrap_or_default();
@@ -107,20 +111,21 @@ impl Asked {
             return Err(invalid(format!("Policy exceeds the maximum of {POLICY_LENGTH_MAX} characters")));
         }
         if !policy.is_empty() {
-            Policy::of_identity(policy)
+            Policy::parse_identity_policy(policy)
                 .map_err(|error| S3Error::new(S3Code::MalformedPolicyDocument, error.to_string()))?;
         }
         let expires_ms = now_ms + seconds * 1000;
-        let terms = Terms { expires_ms, name: name.to_owned(), policy: policy.to_owned(), ..Terms::default() };
-        Ok(Self { role: role.to_owned(), terms })
+        let claims =
+            SessionClaims { expires_ms, name: name.to_owned(), policy: policy.to_owned(), ..SessionClaims::default() };
+        Ok(Self { role: role.to_owned(), claims })
     }
 }
 
 /// Returns the ARN of a user, or of the user's session.
-fn arn(identity: &Verified) -> String {
+fn arn(identity: &VerifiedIdentity) -> String {
     let account = identity.account();
     match identity.session() {
-        Some(Session { terms, .. }) => {
+        Some(Session { claims: terms, .. }) => {
             format!("arn:aws:sts::{}:assumed-role/{}/{}", account.id(), account.name(), terms.name)
         }
         None => account.arn(),
@@ -136,29 +141,29 @@ fn write_credentials(out: &mut Writer, credentials: &Credentials, expires_ms: u6
     });
 }
 
-fn write_role(out: &mut Writer, account: &str, asked: &Asked) {
-    let Asked { role, terms } = asked;
+fn write_role(out: &mut Writer, account: &str, request: &SessionRequest) {
+    let SessionRequest { role, claims } = request;
     out.element("AssumedRoleUser", |out| {
-        out.value("AssumedRoleId", format_args!("{account}:{}", terms.name));
-        out.value("Arn", format_args!("arn:aws:sts::{account}:assumed-role/{role}/{}", terms.name));
+        out.value("AssumedRoleId", format_args!("{account}:{}", claims.name));
+        out.value("Arn", format_args!("arn:aws:sts::{account}:assumed-role/{role}/{}", claims.name));
     });
 }
 
-fn answer(root: &'static str, result: &'static str, id: &str, fill: impl FnOnce(&mut Writer)) -> Response {
-    Response::xml(document_of(NAMESPACE, root, |out| {
+fn success_response(root: &'static str, result: &'static str, id: &str, fill: impl FnOnce(&mut Writer)) -> Response {
+    Response::xml(document_in_namespace(NAMESPACE, root, |out| {
         out.element(result, fill);
         out.element("ResponseMetadata", |out| out.text("RequestId", id));
     }))
 }
 
 /// Writes an audit record that links a temporary access key to its user, so that later requests can be traced.
-fn record(who: &str, op: &'static str, credentials: &Credentials, request_id: &str) {
+fn audit_session(user: &str, op: &'static str, credentials: &Credentials, request_id: &str) {
     let resource = &credentials.access_key;
-    audit(&Record { role: "s3g", who, op, resource, outcome: Outcome::Success, request_id });
+    audit(&Record { role: "s3g", who: user, op, resource, outcome: Outcome::Success, request_id });
 }
 
 /// Returns the error document in the format of STS.
-pub(crate) fn refusal(error: &S3Error, id: &str) -> bytes::Bytes {
+pub(crate) fn error_document(error: &S3Error, id: &str) -> bytes::Bytes {
     let code = match error.code {
         S3Code::InvalidAccessKeyId | S3Code::InvalidToken => "InvalidClientTokenId",
         S3Code::AuthorizationHeaderMalformed | S3Code::InvalidArgument => "IncompleteSignature",
@@ -166,7 +171,7 @@ pub(crate) fn refusal(error: &S3Error, id: &str) -> bytes::Bytes {
         code => code.name(),
     };
     let kind = if error.code.status().is_server_error() { "Receiver" } else { "Sender" };
-    document_of(NAMESPACE, "ErrorResponse", |out| {
+    document_in_namespace(NAMESPACE, "ErrorResponse", |out| {
         out.element("Error", |out| {
             out.text("Type", kind);
             out.text("Code", code);
@@ -182,66 +187,71 @@ pub(crate) fn refusal(error: &S3Error, id: &str) -> bytes::Bytes {
 /// The error to return to the client, which the caller formats with [`error_document`].
 pub(crate) async fn serve<B: Backend>(
     gateway: &Gateway<B>,
-    head: Head<'_>,
-    arriving: Arriving,
+    head: RequestHead<'_>,
+    network_body: NetworkBody,
     id: &str,
-    who: &mut Option<Verified>,
+    identity: &mut Option<VerifiedIdentity>,
 ) -> S3Result<Response> {
     let unsigned = HashHeader { hash: ContentHash::Unsigned, signed_chunks: false };
-    let claims = Claims::read(head.headers, unsigned, None, false)?;
+    let claims = BodyClaims::from_headers(head.headers, unsigned, None, false)?;
     let _reservation = gateway.memory.reserve(REQUEST_MAX as u64).await?;
-    let patience = gateway.config.body_timeout.duration();
-    let body = Body::arriving(arriving, claims, patience, gateway.md5.clone()).collect(REQUEST_MAX).await?;
-    let form = Form::read(&body)?;
+    let body_timeout = gateway.config.body_timeout.duration();
+    let body = Body::from_network(network_body, claims, body_timeout, gateway.md5.clone()).collect(REQUEST_MAX).await?;
+    let form = Form::parse(&body)?;
     if form.require("Version")? != VERSION {
         return Err(invalid(format!("Version must be {VERSION}")));
     }
     let now_ms = gateway.env.clock.now_ms();
     let action = form.require("Action")?;
     if action == "AssumeRoleWithWebIdentity" {
-        return federate(gateway, &form, id, now_ms).await;
+        return assume_role_with_web_identity(gateway, &form, id, now_ms).await;
     }
     if !matches!(action, "AssumeRole" | "GetCallerIdentity") {
         let message = format!("the action {action} is not implemented by this server");
         return Err(S3Error::new(S3Code::InvalidAction, message));
     }
-    let caller = gateway.gate.pass_sts(head, &body, now_ms).await?;
-    *who = Some(caller.identity.clone());
+    let caller = gateway.authenticator.authenticate_sts(head, &body, now_ms).await?;
+    *identity = Some(caller.identity.clone());
     let account = caller.identity.account().id();
     if action == "GetCallerIdentity" {
-        form.only(&[])?;
-        return Ok(answer("GetCallerIdentityResponse", "GetCallerIdentityResult", id, |out| {
+        form.allow_only(&[])?;
+        return Ok(success_response("GetCallerIdentityResponse", "GetCallerIdentityResult", id, |out| {
             out.text("Arn", &arn(&caller.identity));
             out.text("UserId", caller.identity.user());
             out.text("Account", account);
         }));
     }
     // `ExternalId` is accepted and ignored. Only a role's trust policy would check it, and O3 has no roles.
-    form.only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ExternalId"])?;
-    let asked = Asked::read(&form, now_ms)?;
-    let credentials = gateway.gate.begin_session(&caller, asked.terms.clone(), &*gateway.env.rng).await?;
-    record(caller.identity.user(), "AssumeRole", &credentials, id);
-    Ok(answer("AssumeRoleResponse", "AssumeRoleResult", id, |out| {
-        write_credentials(out, &credentials, asked.terms.expires_ms);
-        write_role(out, account, &asked);
+    form.allow_only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ExternalId"])?;
+    let request = SessionRequest::from_form(&form, now_ms)?;
+    let credentials = gateway.authenticator.create_session(&caller, request.claims.clone(), &*gateway.env.rng).await?;
+    audit_session(caller.identity.user(), "AssumeRole", &credentials, id);
+    Ok(success_response("AssumeRoleResponse", "AssumeRoleResult", id, |out| {
+        write_credentials(out, &credentials, request.claims.expires_ms);
+        write_role(out, account, &request);
     }))
 }
 
 /// Issues credentials to a user that the identity provider authenticated and that an admin has given permissions.
-async fn federate<B>(gateway: &Gateway<B>, form: &Form, id: &str, now_ms: u64) -> S3Result<Response> {
-    form.only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ProviderId", "WebIdentityToken"])?;
-    let Some(provider) = &gateway.provider else {
+async fn assume_role_with_web_identity<B>(
+    gateway: &Gateway<B>,
+    form: &Form,
+    id: &str,
+    now_ms: u64,
+) -> S3Result<Response> {
+    form.allow_only(&["RoleArn", "RoleSessionName", "DurationSeconds", "Policy", "ProviderId", "WebIdentityToken"])?;
+    let Some(provider) = &gateway.oidc_provider else {
         return Err(S3Error::new(S3Code::AccessDenied, "no identity provider is configured (s3.oidc)"));
     };
-    let asked = Asked::read(form, now_ms)?;
-    let person = provider.verify(form.require("WebIdentityToken")?).await?;
-    let terms = Terms { federated: person.user, groups: person.groups, ..asked.terms.clone() };
-    let credentials = gateway.gate.begin_federated_session(&terms, &*gateway.env.rng).await?;
-    record(&terms.federated, "AssumeRoleWithWebIdentity", &credentials, id);
-    Ok(answer("AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult", id, |out| {
-        write_credentials(out, &credentials, terms.expires_ms);
-        write_role(out, &terms.federated, &asked);
-        out.text("SubjectFromWebIdentityToken", &person.subject);
+    let request = SessionRequest::from_form(form, now_ms)?;
+    let identity = provider.verify(form.require("WebIdentityToken")?).await?;
+    let claims = SessionClaims { federated_user: identity.user, groups: identity.groups, ..request.claims.clone() };
+    let credentials = gateway.authenticator.create_federated_session(&claims, &*gateway.env.rng).await?;
+    audit_session(&claims.federated_user, "AssumeRoleWithWebIdentity", &credentials, id);
+    Ok(success_response("AssumeRoleWithWebIdentityResponse", "AssumeRoleWithWebIdentityResult", id, |out| {
+        write_credentials(out, &credentials, claims.expires_ms);
+        write_role(out, &claims.federated_user, &request);
+        out.text("SubjectFromWebIdentityToken", &identity.subject);
         out.text("Provider", provider.issuer());
         out.text("Audience", provider.audience());
     }))
@@ -251,17 +261,20 @@ async fn federate<B>(gateway: &Gateway<B>, form: &Form, id: &str, now_ms: u64) -
 mod tests {
     use super::*;
 
-    fn asked(more: &str) -> S3Result<Asked> {
-        Asked::read(&Form::read(format!("RoleArn=arn:aws:iam::1:role/r/x&RoleSessionName=me{more}").as_bytes())?, 1000)
+    fn parse_request(extra: &str) -> S3Result<SessionRequest> {
+        SessionRequest::from_form(
+            &Form::parse(format!("RoleArn=arn:aws:iam::1:role/r/x&RoleSessionName=me{extra}").as_bytes())?,
+            1000,
+        )
     }
 
     #[test]
-    fn what_a_session_may_be() {
+    fn validates_session_parameters() {
         let policy = "%7B%22Statement%22%3A%7B%22Effect%22%3A%22Allow%22%2C%22Action%22%3A%22s3%3A*%22%2C%22Resource%22%3A%22*%22%7D%7D";
-        let session = asked(&format!("&DurationSeconds=900&Policy={policy}")).unwrap();
-        assert_eq!((session.role.as_str(), session.terms.expires_ms), ("r/x", 901_000));
-        assert_eq!(asked("").unwrap().terms.expires_ms, 3_601_000);
-        for (more, code) in [
+        let session = parse_request(&format!("&DurationSeconds=900&Policy={policy}")).unwrap();
+        assert_eq!((session.role.as_str(), session.claims.expires_ms), ("r/x", 901_000));
+        assert_eq!(parse_request("").unwrap().claims.expires_ms, 3_601_000);
+        for (extra, code) in [
             ("&DurationSeconds=899", S3Code::ValidationError),
             ("&DurationSeconds=43201", S3Code::ValidationError),
             ("&DurationSeconds=1h", S3Code::ValidationError),
@@ -269,7 +282,7 @@ mod tests {
             ("&Policy=%7B%7D", S3Code::MalformedPolicyDocument),
             (&format!("&Policy={}", "x".repeat(POLICY_LENGTH_MAX + 1)), S3Code::ValidationError),
         ] {
-            assert_eq!(asked(more).err().map(|error| error.code), Some(code), "{more}");
+            assert_eq!(parse_request(extra).err().map(|error| error.code), Some(code), "{extra}");
         }
         for form in [
             "",
@@ -277,14 +290,14 @@ mod tests {
             "RoleArn=x&RoleSessionName=me",
             "RoleArn=arn:aws:iam::1:user/r&RoleSessionName=me",
         ] {
-            assert!(Asked::read(&Form::read(form.as_bytes()).unwrap(), 0).is_err(), "{form}");
+            assert!(SessionRequest::from_form(&Form::parse(form.as_bytes()).unwrap(), 0).is_err(), "{form}");
         }
-        assert!(Form::read(b"PolicyArns.member.1.arn=x").unwrap().only(&["Policy"]).is_err());
+        assert!(Form::parse(b"PolicyArns.member.1.arn=x").unwrap().allow_only(&["Policy"]).is_err());
     }
 
     #[test]
-    fn errors_have_the_form_that_clients_of_sts_read() {
-        let text = refusal(&S3Code::InvalidAccessKeyId.into(), "ID");
+    fn errors_use_the_sts_format() {
+        let text = error_document(&S3Code::InvalidAccessKeyId.into(), "ID");
         let text = String::from_utf8_lossy(&text).into_owned();
         let error =
             "<Error><Type>Sender</Type><Code>InvalidClientTokenId</Code><Message>no such access key</Message></Error>";

@@ -5,4 +5,4 @@ mod read;
 mod write;
 
 pub(crate) use read::{Element, parse};
-pub(crate) use write::{DECLARATION, Writer, document, document_of, plain_document};
+pub(crate) use write::{DECLARATION, Writer, document, document_in_namespace, plain_document};

@@ -30,14 +30,14 @@ pub(crate) struct Element<'a> {
 /// `MalformedXML` if the document is not well-formed, is not UTF-8, has a different root, or exceeds a limit.
 pub(crate) fn parse<'a>(bytes: &'a [u8], root: &str) -> S3Result<Element<'a>> {
     let text = std::str::from_utf8(bytes).map_err(|_| malformed("the document is not valid UTF-8"))?;
-    let element = read(text.strip_prefix('\u{feff}').unwrap_or(text))?;
+    let element = parse_tree(text.strip_prefix('\u{feff}').unwrap_or(text))?;
     match element.name == root {
         true => Ok(element),
-        false => Err(malformed(format!("expected the root element `{root}`, found `{}`", clip(element.name)))),
+        false => Err(malformed(format!("expected the root element `{root}`, found `{}`", truncate(element.name)))),
     }
 }
 
-fn read(text: &str) -> S3Result<Element<'_>> {
+fn parse_tree(text: &str) -> S3Result<Element<'_>> {
     let mut reader = Reader::from_str(text);
     let mut open: Vec<Element<'_>> = Vec::new();
     let mut root = None;
@@ -54,31 +54,31 @@ fn read(text: &str) -> S3Result<Element<'_>> {
                 if open.len() == DEPTH_MAX || count > ELEMENTS_MAX {
                     return Err(malformed("the document has too many elements or is nested too deeply"));
                 }
-                open.push(begin(text, &start)?);
+                open.push(start_element(text, &start)?);
             }
             Event::Empty(start) => {
                 count += 1;
                 if count > ELEMENTS_MAX {
                     return Err(malformed("the document has too many elements"));
                 }
-                close(begin(text, &start)?, &mut open, &mut root);
+                close_element(start_element(text, &start)?, &mut open, &mut root);
             }
             Event::End(_) => match open.pop() {
-                Some(element) => close(element, &mut open, &mut root),
+                Some(element) => close_element(element, &mut open, &mut root),
                 None => return Err(malformed("an end tag has no matching start tag")),
             },
-            Event::Text(piece) => add(piece.xml10_content(), &mut open)?,
-            Event::CData(piece) => add(piece.xml10_content(), &mut open)?,
+            Event::Text(fragment) => append_text(fragment.xml10_content(), &mut open)?,
+            Event::CData(fragment) => append_text(fragment.xml10_content(), &mut open)?,
             Event::GeneralRef(reference) => {
                 let resolved = match reference.resolve_char_ref() {
                     Ok(Some(character)) => Some(character),
-                    Ok(None) => predefined(&reference),
+                    Ok(None) => predefined_entity(&reference),
                     Err(_) => None,
                 };
                 let Some(character) = resolved else {
-                    return Err(malformed(format!("the entity `{}` is not defined", clip(&reference))));
+                    return Err(malformed(format!("the entity `{}` is not defined", truncate(&reference))));
                 };
-                add(Cow::Owned(character.to_string()), &mut open)?;
+                append_text(Cow::Owned(character.to_string()), &mut open)?;
             }
             Event::DocType(_) => return Err(malformed("a document type declaration is not allowed")),
             Event::Comment(_) | Event::Decl(_) | Event::PI(_) => {}
@@ -91,38 +91,38 @@ fn read(text: &str) -> S3Result<Element<'_>> {
     }
 }
 
-fn begin<'a>(text: &'a str, start: &BytesStart<'_>) -> S3Result<Element<'a>> {
+fn start_element<'a>(text: &'a str, start: &BytesStart<'_>) -> S3Result<Element<'a>> {
     if start.attributes().any(|attribute| attribute.is_err()) {
         return Err(malformed("an attribute is not well-formed"));
     }
     // The name from the reader lives only as long as its event. Borrow the same bytes from the input text, which lives
     // longer.
     let name = start.local_name().into_inner();
-    let at = (name.as_ptr() as usize).wrapping_sub(text.as_ptr() as usize);
+    let offset = (name.as_ptr() as usize).wrapping_sub(text.as_ptr() as usize);
     let name = text
-        .get(at..at.wrapping_add(name.len()))
+        .get(offset..offset.wrapping_add(name.len()))
         .ok_or_else(|| malformed("failed to locate an element name in the input"))?;
     Ok(Element { name, ..Element::default() })
 }
 
-fn close<'a>(element: Element<'a>, open: &mut [Element<'a>], root: &mut Option<Element<'a>>) {
+fn close_element<'a>(element: Element<'a>, open: &mut [Element<'a>], root: &mut Option<Element<'a>>) {
     match open.last_mut() {
         Some(parent) => parent.children.push(element),
         None => *root = Some(element),
     }
 }
 
-fn add<'a>(piece: Cow<'a, str>, open: &mut [Element<'a>]) -> S3Result<()> {
+fn append_text<'a>(fragment: Cow<'a, str>, open: &mut [Element<'a>]) -> S3Result<()> {
     match open.last_mut() {
-        Some(element) if element.text.is_empty() => element.text = piece,
-        Some(element) => element.text.to_mut().push_str(&piece),
-        None if piece.trim().is_empty() => {}
+        Some(element) if element.text.is_empty() => element.text = fragment,
+        Some(element) => element.text.to_mut().push_str(&fragment),
+        None if fragment.trim().is_empty() => {}
         None => return Err(malformed("the document has text outside the root element")),
     }
     Ok(())
 }
 
-fn predefined(name: &str) -> Option<char> {
+fn predefined_entity(name: &str) -> Option<char> {
     match name {
         "lt" => Some('<'),
         "gt" => Some('>'),
@@ -138,7 +138,7 @@ fn malformed(message: impl Into<Cow<'static, str>>) -> S3Error {
     S3Error::new(S3Code::MalformedXML, message)
 }
 
-fn clip(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
@@ -166,11 +166,11 @@ impl<'a> Element<'a> {
     ///
     /// # Errors
     /// `MalformedXML` if a child has any other name.
-    pub fn only(&self, names: &[&str]) -> S3Result<()> {
+    pub fn allow_only(&self, names: &[&str]) -> S3Result<()> {
         match self.children.iter().find(|child| !names.contains(&child.name)) {
             None => Ok(()),
             Some(other) => {
-                Err(malformed(format!("unexpected element `{}` in `{}`", clip(other.name), clip(self.name))))
+                Err(malformed(format!("unexpected element `{}` in `{}`", truncate(other.name), truncate(self.name))))
             }
         }
     }
@@ -189,7 +189,7 @@ impl<'a> Element<'a> {
         match (found.next(), found.next()) {
             (None, _) => Ok(None),
             (Some(only), None) if only.children.is_empty() => Ok(Some(&only.text)),
-            _ => Err(malformed(format!("expected a single text element `{name}` in `{}`", clip(self.name)))),
+            _ => Err(malformed(format!("expected a single text element `{name}` in `{}`", truncate(self.name)))),
         }
     }
 
@@ -206,7 +206,7 @@ impl<'a> Element<'a> {
         let mut found = self.children.iter().filter(|child| child.name == name);
         match (found.next(), found.next()) {
             (only, None) => Ok(only),
-            _ => Err(malformed(format!("expected at most one element `{name}` in `{}`", clip(self.name)))),
+            _ => Err(malformed(format!("expected at most one element `{name}` in `{}`", truncate(self.name)))),
         }
     }
 
@@ -239,7 +239,7 @@ impl<'a> Element<'a> {
     /// `MalformedXML` if the child is missing.
     pub fn require<'s>(&'s self, name: &str) -> S3Result<&'s str> {
         self.get(name)?
-            .ok_or_else(|| malformed(format!("`{}` is missing the required element `{name}`", clip(self.name))))
+            .ok_or_else(|| malformed(format!("`{}` is missing the required element `{name}`", truncate(self.name))))
     }
 }
 
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_text_and_references() {
+    fn parses_elements_text_and_references() {
         let text = "\u{feff}<?xml version='1.0'?><!-- c --><a:Delete xmlns:a='x' q='1'>\n <Object><Key>a&amp;b&#x41;&#13;<![CDATA[<c>]]></Key></Object>\
                     <Object><Key/></Object><Quiet> true </Quiet></a:Delete>\n";
         let root = parse(text.as_bytes(), "Delete").unwrap();
@@ -263,13 +263,13 @@ mod tests {
         assert_eq!((root.children.len(), root.children[2].name), (3, "Quiet"));
     }
 
-    fn deep(depth: usize) -> String {
+    fn nested_document(depth: usize) -> String {
         format!("<R>{}{}</R>", "<a>".repeat(depth - 1), "</a>".repeat(depth - 1))
     }
 
     #[test]
-    fn hostile_documents_are_refused() {
-        let billion = "<!DOCTYPE R [<!ENTITY a \"aaaa\">]><R>&a;</R>".to_owned();
+    fn rejects_malformed_and_malicious_documents() {
+        let billion_laughs = "<!DOCTYPE R [<!ENTITY a \"aaaa\">]><R>&a;</R>".to_owned();
         let many = format!("<R>{}</R>", "<a/>".repeat(ELEMENTS_MAX));
         for text in [
             String::new(),
@@ -288,20 +288,20 @@ mod tests {
             "<R a=<></R>".into(),
             "<R><![CDATA[</R>".into(),
             "<!DOCTYPE R SYSTEM 'file:///etc/passwd'><R/>".into(),
-            billion,
+            billion_laughs,
             many,
-            deep(DEPTH_MAX + 1),
+            nested_document(DEPTH_MAX + 1),
         ] {
             let error = parse(text.as_bytes(), "R").expect_err(&text.chars().take(60).collect::<String>());
             assert_eq!(error.code, S3Code::MalformedXML);
         }
         assert!(parse(b"<R>\xff</R>", "R").is_err());
-        assert!(parse(deep(DEPTH_MAX).as_bytes(), "R").is_ok());
+        assert!(parse(nested_document(DEPTH_MAX).as_bytes(), "R").is_ok());
     }
 
     proptest! {
         #[test]
-        fn what_is_written_reads_back(key in "\\PC{0,20}") {
+        fn written_text_round_trips(key in "\\PC{0,20}") {
             let bytes = crate::xml::document("R", |r| r.text("K", &key));
             let root = parse(&bytes, "R").unwrap();
             prop_assert_eq!(root.require("K").unwrap(), key);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn arbitrary_documents_are_read_or_refused() {
+    fn fuzz_documents() {
         let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/xml");
         let words: [&[u8]; 7] = [b"<Object>", b"</Object>", b"<Key>", b"&amp;", b"<![CDATA[", b"]]>", b"<!--"];
         ozone_fuzz::fuzz(corpus, &words, |bytes| match parse(bytes, "Delete") {

@@ -19,7 +19,7 @@ pub(crate) fn document(root: &'static str, fill: impl FnOnce(&mut Writer)) -> By
 }
 
 /// Like [`document`], but in the given namespace.
-pub(crate) fn document_of(namespace: &str, root: &'static str, fill: impl FnOnce(&mut Writer)) -> Bytes {
+pub(crate) fn document_in_namespace(namespace: &str, root: &'static str, fill: impl FnOnce(&mut Writer)) -> Bytes {
     write(root, Some(namespace), fill)
 }
 
@@ -43,9 +43,9 @@ fn write(root: &'static str, namespace: Option<&str>, fill: impl FnOnce(&mut Wri
 }
 
 impl Writer {
-    fn raw(&mut self, pieces: &[&str]) {
-        for piece in pieces {
-            self.text.push_str(piece);
+    fn raw(&mut self, fragments: &[&str]) {
+        for fragment in fragments {
+            self.text.push_str(fragment);
         }
     }
 
@@ -105,16 +105,16 @@ impl Writer {
     /// `encoding-type=url`.
     fn escape(&mut self, text: &str) {
         let mut rest = text;
-        while let Some(at) = rest.bytes().position(needs_escape) {
-            self.text.push_str(&rest[..at]);
-            match rest.as_bytes()[at] {
+        while let Some(index) = rest.bytes().position(needs_escape) {
+            self.text.push_str(&rest[..index]);
+            match rest.as_bytes()[index] {
                 b'<' => self.text.push_str("&lt;"),
                 b'>' => self.text.push_str("&gt;"),
                 b'&' => self.text.push_str("&amp;"),
                 b'"' => self.text.push_str("&quot;"),
                 control => write!(self.text, "&#x{control:x};").expect("writing to a String does not fail"),
             }
-            rest = &rest[at + 1..];
+            rest = &rest[index + 1..];
         }
         self.text.push_str(rest);
     }

@@ -10,9 +10,9 @@ use ozone_proto::scm::v1::{ContainerReplicaReport, DiskVolumeReport, ReplicaStat
 use ozone_scm::tables::container::{Container, ContainerState};
 
 /// One in this many containers is erasure-coded.
-const CODED_EVERY: u64 = 100;
+const EC_EVERY: u64 = 100;
 /// Number of replicas per 100 containers: 99 containers have three replicas, and one has nine shards.
-const REPLICAS_OF_HUNDRED: u64 = 99 * 3 + 9;
+const REPLICAS_PER_100_CONTAINERS: u64 = 99 * 3 + 9;
 /// Size of a replica in bytes. It is small enough that replication is limited by the number of concurrent tasks rather
 /// than by their total size.
 pub const REPLICA_BYTES: u64 = 200 << 20;
@@ -31,7 +31,7 @@ pub struct Cluster {
 }
 
 /// Hashes a number with the SplitMix64 finalizer.
-const fn scatter(n: u64) -> u64 {
+const fn splitmix64(n: u64) -> u64 {
     let n = n.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -42,7 +42,7 @@ impl Cluster {
     /// Creates a cluster with the given numbers of datanodes and replicas, rounded down to fit the layout.
     pub fn new(datanodes: usize, replicas: u64) -> Self {
         let racks = if datanodes >= 400 { 40 } else { 10 };
-        Self { racks, rack_size: (datanodes / racks).max(1), containers: replicas * 100 / REPLICAS_OF_HUNDRED }
+        Self { racks, rack_size: (datanodes / racks).max(1), containers: replicas * 100 / REPLICAS_PER_100_CONTAINERS }
     }
 
     pub fn datanodes(&self) -> usize {
@@ -54,7 +54,7 @@ impl Cluster {
     }
 
     pub fn replication(id: u64) -> Replication {
-        match id.is_multiple_of(CODED_EVERY) {
+        match id.is_multiple_of(EC_EVERY) {
             true => "rs-6-3-1024k".parse().expect("the erasure coding scheme is valid"),
             false => Replication::THREE,
         }
@@ -63,10 +63,10 @@ impl Cluster {
     /// Returns the datanodes that store a container. Each is in a different rack.
     pub fn members(&self, id: u64) -> impl Iterator<Item = usize> + use<> {
         let Self { racks, rack_size, .. } = *self;
-        let (first, apart) = (scatter(id) as usize, [1, 3, 7, 9][(id % 4) as usize]);
-        (0..Self::replication(id).replicas()).map(move |at| {
-            let within = scatter(id ^ (at as u64 + 1) << 48) as usize % rack_size;
-            (first % racks + at * apart) % racks * rack_size + within
+        let (first, stride) = (splitmix64(id) as usize, [1, 3, 7, 9][(id % 4) as usize]);
+        (0..Self::replication(id).replicas()).map(move |index| {
+            let index_in_rack = splitmix64(id ^ (index as u64 + 1) << 48) as usize % rack_size;
+            (first % racks + index * stride) % racks * rack_size + index_in_rack
         })
     }
 
@@ -89,14 +89,14 @@ impl Cluster {
     }
 
     /// Returns each datanode's replicas as pairs of container id and 1-based position among the container's members.
-    pub fn holdings(&self) -> Vec<Vec<(u32, u8)>> {
-        let mut holdings = vec![Vec::new(); self.datanodes()];
+    pub fn replicas_by_datanode(&self) -> Vec<Vec<(u32, u8)>> {
+        let mut replicas = vec![Vec::new(); self.datanodes()];
         for id in 1..=self.containers {
-            for (datanode, place) in self.members(id).zip(1..) {
-                holdings[datanode].push((id as u32, place));
+            for (datanode, position) in self.members(id).zip(1..) {
+                replicas[datanode].push((id as u32, position));
             }
         }
-        holdings
+        replicas
     }
 
     pub fn address(&self, datanode: usize) -> NodeAddress {
@@ -124,9 +124,9 @@ pub fn datanode_number(id: &[u8]) -> usize {
 
 /// Returns a datanode's report of one replica. All full replicas of a container have the same digest, and each shard
 /// has its own.
-pub fn replica(id: u64, place: u32, state: ReplicaState, used: u64) -> ContainerReplicaReport {
-    let shard = Cluster::replication(id).scheme().map_or(0, |_| place.into());
-    let digest = [id, shard, scatter(id), scatter(id ^ shard << 32)].map(u64::to_be_bytes).concat();
+pub fn replica(id: u64, position: u32, state: ReplicaState, used: u64) -> ContainerReplicaReport {
+    let shard = Cluster::replication(id).scheme().map_or(0, |_| position.into());
+    let digest = [id, shard, splitmix64(id), splitmix64(id ^ shard << 32)].map(u64::to_be_bytes).concat();
     ContainerReplicaReport {
         container: id,
         state: state as i32,
@@ -134,7 +134,7 @@ pub fn replica(id: u64, place: u32, state: ReplicaState, used: u64) -> Container
         used,
         blocks: BLOCKS.into(),
         digest: if state == ReplicaState::Closed { digest.into() } else { Bytes::new() },
-        place,
+        place: position,
         ..Default::default()
     }
 }

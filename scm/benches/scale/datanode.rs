@@ -17,24 +17,24 @@ use crate::test_support::{open_with, register};
 
 /// Bytes written to each open replica between two heartbeats. A real datanode also reports growth in steps of this
 /// size.
-const WRITTEN: u64 = 16 << 20;
+const BYTES_PER_HEARTBEAT: u64 = 16 << 20;
 /// Number of containers in one message of a full report, as in the real datanode.
-const PART: usize = 1024;
+const CONTAINERS_PER_MESSAGE: usize = 1024;
 /// Changes within this interval are batched into one report, as in the real datanode.
-const GATHER: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// State shared by all simulated datanodes.
-pub struct World {
+pub struct Fixture {
     pub cluster: Cluster,
     pub scm: SocketAddr,
     pub secret: ClusterSecret,
     pub heartbeat: Duration,
     /// Time that one replication task takes.
-    pub copy_time: Duration,
+    pub replication_time: Duration,
     /// Open containers of each datanode, with the bytes written to them.
     pub open: Vec<Mutex<BTreeMap<u64, u64>>>,
     /// Number of replication commands received.
-    pub copies: AtomicU64,
+    pub replications: AtomicU64,
     /// Number of replicas removed.
     pub removed: AtomicU64,
     /// Number of delete transactions acknowledged.
@@ -42,99 +42,105 @@ pub struct World {
 }
 
 /// Runs one datanode until the future is dropped. Reconnects whenever the heartbeat stream ends.
-pub async fn run(world: Arc<World>, datanode: usize, mut holds: Vec<(u32, u8)>) {
+pub async fn run(fixture: Arc<Fixture>, datanode: usize, mut replicas: Vec<(u32, u8)>) {
     loop {
-        if let Err(error) = stream(&world, datanode, &mut holds).await {
+        if let Err(error) = run_stream(&fixture, datanode, &mut replicas).await {
             eprintln!("heartbeat stream of datanode {datanode} failed: {error}");
         }
-        tokio::time::sleep(world.heartbeat).await;
+        tokio::time::sleep(fixture.heartbeat).await;
     }
 }
 
-async fn stream(world: &World, datanode: usize, holds: &mut Vec<(u32, u8)>) -> Result<()> {
+async fn run_stream(fixture: &Fixture, datanode: usize, replicas: &mut Vec<(u32, u8)>) -> Result<()> {
     let report = |containers| NodeReport { volumes: disks(datanode), containers, ..Default::default() };
-    let all = |(id, place): &(u32, u8)| replica((*id).into(), (*place).into(), ReplicaState::Closed, REPLICA_BYTES);
-    holds.sort_unstable();
-    let id = |at: usize| holds.get(at).map_or(0, |(id, _)| u64::from(*id));
+    let closed_replica =
+        |(id, position): &(u32, u8)| replica((*id).into(), (*position).into(), ReplicaState::Closed, REPLICA_BYTES);
+    replicas.sort_unstable();
+    let container_at = |index: usize| replicas.get(index).map_or(0, |(container_at, _)| u64::from(*container_at));
     let part = |from: usize| NodeReport {
         full: true,
-        after: from.checked_sub(1).map_or(0, id),
-        up_to: if from + PART < holds.len() { id(from + PART - 1) } else { 0 },
-        ..report(holds[from..holds.len().min(from + PART)].iter().map(all).collect())
+        after: from.checked_sub(1).map_or(0, container_at),
+        up_to: if from + CONTAINERS_PER_MESSAGE < replicas.len() {
+            container_at(from + CONTAINERS_PER_MESSAGE - 1)
+        } else {
+            0
+        },
+        ..report(replicas[from..replicas.len().min(from + CONTAINERS_PER_MESSAGE)].iter().map(closed_replica).collect())
     };
-    let register = register(world.cluster.address(datanode), 1, &world.secret);
-    let (up, mut down) = open_with(world.scm, NodeReport { register: Some(register), ..part(0) }).await?;
-    for from in (PART..holds.len()).step_by(PART) {
+    let register = register(fixture.cluster.address(datanode), 1, &fixture.secret);
+    let (reports, mut commands) = open_with(fixture.scm, NodeReport { register: Some(register), ..part(0) }).await?;
+    for from in (CONTAINERS_PER_MESSAGE..replicas.len()).step_by(CONTAINERS_PER_MESSAGE) {
         // Build each part only when the channel has capacity. All parts at once would exhaust this process's memory.
-        let Ok(place) = up.reserve().await else { return Ok(()) };
-        place.send(part(from));
+        let Ok(permit) = reports.reserve().await else { return Ok(()) };
+        permit.send(part(from));
     }
-    let mut news: Vec<ContainerReplicaReport> = Vec::new();
-    let (mut copying, mut answers) = (VecDeque::<(Instant, u64, u32)>::new(), BTreeSet::new());
-    let mut next_beat = Instant::now() + world.heartbeat;
-    let mut next_growth = next_beat;
+    let mut changes: Vec<ContainerReplicaReport> = Vec::new();
+    let (mut replicating, mut finished_deletes) = (VecDeque::<(Instant, u64, u32)>::new(), BTreeSet::new());
+    let mut next_heartbeat = Instant::now() + fixture.heartbeat;
+    let mut next_growth = next_heartbeat;
     loop {
-        let due = copying.front().map_or(next_beat, |(at, ..)| (*at + GATHER).min(next_beat));
-        let due = if news.is_empty() && answers.is_empty() { due } else { due.min(Instant::now() + GATHER) };
+        let due = replicating.front().map_or(next_heartbeat, |(at, ..)| (*at + BATCH_DELAY).min(next_heartbeat));
+        let due =
+            if changes.is_empty() && finished_deletes.is_empty() { due } else { due.min(Instant::now() + BATCH_DELAY) };
         let command = tokio::select! {
             () = sleep_until(due) => None,
-            command = down.message() => match command.map_err(|status| ozone_rpc::status::from_status(&status))? {
+            command = commands.message() => match command.map_err(|status| ozone_rpc::status::from_status(&status))? {
                 Some(NodeCommand { command: Some(command), .. }) => Some(command),
                 _ => return Ok(()),
             },
         };
         match command {
-            Some(Command::Replicate(copy)) => {
-                world.copies.fetch_add(1, Ordering::Relaxed);
-                let own = datanode_id(datanode);
+            Some(Command::Replicate(task)) => {
+                fixture.replications.fetch_add(1, Ordering::Relaxed);
+                let own_id = datanode_id(datanode);
                 // The position matters only for shards. Containers opened by `generate_load` have full replicas,
                 // whatever their id.
-                let place = copy.members.iter().position(|member| member[..] == own.as_bytes()[..]);
-                let place = place.filter(|_| !copy.scheme.is_empty());
-                copying.push_back((
-                    Instant::now() + world.copy_time,
-                    copy.container,
-                    place.map_or(0, |at| at as u32 + 1),
+                let position = task.members.iter().position(|member| member[..] == own_id.as_bytes()[..]);
+                let position = position.filter(|_| !task.scheme.is_empty());
+                replicating.push_back((
+                    Instant::now() + fixture.replication_time,
+                    task.container,
+                    position.map_or(0, |at| at as u32 + 1),
                 ));
             }
             Some(Command::Close(close)) => {
-                let used = world.open[datanode].lock().remove(&close.container);
-                news.push(replica(close.container, 0, ReplicaState::Closed, used.unwrap_or(0)));
+                let used = fixture.open[datanode].lock().remove(&close.container);
+                changes.push(replica(close.container, 0, ReplicaState::Closed, used.unwrap_or(0)));
             }
-            Some(Command::DeleteReplica(gone)) => {
-                world.removed.fetch_add(1, Ordering::Relaxed);
-                holds.retain(|(id, _)| u64::from(*id) != gone.container);
-                news.push(replica(gone.container, 0, ReplicaState::Deleted, 0));
+            Some(Command::DeleteReplica(removal)) => {
+                fixture.removed.fetch_add(1, Ordering::Relaxed);
+                replicas.retain(|(id, _)| u64::from(*id) != removal.container);
+                changes.push(replica(removal.container, 0, ReplicaState::Deleted, 0));
             }
             Some(Command::DeleteBlocks(delete)) => {
-                world.deletes.fetch_add(1, Ordering::Relaxed);
-                answers.insert(delete.transaction);
+                fixture.deletes.fetch_add(1, Ordering::Relaxed);
+                finished_deletes.insert(delete.transaction);
             }
             Some(Command::Refused(refused)) => panic!("the SCM rejected datanode {datanode}: {}", refused.reason),
             // The benchmark has no containers to pack, and the other commands need no action.
             Some(Command::Registered(_) | Command::FullReport(_) | Command::Pack(_) | Command::Marks(_)) => {}
             None => {
                 let now = Instant::now();
-                while copying.front().is_some_and(|(at, ..)| *at <= now) {
-                    let Some((_, id, place)) = copying.pop_front() else { break };
-                    holds.push((id as u32, place as u8));
-                    news.push(replica(id, place, ReplicaState::Closed, REPLICA_BYTES));
+                while replicating.front().is_some_and(|(at, ..)| *at <= now) {
+                    let Some((_, id, position)) = replicating.pop_front() else { break };
+                    replicas.push((id as u32, position as u8));
+                    changes.push(replica(id, position, ReplicaState::Closed, REPLICA_BYTES));
                 }
                 // Every report counts as a heartbeat, as in the real datanode.
-                next_beat = now + world.heartbeat;
+                next_heartbeat = now + fixture.heartbeat;
                 if now >= next_growth {
-                    next_growth = next_beat;
-                    for (id, used) in world.open[datanode].lock().iter_mut() {
-                        *used += WRITTEN;
-                        news.push(replica(*id, 0, ReplicaState::Open, *used));
+                    next_growth = next_heartbeat;
+                    for (id, used) in fixture.open[datanode].lock().iter_mut() {
+                        *used += BYTES_PER_HEARTBEAT;
+                        changes.push(replica(*id, 0, ReplicaState::Open, *used));
                     }
                 }
-                let told = NodeReport {
-                    copying: copying.iter().map(|(_, id, _)| *id).collect(),
-                    delete_transactions_done: std::mem::take(&mut answers).into_iter().collect(),
-                    ..report(std::mem::take(&mut news))
+                let heartbeat = NodeReport {
+                    copying: replicating.iter().map(|(_, id, _)| *id).collect(),
+                    delete_transactions_done: std::mem::take(&mut finished_deletes).into_iter().collect(),
+                    ..report(std::mem::take(&mut changes))
                 };
-                if up.send(told).await.is_err() {
+                if reports.send(heartbeat).await.is_err() {
                     return Ok(());
                 }
             }

@@ -20,35 +20,35 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Runs the SCM in `directory` and prints its address. Stops when standard input closes, which happens at the latest
 /// when the benchmark exits.
-pub fn serve(folder: &Path, is_measured: bool) {
+pub fn serve(directory: &Path, is_measured: bool) {
     runtime("scm", 2).block_on(async {
         let shutdown = CancellationToken::new();
-        let starting = ozone_scm::start(config(folder, is_measured), secret(), Env::system(), shutdown.clone());
+        let starting = ozone_scm::start(config(directory, is_measured), secret(), Env::system(), shutdown.clone());
         let handle = starting.await.expect("failed to start the SCM");
         println!("{}", handle.rpc_address());
-        let ended = tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new()));
-        ended.await.expect("the reader task panicked").expect("failed to read standard input");
+        let stdin_closed = tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new()));
+        stdin_closed.await.expect("the reader task panicked").expect("failed to read standard input");
         shutdown.cancel();
         handle.join().await.expect("failed to shut down the SCM");
     });
 }
 
 /// The benchmark's handle to the SCM process.
-pub struct Scm {
+pub struct ScmProcess {
     child: Child,
     pub address: SocketAddr,
 }
 
-impl Scm {
+impl ScmProcess {
     /// Starts the SCM process and waits until it is listening.
-    pub fn start(folder: &Path, is_measured: bool) -> Self {
+    pub fn start(directory: &Path, is_measured: bool) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("failed to find the benchmark's executable"));
-        command.arg(AS_SCM).arg(folder).args(is_measured.then_some("--bench"));
+        command.arg(AS_SCM).arg(directory).args(is_measured.then_some("--bench"));
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("failed to spawn the SCM process");
         let mut address = String::new();
-        let said = child.stdout.take().expect("standard output is piped");
-        BufReader::new(said).read_line(&mut address).expect("failed to read the SCM's address");
+        let stdout = child.stdout.take().expect("standard output is piped");
+        BufReader::new(stdout).read_line(&mut address).expect("failed to read the SCM's address");
         Self { address: address.trim().parse().expect("the SCM printed an invalid address"), child }
     }
 
@@ -61,9 +61,9 @@ impl Scm {
     }
 
     /// Returns the resident memory in bytes: the current value for `VmRSS`, or the peak for `VmHWM`.
-    pub fn resident(&self, which: &str) -> u64 {
+    pub fn resident_bytes(&self, field: &str) -> u64 {
         let status = read_to_string(format!("/proc/{}/status", self.child.id())).expect("the SCM process is running");
-        let line = status.lines().find_map(|line| line.strip_prefix(which)).expect("the status file has the field");
+        let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("the status file has the field");
         line.trim_matches([':', '\t', ' ', 'k', 'B']).parse::<u64>().expect("the field is a number") << 10
     }
 
@@ -77,7 +77,7 @@ impl Scm {
     }
 }
 
-impl Drop for Scm {
+impl Drop for ScmProcess {
     fn drop(&mut self) {
         // Clean up after a failed benchmark. After `stop`, the process has already exited.
         let _ = self.child.kill();

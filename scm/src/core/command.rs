@@ -8,8 +8,8 @@ use super::packing::Step;
 use crate::tables::container_mark::Mark;
 use crate::tables::deleted_block::Range;
 use crate::tables::node::Node;
-use crate::tables::operation::Operation;
-use crate::tables::switch::{Switch, Work};
+use crate::tables::operational_state::OperationalState;
+use crate::tables::switch::{BackgroundService, Switch};
 
 /// A change to the SCM's replicated state.
 #[derive(Clone, Debug)]
@@ -58,14 +58,14 @@ pub enum Command {
         containers: Vec<(ContainerId, u32, Vec<DatanodeId>)>,
     },
     /// Changes the operational state of datanodes, at an admin's request or as a later step of such a request.
-    SetOperation {
+    SetOperationalState {
         /// The datanodes, each with its expected current state and its new state.
-        nodes: Vec<(DatanodeId, Operation, Operation)>,
+        nodes: Vec<(DatanodeId, OperationalState, OperationalState)>,
     },
     /// Starts, stops or configures one of the leader's background services at an admin's request.
     SetSwitch {
         /// The service to change.
-        work: Work,
+        service: BackgroundService,
         /// The new setting.
         switch: Switch,
     },
@@ -77,17 +77,17 @@ pub enum Command {
         /// The members of the new container, one for each shard.
         members: Vec<DatanodeId>,
         /// Blocks deleted up to this transaction are left out of the new container.
-        without: u64,
+        excluded_through: u64,
         /// Every member has applied all deletes up to this transaction. Used only when the container is packed for the
         /// first time.
         clean_through: u64,
     },
     /// Moves a packing to its next stage, or aborts it.
-    GoOnPacking {
+    AdvancePacking {
         /// The original container, which the block IDs refer to.
         container: ContainerId,
         /// The packed container that is being written.
-        into: ContainerId,
+        target: ContainerId,
         /// The step to take.
         step: Step,
     },

@@ -17,23 +17,23 @@ use crate::tables::sequence::Sequence;
 pub(super) fn queue_deletes(
     view: &dyn Read,
     om_sequence: u64,
-    wanted: Vec<(ContainerId, Vec<Range>)>,
+    deletes: Vec<(ContainerId, Vec<Range>)>,
 ) -> Result<Outcome> {
     let mut rows = Batch::new();
     if om_sequence <= Sequence::OmDelete.last(view)? {
-        return Ok(Outcome::done(rows, Reply::Empty));
+        return Ok(Outcome::success(rows, Reply::Empty));
     }
     let mut containers: BTreeMap<ContainerId, (Container, Vec<Range>)> = BTreeMap::new();
-    let ids: Vec<ContainerId> = wanted.iter().map(|(id, _)| *id).collect();
-    for (found, (id, ranges)) in container::each(view, &ids).zip(wanted) {
+    let ids: Vec<ContainerId> = deletes.iter().map(|(id, _)| *id).collect();
+    for (found, (id, ranges)) in container::get_many(view, &ids).zip(deletes) {
         // An ID that was never allocated means that the OM's metadata is wrong. Reject the command, because skipping
         // the ID would hide leaked space or lost data.
         let (_, Some(container)) = found? else {
             let text = format!("cannot delete blocks of container {id}: the container does not exist");
-            return Ok(Outcome::refuse(Error::new(ErrorCode::ContainerNotFound, text)));
+            return Ok(Outcome::reject(Error::new(ErrorCode::ContainerNotFound, text)));
         };
         if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
-            return Ok(super::packing::wrong_id(id));
+            return Ok(super::packing::reject_packed_id(id));
         }
         for range in &ranges {
             let end = range.first.checked_add(range.count);
@@ -42,7 +42,7 @@ pub(super) fn queue_deletes(
                     "cannot delete {} blocks from local ID {} of container {id}: the range was never allocated",
                     range.count, range.first
                 );
-                return Ok(Outcome::refuse(Error::invalid(text)));
+                return Ok(Outcome::reject(Error::invalid(text)));
             }
         }
         containers.entry(id).or_insert_with(|| (container, Vec::new())).1.extend(ranges);
@@ -50,24 +50,24 @@ pub(super) fn queue_deletes(
     Sequence::OmDelete.set(&mut rows, om_sequence);
     containers.retain(|_, (_, ranges)| !ranges.is_empty());
     if containers.is_empty() {
-        return Ok(Outcome::done(rows, Reply::Empty));
+        return Ok(Outcome::success(rows, Reply::Empty));
     }
     let transaction = Sequence::DeleteTransaction.last(view)? + 1;
     Sequence::DeleteTransaction.set(&mut rows, transaction);
-    let mut present = Vec::with_capacity(containers.len());
+    let mut live = Vec::with_capacity(containers.len());
     for (id, (container, ranges)) in containers {
         if let Some(packing) = packing::get(view, id)? {
-            packing.note_delete(&mut rows, transaction, &ranges);
+            packing.record_delete(&mut rows, transaction, &ranges);
         }
         // A container that is being deleted needs no block deletes.
         if container.state < ContainerState::Deleting {
-            present.push((id, ranges));
+            live.push((id, ranges));
         }
     }
-    if !present.is_empty() {
-        Deletion { transaction, containers: present }.put(&mut rows);
+    if !live.is_empty() {
+        Deletion { transaction, containers: live }.put(&mut rows);
     }
-    Ok(Outcome::done(rows, Reply::Empty).hint(Hint::Deletes))
+    Ok(Outcome::success(rows, Reply::Empty).with_hint(Hint::Deletes))
 }
 
 /// Returns whether `acked` includes every current member of every container in the transaction. A member that was
@@ -75,7 +75,7 @@ pub(super) fn queue_deletes(
 pub fn is_done(view: &dyn Read, deletion: &Deletion, acked: &[DatanodeId]) -> Result<bool> {
     let ids: Vec<ContainerId> = deletion.containers.iter().map(|(id, _)| *id).collect();
     let acked: BTreeSet<&DatanodeId> = acked.iter().collect();
-    for container in container::each(view, &ids) {
+    for container in container::get_many(view, &ids) {
         if let (_, Some(container)) = container?
             && container.state < ContainerState::Deleting
             && !container.members.iter().all(|member| acked.contains(member))
@@ -95,5 +95,5 @@ pub(super) fn finish_deletes(view: &dyn Read, done: &[(u64, Vec<DatanodeId>)]) -
             deleted_block::remove(&mut rows, *transaction);
         }
     }
-    Ok(Outcome::done(rows, Reply::Empty))
+    Ok(Outcome::success(rows, Reply::Empty))
 }

@@ -21,7 +21,7 @@ pub fn containers(view: &dyn Read) -> Result<BTreeMap<ContainerId, Container>> {
 
 /// Returns the invariants that a single state violates.
 pub fn check_state(view: &dyn Read) -> Result<Vec<Violation>> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     let all = containers(view)?;
     let last = Sequence::Container.last(view)?;
     for container in all.values() {
@@ -29,66 +29,66 @@ pub fn check_state(view: &dyn Read) -> Result<Vec<Violation>> {
         let mut members = container.members.clone();
         members.sort_unstable();
         members.dedup();
-        let mut broken = |name, holds: bool| {
+        let mut check = |name, holds: bool| {
             if !holds {
-                found.push((name, format!("{container:?}")));
+                violations.push((name, format!("{container:?}")));
             }
         };
-        broken("a container's ID has been allocated", id.get() <= last);
-        broken("a container's members are distinct", members.len() == container.members.len());
-        broken(
+        check("a container's ID has been allocated", id.get() <= last);
+        check("a container's members are distinct", members.len() == container.members.len());
+        check(
             "a container has no more members than replicas until it is CLOSED",
             members.len() <= container.replication.replicas() || container.state >= ContainerState::Closed,
         );
-        broken("every container keeps min_replicas members", members.len() >= container.replication.min_replicas());
-        broken("epochs begin at 1", container.epoch >= 1);
-        broken("local IDs are between 1 and the maximum", (1..=LOCAL_MAX + 1).contains(&container.next_local));
-        broken("a container without free local IDs is spent", container.locals_left() > 0 || container.spent_ms > 0);
-        broken("a CLOSED container was reported", container.state != ContainerState::Closed || container.reported);
+        check("every container keeps min_replicas members", members.len() >= container.replication.min_replicas());
+        check("epochs begin at 1", container.epoch >= 1);
+        check("local IDs are between 1 and the maximum", (1..=LOCAL_MAX + 1).contains(&container.next_local));
+        check("a container without free local IDs is spent", container.local_ids_left() > 0 || container.spent_ms > 0);
+        check("a CLOSED container was reported", container.state != ContainerState::Closed || container.reported);
         for member in members {
             if node::get(view, member)?.is_none() {
-                found.push(("every member has a record", format!("{member} of {container:?}")));
+                violations.push(("every member has a record", format!("{member} of {container:?}")));
             }
         }
     }
     let packings = packing::all(view)?;
     for container in all.values() {
-        let of = |id: ContainerId| packings.iter().find(|packing| packing.container == id);
-        let packed = of(container.id).and_then(|packing| packing.packed).and_then(|packed| all.get(&packed));
+        let packing_of = |id: ContainerId| packings.iter().find(|packing| packing.container == id);
+        let packed = packing_of(container.id).and_then(|packing| packing.packed).and_then(|packed| all.get(&packed));
         let is_read_elsewhere = packed.is_some_and(|packed| packed.state == ContainerState::Closed);
         let is_packed = matches!(container.replication.redundancy, Redundancy::EcPacked(_));
-        let goes = container.state >= ContainerState::Deleting;
-        if of(container.id).is_some() && goes != is_read_elsewhere {
-            found.push(("packed blocks are read from exactly one container", format!("{container:?}")));
+        let is_deleting = container.state >= ContainerState::Deleting;
+        if packing_of(container.id).is_some() && is_deleting != is_read_elsewhere {
+            violations.push(("packed blocks are read from exactly one container", format!("{container:?}")));
         }
-        let users =
+        let references =
             packings.iter().filter(|packing| [packing.packed, packing.next].contains(&Some(container.id))).count();
-        if is_packed && usize::from(!goes) != users {
-            found.push(("a live packed container belongs to exactly one packing", format!("{container:?}")));
+        if is_packed && usize::from(!is_deleting) != references {
+            violations.push(("a live packed container belongs to exactly one packing", format!("{container:?}")));
         }
     }
-    let mut index: Vec<_> = all.values().filter_map(container::key_in_index).collect();
+    let mut index: Vec<_> = all.values().filter_map(container::index_key).collect();
     index.sort_unstable();
     if index != container::active_keys(view)? {
-        found.push(("the index contains exactly the active containers", format!("{index:?}")));
+        violations.push(("the index contains exactly the active containers", format!("{index:?}")));
     }
     let last = Sequence::DeleteTransaction.last(view)?;
     for deletion in deleted_block::scan(view, 0)? {
         let deletion = deletion?;
         if deletion.transaction > last {
-            found.push(("a transaction's number has been allocated", format!("{deletion:?}")));
+            violations.push(("a transaction's number has been allocated", format!("{deletion:?}")));
         }
         for (id, ranges) in &deletion.containers {
-            let known = all.get(id);
-            let inside = |r: &deleted_block::Range| {
-                r.first > 0 && r.count > 0 && known.is_some_and(|c| r.first + r.count <= c.next_local)
+            let record = all.get(id);
+            let is_allocated = |r: &deleted_block::Range| {
+                r.first > 0 && r.count > 0 && record.is_some_and(|c| r.first + r.count <= c.next_local)
             };
-            if ranges.is_empty() || !ranges.iter().all(inside) {
-                found.push(("only allocated blocks are deleted", format!("{deletion:?}")));
+            if ranges.is_empty() || !ranges.iter().all(is_allocated) {
+                violations.push(("only allocated blocks are deleted", format!("{deletion:?}")));
             }
         }
     }
-    Ok(found)
+    Ok(violations)
 }
 
 /// Returns the invariants that the transition from `before` to `after` violates.
@@ -96,34 +96,37 @@ pub fn check_step(
     before: &BTreeMap<ContainerId, Container>,
     after: &BTreeMap<ContainerId, Container>,
 ) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (id, old) in before {
         let Some(new) = after.get(id) else {
-            found.push(("a container's record is never removed", format!("{old:?}")));
+            violations.push(("a container's record is never removed", format!("{old:?}")));
             continue;
         };
-        let mut broken = |name, holds: bool| {
+        let mut check = |name, holds: bool| {
             if !holds {
-                found.push((name, format!("{old:?} became {new:?}")));
+                violations.push((name, format!("{old:?} became {new:?}")));
             }
         };
-        broken("a container's state only moves forward", new.state >= old.state);
-        broken("an epoch never decreases", new.epoch >= old.epoch);
-        broken("a change of members raises the epoch", new.members == old.members || new.epoch > old.epoch);
+        check("a container's state only moves forward", new.state >= old.state);
+        check("an epoch never decreases", new.epoch >= old.epoch);
+        check("a change of members raises the epoch", new.members == old.members || new.epoch > old.epoch);
         let is_closed = old.state == ContainerState::Closed;
-        broken("only a CLOSED container gains members", is_closed || new.members.iter().all(|member| old.has(*member)));
-        broken("shards keep their positions", {
+        check(
+            "only a CLOSED container gains members",
+            is_closed || new.members.iter().all(|member| old.has_member(*member)),
+        );
+        check("shards keep their positions", {
             let moved = || old.members.iter().zip(&new.members).any(|(old, new)| old != new);
             old.replication.scheme().is_none() || old.members.len() == new.members.len() && (is_closed || !moved())
         });
-        broken("a block ID is allocated only once", new.next_local >= old.next_local);
-        broken("a spent or closing container allocates no blocks", {
+        check("a block ID is allocated only once", new.next_local >= old.next_local);
+        check("a spent or closing container allocates no blocks", {
             new.next_local == old.next_local || (old.state == ContainerState::Open && old.spent_ms == 0)
         });
         let is_refilled = old.can_refill() && new.spent_ms == 0;
-        broken("reservations shrink only by a refill", new.reserved_bytes >= old.reserved_bytes || is_refilled);
-        broken("a reported container stays reported", new.reported || !old.reported);
-        broken("a container keeps its replication", new.replication == old.replication);
+        check("reservations shrink only by a refill", new.reserved_bytes >= old.reserved_bytes || is_refilled);
+        check("a reported container stays reported", new.reported || !old.reported);
+        check("a container keeps its replication", new.replication == old.replication);
     }
-    found
+    violations
 }

@@ -63,9 +63,9 @@ impl HighWater {
     }
 }
 
-pub(super) fn change(view: &dyn Read, stamp: Stamp, change: MarkChange) -> Result<Outcome> {
+pub(super) fn apply_change(view: &dyn Read, stamp: Stamp, apply_change: MarkChange) -> Result<Outcome> {
     let mut rows = Batch::new();
-    match change {
+    match apply_change {
         MarkChange::RecordOm(mark) => {
             let stored = marks::om(view)?;
             if stored.later(mark) != stored {
@@ -88,7 +88,7 @@ pub(super) fn change(view: &dyn Read, stamp: Stamp, change: MarkChange) -> Resul
             }
         }
     }
-    Ok(Outcome::done(rows, Reply::Empty))
+    Ok(Outcome::success(rows, Reply::Empty))
 }
 
 fn record_node(view: &dyn Read, stamp: Stamp, progress: NodeProgress, rows: &mut Batch) -> Result<()> {
@@ -130,5 +130,5 @@ fn accept_scm_rollback(view: &dyn Read, stamp: Stamp, seen: HighWater) -> Result
         sequence.set(&mut rows, sequence.last(view)?.max(seen).saturating_add(SKIPPED_IDS));
     }
     TIMELINE.accept_loss(view, stamp, seen.mark, &mut rows)?;
-    Ok(Outcome::done(rows, Reply::Empty).hint(Hint::Containers(closed)))
+    Ok(Outcome::success(rows, Reply::Empty).with_hint(Hint::Containers(closed)))
 }

@@ -72,14 +72,14 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn refuse(error: Error) -> Self {
+    fn reject(error: Error) -> Self {
         Self { rows: Batch::new(), reply: Err(error), hints: Vec::new() }
     }
-    fn done(rows: Batch, reply: Reply) -> Self {
+    fn success(rows: Batch, reply: Reply) -> Self {
         Self { rows, reply: Ok(reply), hints: Vec::new() }
     }
-    fn hint(mut self, hint: Hint) -> Self {
-        self.hints.push(hint);
+    fn with_hint(mut self, with_hint: Hint) -> Self {
+        self.hints.push(with_hint);
         self
     }
 }
@@ -90,17 +90,17 @@ impl Outcome {
 /// Fails only if the view cannot be read.
 pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     // Storing a mark must not create a new mark, and datanodes still register while the SCM is behind a mark.
-    let advances = !matches!(command, Command::Marks(_) | Command::RegisterNode { .. });
-    let mut outcome = run(view, stamp, command)?;
-    if advances && !outcome.rows.is_empty() {
+    let advances_timeline = !matches!(command, Command::Marks(_) | Command::RegisterNode { .. });
+    let mut outcome = dispatch(view, stamp, command)?;
+    if advances_timeline && !outcome.rows.is_empty() {
         TIMELINE.advance(view, stamp, &mut outcome.rows)?;
     }
     Ok(outcome)
 }
 
-fn run(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
+fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     match command {
-        Command::Marks(change) => marks::change(view, stamp, change),
+        Command::Marks(change) => marks::apply_change(view, stamp, change),
         Command::AllocateBlocks(request) => allocate::allocate_blocks(view, stamp, request),
         Command::ReportFailedReplicas { container, epoch, failed } => {
             container::report_failed_replicas(view, container, epoch, &failed)
@@ -110,19 +110,21 @@ fn run(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
         Command::DropMember { node, containers } => container::drop_member(view, node, &containers),
         Command::MarkClosed { containers } => container::mark_closed(view, containers),
         Command::SetMembers { containers } => container::set_members(view, containers),
-        Command::SetOperation { nodes } => node::set_operation(view, &nodes),
-        Command::SetSwitch { work, switch } => {
+        Command::SetOperationalState { nodes } => node::set_operational_state(view, &nodes),
+        Command::SetSwitch { service: work, switch } => {
             let mut rows = Batch::new();
             switch.put(work, &mut rows);
-            Ok(Outcome::done(rows, Reply::Empty))
+            Ok(Outcome::success(rows, Reply::Empty))
         }
         Command::SetContainerMarks { containers } => container::set_marks(view, containers),
         Command::MarkReported { containers } => container::mark_reported(view, &containers),
         Command::QueueDeletes { om_sequence, containers } => deletion_log::queue_deletes(view, om_sequence, containers),
-        Command::BeginPacking { container, members, without, clean_through } => {
+        Command::BeginPacking { container, members, excluded_through: without, clean_through } => {
             packing::begin(view, stamp, container, members, without, clean_through)
         }
-        Command::GoOnPacking { container, into, step } => packing::go_on(view, stamp, container, into, step),
+        Command::AdvancePacking { container, target: into, step } => {
+            packing::advance(view, stamp, container, into, step)
+        }
         Command::DeleteEmptied { containers } => packing::delete_emptied(view, stamp, &containers),
         Command::MarkDeleted { containers } => container::mark_deleted(view, &containers),
         Command::FinishDeletes { done } => deletion_log::finish_deletes(view, &done),
@@ -131,11 +133,11 @@ fn run(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
 }
 
 /// Returns the datanode records of a container's members, in member order.
-fn members(view: &dyn Read, container: &Container) -> Result<std::result::Result<Vec<Node>, Error>> {
-    let mut found = Vec::with_capacity(container.members.len());
+fn member_records(view: &dyn Read, container: &Container) -> Result<std::result::Result<Vec<Node>, Error>> {
+    let mut records = Vec::with_capacity(container.members.len());
     for id in &container.members {
         match crate::tables::node::get(view, *id)? {
-            Some(node) => found.push(node),
+            Some(node) => records.push(node),
             None => {
                 let text =
                     format!("datanode {id} is a member of container {}, but its record was not found", container.id);
@@ -143,5 +145,5 @@ fn members(view: &dyn Read, container: &Container) -> Result<std::result::Result
             }
         }
     }
-    Ok(Ok(found))
+    Ok(Ok(records))
 }

@@ -12,38 +12,43 @@ use ozone_kvstore::{Batch, Read, Result};
 use super::{Hint, Outcome, Reply};
 use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::node::{self, Node};
-use crate::tables::operation::{self, Operation};
+use crate::tables::operational_state::{self, OperationalState};
 use crate::tables::packing::{self, Packing};
 
 /// Changes the operational state of datanodes. Skips a datanode that is no longer in the expected state.
-pub(super) fn set_operation(view: &dyn Read, nodes: &[(DatanodeId, Operation, Operation)]) -> Result<Outcome> {
+pub(super) fn set_operational_state(
+    view: &dyn Read,
+    nodes: &[(DatanodeId, OperationalState, OperationalState)],
+) -> Result<Outcome> {
     let mut rows = Batch::new();
     for (id, from, to) in nodes {
-        if node::get(view, *id)?.is_some() && operation::get(view, *id)? == *from {
+        if node::get(view, *id)?.is_some() && operational_state::get(view, *id)? == *from {
             to.put(*id, &mut rows);
         }
     }
-    Ok(Outcome::done(rows, Reply::Empty))
+    Ok(Outcome::success(rows, Reply::Empty))
 }
 
 /// Marks the packings whose target includes the restarted `node` as not written, so that they are redone.
 ///
 /// Packed data is durable only after every member has closed its replica. A member that restarted before that may have
 /// lost some data, even if the container was closed without that member.
-fn give_up_unsynced(view: &dyn Read, node: DatanodeId, rows: &mut Batch) -> Result<()> {
+fn invalidate_unsynced_packings(view: &dyn Read, node: DatanodeId, rows: &mut Batch) -> Result<()> {
     let mut packings = Vec::new();
-    for container in container::in_phase(view, Phase::Resting, None)? {
+    for container in container::in_phase(view, Phase::AwaitingPacking, None)? {
         packings.extend(packing::get(view, container.id)?);
     }
     // Containers that are being repacked are not in that phase. Finding them takes a scan of all packings, which may be
     // very many, so scan only while a packed container on this datanode is closing.
-    let is_packed = |of: &Container| matches!(of.replication.redundancy, Redundancy::EcPacked(_)) && of.has(node);
-    if container::in_phase(view, Phase::Closing, None)?.iter().any(is_packed) {
+    let is_packed_on_node = |container: &Container| {
+        matches!(container.replication.redundancy, Redundancy::EcPacked(_)) && container.has_member(node)
+    };
+    if container::in_phase(view, Phase::Closing, None)?.iter().any(is_packed_on_node) {
         packings = packing::all(view)?;
     }
     for packing in packings.into_iter().filter(|packing| packing.is_written) {
         let next = packing.next.map(|next| container::get(view, next)).transpose()?.flatten();
-        if next.is_some_and(|next| next.has(node)) {
+        if next.is_some_and(|next| next.has_member(node)) {
             Packing { is_written: false, ..packing }.put(rows);
         }
     }
@@ -57,19 +62,19 @@ pub(super) fn register(view: &dyn Read, stamp: Stamp, mut node: Node) -> Result<
     if before.as_ref() != Some(&node) {
         node.put(&mut rows);
     }
-    let is_new = before.is_some_and(|before| before.incarnation != node.incarnation);
-    if is_new {
+    let has_restarted = before.is_some_and(|before| before.incarnation != node.incarnation);
+    if has_restarted {
         for phase in [Phase::Filling, Phase::Spent] {
             for before in container::in_phase(view, phase, None)? {
-                if before.has(node.id) {
+                if before.has_member(node.id) {
                     let after = Container { state: ContainerState::Closing, ..before.clone() };
                     after.put(&mut rows, Some(&before));
                     closed.push(before.id);
                 }
             }
         }
-        give_up_unsynced(view, node.id, &mut rows)?;
+        invalidate_unsynced_packings(view, node.id, &mut rows)?;
     }
-    let outcome = Outcome::done(rows, Reply::Empty);
-    Ok(if closed.is_empty() { outcome } else { outcome.hint(Hint::Containers(closed)) })
+    let outcome = Outcome::success(rows, Reply::Empty);
+    Ok(if closed.is_empty() { outcome } else { outcome.with_hint(Hint::Containers(closed)) })
 }

@@ -14,23 +14,23 @@ use ozone_common::id::DatanodeId;
 /// LIMIT: maximum number of unacknowledged transactions per datanode.
 pub const IN_FLIGHT_MAX: usize = 256;
 /// LIMIT: maximum number of transactions whose acknowledgments are kept in memory.
-const ANSWERS_MAX: usize = 100_000;
+const ACKS_MAX: usize = 100_000;
 /// Timeout after which an unacknowledged transaction is resent.
 pub const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// A hash of the containers of a transaction that a datanode was sent. If the datanode later becomes a member of
 /// another container in the transaction, the hash changes and the transaction must be resent.
-pub type Share = u64;
+pub type Fingerprint = u64;
 
 #[derive(Debug, Default)]
-struct Node {
+struct NodeState {
     stream: u64,
     /// All transactions up to this one have been sent or skipped.
     cursor: u64,
     /// Unacknowledged transactions, each with its send time and the fingerprint of the containers that were sent.
-    in_flight: BTreeMap<u64, (Duration, Share)>,
+    in_flight: BTreeMap<u64, (Duration, Fingerprint)>,
     /// Transactions at or before the cursor that must be resent.
-    again: BTreeSet<u64>,
+    resend: BTreeSet<u64>,
 }
 
 /// The delivery state of delete transactions, for all datanodes.
@@ -38,31 +38,31 @@ struct Node {
 pub struct DeleteTracker {
     /// The term in which the tracked transactions were sent.
     term: u64,
-    nodes: BTreeMap<DatanodeId, Node>,
-    answers: BTreeMap<u64, BTreeMap<DatanodeId, Share>>,
+    nodes: BTreeMap<DatanodeId, NodeState>,
+    acks: BTreeMap<u64, BTreeMap<DatanodeId, Fingerprint>>,
     /// For each transaction, the datanodes that were sent it and have not acknowledged it.
     awaited: BTreeMap<u64, BTreeSet<DatanodeId>>,
     /// Transactions that all recipients have acknowledged since the last [`Self::take_newly_acked`].
-    fresh: BTreeSet<u64>,
+    newly_acked: BTreeSet<u64>,
     /// [`Self::partly_acked`] continues after this transaction.
-    reviewed: u64,
+    review_cursor: u64,
 }
 
 /// The transactions that can be sent to a datanode now.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Turn {
+pub struct SendWindow {
     /// Transactions to resend.
-    pub again: Vec<u64>,
+    pub resend: Vec<u64>,
     /// New transactions are read from the log after this one.
     pub cursor: u64,
     /// Maximum number of transactions to send, including the resent ones.
-    pub room: usize,
+    pub capacity: usize,
 }
 
 impl DeleteTracker {
     /// Resets the tracker if the term has changed, because another leader may have sent transactions and received
     /// acknowledgments in between.
-    pub fn lead(&mut self, term: u64) {
+    pub fn set_term(&mut self, term: u64) {
         if self.term != term {
             *self = Self { term, ..Self::default() };
         }
@@ -70,99 +70,99 @@ impl DeleteTracker {
 
     /// Returns the transactions that can be sent to a datanode now. A new stream restarts at the front of the log,
     /// because commands on the old stream may have been lost.
-    pub fn begin(&mut self, id: DatanodeId, stream: u64, now: Duration) -> Turn {
+    pub fn send_window(&mut self, id: DatanodeId, stream: u64, now: Duration) -> SendWindow {
         let node = self.nodes.entry(id).or_default();
         if node.stream != stream {
-            *node = Node { stream, ..Node::default() };
+            *node = NodeState { stream, ..NodeState::default() };
         }
-        let late = |(sent, _): &(Duration, Share)| now.saturating_sub(*sent) >= RETRY_AFTER;
-        let overdue: Vec<u64> = node.in_flight.iter().filter(|(_, sent)| late(sent)).map(|(t, _)| *t).collect();
+        let is_overdue = |(sent, _): &(Duration, Fingerprint)| now.saturating_sub(*sent) >= RETRY_AFTER;
+        let overdue: Vec<u64> = node.in_flight.iter().filter(|(_, sent)| is_overdue(sent)).map(|(t, _)| *t).collect();
         for transaction in overdue {
             node.in_flight.remove(&transaction);
-            node.again.insert(transaction);
+            node.resend.insert(transaction);
         }
-        let room = IN_FLIGHT_MAX.saturating_sub(node.in_flight.len());
-        Turn { again: node.again.iter().take(room).copied().collect(), cursor: node.cursor, room }
+        let capacity = IN_FLIGHT_MAX.saturating_sub(node.in_flight.len());
+        SendWindow { resend: node.resend.iter().take(capacity).copied().collect(), cursor: node.cursor, capacity }
     }
 
     /// Records that `transaction` was sent to the datanode.
-    pub fn sent(&mut self, id: DatanodeId, transaction: u64, share: Share, now: Duration) {
+    pub fn record_sent(&mut self, id: DatanodeId, transaction: u64, fingerprint: Fingerprint, now: Duration) {
         if let Some(node) = self.nodes.get_mut(&id) {
-            node.again.remove(&transaction);
-            node.in_flight.insert(transaction, (now, share));
+            node.resend.remove(&transaction);
+            node.in_flight.insert(transaction, (now, fingerprint));
             node.cursor = node.cursor.max(transaction);
             self.awaited.entry(transaction).or_default().insert(id);
         }
     }
 
     /// Records that the datanode has nothing to delete for `transaction`.
-    pub fn skipped(&mut self, id: DatanodeId, transaction: u64) {
+    pub fn record_skipped(&mut self, id: DatanodeId, transaction: u64) {
         if let Some(node) = self.nodes.get_mut(&id) {
-            node.again.remove(&transaction);
+            node.resend.remove(&transaction);
             node.cursor = node.cursor.max(transaction);
         }
         // The datanode may have been sent the transaction earlier, while it was still a member.
         if self.awaited.get(&transaction).is_some_and(|nodes| nodes.contains(&id)) {
-            self.await_no_more(id, transaction);
+            self.stop_awaiting(id, transaction);
         }
     }
 
     /// Records that the datanode has applied `transaction` durably.
-    pub fn answered(&mut self, id: DatanodeId, transaction: u64) {
+    pub fn record_ack(&mut self, id: DatanodeId, transaction: u64) {
         let mut sent = None;
         if let Some(node) = self.nodes.get_mut(&id) {
             sent = node.in_flight.remove(&transaction);
-            node.again.remove(&transaction);
+            node.resend.remove(&transaction);
         }
-        self.answers.entry(transaction).or_default().insert(id, sent.map_or(0, |(_, share)| share));
-        self.await_no_more(id, transaction);
-        while self.answers.len() > ANSWERS_MAX {
-            if let Some((forgotten, _)) = self.answers.pop_first() {
-                self.fresh.remove(&forgotten);
+        self.acks.entry(transaction).or_default().insert(id, sent.map_or(0, |(_, fingerprint)| fingerprint));
+        self.stop_awaiting(id, transaction);
+        while self.acks.len() > ACKS_MAX {
+            if let Some((evicted, _)) = self.acks.pop_first() {
+                self.newly_acked.remove(&evicted);
             }
         }
     }
 
     /// Stops waiting for a datanode's acknowledgment. The transaction is queued for a check only when no other datanode
     /// is awaited, because a check reads each of its containers.
-    fn await_no_more(&mut self, id: DatanodeId, transaction: u64) {
+    fn stop_awaiting(&mut self, id: DatanodeId, transaction: u64) {
         let waits_for_others = self.awaited.get_mut(&transaction).is_some_and(|nodes| {
             nodes.remove(&id);
             !nodes.is_empty()
         });
         if !waits_for_others {
             self.awaited.remove(&transaction);
-            self.fresh.insert(transaction);
+            self.newly_acked.insert(transaction);
         }
     }
 
     /// Returns the transactions that all recipients have acknowledged since the last call.
-    pub fn take_fresh(&mut self) -> BTreeSet<u64> {
-        std::mem::take(&mut self.fresh)
+    pub fn take_newly_acked(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.newly_acked)
     }
 
     /// Schedules `transaction` for a member whose acknowledgment is missing, unless the transaction is in flight or
     /// still ahead of the datanode's cursor.
-    pub fn ask_again(&mut self, id: DatanodeId, transaction: u64) {
+    pub fn schedule_resend(&mut self, id: DatanodeId, transaction: u64) {
         if let Some(node) = self.nodes.get_mut(&id)
             && transaction <= node.cursor
             && !node.in_flight.contains_key(&transaction)
-            && node.again.len() < ANSWERS_MAX
+            && node.resend.len() < ACKS_MAX
         {
-            node.again.insert(transaction);
+            node.resend.insert(transaction);
         }
     }
 
     /// Returns the datanodes that have acknowledged `transaction` so far.
-    pub fn answers(&self, transaction: u64) -> Vec<DatanodeId> {
-        self.answers.get(&transaction).map(|nodes| nodes.keys().copied().collect()).unwrap_or_default()
+    pub fn acked_by(&self, transaction: u64) -> Vec<DatanodeId> {
+        self.acks.get(&transaction).map(|nodes| nodes.keys().copied().collect()).unwrap_or_default()
     }
 
     /// Discards a datanode's acknowledgment if it was for other containers than the current ones, which `fingerprint`
     /// identifies.
-    pub fn expect(&mut self, id: DatanodeId, transaction: u64, share: Share) {
-        if let Some(nodes) = self.answers.get_mut(&transaction)
-            && nodes.get(&id).is_some_and(|answered| *answered != share)
+    pub fn discard_outdated_ack(&mut self, id: DatanodeId, transaction: u64, fingerprint: Fingerprint) {
+        if let Some(nodes) = self.acks.get_mut(&transaction)
+            && nodes.get(&id).is_some_and(|acked| *acked != fingerprint)
         {
             nodes.remove(&id);
         }
@@ -170,15 +170,15 @@ impl DeleteTracker {
 
     /// Returns the next `limit` transactions that have acknowledgments. Calls cycle through all of them, so that stuck
     /// transactions do not block the others.
-    pub fn partly_answered(&mut self, most: usize) -> Vec<u64> {
-        let next: Vec<u64> = self.answers.range(self.reviewed + 1..).take(most).map(|(t, _)| *t).collect();
-        self.reviewed = next.get(most - 1).copied().unwrap_or(0);
+    pub fn partly_acked(&mut self, limit: usize) -> Vec<u64> {
+        let next: Vec<u64> = self.acks.range(self.review_cursor + 1..).take(limit).map(|(t, _)| *t).collect();
+        self.review_cursor = next.get(limit - 1).copied().unwrap_or(0);
         next
     }
 
     /// Forgets a transaction that was removed from the log.
-    pub fn finished(&mut self, transaction: u64) {
-        self.answers.remove(&transaction);
+    pub fn forget(&mut self, transaction: u64) {
+        self.acks.remove(&transaction);
         self.awaited.remove(&transaction);
     }
 
@@ -200,85 +200,94 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_answered_is_sent_again_and_a_new_stream_starts_over() {
+    fn resends_after_timeout_and_restarts_on_a_new_stream() {
         let mut tracker = DeleteTracker::default();
-        assert_eq!(tracker.begin(id(1), 1, at(0)), Turn { again: vec![], cursor: 0, room: IN_FLIGHT_MAX });
+        assert_eq!(
+            tracker.send_window(id(1), 1, at(0)),
+            SendWindow { resend: vec![], cursor: 0, capacity: IN_FLIGHT_MAX }
+        );
         for transaction in [1, 2, 3] {
-            tracker.sent(id(1), transaction, 1, at(0));
+            tracker.record_sent(id(1), transaction, 1, at(0));
         }
-        tracker.skipped(id(1), 4);
-        tracker.answered(id(1), 2);
-        assert_eq!(tracker.take_fresh(), BTreeSet::from([2]));
-        assert!(tracker.take_fresh().is_empty());
-        assert_eq!(tracker.begin(id(1), 1, at(29)), Turn { again: vec![], cursor: 4, room: IN_FLIGHT_MAX - 2 });
-        assert_eq!(tracker.begin(id(1), 1, at(30)).again, [1, 3]);
-        tracker.sent(id(1), 1, 1, at(30));
-        assert_eq!(tracker.begin(id(1), 1, at(31)).again, [3]);
-        assert_eq!(tracker.begin(id(1), 2, at(32)), Turn { again: vec![], cursor: 0, room: IN_FLIGHT_MAX });
-        assert_eq!(tracker.answers(2), [id(1)], "acknowledgments outlive streams");
+        tracker.record_skipped(id(1), 4);
+        tracker.record_ack(id(1), 2);
+        assert_eq!(tracker.take_newly_acked(), BTreeSet::from([2]));
+        assert!(tracker.take_newly_acked().is_empty());
+        assert_eq!(
+            tracker.send_window(id(1), 1, at(29)),
+            SendWindow { resend: vec![], cursor: 4, capacity: IN_FLIGHT_MAX - 2 }
+        );
+        assert_eq!(tracker.send_window(id(1), 1, at(30)).resend, [1, 3]);
+        tracker.record_sent(id(1), 1, 1, at(30));
+        assert_eq!(tracker.send_window(id(1), 1, at(31)).resend, [3]);
+        assert_eq!(
+            tracker.send_window(id(1), 2, at(32)),
+            SendWindow { resend: vec![], cursor: 0, capacity: IN_FLIGHT_MAX }
+        );
+        assert_eq!(tracker.acked_by(2), [id(1)], "acknowledgments outlive streams");
     }
 
     #[test]
-    fn a_transaction_is_looked_at_once_nobody_else_is_awaited() {
+    fn transaction_is_checked_once_no_datanode_is_awaited() {
         let mut tracker = DeleteTracker::default();
         for n in 1..=3 {
-            tracker.begin(id(n), n.into(), at(0));
-            tracker.sent(id(n), 7, 1, at(0));
+            tracker.send_window(id(n), n.into(), at(0));
+            tracker.record_sent(id(n), 7, 1, at(0));
         }
-        tracker.answered(id(1), 7);
-        tracker.answered(id(2), 7);
-        assert!(tracker.take_fresh().is_empty());
-        tracker.skipped(id(3), 7);
-        assert_eq!(tracker.take_fresh(), BTreeSet::from([7]), "datanode 3 is no longer a member");
-        tracker.skipped(id(3), 8);
-        assert!(tracker.take_fresh().is_empty(), "transaction 8 was never sent");
+        tracker.record_ack(id(1), 7);
+        tracker.record_ack(id(2), 7);
+        assert!(tracker.take_newly_acked().is_empty());
+        tracker.record_skipped(id(3), 7);
+        assert_eq!(tracker.take_newly_acked(), BTreeSet::from([7]), "datanode 3 is no longer a member");
+        tracker.record_skipped(id(3), 8);
+        assert!(tracker.take_newly_acked().is_empty(), "transaction 8 was never sent");
     }
 
     #[test]
-    fn a_forgotten_answer_is_asked_for_again() {
+    fn resends_a_transaction_whose_ack_was_forgotten() {
         let mut tracker = DeleteTracker::default();
-        tracker.begin(id(1), 1, at(0));
-        tracker.ask_again(id(1), 5);
-        assert!(tracker.begin(id(1), 1, at(0)).again.is_empty(), "the transaction is ahead of the cursor");
-        tracker.sent(id(1), 5, 1, at(0));
-        tracker.ask_again(id(1), 5);
-        assert!(tracker.begin(id(1), 1, at(0)).again.is_empty(), "the transaction is in flight");
-        tracker.answered(id(1), 5);
-        tracker.finished(5);
-        tracker.ask_again(id(1), 5);
-        assert_eq!(tracker.begin(id(1), 1, at(0)).again, [5]);
+        tracker.send_window(id(1), 1, at(0));
+        tracker.schedule_resend(id(1), 5);
+        assert!(tracker.send_window(id(1), 1, at(0)).resend.is_empty(), "the transaction is ahead of the cursor");
+        tracker.record_sent(id(1), 5, 1, at(0));
+        tracker.schedule_resend(id(1), 5);
+        assert!(tracker.send_window(id(1), 1, at(0)).resend.is_empty(), "the transaction is in flight");
+        tracker.record_ack(id(1), 5);
+        tracker.forget(5);
+        tracker.schedule_resend(id(1), 5);
+        assert_eq!(tracker.send_window(id(1), 1, at(0)).resend, [5]);
     }
 
     #[test]
-    fn an_answer_counts_for_what_was_asked() {
+    fn ack_covers_only_the_containers_that_were_sent() {
         let mut tracker = DeleteTracker::default();
-        tracker.begin(id(1), 1, at(0));
-        tracker.sent(id(1), 7, 1, at(0));
-        tracker.answered(id(1), 7);
-        tracker.expect(id(1), 7, 1);
-        assert_eq!(tracker.answers(7), [id(1)]);
+        tracker.send_window(id(1), 1, at(0));
+        tracker.record_sent(id(1), 7, 1, at(0));
+        tracker.record_ack(id(1), 7);
+        tracker.discard_outdated_ack(id(1), 7, 1);
+        assert_eq!(tracker.acked_by(7), [id(1)]);
         // The datanode has since become a member of another container in the transaction.
-        tracker.expect(id(1), 7, 2);
-        assert!(tracker.answers(7).is_empty());
-        tracker.ask_again(id(1), 7);
-        assert_eq!(tracker.begin(id(1), 1, at(0)).again, [7]);
+        tracker.discard_outdated_ack(id(1), 7, 2);
+        assert!(tracker.acked_by(7).is_empty());
+        tracker.schedule_resend(id(1), 7);
+        assert_eq!(tracker.send_window(id(1), 1, at(0)).resend, [7]);
     }
 
     #[test]
-    fn both_bounds_hold() {
+    fn limits_in_flight_transactions_and_stored_acks() {
         let mut tracker = DeleteTracker::default();
-        tracker.begin(id(1), 1, at(0));
+        tracker.send_window(id(1), 1, at(0));
         for transaction in 1..=IN_FLIGHT_MAX as u64 {
-            tracker.sent(id(1), transaction, 1, at(0));
+            tracker.record_sent(id(1), transaction, 1, at(0));
         }
-        assert_eq!(tracker.begin(id(1), 1, at(1)).room, 0);
+        assert_eq!(tracker.send_window(id(1), 1, at(1)).capacity, 0);
         assert_eq!(tracker.in_flight(), IN_FLIGHT_MAX);
-        for transaction in 1..=ANSWERS_MAX as u64 + 10 {
-            tracker.answered(id(2), transaction);
+        for transaction in 1..=ACKS_MAX as u64 + 10 {
+            tracker.record_ack(id(2), transaction);
         }
-        let first = tracker.partly_answered(ANSWERS_MAX - 1);
-        assert_eq!((first.len(), first[0]), (ANSWERS_MAX - 1, 11));
-        assert_eq!(tracker.partly_answered(2), [ANSWERS_MAX as u64 + 10], "the next call returns the rest");
-        assert_eq!(tracker.partly_answered(2), [11, 12], "the cursor then wraps around");
+        let first = tracker.partly_acked(ACKS_MAX - 1);
+        assert_eq!((first.len(), first[0]), (ACKS_MAX - 1, 11));
+        assert_eq!(tracker.partly_acked(2), [ACKS_MAX as u64 + 10], "the next call returns the rest");
+        assert_eq!(tracker.partly_acked(2), [11, 12], "the cursor then wraps around");
     }
 }

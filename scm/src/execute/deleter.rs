@@ -16,26 +16,26 @@ use tokio_util::sync::CancellationToken;
 
 use crate::core::Command;
 use crate::core::deletion_log::is_done;
-use crate::execute::delete_tracker::{Share, Turn};
-use crate::leading::Leading;
-use crate::scm::{Scm, storage};
+use crate::execute::delete_tracker::{Fingerprint, SendWindow};
+use crate::leadership::LeaderTerm;
+use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, ContainerState};
 use crate::tables::deleted_block::{self, Deletion};
 
 /// Interval between periodic reviews of unacknowledged transactions.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay after a wakeup, so that acknowledgments that arrive together are handled in one batch.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// LIMIT: maximum number of log rows to read per iteration for datanodes that share a cursor.
 const SCAN_MAX: usize = 4096;
 /// LIMIT: maximum number of transactions in one command, and in one review.
 const BATCH_MAX: usize = 1000;
 /// Number of transactions at the front of the log that every review checks, even if they have no acknowledgments.
-const OLDEST: usize = 100;
+const OLDEST_REVIEWED: usize = 100;
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let mut leadership = scm.leadership.changes();
+    let mut leadership = scm.leadership.subscribe();
     let mut next_review = tokio::time::Instant::now() + REVIEW_INTERVAL;
     loop {
         let review = tokio::select! {
@@ -48,51 +48,51 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
         if review {
             next_review = tokio::time::Instant::now() + REVIEW_INTERVAL;
         } else {
-            tokio::time::sleep(GATHER).await;
+            tokio::time::sleep(BATCH_DELAY).await;
         }
         // After `NotLeader`, the new leader continues the work.
-        if let Err(error) = turn(&scm, review).await
+        if let Err(error) = tick(&scm, review).await
             && error.code != ErrorCode::NotLeader
         {
             static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-            if let Some(held_back) = LIMIT.pass() {
-                tracing::warn!(%error, held_back, "failed to process delete transactions; retrying");
+            if let Some(suppressed) = LIMIT.pass() {
+                tracing::warn!(%error, suppressed, "failed to process delete transactions; retrying");
             }
         }
     }
 }
 
 /// Runs one iteration: processes acknowledgments first, because they free capacity, and then sends transactions.
-pub(crate) async fn turn(scm: &Scm, review: bool) -> Result<()> {
-    let Some(Leading { term, .. }) = scm.leadership.now() else {
+pub(crate) async fn tick(scm: &Scm, review: bool) -> Result<()> {
+    let Some(LeaderTerm { term, .. }) = scm.leadership.current() else {
         scm.metrics.deletes_in_flight.set(0.0);
         return Ok(());
     };
-    scm.deletes.lock().lead(term);
-    let mut looked_at = scm.deletes.lock().take_fresh();
+    scm.deletes.lock().set_term(term);
+    let mut to_check = scm.deletes.lock().take_newly_acked();
     if review {
         // The last awaited member may have been dropped, in which case no further acknowledgment triggers a check.
-        looked_at.extend(scm.deletes.lock().partly_answered(BATCH_MAX));
+        to_check.extend(scm.deletes.lock().partly_acked(BATCH_MAX));
         // All members may have been replaced before any acknowledged, after the new members had skipped the
         // transaction. A stuck transaction eventually becomes the oldest, so check the front of the log too.
         let store = scm.log.store();
-        let oldest = deleted_block::scan(&*store, 0).map_err(storage)?.take(OLDEST);
+        let oldest = deleted_block::scan(&*store, 0).map_err(storage_error)?.take(OLDEST_REVIEWED);
         for deletion in oldest {
-            looked_at.insert(deletion.map_err(storage)?.transaction);
+            to_check.insert(deletion.map_err(storage_error)?.transaction);
         }
     }
     let mut done = Vec::new();
-    for transaction in looked_at {
-        check_answers(scm, transaction, &mut done)?;
+    for transaction in to_check {
+        check_acks(scm, transaction, &mut done)?;
     }
-    let mut next: BTreeMap<u64, BTreeMap<DatanodeId, usize>> = BTreeMap::new();
+    let mut by_cursor: BTreeMap<u64, BTreeMap<DatanodeId, usize>> = BTreeMap::new();
     for (node, stream) in scm.queues.nodes() {
-        let (cursor, room) = send_again(scm, term, node, stream)?;
-        if room > 0 {
-            next.entry(cursor).or_default().insert(node, room);
+        let (cursor, capacity) = resend_unacked(scm, term, node, stream)?;
+        if capacity > 0 {
+            by_cursor.entry(cursor).or_default().insert(node, capacity);
         }
     }
-    for (cursor, nodes) in next {
+    for (cursor, nodes) in by_cursor {
         send_next(scm, term, cursor, nodes, &mut done)?;
     }
     finish(scm, done).await?;
@@ -100,24 +100,24 @@ pub(crate) async fn turn(scm: &Scm, review: bool) -> Result<()> {
     Ok(())
 }
 
-type Done = Vec<(u64, Vec<DatanodeId>)>;
+type Completed = Vec<(u64, Vec<DatanodeId>)>;
 
-fn check_answers(scm: &Scm, transaction: u64, done: &mut Done) -> Result<()> {
+fn check_acks(scm: &Scm, transaction: u64, done: &mut Completed) -> Result<()> {
     let store = &*scm.log.store();
-    let Some(deletion) = deleted_block::get(store, transaction).map_err(storage)? else {
-        scm.deletes.lock().finished(transaction);
+    let Some(deletion) = deleted_block::get(store, transaction).map_err(storage_error)? else {
+        scm.deletes.lock().forget(transaction);
         return Ok(());
     };
-    let answers = answers(scm, store, &deletion)?;
-    if is_done(store, &deletion, &answers).map_err(storage)? {
-        done.push((transaction, answers));
+    let acked = valid_acks(scm, store, &deletion)?;
+    if is_done(store, &deletion, &acked).map_err(storage_error)? {
+        done.push((transaction, acked));
         return Ok(());
     }
     for (id, _) in &deletion.containers {
-        let members = container::get(store, *id).map_err(storage)?.map(|container| container.members);
+        let members = container::get(store, *id).map_err(storage_error)?.map(|container| container.members);
         for member in members.unwrap_or_default() {
-            if !answers.contains(&member) {
-                scm.deletes.lock().ask_again(member, transaction);
+            if !acked.contains(&member) {
+                scm.deletes.lock().schedule_resend(member, transaction);
             }
         }
     }
@@ -125,39 +125,45 @@ fn check_answers(scm: &Scm, transaction: u64, done: &mut Done) -> Result<()> {
 }
 
 /// The blocks that a transaction deletes, grouped by member datanode.
-type Parts = BTreeMap<DatanodeId, Vec<ContainerBlocks>>;
+type BlocksByNode = BTreeMap<DatanodeId, Vec<ContainerBlocks>>;
 
-fn parts(store: &dyn Read, deletion: &Deletion, wanted: impl Fn(&DatanodeId) -> bool) -> Result<Parts> {
-    let mut parts = Parts::new();
+fn blocks_by_node(
+    store: &dyn Read,
+    deletion: &Deletion,
+    include: impl Fn(&DatanodeId) -> bool,
+) -> Result<BlocksByNode> {
+    let mut by_node = BlocksByNode::new();
     let ids: Vec<ContainerId> = deletion.containers.iter().map(|(id, _)| *id).collect();
-    for (found, (id, ranges)) in container::each(store, &ids).zip(&deletion.containers) {
+    for (found, (id, ranges)) in container::get_many(store, &ids).zip(&deletion.containers) {
         // Skip containers that are being deleted, because their blocks are deleted with them.
-        let (_, Some(container)) = found.map_err(storage)? else { continue };
+        let (_, Some(container)) = found.map_err(storage_error)? else { continue };
         if container.state >= ContainerState::Deleting {
             continue;
         }
         let ranges = || ranges.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect();
-        for node in container.members.iter().filter(|node| wanted(node)) {
+        for node in container.members.iter().filter(|node| include(node)) {
             let blocks = ContainerBlocks { container: id.get(), ranges: ranges() };
-            parts.entry(*node).or_default().push(blocks);
+            by_node.entry(*node).or_default().push(blocks);
         }
     }
-    Ok(parts)
+    Ok(by_node)
 }
 
 /// Resends the transactions that a datanode has not acknowledged. Returns the datanode's cursor and the number of
 /// further transactions that it can be sent.
-fn send_again(scm: &Scm, term: u64, node: DatanodeId, stream: u64) -> Result<(u64, usize)> {
+fn resend_unacked(scm: &Scm, term: u64, node: DatanodeId, stream: u64) -> Result<(u64, usize)> {
     let store = &*scm.log.store();
-    let Turn { again, cursor, mut room } = scm.deletes.lock().begin(node, stream, scm.env.clock.boot());
+    let SendWindow { resend: again, cursor, capacity: mut room } =
+        scm.deletes.lock().send_window(node, stream, scm.env.clock.boot());
     for transaction in again {
-        let deletion = deleted_block::get(store, transaction).map_err(storage)?;
-        let part = deletion.map(|deletion| parts(store, &deletion, |member| *member == node)).transpose()?;
-        let Some(part) = part.and_then(|mut parts| parts.remove(&node)) else {
-            scm.deletes.lock().skipped(node, transaction);
+        let deletion = deleted_block::get(store, transaction).map_err(storage_error)?;
+        let by_node =
+            deletion.map(|deletion| blocks_by_node(store, &deletion, |member| *member == node)).transpose()?;
+        let Some(blocks) = by_node.and_then(|mut by_node| by_node.remove(&node)) else {
+            scm.deletes.lock().record_skipped(node, transaction);
             continue;
         };
-        if !send(scm, term, node, transaction, part) {
+        if !send(scm, term, node, transaction, blocks) {
             return Ok((cursor, 0));
         }
         room -= 1;
@@ -167,30 +173,36 @@ fn send_again(scm: &Scm, term: u64, node: DatanodeId, stream: u64) -> Result<(u6
 
 /// Sends the transactions after `cursor` to `nodes`, which maps each datanode at that cursor to its capacity. Each
 /// transaction is read once, regardless of the number of datanodes.
-fn send_next(scm: &Scm, term: u64, cursor: u64, mut nodes: BTreeMap<DatanodeId, usize>, done: &mut Done) -> Result<()> {
+fn send_next(
+    scm: &Scm,
+    term: u64,
+    cursor: u64,
+    mut nodes: BTreeMap<DatanodeId, usize>,
+    done: &mut Completed,
+) -> Result<()> {
     let store = &*scm.log.store();
-    for (read, deletion) in deleted_block::scan(store, cursor).map_err(storage)?.enumerate() {
-        if read == SCAN_MAX {
+    for (scanned, deletion) in deleted_block::scan(store, cursor).map_err(storage_error)?.enumerate() {
+        if scanned == SCAN_MAX {
             // Continue in the next iteration, so that other datanodes are served first.
             scm.wakeups.deletes_changed.notify_one();
             break;
         }
-        let deletion = deletion.map_err(storage)?;
+        let deletion = deletion.map_err(storage_error)?;
         let transaction = deletion.transaction;
-        let answers = answers(scm, store, &deletion)?;
-        let mut parts = parts(store, &deletion, |node| nodes.contains_key(node) && !answers.contains(node))?;
-        if parts.is_empty() && is_done(store, &deletion, &answers).map_err(storage)? {
-            done.push((transaction, answers));
+        let acked = valid_acks(scm, store, &deletion)?;
+        let mut by_node = blocks_by_node(store, &deletion, |node| nodes.contains_key(node) && !acked.contains(node))?;
+        if by_node.is_empty() && is_done(store, &deletion, &acked).map_err(storage_error)? {
+            done.push((transaction, acked));
         }
-        nodes.retain(|node, room| {
-            let Some(part) = parts.remove(node) else {
-                scm.deletes.lock().skipped(*node, transaction);
+        nodes.retain(|node, capacity| {
+            let Some(blocks) = by_node.remove(node) else {
+                scm.deletes.lock().record_skipped(*node, transaction);
                 return true;
             };
             // If the datanode's queue is full, its cursor stays here for the next iteration.
-            let is_sent = send(scm, term, *node, transaction, part);
-            *room -= usize::from(is_sent);
-            is_sent && *room > 0
+            let is_sent = send(scm, term, *node, transaction, blocks);
+            *capacity -= usize::from(is_sent);
+            is_sent && *capacity > 0
         });
         if nodes.is_empty() {
             break;
@@ -201,42 +213,44 @@ fn send_next(scm: &Scm, term: u64, cursor: u64, mut nodes: BTreeMap<DatanodeId, 
 
 /// Returns the datanodes whose acknowledgment covers everything that they must currently delete. A datanode that has
 /// since received another of the containers must delete there too, because that replica may predate the delete.
-fn answers(scm: &Scm, store: &dyn Read, deletion: &Deletion) -> Result<Vec<DatanodeId>> {
-    let answered = scm.deletes.lock().answers(deletion.transaction);
-    if answered.is_empty() {
-        return Ok(answered);
+fn valid_acks(scm: &Scm, store: &dyn Read, deletion: &Deletion) -> Result<Vec<DatanodeId>> {
+    let acked = scm.deletes.lock().acked_by(deletion.transaction);
+    if acked.is_empty() {
+        return Ok(acked);
     }
-    for (node, part) in parts(store, deletion, |node| answered.contains(node))? {
-        scm.deletes.lock().expect(node, deletion.transaction, share(&part));
+    for (node, blocks) in blocks_by_node(store, deletion, |node| acked.contains(node))? {
+        scm.deletes.lock().discard_outdated_ack(node, deletion.transaction, fingerprint(&blocks));
     }
-    Ok(scm.deletes.lock().answers(deletion.transaction))
+    Ok(scm.deletes.lock().acked_by(deletion.transaction))
 }
 
 /// Hashes the IDs of the containers that a datanode is sent.
-fn share(part: &[ContainerBlocks]) -> Share {
+fn fingerprint(containers: &[ContainerBlocks]) -> Fingerprint {
     // The IDs are distinct and always in the same order, so different sets collide only by chance.
-    part.iter().fold(1, |share: Share, blocks| share.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(blocks.container))
+    containers
+        .iter()
+        .fold(1, |hash: Fingerprint, blocks| hash.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(blocks.container))
 }
 
 /// Sends a transaction to a datanode. Returns false if the datanode's queue is full.
 fn send(scm: &Scm, term: u64, node: DatanodeId, transaction: u64, containers: Vec<ContainerBlocks>) -> bool {
-    let share = share(&containers);
+    let fingerprint = fingerprint(&containers);
     let command = node_command::Command::DeleteBlocks(DeleteBlocks { transaction, containers });
     let is_sent = scm.queues.send(node, term, command);
     if is_sent {
-        scm.deletes.lock().sent(node, transaction, share, scm.env.clock.boot());
+        scm.deletes.lock().record_sent(node, transaction, fingerprint, scm.env.clock.boot());
     }
     is_sent
 }
 
-async fn finish(scm: &Scm, mut done: Done) -> Result<()> {
+async fn finish(scm: &Scm, mut done: Completed) -> Result<()> {
     done.sort_unstable();
     done.dedup_by_key(|(transaction, _)| *transaction);
     for batch in done.chunks(BATCH_MAX) {
         scm.log.propose(None, Command::FinishDeletes { done: batch.to_vec() }).await?;
         let mut tracker = scm.deletes.lock();
         for (transaction, _) in batch {
-            tracker.finished(*transaction);
+            tracker.forget(*transaction);
         }
         scm.metrics.deletes_finished.increment(batch.len() as u64);
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use ozone_common::id::ContainerId;
 use ozone_common::{Error, Result};
 
-use crate::scm::{Scm, storage};
+use crate::scm::{Scm, storage_error};
 use crate::tables::{container, deleted_block};
 
 /// LIMIT: maximum number of transactions to read in one step, which takes a few tenths of a second.
@@ -32,32 +32,32 @@ impl Sweep {
     }
 
     /// Reads the next part of the log. Returns true once it has reached the end.
-    pub async fn go_on(&mut self, scm: &Arc<Scm>) -> Result<bool> {
+    pub async fn advance(&mut self, scm: &Arc<Scm>) -> Result<bool> {
         let (scm, mut sweep) = (scm.clone(), self.clone());
-        let read = tokio::task::spawn_blocking(move || sweep.read(&scm, STEP).map(|is_through| (sweep, is_through)));
-        let is_through;
-        (*self, is_through) =
-            read.await.map_err(|error| Error::internal(format!("failed to scan the deletion log: {error}")))??;
-        Ok(is_through)
+        let task = tokio::task::spawn_blocking(move || sweep.read(&scm, STEP).map(|reached_end| (sweep, reached_end)));
+        let is_done;
+        (*self, is_done) =
+            task.await.map_err(|error| Error::internal(format!("failed to scan the deletion log: {error}")))??;
+        Ok(is_done)
     }
 
-    fn read(&mut self, scm: &Scm, most: usize) -> Result<bool> {
+    fn read(&mut self, scm: &Scm, limit: usize) -> Result<bool> {
         let store = scm.log.store();
-        for (read, deletion) in deleted_block::scan(&*store, self.through).map_err(storage)?.enumerate() {
-            if read == most {
+        for (scanned, deletion) in deleted_block::scan(&*store, self.through).map_err(storage_error)?.enumerate() {
+            if scanned == limit {
                 return Ok(false);
             }
-            let deletion = deletion.map_err(storage)?;
+            let deletion = deletion.map_err(storage_error)?;
             self.through = deletion.transaction;
-            let named = deletion.containers.iter().map(|(id, _)| *id).filter(|id| self.clean.contains(id));
-            let named: Vec<ContainerId> = named.collect();
-            if named.is_empty() {
+            let affected = deletion.containers.iter().map(|(id, _)| *id).filter(|id| self.clean.contains(id));
+            let affected: Vec<ContainerId> = affected.collect();
+            if affected.is_empty() {
                 continue;
             }
-            let answers = scm.deletes.lock().answers(deletion.transaction);
-            for id in named {
-                let container = container::get(&*store, id).map_err(storage)?;
-                if !container.is_some_and(|container| container.members.iter().all(|member| answers.contains(member))) {
+            let acked = scm.deletes.lock().acked_by(deletion.transaction);
+            for id in affected {
+                let container = container::get(&*store, id).map_err(storage_error)?;
+                if !container.is_some_and(|container| container.members.iter().all(|member| acked.contains(member))) {
                     self.clean.remove(&id);
                 }
             }
@@ -82,13 +82,13 @@ mod tests {
 
     /// More than a thousand transactions wait for a datanode that is permanently lost.
     #[tokio::test]
-    async fn deletes_that_never_end_hold_up_only_containers_that_wait_for_them() {
-        let [alive, gone] = [1, 2].map(|n| DatanodeId::from_bytes([n; 16]));
+    async fn stuck_deletes_block_only_their_own_containers() {
+        let [alive, dead] = [1, 2].map(|n| DatanodeId::from_bytes([n; 16]));
         let id = |n| ContainerId::new(n).unwrap();
         let wakeups = Arc::new(Wakeups::default());
         let log = Arc::new(LocalLog::new(wakeups.clone()));
         let mut rows = Batch::new();
-        for (n, member) in [(1, gone), (2, alive), (3, alive), (4, alive)] {
+        for (n, member) in [(1, dead), (2, alive), (3, alive), (4, alive)] {
             let container = Container {
                 id: id(n),
                 state: ContainerState::Closed,
@@ -105,24 +105,25 @@ mod tests {
             };
             container.put(&mut rows, None);
         }
-        let of = |containers: &[u64]| containers.iter().map(|n| (id(*n), vec![Range { first: 1, count: 1 }])).collect();
+        let first_block_of =
+            |containers: &[u64]| containers.iter().map(|n| (id(*n), vec![Range { first: 1, count: 1 }])).collect();
         for transaction in 1..=1200 {
-            Deletion { transaction, containers: of(&[1]) }.put(&mut rows);
+            Deletion { transaction, containers: first_block_of(&[1]) }.put(&mut rows);
         }
         // This transaction also covers containers 2 and 3, whose member is alive.
-        Deletion { transaction: 1201, containers: of(&[1, 2, 3]) }.put(&mut rows);
+        Deletion { transaction: 1201, containers: first_block_of(&[1, 2, 3]) }.put(&mut rows);
         log.store().write(&rows).unwrap();
         let scm = Scm::new(config(), secret().cluster, Env::system(), log, wakeups).unwrap();
         let mut sweep = Sweep::new((1..=4).map(id).collect());
         assert!(!sweep.read(&scm, 1000).unwrap() && sweep.through == 1000, "the log is read in steps");
-        scm.deletes.lock().answered(alive, 1201);
-        scm.deletes.lock().answered(alive, 1200);
-        assert!(sweep.go_on(&scm).await.unwrap());
+        scm.deletes.lock().record_ack(alive, 1201);
+        scm.deletes.lock().record_ack(alive, 1200);
+        assert!(sweep.advance(&scm).await.unwrap());
         assert_eq!(sweep, Sweep { clean: (2..=4).map(id).collect(), through: 1201 });
 
-        scm.deletes.lock().finished(1201);
+        scm.deletes.lock().forget(1201);
         let mut sweep = Sweep::new((1..=4).map(id).collect());
-        assert!(sweep.go_on(&scm).await.unwrap());
+        assert!(sweep.advance(&scm).await.unwrap());
         assert_eq!(
             sweep.clean,
             BTreeSet::from([id(4)]),

@@ -39,7 +39,7 @@ impl Queues {
     /// Removes the queue of a stream that has ended, unless a newer stream has replaced it.
     pub fn close(&self, node: DatanodeId, stream: u64) {
         let mut queues = self.queues.lock();
-        if queues.get(&node).is_some_and(|(present, _)| *present == stream) {
+        if queues.get(&node).is_some_and(|(current, _)| *current == stream) {
             queues.remove(&node);
         }
     }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_full_queue_drops_and_a_replaced_one_does_not_close_its_successor() {
+    async fn full_queue_drops_commands_and_old_stream_cannot_close_its_successor() {
         let queues = Queues::default();
         let node = DatanodeId::from_bytes([1; 16]);
         let send = |term| queues.send(node, term, Command::FullReport(SendFullReport {}));

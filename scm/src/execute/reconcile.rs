@@ -11,10 +11,10 @@ use ozone_proto::scm::v1::{ReplicateContainer, node_command};
 
 use crate::core::Command;
 use crate::executor::address;
-use crate::leading::Leading;
-use crate::observe::replica_map::SeenReplica;
-use crate::plan::compare::{Comparison, Observed};
-use crate::scm::{Scm, Seen, storage};
+use crate::leadership::LeaderTerm;
+use crate::observe::replica_map::ReportedReplica;
+use crate::plan::compare::{Comparison, ReplicaSummary};
+use crate::scm::{ObservedState, Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
 use crate::tables::node;
@@ -24,31 +24,35 @@ const TRACKED_MAX: usize = 20_000;
 /// LIMIT: a datanode that has this many replication tasks and merges is sent no further merge.
 const PER_NODE_MAX: usize = 64;
 /// Initial and maximum backoff before repeating a merge that changed nothing. The backoff doubles each time.
-const PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+const BACKOFF: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 
 /// Returns the reported replicas of a container.
-pub(super) fn observe(seen: &Seen, id: ContainerId, stale: &BTreeSet<DatanodeId>) -> Vec<Observed> {
-    let one = |(node, replica): (DatanodeId, &SeenReplica)| {
-        let (process, merged) = (seen.nodes.get(node), seen.replicas.merged(id, replica));
-        Observed {
+pub(super) fn observed_replicas(
+    seen: &ObservedState,
+    id: ContainerId,
+    stale: &BTreeSet<DatanodeId>,
+) -> Vec<ReplicaSummary> {
+    let to_observed = |(node, replica): (DatanodeId, &ReportedReplica)| {
+        let (process, merged) = (seen.nodes.get(node), seen.replicas.merge_status(id, replica));
+        ReplicaSummary {
             node,
             incarnation: process.map(|process| process.incarnation).unwrap_or_default(),
-            is_current: process.is_some_and(|process| process.speaks) && !stale.contains(&node),
+            is_current: process.is_some_and(|process| process.is_report_current) && !stale.contains(&node),
             state: replica.state(),
             digest: replica.digest().copied(),
-            place: replica.place(),
+            position: replica.position(),
             blocks: replica.blocks() as u32,
             deleted: replica.deleted(),
             block_ids: replica.block_ids(),
-            merged: merged.token,
+            merge_token: merged.token,
             revision: merged.revision,
         }
     };
-    seen.replicas.get(id).map(one).collect()
+    seen.replicas.get(id).map(to_observed).collect()
 }
 
 /// A replica that must merge the blocks and deletes of other replicas.
-pub(super) struct Behind {
+pub(super) struct MergeTask {
     pub container: Container,
     pub node: DatanodeId,
     /// The other replicas, each with its shard.
@@ -56,13 +60,13 @@ pub(super) struct Behind {
     token: u32,
 }
 
-impl Behind {
+impl MergeTask {
     /// Returns the task that merges all other replicas into the replica on `node`, or `None` if there is nothing to
     /// merge.
-    pub fn of(comparison: Comparison<'_>, node: DatanodeId) -> Option<Self> {
+    pub fn for_replica(comparison: Comparison<'_>, node: DatanodeId) -> Option<Self> {
         let container = comparison.container;
-        let shard = |replica: &Observed| match (container.replication.redundancy, replica.place) {
-            (Redundancy::Ec(_), 0) => container.place(replica.node),
+        let shard = |replica: &ReplicaSummary| match (container.replication.redundancy, replica.position) {
+            (Redundancy::Ec(_), 0) => container.replica_index(replica.node),
             (Redundancy::Ec(_), place) => place,
             _ => 0,
         };
@@ -74,23 +78,25 @@ impl Behind {
 
     /// Sends the command, and returns false if the datanode's queue is full. With `skips_lost` the merge gives up on
     /// blocks that no replica can read.
-    fn send(&self, scm: &Scm, leading: Leading, skips_lost: bool) -> Result<bool> {
+    fn send(&self, scm: &Scm, leading: LeaderTerm, skips_lost: bool) -> Result<bool> {
         let (store, container) = (scm.log.store(), &self.container);
         let mut sources = Vec::with_capacity(self.sources.len());
         for (source, _) in &self.sources {
             // The token vouches for all sources, so none may be left out.
-            let record = node::get(&*store, *source).map_err(storage)?;
+            let record = node::get(&*store, *source).map_err(storage_error)?;
             sources.push(address(
                 &record.ok_or_else(|| Error::internal(format!("the record of datanode {source} was not found")))?,
             ));
         }
         let mut members = container.members.clone();
-        if !container.has(self.node) {
+        if !container.has_member(self.node) {
             // A shard that is being moved takes the position for which it was created.
-            let seen = scm.seen.lock();
-            let place = seen.replicas.get(container.id).find(|(node, _)| *node == self.node).map(|(_, it)| it.place());
-            let at = place.and_then(|place| place.checked_sub(1)).filter(|_| container.replication.scheme().is_some());
-            match at.and_then(|at| members.get_mut(at as usize)) {
+            let seen = scm.observed.lock();
+            let place =
+                seen.replicas.get(container.id).find(|(node, _)| *node == self.node).map(|(_, it)| it.position());
+            let index =
+                place.and_then(|place| place.checked_sub(1)).filter(|_| container.replication.scheme().is_some());
+            match index.and_then(|at| members.get_mut(at as usize)) {
                 Some(member) => *member = self.node,
                 None => members.push(self.node),
             }
@@ -117,7 +123,7 @@ struct Progress {
     token: u32,
     /// When the next command may be sent, in boot time.
     due: Duration,
-    pause: Duration,
+    backoff: Duration,
     is_counted: bool,
 }
 
@@ -136,53 +142,54 @@ impl Merges {
     ///
     /// A merge is sent only after two checks have seen the difference, because in-flight deletes resolve most
     /// differences.
-    pub fn drive(&mut self, scm: &Scm, leading: Option<Leading>, now: Duration, behind: &[Behind]) -> Result<()> {
+    pub fn drive(&mut self, scm: &Scm, leading: Option<LeaderTerm>, now: Duration, tasks: &[MergeTask]) -> Result<()> {
         let before = std::mem::take(&mut self.0);
-        let key = |behind: &Behind| (behind.container.id, behind.node);
-        let (known, new): (Vec<&Behind>, Vec<&Behind>) = behind.iter().partition(|it| before.contains_key(&key(it)));
+        let key = |task: &MergeTask| (task.container.id, task.node);
+        let (tracked, new): (Vec<&MergeTask>, Vec<&MergeTask>) =
+            tasks.iter().partition(|it| before.contains_key(&key(it)));
         let mut sent = HashMap::<DatanodeId, usize>::new();
-        for behind in known {
-            let progress = self.0.entry(key(behind)).or_insert(before[&key(behind)]);
-            if progress.token != behind.token {
-                *progress = Progress { token: behind.token, due: now, pause: PAUSES[0], ..*progress };
+        for task in tracked {
+            let progress = self.0.entry(key(task)).or_insert(before[&key(task)]);
+            if progress.token != task.token {
+                *progress = Progress { token: task.token, due: now, backoff: BACKOFF[0], ..*progress };
             }
             let Some(leading) = leading.filter(|_| now >= progress.due) else { continue };
-            let sent = sent.entry(behind.node).or_default();
-            let is_busy = scm.seen.lock().nodes.get(behind.node).is_none_or(|node| {
-                node.copying.contains(&behind.container.id) || node.copying.len() + *sent >= PER_NODE_MAX
+            let sent = sent.entry(task.node).or_default();
+            let is_busy = scm.observed.lock().nodes.get(task.node).is_none_or(|node| {
+                node.replicating.contains(&task.container.id) || node.replicating.len() + *sent >= PER_NODE_MAX
             });
-            if is_busy || !behind.send(scm, leading, false)? {
+            if is_busy || !task.send(scm, leading, false)? {
                 continue;
             }
             *sent += 1;
             if !progress.is_counted {
                 scm.metrics.catch_ups.increment(1);
-                tracing::info!(container = %behind.container.id, datanode = %behind.node, "merging replicas that differ");
+                tracing::info!(container = %task.container.id, datanode = %task.node, "merging replicas that differ");
             }
-            let pause = (progress.pause * 2).min(PAUSES[1]);
-            *progress = Progress { due: now + progress.pause, pause, is_counted: true, ..*progress };
+            let backoff = (progress.backoff * 2).min(BACKOFF[1]);
+            *progress = Progress { due: now + progress.backoff, backoff, is_counted: true, ..*progress };
         }
-        for behind in new.into_iter().take(TRACKED_MAX.saturating_sub(self.0.len())) {
-            self.0.insert(key(behind), Progress { token: behind.token, due: now, pause: PAUSES[0], is_counted: false });
+        for task in new.into_iter().take(TRACKED_MAX.saturating_sub(self.0.len())) {
+            self.0.insert(key(task), Progress { token: task.token, due: now, backoff: BACKOFF[0], is_counted: false });
         }
         Ok(())
     }
 }
 
-fn find(scm: &Scm, id: ContainerId) -> Result<(Leading, Container)> {
-    let found = container::get(&*scm.log.store(), id).map_err(storage)?;
+fn get_as_leader(scm: &Scm, id: ContainerId) -> Result<(LeaderTerm, Container)> {
+    let found = container::get(&*scm.log.store(), id).map_err(storage_error)?;
     let not_yet = || Error::new(ErrorCode::Unavailable, "this SCM has only just become the leader; try again");
-    scm.leadership.now().zip(found).ok_or_else(not_yet)
+    scm.leadership.current().zip(found).ok_or_else(not_yet)
 }
 
 /// Tells every member with a readable replica to merge all other replicas.
-fn merge_now(scm: &Scm, leading: Leading, container: &Container, skips_lost: bool) -> Result<()> {
-    let stale = scm.stale(scm.env.clock.boot())?;
-    let replicas = observe(&scm.seen.lock(), container.id, &stale);
+fn merge_now(scm: &Scm, leading: LeaderTerm, container: &Container, skips_lost: bool) -> Result<()> {
+    let stale = scm.stale_datanodes(scm.env.clock.boot())?;
+    let replicas = observed_replicas(&scm.observed.lock(), container.id, &stale);
     let comparison = Comparison { container, replicas: &replicas };
-    for behind in comparison.sound_members().filter_map(|member| Behind::of(comparison, member.node)) {
-        if !behind.send(scm, leading, skips_lost)? {
-            let text = format!("the command queue of datanode {} is full; try again later", behind.node);
+    for task in comparison.healthy_members().filter_map(|member| MergeTask::for_replica(comparison, member.node)) {
+        if !task.send(scm, leading, skips_lost)? {
+            let text = format!("the command queue of datanode {} is full; try again later", task.node);
             return Err(Error::new(ErrorCode::Unavailable, text));
         }
     }
@@ -191,7 +198,7 @@ fn merge_now(scm: &Scm, leading: Leading, container: &Container, skips_lost: boo
 
 /// Merges the replicas of a container at an admin's request, whether they differ or not.
 pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
-    let (leading, container) = find(scm, id)?;
+    let (leading, container) = get_as_leader(scm, id)?;
     if container.state != ContainerState::Closed || matches!(container.replication.redundancy, Redundancy::EcPacked(_))
     {
         let text = format!(
@@ -205,7 +212,7 @@ pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
 
 /// Resets a container's mark at an admin's request, and lets merges give up on blocks that no replica can read.
 pub(crate) async fn accept_loss(scm: &Scm, id: ContainerId) -> Result<()> {
-    let (leading, container) = find(scm, id)?;
+    let (leading, container) = get_as_leader(scm, id)?;
     if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
         // Without its mark, a shard that was rolled back would be used to compute wrong parity.
         let text = format!("cannot accept the loss of packed container {id}: delete or rewrite its keys instead");
@@ -214,7 +221,7 @@ pub(crate) async fn accept_loss(scm: &Scm, id: ContainerId) -> Result<()> {
     tracing::warn!(container = %id, mark = ?container.mark, "an admin accepted the loss of blocks");
     let containers = vec![(id, container.mark.clone(), Mark::default())];
     scm.log.propose(None, Command::SetContainerMarks { containers }).await?;
-    scm.wakeups.look_at(vec![id]);
+    scm.wakeups.mark_changed(vec![id]);
     match container.state {
         ContainerState::Closed => merge_now(scm, leading, &container, true),
         _ => Ok(()),

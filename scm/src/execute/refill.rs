@@ -13,7 +13,7 @@ use ozone_common::{ErrorCode, Result};
 use tokio_util::sync::CancellationToken;
 
 use crate::core::Command;
-use crate::scm::{Scm, storage};
+use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, Phase};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -33,8 +33,8 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
                 && error.code != ErrorCode::NotLeader
             {
                 static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                if let Some(held_back) = LIMIT.pass() {
-                    tracing::warn!(%error, held_back, "failed to refill spent containers; retrying");
+                if let Some(suppressed) = LIMIT.pass() {
+                    tracing::warn!(%error, suppressed, "failed to refill spent containers; retrying");
                 }
             }
         }
@@ -43,16 +43,16 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 }
 
 async fn tick(scm: &Scm) -> Result<()> {
-    if scm.leadership.now().is_none() || scm.seen.lock().safe_mode.is_on() {
+    if scm.leadership.current().is_none() || scm.observed.lock().safe_mode.is_on() {
         return Ok(());
     }
     let (now_ms, size) = (scm.env.clock.now_ms(), scm.config.container_size.get());
-    let mut found: Vec<(ContainerId, u64)> = Vec::new();
-    for container in container::in_phase(&*scm.log.store(), Phase::Spent, None).map_err(storage)? {
-        let reported = scm.seen.lock().replicas.get(container.id).map(|(_, replica)| replica.used).max();
-        found.extend(plan(&container, reported, now_ms, size).map(|used| (container.id, used)));
+    let mut refills: Vec<(ContainerId, u64)> = Vec::new();
+    for container in container::in_phase(&*scm.log.store(), Phase::Spent, None).map_err(storage_error)? {
+        let reported = scm.observed.lock().replicas.get(container.id).map(|(_, replica)| replica.used).max();
+        refills.extend(plan(&container, reported, now_ms, size).map(|used| (container.id, used)));
     }
-    for containers in found.chunks(BATCH_MAX) {
+    for containers in refills.chunks(BATCH_MAX) {
         scm.log.propose(None, Command::RefillContainers { containers: containers.to_vec() }).await?;
     }
     Ok(())

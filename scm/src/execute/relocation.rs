@@ -8,56 +8,64 @@ use std::sync::Arc;
 use ozone_common::id::DatanodeId;
 use ozone_common::{Error, ErrorCode, Result, RetryClass};
 
-use super::agenda::Looks;
-use super::in_flight::Ask;
+use super::health_check::{CheckResult, ClusterView, Move, MoveReason, Moves, RepairTask};
+use super::in_flight::PendingOp;
+use super::repair_queue::CheckBatch;
 use super::replicator::Replicator;
-use super::survey::{Move, Moves, Reason, Surroundings, Survey, Wanted};
 use super::targets::Targets;
-use crate::plan::placement::{Candidate, mean_fullness};
-use crate::plan::replication::Missing;
-use crate::plan::spread::{Place, crowd};
-use crate::scm::{Scm, Steering, storage};
+use crate::plan::placement::{Candidate, mean_utilization};
+use crate::plan::replication::MissingReplica;
+use crate::plan::spread::{FailureDomain, count_colocated};
+use crate::scm::{RepairSettings, Scm, storage_error};
 use crate::tables::sequence::Sequence;
 
 /// LIMIT: maximum number of containers that a dry run checks.
-const LOOKS: usize = 50_000;
+const DRY_RUN_CHECKS_MAX: usize = 50_000;
 /// LIMIT: concurrent moves are limited to one per datanode, or to this number if that is more.
 const MOVES_MIN: usize = 8;
 
 /// Returns the moves that the container balancer would start now with `threshold`, without starting them.
-pub(crate) async fn rehearse(scm: &Arc<Scm>, threshold: f64) -> Result<Moves> {
-    let Some(leading) = scm.leadership.now() else {
+pub(crate) async fn balancer_dry_run(scm: &Arc<Scm>, threshold: f64) -> Result<Moves> {
+    let Some(leading) = scm.leadership.current() else {
         let text = "this SCM has only just become the leader; try again";
         return Err(Error::new(ErrorCode::Unavailable, text).with_retry(RetryClass::Same));
     };
-    if scm.seen.lock().safe_mode.is_on() {
+    if scm.observed.lock().safe_mode.is_on() {
         return Err(Error::new(ErrorCode::SafeMode, "cannot plan replica moves while the SCM is in safe mode"));
     }
     let now = scm.env.clock.boot();
     let mut replicator = Replicator::new(scm.clone());
-    replicator.moving = scm.replication.lock().moving.clone();
+    replicator.moving = scm.replication_report.lock().moving.clone();
     {
         // Learn the tasks in flight from the datanodes' reports, as a new leader does.
-        let seen = scm.seen.lock();
+        let seen = scm.observed.lock();
         replicator.in_flight.refresh(&seen.nodes, &seen.replicas, now);
     }
-    let steering = Steering { balances: true, threshold, ..scm.steering().await? };
+    let settings = RepairSettings { balancer_enabled: true, threshold, ..scm.repair_settings().await? };
     let mut targets = Targets::new(scm.candidates(&[])?, &replicator.in_flight);
-    let around = Surroundings::new(scm, leading, now, steering, &targets.nodes)?;
+    let cluster = ClusterView::new(scm, leading, now, settings, &targets.nodes)?;
     // If there are many containers, check a random range of them as a sample.
-    let last = Sequence::Container.last(&*scm.log.store()).map_err(storage)?;
-    let after = scm.env.rng.below(last.saturating_sub(LOOKS as u64) + 1);
-    let looks = Looks { ids: replicator.moving.keys().copied().collect(), step: LOOKS, after, copies: 0 };
-    let mut survey = replicator.survey(around, looks).await?;
-    replicator.moving = std::mem::take(&mut survey.moving);
-    let mut moves =
-        replicator.relocate(&mut targets, &mut survey, |replicator, wanted, Missing { shard, partial, .. }, to| {
-            let Some(from) = replicator.sources(wanted, shard, to).first().copied() else { return Ok(false) };
-            let ask = Ask::Copy { from: Some(from), shard: Some(shard), bytes: wanted.used, partial };
-            replicator.in_flight.add(wanted.container.id, to, ask, now);
+    let last = Sequence::Container.last(&*scm.log.store()).map_err(storage_error)?;
+    let after = scm.env.rng.below(last.saturating_sub(DRY_RUN_CHECKS_MAX as u64) + 1);
+    let batch = CheckBatch {
+        ids: replicator.moving.keys().copied().collect(),
+        pass_step: DRY_RUN_CHECKS_MAX,
+        pass_cursor: after,
+        tasks_max: 0,
+    };
+    let mut result = replicator.check(cluster, batch).await?;
+    replicator.moving = std::mem::take(&mut result.moving);
+    let mut moves = replicator.relocate(
+        &mut targets,
+        &mut result,
+        |replicator, task, MissingReplica { shard, allow_partial: partial, .. }, to| {
+            let Some(from) = replicator.sources(task, shard, to).first().copied() else { return Ok(false) };
+            let op = PendingOp::Replicate { from: Some(from), shard: Some(shard), bytes: task.used, partial };
+            replicator.in_flight.add(task.container.id, to, op, now);
             Ok(true)
-        })?;
-    moves.retain(|_, moved| moved.reason == Reason::Full);
+        },
+    )?;
+    moves.retain(|_, moved| moved.reason == MoveReason::Overutilized);
     Ok(moves)
 }
 
@@ -67,59 +75,59 @@ impl Replicator {
     pub(super) fn relocate(
         &mut self,
         targets: &mut Targets,
-        survey: &mut Survey,
-        mut ask: impl FnMut(&mut Self, &Wanted, Missing, DatanodeId) -> Result<bool>,
+        result: &mut CheckResult,
+        mut replicate: impl FnMut(&mut Self, &RepairTask, MissingReplica, DatanodeId) -> Result<bool>,
     ) -> Result<Moves> {
-        survey.moves.sort_by_key(|(reason, _, wanted)| (*reason, wanted.container.id));
-        let mean = mean_fullness(&targets.nodes);
-        let mut begun = Moves::new();
-        for (reason, from, wanted) in &survey.moves {
+        result.move_candidates.sort_by_key(|(reason, _, task)| (*reason, task.container.id));
+        let mean = mean_utilization(&targets.nodes);
+        let mut started = Moves::new();
+        for (reason, from, task) in &result.move_candidates {
             if self.moving.len() >= MOVES_MIN.max(targets.nodes.len()) {
                 break;
             }
-            let (reason, from, container) = (*reason, *from, &wanted.container);
-            let Some(to) = self.better(targets, mean, reason, from, wanted) else { continue };
-            let shard = container.replication.scheme().map_or(0, |_| container.place(from));
-            if ask(self, wanted, Missing { shard, renew: None, partial: false }, to)? {
-                let moved = Move { reason, from, to, bytes: wanted.used, differs_since: None };
+            let (reason, from, container) = (*reason, *from, &task.container);
+            let Some(to) = self.choose_move_target(targets, mean, reason, from, task) else { continue };
+            let shard = container.replication.scheme().map_or(0, |_| container.replica_index(from));
+            if replicate(self, task, MissingReplica { shard, overwrite_on: None, allow_partial: false }, to)? {
+                let moved = Move { reason, from, to, bytes: task.used, differs_since: None };
                 self.moving.insert(container.id, moved);
-                begun.insert(container.id, moved);
-                targets.asked(to, &self.in_flight);
+                started.insert(container.id, moved);
+                targets.task_started(to, &self.in_flight);
             }
         }
-        Ok(begun)
+        Ok(started)
     }
 
     /// Returns the best target among the datanodes that are an improvement over `from`. `mean` is the cluster's mean
     /// utilization.
-    fn better(
+    fn choose_move_target(
         &self,
         targets: &Targets,
         mean: f64,
-        reason: Reason,
+        reason: MoveReason,
         from: DatanodeId,
-        wanted: &Wanted,
+        task: &RepairTask,
     ) -> Option<DatanodeId> {
-        let others = wanted.container.members.iter().filter(|node| **node != from);
-        let others: Vec<Place> = others.filter_map(|node| targets.place(*node)).collect();
-        let here = crowd(targets.place(from)?, &others);
+        let others = task.container.members.iter().filter(|node| **node != from);
+        let others: Vec<FailureDomain> = others.filter_map(|node| targets.location(*node)).collect();
+        let source_crowding = count_colocated(targets.location(from)?, &others);
         let is_better = |candidate: &Candidate| {
-            let there = crowd(candidate.place, &others);
-            let better = match reason {
-                Reason::Crowded => there < here,
+            let target_crowding = count_colocated(candidate.failure_domain, &others);
+            let is_improvement = match reason {
+                MoveReason::Misplaced => target_crowding < source_crowding,
                 // The target must stay at or below the mean after all inbound tasks, or it would be the next source.
-                Reason::Full => {
-                    let coming = self.in_flight.bytes_to(candidate.id).saturating_add(wanted.used);
-                    let after = candidate.fullness() + coming as f64 / candidate.capacity.max(1) as f64;
-                    there <= here && after <= mean
+                MoveReason::Overutilized => {
+                    let inbound = self.in_flight.inbound_bytes(candidate.id).saturating_add(task.used);
+                    let after = candidate.utilization() + inbound as f64 / candidate.capacity.max(1) as f64;
+                    target_crowding <= source_crowding && after <= mean
                 }
             };
-            let holds = wanted.holders.iter().any(|holder| holder.node == candidate.id);
-            better && !holds && self.can_take(candidate, wanted)
+            let has_replica = task.holders.iter().any(|holder| holder.node == candidate.id);
+            is_improvement && !has_replica && self.can_accept(candidate, task)
         };
         let rank = |candidate: &Candidate| {
-            let per_mille = (candidate.fullness() * 1000.0) as u64;
-            (crowd(candidate.place, &others), self.in_flight.to(candidate.id), per_mille)
+            let per_mille = (candidate.utilization() * 1000.0) as u64;
+            (count_colocated(candidate.failure_domain, &others), self.in_flight.inbound_load(candidate.id), per_mille)
         };
         targets.best(|n| self.scm.env.rng.below(n), is_better, rank)
     }

@@ -27,23 +27,25 @@ use ozone_proto::common::v1::{Media, NodeAddress};
 use ozone_proto::scm::v1::{DeleteReplica, ReplicaState, ReplicateContainer, node_command};
 use tokio_util::sync::CancellationToken;
 
-use super::agenda::{Agenda, Looks};
-use super::in_flight::{Ask, InFlight, REMOVAL_LIFE_MS};
+use super::health_check::{
+    CheckResult, ClusterView, HealthReport, Move, MoveReason, Moves, RepairTask, check_containers,
+};
+use super::in_flight::{InFlight, PendingOp, REMOVAL_TTL_MS};
 use super::reconcile::Merges;
-use super::survey::{Move, Moves, Reason, Report, Surroundings, Survey, Wanted, survey};
+use super::repair_queue::{CheckBatch, RepairQueue};
 use super::targets::Targets;
 use crate::core::Command;
 use crate::executor::address;
-use crate::leading::Leading;
+use crate::leadership::LeaderTerm;
 use crate::plan::availability::Cause;
 use crate::plan::placement::Candidate;
-use crate::plan::replication::{Health, Holder, Known, Missing};
-use crate::plan::spread::{Place, crowd};
-use crate::scm::{Scm, Steering, storage};
+use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, ReplicaStatus};
+use crate::plan::spread::{FailureDomain, count_colocated};
+use crate::scm::{RepairSettings, Scm, storage_error};
 use crate::tables::container::Container;
 use crate::tables::container_mark::Mark;
 use crate::tables::node;
-use crate::tables::operation::Operation;
+use crate::tables::operational_state::OperationalState;
 
 /// How long replication is deferred for a replica that is about to catch up. A running merge is awaited until it ends.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(60);
@@ -54,25 +56,25 @@ const BATCH_MAX: usize = 1000;
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let interval = scm.config.replication_interval.duration();
     let mut replicator = Replicator::new(scm);
-    let looking = async {
+    let work = async {
         let mut next = tokio::time::Instant::now() + interval;
         loop {
             tokio::time::sleep_until(next).await;
             next = tokio::time::Instant::now() + interval;
-            match replicator.turn().await {
-                Ok(Next::AtOnce) => next = tokio::time::Instant::now(),
-                Ok(Next::InTime) => {}
+            match replicator.tick().await {
+                Ok(NextTick::Immediately) => next = tokio::time::Instant::now(),
+                Ok(NextTick::AfterInterval) => {}
                 Err(error) if error.code == ErrorCode::NotLeader => {}
                 Err(error) => {
                     static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                    if let Some(held_back) = LIMIT.pass() {
-                        tracing::warn!(%error, held_back, "failed to check or repair container replicas; retrying");
+                    if let Some(suppressed) = LIMIT.pass() {
+                        tracing::warn!(%error, suppressed, "failed to check or repair container replicas; retrying");
                     }
                 }
             }
         }
     };
-    shutdown.run_until_cancelled(looking).await;
+    shutdown.run_until_cancelled(work).await;
 }
 
 pub(super) struct Replicator {
@@ -84,179 +86,180 @@ pub(super) struct Replicator {
     merges: Merges,
     /// The time since which replication of each container has been deferred. Entries expire.
     catching_up: BTreeMap<ContainerId, Duration>,
-    agenda: Agenda,
+    repair_queue: RepairQueue,
     /// The source of [`HealthReport::peak_blocking`].
-    at_first: BTreeMap<DatanodeId, (u64, u64)>,
+    peak_blocking: BTreeMap<DatanodeId, (u64, u64)>,
     /// The source of [`HealthReport::moved`].
     moved: (u64, u64),
 }
 
 /// When the next iteration is due.
-enum Next {
-    InTime,
-    AtOnce,
+enum NextTick {
+    AfterInterval,
+    Immediately,
 }
 
 impl Replicator {
     pub(super) fn new(scm: Arc<Scm>) -> Self {
-        let (in_flight, moving, merges, catching_up, agenda, at_first, moved) = Default::default();
-        Self { scm, term: 0, in_flight, moving, merges, catching_up, agenda, at_first, moved }
+        let (in_flight, moving, merges, catching_up, repair_queue, peak_blocking, moved) = Default::default();
+        Self { scm, term: 0, in_flight, moving, merges, catching_up, repair_queue, peak_blocking, moved }
     }
 
-    async fn turn(&mut self) -> Result<Next> {
+    async fn tick(&mut self) -> Result<NextTick> {
         // Drain the changes even on a follower or in safe mode. Dropping them is safe, because a full pass follows.
-        let changed = self.scm.wakeups.take_copies();
-        let Some(leading) = self.scm.leadership.now() else {
+        let changed = self.scm.wakeups.take_for_replicator();
+        let Some(leading) = self.scm.leadership.current() else {
             // Only the leader's report is up to date.
-            self.publish(Report::default());
-            return Ok(Next::InTime);
+            self.publish(HealthReport::default());
+            return Ok(NextTick::AfterInterval);
         };
         let now = self.scm.env.clock.boot();
         // In safe mode nothing is changed. Health is reported once absent datanodes count as STALE.
-        let in_safe_mode = self.scm.seen.lock().safe_mode.is_on();
-        if in_safe_mode && now.saturating_sub(self.scm.started) < self.scm.intervals().stale {
-            return Ok(Next::InTime);
+        let in_safe_mode = self.scm.observed.lock().safe_mode.is_on();
+        if in_safe_mode && now.saturating_sub(self.scm.started) < self.scm.health_timeouts().stale {
+            return Ok(NextTick::AfterInterval);
         }
         if leading.term != self.term {
             *self = Self { term: leading.term, ..Self::new(self.scm.clone()) };
         }
         self.refresh(now);
-        let steering = self.scm.steering().await?;
+        let settings = self.scm.repair_settings().await?;
         let mut targets = Targets::new(self.scm.candidates(&[])?, &self.in_flight);
-        let around = Surroundings::new(&self.scm, leading, now, steering, &targets.nodes)?;
-        let mut looks = self.agenda.next(changed, around.basis.clone(), targets.room(&self.in_flight));
-        looks.ids.extend(self.moving.keys().copied().chain(self.merges.containers()));
-        let mut survey = match self.survey(around, looks.clone()).await {
-            Ok(survey) => survey,
+        let cluster = ClusterView::new(&self.scm, leading, now, settings, &targets.nodes)?;
+        let mut batch =
+            self.repair_queue.next_batch(changed, cluster.node_states.clone(), targets.free_slots(&self.in_flight));
+        batch.ids.extend(self.moving.keys().copied().chain(self.merges.containers()));
+        let mut result = match self.check(cluster, batch.clone()).await {
+            Ok(result) => result,
             Err(error) => {
                 // Reset the queue, so that a new full pass covers the containers of the failed batch.
-                self.agenda = Agenda::default();
+                self.repair_queue = RepairQueue::default();
                 return Err(error);
             }
         };
-        self.agenda.take_in(&looks, &mut survey);
+        self.repair_queue.record(&batch, &mut result);
         if in_safe_mode {
             let report = self.report();
             self.publish(report);
-            return Ok(Next::InTime);
+            return Ok(NextTick::AfterInterval);
         }
         // ORDER: store marks before any change of members, because a mark may have to flag a new member's data as
         // incomplete.
-        for containers in survey.marks.chunks(BATCH_MAX) {
+        for containers in result.marks.chunks(BATCH_MAX) {
             self.scm.log.propose(None, Command::SetContainerMarks { containers: containers.to_vec() }).await?;
         }
         let is_new_loss = |(_, before, after): &&(_, Option<Mark>, Mark)| {
             after.is_lost && before.as_ref().is_none_or(|before| !before.is_lost)
         };
-        for (id, ..) in survey.marks.iter().filter(is_new_loss) {
+        for (id, ..) in result.marks.iter().filter(is_new_loss) {
             tracing::error!(
                 container = %id,
                 "all replicas lack blocks that the container had; bring back the datanodes or disks that hold them, \
                  or run `ozone admin container accept-loss`"
             );
         }
-        self.scm.wakeups.settle(std::mem::take(&mut survey.settle));
-        for containers in survey.close.chunks(BATCH_MAX) {
+        self.scm.wakeups.wake_closer(std::mem::take(&mut result.for_closer));
+        for containers in result.close.chunks(BATCH_MAX) {
             self.scm.log.propose(None, Command::CloseContainers { containers: containers.to_vec() }).await?;
         }
         // An admin may have stopped the replication manager during the check.
-        let steering = self.scm.steering().await?;
-        self.merges.drive(&self.scm, steering.repairs.then_some(leading), now, &survey.behind)?;
-        if steering.repairs {
-            self.repair(leading, now, steering, looks.copies, &mut targets, &mut survey).await?;
+        let settings = self.scm.repair_settings().await?;
+        self.merges.drive(&self.scm, settings.repair_enabled.then_some(leading), now, &result.merges)?;
+        if settings.repair_enabled {
+            self.repair(leading, now, settings, batch.tasks_max, &mut targets, &mut result).await?;
         }
         let report = self.report();
-        self.settle(&report).await?;
+        self.advance_operational_states(&report).await?;
         self.publish(report);
-        Ok(if self.agenda.is_in_haste() { Next::AtOnce } else { Next::InTime })
+        Ok(if self.repair_queue.has_backlog() { NextTick::Immediately } else { NextTick::AfterInterval })
     }
 
     /// Makes a report visible to admins, in metrics and in the readiness response.
-    fn publish(&self, report: Report) {
+    fn publish(&self, report: HealthReport) {
         let metrics = &self.scm.metrics;
-        let few: u64 = report.counts.range(..=Health::UnderReplicated).map(|(_, count)| count).sum();
+        let few: u64 = report.counts.range(..=ContainerHealth::UnderReplicated).map(|(_, count)| count).sum();
         metrics.containers_under_replicated.set(few as f64);
-        metrics.containers_missing.set(report.count(Health::Missing) as f64);
-        metrics.containers_unhealthy.set(report.count(Health::Unhealthy) as f64);
+        metrics.containers_missing.set(report.count(ContainerHealth::Missing) as f64);
+        metrics.containers_unhealthy.set(report.count(ContainerHealth::Unhealthy) as f64);
         metrics.containers_divergent.set(report.caused_by(Cause::ReplicasDiffer) as f64);
-        *self.scm.replication.lock() = report;
+        *self.scm.replication_report.lock() = report;
     }
 
-    fn report(&mut self) -> Report {
-        let found = self.agenda.report();
-        self.at_first.retain(|node, _| self.agenda.operations().contains_key(node));
-        for (node, needed) in &found.needed {
-            let (containers, bytes) = self.at_first.entry(*node).or_default();
-            (*containers, *bytes) = (needed.containers.max(*containers), needed.bytes.max(*bytes));
+    fn report(&mut self) -> HealthReport {
+        let summary = self.repair_queue.report();
+        self.peak_blocking.retain(|node, _| self.repair_queue.operational_states().contains_key(node));
+        for (node, blocking) in &summary.blocking {
+            let (containers, bytes) = self.peak_blocking.entry(*node).or_default();
+            (*containers, *bytes) = (blocking.containers.max(*containers), blocking.bytes.max(*bytes));
         }
-        let named = found.needed.values().flat_map(|needed| &needed.some);
-        Report {
-            copying: self.in_flight.copies(),
+        let listed = summary.blocking.values().flat_map(|blocking| &blocking.examples);
+        HealthReport {
+            replicating: self.in_flight.task_count(),
             moving: self.moving.clone(),
-            at_first: self.at_first.clone(),
-            failing: named.filter_map(|id| Some((*id, self.in_flight.failures(*id)?))).collect(),
-            is_whole: !self.agenda.is_in_haste(),
+            peak_blocking: self.peak_blocking.clone(),
+            failing: listed.filter_map(|id| Some((*id, self.in_flight.failures(*id)?))).collect(),
+            is_complete: !self.repair_queue.has_backlog(),
             moved: self.moved,
-            ..found
+            ..summary
         }
     }
 
     /// Updates the pending operations and moves from the latest reports.
     fn refresh(&mut self, now: Duration) {
-        let seen = self.scm.seen.lock();
+        let seen = self.scm.observed.lock();
         self.in_flight.refresh(&seen.nodes, &seen.replicas, now);
         self.catching_up.retain(|_, since| now.saturating_sub(*since) < 10 * CATCH_UP_WAIT);
         // Forget a move whose replica was not created, so that it is planned again.
-        let is_there = |id: &ContainerId, to: &DatanodeId| {
+        let has_closed_replica = |id: &ContainerId, to: &DatanodeId| {
             let mut replicas = seen.replicas.get(*id);
             replicas.any(|(node, replica)| node == *to && replica.state() == ReplicaState::Closed)
         };
         let in_flight = &self.in_flight;
-        self.moving.retain(|id, Move { to, .. }| in_flight.has(*id, *to) || is_there(id, to));
+        self.moving.retain(|id, Move { to, .. }| in_flight.is_pending(*id, *to) || has_closed_replica(id, to));
     }
 
-    pub(super) async fn survey(&self, mut around: Surroundings, looks: Looks) -> Result<Survey> {
+    pub(super) async fn check(&self, mut cluster: ClusterView, batch: CheckBatch) -> Result<CheckResult> {
         let scm = self.scm.clone();
-        (around.moving, around.removing) = (self.moving.clone(), self.in_flight.removals());
-        around.differed = self.merges.containers();
-        let survey = tokio::task::spawn_blocking(move || survey(&scm, &around, &looks));
-        survey.await.map_err(|error| Error::internal(format!("failed to check containers: {error}")))?
+        (cluster.moving, cluster.removing) = (self.moving.clone(), self.in_flight.removals());
+        cluster.differed = self.merges.containers();
+        let task = tokio::task::spawn_blocking(move || check_containers(&scm, &cluster, &batch));
+        task.await.map_err(|error| Error::internal(format!("failed to check containers: {error}")))?
     }
 
     /// Starts the repairs that the check planned: changes members, and removes, replicates and moves replicas.
     async fn repair(
         &mut self,
-        leading: Leading,
+        leading: LeaderTerm,
         now: Duration,
-        steering: Steering,
-        copies: usize,
+        settings: RepairSettings,
+        tasks_max: usize,
         targets: &mut Targets,
-        survey: &mut Survey,
+        result: &mut CheckResult,
     ) -> Result<()> {
-        for containers in survey.members.chunks(BATCH_MAX) {
+        for containers in result.members.chunks(BATCH_MAX) {
             self.scm.log.propose(None, Command::SetMembers { containers: containers.to_vec() }).await?;
         }
-        for (id, _, members) in &survey.members {
-            let moved = self.moving.get(id).filter(|moved| moved.reason == Reason::Full);
+        for (id, _, members) in &result.members {
+            let moved = self.moving.get(id).filter(|moved| moved.reason == MoveReason::Overutilized);
             if let Some(moved) = moved.filter(|moved| members.contains(&moved.to) && !members.contains(&moved.from)) {
                 self.moved = (self.moved.0 + 1, self.moved.1 + moved.bytes);
             }
         }
-        let (asked, not_after_ms) = (self.scm.env.clock.boot(), self.scm.now_ms() + REMOVAL_LIFE_MS);
-        for (node, id) in std::mem::take(&mut survey.remove) {
+        let (sent_at, not_after_ms) = (self.scm.env.clock.boot(), self.scm.now_ms() + REMOVAL_TTL_MS);
+        for (node, id) in std::mem::take(&mut result.remove) {
             let command = node_command::Command::DeleteReplica(DeleteReplica { container: id.get(), not_after_ms });
-            if !self.in_flight.has(id, node) && self.scm.queues.send(node, leading.term, command) {
+            if !self.in_flight.is_pending(id, node) && self.scm.queues.send(node, leading.term, command) {
                 tracing::debug!(container = %id, datanode = %node, "removing an excess replica");
-                self.in_flight.add(id, node, Ask::Remove, asked);
+                self.in_flight.add(id, node, PendingOp::Remove, sent_at);
             }
         }
-        self.moving = std::mem::take(&mut survey.moving);
-        self.copy(leading, now, copies, targets, survey)?;
-        survey.moves.retain(|(reason, ..)| steering.balances || *reason != Reason::Full);
-        let begun = self.relocate(targets, survey, |replicator, wanted, missing, to| {
-            replicator.ask(leading, now, wanted, missing, to)
+        self.moving = std::mem::take(&mut result.moving);
+        self.start_replication(leading, now, tasks_max, targets, result)?;
+        result.move_candidates.retain(|(reason, ..)| settings.balancer_enabled || *reason != MoveReason::Overutilized);
+        let started = self.relocate(targets, result, |replicator, task, missing, to| {
+            replicator.send_replicate(leading, now, task, missing, to)
         })?;
-        for (id, Move { reason, from, to, .. }) in begun {
+        for (id, Move { reason, from, to, .. }) in started {
             tracing::info!(container = %id, %from, %to, ?reason, "moving a replica");
         }
         Ok(())
@@ -264,112 +267,121 @@ impl Replicator {
 
     /// Returns whether to defer replication because an existing replica is catching up. A container without spare
     /// replicas never waits.
-    pub(super) fn waits_for_catch_up(&mut self, wanted: &Wanted, now: Duration) -> bool {
-        if wanted.update.is_none() || wanted.spare == 0 {
+    pub(super) fn waits_for_catch_up(&mut self, task: &RepairTask, now: Duration) -> bool {
+        if task.catching_up.is_none() || task.spare == 0 {
             return false;
         }
-        now.saturating_sub(*self.catching_up.entry(wanted.container.id).or_insert(now)) < CATCH_UP_WAIT
+        now.saturating_sub(*self.catching_up.entry(task.container.id).or_insert(now)) < CATCH_UP_WAIT
     }
 
     /// Starts about `limit` replication tasks, the most urgent first.
-    fn copy(
+    fn start_replication(
         &mut self,
-        leading: Leading,
+        leading: LeaderTerm,
         now: Duration,
-        most: usize,
+        limit: usize,
         targets: &mut Targets,
-        survey: &mut Survey,
+        result: &mut CheckResult,
     ) -> Result<()> {
-        survey.copy.sort_by_key(|wanted| (wanted.spare, wanted.sound, wanted.container.id));
-        let most = most.min(self.scm.config.replication_tasks_max.saturating_sub(self.in_flight.copies()));
-        let mut begun = 0;
-        for wanted in &survey.copy {
-            if targets.is_exhausted() || begun >= most {
+        result.replicate.sort_by_key(|task| (task.spare, task.readable, task.container.id));
+        let limit = limit.min(self.scm.config.replication_tasks_max.saturating_sub(self.in_flight.task_count()));
+        let mut started = 0;
+        for task in &result.replicate {
+            if targets.is_exhausted() || started >= limit {
                 break;
             }
-            let mut needed = wanted.missing.clone();
-            if self.waits_for_catch_up(wanted, now) {
-                let shard = wanted.update.map_or(0, |node| wanted.container.place(node));
-                let at = needed.iter().position(|missing| [0, shard].contains(&missing.shard));
-                at.into_iter().for_each(|at| _ = needed.remove(at));
+            let mut needed = task.missing.clone();
+            if self.waits_for_catch_up(task, now) {
+                let shard = task.catching_up.map_or(0, |node| task.container.replica_index(node));
+                let index = needed.iter().position(|missing| [0, shard].contains(&missing.shard));
+                index.into_iter().for_each(|index| _ = needed.remove(index));
             }
-            for missing in self.in_flight.not_begun(wanted.container.id, &needed, now) {
-                let Some(target) = self.target(targets, wanted, missing) else { break };
-                if !self.ask(leading, now, wanted, missing, target)? {
+            for missing in self.in_flight.unscheduled(task.container.id, &needed, now) {
+                let Some(target) = self.choose_target(targets, task, missing) else { break };
+                if !self.send_replicate(leading, now, task, missing, target)? {
                     break;
                 }
-                targets.asked(target, &self.in_flight);
-                begun += 1;
-                let id = wanted.container.id;
-                tracing::debug!(container = %id, datanode = %target, replicas = wanted.sound, shard = missing.shard, "replicating a container");
+                targets.task_started(target, &self.in_flight);
+                started += 1;
+                let id = task.container.id;
+                tracing::debug!(container = %id, datanode = %target, replicas = task.readable, shard = missing.shard, "replicating a container");
             }
         }
-        if begun > 0 {
-            tracing::info!(begun, in_flight = self.in_flight.copies(), "started replication tasks");
+        if started > 0 {
+            tracing::info!(started, in_flight = self.in_flight.task_count(), "started replication tasks");
         }
         Ok(())
     }
 
     /// Chooses the datanode that creates a missing replica.
-    pub(super) fn target(&self, targets: &Targets, wanted: &Wanted, missing: Missing) -> Option<DatanodeId> {
-        let (id, container) = (wanted.container.id, &wanted.container);
-        let fits = |candidate: &Candidate| {
-            missing.can_be_on(candidate.id, container, &wanted.holders)
-                && !wanted.kept.contains(&candidate.id)
-                && self.can_take(candidate, wanted)
+    pub(super) fn choose_target(
+        &self,
+        targets: &Targets,
+        task: &RepairTask,
+        missing: MissingReplica,
+    ) -> Option<DatanodeId> {
+        let (id, container) = (task.container.id, &task.container);
+        let is_eligible = |candidate: &Candidate| {
+            missing.can_be_created_on(candidate.id, container, &task.holders)
+                && !task.protected.contains(&candidate.id)
+                && self.can_accept(candidate, task)
         };
         // Spread the replica away from existing replicas and from pending ones, including tasks of this iteration.
-        let members =
-            wanted.holders.iter().filter(|holder| container.has(holder.node) && holder.replica != Known::Lost);
-        let others = members.map(|holder| holder.node).chain(self.in_flight.makers(id));
-        let others: Vec<Place> = others.filter_map(|node| targets.place(node)).collect();
+        let members = task
+            .holders
+            .iter()
+            .filter(|holder| container.has_member(holder.node) && holder.replica != ReplicaStatus::Lost);
+        let others = members.map(|holder| holder.node).chain(self.in_flight.targets(id));
+        let others: Vec<FailureDomain> = others.filter_map(|node| targets.location(node)).collect();
         let media = container.replication.media;
         let rank = |candidate: &Candidate| {
-            let lacks = candidate.room(media) < self.room_for(wanted);
-            let (place, busy) = (crowd(candidate.place, &others), self.in_flight.to(candidate.id));
-            (place, lacks, busy, Reverse(candidate.room(media)))
+            let lacks_space = candidate.free_space(media) < self.required_space(task);
+            let (crowding, load) =
+                (count_colocated(candidate.failure_domain, &others), self.in_flight.inbound_load(candidate.id));
+            (crowding, lacks_space, load, Reverse(candidate.free_space(media)))
         };
-        let other = targets.best(|n| self.scm.env.rng.below(n), fits, rank);
+        let best = targets.best(|n| self.scm.env.rng.below(n), is_eligible, rank);
         let is_idle = |node: &DatanodeId| {
-            targets.get(*node).is_some_and(|candidate| candidate.healthy) && !self.in_flight.has(id, *node)
+            targets.get(*node).is_some_and(|candidate| candidate.healthy) && !self.in_flight.is_pending(id, *node)
         };
         // Rebuild corrupt replicas in place one at a time, because each datanode first discards its replica.
-        let is_alone = || self.in_flight.makers(id).next().is_none();
-        other.or_else(|| missing.renew.filter(|node| is_idle(node) && is_alone()))
+        let is_only_task = || self.in_flight.targets(id).next().is_none();
+        best.or_else(|| missing.overwrite_on.filter(|node| is_idle(node) && is_only_task()))
     }
 
     /// Returns whether a datanode has space for the task's replica and no pending operation on its container.
-    pub(super) fn can_take(&self, candidate: &Candidate, wanted: &Wanted) -> bool {
-        candidate.room(None) >= self.room_for(wanted) && !self.in_flight.has(wanted.container.id, candidate.id)
+    pub(super) fn can_accept(&self, candidate: &Candidate, task: &RepairTask) -> bool {
+        candidate.free_space(None) >= self.required_space(task)
+            && !self.in_flight.is_pending(task.container.id, candidate.id)
     }
 
     /// Returns the free bytes that a datanode needs to accept the task's replica.
-    fn room_for(&self, wanted: &Wanted) -> u64 {
-        wanted.used.saturating_add(self.scm.config.min_free_space.get())
+    fn required_space(&self, task: &RepairTask) -> u64 {
+        task.used.saturating_add(self.scm.config.min_free_space.get())
     }
 
     /// Tells `target` to create a missing replica. Returns false if no source is available or the command was dropped.
-    fn ask(
+    fn send_replicate(
         &mut self,
-        leading: Leading,
+        leading: LeaderTerm,
         now: Duration,
-        wanted: &Wanted,
-        missing: Missing,
+        task: &RepairTask,
+        missing: MissingReplica,
         target: DatanodeId,
     ) -> Result<bool> {
-        let (container, shard) = (&wanted.container, missing.shard);
-        let from = self.sources(wanted, shard, target);
-        let Some(first) = from.first().copied() else { return Ok(false) };
+        let (container, shard) = (&task.container, missing.shard);
+        let source_nodes = self.sources(task, shard, target);
+        let Some(first) = source_nodes.first().copied() else { return Ok(false) };
         let (mut sources, mut shards) = (Vec::new(), Vec::new());
-        for source in from {
+        for source in source_nodes {
             if let Some(address) = self.address(source)? {
                 sources.push(address);
-                shards.push(container.place(source));
+                shards.push(container.replica_index(source));
             }
         }
         let mut members: Vec<Bytes> = container.members.iter().map(id_bytes).collect();
         match shard.checked_sub(1).and_then(|at| members.get_mut(at as usize)) {
-            Some(place) => *place = id_bytes(&target),
+            Some(member) => *member = id_bytes(&target),
             None => members.push(id_bytes(&target)),
         }
         let scheme = container.replication.scheme();
@@ -383,22 +395,30 @@ impl Replicator {
             packed: matches!(container.replication.redundancy, Redundancy::EcPacked(_)),
             only_deletes: false,
             merge: 0,
-            keep_existing: !wanted.holders.iter().any(|holder| holder.node == target && holder.replica != Known::Lost),
-            bytes: wanted.used,
+            keep_existing: !task
+                .holders
+                .iter()
+                .any(|holder| holder.node == target && holder.replica != ReplicaStatus::Lost),
+            bytes: task.used,
             media: Media::from(container.replication.media) as i32,
             // A rebuild in place discards the existing replica first, so a partial result must be accepted.
-            partial: missing.partial || missing.renew == Some(target),
+            partial: missing.allow_partial || missing.overwrite_on == Some(target),
         };
         let is_sent = self.scm.queues.send(target, leading.term, node_command::Command::Replicate(command));
         if is_sent {
             let metrics = &self.scm.metrics;
             let counter =
-                if self.was_opened_during_pause(container) { &metrics.catch_ups } else { &metrics.copies_begun };
+                if self.was_opened_degraded(container) { &metrics.catch_ups } else { &metrics.replications_started };
             counter.increment(1);
             self.in_flight.add(
                 container.id,
                 target,
-                Ask::Copy { from: Some(first), shard: Some(shard), bytes: wanted.used, partial: missing.partial },
+                PendingOp::Replicate {
+                    from: Some(first),
+                    shard: Some(shard),
+                    bytes: task.used,
+                    partial: missing.allow_partial,
+                },
                 now,
             );
         }
@@ -407,7 +427,7 @@ impl Replicator {
 
     /// Returns whether a container was recently opened with too few members. Such a container holds only blocks that
     /// were written while a datanode was unavailable, so its first replication counts as that datanode catching up.
-    fn was_opened_during_pause(&self, container: &Container) -> bool {
+    fn was_opened_degraded(&self, container: &Container) -> bool {
         let age_ms = self.scm.now_ms().saturating_sub(container.opened_ms);
         container.epoch == 1
             && container.members.len() < container.replication.replicas()
@@ -415,35 +435,42 @@ impl Replicator {
     }
 
     fn address(&self, node: DatanodeId) -> Result<Option<NodeAddress>> {
-        Ok(node::get(&*self.scm.log.store(), node).map_err(storage)?.as_ref().map(address))
+        Ok(node::get(&*self.scm.log.store(), node).map_err(storage_error)?.as_ref().map(address))
     }
 
     /// Returns the datanodes from which `target` should build shard `target_shard` (0 for a full replica), the best
     /// first. Sources in the target's rack come first, then the least busy. Returns none if all sources or their rack
     /// uplinks are at their limit.
-    pub(super) fn sources(&self, wanted: &Wanted, made: u32, target: DatanodeId) -> Vec<DatanodeId> {
-        let is_shard = wanted.container.replication.scheme().is_some();
+    pub(super) fn sources(&self, task: &RepairTask, target_shard: u32, target: DatanodeId) -> Vec<DatanodeId> {
+        let is_shard = task.container.replication.scheme().is_some();
         // The intact parts of a corrupt shard may be needed to rebuild other shards, and the intact parts of corrupt
         // replicas if no complete replica is left. This is safe because every checksum window is verified.
-        let has_sound = |holder: &Holder| wanted.container.has(holder.node) && holder.sound().is_some();
-        let takes_damaged = is_shard || !wanted.holders.iter().any(has_sound);
+        let is_readable_member =
+            |holder: &Holder| task.container.has_member(holder.node) && holder.healthy_digest().is_some();
+        let accepts_corrupt = is_shard || !task.holders.iter().any(is_readable_member);
         // Without a readable parity shard, the packing groups are derived from the shards' block lists, which must
         // therefore be complete.
-        let is_parity = |holder: &Holder| holder.place as usize > wanted.container.replication.readable_from();
-        let needs_lists = matches!(wanted.container.replication.redundancy, Redundancy::EcPacked(_))
-            && !wanted.holders.iter().any(|holder| has_sound(holder) && is_parity(holder) && holder.place != made);
-        let rank = |holder: &Holder, shard: u32| match holder.sound() {
+        let is_parity = |holder: &Holder| holder.position as usize > task.container.replication.readable_from();
+        let needs_block_lists = matches!(task.container.replication.redundancy, Redundancy::EcPacked(_))
+            && !task
+                .holders
+                .iter()
+                .any(|holder| is_readable_member(holder) && is_parity(holder) && holder.position != target_shard);
+        let rank = |holder: &Holder, shard: u32| match holder.healthy_digest() {
             Some(_) => Some(0),
-            None if needs_lists && holder.replica == Known::Reported(ReplicaState::Unhealthy, None) => None,
-            None => (takes_damaged && holder.is_damaged() && !(is_shard && shard == made)).then_some(1),
+            None if needs_block_lists && holder.replica == ReplicaStatus::Reported(ReplicaState::Unhealthy, None) => {
+                None
+            }
+            None => (accepts_corrupt && holder.is_corrupt() && !(is_shard && shard == target_shard)).then_some(1),
         };
-        let others = wanted.container.members.iter().zip(1..).filter(|(node, _)| **node != target);
+        let others = task.container.members.iter().zip(1..).filter(|(node, _)| **node != target);
         let source = |(node, shard): (&DatanodeId, u32)| {
-            let fits = |holder: &&Holder| holder.node == *node && (!is_shard || [0, shard].contains(&holder.place));
-            let kind = rank(wanted.holders.iter().find(fits)?, shard)?;
-            let (load, uplink) = (self.in_flight.from(*node), self.in_flight.uplink(*node, target));
+            let is_this_shard =
+                |holder: &&Holder| holder.node == *node && (!is_shard || [0, shard].contains(&holder.position));
+            let priority = rank(task.holders.iter().find(is_this_shard)?, shard)?;
+            let (load, uplink) = (self.in_flight.outbound_load(*node), self.in_flight.uplink_load(*node, target));
             let is_busy = load.is_full() || uplink > self.scm.config.rack_replication_tasks_max;
-            Some((kind, is_busy, uplink > 0, load, *node))
+            Some((priority, is_busy, uplink > 0, load, *node))
         };
         let mut ranked: Vec<_> = others.filter_map(source).collect();
         ranked.sort_unstable();
@@ -455,28 +482,30 @@ impl Replicator {
 
     /// Advances operational states: releases the datanodes that no container needs any more, and returns datanodes
     /// whose maintenance has expired to service.
-    async fn settle(&self, report: &Report) -> Result<()> {
+    async fn advance_operational_states(&self, report: &HealthReport) -> Result<()> {
         let now_ms = self.scm.now_ms();
-        let can_go = |node| self.agenda.can_go(node, report);
-        let next = |(node, operation): (DatanodeId, Operation)| {
+        let can_leave = |node| self.repair_queue.can_leave(node, report);
+        let next = |(node, operation): (DatanodeId, OperationalState)| {
             let next = match operation {
-                Operation::Decommissioning if can_go(node) => Operation::Decommissioned,
-                Operation::EnteringMaintenance(until) | Operation::InMaintenance(until)
+                OperationalState::Decommissioning if can_leave(node) => OperationalState::Decommissioned,
+                OperationalState::EnteringMaintenance(until) | OperationalState::InMaintenance(until)
                     if until != 0 && until <= now_ms =>
                 {
-                    Operation::InService
+                    OperationalState::InService
                 }
-                Operation::EnteringMaintenance(until) if can_go(node) => Operation::InMaintenance(until),
+                OperationalState::EnteringMaintenance(until) if can_leave(node) => {
+                    OperationalState::InMaintenance(until)
+                }
                 _ => return None,
             };
             tracing::info!(datanode = %node, from = operation.name(), to = next.name(), "changing the operational state of a datanode");
             Some((node, operation, next))
         };
         // Use the states as of the check, because no container has been checked for a later request.
-        let all = self.agenda.operations().iter().map(|(node, operation)| (*node, *operation));
+        let all = self.repair_queue.operational_states().iter().map(|(node, operation)| (*node, *operation));
         let nodes: Vec<_> = all.filter_map(next).collect();
         if !nodes.is_empty() {
-            self.scm.log.propose(None, Command::SetOperation { nodes }).await?;
+            self.scm.log.propose(None, Command::SetOperationalState { nodes }).await?;
         }
         Ok(())
     }

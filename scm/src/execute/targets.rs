@@ -6,7 +6,7 @@ use ozone_common::id::DatanodeId;
 
 use super::in_flight::InFlight;
 use crate::plan::placement::Candidate;
-use crate::plan::spread::Place;
+use crate::plan::spread::FailureDomain;
 
 /// Maximum number of eligible datanodes to compare. A sample of 100 out of 1,000 contains one that is nearly as good as
 /// the best.
@@ -16,19 +16,20 @@ const COMPARED_MAX: usize = 100;
 pub(super) struct Targets {
     pub nodes: Vec<Candidate>,
     by_id: HashMap<DatanodeId, usize>,
-    free: Vec<usize>,
+    available: Vec<usize>,
 }
 
 impl Targets {
     pub fn new(nodes: Vec<Candidate>, in_flight: &InFlight) -> Self {
-        let can_take = |node: &Candidate| node.healthy && !node.suspect && !in_flight.to(node.id).is_full();
-        let free = (0..nodes.len()).filter(|at| can_take(&nodes[*at])).collect();
-        Self { by_id: nodes.iter().map(|node| node.id).zip(0..).collect(), free, nodes }
+        let is_available =
+            |node: &Candidate| node.healthy && !node.suspect && !in_flight.inbound_load(node.id).is_full();
+        let available = (0..nodes.len()).filter(|index| is_available(&nodes[*index])).collect();
+        Self { by_id: nodes.iter().map(|node| node.id).zip(0..).collect(), available, nodes }
     }
 
     /// Returns how many more replication tasks the datanodes can accept, ignoring the limit on bytes.
-    pub fn room(&self, in_flight: &InFlight) -> usize {
-        self.free.iter().map(|at| in_flight.to(self.nodes[*at].id).room()).sum()
+    pub fn free_slots(&self, in_flight: &InFlight) -> usize {
+        self.available.iter().map(|at| in_flight.inbound_load(self.nodes[*at].id).free_slots()).sum()
     }
 
     pub fn get(&self, node: DatanodeId) -> Option<&Candidate> {
@@ -36,33 +37,34 @@ impl Targets {
     }
 
     /// Returns a datanode's location in the topology.
-    pub fn place(&self, node: DatanodeId) -> Option<Place> {
-        self.get(node).map(|node| node.place)
+    pub fn location(&self, node: DatanodeId) -> Option<FailureDomain> {
+        self.get(node).map(|node| node.failure_domain)
     }
 
     /// Returns the available datanode with the lowest `rank` that `is_eligible` accepts. `random_below(n)` must return
     /// a random number below `n`.
     pub fn best<R: Ord>(
         &self,
-        draw: impl Fn(u64) -> u64,
-        fits: impl Fn(&Candidate) -> bool,
+        random_below: impl Fn(u64) -> u64,
+        is_eligible: impl Fn(&Candidate) -> bool,
         rank: impl Fn(&Candidate) -> R,
     ) -> Option<DatanodeId> {
-        let first = if self.free.len() > COMPARED_MAX { draw(self.free.len() as u64) as usize } else { 0 };
-        let (before, after) = self.free.split_at(first);
+        let first =
+            if self.available.len() > COMPARED_MAX { random_below(self.available.len() as u64) as usize } else { 0 };
+        let (before, after) = self.available.split_at(first);
         let nodes = after.iter().chain(before).map(|at| &self.nodes[*at]);
-        nodes.filter(|node| fits(node)).take(COMPARED_MAX).min_by_key(|node| rank(node)).map(|node| node.id)
+        nodes.filter(|node| is_eligible(node)).take(COMPARED_MAX).min_by_key(|node| rank(node)).map(|node| node.id)
     }
 
     /// Marks a datanode as unavailable if the task that it was just sent has brought it to its limit.
-    pub fn asked(&mut self, node: DatanodeId, in_flight: &InFlight) {
-        if in_flight.to(node).is_full() {
-            self.free.retain(|at| self.nodes[*at].id != node);
+    pub fn task_started(&mut self, node: DatanodeId, in_flight: &InFlight) {
+        if in_flight.inbound_load(node).is_full() {
+            self.available.retain(|at| self.nodes[*at].id != node);
         }
     }
 
     /// Returns whether no datanode can accept another task.
     pub fn is_exhausted(&self) -> bool {
-        self.free.is_empty()
+        self.available.is_empty()
     }
 }

@@ -26,8 +26,8 @@ impl IdSet {
     pub fn insert(&mut self, id: ContainerId) -> bool {
         let (group, low) = split(id.get());
         let group = self.groups.entry(group).or_default();
-        let Err(at) = group.binary_search(&low) else { return false };
-        group.insert(at, low);
+        let Err(index) = group.binary_search(&low) else { return false };
+        group.insert(index, low);
         self.count += 1;
         true
     }
@@ -36,8 +36,8 @@ impl IdSet {
     pub fn remove(&mut self, id: ContainerId) -> bool {
         let (number, low) = split(id.get());
         let Some(group) = self.groups.get_mut(&number) else { return false };
-        let Ok(at) = group.binary_search(&low) else { return false };
-        group.remove(at);
+        let Ok(index) = group.binary_search(&low) else { return false };
+        group.remove(index);
         if group.is_empty() {
             self.groups.remove(&number);
         }
@@ -66,7 +66,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
         #[test]
-        fn as_a_plain_set(
+        fn behaves_like_btree_set(
             steps in prop::collection::vec((any::<bool>(), 0..3u64, 0..4u64), 0..60), first in 0..0x3_0005_u64, length in 0..0x3_0000_u64,
         ) {
             let (mut set, mut model) = (IdSet::default(), BTreeSet::new());

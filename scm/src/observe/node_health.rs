@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// The health of a datanode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Health {
+pub enum NodeHealth {
     /// Heartbeats arrive on time.
     Healthy,
     /// The datanode has missed several heartbeats, and receives no new containers or blocks.
@@ -14,7 +14,7 @@ pub enum Health {
     Dead,
 }
 
-impl Health {
+impl NodeHealth {
     /// Returns the name that Apache Ozone uses for this state.
     pub const fn name(self) -> &'static str {
         match self {
@@ -25,7 +25,7 @@ impl Health {
     }
 }
 
-impl fmt::Display for Health {
+impl fmt::Display for NodeHealth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -33,7 +33,7 @@ impl fmt::Display for Health {
 
 /// The times without a heartbeat after which a datanode's health changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Intervals {
+pub struct HealthTimeouts {
     /// Time after which a datanode is STALE.
     pub stale: Duration,
     /// Time after which a datanode is DEAD.
@@ -41,13 +41,13 @@ pub struct Intervals {
 }
 
 /// Returns the health of a datanode whose last heartbeat arrived `since_heartbeat` ago.
-pub fn health(silence: Duration, intervals: &Intervals) -> Health {
-    if silence >= intervals.dead {
-        Health::Dead
-    } else if silence >= intervals.stale {
-        Health::Stale
+pub fn health(since_heartbeat: Duration, timeouts: &HealthTimeouts) -> NodeHealth {
+    if since_heartbeat >= timeouts.dead {
+        NodeHealth::Dead
+    } else if since_heartbeat >= timeouts.stale {
+        NodeHealth::Stale
     } else {
-        Health::Healthy
+        NodeHealth::Healthy
     }
 }
 
@@ -56,16 +56,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_makes_stale_then_dead() {
-        let intervals = Intervals { stale: Duration::from_secs(15), dead: Duration::from_secs(300) };
+    fn missed_heartbeats_make_datanode_stale_then_dead() {
+        let timeouts = HealthTimeouts { stale: Duration::from_secs(15), dead: Duration::from_secs(300) };
         for (ms, expected) in [
-            (0, Health::Healthy),
-            (14_999, Health::Healthy),
-            (15_000, Health::Stale),
-            (299_999, Health::Stale),
-            (300_000, Health::Dead),
+            (0, NodeHealth::Healthy),
+            (14_999, NodeHealth::Healthy),
+            (15_000, NodeHealth::Stale),
+            (299_999, NodeHealth::Stale),
+            (300_000, NodeHealth::Dead),
         ] {
-            assert_eq!(health(Duration::from_millis(ms), &intervals), expected, "{ms}");
+            assert_eq!(health(Duration::from_millis(ms), &timeouts), expected, "{ms}");
         }
     }
 }

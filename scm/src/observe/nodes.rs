@@ -6,12 +6,12 @@ use std::time::Duration;
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_proto::scm::v1::DiskVolumeReport;
 
-use super::full_report::Progress;
-use super::node_health::{Health, Intervals, health};
-use super::topology::{Numbers, Topology};
+use super::full_report::ReportProgress;
+use super::node_health::{HealthTimeouts, NodeHealth, health};
+use super::topology::{DomainIds, Topology};
 use super::usage::Usage;
 use crate::plan::placement::Candidate;
-use crate::plan::spread::Place;
+use crate::plan::spread::FailureDomain;
 use crate::tables::node::Node;
 
 /// LIMIT: maximum number of corrupt block ids stored per datanode to avoid logging a block twice.
@@ -19,30 +19,30 @@ const CORRUPT_REMEMBERED_MAX: usize = 10_000;
 
 /// The observed state of one datanode.
 #[derive(Debug)]
-pub struct SeenNode {
+pub struct ObservedNode {
     /// Identifies one run of the datanode's process.
     pub incarnation: [u8; 16],
     /// The datanode's rack and machine.
-    pub place: Place,
+    pub failure_domain: FailureDomain,
     /// Number of the datanode's current heartbeat stream, or 0 if it has none. Reports on a replaced stream are
     /// ignored.
     pub stream: u64,
     /// The boot time at which the last report arrived.
-    pub last_beat: Duration,
+    pub last_heartbeat: Duration,
     /// The boot time until which the datanode is suspect because a writer reported a failure on it.
     pub suspect_until: Duration,
     /// Whether the datanode has completed a full report since this SCM started, or since it was last DEAD.
-    pub reported: bool,
+    pub has_full_report: bool,
     /// Whether it has completed a full report on its current stream. Reports from earlier streams may be out of date.
-    pub speaks: bool,
+    pub is_report_current: bool,
     /// The progress of the full report that the datanode is sending.
-    pub telling: Progress,
+    pub report_progress: ReportProgress,
     /// Whether the SCM discarded the datanode's replicas because it was DEAD. If the datanode resumes on the same
     /// stream, the SCM must request a new full report.
-    pub forgotten: bool,
+    pub needs_full_report: bool,
     /// Containers that are being replicated to the datanode, as of its last report. Cleared when the datanode
     /// disconnects or becomes DEAD.
-    pub copying: Vec<ContainerId>,
+    pub replicating: Vec<ContainerId>,
     /// Containers into which the datanode has recently packed the small blocks of other containers.
     pub packed: Vec<ContainerId>,
     /// The datanode's disk volumes, as of its last report.
@@ -51,32 +51,32 @@ pub struct SeenNode {
     pub corrupt_blocks: u64,
     corrupt_logged: BTreeSet<BlockId>,
     /// The last health state that the SCM has handled.
-    pub acted_on: Health,
+    pub handled_health: NodeHealth,
 }
 
-impl SeenNode {
+impl ObservedNode {
     /// Returns the datanode's health at boot time `now`.
-    pub fn health(&self, now: Duration, intervals: &Intervals) -> Health {
-        health(now.saturating_sub(self.last_beat), intervals)
+    pub fn health(&self, now: Duration, timeouts: &HealthTimeouts) -> NodeHealth {
+        health(now.saturating_sub(self.last_heartbeat), timeouts)
     }
 
     /// Records a corrupt block. Returns true if this is the first report of the block.
-    pub fn note_corrupt(&mut self, block: BlockId) -> bool {
-        let fresh = !self.corrupt_logged.contains(&block);
-        if fresh {
+    pub fn record_corrupt_block(&mut self, block: BlockId) -> bool {
+        let is_new = !self.corrupt_logged.contains(&block);
+        if is_new {
             self.corrupt_blocks += 1;
             if self.corrupt_logged.len() >= CORRUPT_REMEMBERED_MAX {
                 self.corrupt_logged.pop_first();
             }
             self.corrupt_logged.insert(block);
         }
-        fresh
+        is_new
     }
 }
 
 /// The reason why a datanode's registration is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RefusedNode {
+pub enum RegistrationError {
     /// Two processes use the same datanode id.
     #[error(
         "datanode {id} is already registered by another live process (last heartbeat {silence_ms} ms ago); \
@@ -93,9 +93,9 @@ pub enum RefusedNode {
 /// The datanodes that have registered since this process started.
 #[derive(Debug, Default)]
 pub struct Nodes {
-    seen: BTreeMap<DatanodeId, SeenNode>,
-    streams: u64,
-    places: Numbers,
+    by_id: BTreeMap<DatanodeId, ObservedNode>,
+    last_stream: u64,
+    domain_ids: DomainIds,
 }
 
 impl Nodes {
@@ -103,17 +103,17 @@ impl Nodes {
     ///
     /// # Errors
     /// Fails if another process with this id has an open stream and sent a heartbeat within `duplicate_window`.
-    pub fn check(
+    pub fn check_duplicate(
         &self,
         id: DatanodeId,
         incarnation: [u8; 16],
         now: Duration,
         duplicate_window: Duration,
-    ) -> Result<(), RefusedNode> {
-        if let Some(other) = self.seen.get(&id) {
-            let silence = now.saturating_sub(other.last_beat);
-            if other.stream != 0 && other.incarnation != incarnation && silence < duplicate_window {
-                return Err(RefusedNode::Duplicate { id, silence_ms: silence.as_millis() as u64 });
+    ) -> Result<(), RegistrationError> {
+        if let Some(other) = self.by_id.get(&id) {
+            let since_heartbeat = now.saturating_sub(other.last_heartbeat);
+            if other.stream != 0 && other.incarnation != incarnation && since_heartbeat < duplicate_window {
+                return Err(RegistrationError::Duplicate { id, silence_ms: since_heartbeat.as_millis() as u64 });
             }
         }
         Ok(())
@@ -124,47 +124,47 @@ impl Nodes {
     /// The new stream replaces any older one, even that of another process, because the record determines which process
     /// owns the id.
     pub fn register(&mut self, id: DatanodeId, incarnation: [u8; 16], now: Duration) -> u64 {
-        self.streams += 1;
-        let node = self.seen.entry(id).or_insert_with(|| SeenNode {
+        self.last_stream += 1;
+        let node = self.by_id.entry(id).or_insert_with(|| ObservedNode {
             incarnation,
-            place: Place::default(),
+            failure_domain: FailureDomain::default(),
             stream: 0,
-            last_beat: now,
+            last_heartbeat: now,
             suspect_until: Duration::ZERO,
-            reported: false,
-            speaks: false,
-            telling: Progress::default(),
-            forgotten: false,
-            copying: Vec::new(),
+            has_full_report: false,
+            is_report_current: false,
+            report_progress: ReportProgress::default(),
+            needs_full_report: false,
+            replicating: Vec::new(),
             packed: Vec::new(),
             volumes: Vec::new(),
             corrupt_blocks: 0,
             corrupt_logged: BTreeSet::new(),
-            acted_on: Health::Healthy,
+            handled_health: NodeHealth::Healthy,
         });
         node.incarnation = incarnation;
-        (node.stream, node.speaks) = (self.streams, false);
-        node.telling = Progress::default();
-        node.last_beat = now;
+        (node.stream, node.is_report_current) = (self.last_stream, false);
+        node.report_progress = ReportProgress::default();
+        node.last_heartbeat = now;
         node.suspect_until = Duration::ZERO;
-        node.acted_on = Health::Healthy;
-        self.streams
+        node.handled_health = NodeHealth::Healthy;
+        self.last_stream
     }
 
     /// Updates a datanode's failure domain from the given topology.
-    pub fn locate(&mut self, node: &Node, topology: &Topology) {
-        if let Some(seen) = self.seen.get_mut(&node.id) {
-            seen.place = topology.place(node, &mut self.places);
+    pub fn update_failure_domain(&mut self, node: &Node, topology: &Topology) {
+        if let Some(observed) = self.by_id.get_mut(&node.id) {
+            observed.failure_domain = topology.failure_domain(node, &mut self.domain_ids);
         }
     }
 
     /// Records that a stream ended. Returns true if it was the datanode's current stream, which makes the datanode
     /// suspect.
     pub fn stream_ended(&mut self, id: DatanodeId, stream: u64) -> bool {
-        match self.seen.get_mut(&id) {
+        match self.by_id.get_mut(&id) {
             Some(node) if node.stream == stream => {
-                (node.stream, node.speaks) = (0, false);
-                node.copying.clear();
+                (node.stream, node.is_report_current) = (0, false);
+                node.replicating.clear();
                 true
             }
             _ => false,
@@ -172,79 +172,79 @@ impl Nodes {
     }
 
     /// Records a heartbeat on `stream` and returns the datanode, or `None` if the stream was replaced.
-    pub fn beat(&mut self, id: DatanodeId, stream: u64, now: Duration) -> Option<&mut SeenNode> {
-        let node = self.seen.get_mut(&id).filter(|node| node.stream == stream)?;
-        node.last_beat = now;
-        node.acted_on = Health::Healthy;
+    pub fn record_heartbeat(&mut self, id: DatanodeId, stream: u64, now: Duration) -> Option<&mut ObservedNode> {
+        let node = self.by_id.get_mut(&id).filter(|node| node.stream == stream)?;
+        node.last_heartbeat = now;
+        node.handled_health = NodeHealth::Healthy;
         Some(node)
     }
 
     /// Marks datanodes on which a writer reported a failure. Placement prefers other datanodes until boot time `until`.
-    pub fn suspect(&mut self, ids: &[DatanodeId], until: Duration) {
+    pub fn mark_suspect(&mut self, ids: &[DatanodeId], until: Duration) {
         for id in ids {
-            if let Some(node) = self.seen.get_mut(id) {
+            if let Some(node) = self.by_id.get_mut(id) {
                 node.suspect_until = node.suspect_until.max(until);
             }
         }
     }
 
     /// Returns the state of a datanode, if it has registered.
-    pub fn get(&self, id: DatanodeId) -> Option<&SeenNode> {
-        self.seen.get(&id)
+    pub fn get(&self, id: DatanodeId) -> Option<&ObservedNode> {
+        self.by_id.get(&id)
     }
 
     /// Returns all datanodes in id order.
-    pub fn iter(&self) -> impl Iterator<Item = (DatanodeId, &SeenNode)> {
-        self.seen.iter().map(|(id, node)| (*id, node))
+    pub fn iter(&self) -> impl Iterator<Item = (DatanodeId, &ObservedNode)> {
+        self.by_id.iter().map(|(id, node)| (*id, node))
     }
 
     /// Returns the number of datanodes with the given health.
-    pub fn count(&self, of: Health, now: Duration, intervals: &Intervals) -> usize {
-        self.seen.values().filter(|node| node.health(now, intervals) == of).count()
+    pub fn count(&self, health: NodeHealth, now: Duration, timeouts: &HealthTimeouts) -> usize {
+        self.by_id.values().filter(|node| node.health(now, timeouts) == health).count()
     }
 
     /// Returns the datanodes whose health has worsened since it was last handled, and marks the change as handled.
-    pub fn take_worsened(&mut self, now: Duration, intervals: &Intervals) -> Vec<(DatanodeId, Health)> {
-        let mut found = Vec::new();
-        for (id, node) in &mut self.seen {
-            let health = node.health(now, intervals);
-            if health > node.acted_on {
-                node.acted_on = health;
-                if health == Health::Dead {
+    pub fn take_worsened(&mut self, now: Duration, timeouts: &HealthTimeouts) -> Vec<(DatanodeId, NodeHealth)> {
+        let mut worsened = Vec::new();
+        for (id, node) in &mut self.by_id {
+            let health = node.health(now, timeouts);
+            if health > node.handled_health {
+                node.handled_health = health;
+                if health == NodeHealth::Dead {
                     // The datanode may be hanging with its stream still open.
-                    node.copying.clear();
-                    (node.reported, node.speaks) = (false, false);
-                    (node.telling, node.forgotten) = (Progress::default(), true);
+                    node.replicating.clear();
+                    (node.has_full_report, node.is_report_current) = (false, false);
+                    (node.report_progress, node.needs_full_report) = (ReportProgress::default(), true);
                 }
-                found.push((*id, health));
+                worsened.push((*id, health));
             }
         }
-        found
+        worsened
     }
 
     /// Returns every datanode as a placement candidate. `count_open` returns the number of a datanode's open replicas.
     pub fn candidates(
         &self,
         now: Duration,
-        intervals: &Intervals,
+        timeouts: &HealthTimeouts,
         exclude: &[DatanodeId],
-        open: impl Fn(DatanodeId) -> usize,
+        count_open: impl Fn(DatanodeId) -> usize,
     ) -> Vec<Candidate> {
-        let one = |(id, node): (&DatanodeId, &SeenNode)| {
-            let Usage { available, available_on, capacity, .. } = Usage::of(&node.volumes);
+        let to_candidate = |(id, node): (&DatanodeId, &ObservedNode)| {
+            let Usage { available, available_on, capacity, .. } = Usage::from_volumes(&node.volumes);
             Candidate {
                 id: *id,
-                healthy: node.health(now, intervals) == Health::Healthy,
+                healthy: node.health(now, timeouts) == NodeHealth::Healthy,
                 suspect: node.stream == 0 || now < node.suspect_until,
                 excluded: exclude.contains(id),
                 available,
                 available_on,
                 capacity,
-                place: node.place,
-                open_replicas: open(*id),
+                failure_domain: node.failure_domain,
+                open_replicas: count_open(*id),
             }
         };
-        self.seen.iter().map(one).collect()
+        self.by_id.iter().map(to_candidate).collect()
     }
 }
 
@@ -252,7 +252,7 @@ impl Nodes {
 mod tests {
     use super::*;
 
-    const INTERVALS: Intervals = Intervals { stale: Duration::from_secs(15), dead: Duration::from_secs(300) };
+    const TIMEOUTS: HealthTimeouts = HealthTimeouts { stale: Duration::from_secs(15), dead: Duration::from_secs(300) };
     const WINDOW: Duration = Duration::from_secs(3);
 
     fn at(ms: u64) -> Duration {
@@ -263,60 +263,60 @@ mod tests {
     }
 
     #[test]
-    fn a_second_live_process_with_the_same_id_is_refused_and_a_restart_is_not() {
+    fn rejects_duplicate_id_but_accepts_restart() {
         let mut nodes = Nodes::default();
         let first = nodes.register(id(1), [1; 16], at(0));
-        assert!(nodes.check(id(1), [2; 16], at(2_999), WINDOW).is_err());
-        nodes.check(id(1), [1; 16], at(10), WINDOW).unwrap();
+        assert!(nodes.check_duplicate(id(1), [2; 16], at(2_999), WINDOW).is_err());
+        nodes.check_duplicate(id(1), [1; 16], at(10), WINDOW).unwrap();
         let again = nodes.register(id(1), [1; 16], at(10));
         assert!(again != first, "the same process gets a new stream number");
-        assert!(nodes.beat(id(1), first, at(20)).is_none(), "heartbeats on the old stream are ignored");
+        assert!(nodes.record_heartbeat(id(1), first, at(20)).is_none(), "heartbeats on the old stream are ignored");
         assert!(!nodes.stream_ended(id(1), first), "the end of the old stream is ignored");
-        assert!(nodes.beat(id(1), again, at(20)).is_some());
+        assert!(nodes.record_heartbeat(id(1), again, at(20)).is_some());
         assert!(nodes.stream_ended(id(1), again));
-        nodes.check(id(1), [2; 16], at(30), WINDOW).unwrap();
+        nodes.check_duplicate(id(1), [2; 16], at(30), WINDOW).unwrap();
         nodes.register(id(1), [2; 16], at(30));
         nodes
-            .check(id(1), [3; 16], at(30 + 3_000), WINDOW)
+            .check_duplicate(id(1), [3; 16], at(30 + 3_000), WINDOW)
             .expect("the other process stopped sending heartbeats without closing its stream");
     }
 
     #[test]
-    fn worsening_is_told_once_until_the_node_returns() {
+    fn reports_each_health_change_once() {
         let mut nodes = Nodes::default();
         let stream = nodes.register(id(1), [1; 16], at(0));
-        assert_eq!(nodes.take_worsened(at(14_999), &INTERVALS), []);
-        assert_eq!(nodes.take_worsened(at(15_000), &INTERVALS), [(id(1), Health::Stale)]);
-        assert_eq!(nodes.take_worsened(at(16_000), &INTERVALS), []);
-        assert_eq!(nodes.take_worsened(at(300_000), &INTERVALS), [(id(1), Health::Dead)]);
-        assert!(nodes.beat(id(1), stream, at(300_001)).is_some());
-        assert_eq!(nodes.take_worsened(at(400_000), &INTERVALS), [(id(1), Health::Stale)]);
+        assert_eq!(nodes.take_worsened(at(14_999), &TIMEOUTS), []);
+        assert_eq!(nodes.take_worsened(at(15_000), &TIMEOUTS), [(id(1), NodeHealth::Stale)]);
+        assert_eq!(nodes.take_worsened(at(16_000), &TIMEOUTS), []);
+        assert_eq!(nodes.take_worsened(at(300_000), &TIMEOUTS), [(id(1), NodeHealth::Dead)]);
+        assert!(nodes.record_heartbeat(id(1), stream, at(300_001)).is_some());
+        assert_eq!(nodes.take_worsened(at(400_000), &TIMEOUTS), [(id(1), NodeHealth::Stale)]);
     }
 
     #[test]
-    fn a_broken_stream_and_a_writers_report_make_suspects() {
+    fn broken_stream_or_writer_report_makes_datanode_suspect() {
         let mut nodes = Nodes::default();
         let streams: Vec<u64> = (1..=3).map(|n| nodes.register(id(n), [n; 16], at(0))).collect();
         nodes.stream_ended(id(1), streams[0]);
-        nodes.suspect(&[id(2), id(9)], at(100));
+        nodes.mark_suspect(&[id(2), id(9)], at(100));
         let suspects = |nodes: &Nodes, now| -> Vec<bool> {
-            nodes.candidates(now, &INTERVALS, &[], |_| 0).iter().map(|c| c.suspect).collect()
+            nodes.candidates(now, &TIMEOUTS, &[], |_| 0).iter().map(|c| c.suspect).collect()
         };
         assert_eq!(suspects(&nodes, at(99)), [true, true, false]);
         assert_eq!(suspects(&nodes, at(100)), [true, false, false]);
         nodes.register(id(1), [7; 16], at(100));
         assert_eq!(suspects(&nodes, at(100)), [false, false, false]);
-        let excluded = nodes.candidates(at(100), &INTERVALS, &[id(3)], |_| 0);
+        let excluded = nodes.candidates(at(100), &TIMEOUTS, &[id(3)], |_| 0);
         assert_eq!(excluded.iter().map(|c| c.excluded).collect::<Vec<_>>(), [false, false, true]);
     }
 
     #[test]
-    fn a_corrupt_block_counts_once() {
+    fn counts_corrupt_block_once() {
         let mut nodes = Nodes::default();
         let stream = nodes.register(id(1), [1; 16], at(0));
-        let node = nodes.beat(id(1), stream, at(1)).unwrap();
+        let node = nodes.record_heartbeat(id(1), stream, at(1)).unwrap();
         let block = BlockId::new(1 << 24 | 5).unwrap();
-        assert_eq!([node.note_corrupt(block), node.note_corrupt(block)], [true, false]);
+        assert_eq!([node.record_corrupt_block(block), node.record_corrupt_block(block)], [true, false]);
         assert_eq!(node.corrupt_blocks, 1);
     }
 }

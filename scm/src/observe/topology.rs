@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use ozone_common::{Error, Result};
 
-use crate::plan::spread::Place;
+use crate::plan::spread::FailureDomain;
 use crate::tables::node::Node;
 
 /// The rack of datanodes that the topology does not list. Apache Ozone uses the same name.
@@ -51,7 +51,7 @@ impl Topology {
     }
 
     /// Returns the location of a datanode, if the topology lists its id, address or host.
-    fn of(&self, node: &Node) -> Option<&Location> {
+    fn location(&self, node: &Node) -> Option<&Location> {
         let address = format!("{}:{}", node.host, node.data_port);
         let names = [node.id.to_string(), address, node.host.clone()];
         names.iter().find_map(|name| self.0.get(name))
@@ -59,29 +59,29 @@ impl Topology {
 
     /// Returns the rack of a datanode, or [`DEFAULT_RACK`] if it is not listed.
     pub fn rack(&self, node: &Node) -> &str {
-        self.of(node).map_or(DEFAULT_RACK, |location| &location.rack)
+        self.location(node).map_or(DEFAULT_RACK, |location| &location.rack)
     }
 
     /// Returns the machine of a datanode, or an empty string if the topology names none.
     pub fn machine(&self, node: &Node) -> &str {
-        self.of(node).and_then(|location| location.machine.as_deref()).unwrap_or_default()
+        self.location(node).and_then(|location| location.machine.as_deref()).unwrap_or_default()
     }
 
     /// Returns the failure domain of a datanode. Two results are comparable only if they were created with the same
     /// `ids`.
-    pub fn place(&self, node: &Node, numbers: &mut Numbers) -> Place {
-        let machine = self.of(node).and_then(|location| location.machine.as_deref()).unwrap_or(&node.host);
+    pub fn failure_domain(&self, node: &Node, ids: &mut DomainIds) -> FailureDomain {
+        let machine = self.location(node).and_then(|location| location.machine.as_deref()).unwrap_or(&node.host);
         let (rack, machine) = (self.rack(node).to_owned(), machine.to_owned());
-        let next = numbers.racks.len() as u32;
-        let rack_number = *numbers.racks.entry(rack.clone()).or_insert(next);
-        let next = numbers.machines.len() as u32;
-        Place { rack: rack_number, machine: *numbers.machines.entry((rack, machine)).or_insert(next) }
+        let next = ids.racks.len() as u32;
+        let rack_number = *ids.racks.entry(rack.clone()).or_insert(next);
+        let next = ids.machines.len() as u32;
+        FailureDomain { rack: rack_number, machine: *ids.machines.entry((rack, machine)).or_insert(next) }
     }
 }
 
 /// The numeric ids assigned to racks, and to the machines in each rack.
 #[derive(Debug, Default)]
-pub struct Numbers {
+pub struct DomainIds {
     racks: BTreeMap<String, u32>,
     machines: BTreeMap<(String, String), u32>,
 }
@@ -106,18 +106,21 @@ mod tests {
     }
 
     #[test]
-    fn a_table_names_racks_and_machines() {
+    fn parses_racks_and_machines() {
         let text =
             "a /r1 m1 # a virtual one\nb:9859 /r1/ m1\n\n  # nothing\n03030303-0303-0303-0303-030303030303 /r2\n";
         let table = Topology::parse(text).unwrap();
         let nodes = [node(1, "a"), node(2, "b"), node(3, "b"), node(4, "c"), node(5, "c")];
         assert_eq!(nodes.each_ref().map(|node| table.rack(node)), ["/r1", "/r1", "/r2", DEFAULT_RACK, DEFAULT_RACK]);
         assert_eq!(nodes.each_ref().map(|node| table.machine(node)), ["m1", "m1", "", "", ""]);
-        let mut numbers = Numbers::default();
-        let places = nodes.each_ref().map(|node| table.place(node, &mut numbers)).map(|at| (at.rack, at.machine));
-        assert_eq!(places, [(0, 0), (0, 0), (1, 1), (2, 2), (2, 2)], "a host is its own machine by default");
-        for wrong in ["a", "a r1", "a /", "a /r1 m1 x"] {
-            let error = Topology::parse(&format!("# x\n{wrong}")).unwrap_err();
+        let mut ids = DomainIds::default();
+        let domains = nodes
+            .each_ref()
+            .map(|node| table.failure_domain(node, &mut ids))
+            .map(|domain| (domain.rack, domain.machine));
+        assert_eq!(domains, [(0, 0), (0, 0), (1, 1), (2, 2), (2, 2)], "a host is its own machine by default");
+        for malformed in ["a", "a r1", "a /", "a /r1 m1 x"] {
+            let error = Topology::parse(&format!("# x\n{malformed}")).unwrap_err();
             assert!(error.message.starts_with("line 2: "), "{error}");
         }
     }
@@ -125,7 +128,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_text_never_panics(text in ".{0,200}") {
-            let _ = Topology::parse(&text).map(|table| table.place(&node(1, "a"), &mut Numbers::default()));
+            let _ = Topology::parse(&text).map(|table| table.failure_domain(&node(1, "a"), &mut DomainIds::default()));
         }
     }
 }

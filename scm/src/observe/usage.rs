@@ -20,7 +20,7 @@ pub struct Usage {
 
 impl Usage {
     /// Sums the space of the volumes. Failed volumes contribute no space.
-    pub fn of(volumes: &[DiskVolumeReport]) -> Self {
+    pub fn from_volumes(volumes: &[DiskVolumeReport]) -> Self {
         let mut sum = Self::default();
         for volume in volumes {
             if volume.failed {
@@ -31,8 +31,10 @@ impl Usage {
             sum.used = sum.used.saturating_add(volume.used);
             sum.available = sum.available.saturating_add(volume.available);
             let media: Option<Media> = volume.media().into();
-            for (_, on) in Media::ALL.iter().zip(&mut sum.available_on).filter(|(one, _)| media == Some(**one)) {
-                *on = on.saturating_add(volume.available);
+            for (_, available) in
+                Media::ALL.iter().zip(&mut sum.available_on).filter(|(candidate, _)| media == Some(**candidate))
+            {
+                *available = available.saturating_add(volume.available);
             }
         }
         sum
@@ -49,10 +51,13 @@ mod tests {
     fn failed_volumes_have_no_space() {
         let volume =
             |available, failed| DiskVolumeReport { capacity: 10, used: 1, available, failed, ..Default::default() };
-        let on = |media: wire::Media, volume| DiskVolumeReport { media: media as i32, ..volume };
-        let all =
-            [on(wire::Media::Hdd, volume(5, false)), on(wire::Media::Ssd, volume(7, true)), volume(u64::MAX, false)];
+        let with_media = |media: wire::Media, volume| DiskVolumeReport { media: media as i32, ..volume };
+        let all = [
+            with_media(wire::Media::Hdd, volume(5, false)),
+            with_media(wire::Media::Ssd, volume(7, true)),
+            volume(u64::MAX, false),
+        ];
         let expected = Usage { capacity: 20, used: 2, available: u64::MAX, available_on: [0, 5], failed_volumes: 1 };
-        assert_eq!(Usage::of(&all), expected);
+        assert_eq!(Usage::from_volumes(&all), expected);
     }
 }

@@ -35,9 +35,9 @@ impl Capacity {
     }
 
     /// Returns how many of the `requested` blocks are allocated if each reserves `block_bytes` on a replica.
-    pub fn count(&self, wanted: u32, block_bytes: u64) -> u32 {
+    pub fn block_count(&self, requested: u32, block_bytes: u64) -> u32 {
         let per_container = (self.container_size / CONTAINER_SHARE / block_bytes.max(1)).max(1);
-        wanted.min(u32::try_from(per_container.saturating_mul(self.stripe() as u64)).unwrap_or(u32::MAX))
+        requested.min(u32::try_from(per_container.saturating_mul(self.stripe() as u64)).unwrap_or(u32::MAX))
     }
 }
 
@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn an_allocation_reserves_at_most_a_quarter_of_each_container() {
         let capacity = Capacity { disks: 6, replicas: 3, open_min: 2, container_size: 1000 };
-        for (wanted, block_bytes, count) in [(10, 10, 10), (100, 10, 50), (100, 5000, 2), (1, 5000, 1), (7, 0, 7)] {
-            assert_eq!(capacity.count(wanted, block_bytes), count, "{wanted} of {block_bytes} bytes");
+        for (requested, block_bytes, count) in [(10, 10, 10), (100, 10, 50), (100, 5000, 2), (1, 5000, 1), (7, 0, 7)] {
+            assert_eq!(capacity.block_count(requested, block_bytes), count, "{requested} of {block_bytes} bytes");
         }
     }
 }

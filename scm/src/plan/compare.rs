@@ -15,12 +15,12 @@ use ozone_common::id::DatanodeId;
 use ozone_common::replication::Redundancy;
 use ozone_proto::scm::v1::ReplicaState;
 
-use super::replication::{Health, Plan};
+use super::replication::{ContainerHealth, RepairPlan};
 use crate::tables::container::Container;
 
 /// The properties of a reported replica that a comparison needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Observed {
+pub struct ReplicaSummary {
     /// The datanode that stores the replica.
     pub node: DatanodeId,
     /// Identifies the current run of the datanode's process.
@@ -32,7 +32,7 @@ pub struct Observed {
     /// The digest of the replica's blocks, which is available once the replica is closed.
     pub digest: Option<[u8; 32]>,
     /// The replica's 1-based position among the members, or 0 if it is unknown. With erasure coding, this is its shard.
-    pub place: u32,
+    pub position: u32,
     /// Number of live blocks.
     pub blocks: u32,
     /// Number of block ids with a tombstone, if the datanode counts them.
@@ -40,26 +40,26 @@ pub struct Observed {
     /// Sum of hashes of the live blocks' ids.
     pub block_ids: u32,
     /// The token of the replica's last complete merge.
-    pub merged: u32,
+    pub merge_token: u32,
     /// Number of merges that added blocks to the replica.
     pub revision: u32,
 }
 
-impl Observed {
+impl ReplicaSummary {
     /// Returns whether the replica is an empty placeholder, created by a datanode that may have had a real replica
     /// before.
-    pub const fn is_hollow(&self) -> bool {
-        self.place == 0 && self.blocks == 0
+    pub const fn is_placeholder(&self) -> bool {
+        self.position == 0 && self.blocks == 0
     }
 
     /// Returns whether the replica is closed and not corrupt.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.state == ReplicaState::Closed && self.digest.is_some()
     }
 
     /// Returns whether a merge can read from the replica now.
     fn is_source(&self) -> bool {
-        self.is_current && (self.is_sound() || self.state == ReplicaState::Unhealthy)
+        self.is_current && (self.is_healthy() || self.state == ReplicaState::Unhealthy)
     }
 }
 
@@ -69,45 +69,51 @@ pub struct Comparison<'a> {
     /// The container's record.
     pub container: &'a Container,
     /// The container's replicas, including replicas on datanodes that are not members.
-    pub replicas: &'a [Observed],
+    pub replicas: &'a [ReplicaSummary],
 }
 
 impl<'a> Comparison<'a> {
     /// Returns the replicas that a merge reads, with the healthy ones first.
-    pub fn sources(self) -> impl Iterator<Item = &'a Observed> {
-        let of = move |sound| self.replicas.iter().filter(move |it| it.is_source() && it.is_sound() == sound);
-        of(true).chain(of(false))
+    pub fn sources(self) -> impl Iterator<Item = &'a ReplicaSummary> {
+        let with_health = move |healthy| {
+            self.replicas.iter().filter(move |replica| replica.is_source() && replica.is_healthy() == healthy)
+        };
+        with_health(true).chain(with_health(false))
     }
 
     /// Returns the token of a merge that begins now. It is never 0.
     pub fn token(self) -> u32 {
-        let hash = |replica: &Observed| {
+        let hash = |replica: &ReplicaSummary| {
             let mut hasher = DefaultHasher::new();
-            let Observed { node, incarnation, state, place, revision, .. } = replica;
+            let ReplicaSummary { node, incarnation, state, position: place, revision, .. } = replica;
             (self.container.epoch, node.as_bytes(), incarnation, *state as i32, place, revision).hash(&mut hasher);
             hasher.finish() as u32
         };
         self.sources().map(hash).fold(0, u32::wrapping_add).max(1)
     }
 
-    fn sound_among(self, members: &'a [DatanodeId]) -> impl Iterator<Item = &'a Observed> {
+    fn healthy_among(self, members: &'a [DatanodeId]) -> impl Iterator<Item = &'a ReplicaSummary> {
         let was_written = self.replicas.iter().any(|replica| replica.blocks > 0);
         let has_shards = self.container.replication.scheme().is_some();
         self.replicas.iter().filter(move |replica| {
-            let place = members.iter().position(|member| *member == replica.node).map(|at| at as u32 + 1);
-            let fits = place.is_some_and(|place| !has_shards || [0, place].contains(&replica.place));
-            fits && replica.is_current && replica.is_sound() && !(was_written && replica.is_hollow())
+            let position = members.iter().position(|member| *member == replica.node).map(|index| index as u32 + 1);
+            let has_right_position =
+                position.is_some_and(|position| !has_shards || [0, position].contains(&replica.position));
+            has_right_position
+                && replica.is_current
+                && replica.is_healthy()
+                && !(was_written && replica.is_placeholder())
         })
     }
 
     /// Returns the members' replicas that are closed, not corrupt, and have an up-to-date report.
-    pub fn sound_members(self) -> impl Iterator<Item = &'a Observed> {
-        self.sound_among(&self.container.members)
+    pub fn healthy_members(self) -> impl Iterator<Item = &'a ReplicaSummary> {
+        self.healthy_among(&self.container.members)
     }
 
     /// Returns whether two replicas hold the same blocks and deletes. Packed shards always count as equal here, because
     /// they are compared with the mark instead.
-    fn are_same(self, one: &Observed, other: &Observed) -> bool {
+    fn are_same(self, one: &ReplicaSummary, other: &ReplicaSummary) -> bool {
         let are_closed = one.digest.is_some() && other.digest.is_some();
         match self.container.replication.redundancy {
             Redundancy::EcPacked(_) => true,
@@ -122,30 +128,34 @@ impl<'a> Comparison<'a> {
     ///
     /// Shards can still differ after a merge, if a block has too few shards to reconstruct the others.
     pub fn members_differ(self) -> bool {
-        let Some(first) = self.sound_members().next() else { return false };
-        if self.sound_members().all(|other| self.are_same(first, other)) {
+        let Some(first) = self.healthy_members().next() else { return false };
+        if self.healthy_members().all(|other| self.are_same(first, other)) {
             return false;
         }
         let token = self.token();
-        self.container.replication.scheme().is_none() || self.sound_members().any(|member| member.merged != token)
+        self.container.replication.scheme().is_none()
+            || self.healthy_members().any(|member| member.merge_token != token)
     }
 
-    fn is_covered_by(self, replica: &Observed, members: &'a [DatanodeId]) -> bool {
-        if replica.is_hollow() {
+    fn is_covered_by(self, replica: &ReplicaSummary, members: &'a [DatanodeId]) -> bool {
+        if replica.is_placeholder() {
             return true;
         }
-        let others = || self.sound_among(members).filter(|member| member.node != replica.node);
+        let others = || self.healthy_among(members).filter(|member| member.node != replica.node);
         if others().count() < self.container.replication.readable_from() {
             return false;
         }
         if let Redundancy::EcPacked(_) = self.container.replication.redundancy {
-            return super::marks::shard_blocks(self.container, replica.place).is_none_or(|all| replica.blocks <= all);
+            return super::marks::shard_blocks(self.container, replica.position)
+                .is_none_or(|expected| replica.blocks <= expected);
         }
         // A merge skips a block that has too few shards, and an absent member may be the only reason for that.
-        let is_present = |member: &DatanodeId| self.of(*member).is_some_and(|it| it.is_source() && !it.is_hollow());
-        let was_merged = |member: &Observed| {
+        let is_present = |member: &DatanodeId| {
+            self.replica_on(*member).is_some_and(|summary| summary.is_source() && !summary.is_placeholder())
+        };
+        let was_merged = |member: &ReplicaSummary| {
             replica.is_source()
-                && member.merged == self.token()
+                && member.merge_token == self.token()
                 && (self.container.replication.scheme().is_none() || members.iter().all(is_present))
         };
         others().all(|member| self.are_same(member, replica) || was_merged(member))
@@ -154,19 +164,19 @@ impl<'a> Comparison<'a> {
     /// Returns whether the healthy members hold every live block and every delete of the replica on `node`. Returns
     /// true if `node` has no replica.
     pub fn is_covered(self, node: DatanodeId) -> bool {
-        self.of(node).is_none_or(|replica| self.is_covered_by(replica, &self.container.members))
+        self.replica_on(node).is_none_or(|replica| self.is_covered_by(replica, &self.container.members))
     }
 
     /// Returns the replica on a datanode.
-    pub fn of(self, node: DatanodeId) -> Option<&'a Observed> {
+    pub fn replica_on(self, node: DatanodeId) -> Option<&'a ReplicaSummary> {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
     /// Returns the replicas, other than the healthy members' own, that may hold data which the members lack.
-    pub fn uncovered(self) -> impl Iterator<Item = &'a Observed> {
+    pub fn uncovered(self) -> impl Iterator<Item = &'a ReplicaSummary> {
         self.replicas.iter().filter(move |replica| {
             replica.is_current
-                && self.sound_members().all(|member| member.node != replica.node)
+                && self.healthy_members().all(|member| member.node != replica.node)
                 && !self.is_covered(replica.node)
         })
     }
@@ -177,52 +187,58 @@ impl<'a> Comparison<'a> {
             return Vec::new();
         }
         let differ = self.members_differ();
-        if !differ && !self.uncovered().any(Observed::is_source) {
+        if !differ && !self.uncovered().any(ReplicaSummary::is_source) {
             return Vec::new();
         }
         // If full replicas differ although they report the current token, one has missed a delete since its merge.
-        let (token, all) = (self.token(), differ && self.container.replication.scheme().is_none());
-        self.sound_members().filter(|member| all || member.merged != token).map(|member| member.node).collect()
+        let (token, merge_all) = (self.token(), differ && self.container.replication.scheme().is_none());
+        self.healthy_members()
+            .filter(|member| merge_all || member.merge_token != token)
+            .map(|member| member.node)
+            .collect()
     }
 
     /// Removes from a plan every step that would delete or replace an uncovered replica.
-    pub fn restrain(self, plan: &mut Plan) {
+    pub fn protect_uncovered(self, plan: &mut RepairPlan) {
         plan.remove.retain(|node| self.is_covered(*node));
         for missing in &mut plan.missing {
-            missing.renew = missing.renew.filter(|node| self.is_covered(*node));
+            missing.overwrite_on = missing.overwrite_on.filter(|node| self.is_covered(*node));
         }
-        if plan.health == Health::Unhealthy {
+        if plan.health == ContainerHealth::Unhealthy {
             // Without a healthy member, nothing can be merged. New replicas combine the remaining blocks of all corrupt
             // members.
             return;
         }
         // A replaced shard stays on its datanode until it is covered, and the datanode cannot be decommissioned until
         // then.
-        let Some(after) = plan.members.as_mut().filter(|_| self.container.replication.scheme().is_none()) else {
+        let Some(new_members) = plan.new_members.as_mut().filter(|_| self.container.replication.scheme().is_none())
+        else {
             return;
         };
-        let is_needed = |replica: &&Observed| {
-            self.container.has(replica.node)
-                && !after.contains(&replica.node)
+        let is_needed = |replica: &&ReplicaSummary| {
+            self.container.has_member(replica.node)
+                && !new_members.contains(&replica.node)
                 && replica.is_current
-                && !self.is_covered_by(replica, after)
+                && !self.is_covered_by(replica, new_members)
         };
         let kept: Vec<DatanodeId> = self.replicas.iter().filter(is_needed).map(|replica| replica.node).collect();
-        let stays = |node: &&DatanodeId| after.contains(node) || kept.contains(node);
-        let added = after.iter().filter(|node| !self.container.has(**node));
+        let stays = |node: &&DatanodeId| new_members.contains(node) || kept.contains(node);
+        let added = new_members.iter().filter(|node| !self.container.has_member(**node));
         let members: Vec<DatanodeId> = self.container.members.iter().filter(stays).chain(added).copied().collect();
-        plan.members = (members != self.container.members).then_some(members);
+        plan.new_members = (members != self.container.members).then_some(members);
     }
 
     /// Returns the healthy full replica with the most blocks outside the membership, if no member has a healthy
     /// replica.
     ///
     /// It can safely become a member: if an old member returns with more blocks, the two are merged.
-    pub fn survivor(self) -> Option<&'a Observed> {
-        if self.container.replication.scheme().is_some() || self.sound_members().next().is_some() {
+    pub fn best_survivor(self) -> Option<&'a ReplicaSummary> {
+        if self.container.replication.scheme().is_some() || self.healthy_members().next().is_some() {
             return None;
         }
-        let fits = |replica: &&Observed| replica.is_sound() && replica.blocks > 0 && !self.container.has(replica.node);
-        self.sources().filter(fits).max_by_key(|replica| (replica.blocks, replica.node))
+        let is_candidate = |replica: &&ReplicaSummary| {
+            replica.is_healthy() && replica.blocks > 0 && !self.container.has_member(replica.node)
+        };
+        self.sources().filter(is_candidate).max_by_key(|replica| (replica.blocks, replica.node))
     }
 }

@@ -26,20 +26,20 @@ pub struct Replica {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Content {
     /// The replica has live blocks.
-    Some,
+    HasBlocks,
     /// All blocks that the replica ever had were deleted.
     Emptied,
     /// The replica is a placeholder that a close command created. Its datanode may or may not have had blocks before.
-    Hollow,
+    Placeholder,
 }
 
 /// Delay before the replicas of a deleted container are removed. It lets reads finish that started before the blocks
 /// were moved to another container.
-const LINGER_MS: u64 = 10_000;
+const REMOVAL_DELAY_MS: u64 = 10_000;
 
 /// The parameters that decide when an open container is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct CloseLimits {
     /// Size in bytes at which a container is full.
     pub container_size: u64,
     /// Time allowed for writing allocated blocks. A container that allocated its last block this long ago is closed,
@@ -51,7 +51,7 @@ pub struct Limits {
 
 /// Minimum time that a degraded container (one with fewer replicas than new containers get) stays open. Its writers may
 /// be unable to use datanodes that look healthy to the SCM.
-const DEGRADED_MS: u64 = 3_000;
+const DEGRADED_OPEN_MIN_MS: u64 = 3_000;
 
 /// The next action for a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -74,7 +74,7 @@ pub enum Step {
 
 /// The action for a container that lost members before it was CLOSED.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Loss {
+pub enum LossAction {
     /// No action is needed, or it was already taken.
     Nothing,
     /// Continue without these members by proposing [`crate::core::Command::DropMember`].
@@ -85,13 +85,14 @@ pub enum Loss {
 }
 
 /// Decides how a container handles the loss of the datanodes in `lost`.
-pub fn loss(container: &Container, lost: &BTreeSet<DatanodeId>) -> Loss {
-    let (gone, left): (Vec<DatanodeId>, Vec<DatanodeId>) = container.members.iter().partition(|it| lost.contains(*it));
-    match left.len() >= container.replication.min_replicas() {
-        _ if gone.is_empty() => Loss::Nothing,
-        true => Loss::Drop(gone),
-        false if container.state == ContainerState::Open => Loss::Close,
-        false => Loss::Nothing,
+pub fn plan_member_loss(container: &Container, lost: &BTreeSet<DatanodeId>) -> LossAction {
+    let (lost_members, remaining): (Vec<DatanodeId>, Vec<DatanodeId>) =
+        container.members.iter().partition(|member| lost.contains(*member));
+    match remaining.len() >= container.replication.min_replicas() {
+        _ if lost_members.is_empty() => LossAction::Nothing,
+        true => LossAction::Drop(lost_members),
+        false if container.state == ContainerState::Open => LossAction::Close,
+        false => LossAction::Nothing,
     }
 }
 
@@ -101,27 +102,28 @@ pub fn plan(
     replicas: &[Replica],
     lost: &BTreeSet<DatanodeId>,
     now_ms: u64,
-    limits: &Limits,
+    limits: &CloseLimits,
 ) -> Step {
-    let by = |node: DatanodeId| replicas.iter().find(|replica| replica.node == node);
+    let replica_on = |node: DatanodeId| replicas.iter().find(|replica| replica.node == node);
     match container.state {
         ContainerState::Open => match close_reason(container, replicas, now_ms, limits) {
             Some(reason) => Step::Close(reason),
             None => Step::Nothing,
         },
         ContainerState::Closing => {
-            let closed = |node: &DatanodeId| by(*node).is_some_and(|r| r.state == ReplicaState::Closed);
+            let closed = |node: &DatanodeId| replica_on(*node).is_some_and(|r| r.state == ReplicaState::Closed);
             let (mut done, waiting): (Vec<DatanodeId>, Vec<DatanodeId>) =
                 container.members.iter().partition(|n| closed(n));
             // A corrupt replica never becomes CLOSED.
-            let is_damaged = |node: &&DatanodeId| by(**node).is_some_and(|r| r.state == ReplicaState::Unhealthy);
+            let is_corrupt =
+                |node: &&DatanodeId| replica_on(**node).is_some_and(|r| r.state == ReplicaState::Unhealthy);
             // Every member has all committed blocks, so lost or corrupt members can be replaced after the container is
             // closed.
-            if waiting.iter().all(|node| lost.contains(node) || is_damaged(&node)) {
+            if waiting.iter().all(|node| lost.contains(node) || is_corrupt(&node)) {
                 let needed = container.replication.readable_from();
                 if done.len() < needed {
                     // Count the corrupt replicas too, so that their remaining blocks can be recovered after the close.
-                    done.extend(waiting.iter().filter(is_damaged));
+                    done.extend(waiting.iter().filter(is_corrupt));
                 }
                 if done.len() >= needed {
                     return Step::MarkClosed(done);
@@ -129,15 +131,17 @@ pub fn plan(
             }
             // Also send the command to members without a replica. They create an empty closed replica, which rejects
             // late writes.
-            let mut tell: Vec<DatanodeId> = waiting
+            let mut targets: Vec<DatanodeId> = waiting
                 .into_iter()
-                .filter(|node| by(*node).is_none_or(|r| matches!(r.state, ReplicaState::Open | ReplicaState::Closing)))
+                .filter(|node| {
+                    replica_on(*node).is_none_or(|r| matches!(r.state, ReplicaState::Open | ReplicaState::Closing))
+                })
                 .collect();
-            tell.extend(outsiders_open(container, replicas));
-            if tell.is_empty() { Step::Nothing } else { Step::CloseReplicas(tell) }
+            targets.extend(non_members_with_open_replica(container, replicas));
+            if targets.is_empty() { Step::Nothing } else { Step::CloseReplicas(targets) }
         }
         ContainerState::Deleting | ContainerState::Deleted => match replicas {
-            _ if elapsed_ms(container.spent_ms, now_ms) < LINGER_MS => Step::Nothing,
+            _ if elapsed_ms(container.spent_ms, now_ms) < REMOVAL_DELAY_MS => Step::Nothing,
             [] if container.state == ContainerState::Deleting => Step::MarkDeleted,
             [] => Step::Nothing,
             // This includes replicas on datanodes that return long after the deletion.
@@ -150,10 +154,11 @@ pub fn plan(
             // Close the replicas on datanodes that were offline when the container closed. If all replicas are
             // placeholders, send the command to all of them: a datanode whose disks are all back can now confirm that
             // it never had a block.
-            let is_void = replicas.iter().all(|r| r.content == Content::Hollow);
-            let may_tell = |r: &&Replica| is_void || matches!(r.state, ReplicaState::Open | ReplicaState::Closing);
-            let tell: Vec<DatanodeId> = replicas.iter().filter(may_tell).map(|r| r.node).collect();
-            if tell.is_empty() { Step::Nothing } else { Step::CloseReplicas(tell) }
+            let only_placeholders = replicas.iter().all(|r| r.content == Content::Placeholder);
+            let needs_close =
+                |r: &&Replica| only_placeholders || matches!(r.state, ReplicaState::Open | ReplicaState::Closing);
+            let targets: Vec<DatanodeId> = replicas.iter().filter(needs_close).map(|r| r.node).collect();
+            if targets.is_empty() { Step::Nothing } else { Step::CloseReplicas(targets) }
         }
     }
 }
@@ -171,7 +176,7 @@ pub(crate) fn elapsed_ms(since_ms: u64, now_ms: u64) -> u64 {
 fn is_emptied(container: &Container, replicas: &[Replica]) -> bool {
     let content =
         |node: &DatanodeId| replicas.iter().find(|replica| replica.node == *node).map(|replica| replica.content);
-    let all_empty = replicas.iter().all(|r| r.state == ReplicaState::Closed && r.content != Content::Some);
+    let all_empty = replicas.iter().all(|r| r.state == ReplicaState::Closed && r.content != Content::HasBlocks);
     let members: Option<Vec<Content>> = container.members.iter().map(content).collect();
     all_empty
         && members.is_some_and(|members| members.contains(&Content::Emptied))
@@ -179,12 +184,20 @@ fn is_emptied(container: &Container, replicas: &[Replica]) -> bool {
 }
 
 /// Returns the datanodes that were dropped from the membership and still have an open replica.
-fn outsiders_open<'a>(container: &'a Container, replicas: &'a [Replica]) -> impl Iterator<Item = DatanodeId> + 'a {
-    replicas.iter().filter(|r| r.state == ReplicaState::Open && !container.has(r.node)).map(|r| r.node)
+fn non_members_with_open_replica<'a>(
+    container: &'a Container,
+    replicas: &'a [Replica],
+) -> impl Iterator<Item = DatanodeId> + 'a {
+    replicas.iter().filter(|r| r.state == ReplicaState::Open && !container.has_member(r.node)).map(|r| r.node)
 }
 
-fn close_reason(container: &Container, replicas: &[Replica], now_ms: u64, limits: &Limits) -> Option<&'static str> {
-    let members = || replicas.iter().filter(|replica| container.has(replica.node));
+fn close_reason(
+    container: &Container,
+    replicas: &[Replica],
+    now_ms: u64,
+    limits: &CloseLimits,
+) -> Option<&'static str> {
+    let members = || replicas.iter().filter(|replica| container.has_member(replica.node));
     if members().any(|r| !matches!(r.state, ReplicaState::Open | ReplicaState::Unspecified)) {
         return Some("a member's replica is no longer open");
     }
@@ -196,7 +209,7 @@ fn close_reason(container: &Container, replicas: &[Replica], now_ms: u64, limits
     if !is_packed && container.spent_ms > 0 && elapsed_ms(container.spent_ms, now_ms) >= limits.spent_close_ms {
         return Some("all blocks are allocated and allocated_close_after has passed");
     }
-    let is_young = elapsed_ms(container.opened_ms, now_ms) < DEGRADED_MS;
+    let is_young = elapsed_ms(container.opened_ms, now_ms) < DEGRADED_OPEN_MIN_MS;
     if container.members.len() < container.replication.replicas() && limits.full_placement && !is_young {
         return Some("the container has fewer replicas than new containers get");
     }
@@ -209,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { container_size: 1000, spent_close_ms: 60, full_placement: true };
+    const LIMITS: CloseLimits = CloseLimits { container_size: 1000, spent_close_ms: 60, full_placement: true };
 
     fn node(n: u8) -> DatanodeId {
         DatanodeId::from_bytes([n; 16])
@@ -233,22 +246,22 @@ mod tests {
     }
 
     fn replica(n: u8, state: ReplicaState, used: u64) -> Replica {
-        Replica { node: node(n), state, used, content: Content::Some }
+        Replica { node: node(n), state, used, content: Content::HasBlocks }
     }
 
     #[test]
-    fn a_container_goes_once_all_members_are_there_without_blocks() {
-        use Content::{Emptied, Hollow, Some};
+    fn deletes_container_once_all_members_report_no_blocks() {
+        use Content::{Emptied, HasBlocks, Placeholder};
         use ReplicaState::{Closed, Unhealthy};
-        for (replication, replicas, goes) in [
+        for (replication, replicas, is_deleted) in [
             ("3", &[(1, Closed, Emptied), (2, Closed, Emptied)][..], true),
-            ("3", &[(1, Closed, Emptied), (2, Closed, Hollow)], true),
-            ("3", &[(1, Closed, Hollow), (2, Closed, Hollow)], false),
+            ("3", &[(1, Closed, Emptied), (2, Closed, Placeholder)], true),
+            ("3", &[(1, Closed, Placeholder), (2, Closed, Placeholder)], false),
             ("3", &[(1, Closed, Emptied)], false),
-            ("3", &[(1, Closed, Emptied), (2, Closed, Some)], false),
+            ("3", &[(1, Closed, Emptied), (2, Closed, HasBlocks)], false),
             ("3", &[(1, Closed, Emptied), (2, Unhealthy, Emptied)], false),
-            ("3", &[(1, Closed, Emptied), (2, Closed, Emptied), (3, Closed, Some)], false),
-            ("3", &[(1, Closed, Hollow), (2, Closed, Hollow), (3, Closed, Emptied)], false),
+            ("3", &[(1, Closed, Emptied), (2, Closed, Emptied), (3, Closed, HasBlocks)], false),
+            ("3", &[(1, Closed, Placeholder), (2, Closed, Placeholder), (3, Closed, Emptied)], false),
             ("EC-PACKED/xor-2-1-1024k", &[(1, Closed, Emptied), (2, Closed, Emptied)], false),
         ] {
             let replication = replication.parse().unwrap();
@@ -256,17 +269,17 @@ mod tests {
             let replicas =
                 replicas.iter().map(|(n, state, content)| Replica { content: *content, ..replica(*n, *state, 0) });
             let step = plan(&closed, &replicas.collect::<Vec<_>>(), &BTreeSet::new(), 1, &LIMITS);
-            assert_eq!(step == Step::Delete, goes, "{closed:?}: {step:?}");
+            assert_eq!(step == Step::Delete, is_deleted, "{closed:?}: {step:?}");
         }
     }
 
     #[test]
-    fn replicas_of_a_deleted_container_go_after_the_last_reads_whenever_they_turn_up() {
+    fn removes_replicas_of_deleted_container_after_delay() {
         let next = |state, now_ms, replicas: &[Replica]| {
             plan(&container(state, &[1, 2], 1000), replicas, &BTreeSet::new(), now_ms, &LIMITS)
         };
         let (replicas, later) =
-            ([replica(1, ReplicaState::Closed, 5), replica(3, ReplicaState::Open, 0)], 1000 + LINGER_MS);
+            ([replica(1, ReplicaState::Closed, 5), replica(3, ReplicaState::Open, 0)], 1000 + REMOVAL_DELAY_MS);
         for state in [ContainerState::Deleting, ContainerState::Deleted] {
             assert_eq!(next(state, later - 1, &replicas), Step::Nothing);
             assert_eq!(next(state, later, &replicas), Step::RemoveReplicas(vec![node(1), node(3)]));
@@ -277,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn open_containers_close_for_a_reason() {
+    fn closes_open_container_when_full_spent_or_degraded() {
         use ReplicaState::{Closed, Open, Unhealthy};
         for (members, spent_ms, replicas, now_ms, full_placement, closes) in [
             (&[1, 2, 3][..], 0, &[][..], 1_000, true, false),
@@ -288,11 +301,11 @@ mod tests {
             (&[1, 2, 3], 0, &[replica(2, Unhealthy, 0)], 1_000, true, true),
             (&[1, 2, 3], 100, &[], 159, true, false),
             (&[1, 2, 3], 100, &[], 160, true, true),
-            (&[1, 2], 0, &[], DEGRADED_MS, true, false),
-            (&[1, 2], 0, &[], DEGRADED_MS + 1, true, true),
-            (&[1, 2], 0, &[], DEGRADED_MS + 1, false, false),
+            (&[1, 2], 0, &[], DEGRADED_OPEN_MIN_MS, true, false),
+            (&[1, 2], 0, &[], DEGRADED_OPEN_MIN_MS + 1, true, true),
+            (&[1, 2], 0, &[], DEGRADED_OPEN_MIN_MS + 1, false, false),
         ] {
-            let limits = Limits { full_placement, ..LIMITS };
+            let limits = CloseLimits { full_placement, ..LIMITS };
             let step =
                 plan(&container(ContainerState::Open, members, spent_ms), replicas, &BTreeSet::new(), now_ms, &limits);
             assert_eq!(
@@ -305,24 +318,24 @@ mod tests {
     }
 
     #[test]
-    fn lost_members_are_dropped_while_there_are_enough_and_told_of_once() {
+    fn drops_lost_members_only_if_enough_remain() {
         use ContainerState::{Closing, Open};
         let lost = BTreeSet::from([node(1), node(2), node(9)]);
         for (state, members, expected) in [
-            (Open, &[1, 3, 4][..], Loss::Drop(vec![node(1)])),
-            (Closing, &[1, 3, 4], Loss::Drop(vec![node(1)])),
-            (Open, &[1, 2, 3], Loss::Close),
-            (Closing, &[1, 2, 3], Loss::Nothing),
-            (Closing, &[2, 3], Loss::Nothing),
-            (Open, &[2, 3], Loss::Close),
-            (Open, &[3, 4, 5], Loss::Nothing),
+            (Open, &[1, 3, 4][..], LossAction::Drop(vec![node(1)])),
+            (Closing, &[1, 3, 4], LossAction::Drop(vec![node(1)])),
+            (Open, &[1, 2, 3], LossAction::Close),
+            (Closing, &[1, 2, 3], LossAction::Nothing),
+            (Closing, &[2, 3], LossAction::Nothing),
+            (Open, &[2, 3], LossAction::Close),
+            (Open, &[3, 4, 5], LossAction::Nothing),
         ] {
-            assert_eq!(loss(&container(state, members, 0), &lost), expected, "{state} {members:?}");
+            assert_eq!(plan_member_loss(&container(state, members, 0), &lost), expected, "{state} {members:?}");
         }
     }
 
     #[test]
-    fn a_closing_container_waits_for_every_member_and_tells_those_that_lag() {
+    fn closing_container_sends_close_until_every_member_is_closed() {
         use ReplicaState::{Closed, Closing, Open, Unhealthy};
         let none = BTreeSet::new();
         let closing = container(ContainerState::Closing, &[1, 2], 0);
@@ -342,13 +355,13 @@ mod tests {
         let closed = container(ContainerState::Closed, &[1, 2], 0);
         assert_eq!(plan(&closed, &[replica(1, Closed, 0), replica(2, Closed, 0)], &none, 1, &LIMITS), Step::Nothing);
         assert_eq!(plan(&closed, &[replica(3, Open, 0)], &none, 1, &LIMITS), Step::CloseReplicas(vec![node(3)]));
-        let hollow = |n| Replica { content: Content::Hollow, ..replica(n, Closed, 0) };
-        assert_eq!(plan(&closed, &[hollow(1), hollow(2)], &none, 1, &LIMITS), Step::CloseReplicas(all));
-        assert_eq!(plan(&closed, &[hollow(1), replica(2, Closed, 0)], &none, 1, &LIMITS), Step::Nothing);
+        let placeholder = |n| Replica { content: Content::Placeholder, ..replica(n, Closed, 0) };
+        assert_eq!(plan(&closed, &[placeholder(1), placeholder(2)], &none, 1, &LIMITS), Step::CloseReplicas(all));
+        assert_eq!(plan(&closed, &[placeholder(1), replica(2, Closed, 0)], &none, 1, &LIMITS), Step::Nothing);
     }
 
     #[test]
-    fn lost_nodes_are_not_waited_for_while_the_others_suffice() {
+    fn closes_without_lost_members_if_still_readable() {
         let coded = Container {
             replication: "rs-3-2-1024k".parse().unwrap(),
             ..container(ContainerState::Closing, &[1, 2, 3, 4, 5], 0)
@@ -361,8 +374,9 @@ mod tests {
         assert!(matches!(next(4, &[]), Step::CloseReplicas(_)));
         assert!(matches!(next(3, &[4, 5]), Step::MarkClosed(_)));
         assert!(matches!(next(2, &[3, 4, 5]), Step::CloseReplicas(_)));
-        let copied = container(ContainerState::Closing, &[1, 2], 0);
-        let next = |lost: &[u8]| plan(&copied, &replicas[..1], &lost.iter().map(|n| node(*n)).collect(), 1, &LIMITS);
+        let replicated = container(ContainerState::Closing, &[1, 2], 0);
+        let next =
+            |lost: &[u8]| plan(&replicated, &replicas[..1], &lost.iter().map(|n| node(*n)).collect(), 1, &LIMITS);
         assert_eq!(next(&[2]), Step::MarkClosed(vec![node(1)]));
         assert!(matches!(next(&[1]), Step::CloseReplicas(_)));
     }

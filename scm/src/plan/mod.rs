@@ -5,7 +5,7 @@ pub mod allocation;
 pub mod availability;
 pub mod compare;
 pub mod container_close;
-pub mod leaving;
+pub mod decommission;
 pub mod marks;
 pub mod placement;
 pub mod replication;

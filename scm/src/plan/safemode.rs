@@ -8,7 +8,7 @@ use crate::tables::container::{Container, ContainerState};
 
 /// The counts that the rules evaluate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Facts {
+pub struct ReportCounts {
     /// Number of healthy datanodes that have registered since startup.
     pub datanodes: usize,
     /// Number of containers for which [`expects_report`] is true.
@@ -19,7 +19,7 @@ pub struct Facts {
 
 /// The thresholds for leaving safe mode.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Limits {
+pub struct Thresholds {
     /// Minimum number of datanodes.
     pub datanodes_min: usize,
     /// Minimum fraction of the containers (0 to 1) that must have a reported replica.
@@ -38,19 +38,19 @@ pub struct Rule {
 }
 
 /// Returns whether safe mode waits for a replica of this container to be reported.
-pub fn expects(container: &Container) -> bool {
+pub fn expects_report(container: &Container) -> bool {
     container.reported && container.state <= ContainerState::Closed
 }
 
 /// Evaluates all rules. Safe mode ends when all of them are satisfied.
-pub fn rules(facts: &Facts, limits: &Limits) -> Vec<Rule> {
-    let Facts { datanodes, containers, reported } = *facts;
-    let needed = containers_needed(containers, limits.reported_min);
+pub fn rules(counts: &ReportCounts, thresholds: &Thresholds) -> Vec<Rule> {
+    let ReportCounts { datanodes, containers, reported } = *counts;
+    let needed = containers_needed(containers, thresholds.reported_min);
     vec![
         Rule {
             name: "DataNodeSafeModeRule",
-            satisfied: datanodes >= limits.datanodes_min,
-            status: format!("{datanodes} datanodes registered, {} needed", limits.datanodes_min),
+            satisfied: datanodes >= thresholds.datanodes_min,
+            status: format!("{datanodes} datanodes registered, {} needed", thresholds.datanodes_min),
         },
         Rule {
             name: "ContainerSafeModeRule",
@@ -61,8 +61,8 @@ pub fn rules(facts: &Facts, limits: &Limits) -> Vec<Rule> {
 }
 
 /// Returns `fraction` of `containers`. Rounds up, so that 1.0 requires all containers, but never exceeds their number.
-fn containers_needed(containers: u64, part: f64) -> u64 {
-    ((containers as f64 * part.clamp(0.0, 1.0)).ceil() as u64).min(containers)
+fn containers_needed(containers: u64, fraction: f64) -> u64 {
+    ((containers as f64 * fraction.clamp(0.0, 1.0)).ceil() as u64).min(containers)
 }
 
 #[cfg(test)]
@@ -71,14 +71,14 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { datanodes_min: 2, reported_min: 0.99 };
+    const THRESHOLDS: Thresholds = Thresholds { datanodes_min: 2, reported_min: 0.99 };
 
-    fn holds(facts: Facts) -> Vec<bool> {
-        rules(&facts, &LIMITS).iter().map(|rule| rule.satisfied).collect()
+    fn satisfied(counts: ReportCounts) -> Vec<bool> {
+        rules(&counts, &THRESHOLDS).iter().map(|rule| rule.satisfied).collect()
     }
 
     #[test]
-    fn each_rule_says_how_far_it_is() {
+    fn rules_report_their_progress() {
         for (datanodes, containers, reported, expected) in [
             (0, 0, 0, [false, true]),
             (2, 0, 0, [true, true]),
@@ -89,21 +89,21 @@ mod tests {
             (2, 200, 197, [true, false]),
         ] {
             assert_eq!(
-                holds(Facts { datanodes, containers, reported }),
+                satisfied(ReportCounts { datanodes, containers, reported }),
                 expected,
                 "{datanodes} {containers} {reported}"
             );
         }
-        let rules = rules(&Facts { datanodes: 1, containers: 200, reported: 10 }, &LIMITS);
+        let rules = rules(&ReportCounts { datanodes: 1, containers: 200, reported: 10 }, &THRESHOLDS);
         assert_eq!(rules[0].status, "1 datanodes registered, 2 needed");
         assert_eq!(rules[1].status, "10 of 200 containers have a replica reported, 198 needed");
     }
 
     proptest! {
         #[test]
-        fn more_reports_never_break_a_rule_and_all_reports_satisfy(containers in 0..1_000_000u64, reported in 0..1_000_000u64, part in 0.0..1.5f64) {
-            let limits = Limits { datanodes_min: 0, reported_min: part };
-            let ok = |reported| rules(&Facts { datanodes: 0, containers, reported }, &limits)[1].satisfied;
+        fn container_rule_is_monotonic_and_satisfiable(containers in 0..1_000_000u64, reported in 0..1_000_000u64, part in 0.0..1.5f64) {
+            let limits = Thresholds { datanodes_min: 0, reported_min: part };
+            let ok = |reported| rules(&ReportCounts { datanodes: 0, containers, reported }, &limits)[1].satisfied;
             prop_assert!(ok(containers), "the rule is satisfied once all containers are reported");
             let reported = reported.min(containers);
             prop_assert!(!ok(reported) || reported == containers || ok(reported + 1));

@@ -25,7 +25,7 @@ use ozone_proto::scm::v1::{Marks, NodeMarks, NodeReport};
 use parking_lot::Mutex;
 
 use crate::core::marks::HighWater;
-use crate::scm::{Scm, storage};
+use crate::scm::{Scm, storage_error};
 use crate::tables::marks::{self, TIMELINE};
 use crate::tables::node;
 use crate::tables::sequence::Sequence;
@@ -55,7 +55,7 @@ pub(crate) struct Evidence {
 }
 
 impl Evidence {
-    pub(crate) fn of(marks: Option<Marks>) -> Self {
+    pub(crate) fn from_marks(marks: Option<Marks>) -> Self {
         let Marks { scm, container, delete_transaction, .. } = marks.unwrap_or_default();
         Self { seen: HighWater { mark: scm.into(), container, delete_transaction }, term: 0 }
     }
@@ -94,7 +94,7 @@ struct State {
     /// The cause, while the SCM is known to be behind rather than lagging.
     confirmed: Option<String>,
     /// Containers that cannot be read without datanodes that started on older files.
-    affected: monitor::Affected,
+    affected: monitor::AffectedContainers,
 }
 
 impl Witnesses {
@@ -117,13 +117,13 @@ pub(crate) fn observe(scm: &Scm, witness: Witness, evidence: Evidence) {
         return;
     }
     let mut state = scm.witnesses.0.lock();
-    let known = state.ahead.entry(witness).or_default();
+    let previous = state.ahead.entry(witness).or_default();
     // A datanode's term starts again with each accepted rollback.
-    let term = match evidence.seen.mark.recovery.cmp(&known.seen.mark.recovery) {
+    let term = match evidence.seen.mark.recovery.cmp(&previous.seen.mark.recovery) {
         Ordering::Greater => evidence.term,
-        Ordering::Equal | Ordering::Less => known.term.max(evidence.term),
+        Ordering::Equal | Ordering::Less => previous.term.max(evidence.term),
     };
-    *known = Evidence { seen: evidence.seen.merge(known.seen), term };
+    *previous = Evidence { seen: evidence.seen.merge(previous.seen), term };
     scm.leadership.suspend(true);
 }
 
@@ -132,8 +132,8 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, report: &NodeReport) {
     let container = report.containers.iter().map(|replica| replica.container).max().unwrap_or(0);
     let mut evidence = Evidence::default();
     if let Some(marks) = report.marks {
-        evidence = Evidence { term: marks.scm_term, ..Evidence::of(marks.marks) };
-        let incarnation = scm.seen.lock().nodes.get(node).map(|seen| seen.incarnation);
+        evidence = Evidence { term: marks.scm_term, ..Evidence::from_marks(marks.marks) };
+        let incarnation = scm.observed.lock().nodes.get(node).map(|seen| seen.incarnation);
         let om = Mark::from(marks.marks.and_then(|marks| marks.om));
         let is_stored = || marks::om(&*scm.log.store()).is_ok_and(|stored| stored.includes(om));
         let is_unverified = report.register.is_some() && !is_stored();
@@ -158,7 +158,7 @@ pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
     let mut state = scm.witnesses.0.lock();
     let (store, term) = (scm.log.store(), scm.log.status().term);
     while let Some((witness, evidence)) = state.ahead.first_key_value() {
-        if let Some(missing) = evidence.missing_from(&*store, term).map_err(storage)? {
+        if let Some(missing) = evidence.missing_from(&*store, term).map_err(storage_error)? {
             return Ok(Some(format!(
                 "the SCM's state is older than the cluster's, so it issues no block ids and deletes nothing: \
                  {witness} {missing}. Stop all SCMs and start them on their newest data directories; if those are \
@@ -176,7 +176,7 @@ pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
 ///
 /// # Errors
 /// Fails if the read barrier fails or the tables cannot be read.
-pub(crate) async fn behind(scm: &Scm) -> Result<Option<String>> {
+pub(crate) async fn check_behind(scm: &Scm) -> Result<Option<String>> {
     if review(scm)?.is_none() {
         return Ok(None);
     }
@@ -185,7 +185,7 @@ pub(crate) async fn behind(scm: &Scm) -> Result<Option<String>> {
     scm.log.read_barrier().await?;
     let (store, term) = (scm.log.store(), scm.log.status().term);
     for evidence in before.values() {
-        if evidence.missing_from(&*store, term).map_err(storage)?.is_some() {
+        if evidence.missing_from(&*store, term).map_err(storage_error)?.is_some() {
             let cause = review(scm)?;
             scm.witnesses.0.lock().confirmed.clone_from(&cause);
             return Ok(cause);
@@ -199,7 +199,7 @@ pub(crate) async fn behind(scm: &Scm) -> Result<Option<String>> {
 /// # Errors
 /// `SafeMode` with the cause and the next step. A retry is pointless until an admin acts.
 pub(crate) async fn require_current(scm: &Scm) -> Result<()> {
-    match behind(scm).await? {
+    match check_behind(scm).await? {
         Some(cause) => Err(Error::new(ErrorCode::SafeMode, cause).with_retry(RetryClass::Never)),
         None => Ok(()),
     }
@@ -217,11 +217,11 @@ pub(crate) fn current_marks(scm: &Scm) -> Result<Marks> {
             delete_transaction: Sequence::DeleteTransaction.last(&*store)?,
         })
     };
-    read().map_err(storage)
+    read().map_err(storage_error)
 }
 
 /// Returns whether the cluster has datanodes and none has registered with this process yet.
 fn datanodes_pending(scm: &Scm) -> Result<bool> {
-    let any_reported = scm.seen.lock().nodes.iter().any(|(_, node)| node.reported);
-    Ok(!any_reported && !node::all(&*scm.log.store()).map_err(storage)?.is_empty())
+    let any_reported = scm.observed.lock().nodes.iter().any(|(_, node)| node.has_full_report);
+    Ok(!any_reported && !node::all(&*scm.log.store()).map_err(storage_error)?.is_empty())
 }

@@ -13,10 +13,10 @@ use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{Marks, NodeMarks, node_command};
 use tokio_util::sync::CancellationToken;
 
-use super::{behind, current_marks};
+use super::{check_behind, current_marks};
 use crate::core::Command;
 use crate::core::marks::{MarkChange, NodeProgress};
-use crate::scm::{Scm, storage};
+use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, ContainerState};
 use crate::tables::marks::{self, NodeMark};
 
@@ -32,17 +32,17 @@ const NAMED_MAX: usize = 100;
 /// Containers that cannot be read without datanodes that started on older files. They may have lost recent blocks and
 /// deletes, and no other replica can confirm or rule that out.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(super) struct Affected {
+pub(super) struct AffectedContainers {
     /// The rolled-back datanodes for which this was computed, each with the highest container id that it can affect.
     nodes: BTreeMap<DatanodeId, u64>,
     pub count: u64,
-    pub some: Vec<ContainerId>,
+    pub sample: Vec<ContainerId>,
 }
 
 /// Runs the monitor until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let mut monitor =
-        Monitor { scm, term: 0, sent: BTreeMap::new(), recorded: BTreeMap::new(), budget: Duration::ZERO };
+        Monitor { scm, term: 0, sent: BTreeMap::new(), recorded: BTreeMap::new(), rate_limited_until: Duration::ZERO };
     let running = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -50,8 +50,8 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
                 && !matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable)
             {
                 static LIMIT: RateLimit = RateLimit::every_ms(10_000);
-                if let Some(held_back) = LIMIT.pass() {
-                    tracing::warn!(%error, held_back, "failed to update the high-water marks; retrying");
+                if let Some(suppressed) = LIMIT.pass() {
+                    tracing::warn!(%error, suppressed, "failed to update the high-water marks; retrying");
                 }
             }
         }
@@ -68,12 +68,12 @@ struct Monitor {
     /// The progress last logged for each datanode.
     recorded: BTreeMap<DatanodeId, NodeProgress>,
     /// The boot time up to which the rate limit of sends is used up.
-    budget: Duration,
+    rate_limited_until: Duration,
 }
 
 impl Monitor {
     async fn tick(&mut self) -> Result<()> {
-        let cause = behind(&self.scm).await?;
+        let cause = check_behind(&self.scm).await?;
         gauge!("ozone_scm_state_behind").set(f64::from(u8::from(cause.is_some())));
         if let Some(cause) = cause {
             static LIMIT: RateLimit = RateLimit::every_ms(60_000);
@@ -82,7 +82,7 @@ impl Monitor {
             }
             return Ok(());
         }
-        let Some(leading) = self.scm.leadership.now() else { return Ok(()) };
+        let Some(leading) = self.scm.leadership.current() else { return Ok(()) };
         let is_new_term = leading.term != self.term;
         if is_new_term {
             (self.sent, self.recorded) = Default::default();
@@ -97,7 +97,7 @@ impl Monitor {
 
     fn send_marks(&mut self, term: u64) -> Result<()> {
         let now = self.scm.env.clock.boot();
-        if self.budget > now + SEND_EVERY * SEND_BURST {
+        if self.rate_limited_until > now + SEND_EVERY * SEND_BURST {
             return Ok(());
         }
         let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
@@ -115,7 +115,7 @@ impl Monitor {
             }
         }
         if is_any_sent {
-            self.budget = self.budget.max(now) + SEND_EVERY;
+            self.rate_limited_until = self.rate_limited_until.max(now) + SEND_EVERY;
         }
         Ok(())
     }
@@ -150,19 +150,19 @@ impl Monitor {
 /// Recomputes the affected containers if the list of rolled-back datanodes has changed, and returns that list.
 pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMark)>> {
     let store = scm.log.store();
-    let rolled_back = marks::rolled_back(&*store).map_err(storage)?;
+    let rolled_back = marks::rolled_back(&*store).map_err(storage_error)?;
     let nodes: BTreeMap<DatanodeId, u64> = rolled_back.iter().map(|(id, mark)| (*id, mark.last_container)).collect();
-    let known = scm.witnesses.0.lock().affected.nodes.clone();
-    if nodes == known {
+    let previous = scm.witnesses.0.lock().affected.nodes.clone();
+    if nodes == previous {
         return Ok(rolled_back);
     }
-    for (node, _) in nodes.iter().filter(|(node, last)| known.get(node) != Some(last)) {
+    for (node, _) in nodes.iter().filter(|(node, last)| previous.get(node) != Some(last)) {
         tracing::warn!(datanode = %node, "datanode started on older files; its replicas are repaired from the others");
     }
     let affected = tokio::task::spawn_blocking(move || find_affected(&*store, nodes))
         .await
         .map_err(|error| Error::internal(format!("the scan of containers was interrupted: {error}")))?
-        .map_err(storage)?;
+        .map_err(storage_error)?;
     if affected.count > 0 {
         tracing::error!(
             containers = affected.count,
@@ -176,8 +176,8 @@ pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMa
     Ok(rolled_back)
 }
 
-fn find_affected(view: &dyn Read, nodes: BTreeMap<DatanodeId, u64>) -> ozone_kvstore::Result<Affected> {
-    let mut affected = Affected { nodes, ..Affected::default() };
+fn find_affected(view: &dyn Read, nodes: BTreeMap<DatanodeId, u64>) -> ozone_kvstore::Result<AffectedContainers> {
+    let mut affected = AffectedContainers { nodes, ..AffectedContainers::default() };
     let Some(last) = affected.nodes.values().copied().max() else { return Ok(affected) };
     for container in container::scan(view, 0)? {
         let container = container?;
@@ -189,8 +189,8 @@ fn find_affected(view: &dyn Read, nodes: BTreeMap<DatanodeId, u64>) -> ozone_kvs
         let needed = container.replication.readable_from().min(container.members.len());
         if container.reported && container.state <= ContainerState::Closed && current < needed {
             affected.count += 1;
-            if affected.some.len() < NAMED_MAX {
-                affected.some.push(container.id);
+            if affected.sample.len() < NAMED_MAX {
+                affected.sample.push(container.id);
             }
         }
     }

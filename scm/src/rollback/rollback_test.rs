@@ -22,7 +22,7 @@ use crate::scm::Scm;
 use crate::server;
 use crate::tables::sequence::Sequence;
 use crate::tables::{TABLES, marks};
-use crate::test_support::{Caller, DEADLINE, config, empty_report, open_with, registration, secret, until};
+use crate::test_support::{Caller, DEADLINE, config, empty_report, open_with, registration, secret, wait_until};
 
 struct Fixture {
     scm: Arc<Scm>,
@@ -43,7 +43,7 @@ fn empty_store() -> MemStore {
 impl Fixture {
     async fn start(store: MemStore) -> Self {
         let (wakeups, shutdown) = (Arc::new(Wakeups::default()), CancellationToken::new());
-        let (log, config) = (Arc::new(LocalLog::over(store, wakeups.clone())), config());
+        let (log, config) = (Arc::new(LocalLog::with_store(store, wakeups.clone())), config());
         let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await.unwrap();
         let served =
             server::serve(config, secret(), Env::system(), listeners, None, log, wakeups, None, shutdown.clone());
@@ -65,25 +65,25 @@ impl Fixture {
         copy
     }
 
-    async fn join(&self, number: u8, incarnation: u8, first: NodeReport) -> Datanode {
+    async fn connect(&self, number: u8, incarnation: u8, first: NodeReport) -> Datanode {
         let first = NodeReport { register: Some(registration(number, incarnation, &secret())), full: true, ..first };
         let (reports, mut commands) = open_with(self.address, first).await.unwrap();
-        let greeting = commands.message().await.unwrap().unwrap().command;
-        assert!(matches!(greeting, Some(node_command::Command::Registered(_))), "{greeting:?}");
+        let first_command = commands.message().await.unwrap().unwrap().command;
+        assert!(matches!(first_command, Some(node_command::Command::Registered(_))), "{first_command:?}");
         let id = ozone_common::id::DatanodeId::from_bytes([number; 16]);
-        until("the report is processed", || async {
-            self.scm.seen.lock().nodes.get(id).is_some_and(|node| node.reported)
+        wait_until("the report is processed", || async {
+            self.scm.observed.lock().nodes.get(id).is_some_and(|node| node.has_full_report)
         })
         .await;
         Datanode { reports, commands }
     }
 
-    async fn join_three(&self, incarnation: u8, marks: wire::NodeMarks) -> Vec<Datanode> {
+    async fn connect_three(&self, incarnation: u8, marks: wire::NodeMarks) -> Vec<Datanode> {
         let mut nodes = Vec::new();
         for number in 1..=3 {
-            nodes.push(self.join(number, incarnation, NodeReport { marks: Some(marks), ..empty_report() }).await);
+            nodes.push(self.connect(number, incarnation, NodeReport { marks: Some(marks), ..empty_report() }).await);
         }
-        until("safe mode ends", || async { !self.scm.seen.lock().safe_mode.is_on() }).await;
+        wait_until("safe mode ends", || async { !self.scm.observed.lock().safe_mode.is_on() }).await;
         nodes
     }
 
@@ -106,11 +106,11 @@ impl Fixture {
             assert_eq!((error.code, error.retry), (ErrorCode::SafeMode, RetryClass::Never), "{error}");
             assert!(error.message.contains(cause) && error.message.contains("newest data directories"), "{error}");
         }
-        assert_eq!(self.scm.leadership.now(), None, "background work is suspended");
+        assert_eq!(self.scm.leadership.current(), None, "background work is suspended");
     }
 }
 
-fn holding(container: u64) -> NodeReport {
+fn report_with_replica(container: u64) -> NodeReport {
     let state = wire::ReplicaState::Open as i32;
     let replica =
         wire::ContainerReplicaReport { container, state, epoch: 1, blocks: 1, place: 1, ..Default::default() };
@@ -120,7 +120,7 @@ fn holding(container: u64) -> NodeReport {
 #[tokio::test]
 async fn each_kind_of_evidence_fences_an_older_scm() {
     let newer = Fixture::start(empty_store()).await;
-    let _nodes = newer.join_three(1, wire::NodeMarks::default()).await;
+    let _nodes = newer.connect_three(1, wire::NodeMarks::default()).await;
     newer.allocate(None).await.unwrap();
     let [for_om, for_mark, for_replica, for_term] = std::array::from_fn(|_| newer.backup());
     let marks = newer.allocate(None).await.unwrap().marks;
@@ -130,15 +130,15 @@ async fn each_kind_of_evidence_fences_an_older_scm() {
     older.allocate(marks).await.unwrap_err();
     older.assert_fenced("the OM has seen command").await;
 
-    let presenting = |marks| NodeReport { marks: Some(marks), ..empty_report() };
+    let report_with_marks = |marks| NodeReport { marks: Some(marks), ..empty_report() };
     for (backup, report, cause) in [
-        (for_mark, presenting(wire::NodeMarks { marks, ..Default::default() }), "has seen command"),
-        (empty_store(), presenting(wire::NodeMarks { marks, ..Default::default() }), "has seen command"),
-        (for_replica, holding(500), "has seen container 500"),
-        (for_term, presenting(wire::NodeMarks { scm_term: 7, ..Default::default() }), "an SCM of term 7"),
+        (for_mark, report_with_marks(wire::NodeMarks { marks, ..Default::default() }), "has seen command"),
+        (empty_store(), report_with_marks(wire::NodeMarks { marks, ..Default::default() }), "has seen command"),
+        (for_replica, report_with_replica(500), "has seen container 500"),
+        (for_term, report_with_marks(wire::NodeMarks { scm_term: 7, ..Default::default() }), "an SCM of term 7"),
     ] {
         let older = Fixture::start(backup).await;
-        drop(older.join(1, 2, report).await);
+        drop(older.connect(1, 2, report).await);
         older.assert_fenced(cause).await;
         assert!(older.status().await.scm_behind.contains(cause));
     }
@@ -147,7 +147,7 @@ async fn each_kind_of_evidence_fences_an_older_scm() {
 #[tokio::test]
 async fn an_accepted_rollback_reuses_no_id_and_blocks_no_delete() {
     let newer = Fixture::start(empty_store()).await;
-    let _nodes = newer.join_three(1, wire::NodeMarks::default()).await;
+    let _nodes = newer.connect_three(1, wire::NodeMarks::default()).await;
     let recorded = newer.allocate(None).await.unwrap().ranges[0].container;
     let backup = newer.backup();
     let marks = newer.allocate(None).await.unwrap().marks;
@@ -156,9 +156,9 @@ async fn an_accepted_rollback_reuses_no_id_and_blocks_no_delete() {
     let older = Fixture::start(backup).await;
     let accept = wire::AcceptRollback { scm: true, datanodes: false };
     assert_eq!(super::calls::accept(&older.scm, &accept).await.unwrap_err().code, ErrorCode::InvalidArgument);
-    let nodes = older.join_three(1, wire::NodeMarks { marks, ..Default::default() }).await;
-    nodes[0].reports.send(holding(unrecorded)).await.unwrap();
-    until("the replica is reported", || async { older.status().await.unrecorded_containers == 1 }).await;
+    let nodes = older.connect_three(1, wire::NodeMarks { marks, ..Default::default() }).await;
+    nodes[0].reports.send(report_with_replica(unrecorded)).await.unwrap();
+    wait_until("the replica is reported", || async { older.status().await.unrecorded_containers == 1 }).await;
     let report = super::calls::accept(&older.scm, &accept).await.unwrap();
     assert_eq!((report.scm_behind.as_str(), report.unrecorded_containers), ("", 1));
 
@@ -171,21 +171,21 @@ async fn an_accepted_rollback_reuses_no_id_and_blocks_no_delete() {
 
 #[tokio::test]
 async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
-    let it = Fixture::start(empty_store()).await;
+    let fixture = Fixture::start(empty_store()).await;
     let mark = |sequence| Some(LogMark { sequence, ..Default::default() });
     let compare = async |om, om_verified, witnessed: Option<LogMark>| {
         let (marks, witnessed_verified) =
             (Some(wire::Marks { om, ..Default::default() }), witnessed.into_iter().collect());
         let reply =
-            super::calls::compare(&it.scm, &wire::CompareMarks { marks, om_verified, witnessed_verified }).await;
+            super::calls::compare(&fixture.scm, &wire::CompareMarks { marks, om_verified, witnessed_verified }).await;
         reply.map(|reply| (reply.marks.unwrap().om, reply.om_witnessed.first().copied())).unwrap()
     };
     assert_eq!(compare(mark(5), None, None).await, (mark(0), None));
-    assert!(!it.status().await.knows_om);
+    assert!(!fixture.status().await.knows_om);
     assert_eq!(compare(mark(5), mark(0), None).await, (mark(5), None));
     assert_eq!(compare(mark(9), mark(4), None).await, (mark(5), None));
     assert_eq!(compare(mark(9), mark(5), None).await, (mark(9), None));
-    assert!(it.status().await.knows_om);
+    assert!(fixture.status().await.knows_om);
 
     let next_mark = async |node: &mut Datanode| {
         let sent = tokio::time::timeout(DEADLINE, node.commands.message()).await.unwrap().unwrap().unwrap().command;
@@ -196,44 +196,52 @@ async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
     // it.
     let other = Some(LogMark { term: 1, sequence: 7, ..Default::default() });
     let marks = wire::NodeMarks { marks: Some(wire::Marks { om: other, ..Default::default() }), ..Default::default() };
-    let mut node = it.join(1, 1, NodeReport { marks: Some(marks), ..empty_report() }).await;
+    let mut node = fixture.connect(1, 1, NodeReport { marks: Some(marks), ..empty_report() }).await;
     assert_eq!(next_mark(&mut node).await, None, "the datanode keeps its mark");
     assert_eq!(compare(mark(12), mark(9), None).await, (mark(9), other));
     assert_eq!(compare(mark(12), mark(9), other).await, (mark(12), None));
     while next_mark(&mut node).await != mark(12) {}
 
-    it.om
+    fixture
+        .om
         .call(scm_request::Op::QueueDeletes(wire::QueueDeletes { om_sequence: 11, ..Default::default() }))
         .await
         .unwrap();
     compare(Some(LogMark { recovery: 1, sequence: 99, ..Default::default() }), mark(12), None).await;
-    assert_eq!(Sequence::OmDelete.last(&*it.scm.log.store()).unwrap(), 0, "new deletes are not mistaken for retries");
+    assert_eq!(
+        Sequence::OmDelete.last(&*fixture.scm.log.store()).unwrap(),
+        0,
+        "new deletes are not mistaken for retries"
+    );
 }
 
 #[tokio::test]
 async fn datanodes_on_older_files_are_listed_with_the_containers_that_depend_on_them() {
-    let it = Fixture::start(empty_store()).await;
+    let fixture = Fixture::start(empty_store()).await;
     let saved = |saves| wire::NodeMarks { saves, saves_at_start: saves, ..Default::default() };
-    let nodes = it.join_three(1, saved(10)).await;
-    let container = it.allocate(None).await.unwrap().ranges[0].container;
-    nodes[0].reports.send(holding(container)).await.unwrap();
-    let stored = |number| marks::node(&*it.scm.log.store(), ozone_common::id::DatanodeId::from_bytes([number; 16]));
-    until("progress is stored", || async { (1..=3).all(|number| stored(number).unwrap().saves == 10) }).await;
+    let nodes = fixture.connect_three(1, saved(10)).await;
+    let container = fixture.allocate(None).await.unwrap().ranges[0].container;
+    nodes[0].reports.send(report_with_replica(container)).await.unwrap();
+    let stored =
+        |number| marks::node(&*fixture.scm.log.store(), ozone_common::id::DatanodeId::from_bytes([number; 16]));
+    wait_until("progress is stored", || async { (1..=3).all(|number| stored(number).unwrap().saves == 10) }).await;
     let is_reported =
-        || crate::core::invariants::containers(&*it.scm.log.store()).unwrap().values().any(|c| c.reported);
-    until("the container is reported", || async { is_reported() }).await;
+        || crate::core::invariants::containers(&*fixture.scm.log.store()).unwrap().values().any(|c| c.reported);
+    wait_until("the container is reported", || async { is_reported() }).await;
     drop(nodes);
-    until("the streams end", || async { it.scm.queues.nodes().is_empty() }).await;
+    wait_until("the streams end", || async { fixture.scm.queues.nodes().is_empty() }).await;
 
     let restart = async |number, incarnation, saves| {
-        let node = it.join(number, incarnation, NodeReport { marks: Some(saved(saves)), ..holding(container) }).await;
-        until("the restart is stored", || async { stored(number).unwrap().incarnation[0] == incarnation }).await;
-        (node, it.status().await)
+        let node = fixture
+            .connect(number, incarnation, NodeReport { marks: Some(saved(saves)), ..report_with_replica(container) })
+            .await;
+        wait_until("the restart is stored", || async { stored(number).unwrap().incarnation[0] == incarnation }).await;
+        (node, fixture.status().await)
     };
     let (node, plain) = restart(1, 2, 10).await;
     assert_eq!(plain, wire::RollbackReport::default());
     drop(node);
-    until("the stream ends", || async { it.scm.queues.nodes().is_empty() }).await;
+    wait_until("the stream ends", || async { fixture.scm.queues.nodes().is_empty() }).await;
     let (_first, _) = restart(1, 3, 9).await;
     let (_second, two) = restart(2, 3, 0).await;
     assert_eq!((two.datanodes.len(), two.affected_containers), (2, 0));
@@ -241,5 +249,5 @@ async fn datanodes_on_older_files_are_listed_with_the_containers_that_depend_on_
     assert_eq!((all.datanodes.len(), all.some_affected), (3, vec![container]));
 
     let accept = wire::AcceptRollback { scm: false, datanodes: true };
-    assert_eq!(super::calls::accept(&it.scm, &accept).await.unwrap(), wire::RollbackReport::default());
+    assert_eq!(super::calls::accept(&fixture.scm, &accept).await.unwrap(), wire::RollbackReport::default());
 }

@@ -14,10 +14,10 @@ use crate::core::Command;
 use crate::execute::reconcile::{accept_loss, reconcile};
 use crate::executor::{address, container_info};
 use crate::observe::node_health;
-use crate::observe::replica_map::SeenReplica;
+use crate::observe::replica_map::ReportedReplica;
 use crate::plan::availability::Cause;
-use crate::plan::replication::Health;
-use crate::scm::{Scm, storage};
+use crate::plan::replication::ContainerHealth;
+use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState, Phase};
 use crate::tables::node::{self, Node};
 use crate::tables::packing;
@@ -25,38 +25,39 @@ use crate::tables::packing;
 /// LIMIT: maximum number of containers in one response.
 pub(super) const CONTAINERS_MAX: usize = 1000;
 /// LIMIT: maximum number of containers scanned for one response.
-const LOOKED_AT_MAX: usize = 10_000;
+const SCANNED_MAX: usize = 10_000;
 
-pub(super) fn nodes(scm: &Scm) -> Result<BTreeMap<DatanodeId, Node>> {
-    let all = node::all(&*scm.log.store()).map_err(storage)?;
+pub(super) fn registered_nodes(scm: &Scm) -> Result<BTreeMap<DatanodeId, Node>> {
+    let all = node::all(&*scm.log.store()).map_err(storage_error)?;
     Ok(all.into_iter().map(|node| (node.id, node)).collect())
 }
 
-pub(super) fn info(
+pub(super) fn describe_container(
     scm: &Scm,
     nodes: &BTreeMap<DatanodeId, Node>,
     container: &Container,
 ) -> Result<wire::ContainerInfo> {
     let members: Vec<Node> = container.members.iter().filter_map(|id| nodes.get(id).cloned()).collect();
     let mut info = container_info(container, &members);
-    let seen = scm.seen.lock();
-    for (id, replica) in seen.replicas.get(container.id) {
-        let member = container.has(id);
+    let observed = scm.observed.lock();
+    for (id, replica) in observed.replicas.get(container.id) {
+        let member = container.has_member(id);
         if member {
             info.used_bytes = info.used_bytes.max(replica.used);
             info.block_count = info.block_count.max(replica.blocks());
         }
-        let shard = container.replication.scheme().map_or(0, |_| replica.place());
+        let shard = container.replication.scheme().map_or(0, |_| replica.position());
         info.replicas.push(wire::ReplicaInfo { member, shard, ..replica_info(nodes, id, replica) });
     }
-    drop(seen);
+    drop(observed);
     info.replicas.sort_by(|a, b| a.address.as_ref().map(|a| &a.datanode).cmp(&b.address.as_ref().map(|b| &b.datanode)));
     let store = scm.log.store();
     if container.state >= ContainerState::Deleting
-        && let Some(packed) = packing::get(&*store, container.id).map_err(storage)?.and_then(|packing| packing.packed)
-        && let Some(packed) = container::get(&*store, packed).map_err(storage)?
+        && let Some(packed) =
+            packing::get(&*store, container.id).map_err(storage_error)?.and_then(|packing| packing.packed)
+        && let Some(packed) = container::get(&*store, packed).map_err(storage_error)?
     {
-        info.packed = Some(Box::new(self::info(scm, nodes, &packed)?));
+        info.packed = Some(Box::new(self::describe_container(scm, nodes, &packed)?));
     }
     Ok(info)
 }
@@ -64,13 +65,13 @@ pub(super) fn info(
 pub(super) async fn get_containers(scm: &Scm, request: &wire::GetContainers) -> Result<wire::ContainerList> {
     check_count(&request.containers)?;
     scm.log.read_barrier().await?;
-    let nodes = nodes(scm)?;
+    let nodes = registered_nodes(scm)?;
     let mut list = wire::ContainerList::default();
     for id in &request.containers {
         let id = container_id(*id)?;
-        let found = container::get(&*scm.log.store(), id).map_err(storage)?;
+        let found = container::get(&*scm.log.store(), id).map_err(storage_error)?;
         let missing = || Error::new(ErrorCode::ContainerNotFound, format!("container {id} does not exist"));
-        list.containers.push(info(scm, &nodes, &found.ok_or_else(missing)?)?);
+        list.containers.push(describe_container(scm, &nodes, &found.ok_or_else(missing)?)?);
     }
     Ok(list)
 }
@@ -78,11 +79,12 @@ pub(super) async fn get_containers(scm: &Scm, request: &wire::GetContainers) -> 
 /// Returns the reported replicas of containers. It needs no record of them, so it works after a rollback of the SCM.
 pub(super) fn get_replicas(scm: &Scm, request: &wire::GetReplicas) -> Result<wire::ContainerList> {
     check_count(&request.containers)?;
-    let nodes = nodes(scm)?;
-    let seen = scm.seen.lock();
+    let nodes = registered_nodes(scm)?;
+    let observed = scm.observed.lock();
     let mut list = wire::ContainerList::default();
     for id in &request.containers {
-        let replicas = seen.replicas.get(container_id(*id)?).map(|(node, replica)| replica_info(&nodes, node, replica));
+        let replicas =
+            observed.replicas.get(container_id(*id)?).map(|(node, replica)| replica_info(&nodes, node, replica));
         list.containers.push(wire::ContainerInfo { id: *id, replicas: replicas.collect(), ..Default::default() });
     }
     Ok(list)
@@ -98,7 +100,7 @@ fn check_count(containers: &[u64]) -> Result<()> {
     Ok(())
 }
 
-fn replica_info(nodes: &BTreeMap<DatanodeId, Node>, node: DatanodeId, replica: &SeenReplica) -> wire::ReplicaInfo {
+fn replica_info(nodes: &BTreeMap<DatanodeId, Node>, node: DatanodeId, replica: &ReportedReplica) -> wire::ReplicaInfo {
     wire::ReplicaInfo {
         address: nodes.get(&node).map(address),
         state: replica.state().as_str_name().trim_start_matches("REPLICA_STATE_").to_owned(),
@@ -107,7 +109,7 @@ fn replica_info(nodes: &BTreeMap<DatanodeId, Node>, node: DatanodeId, replica: &
         blocks: replica.blocks(),
         digest: replica.digest().map(|digest| Bytes::copy_from_slice(digest)).unwrap_or_default(),
         member: false,
-        shard: replica.place(),
+        shard: replica.position(),
     }
 }
 
@@ -162,15 +164,15 @@ pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -
             return Ok(wire::ContainerList::default());
         }
         name => {
-            let known = ContainerState::ALL.into_iter().find(|state| state.name().eq_ignore_ascii_case(name));
-            Some(known.ok_or_else(|| {
+            let parsed = ContainerState::ALL.into_iter().find(|state| state.name().eq_ignore_ascii_case(name));
+            Some(parsed.ok_or_else(|| {
                 Error::invalid(format!(
                     "unknown container state `{name}`; expected OPEN, CLOSING, CLOSED, DELETING or DELETED"
                 ))
             })?)
         }
     };
-    let of_type = match &request.r#type.to_ascii_uppercase()[..] {
+    let wants_ec = match &request.r#type.to_ascii_uppercase()[..] {
         "" => None,
         "RATIS" => Some(false),
         "EC" => Some(true),
@@ -180,42 +182,42 @@ pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -
         "" => None,
         name => Some(name.parse::<Replication>()?),
     };
-    let is_meant = |container: &Container| {
+    let matches_filter = |container: &Container| {
         let found = container.replication;
         let is_coded = !matches!(found.redundancy, Redundancy::One | Redundancy::Three);
         state.is_none_or(|state| state == container.state)
-            && of_type.is_none_or(|wanted| wanted == is_coded)
-            && scheme.is_none_or(|wanted| wanted.redundancy == found.redundancy)
+            && wants_ec.is_none_or(|requested| requested == is_coded)
+            && scheme.is_none_or(|requested| requested.redundancy == found.redundancy)
     };
     let limit = match request.limit as usize {
         0 => CONTAINERS_MAX,
         limit => limit.min(CONTAINERS_MAX),
     };
     scm.log.read_barrier().await?;
-    let nodes = nodes(scm)?;
+    let nodes = registered_nodes(scm)?;
     let mut list = wire::ContainerList { last_seen: request.after, ..Default::default() };
     let store = scm.log.store();
     let all: Box<dyn Iterator<Item = _> + '_> = match state.map(phases).unwrap_or_default() {
-        [] => Box::new(container::scan(&*store, request.after).map_err(storage)?),
+        [] => Box::new(container::scan(&*store, request.after).map_err(storage_error)?),
         phases => {
-            let mut few = Vec::new();
+            let mut indexed = Vec::new();
             for phase in phases {
-                few.extend(container::in_phase(&*store, *phase, None).map_err(storage)?);
+                indexed.extend(container::in_phase(&*store, *phase, None).map_err(storage_error)?);
             }
-            few.retain(|container| container.id.get() > request.after);
-            few.sort_unstable_by_key(|container| container.id);
-            Box::new(few.into_iter().map(Ok))
+            indexed.retain(|container| container.id.get() > request.after);
+            indexed.sort_unstable_by_key(|container| container.id);
+            Box::new(indexed.into_iter().map(Ok))
         }
     };
-    for (looked_at, container) in all.enumerate() {
-        if list.containers.len() == limit || looked_at == LOOKED_AT_MAX {
+    for (scanned, container) in all.enumerate() {
+        if list.containers.len() == limit || scanned == SCANNED_MAX {
             list.truncated = true;
             break;
         }
-        let container = container.map_err(storage)?;
+        let container = container.map_err(storage_error)?;
         list.last_seen = container.id.get();
-        if is_meant(&container) {
-            list.containers.push(info(scm, &nodes, &container)?);
+        if matches_filter(&container) {
+            list.containers.push(describe_container(scm, &nodes, &container)?);
         }
     }
     Ok(list)
@@ -225,32 +227,32 @@ pub(super) fn safe_mode(scm: &Scm) -> wire::SafeModeReply {
     let behind = scm.witnesses.confirmed_behind();
     let behind = behind.map(|status| wire::SafeModeRule { name: "RollbackRule".into(), satisfied: false, status });
     let now = scm.env.clock.boot();
-    let seen = scm.seen.lock();
-    let healthy = seen.nodes.count(node_health::Health::Healthy, now, &scm.intervals());
+    let observed = scm.observed.lock();
+    let healthy = observed.nodes.count(node_health::NodeHealth::Healthy, now, &scm.health_timeouts());
     let rule = |rule: crate::plan::safemode::Rule| wire::SafeModeRule {
         name: rule.name.to_owned(),
         satisfied: rule.satisfied,
         status: rule.status,
     };
     wire::SafeModeReply {
-        in_safe_mode: seen.safe_mode.is_on() || behind.is_some(),
-        rules: seen.safe_mode.rules(healthy).into_iter().map(rule).chain(behind).collect(),
+        in_safe_mode: observed.safe_mode.is_on() || behind.is_some(),
+        rules: observed.safe_mode.rules(healthy).into_iter().map(rule).chain(behind).collect(),
     }
 }
 
 pub(super) fn exit_safe_mode(scm: &Scm) -> wire::SafeModeReply {
-    scm.seen.lock().safe_mode.exit();
+    scm.observed.lock().safe_mode.force_exit();
     tracing::warn!("an admin forced the SCM out of safe mode");
-    scm.review_safe_mode();
+    scm.update_safe_mode();
     safe_mode(scm)
 }
 
-pub(super) async fn replication(scm: &Scm) -> Result<wire::ReplicationReport> {
-    let stopped = !scm.steering().await?.repairs;
-    let in_phase = container::count_phases(&*scm.log.store()).map_err(storage)?;
-    let of_state = |state| phases(state).iter().filter_map(|phase| in_phase.get(phase)).sum();
+pub(super) async fn replication_status(scm: &Scm) -> Result<wire::ReplicationReport> {
+    let stopped = !scm.repair_settings().await?.repair_enabled;
+    let in_phase = container::count_phases(&*scm.log.store()).map_err(storage_error)?;
+    let count_in_state = |state| phases(state).iter().filter_map(|phase| in_phase.get(phase)).sum();
     let rolled_back = scm.witnesses.affected_containers();
-    let report = scm.replication.lock();
+    let report = scm.replication_report.lock();
     let count = |health| report.count(health);
     let worst = report.worst.iter().map(|(id, health, copies, cause)| wire::ContainerHealth {
         container: id.get(),
@@ -260,22 +262,22 @@ pub(super) async fn replication(scm: &Scm) -> Result<wire::ReplicationReport> {
     });
     Ok(wire::ReplicationReport {
         rolled_back,
-        healthy: count(Health::Healthy),
-        under_replicated: count(Health::UnderReplicated),
-        over_replicated: count(Health::OverReplicated),
-        missing: count(Health::Missing),
-        unhealthy: count(Health::Unhealthy),
-        copying: report.copying as u32,
+        healthy: count(ContainerHealth::Healthy),
+        under_replicated: count(ContainerHealth::UnderReplicated),
+        over_replicated: count(ContainerHealth::OverReplicated),
+        missing: count(ContainerHealth::Missing),
+        unhealthy: count(ContainerHealth::Unhealthy),
+        copying: report.replicating as u32,
         worst: worst.collect(),
         misplaced: report.misplaced,
         moving: report.moving.len() as u32,
         stopped,
         unclosed: report.unclosed,
         divergent: report.caused_by(Cause::ReplicasDiffer),
-        to_look_at: report.to_look_at,
-        open: of_state(ContainerState::Open),
-        closing: of_state(ContainerState::Closing),
-        deleting: of_state(ContainerState::Deleting),
+        to_look_at: report.unchecked,
+        open: count_in_state(ContainerState::Open),
+        closing: count_in_state(ContainerState::Closing),
+        deleting: count_in_state(ContainerState::Deleting),
     })
 }
 
@@ -286,6 +288,6 @@ pub(super) fn status(scm: &Scm) -> wire::StatusReply {
         term: status.term,
         applied: status.applied,
         leader: status.leader,
-        members: status.members,
+        members: status.voters,
     }
 }

@@ -11,10 +11,10 @@ use ozone_proto::scm::v1::{self as wire, DiskVolumeReport};
 
 use crate::core::{self, Command};
 use crate::plan::allocation::Capacity;
-use crate::plan::placement::{Candidate, Insufficient, place};
-use crate::scm::{Scm, storage};
+use crate::plan::placement::{Candidate, InsufficientDatanodes, choose_members};
+use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Phase};
-use crate::tables::{node, operation};
+use crate::tables::{node, operational_state};
 
 /// Number of containers that one allocation may open beyond the target, to replace the containers that it fills.
 const SPARE_PLACEMENTS: usize = 2;
@@ -28,14 +28,14 @@ pub(super) fn command(
     request: &wire::AllocateBlocks,
     exclude: &[DatanodeId],
 ) -> Result<Command> {
-    let usable = match scm.usable(replication, exclude)? {
+    let usable = match scm.usable_datanodes(replication, exclude)? {
         Ok(usable) => usable,
-        Err(insufficient) => return Err(refusal(scm, insufficient)?),
+        Err(insufficient) => return Err(insufficient_datanodes_error(scm, insufficient)?),
     };
     let disks: BTreeMap<DatanodeId, usize> = {
-        let seen = scm.seen.lock();
-        let of = |id| seen.nodes.get(id).map_or(1, |node| disk_count(&node.volumes, replication.media));
-        usable.iter().map(|node| (node.id, of(node.id))).collect()
+        let observed = scm.observed.lock();
+        let disks_of = |id| observed.nodes.get(id).map_or(1, |node| disk_count(&node.volumes, replication.media));
+        usable.iter().map(|node| (node.id, disks_of(node.id))).collect()
     };
     let capacity = Capacity {
         disks: disks.values().sum(),
@@ -49,11 +49,11 @@ pub(super) fn command(
     };
     // Each shard holds only its part of a block.
     let block_bytes = block_bytes.div_ceil(replication.readable_from() as u64);
-    let count = capacity.count(request.count, block_bytes);
+    let count = capacity.block_count(request.count, block_bytes);
     let large_blocks =
         matches!(replication.redundancy, Redundancy::EcSmall(_)) && request.max_block_length > SMALL_BLOCK_MAX as u64;
 
-    let mut open = container::in_phase(&*scm.log.store(), Phase::Filling, Some(replication)).map_err(storage)?;
+    let mut open = container::in_phase(&*scm.log.store(), Phase::Filling, Some(replication)).map_err(storage_error)?;
     let members_min = replication.replicas().min(usable.len());
     open.retain(|container| {
         container.large_blocks == large_blocks
@@ -95,19 +95,19 @@ fn placements(
     count: usize,
 ) -> Vec<Vec<DatanodeId>> {
     let add_replica = |nodes: &mut [Candidate], id: DatanodeId| {
-        if let Ok(at) = nodes.binary_search_by_key(&id, |node| node.id) {
-            nodes[at].open_replicas += LOAD_SCALE / disks[&id];
+        if let Ok(index) = nodes.binary_search_by_key(&id, |node| node.id) {
+            nodes[index].open_replicas += LOAD_SCALE / disks[&id];
         }
     };
     // Reported replicas include those of other replications, and only break ties.
     open.for_each(|id| add_replica(&mut nodes, id));
-    let mut draw = |n| scm.env.rng.below(n);
-    let mut one = || {
-        let members = place(replication, &nodes, &mut draw);
+    let mut random_below = |n| scm.env.rng.below(n);
+    let mut place_container = || {
+        let members = choose_members(replication, &nodes, &mut random_below);
         members.iter().for_each(|id| add_replica(&mut nodes, *id));
         members
     };
-    (0..count).map(|_| one()).collect()
+    (0..count).map(|_| place_container()).collect()
 }
 
 /// Builds the error for too few datanodes. Its retry fields tell the writer how to continue:
@@ -118,18 +118,19 @@ fn placements(
 /// | datanodes are excluded, or STALE but connected | `Same` | none | probes them, and waits briefly |
 /// | datanodes are down, and the blocks are erasure-coded | `Same` | none | writes full replicas |
 /// | datanodes are down, or the cluster has too few | `Never` | none | fails at once |
-fn refusal(scm: &Scm, insufficient: Insufficient) -> Result<Error> {
+fn insufficient_datanodes_error(scm: &Scm, insufficient: InsufficientDatanodes) -> Result<Error> {
     let mut error = Error::from(insufficient);
     if error.code != ErrorCode::InsufficientDatanodes {
         return Ok(error);
     }
     let store = scm.log.store();
-    let leaving = operation::all(&*store).map_err(storage)?;
-    let mut registered = node::all(&*store).map_err(storage)?;
-    registered.retain(|node| !leaving.iter().any(|(id, operation)| *id == node.id && !operation.is_maintenance()));
+    let out_of_service = operational_state::all(&*store).map_err(storage_error)?;
+    let mut registered = node::all(&*store).map_err(storage_error)?;
+    registered
+        .retain(|node| !out_of_service.iter().any(|(id, operation)| *id == node.id && !operation.is_maintenance()));
     let (is_any_awaited, connected) = {
-        let seen = scm.seen.lock();
-        let nodes = || registered.iter().map(|node| seen.nodes.get(node.id));
+        let observed = scm.observed.lock();
+        let nodes = || registered.iter().map(|node| observed.nodes.get(node.id));
         (nodes().any(|node| node.is_none()), nodes().flatten().filter(|node| node.stream != 0).count())
     };
     let uptime = scm.env.clock.boot().saturating_sub(scm.started);
@@ -137,7 +138,7 @@ fn refusal(scm: &Scm, insufficient: Insufficient) -> Result<Error> {
         return Ok(error);
     }
     error.retry_after_ms = None;
-    let Insufficient { replication, needed, healthy, .. } = insufficient;
+    let InsufficientDatanodes { replication, needed, healthy, .. } = insufficient;
     if registered.len() < needed {
         error.message += "; add datanodes, or use a replication that needs fewer";
         return Ok(error.with_retry(RetryClass::Never));

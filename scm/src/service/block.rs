@@ -34,15 +34,15 @@ fn datanode_ids(ids: &[Bytes]) -> Result<Vec<DatanodeId>> {
 }
 
 pub(super) async fn allocate(scm: &Scm, call: Call, request: &wire::AllocateBlocks) -> Result<Bytes> {
-    let done = match prepare_allocate(scm, request) {
+    let result = match prepare_allocate(scm, request) {
         Ok(command) => scm.log.propose(Some(call), command).await,
         Err(error) => Err(error),
     };
-    match &done {
+    match &result {
         Ok(_) => scm.metrics.blocks_allocated.increment(request.count.into()),
         Err(_) => scm.metrics.allocations_refused.increment(1),
     }
-    done
+    result
 }
 
 fn prepare_allocate(scm: &Scm, request: &wire::AllocateBlocks) -> Result<Command> {
@@ -70,17 +70,17 @@ fn prepare_allocate(scm: &Scm, request: &wire::AllocateBlocks) -> Result<Command
 
 fn check_safe_mode(scm: &Scm) -> Result<()> {
     let rules = {
-        let seen = scm.seen.lock();
-        if !seen.safe_mode.is_on() {
+        let observed = scm.observed.lock();
+        if !observed.safe_mode.is_on() {
             return Ok(());
         }
-        seen.safe_mode.rules(seen.nodes.iter().count())
+        observed.safe_mode.rules(observed.nodes.iter().count())
     };
-    let waiting: Vec<String> =
+    let unsatisfied: Vec<String> =
         rules.into_iter().filter(|r| !r.satisfied).map(|r| format!("{}: {}", r.name, r.status)).collect();
     let mut error = Error::new(
         ErrorCode::SafeMode,
-        format!("cannot allocate blocks while the SCM is in safe mode; {}", waiting.join("; ")),
+        format!("cannot allocate blocks while the SCM is in safe mode; {}", unsatisfied.join("; ")),
     );
     error.retry_after_ms = Some(RETRY_AFTER_MS);
     Err(error)
@@ -99,14 +99,14 @@ pub(super) async fn report_failed_replicas(
     scm.metrics.replicas_failed.increment(failed.len() as u64);
     tracing::warn!(%container, ?failed, reason = ?request.reason, "a writer reported failed replicas");
     let until = scm.env.clock.boot() + scm.config.suspect_for.duration();
-    scm.seen.lock().nodes.suspect(&failed, until);
+    scm.observed.lock().nodes.mark_suspect(&failed, until);
     let command = Command::ReportFailedReplicas { container, epoch: request.epoch, failed };
-    let done = scm.log.propose(Some(call), command).await;
-    if done.as_ref().is_err_and(|error| error.code == ErrorCode::InsufficientDatanodes) {
+    let result = scm.log.propose(Some(call), command).await;
+    if result.as_ref().is_err_and(|error| error.code == ErrorCode::InsufficientDatanodes) {
         // Too few members remain to continue the write. Close the container, so that no other writer is sent to it.
         scm.log.propose(None, Command::CloseContainers { containers: vec![container] }).await?;
     }
-    done
+    result
 }
 
 pub(super) async fn queue_deletes(scm: &Scm, call: Call, request: &wire::QueueDeletes) -> Result<Bytes> {

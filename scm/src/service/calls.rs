@@ -16,15 +16,15 @@ use ozone_proto::scm::v1::{Empty, ScmRequest, ScmResponse, scm_request::Op, scm_
 use ozone_rpc::session::{CallHandler, IncomingCall, Peer};
 use prost::Message;
 
-use super::{admin, block, locate, nodes, steer};
+use super::{admin, block, locate, nodes, repair_control};
 use crate::log::Call;
 use crate::rollback::{self, calls as marks};
 use crate::scm::Scm;
 
 /// Serves [`ScmRequest`]s.
-pub(crate) struct Calls(pub Arc<Scm>);
+pub(crate) struct RequestHandler(pub Arc<Scm>);
 
-impl CallHandler for Calls {
+impl CallHandler for RequestHandler {
     fn call(&self, call: IncomingCall) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(self.serve(call))
     }
@@ -32,7 +32,7 @@ impl CallHandler for Calls {
 
 /// The caller that an operation requires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Needs {
+enum RequiredCaller {
     /// Only the OM, for operations that allocate or delete blocks or report on writes.
     Om,
     /// Only admins, for operations that change the cluster or the group.
@@ -42,64 +42,66 @@ enum Needs {
 }
 
 /// Returns an operation's name in the audit log, and the caller that it requires.
-fn describe(op: &Op) -> (&'static str, Needs) {
+fn describe(op: &Op) -> (&'static str, RequiredCaller) {
     match op {
-        Op::AllocateBlocks(_) => ("ALLOCATE_BLOCK", Needs::Om),
-        Op::ReportFailedReplicas(_) => ("REPORT_FAILED_REPLICAS", Needs::Om),
-        Op::QueueDeletes(_) => ("DELETE_KEY_BLOCK", Needs::Om),
-        Op::CompareMarks(_) => ("COMPARE_MARKS", Needs::Om),
-        Op::RollbackStatus(_) => ("GET_ROLLBACK_STATUS", Needs::Anyone),
-        Op::AcceptRollback(_) => ("ACCEPT_ROLLBACK", Needs::Admin),
-        Op::GetReplicas(_) => ("GET_REPLICAS", Needs::Anyone),
-        Op::GetContainers(_) => ("GET_CONTAINER", Needs::Anyone),
-        Op::LocateContainers(_) => ("LOCATE_CONTAINER", Needs::Anyone),
-        Op::SafeModeStatus(_) => ("IN_SAFE_MODE", Needs::Anyone),
-        Op::ListNodes(_) => ("LIST_NODE", Needs::Anyone),
-        Op::ListContainers(_) => ("LIST_CONTAINER", Needs::Anyone),
-        Op::Status(_) => ("GET_SCM_INFO", Needs::Anyone),
-        Op::CloseContainers(_) => ("CLOSE_CONTAINER", Needs::Admin),
-        Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", Needs::Admin),
-        Op::ReconcileContainers(_) => ("RECONCILE_CONTAINER", Needs::Admin),
-        Op::ExitSafeMode(_) => ("FORCE_EXIT_SAFE_MODE", Needs::Admin),
-        Op::SetNodeOperation(_) => ("SET_NODE_OPERATION", Needs::Admin),
-        Op::ReplicationStatus(_) => ("GET_REPLICATION_MANAGER_STATUS", Needs::Anyone),
-        Op::SetReplicationManager(request) if request.running => ("START_REPLICATION_MANAGER", Needs::Admin),
-        Op::SetReplicationManager(_) => ("STOP_REPLICATION_MANAGER", Needs::Admin),
-        Op::SetContainerBalancer(request) if request.running => ("START_CONTAINER_BALANCER", Needs::Admin),
-        Op::SetContainerBalancer(_) => ("STOP_CONTAINER_BALANCER", Needs::Admin),
+        Op::AllocateBlocks(_) => ("ALLOCATE_BLOCK", RequiredCaller::Om),
+        Op::ReportFailedReplicas(_) => ("REPORT_FAILED_REPLICAS", RequiredCaller::Om),
+        Op::QueueDeletes(_) => ("DELETE_KEY_BLOCK", RequiredCaller::Om),
+        Op::CompareMarks(_) => ("COMPARE_MARKS", RequiredCaller::Om),
+        Op::RollbackStatus(_) => ("GET_ROLLBACK_STATUS", RequiredCaller::Anyone),
+        Op::AcceptRollback(_) => ("ACCEPT_ROLLBACK", RequiredCaller::Admin),
+        Op::GetReplicas(_) => ("GET_REPLICAS", RequiredCaller::Anyone),
+        Op::GetContainers(_) => ("GET_CONTAINER", RequiredCaller::Anyone),
+        Op::LocateContainers(_) => ("LOCATE_CONTAINER", RequiredCaller::Anyone),
+        Op::SafeModeStatus(_) => ("IN_SAFE_MODE", RequiredCaller::Anyone),
+        Op::ListNodes(_) => ("LIST_NODE", RequiredCaller::Anyone),
+        Op::ListContainers(_) => ("LIST_CONTAINER", RequiredCaller::Anyone),
+        Op::Status(_) => ("GET_SCM_INFO", RequiredCaller::Anyone),
+        Op::CloseContainers(_) => ("CLOSE_CONTAINER", RequiredCaller::Admin),
+        Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", RequiredCaller::Admin),
+        Op::ReconcileContainers(_) => ("RECONCILE_CONTAINER", RequiredCaller::Admin),
+        Op::ExitSafeMode(_) => ("FORCE_EXIT_SAFE_MODE", RequiredCaller::Admin),
+        Op::SetNodeOperation(_) => ("SET_NODE_OPERATION", RequiredCaller::Admin),
+        Op::ReplicationStatus(_) => ("GET_REPLICATION_MANAGER_STATUS", RequiredCaller::Anyone),
+        Op::SetReplicationManager(request) if request.running => ("START_REPLICATION_MANAGER", RequiredCaller::Admin),
+        Op::SetReplicationManager(_) => ("STOP_REPLICATION_MANAGER", RequiredCaller::Admin),
+        Op::SetContainerBalancer(request) if request.running => ("START_CONTAINER_BALANCER", RequiredCaller::Admin),
+        Op::SetContainerBalancer(_) => ("STOP_CONTAINER_BALANCER", RequiredCaller::Admin),
         // A dry run scans all containers, so only admins may request it.
-        Op::ContainerBalancerStatus(request) if request.plan => ("PLAN_CONTAINER_BALANCER", Needs::Admin),
-        Op::ContainerBalancerStatus(_) => ("GET_CONTAINER_BALANCER_STATUS", Needs::Anyone),
+        Op::ContainerBalancerStatus(request) if request.plan => ("PLAN_CONTAINER_BALANCER", RequiredCaller::Admin),
+        Op::ContainerBalancerStatus(_) => ("GET_CONTAINER_BALANCER_STATUS", RequiredCaller::Anyone),
         Op::Group(command) => match command.command {
-            Some(group_command::Command::Describe(_)) => ("DESCRIBE_GROUP", Needs::Anyone),
-            _ => ("CHANGE_GROUP", Needs::Admin),
+            Some(group_command::Command::Describe(_)) => ("DESCRIBE_GROUP", RequiredCaller::Anyone),
+            _ => ("CHANGE_GROUP", RequiredCaller::Admin),
         },
     }
 }
 
 /// Checks that the caller may run an operation. `user` is the call's user. The session layer lets a call name a user
 /// other than the session's only if the peer authenticated with the cluster secret.
-fn authorise(needs: Needs, peer: &Peer, user: &str, admins: &[String]) -> Result<()> {
+fn authorize(required: RequiredCaller, peer: &Peer, user: &str, admins: &[String]) -> Result<()> {
     let denied = |text: String| Err(Error::new(ErrorCode::PermissionDenied, text));
-    match needs {
-        Needs::Anyone => Ok(()),
-        Needs::Admin if !user.is_empty() && admins.iter().any(|admin| admin == user) => Ok(()),
-        Needs::Admin => denied(format!("user `{user}` is not an admin of the SCM; admins are listed in `scm.admins`")),
-        Needs::Om if peer.proven && peer.role == PeerRole::Om => Ok(()),
-        Needs::Om => {
+    match required {
+        RequiredCaller::Anyone => Ok(()),
+        RequiredCaller::Admin if !user.is_empty() && admins.iter().any(|admin| admin == user) => Ok(()),
+        RequiredCaller::Admin => {
+            denied(format!("user `{user}` is not an admin of the SCM; admins are listed in `scm.admins`"))
+        }
+        RequiredCaller::Om if peer.authenticated && peer.role == PeerRole::Om => Ok(()),
+        RequiredCaller::Om => {
             denied(format!("only an authenticated OM may call this operation; the caller's role is {:?}", peer.role))
         }
     }
 }
 
-impl Calls {
+impl RequestHandler {
     pub(super) async fn serve(&self, call: IncomingCall) -> Result<Bytes> {
         let request = ScmRequest::decode(call.request.clone())
             .map_err(|e| Error::invalid(format!("failed to decode the SCM request: {e}")))?;
         let op = request
             .op
             .ok_or_else(|| Error::new(ErrorCode::NotSupported, "this SCM does not support the requested operation"))?;
-        let (name, needs) = describe(&op);
+        let (name, required) = describe(&op);
         if !matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_)) {
             // Redirect before any decision is based on this member's observed state. The leader will audit the retried
             // call.
@@ -107,25 +109,25 @@ impl Calls {
         }
         // The OM compares marks several times a second, which would fill the audit log.
         let is_routine = matches!(op, Op::CompareMarks(_));
-        let allowed = authorise(needs, &call.peer, &call.user, &self.0.config.admins);
+        let allowed = authorize(required, &call.peer, &call.user, &self.0.config.admins);
         let outcome = match allowed {
-            Ok(()) => self.carry_out(op, &call).await,
+            Ok(()) => self.dispatch(op, &call).await,
             Err(error) => Err(error),
         };
         if let Err(error) = &outcome
             && error.code == ErrorCode::Corrupt
         {
-            self.0.log.report_damage(&error.message);
+            self.0.log.report_corruption(&error.message);
         }
-        if needs != Needs::Anyone && !(is_routine && outcome.is_ok()) {
-            let who = if call.user.is_empty() || needs == Needs::Om && call.peer.proven {
+        if required != RequiredCaller::Anyone && !(is_routine && outcome.is_ok()) {
+            let principal = if call.user.is_empty() || required == RequiredCaller::Om && call.peer.authenticated {
                 format!("{:?}", call.peer.role)
             } else {
                 call.user.clone()
             };
             audit(&Record {
                 role: "scm",
-                who: &who,
+                who: &principal,
                 op: name,
                 resource: &"-",
                 outcome: Outcome::from(&outcome),
@@ -138,11 +140,11 @@ impl Calls {
     async fn require_leader(&self) -> Result<()> {
         match self.0.log.status().leader {
             true => Ok(()),
-            false => self.0.log.leader().await?.require_here(),
+            false => self.0.log.leader().await?.require_local(),
         }
     }
 
-    async fn carry_out(&self, op: Op, call: &IncomingCall) -> Result<Bytes> {
+    async fn dispatch(&self, op: Op, call: &IncomingCall) -> Result<Bytes> {
         let scm = &self.0;
         let id = Call { client: call.peer.client, sequence: call.sequence, lowest_unanswered: call.lowest_unanswered };
         require_current_state(scm, &op).await?;
@@ -185,16 +187,19 @@ impl Calls {
             Op::SetNodeOperation(request) => {
                 nodes::set_operation(scm, &request).await.map(|()| encode(scm_response::Op::Empty(Empty {})))
             }
-            Op::ReplicationStatus(_) => admin::replication(scm).await.map(scm_response::Op::Replication).map(encode),
-            Op::SetReplicationManager(request) => {
-                steer::replication_manager(scm, &request).await.map(|()| encode(scm_response::Op::Empty(Empty {})))
+            Op::ReplicationStatus(_) => {
+                admin::replication_status(scm).await.map(scm_response::Op::Replication).map(encode)
             }
-            Op::SetContainerBalancer(request) => {
-                steer::container_balancer(scm, &request).await.map(|()| encode(scm_response::Op::Empty(Empty {})))
-            }
-            Op::ContainerBalancerStatus(request) => {
-                steer::balancer_status(scm, &request).await.map(scm_response::Op::ContainerBalancer).map(encode)
-            }
+            Op::SetReplicationManager(request) => repair_control::set_replication_manager(scm, &request)
+                .await
+                .map(|()| encode(scm_response::Op::Empty(Empty {}))),
+            Op::SetContainerBalancer(request) => repair_control::set_container_balancer(scm, &request)
+                .await
+                .map(|()| encode(scm_response::Op::Empty(Empty {}))),
+            Op::ContainerBalancerStatus(request) => repair_control::balancer_status(scm, &request)
+                .await
+                .map(scm_response::Op::ContainerBalancer)
+                .map(encode),
             Op::Group(command) => scm.log.administer(command).await.map(scm_response::Op::Group).map(encode),
         }
     }
@@ -228,11 +233,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_proven_om_changes_anything() {
+    fn om_operations_require_authenticated_om() {
         let peer = |role, proven| Peer {
             role,
             client: ClientId::from_bytes([1; 16]),
-            proven,
+            authenticated: proven,
             user: "root".into(),
             address: None,
         };
@@ -242,12 +247,12 @@ mod tests {
             Op::QueueDeletes(wire::QueueDeletes::default()),
         ];
         for op in &changes {
-            let needs = describe(op).1;
-            assert!(authorise(needs, &peer(PeerRole::Om, true), "root", &[]).is_ok());
-            assert!(authorise(needs, &peer(PeerRole::Om, false), "root", &[]).is_err());
+            let required = describe(op).1;
+            assert!(authorize(required, &peer(PeerRole::Om, true), "root", &[]).is_ok());
+            assert!(authorize(required, &peer(PeerRole::Om, false), "root", &[]).is_err());
             for role in [PeerRole::Client, PeerRole::Gateway, PeerRole::Datanode, PeerRole::Scm] {
                 assert_eq!(
-                    authorise(needs, &peer(role, true), "root", &[]).unwrap_err().code,
+                    authorize(required, &peer(role, true), "root", &[]).unwrap_err().code,
                     ErrorCode::PermissionDenied
                 );
             }
@@ -259,17 +264,17 @@ mod tests {
             Op::ListContainers(wire::ListContainers::default()),
             Op::Status(wire::Status::default()),
         ];
-        assert!(reads.iter().all(|op| authorise(describe(op).1, &peer(PeerRole::Client, false), "root", &[]).is_ok()));
+        assert!(reads.iter().all(|op| authorize(describe(op).1, &peer(PeerRole::Client, false), "root", &[]).is_ok()));
     }
 
     #[test]
-    fn the_user_of_the_call_decides_on_admin_operations() {
+    fn admin_operations_are_authorized_by_call_user() {
         // The session of a peer that authenticated with the cluster secret has no user.
         let client = ClientId::from_bytes([1; 16]);
-        let peer = Peer { role: PeerRole::Gateway, client, proven: true, user: String::new(), address: None };
+        let peer = Peer { role: PeerRole::Gateway, client, authenticated: true, user: String::new(), address: None };
         let admins = ["root".to_owned(), String::new()];
         for (user, allowed) in [("root", true), ("alice", false), ("", false)] {
-            assert_eq!(authorise(Needs::Admin, &peer, user, &admins).is_ok(), allowed, "{user}");
+            assert_eq!(authorize(RequiredCaller::Admin, &peer, user, &admins).is_ok(), allowed, "{user}");
         }
     }
 }

@@ -14,7 +14,7 @@ use ozone_rpc::session::{IncomingCall, Peer};
 use prost::Message;
 use tokio::time::Instant;
 
-use super::calls::Calls;
+use super::calls::RequestHandler;
 use crate::config::Config;
 use crate::core::Command;
 use crate::core::invariants;
@@ -52,9 +52,9 @@ async fn scm() -> (Arc<Scm>, Vec<(DatanodeId, u64)>) {
         };
         scm.log.propose(None, Command::RegisterNode { node }).await.unwrap();
         let now = scm.env.clock.boot();
-        let stream = scm.seen.lock().nodes.register(datanode(number), [number; 16], now);
+        let stream = scm.observed.lock().nodes.register(datanode(number), [number; 16], now);
         let first = NodeReport { full: true, volumes: vec![volume(1 << 40)], ..Default::default() };
-        assert!(scm.take_report(datanode(number), stream, first));
+        assert!(scm.process_report(datanode(number), stream, first));
         streams.push((datanode(number), stream));
     }
     call(&scm, &encode(samples().remove(0))).await;
@@ -165,7 +165,7 @@ async fn call(scm: &Arc<Scm>, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op
     let peer = Peer {
         role: PeerRole::Om,
         client: ClientId::from_bytes([9; 16]),
-        proven: true,
+        authenticated: true,
         user: String::new(),
         address: None,
     };
@@ -179,11 +179,11 @@ async fn call(scm: &Arc<Scm>, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op
         user: String::new(),
         request: Bytes::copy_from_slice(bytes),
     };
-    let answered = match Calls(scm.clone()).serve(call).await {
+    let outcome = match RequestHandler(scm.clone()).serve(call).await {
         Ok(reply) => ScmResponse::decode(reply).expect("the response is a valid message").encoded_len() as u64 & 0xf,
         Err(error) => 1 << 32 | error.code as u64,
     };
-    (op.as_ref().map(std::mem::discriminant), answered)
+    (op.as_ref().map(std::mem::discriminant), outcome)
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -194,7 +194,7 @@ const REQUESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/request");
 const REPORTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/report");
 
 #[test]
-fn whatever_is_called_is_answered_and_the_tables_stay_whole() {
+fn arbitrary_calls_keep_tables_consistent() {
     let runtime = runtime();
     let (scm, _) = runtime.block_on(scm());
     let dictionary: [&[u8]; 4] = [b"RATIS/ONE", b"OPEN", &[1; 16], &[0x08, 0x01]];
@@ -203,7 +203,7 @@ fn whatever_is_called_is_answered_and_the_tables_stay_whole() {
 }
 
 #[test]
-fn whatever_a_datanode_reports_is_taken_or_passed_over() {
+fn arbitrary_reports_are_applied_or_ignored() {
     let runtime = runtime();
     let (scm, streams) = runtime.block_on(scm());
     ozone_fuzz::fuzz(REPORTS, &[&[1; 16]], |bytes| {
@@ -211,10 +211,10 @@ fn whatever_a_datanode_reports_is_taken_or_passed_over() {
         let shape =
             (report.full, report.containers.len().min(4), report.corrupt.len().min(4), report.volumes.len().min(4));
         for (node, stream) in &streams {
-            assert!(scm.take_report(*node, *stream, report.clone()), "the datanode's stream is open");
+            assert!(scm.process_report(*node, *stream, report.clone()), "the datanode's stream is open");
         }
-        let known = scm.seen.lock().replicas.get(ContainerId::new(1)?).count();
-        Some((shape, known))
+        let replica_count = scm.observed.lock().replicas.get(ContainerId::new(1)?).count();
+        Some((shape, replica_count))
     });
     // All calls must still work on the state that the arbitrary reports produced.
     runtime.block_on(async {
@@ -225,7 +225,7 @@ fn whatever_a_datanode_reports_is_taken_or_passed_over() {
 }
 
 #[test]
-fn the_corpora_have_each_operation_and_report() {
+fn corpora_cover_every_operation_and_report() {
     ozone_fuzz::check_corpus(REQUESTS, samples().into_iter().map(|op| (ozone_fuzz::variant(&op), encode(op))));
     let named = ["full", "changes"].into_iter().map(str::to_owned).zip(reports());
     ozone_fuzz::check_corpus(REPORTS, named.map(|(name, report)| (name, report.encode_to_vec())));

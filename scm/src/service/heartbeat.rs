@@ -23,7 +23,7 @@ use ozone_proto::scm::v1::heartbeats_server::Heartbeats;
 use ozone_proto::scm::v1::{
     ContainerReplicaReport, NodeCommand, NodeReport, Refused, Register, Registered, SendFullReport, node_command,
 };
-use ozone_rpc::session::hello::Doorkeeper;
+use ozone_rpc::session::hello::PeerAuthenticator;
 use ozone_rpc::status::to_status;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -34,9 +34,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::core::Command;
 use crate::execute::queue::{COMMANDS_MAX, Outgoing};
-use crate::observe::full_report::Part;
+use crate::observe::full_report::ReportRange;
 use crate::rollback;
-use crate::scm::{Scm, storage};
+use crate::scm::{Scm, storage_error};
 use crate::tables::node::{self, Node};
 use crate::tables::sequence::Sequence;
 
@@ -50,14 +50,14 @@ const DUPLICATE_HEARTBEATS: u32 = 3;
 /// shorter than the datanode's own timeout.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial and maximum delay between two checks for the record. The delay doubles after each check.
-const LOOK_AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
+const POLL_DELAYS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(100)];
 /// LIMIT: maximum length in bytes of a datanode's host name and of its version.
 const TEXT_MAX: usize = 253;
 
 /// The gRPC service for heartbeat streams.
 pub(crate) struct HeartbeatService {
     pub scm: Arc<Scm>,
-    pub door: Arc<Doorkeeper>,
+    pub authenticator: Arc<PeerAuthenticator>,
     pub tasks: TaskTracker,
     pub shutdown: CancellationToken,
 }
@@ -69,24 +69,29 @@ impl Heartbeats for HeartbeatService {
     async fn stream(&self, request: Request<Streaming<NodeReport>>) -> Result<Response<Self::StreamStream>, Status> {
         let mut reports = request.into_inner();
         let (queue, commands) = mpsc::channel(COMMANDS_MAX);
-        let (scm, door, shutdown) = (self.scm.clone(), self.door.clone(), self.shutdown.clone());
+        let (scm, authenticator, shutdown) = (self.scm.clone(), self.authenticator.clone(), self.shutdown.clone());
         self.tasks.spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = serve(&scm, &door, &mut reports, queue) => {}
+                () = serve(&scm, &authenticator, &mut reports, queue) => {}
             }
         });
         Ok(Response::new(ReceiverStream::new(commands)))
     }
 }
 
-async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>, queue: mpsc::Sender<Outgoing>) {
+async fn serve(
+    scm: &Scm,
+    authenticator: &PeerAuthenticator,
+    reports: &mut Streaming<NodeReport>,
+    queue: mpsc::Sender<Outgoing>,
+) {
     let first = match tokio::time::timeout(REGISTER_TIMEOUT, reports.message()).await {
         Ok(Ok(Some(report))) => report,
         Ok(Ok(None)) | Err(_) => return,
         Ok(Err(status)) => return tracing::debug!(%status, "heartbeat stream failed before the datanode registered"),
     };
-    let (node, stream) = match register(scm, door, &first).await {
+    let (node, stream) = match register(scm, authenticator, &first).await {
         Ok(registered) => registered,
         Err(error) if error.code == ErrorCode::Unavailable => {
             tracing::debug!(%error, "cannot register the datanode yet; asking it to retry");
@@ -94,15 +99,15 @@ async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>
             let _ = queue.send(Err(to_status(error))).await;
             return;
         }
-        Err(error) => return refuse(&queue, &first, error).await,
+        Err(error) => return reject(&queue, &first, error).await,
     };
-    let _open = OpenStream { scm, node, stream };
-    let greeting = Registered {
+    let _open = StreamGuard { scm, node, stream };
+    let response = Registered {
         cluster: Bytes::copy_from_slice(scm.cluster.as_bytes()),
         heartbeat_ms: u32::try_from(scm.config.heartbeat.as_millis()).unwrap_or(u32::MAX),
     };
     // ORDER: queue `Registered` before any other command can be queued.
-    send(&queue, scm, node_command::Command::Registered(greeting)).await;
+    send(&queue, scm, node_command::Command::Registered(response)).await;
     if !first.full {
         send(&queue, scm, node_command::Command::FullReport(SendFullReport {})).await;
     }
@@ -111,7 +116,7 @@ async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>
     scm.queues.open(node, stream, queue);
     scm.wakeups.deletes_changed.notify_one();
     let mut report = first;
-    while take_in_turn(scm, node, stream, report).await {
+    while process_report_throttled(scm, node, stream, report).await {
         report = match reports.message().await {
             Ok(Some(report)) => report,
             Ok(None) => return,
@@ -124,21 +129,21 @@ async fn serve(scm: &Scm, door: &Doorkeeper, reports: &mut Streaming<NodeReport>
 ///
 /// After the SCM starts, all datanodes send full reports at once. Their parts are processed one at a time, so that the
 /// SCM keeps serving calls.
-async fn take_in_turn(scm: &Scm, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
+async fn process_report_throttled(scm: &Scm, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
     if !report.full {
-        return scm.take_report(node, stream, report);
+        return scm.process_report(node, stream, report);
     }
-    let mut turn = pin!(scm.full_reports.acquire());
-    let _turn = loop {
+    let mut acquire = pin!(scm.full_reports.acquire());
+    let _permit = loop {
         // Record heartbeats while the report waits, so that a long queue does not make the datanode STALE.
-        if scm.seen.lock().nodes.beat(node, stream, scm.env.clock.boot()).is_none() {
+        if scm.observed.lock().nodes.record_heartbeat(node, stream, scm.env.clock.boot()).is_none() {
             return false;
         }
-        if let Ok(turn) = tokio::time::timeout(scm.config.heartbeat.duration(), &mut turn).await {
-            break turn.expect("the semaphore is never closed");
+        if let Ok(permit) = tokio::time::timeout(scm.config.heartbeat.duration(), &mut acquire).await {
+            break permit.expect("the semaphore is never closed");
         }
     };
-    scm.take_report(node, stream, report)
+    scm.process_report(node, stream, report)
 }
 
 /// Sends a command with this member's current term. Use it only for commands that destroy no data, because the term
@@ -148,7 +153,7 @@ async fn send(queue: &mpsc::Sender<Outgoing>, scm: &Scm, command: node_command::
     let _ = queue.send(Ok(NodeCommand { term: scm.log.status().term, command: Some(command) })).await;
 }
 
-async fn refuse(queue: &mpsc::Sender<Outgoing>, first: &NodeReport, error: Error) {
+async fn reject(queue: &mpsc::Sender<Outgoing>, first: &NodeReport, error: Error) {
     let register = first.register.as_ref();
     let address = register.and_then(|r| r.address.as_ref()).map(|a| format!("{}:{}", a.host, a.data_port));
     let address = address.unwrap_or_default();
@@ -169,18 +174,18 @@ async fn refuse(queue: &mpsc::Sender<Outgoing>, first: &NodeReport, error: Error
 }
 
 /// Authenticates a datanode and waits until its record is logged. Returns the datanode's id and the stream's number.
-async fn register(scm: &Scm, door: &Doorkeeper, first: &NodeReport) -> Result<(DatanodeId, u64)> {
+async fn register(scm: &Scm, authenticator: &PeerAuthenticator, first: &NodeReport) -> Result<(DatanodeId, u64)> {
     let register = first
         .register
         .as_ref()
         .ok_or_else(|| Error::invalid("the first report of a heartbeat stream must contain a registration"))?;
-    let node = parse(scm, door, register)?;
-    until_recorded(scm, &node).await?;
+    let node = parse_registration(scm, authenticator, register)?;
+    wait_until_recorded(scm, &node).await?;
     let stream = {
         let topology = scm.topology.lock();
-        let mut seen = scm.seen.lock();
-        let stream = seen.nodes.register(node.id, node.incarnation, scm.env.clock.boot());
-        seen.nodes.locate(&node, &topology);
+        let mut observed = scm.observed.lock();
+        let stream = observed.nodes.register(node.id, node.incarnation, scm.env.clock.boot());
+        observed.nodes.update_failure_domain(&node, &topology);
         stream
     };
     let address = format_args!("{}:{}", node.host, node.data_port);
@@ -194,26 +199,27 @@ async fn register(scm: &Scm, door: &Doorkeeper, first: &NodeReport) -> Result<(D
 /// # Errors
 /// - `InvalidArgument` if another live process has this id.
 /// - `Unavailable` after [`RECORD_TIMEOUT`]. The datanode should retry.
-async fn until_recorded(scm: &Scm, node: &Node) -> Result<()> {
+async fn wait_until_recorded(scm: &Scm, node: &Node) -> Result<()> {
     let deadline = Instant::now() + RECORD_TIMEOUT;
-    let [mut pause, pause_max] = LOOK_AGAIN_AFTER;
+    let [mut pause, pause_max] = POLL_DELAYS;
     loop {
-        let known = node::get(&*scm.log.store(), node.id).map_err(storage)?;
-        if known.is_some_and(|known| Node { registered_ms: known.registered_ms, ..node.clone() } == known) {
+        let stored = node::get(&*scm.log.store(), node.id).map_err(storage_error)?;
+        if stored.is_some_and(|stored| Node { registered_ms: stored.registered_ms, ..node.clone() } == stored) {
             return Ok(());
         }
-        let mut why = Error::new(ErrorCode::Unavailable, "the SCM's leader has not registered this datanode yet");
+        let mut timeout_error =
+            Error::new(ErrorCode::Unavailable, "the SCM's leader has not registered this datanode yet");
         if scm.log.status().leader {
             match log_record(scm, node).await {
                 // This member lost its leadership, so the new leader will log the record.
                 Err(error) if matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable) => {
-                    why = Error::new(ErrorCode::Unavailable, error.message);
+                    timeout_error = Error::new(ErrorCode::Unavailable, error.message);
                 }
-                done => return done,
+                result => return result,
             }
         }
         if Instant::now() >= deadline {
-            return Err(why);
+            return Err(timeout_error);
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(pause_max);
@@ -222,7 +228,7 @@ async fn until_recorded(scm: &Scm, node: &Node) -> Result<()> {
 
 async fn log_record(scm: &Scm, node: &Node) -> Result<()> {
     let window = scm.config.heartbeat.duration() * DUPLICATE_HEARTBEATS;
-    let check = scm.seen.lock().nodes.check(node.id, node.incarnation, scm.env.clock.boot(), window);
+    let check = scm.observed.lock().nodes.check_duplicate(node.id, node.incarnation, scm.env.clock.boot(), window);
     check.map_err(|duplicate| Error::invalid(duplicate.to_string()))?;
     scm.log.propose(None, Command::RegisterNode { node: node.clone() }).await?;
     audit(&Record {
@@ -236,7 +242,7 @@ async fn log_record(scm: &Scm, node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn parse(scm: &Scm, door: &Doorkeeper, register: &Register) -> Result<Node> {
+fn parse_registration(scm: &Scm, authenticator: &PeerAuthenticator, register: &Register) -> Result<Node> {
     let address = required(register.address.as_ref(), "register.address")?;
     // A new datanode has no cluster id yet and adopts this SCM's. Its MAC must still be made with this cluster's
     // secret.
@@ -254,7 +260,7 @@ fn parse(scm: &Scm, door: &Doorkeeper, register: &Register) -> Result<Node> {
         mac: register.mac.clone(),
         version: register.version.clone(),
     };
-    door.check(&hello, false, scm.env.clock.now_ms())?;
+    authenticator.verify(&hello, false, scm.env.clock.now_ms())?;
     let port = |port: u32, name: &str| {
         u16::try_from(port)
             .map_err(|_| Error::invalid(format!("invalid registration: {name} {port} is not a valid port")))
@@ -278,16 +284,16 @@ fn parse(scm: &Scm, door: &Doorkeeper, register: &Register) -> Result<Node> {
 }
 
 /// A guard that records the end of a stream, however its task exits.
-struct OpenStream<'a> {
+struct StreamGuard<'a> {
     scm: &'a Scm,
     node: DatanodeId,
     stream: u64,
 }
 
-impl Drop for OpenStream<'_> {
+impl Drop for StreamGuard<'_> {
     fn drop(&mut self) {
         self.scm.queues.close(self.node, self.stream);
-        if self.scm.seen.lock().nodes.stream_ended(self.node, self.stream) {
+        if self.scm.observed.lock().nodes.stream_ended(self.node, self.stream) {
             tracing::warn!(datanode = %self.node, "heartbeat stream ended; placement avoids the datanode until it reconnects");
         }
     }
@@ -296,57 +302,58 @@ impl Drop for OpenStream<'_> {
 impl Scm {
     /// Applies a datanode's report to the observed state. Returns false if a newer stream of the datanode has replaced
     /// this one.
-    pub(crate) fn take_report(&self, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
+    pub(crate) fn process_report(&self, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
         let now = self.env.clock.boot();
         // ORDER: do this first, so that an SCM that is behind never acts on the report.
         rollback::observe_report(self, node, &report);
         let replicas = parse_replicas(node, &report.containers);
-        let part = Part::of(&report);
+        let part = ReportRange::from_report(&report);
         let last_container = part.map(|_| Sequence::Container.last(&*self.log.store()));
         let last_container = last_container.transpose().unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the container sequence");
             Some(0)
         });
         {
-            let mut seen = self.seen.lock();
-            let Some(found) = seen.nodes.beat(node, stream, now) else { return false };
-            found.volumes = report.volumes;
-            found.copying = report.copying.iter().filter_map(|id| ContainerId::new(*id)).collect();
-            found.packed = report.packed.iter().filter_map(|id| ContainerId::new(*id)).collect();
+            let mut observed = self.observed.lock();
+            let Some(datanode) = observed.nodes.record_heartbeat(node, stream, now) else { return false };
+            datanode.volumes = report.volumes;
+            datanode.replicating = report.copying.iter().filter_map(|id| ContainerId::new(*id)).collect();
+            datanode.packed = report.packed.iter().filter_map(|id| ContainerId::new(*id)).collect();
             // After startup, millions of replicas are reported, and the replication manager checks all containers
             // anyway. During a datanode's first full report, queue only the urgent containers: writable ones, and ones
             // without a record.
-            let last_known = last_container.filter(|_| !found.reported);
-            if part.is_some_and(|part| found.telling.take(part)) {
-                (found.reported, found.speaks, found.forgotten) = (true, true, false);
+            let last_recorded = last_container.filter(|_| !datanode.has_full_report);
+            if part.is_some_and(|part| datanode.report_progress.advance(part)) {
+                (datanode.has_full_report, datanode.is_report_current, datanode.needs_full_report) =
+                    (true, true, false);
             }
-            if found.forgotten && !found.telling.is_under_way() {
-                let all = node_command::Command::FullReport(SendFullReport {});
-                self.queues.send(node, self.log.status().term, all);
+            if datanode.needs_full_report && !datanode.report_progress.is_in_progress() {
+                let request = node_command::Command::FullReport(SendFullReport {});
+                self.queues.send(node, self.log.status().term, request);
             }
             for corrupt in &report.corrupt {
                 let Some(block) = BlockId::new(corrupt.block) else { continue };
-                if found.note_corrupt(block) {
+                if datanode.record_corrupt_block(block) {
                     self.metrics.corrupt_blocks.increment(1);
                     tracing::error!(datanode = %node, %block, error = ?corrupt.what, "datanode reported a corrupt block");
                 }
             }
-            let mut changed = seen.replicas.report(node, part, &replicas);
-            seen.safe_mode.reported(replicas.iter().map(|(id, _)| *id));
-            if let Some(last_known) = last_known {
-                changed.retain(|id| id.get() > last_known);
-                changed.extend(seen.replicas.writable(node));
+            let mut changed = observed.replicas.apply_report(node, part, &replicas);
+            observed.safe_mode.record_reported(replicas.iter().map(|(id, _)| *id));
+            if let Some(last_recorded) = last_recorded {
+                changed.retain(|id| id.get() > last_recorded);
+                changed.extend(observed.replicas.writable(node));
             }
-            drop(seen);
-            self.wakeups.look_at(changed);
+            drop(observed);
+            self.wakeups.mark_changed(changed);
         }
-        if self.seen.lock().safe_mode.is_on() {
-            self.review_safe_mode();
+        if self.observed.lock().safe_mode.is_on() {
+            self.update_safe_mode();
         }
         if !report.delete_transactions_done.is_empty() {
             let mut tracker = self.deletes.lock();
             for transaction in report.delete_transactions_done {
-                tracker.answered(node, transaction);
+                tracker.record_ack(node, transaction);
             }
             drop(tracker);
             self.wakeups.deletes_changed.notify_one();

@@ -7,8 +7,8 @@ use ozone_common::{Error, Result};
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1 as wire;
 
-use super::admin::{CONTAINERS_MAX, info, nodes};
-use crate::scm::{Scm, storage};
+use super::admin::{CONTAINERS_MAX, describe_container, registered_nodes};
+use crate::scm::{Scm, storage_error};
 use crate::tables::container;
 
 /// Describes the requested containers, and omits containers of which this member has no record.
@@ -17,11 +17,11 @@ pub(super) fn locate(scm: &Scm, request: &wire::GetContainers) -> Result<wire::C
     if count > CONTAINERS_MAX {
         return Err(Error::invalid(format!("cannot locate {count} containers; the maximum is {CONTAINERS_MAX}")));
     }
-    let (nodes, store) = (nodes(scm)?, scm.log.store());
+    let (nodes, store) = (registered_nodes(scm)?, scm.log.store());
     let mut list = wire::ContainerList::default();
     for id in &request.containers {
-        if let Some(container) = container::get(&*store, container_id(*id)?).map_err(storage)? {
-            list.containers.push(info(scm, &nodes, &container)?);
+        if let Some(container) = container::get(&*store, container_id(*id)?).map_err(storage_error)? {
+            list.containers.push(describe_container(scm, &nodes, &container)?);
         }
     }
     Ok(list)

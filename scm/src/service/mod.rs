@@ -11,4 +11,4 @@ mod fuzz_test;
 pub mod heartbeat;
 mod locate;
 mod nodes;
-pub mod steer;
+pub mod repair_control;

@@ -8,82 +8,86 @@ use ozone_common::{Error, Result};
 use ozone_proto::convert::datanode_id;
 use ozone_proto::scm::v1 as wire;
 
-use super::admin::nodes;
+use super::admin::registered_nodes;
 use crate::core::Command;
-use crate::execute::leaving::{self, Waiting, Waits};
+use crate::execute::decommission_status::{self, BlockerGroup, Blockers};
 use crate::executor::address;
-use crate::observe::node_health::{Health, health};
-use crate::plan::leaving::Wait;
-use crate::scm::{Scm, storage};
+use crate::observe::node_health::{NodeHealth, health};
+use crate::plan::decommission::WaitReason;
+use crate::scm::{Scm, storage_error};
 use crate::tables::node::{self, Node};
-use crate::tables::operation::{self, Operation};
+use crate::tables::operational_state::{self, OperationalState};
 
 pub(super) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wire::NodeList> {
     scm.log.read_barrier().await?;
-    let mut waits = if request.waits { leaving::waits(scm).await? } else { BTreeMap::new() };
-    let nodes = nodes(scm)?;
-    let operations: BTreeMap<DatanodeId, Operation> =
-        operation::all(&*scm.log.store()).map_err(storage)?.into_iter().collect();
+    let mut waits = if request.waits { decommission_status::blockers(scm).await? } else { BTreeMap::new() };
+    let nodes = registered_nodes(scm)?;
+    let operations: BTreeMap<DatanodeId, OperationalState> =
+        operational_state::all(&*scm.log.store()).map_err(storage_error)?.into_iter().collect();
     let now = scm.env.clock.boot();
-    let intervals = scm.intervals();
-    let report = scm.replication.lock();
+    let timeouts = scm.health_timeouts();
+    let report = scm.replication_report.lock();
     let topology = scm.topology.lock();
-    let seen = scm.seen.lock();
-    let mut one = |node: &Node| {
+    let observed = scm.observed.lock();
+    let mut describe_node = |node: &Node| {
         let operation = operations.get(&node.id).copied().unwrap_or_default();
-        let left = report.needed.get(&node.id).map(|needed| (needed.containers, needed.bytes)).unwrap_or_default();
-        let at_first = report.at_first.get(&node.id).copied().unwrap_or_default();
-        let found = seen.nodes.get(node.id);
+        let remaining =
+            report.blocking.get(&node.id).map(|needed| (needed.containers, needed.bytes)).unwrap_or_default();
+        let initial = report.peak_blocking.get(&node.id).copied().unwrap_or_default();
+        let state = observed.nodes.get(node.id);
         // If a datanode has not connected since this process started, its last heartbeat is at least that old.
-        let silence = now.saturating_sub(found.map_or(scm.started, |found| found.last_beat));
-        let health = match found {
-            Some(_) => health(silence, &intervals),
-            None => health(silence, &intervals).max(Health::Stale),
+        let since_heartbeat = now.saturating_sub(state.map_or(scm.started, |found| found.last_heartbeat));
+        let health = match state {
+            Some(_) => health(since_heartbeat, &timeouts),
+            None => health(since_heartbeat, &timeouts).max(NodeHealth::Stale),
         };
         wire::NodeInfo {
             address: Some(address(node)),
             health: health.name().to_owned(),
             operation: operation.name().to_owned(),
-            containers_left: left.0 as u32,
-            bytes_left: left.1,
-            containers_at_first: at_first.0 as u32,
-            bytes_at_first: at_first.1,
-            waits: waits.remove(&node.id).map(|waits| describe(waits, &nodes)).unwrap_or_default(),
+            containers_left: remaining.0 as u32,
+            bytes_left: remaining.1,
+            containers_at_first: initial.0 as u32,
+            bytes_at_first: initial.1,
+            waits: waits.remove(&node.id).map(|waits| describe_waits(waits, &nodes)).unwrap_or_default(),
             until_ms: match operation {
-                Operation::EnteringMaintenance(until) | Operation::InMaintenance(until) => until,
+                OperationalState::EnteringMaintenance(until) | OperationalState::InMaintenance(until) => until,
                 _ => 0,
             },
-            last_heartbeat_ms: silence.as_millis() as u64,
-            volumes: found.map(|found| found.volumes.clone()).unwrap_or_default(),
-            containers: seen.replicas.count(node.id) as u32,
-            corrupt_blocks: found.map_or(0, |found| found.corrupt_blocks),
+            last_heartbeat_ms: since_heartbeat.as_millis() as u64,
+            volumes: state.map(|found| found.volumes.clone()).unwrap_or_default(),
+            containers: observed.replicas.count(node.id) as u32,
+            corrupt_blocks: state.map_or(0, |found| found.corrupt_blocks),
             version: node.version.clone(),
             rack: topology.rack(node).to_owned(),
             machine: topology.machine(node).to_owned(),
         }
     };
-    Ok(wire::NodeList { nodes: nodes.values().map(&mut one).collect() })
+    Ok(wire::NodeList { nodes: nodes.values().map(&mut describe_node).collect() })
 }
 
-fn describe(waits: Waits, nodes: &BTreeMap<DatanodeId, Node>) -> Vec<wire::Wait> {
-    let one = |(why, Waiting { containers, bytes, some, on }): (Wait, Waiting)| wire::Wait {
-        reason: why.name().to_owned(),
-        text: why.text().to_owned(),
-        needs_admin: why.needs_admin(),
+fn describe_waits(waits: Blockers, nodes: &BTreeMap<DatanodeId, Node>) -> Vec<wire::Wait> {
+    let to_wire = |(reason, BlockerGroup { containers, bytes, examples: some, awaited_nodes: on }): (
+        WaitReason,
+        BlockerGroup,
+    )| wire::Wait {
+        reason: reason.name().to_owned(),
+        text: reason.description().to_owned(),
+        needs_admin: reason.needs_admin(),
         containers,
         bytes,
         some: some.into_iter().map(ContainerId::get).collect(),
         on: on.iter().filter_map(|node| nodes.get(node)).map(address).collect(),
     };
-    waits.into_iter().map(one).collect()
+    waits.into_iter().map(to_wire).collect()
 }
 
 /// Starts decommissioning or maintenance of datanodes, or returns them to service.
 pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -> Result<()> {
     let to = match &request.operation[..] {
-        "IN_SERVICE" => Operation::InService,
-        "DECOMMISSIONING" => Operation::Decommissioning,
-        "ENTERING_MAINTENANCE" => Operation::EnteringMaintenance(request.until_ms),
+        "IN_SERVICE" => OperationalState::InService,
+        "DECOMMISSIONING" => OperationalState::Decommissioning,
+        "ENTERING_MAINTENANCE" => OperationalState::EnteringMaintenance(request.until_ms),
         other => {
             return Err(Error::invalid(format!(
                 "unknown operation `{other}`; expected IN_SERVICE, DECOMMISSIONING or ENTERING_MAINTENANCE"
@@ -95,18 +99,20 @@ pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -
     let mut nodes = Vec::with_capacity(request.nodes.len());
     for id in &request.nodes {
         let id = datanode_id(id)?;
-        if node::get(&*store, id).map_err(storage)?.is_none() {
+        if node::get(&*store, id).map_err(storage_error)?.is_none() {
             return Err(Error::invalid(format!("datanode {id} not found: it has never registered")));
         }
-        let from = operation::get(&*store, id).map_err(storage)?;
+        let from = operational_state::get(&*store, id).map_err(storage_error)?;
         let to = match (from, to) {
             // Change only the end of the maintenance window. The datanode may already be offline, and could then not
             // complete ENTERING_MAINTENANCE a second time.
-            (Operation::InMaintenance(_), Operation::EnteringMaintenance(until)) => Operation::InMaintenance(until),
+            (OperationalState::InMaintenance(_), OperationalState::EnteringMaintenance(until)) => {
+                OperationalState::InMaintenance(until)
+            }
             _ => to,
         };
         nodes.push((id, from, to));
     }
     drop(store);
-    scm.log.propose(None, Command::SetOperation { nodes }).await.map(|_| ())
+    scm.log.propose(None, Command::SetOperationalState { nodes }).await.map(|_| ())
 }

@@ -19,7 +19,7 @@ use ozone_kvstore::{Batch, Read, Result, Table};
 use prost::Message;
 
 use super::container_mark::Mark;
-use super::{corrupt, number};
+use super::{corrupt, decode_u64};
 
 /// Container ID (8 bytes) → [`Container`].
 pub const CONTAINERS: Table = Table("container");
@@ -75,7 +75,7 @@ pub enum Phase {
     /// In state DELETING.
     Deleting = 4,
     /// CLOSED, with replicated small blocks that are packed once the container has been idle long enough.
-    Resting = 5,
+    AwaitingPacking = 5,
 }
 
 /// A container's record. It holds only state that the SCM has decided; the observed state of replicas is kept in
@@ -144,29 +144,29 @@ impl Container {
     }
 
     /// Returns whether `node` is a member.
-    pub fn has(&self, node: DatanodeId) -> bool {
+    pub fn has_member(&self, node: DatanodeId) -> bool {
         self.members.contains(&node)
     }
 
     /// Returns the 1-based position of `node` among the members, or 0 if it is not a member. With erasure coding, this
     /// is the number of its shard.
-    pub fn place(&self, node: DatanodeId) -> u32 {
-        self.members.iter().position(|member| *member == node).map_or(0, |at| at as u32 + 1)
+    pub fn replica_index(&self, node: DatanodeId) -> u32 {
+        self.members.iter().position(|member| *member == node).map_or(0, |index| index as u32 + 1)
     }
 
     /// Returns the number of local IDs that are not yet allocated.
-    pub const fn locals_left(&self) -> u32 {
+    pub const fn local_ids_left(&self) -> u32 {
         (LOCAL_MAX + 1).saturating_sub(self.next_local)
     }
 
     /// Returns whether the container is spent, but could allocate blocks again if it has free space.
     pub(crate) fn can_refill(&self) -> bool {
         let is_packed = matches!(self.replication.redundancy, Redundancy::EcPacked(_));
-        self.phase() == Some(Phase::Spent) && self.locals_left() > 0 && !is_packed
+        self.phase() == Some(Phase::Spent) && self.local_ids_left() > 0 && !is_packed
     }
 
     /// Returns a copy of the record in state DELETING.
-    pub(crate) fn begin_to_delete(&self, now_ms: u64) -> Self {
+    pub(crate) fn to_deleting(&self, now_ms: u64) -> Self {
         Self { state: ContainerState::Deleting, spent_ms: now_ms.max(1), ..self.clone() }
     }
 
@@ -178,7 +178,7 @@ impl Container {
             ContainerState::Deleting => Some(Phase::Deleting),
             ContainerState::Closed if self.large_blocks => None,
             ContainerState::Closed if matches!(self.replication.redundancy, Redundancy::EcSmall(_)) => {
-                Some(Phase::Resting)
+                Some(Phase::AwaitingPacking)
             }
             ContainerState::Closed | ContainerState::Deleted => None,
         }
@@ -209,17 +209,17 @@ impl Container {
     }
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
-        let wrong = |detail: &dyn fmt::Display| corrupt(CONTAINERS, detail);
-        let id = ContainerId::new(number(CONTAINERS, key)?).ok_or_else(|| wrong(&"invalid container ID"))?;
-        let stored = Stored::decode(value).map_err(|e| wrong(&e))?;
+        let invalid = |detail: &dyn fmt::Display| corrupt(CONTAINERS, detail);
+        let id = ContainerId::new(decode_u64(CONTAINERS, key)?).ok_or_else(|| invalid(&"invalid container ID"))?;
+        let stored = Stored::decode(value).map_err(|e| invalid(&e))?;
         let state = ContainerState::ALL.into_iter().find(|state| *state as u32 == stored.state);
         let members = stored.members.iter().map(|id| DatanodeId::from_slice(id));
         Ok(Self {
             id,
-            state: state.ok_or_else(|| wrong(&format!("unknown state {}", stored.state)))?,
-            replication: Replication::from_number(stored.replication).map_err(|e| wrong(&e))?,
+            state: state.ok_or_else(|| invalid(&format!("unknown state {}", stored.state)))?,
+            replication: Replication::from_number(stored.replication).map_err(|e| invalid(&e))?,
             epoch: stored.epoch,
-            members: members.collect::<ozone_common::Result<_>>().map_err(|e| wrong(&e))?,
+            members: members.collect::<ozone_common::Result<_>>().map_err(|e| invalid(&e))?,
             reserved_bytes: stored.reserved_bytes,
             next_local: stored.next_local,
             opened_ms: stored.opened_ms,
@@ -259,7 +259,7 @@ const READ_MAX: usize = 1000;
 ///
 /// The records are read in batches, which costs half as much as single reads. A record may therefore be as old as the
 /// start of its batch.
-pub fn each<'a>(
+pub fn get_many<'a>(
     view: &'a dyn Read,
     ids: &'a [ContainerId],
 ) -> impl Iterator<Item = Result<(ContainerId, Option<Container>)>> + 'a {
@@ -292,14 +292,14 @@ pub fn in_phase(view: &dyn Read, phase: Phase, replication: Option<Replication>)
     let mut ids = Vec::new();
     for row in view.scan_prefix(ACTIVE, &prefix, Bound::Unbounded)? {
         let (key, _) = row?;
-        let id = key.get(2..).map(|id| number(ACTIVE, id)).transpose()?.and_then(ContainerId::new);
+        let id = key.get(2..).map(|id| decode_u64(ACTIVE, id)).transpose()?.and_then(ContainerId::new);
         ids.push(id.ok_or_else(|| corrupt(ACTIVE, "the key has no container ID"))?);
     }
     let record = |found: Result<(ContainerId, Option<Container>)>| {
         let (id, container) = found?;
         container.ok_or_else(|| corrupt(ACTIVE, format!("container {id} is indexed, but its record was not found")))
     };
-    each(view, &ids).map(record).collect()
+    get_many(view, &ids).map(record).collect()
 }
 
 /// Returns the number of containers of one replication in a phase. Reads only the index.
@@ -324,6 +324,6 @@ pub(crate) fn active_keys(view: &dyn Read) -> Result<Vec<Bytes>> {
 }
 
 #[cfg(any(test, feature = "test-util"))]
-pub(crate) fn key_in_index(container: &Container) -> Option<Bytes> {
+pub(crate) fn index_key(container: &Container) -> Option<Bytes> {
     container.active_key()
 }

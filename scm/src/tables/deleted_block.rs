@@ -6,7 +6,7 @@ use ozone_common::id::ContainerId;
 use ozone_kvstore::{Batch, Direction, Read, Result, Table};
 use prost::Message;
 
-use super::{corrupt, number};
+use super::{corrupt, decode_u64};
 
 /// Transaction (8 bytes) → [`Deletion`].
 pub const DELETED_BLOCKS: Table = Table("deleted_block");
@@ -76,14 +76,14 @@ impl Deletion {
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let stored = Stored::decode(value).map_err(|e| corrupt(DELETED_BLOCKS, e))?;
-        let one = |stored: StoredContainer| {
+        let decode_container = |stored: StoredContainer| {
             let id =
                 ContainerId::new(stored.container).ok_or_else(|| corrupt(DELETED_BLOCKS, "invalid container ID"))?;
             Ok((id, stored.ranges(DELETED_BLOCKS)?))
         };
         Ok(Self {
-            transaction: number(DELETED_BLOCKS, key)?,
-            containers: stored.containers.into_iter().map(one).collect::<Result<_>>()?,
+            transaction: decode_u64(DELETED_BLOCKS, key)?,
+            containers: stored.containers.into_iter().map(decode_container).collect::<Result<_>>()?,
         })
     }
 

@@ -59,16 +59,16 @@ pub fn node(view: &dyn Read, node: DatanodeId) -> Result<NodeMark> {
 
 /// Returns the datanodes that started on older files, until an admin clears them.
 pub fn rolled_back(view: &dyn Read) -> Result<Vec<(DatanodeId, NodeMark)>> {
-    let mut found = Vec::new();
+    let mut nodes = Vec::new();
     for row in view.scan_prefix(SEQUENCES, DATANODE_PREFIX, Bound::Unbounded)? {
         let (key, value) = row?;
         let mark = decode(value)?;
         if mark.rolled_back_ms != 0 {
             let id = DatanodeId::from_slice(&key[DATANODE_PREFIX.len()..]).map_err(|e| corrupt(SEQUENCES, e))?;
-            found.push((id, mark));
+            nodes.push((id, mark));
         }
     }
-    Ok(found)
+    Ok(nodes)
 }
 
 fn node_key(node: DatanodeId) -> Vec<u8> {

@@ -9,7 +9,7 @@ pub mod container_mark;
 pub mod deleted_block;
 pub mod marks;
 pub mod node;
-pub mod operation;
+pub mod operational_state;
 pub mod packing;
 pub mod sequence;
 pub mod switch;
@@ -24,10 +24,10 @@ pub const LAYOUT: u32 = 1;
 pub const TABLES: [(Table, TableOptions); 9] = [
     (container::CONTAINERS, TableOptions::Rows),
     (container::ACTIVE, TableOptions::Rows),
-    (node::NODES, TableOptions::Few),
-    (operation::OPERATIONS, TableOptions::Few),
-    (sequence::SEQUENCES, TableOptions::Few),
-    (switch::SWITCHES, TableOptions::Few),
+    (node::NODES, TableOptions::Resident),
+    (operational_state::OPERATIONAL_STATES, TableOptions::Resident),
+    (sequence::SEQUENCES, TableOptions::Resident),
+    (switch::SWITCHES, TableOptions::Resident),
     (deleted_block::DELETED_BLOCKS, TableOptions::Queue),
     (packing::PACKINGS, TableOptions::Rows),
     (packing::PACKED_DELETES, TableOptions::Queue),
@@ -39,7 +39,7 @@ fn corrupt(table: Table, detail: impl std::fmt::Display) -> Error {
 }
 
 /// Decodes a key or value that consists of one big-endian `u64`.
-fn number(table: Table, bytes: &[u8]) -> Result<u64, Error> {
+fn decode_u64(table: Table, bytes: &[u8]) -> Result<u64, Error> {
     bytes
         .try_into()
         .map(u64::from_be_bytes)
@@ -55,7 +55,7 @@ mod tests {
     use super::container::{Container, ContainerState};
     use super::deleted_block::{Deletion, Range};
     use super::node::Node;
-    use super::operation::Operation;
+    use super::operational_state::OperationalState;
     use super::packing::Packing;
     use super::switch::Switch;
     use super::*;
@@ -88,11 +88,11 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_rows_are_the_written_ones() {
+    fn encoded_rows_match_the_documented_examples() {
         let container = container();
         assert_eq!(container.encode(), example("container value"), "{}", hex(&container.encode()));
         assert_eq!(Container::decode(&example("container key"), &example("container value")).unwrap(), container);
-        assert_eq!(container::key_in_index(&container).unwrap()[..], example("container_active key"));
+        assert_eq!(container::index_key(&container).unwrap()[..], example("container_active key"));
         let node = Node {
             id: DatanodeId::from_bytes([0xaa; 16]),
             host: "dn1".into(),
@@ -104,15 +104,21 @@ mod tests {
         };
         assert_eq!(node.encode(), example("node value"), "{}", hex(&node.encode()));
         assert_eq!(Node::decode(&example("node key"), &example("node value")).unwrap(), node);
-        let away = Operation::InMaintenance(1_700_000_000_000);
-        assert_eq!(away.encode().unwrap(), example("node_operation value"));
-        assert_eq!(Operation::decode(&example("node_operation value")).unwrap(), away);
-        let switch = Switch { runs: true, threshold: Some(0.25) };
+        let maintenance = OperationalState::InMaintenance(1_700_000_000_000);
+        assert_eq!(maintenance.encode().unwrap(), example("node_operation value"));
+        assert_eq!(OperationalState::decode(&example("node_operation value")).unwrap(), maintenance);
+        let switch = Switch { enabled: true, threshold: Some(0.25) };
         assert_eq!(switch.encode(), example("switch value"), "{}", hex(&switch.encode()));
         assert_eq!(Switch::decode(&example("switch value")).unwrap(), switch);
         let [id, packed, next] = [258, 300, 301].map(|id| ContainerId::new(id).unwrap());
-        let packing =
-            Packing { container: id, packed: Some(packed), next: Some(next), is_written: true, without: 5, deleted: 6 };
+        let packing = Packing {
+            container: id,
+            packed: Some(packed),
+            next: Some(next),
+            is_written: true,
+            excluded_through: 5,
+            deleted: 6,
+        };
         assert_eq!(packing.encode(), example("packing value"), "{}", hex(&packing.encode()));
         assert_eq!(Packing::decode(&example("packing key"), &example("packing value")).unwrap(), packing);
         let ranges = vec![Range { first: 1, count: 3 }, Range { first: 300, count: 1 }];
@@ -128,14 +134,14 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
         #[test]
-        fn damaged_rows_are_corrupt_and_never_panic(
+        fn decoding_corrupt_rows_never_panics(
             key in prop::collection::vec(any::<u8>(), 0..20),
             value in prop::collection::vec(any::<u8>(), 0..60),
             at in any::<prop::sample::Index>(),
             flip in 1..=255u8,
         ) {
             let _ = (Container::decode(&key, &value), Node::decode(&key, &value), Deletion::decode(&key, &value));
-            let _ = (Operation::decode(&value), Switch::decode(&value), Packing::decode(&key, &value));
+            let _ = (OperationalState::decode(&value), Switch::decode(&value), Packing::decode(&key, &value));
             let container = container();
             let mut bytes = container.encode();
             let at = at.index(bytes.len());

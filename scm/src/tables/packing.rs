@@ -7,7 +7,7 @@ use ozone_kvstore::{Batch, Direction, Read, Result, Table};
 use prost::Message;
 
 use super::deleted_block::{self, Range};
-use super::{corrupt, number};
+use super::{corrupt, decode_u64};
 
 /// ID of the original container (8 bytes) → [`Packing`].
 pub const PACKINGS: Table = Table("packing");
@@ -26,7 +26,7 @@ pub struct Packing {
     /// Whether all blocks have been written to `next`.
     pub is_written: bool,
     /// Blocks deleted up to this transaction are left out of `next`.
-    pub without: u64,
+    pub excluded_through: u64,
     /// Number of blocks deleted since the packing into `next` began, or into `packed` if there is no `next`. Includes
     /// block IDs that were never written.
     pub deleted: u32,
@@ -41,26 +41,26 @@ struct Stored {
     #[prost(bool, tag = "3")]
     is_written: bool,
     #[prost(uint64, tag = "4")]
-    without: u64,
+    excluded_through: u64,
     #[prost(uint32, tag = "5")]
     deleted: u32,
 }
 
 impl Packing {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let number = |id: Option<ContainerId>| id.map_or(0, ContainerId::get);
-        let (packed, next) = (number(self.packed), number(self.next));
-        let Self { is_written, without, deleted, .. } = *self;
-        Stored { packed, next, is_written, without, deleted }.encode_to_vec()
+        let raw_id = |id: Option<ContainerId>| id.map_or(0, ContainerId::get);
+        let (packed, next) = (raw_id(self.packed), raw_id(self.next));
+        let Self { is_written, excluded_through: without, deleted, .. } = *self;
+        Stored { packed, next, is_written, excluded_through: without, deleted }.encode_to_vec()
     }
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let container =
-            ContainerId::new(number(PACKINGS, key)?).ok_or_else(|| corrupt(PACKINGS, "invalid container ID"))?;
-        let Stored { packed, next, is_written, without, deleted } =
+            ContainerId::new(decode_u64(PACKINGS, key)?).ok_or_else(|| corrupt(PACKINGS, "invalid container ID"))?;
+        let Stored { packed, next, is_written, excluded_through: without, deleted } =
             Stored::decode(value).map_err(|e| corrupt(PACKINGS, e))?;
         let (packed, next) = (ContainerId::new(packed), ContainerId::new(next));
-        Ok(Self { container, packed, next, is_written, without, deleted })
+        Ok(Self { container, packed, next, is_written, excluded_through: without, deleted })
     }
 
     pub(crate) fn put(&self, batch: &mut Batch) {
@@ -68,10 +68,10 @@ impl Packing {
     }
 
     /// Records the blocks that a transaction deleted.
-    pub(crate) fn note_delete(&self, batch: &mut Batch, transaction: u64, ranges: &[Range]) {
+    pub(crate) fn record_delete(&self, batch: &mut Batch, transaction: u64, ranges: &[Range]) {
         let value = deleted_block::encode_ranges(self.container, ranges);
         batch.put(PACKED_DELETES, delete_key(self.container, transaction), value);
-        Self { deleted: self.deleted.saturating_add(count(ranges)), ..*self }.put(batch);
+        Self { deleted: self.deleted.saturating_add(count_blocks(ranges)), ..*self }.put(batch);
     }
 }
 
@@ -95,7 +95,7 @@ pub fn page(view: &dyn Read, after: Option<ContainerId>, limit: usize) -> Result
 }
 
 /// Returns the number of blocks in `ranges`, which must not overlap.
-pub(crate) fn count(ranges: &[Range]) -> u32 {
+pub(crate) fn count_blocks(ranges: &[Range]) -> u32 {
     ranges.iter().fold(0, |sum, range| sum.saturating_add(range.count))
 }
 
@@ -117,24 +117,24 @@ pub(crate) fn forget_deletes(batch: &mut Batch, container: ContainerId, up_to: u
 
 /// Returns a container's recorded deletes as sorted ranges, with adjacent ranges merged, and the last of their
 /// transactions.
-pub fn deleted(view: &dyn Read, container: ContainerId) -> Result<(Vec<Range>, u64)> {
+pub fn deleted_ranges(view: &dyn Read, container: ContainerId) -> Result<(Vec<Range>, u64)> {
     let (start, end) = (delete_key(container, 0), delete_key(container, u64::MAX));
     let rows = view.scan(PACKED_DELETES, Bound::Included(&start), Bound::Included(&end), Direction::Forward)?;
     let (mut all, mut last) = (Vec::new(), 0);
     for row in rows {
         let (key, value) = row?;
-        last = number(PACKED_DELETES, key.get(8..).unwrap_or_default())?;
+        last = decode_u64(PACKED_DELETES, key.get(8..).unwrap_or_default())?;
         all.extend(deleted_block::decode_ranges(PACKED_DELETES, &value)?);
     }
     all.sort_unstable_by_key(|range| range.first);
-    let mut joined: Vec<Range> = Vec::new();
+    let mut merged: Vec<Range> = Vec::new();
     for range in all {
-        match joined.last_mut() {
-            Some(before) if before.first + before.count >= range.first => {
-                before.count = before.count.max(range.first + range.count - before.first);
+        match merged.last_mut() {
+            Some(previous) if previous.first + previous.count >= range.first => {
+                previous.count = previous.count.max(range.first + range.count - previous.first);
             }
-            _ => joined.push(range),
+            _ => merged.push(range),
         }
     }
-    Ok((joined, last))
+    Ok((merged, last))
 }

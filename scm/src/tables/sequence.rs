@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ozone_kvstore::{Batch, Read, Result, Table};
 
-use super::number;
+use super::decode_u64;
 
 /// Name → the last number used (8 bytes).
 pub const SEQUENCES: Table = Table("sequence");
@@ -30,7 +30,7 @@ impl Sequence {
 
     /// Returns the last number used, or 0 if none has been used.
     pub fn last(self, view: &dyn Read) -> Result<u64> {
-        view.get(SEQUENCES, self.key())?.map_or(Ok(0), |bytes| number(SEQUENCES, &bytes))
+        view.get(SEQUENCES, self.key())?.map_or(Ok(0), |bytes| decode_u64(SEQUENCES, &bytes))
     }
 
     pub(crate) fn set(self, batch: &mut Batch, last: u64) {

@@ -11,7 +11,7 @@ pub const SWITCHES: Table = Table("switch");
 
 /// A background service that admins can start and stop.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Work {
+pub enum BackgroundService {
     /// Maintains the number and placement of the replicas of closed containers.
     ReplicationManager,
     /// Moves replicas off datanodes that are fuller than the others.
@@ -22,7 +22,7 @@ pub enum Work {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Switch {
     /// Whether the service runs.
-    pub runs: bool,
+    pub enabled: bool,
     /// For the balancer, the fraction of its capacity by which a datanode must be fuller than the mean before replicas
     /// are moved off it. `None` uses the configured value.
     pub threshold: Option<f64>,
@@ -31,12 +31,12 @@ pub struct Switch {
 #[derive(Clone, PartialEq, Message)]
 struct Stored {
     #[prost(bool, tag = "1")]
-    runs: bool,
+    enabled: bool,
     #[prost(double, optional, tag = "2")]
     threshold: Option<f64>,
 }
 
-impl Work {
+impl BackgroundService {
     const fn key(self) -> &'static [u8] {
         match self {
             Self::ReplicationManager => b"replication_manager",
@@ -51,16 +51,16 @@ impl Work {
 }
 
 impl Switch {
-    pub(crate) fn put(self, work: Work, batch: &mut Batch) {
-        batch.put(SWITCHES, Bytes::from_static(work.key()), self.encode());
+    pub(crate) fn put(self, service: BackgroundService, batch: &mut Batch) {
+        batch.put(SWITCHES, Bytes::from_static(service.key()), self.encode());
     }
 
     pub(super) fn encode(self) -> Vec<u8> {
-        Stored { runs: self.runs, threshold: self.threshold }.encode_to_vec()
+        Stored { enabled: self.enabled, threshold: self.threshold }.encode_to_vec()
     }
 
     pub(super) fn decode(value: &[u8]) -> Result<Self> {
-        let Stored { runs, threshold } = Stored::decode(value).map_err(|e| corrupt(SWITCHES, e))?;
-        Ok(Self { runs, threshold })
+        let Stored { enabled: runs, threshold } = Stored::decode(value).map_err(|e| corrupt(SWITCHES, e))?;
+        Ok(Self { enabled: runs, threshold })
     }
 }

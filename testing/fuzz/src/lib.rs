@@ -33,8 +33,8 @@ const POOL_MAX: usize = 4096;
 /// Panics and prints the input if `parse` panics. Also panics if the corpus is empty or cannot be read.
 pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl Fn(&[u8]) -> T) {
     let corpus = corpus.as_ref();
-    let seconds = setting("OZONE_FUZZ_SECONDS").unwrap_or(5);
-    let seed = setting("OZONE_FUZZ_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
+    let seconds = env_number("OZONE_FUZZ_SECONDS").unwrap_or(5);
+    let seed = env_number("OZONE_FUZZ_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
     let mut run = Run { corpus, seed, parse, outcomes: HashSet::new() };
 
     let mut pool = read_corpus(corpus);
@@ -42,8 +42,8 @@ pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl
         run.check(input);
     }
     let mut rng = StdRng::seed_from_u64(seed);
-    let end = Instant::now() + Duration::from_secs(seconds);
-    while Instant::now() < end {
+    let deadline = Instant::now() + Duration::from_secs(seconds);
+    while Instant::now() < deadline {
         for _ in 0..64 {
             let mut input = pool[rng.random_range(0..pool.len())].clone();
             for _ in 0..rng.random_range(1..=4) {
@@ -55,8 +55,8 @@ pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl
                 match pool.len() < POOL_MAX {
                     true => pool.push(input),
                     false => {
-                        let at = rng.random_range(0..POOL_MAX);
-                        pool[at] = input;
+                        let index = rng.random_range(0..POOL_MAX);
+                        pool[index] = input;
                     }
                 }
             }
@@ -64,23 +64,23 @@ pub fn fuzz<T: Hash>(corpus: impl AsRef<Path>, dictionary: &[&[u8]], parse: impl
     }
 }
 
-fn setting(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
     Some(value.parse().unwrap_or_else(|_| panic!("{name} must be a number, but is `{value}`")))
 }
 
 /// Reads the corpus files in order of name, so that a seed is reproducible.
-fn read_corpus(folder: &Path) -> Vec<Vec<u8>> {
+fn read_corpus(dir: &Path) -> Vec<Vec<u8>> {
     let list = || -> std::io::Result<Vec<Vec<u8>>> {
         let mut paths = Vec::new();
-        for entry in std::fs::read_dir(folder)? {
+        for entry in std::fs::read_dir(dir)? {
             paths.push(entry?.path());
         }
         paths.sort();
         paths.iter().map(std::fs::read).collect()
     };
-    let inputs = list().unwrap_or_else(|error| panic!("failed to read the corpus {}: {error}", folder.display()));
-    assert!(!inputs.is_empty(), "the corpus {} is empty: add at least one valid input", folder.display());
+    let inputs = list().unwrap_or_else(|error| panic!("failed to read the corpus {}: {error}", dir.display()));
+    assert!(!inputs.is_empty(), "the corpus {} is empty: add at least one valid input", dir.display());
     inputs
 }
 
@@ -101,7 +101,7 @@ impl<T: Hash, P: Fn(&[u8]) -> T> Run<'_, P> {
             panic!(
                 "the parser panicked (OZONE_FUZZ_SEED={}); add the input to the corpus with:\nprintf '{}' > {}/{:016x}",
                 self.seed,
-                octal(input),
+                printf_escape(input),
                 self.corpus.display(),
                 hasher.finish()
             );
@@ -113,7 +113,7 @@ impl<T: Hash, P: Fn(&[u8]) -> T> Run<'_, P> {
 }
 
 /// Escapes the input as a portable `printf` format string.
-fn octal(input: &[u8]) -> String {
+fn printf_escape(input: &[u8]) -> String {
     let mut text = String::new();
     for &byte in input {
         match byte {
@@ -152,7 +152,7 @@ pub fn check_corpus(corpus: impl AsRef<Path>, samples: impl IntoIterator<Item = 
             std::fs::write(&file, &bytes).expect("failed to write to the corpus");
         }
         assert!(
-            std::fs::read(&file).is_ok_and(|kept| kept == bytes),
+            std::fs::read(&file).is_ok_and(|stored| stored == bytes),
             "{} is missing or differs from the sample; set OZONE_KEEP=1 to write it",
             file.display()
         );
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     /// A parser with a bug behind two conditions. Meeting the first condition produces a new outcome.
-    fn faulty(input: &[u8]) -> u8 {
+    fn buggy_parser(input: &[u8]) -> u8 {
         if input.len() < 3 || input[0] != b'O' {
             return 0;
         }
@@ -182,24 +182,25 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a test corpus is not user data")]
-    fn a_fault_is_found_and_its_input_told() {
-        let folder = tempfile::tempdir().expect("failed to create a temporary directory");
-        std::fs::write(folder.path().join("good"), b"Oxx").expect("failed to write the corpus file");
-        let failure = catch_unwind(|| fuzz(&folder, &[], faulty)).expect_err("the fuzzer should find the bug");
+    fn finds_a_bug_and_prints_its_input() {
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        std::fs::write(dir.path().join("good"), b"Oxx").expect("failed to write the corpus file");
+        let failure = catch_unwind(|| fuzz(&dir, &[], buggy_parser)).expect_err("the fuzzer should find the bug");
         let message = failure.downcast_ref::<String>().expect("the panic should have a message");
         assert!(message.contains("OZONE_FUZZ_SEED=") && message.contains("printf 'O\\377\\000"), "{message}");
     }
 
     #[test]
     #[should_panic(expected = "the corpus /nowhere")]
-    fn a_missing_corpus_is_a_failure() {
+    fn panics_on_a_missing_corpus() {
         fuzz("/nowhere", &[], |_| ());
     }
 
     #[test]
-    fn printed_inputs_come_back() {
+    fn escaped_inputs_round_trip_through_printf() {
         let input: Vec<u8> = (0..=255).collect();
-        let shell = std::process::Command::new("sh").arg("-c").arg(format!("printf '{}'", octal(&input))).output();
+        let shell =
+            std::process::Command::new("sh").arg("-c").arg(format!("printf '{}'", printf_escape(&input))).output();
         assert_eq!(shell.expect("failed to run sh").stdout, input);
     }
 }

@@ -3,45 +3,45 @@
 
 use std::time::Duration;
 
-use crate::dice::Dice;
+use crate::rng::SimRng;
 
 #[derive(Debug)]
 pub(crate) struct Clock {
     /// The clock's reading at simulated time `since_us`.
-    shown_us: u64,
+    reading_us: u64,
     since_us: u64,
     /// The clock's speed, in microseconds per 1,000 simulated microseconds.
-    pace: u64,
+    rate: u64,
 }
 
 impl Clock {
-    pub(crate) fn new(now_us: u64, dice: &mut Dice) -> Self {
-        Self { shown_us: dice.below(1_000_000_000), since_us: now_us, pace: dice.between(900, 1100) }
+    pub(crate) fn new(now_us: u64, rng: &mut SimRng) -> Self {
+        Self { reading_us: rng.below(1_000_000_000), since_us: now_us, rate: rng.between(900, 1100) }
     }
 
-    pub(crate) fn at(&self, now_us: u64) -> Duration {
-        Duration::from_micros(self.shown_us + (now_us - self.since_us) * self.pace / 1000)
+    pub(crate) fn read(&self, now_us: u64) -> Duration {
+        Duration::from_micros(self.reading_us + (now_us - self.since_us) * self.rate / 1000)
     }
 
     /// Returns the simulated time, no earlier than `now_us`, at which the clock will read `time`.
-    pub(crate) fn when(&self, time: Duration, now_us: u64) -> u64 {
-        let ahead = (time.as_micros() as u64).saturating_sub(self.at(now_us).as_micros() as u64);
+    pub(crate) fn simulated_time_of(&self, time: Duration, now_us: u64) -> u64 {
+        let ahead = (time.as_micros() as u64).saturating_sub(self.read(now_us).as_micros() as u64);
         // Round up, because a member that wakes just before its deadline would reschedule the same wakeup forever.
-        now_us + (ahead * 1000).div_ceil(self.pace) + 1
+        now_us + (ahead * 1000).div_ceil(self.rate) + 1
     }
 
     fn rebase(&mut self, now_us: u64) {
-        self.shown_us = self.at(now_us).as_micros() as u64;
+        self.reading_us = self.read(now_us).as_micros() as u64;
         self.since_us = now_us;
     }
 
-    pub(crate) fn set_pace(&mut self, now_us: u64, pace: u64) {
+    pub(crate) fn set_rate(&mut self, now_us: u64, rate: u64) {
         self.rebase(now_us);
-        self.pace = pace;
+        self.rate = rate;
     }
 
-    pub(crate) fn leap(&mut self, now_us: u64, by_us: u64) {
+    pub(crate) fn jump_ahead(&mut self, now_us: u64, by_us: u64) {
         self.rebase(now_us);
-        self.shown_us += by_us;
+        self.reading_us += by_us;
     }
 }

@@ -4,11 +4,11 @@
 //! crate's binary for that: `ozone-sim raft --seed N` or `ozone-sim group --seed N`.
 
 mod clock;
-pub mod dice;
 mod failure;
 pub mod group;
 pub mod network;
 pub mod raft;
+pub mod rng;
 pub mod trace;
 
 pub use failure::Failure;

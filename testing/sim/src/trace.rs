@@ -14,18 +14,18 @@ impl Trace {
     }
 
     /// Records an event at `now_us` microseconds of simulated time.
-    pub fn note(&mut self, now_us: u64, what: &str, numbers: &[u64]) {
-        self.digest = fnv(self.digest, what.as_bytes());
+    pub fn record(&mut self, now_us: u64, event: &str, numbers: &[u64]) {
+        self.digest = fnv(self.digest, event.as_bytes());
         for number in std::iter::once(&now_us).chain(numbers) {
             self.digest = fnv(self.digest, &number.to_le_bytes());
         }
         if self.print {
-            println!("{:>12.6} {what} {numbers:?}", now_us as f64 / 1e6);
+            println!("{:>12.6} {event} {numbers:?}", now_us as f64 / 1e6);
         }
     }
 
     /// Prints additional detail if printing is enabled. The text does not affect the digest.
-    pub fn explain(&self, text: impl FnOnce() -> String) {
+    pub fn print_detail(&self, text: impl FnOnce() -> String) {
         if self.print {
             println!("{:>12} {}", "", text());
         }

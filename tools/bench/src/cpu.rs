@@ -49,14 +49,14 @@ pub struct Usage {
 /// Fails if the process has exited or is not visible in `/proc`.
 pub fn usage(pid: u32) -> Result<Usage> {
     let read = |file: &str| -> io::Result<String> { std::fs::read_to_string(format!("/proc/{pid}/{file}")) };
-    let shown = || format!("failed to read the resource usage of process {pid} from /proc");
-    let cpu_seconds = parse_stat(&read("stat").with_context(shown)?).with_context(shown)?;
-    let status = read("status").with_context(shown)?;
-    let kib = |name: &str| {
+    let error_context = || format!("failed to read the resource usage of process {pid} from /proc");
+    let cpu_seconds = parse_stat(&read("stat").with_context(error_context)?).with_context(error_context)?;
+    let status = read("status").with_context(error_context)?;
+    let field_bytes = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap_or(0) << 10
     };
-    Ok(Usage { cpu_seconds, resident: kib("VmRSS:"), resident_peak: kib("VmHWM:") })
+    Ok(Usage { cpu_seconds, resident: field_bytes("VmRSS:"), resident_peak: field_bytes("VmHWM:") })
 }
 
 /// Parses `/proc/PID/stat` and returns the sum of user and system time in seconds (fields 14 and 15 in proc(5)). Field
@@ -75,23 +75,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pids_as_cluster_env_has_them() {
+    fn parses_pids_in_cluster_env_format() {
         let process = |role: &str, pid| Process { role: role.into(), pid };
         assert_eq!(parse_pids("om=12 dn1=14").unwrap(), [process("om", 12), process("dn1", 14)]);
         assert_eq!(parse_pids("all=7").unwrap(), [process("all", 7)]);
         assert_eq!(parse_pids(" ").unwrap(), []);
-        for wrong in ["12", "om=", "=1", "om=x", "om=0", "om=-1"] {
-            assert!(parse_pids(wrong).is_err(), "{wrong}");
+        for invalid in ["12", "om=", "=1", "om=x", "om=0", "om=-1"] {
+            assert!(parse_pids(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn times_of_a_program_with_an_odd_name() {
+    fn reads_usage_even_if_program_name_has_parentheses() {
         let stat = "7 (a) R (b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 100 0 0";
         assert_eq!(parse_stat(stat).unwrap(), 3.0);
         assert!(parse_stat("7 (a) S 1 2").is_err());
-        let own = usage(std::process::id()).unwrap();
-        assert!(own.resident > 0 && own.resident_peak >= own.resident);
+        let own_usage = usage(std::process::id()).unwrap();
+        assert!(own_usage.resident > 0 && own_usage.resident_peak >= own_usage.resident);
         assert!(usage(u32::MAX).is_err());
     }
 }

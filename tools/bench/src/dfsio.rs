@@ -12,7 +12,7 @@ use ozone_client::Client;
 use ozone_client::proto::om::v1::BucketInfo;
 use serde::{Deserialize, Serialize};
 
-use crate::drive::{Load, Measured};
+use crate::driver::{LoadOptions, Measurements};
 use crate::{KeySpace, ockg, ockv};
 
 const MIB: f64 = (1u64 << 20) as f64;
@@ -32,15 +32,15 @@ pub struct Prices {
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// Results of the write phase.
-    pub write: Half,
+    pub write: PhaseReport,
     /// Results of the read phase, which validates every byte.
-    pub read: Half,
+    pub read: PhaseReport,
 }
 
 /// The results of the write phase or the read phase.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Half {
+pub struct PhaseReport {
     /// Number of files that were completely written or read.
     pub files: u64,
     /// Total size of those files in bytes.
@@ -73,7 +73,7 @@ pub struct Half {
 pub async fn run<P: Fn(u64) + Send + Sync + 'static>(
     client: &Client,
     bucket: &BucketInfo,
-    load: &Load,
+    load: &LoadOptions,
     files: &KeySpace,
     prices: Option<Prices>,
     progress: impl Fn(&'static str) -> P,
@@ -81,35 +81,36 @@ pub async fn run<P: Fn(u64) + Send + Sync + 'static>(
     let written = ockg::measure(client, bucket, load, files, progress("write")).await?;
     let address = bucket.address.clone().unwrap_or_default();
     let read = ockv::measure(client, &address, load, files, progress("read")).await?;
-    Ok(Report { write: Half::new(&written, prices), read: Half::new(&read, prices) })
+    Ok(Report { write: PhaseReport::new(&written, prices), read: PhaseReport::new(&read, prices) })
 }
 
-impl Half {
-    fn new(measured: &Measured, prices: Option<Prices>) -> Self {
+impl PhaseReport {
+    fn new(measured: &Measurements, prices: Option<Prices>) -> Self {
         let totals = measured.operations.values().next().cloned().unwrap_or_default();
         let seconds = measured.elapsed.as_secs_f64();
         let files = totals.latencies.count();
-        let per = |amount: f64, of: f64| if of > 0.0 { amount / of } else { 0.0 };
+        let ratio = |amount: f64, divisor: f64| if divisor > 0.0 { amount / divisor } else { 0.0 };
         let busy_seconds = totals.latencies.mean_us() * files as f64 / 1e6;
-        let average_rate = per(totals.rates, files as f64);
-        let cluster = measured.processes.iter().map(|(_, usage)| usage);
-        let cpu_seconds: f64 = cluster.clone().map(|usage| usage.cpu_seconds).sum();
-        let memory: f64 = cluster.chain([&measured.own]).map(|usage| usage.resident as f64 / GIB).sum();
+        let average_rate = ratio(totals.rate_sum, files as f64);
+        let cluster_usage = measured.processes.iter().map(|(_, usage)| usage);
+        let cpu_seconds: f64 = cluster_usage.clone().map(|usage| usage.cpu_seconds).sum();
+        let memory_gib: f64 =
+            cluster_usage.chain([&measured.generator_usage]).map(|usage| usage.resident as f64 / GIB).sum();
         let cost = |prices: Prices| {
-            let cores = (cpu_seconds + measured.own.cpu_seconds) * prices.core_hour;
-            (cores + memory * seconds * prices.memory_gib_hour) / 3600.0
+            let cpu_cost = (cpu_seconds + measured.generator_usage.cpu_seconds) * prices.core_hour;
+            (cpu_cost + memory_gib * seconds * prices.memory_gib_hour) / 3600.0
         };
         Self {
             files,
             bytes: totals.bytes,
             errors: totals.errors,
-            first_errors: measured.messages.clone(),
+            first_errors: measured.error_messages.clone(),
             seconds,
-            throughput: per(totals.bytes as f64 / MIB, busy_seconds),
+            throughput: ratio(totals.bytes as f64 / MIB, busy_seconds),
             average_rate,
-            rate_deviation: (per(totals.squared_rates, files as f64) - average_rate.powi(2)).max(0.0).sqrt(),
-            cpu_seconds_per_gib: per(cpu_seconds, totals.bytes as f64 / GIB),
-            task_cpu_seconds_per_gib: per(measured.own.cpu_seconds, totals.bytes as f64 / GIB),
+            rate_deviation: (ratio(totals.squared_rate_sum, files as f64) - average_rate.powi(2)).max(0.0).sqrt(),
+            cpu_seconds_per_gib: ratio(cpu_seconds, totals.bytes as f64 / GIB),
+            task_cpu_seconds_per_gib: ratio(measured.generator_usage.cpu_seconds, totals.bytes as f64 / GIB),
             cost: prices.map(cost),
         }
     }
@@ -124,23 +125,23 @@ impl Report {
     /// Formats the report as text, with the same labels and order as TestDFSIO.
     pub fn text(&self) -> String {
         let mut text = String::new();
-        for (name, half) in [("write", &self.write), ("read", &self.read)] {
-            let mut line = |what: &str, value: String| {
-                writeln!(text, "{what:>26}: {value}").expect("writing to a String cannot fail");
+        for (name, phase) in [("write", &self.write), ("read", &self.read)] {
+            let mut line = |label: &str, value: String| {
+                writeln!(text, "{label:>26}: {value}").expect("writing to a String cannot fail");
             };
             line("----- TestDFSIO -----", name.to_owned());
-            line("Number of files", half.files.to_string());
-            line("Total MBytes processed", format!("{:.1}", half.bytes as f64 / MIB));
-            line("Throughput mb/sec", format!("{:.2}", half.throughput));
-            line("Average IO rate mb/sec", format!("{:.2}", half.average_rate));
-            line("IO rate std deviation", format!("{:.2}", half.rate_deviation));
-            line("Test exec time sec", format!("{:.2}", half.seconds));
-            line("Cluster CPU sec/GiB", format!("{:.2}", half.cpu_seconds_per_gib));
-            line("Tasks CPU sec/GiB", format!("{:.2}", half.task_cpu_seconds_per_gib));
-            if let Some(cost) = half.cost {
+            line("Number of files", phase.files.to_string());
+            line("Total MBytes processed", format!("{:.1}", phase.bytes as f64 / MIB));
+            line("Throughput mb/sec", format!("{:.2}", phase.throughput));
+            line("Average IO rate mb/sec", format!("{:.2}", phase.average_rate));
+            line("IO rate std deviation", format!("{:.2}", phase.rate_deviation));
+            line("Test exec time sec", format!("{:.2}", phase.seconds));
+            line("Cluster CPU sec/GiB", format!("{:.2}", phase.cpu_seconds_per_gib));
+            line("Tasks CPU sec/GiB", format!("{:.2}", phase.task_cpu_seconds_per_gib));
+            if let Some(cost) = phase.cost {
                 line("Cost of the job", format!("{cost:.6}"));
             }
-            for message in &half.first_errors {
+            for message in &phase.first_errors {
                 line("Error", message.clone());
             }
             text.push('\n');
@@ -156,29 +157,29 @@ mod tests {
 
     use super::*;
     use crate::cpu::Usage;
-    use crate::drive::Totals;
+    use crate::driver::OperationStats;
 
     #[test]
-    fn figures_are_testdfsios() {
-        let mut totals = Totals::default();
+    fn computes_results_as_testdfsio_does() {
+        let mut totals = OperationStats::default();
         // Two files of 100 MiB, which take 1 s and 4 s.
         for seconds in [1, 4] {
             totals.add(Duration::from_secs(seconds), 1, 100 << 20);
         }
         let usage = Usage { cpu_seconds: 1.8, resident: 1 << 30, ..Usage::default() };
-        let measured = Measured {
+        let measured = Measurements {
             elapsed: Duration::from_secs(4),
             operations: BTreeMap::from([("PUT", totals)]),
             processes: vec![("all".into(), usage)],
-            own: usage,
-            ..Measured::default()
+            generator_usage: usage,
+            ..Measurements::default()
         };
-        let half = Half::new(&measured, Some(Prices { core_hour: 1000.0, memory_gib_hour: 450.0 }));
-        assert_eq!((half.files, half.bytes, half.average_rate, half.rate_deviation), (2, 200 << 20, 62.5, 37.5));
-        assert!((half.throughput - 40.0).abs() < 0.01, "expected 200 MiB in 5 s of task time: {}", half.throughput);
-        assert!((half.cpu_seconds_per_gib - 1.8 * 5.12).abs() < 1e-9);
-        assert!((half.cost.unwrap() - 2.0).abs() < 1e-9, "expected the cost of 3.6 CPU seconds and of 2 GiB for 4 s");
-        let report = Report { write: half.clone(), read: Half::new(&Measured::default(), None) };
+        let phase = PhaseReport::new(&measured, Some(Prices { core_hour: 1000.0, memory_gib_hour: 450.0 }));
+        assert_eq!((phase.files, phase.bytes, phase.average_rate, phase.rate_deviation), (2, 200 << 20, 62.5, 37.5));
+        assert!((phase.throughput - 40.0).abs() < 0.01, "expected 200 MiB in 5 s of task time: {}", phase.throughput);
+        assert!((phase.cpu_seconds_per_gib - 1.8 * 5.12).abs() < 1e-9);
+        assert!((phase.cost.unwrap() - 2.0).abs() < 1e-9, "expected the cost of 3.6 CPU seconds and of 2 GiB for 4 s");
+        let report = Report { write: phase.clone(), read: PhaseReport::new(&Measurements::default(), None) };
         assert!(report.text().contains("Average IO rate mb/sec: 62.50\n"), "{}", report.text());
         assert_eq!((report.read.throughput, report.read.cost), (0.0, None), "an empty phase must not divide by zero");
     }

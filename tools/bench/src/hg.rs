@@ -5,12 +5,12 @@ use bytes::Bytes;
 use ozone_client::proto::om::v1::{BucketInfo, OpenFile, OpenMode};
 use ozone_client::{CallContext, Client, FileWriter};
 
-use crate::drive::{Done, Load, Step, Worker, drive};
+use crate::driver::{CompletedOperation, LoadOptions, StepOutcome, Worker, run_workers};
 use crate::ockg::TIMEOUT;
 use crate::{KeySpace, Report};
 
 /// A worker that writes and syncs one record per operation, all to the same file.
-struct Logger {
+struct SyncWorker {
     client: Client,
     bucket: BucketInfo,
     name: Bytes,
@@ -28,7 +28,7 @@ struct Logger {
 pub async fn run(
     client: &Client,
     bucket: &BucketInfo,
-    load: &Load,
+    load: &LoadOptions,
     keys: &KeySpace,
     append: bool,
     progress: impl Fn(u64) + Send + Sync + 'static,
@@ -36,15 +36,15 @@ pub async fn run(
     let (contents, size) = (keys.contents(), keys.size.get());
     let workers = (0..).map(|n| {
         let name = keys.name(n);
-        let record = contents.pieces(&name, size).collect();
-        Logger { client: client.clone(), bucket: bucket.clone(), name, append, record, size, file: None }
+        let record = contents.slices(&name, size).collect();
+        SyncWorker { client: client.clone(), bucket: bucket.clone(), name, append, record, size, file: None }
     });
-    let measured = drive(load, workers, progress).await?;
+    let measured = run_workers(load, workers, progress).await?;
     Ok(Report::new("hg", load, size, &measured))
 }
 
-impl Logger {
-    async fn write(&mut self) -> Result<()> {
+impl SyncWorker {
+    async fn write_and_sync(&mut self) -> Result<()> {
         let file = match &mut self.file {
             Some(file) => file,
             None => {
@@ -55,22 +55,22 @@ impl Logger {
                 self.file.insert(opened)
             }
         };
-        for piece in &self.record {
-            file.write(piece.clone()).await?;
+        for slice in &self.record {
+            file.write(slice.clone()).await?;
         }
         Ok(file.sync().await?)
     }
 }
 
-impl Worker for Logger {
-    async fn step(&mut self, _: u64) -> Step {
-        match self.write().await {
-            Ok(()) => Step::Done(Done { operation: "SYNC", items: 1, bytes: self.size }),
-            Err(error) => Step::Failed("SYNC", error),
+impl Worker for SyncWorker {
+    async fn step(&mut self, _: u64) -> StepOutcome {
+        match self.write_and_sync().await {
+            Ok(()) => StepOutcome::Completed(CompletedOperation { operation: "SYNC", items: 1, bytes: self.size }),
+            Err(error) => StepOutcome::Failed("SYNC", error),
         }
     }
 
-    async fn end(self) -> Result<()> {
+    async fn finish(self) -> Result<()> {
         match self.file {
             Some(file) => file.close().await.context("failed to close the file"),
             None => Ok(()),

@@ -59,9 +59,9 @@ impl Histogram {
 
     /// Returns the latency at `quantile` (0 to 1), rounded up to the bucket's upper bound but never above the maximum.
     /// Returns 0 if the histogram is empty.
-    pub fn quantile_us(&self, share: f64) -> u64 {
+    pub fn quantile_us(&self, quantile: f64) -> u64 {
         // For exactly 0, the library returns the lower bound of the bucket instead of the upper bound.
-        self.buckets.value_at_quantile(share.max(f64::MIN_POSITIVE)).min(self.max_us)
+        self.buckets.value_at_quantile(quantile.max(f64::MIN_POSITIVE)).min(self.max_us)
     }
 }
 
@@ -69,45 +69,45 @@ impl Histogram {
 mod tests {
     use super::*;
 
-    fn of(values: &[u64]) -> Histogram {
+    fn histogram_of(values: &[u64]) -> Histogram {
         let mut histogram = Histogram::default();
         values.iter().for_each(|us| histogram.record(Duration::from_micros(*us)));
         histogram
     }
 
     #[test]
-    fn buckets_are_in_order_and_narrow() {
+    fn buckets_are_ordered_and_within_precision() {
         let mut last = 0;
         for value in (0..5000).chain((13..64).map(|power| 1 << power)).chain([u64::MAX]) {
             // The second value keeps the maximum from capping the result.
-            let top = of(&[value, u64::MAX]).quantile_us(0.0);
-            assert!(top >= last && top <= TRACKED_MAX_US, "{value}");
-            last = top;
+            let upper_bound = histogram_of(&[value, u64::MAX]).quantile_us(0.0);
+            assert!(upper_bound >= last && upper_bound <= TRACKED_MAX_US, "{value}");
+            last = upper_bound;
             if value <= TRACKED_MAX_US {
-                assert!(top >= value, "{value}");
-                assert!((top - value) as f64 <= value as f64 / 128.0, "{value}");
+                assert!(upper_bound >= value, "{value}");
+                assert!((upper_bound - value) as f64 <= value as f64 / 128.0, "{value}");
             }
         }
     }
 
     #[test]
-    fn quantiles_of_known_values() {
-        let histogram = of(&(1..=1000).collect::<Vec<_>>());
-        for (share, exact) in [(0.0, 1), (0.5, 500), (0.95, 950), (0.99, 990), (1.0, 1000)] {
-            let got = histogram.quantile_us(share);
-            assert!(got >= exact && got as f64 <= exact as f64 * 1.016, "{share}: {got}");
+    fn computes_quantiles_of_known_values() {
+        let histogram = histogram_of(&(1..=1000).collect::<Vec<_>>());
+        for (quantile, exact) in [(0.0, 1), (0.5, 500), (0.95, 950), (0.99, 990), (1.0, 1000)] {
+            let actual = histogram.quantile_us(quantile);
+            assert!(actual >= exact && actual as f64 <= exact as f64 * 1.016, "{quantile}: {actual}");
         }
         assert_eq!((histogram.count(), histogram.max_us(), histogram.mean_us()), (1000, 1000, 500.5));
-        let nothing = Histogram::default();
-        assert_eq!((nothing.quantile_us(0.5), nothing.mean_us()), (0, 0.0));
-        let one = of(&[70_001]);
+        let empty = Histogram::default();
+        assert_eq!((empty.quantile_us(0.5), empty.mean_us()), (0, 0.0));
+        let one = histogram_of(&[70_001]);
         assert_eq!(one.quantile_us(0.5), 70_001, "a quantile must not exceed the maximum");
     }
 
     #[test]
-    fn parts_add_up_to_the_whole() {
-        let (mut a, b) = (of(&[1, 5, 900, 100_000]), of(&[7, 2_000_000, 5]));
+    fn merging_histograms_is_lossless() {
+        let (mut a, b) = (histogram_of(&[1, 5, 900, 100_000]), histogram_of(&[7, 2_000_000, 5]));
         a.add(&b);
-        assert_eq!(a, of(&[1, 5, 900, 100_000, 7, 2_000_000, 5]));
+        assert_eq!(a, histogram_of(&[1, 5, 900, 100_000, 7, 2_000_000, 5]));
     }
 }

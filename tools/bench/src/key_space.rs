@@ -4,7 +4,7 @@ use bytes::Bytes;
 use clap::Args;
 use ozone_common::config::ByteSize;
 
-use crate::content::Contents;
+use crate::content::KeyContents;
 
 /// Options that define the names, size and contents of the keys.
 #[derive(Args, Clone, Debug)]
@@ -27,7 +27,7 @@ impl KeySpace {
     }
 
     /// Returns the generator for the contents of these keys.
-    pub fn contents(&self) -> Contents {
-        Contents::new(self.seed)
+    pub fn contents(&self) -> KeyContents {
+        KeyContents::new(self.seed)
     }
 }

@@ -13,7 +13,7 @@
 pub mod content;
 pub mod cpu;
 pub mod dfsio;
-pub mod drive;
+pub mod driver;
 pub mod hg;
 pub mod histogram;
 mod key_space;
@@ -26,7 +26,7 @@ pub mod s3;
 pub mod s3kg;
 pub mod slow;
 
-pub use drive::Load;
+pub use driver::LoadOptions;
 pub use key_space::KeySpace;
 pub use om_keys::OmKeys;
 pub use report::Report;

@@ -6,8 +6,8 @@ use anyhow::Result;
 use ozone_client::proto::om::v1::{self as om, BucketInfo};
 use ozone_client::{CallContext, Client};
 
-use crate::content::Contents;
-use crate::drive::{Done, Load, Measured, Step, Worker, drive};
+use crate::content::KeyContents;
+use crate::driver::{CompletedOperation, LoadOptions, Measurements, StepOutcome, Worker, run_workers};
 use crate::{KeySpace, Report};
 
 /// Timeout for one operation.
@@ -17,7 +17,7 @@ struct Writer {
     client: Client,
     bucket: BucketInfo,
     keys: KeySpace,
-    contents: Contents,
+    contents: KeyContents,
 }
 
 /// Writes keys to `bucket`.
@@ -27,7 +27,7 @@ struct Writer {
 pub async fn run(
     client: &Client,
     bucket: &BucketInfo,
-    load: &Load,
+    load: &LoadOptions,
     keys: &KeySpace,
     progress: impl Fn(u64) + Send + Sync + 'static,
 ) -> Result<Report> {
@@ -39,10 +39,10 @@ pub async fn run(
 pub(crate) async fn measure(
     client: &Client,
     bucket: &BucketInfo,
-    load: &Load,
+    load: &LoadOptions,
     keys: &KeySpace,
     progress: impl Fn(u64) + Send + Sync + 'static,
-) -> Result<Measured> {
+) -> Result<Measurements> {
     let contents = keys.contents();
     let workers = std::iter::repeat_with(|| Writer {
         client: client.clone(),
@@ -50,7 +50,7 @@ pub(crate) async fn measure(
         keys: keys.clone(),
         contents: contents.clone(),
     });
-    drive(load, workers, progress).await
+    run_workers(load, workers, progress).await
 }
 
 impl Writer {
@@ -58,8 +58,8 @@ impl Writer {
         let (key, size) = (self.keys.name(n), self.keys.size.get());
         let ctx = CallContext::new(format!("ockg-{n:x}"), None, TIMEOUT);
         let mut writer = self.client.writer(&ctx, &self.bucket, Some(size))?;
-        for piece in self.contents.pieces(&key, size) {
-            writer.write(piece).await?;
+        for slice in self.contents.slices(&key, size) {
+            writer.write(slice).await?;
         }
         let written = writer.finish().await?;
         let (request, _hold) = written.into_commit(om::CommitKey {
@@ -74,10 +74,12 @@ impl Writer {
 }
 
 impl Worker for Writer {
-    async fn step(&mut self, n: u64) -> Step {
+    async fn step(&mut self, n: u64) -> StepOutcome {
         match self.write(n).await {
-            Ok(()) => Step::Done(Done { operation: "PUT", items: 1, bytes: self.keys.size.get() }),
-            Err(error) => Step::Failed("PUT", error),
+            Ok(()) => {
+                StepOutcome::Completed(CompletedOperation { operation: "PUT", items: 1, bytes: self.keys.size.get() })
+            }
+            Err(error) => StepOutcome::Failed("PUT", error),
         }
     }
 }

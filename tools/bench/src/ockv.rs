@@ -4,8 +4,8 @@ use anyhow::{Result, bail};
 use ozone_client::proto::om::v1::{self as om, BucketAddress};
 use ozone_client::{CallContext, Client};
 
-use crate::content::Contents;
-use crate::drive::{Done, Load, Measured, Step, Worker, drive};
+use crate::content::KeyContents;
+use crate::driver::{CompletedOperation, LoadOptions, Measurements, StepOutcome, Worker, run_workers};
 use crate::ockg::TIMEOUT;
 use crate::{KeySpace, Report};
 
@@ -13,9 +13,9 @@ struct Validator {
     client: Client,
     bucket: BucketAddress,
     keys: KeySpace,
-    contents: Contents,
+    contents: KeyContents,
     /// Number of existing keys. A run with `--duration` wraps around to the first key after the last one.
-    count: u64,
+    key_count: u64,
 }
 
 /// Reads and validates keys in `bucket`. Reads each key once, or repeatedly if `load.duration` is set.
@@ -25,7 +25,7 @@ struct Validator {
 pub async fn run(
     client: &Client,
     bucket: &BucketAddress,
-    load: &Load,
+    load: &LoadOptions,
     keys: &KeySpace,
     progress: impl Fn(u64) + Send + Sync + 'static,
 ) -> Result<Report> {
@@ -37,24 +37,24 @@ pub async fn run(
 pub(crate) async fn measure(
     client: &Client,
     bucket: &BucketAddress,
-    load: &Load,
+    load: &LoadOptions,
     keys: &KeySpace,
     progress: impl Fn(u64) + Send + Sync + 'static,
-) -> Result<Measured> {
+) -> Result<Measurements> {
     let contents = keys.contents();
     let workers = std::iter::repeat_with(|| Validator {
         client: client.clone(),
         bucket: bucket.clone(),
         keys: keys.clone(),
         contents: contents.clone(),
-        count: load.number_of_tests.max(1),
+        key_count: load.number_of_tests.max(1),
     });
-    drive(load, workers, progress).await
+    run_workers(load, workers, progress).await
 }
 
 impl Validator {
     async fn validate(&self, n: u64) -> Result<()> {
-        let (key, size) = (self.keys.name(n % self.count), self.keys.size.get());
+        let (key, size) = (self.keys.name(n % self.key_count), self.keys.size.get());
         let ctx = CallContext::new(format!("ockv-{n:x}"), None, TIMEOUT);
         let request = om::LookupKey {
             bucket: Some(self.bucket.clone()),
@@ -62,13 +62,13 @@ impl Validator {
             want_data: true,
             ..Default::default()
         };
-        let found = self.client.lookup_key(&ctx, request).await?;
-        let length = found.info.as_ref().map_or(0, |info| info.length);
+        let lookup = self.client.lookup_key(&ctx, request).await?;
+        let length = lookup.info.as_ref().map_or(0, |info| info.length);
         let name = String::from_utf8_lossy(&key);
         if length != size {
             bail!("size mismatch in key {name}: expected {size} bytes, found {length}");
         }
-        let mut reader = self.client.reader(&ctx, &self.bucket, &found, 0..length)?;
+        let mut reader = self.client.reader(&ctx, &self.bucket, &lookup, 0..length)?;
         let mut offset = 0;
         while let Some(bytes) = reader.next().await? {
             if !self.contents.matches(&key, offset, &bytes) {
@@ -84,10 +84,12 @@ impl Validator {
 }
 
 impl Worker for Validator {
-    async fn step(&mut self, n: u64) -> Step {
+    async fn step(&mut self, n: u64) -> StepOutcome {
         match self.validate(n).await {
-            Ok(()) => Step::Done(Done { operation: "GET", items: 1, bytes: self.keys.size.get() }),
-            Err(error) => Step::Failed("GET", error),
+            Ok(()) => {
+                StepOutcome::Completed(CompletedOperation { operation: "GET", items: 1, bytes: self.keys.size.get() })
+            }
+            Err(error) => StepOutcome::Failed("GET", error),
         }
     }
 }

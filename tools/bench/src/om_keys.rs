@@ -20,7 +20,7 @@ pub struct OmKeys {
 }
 
 /// Maps `n` to a pseudorandom number with the SplitMix64 finalizer, which is a bijection.
-pub(crate) const fn scatter(n: u64) -> u64 {
+pub(crate) const fn mix64(n: u64) -> u64 {
     let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     n ^ (n >> 31)
@@ -32,15 +32,15 @@ impl OmKeys {
     pub fn name(&self, n: u64) -> Bytes {
         let length = self.name_length as usize;
         let mut name = String::with_capacity(length + 16);
-        let mut add = |text: std::fmt::Arguments<'_>| {
+        let mut append = |text: std::fmt::Arguments<'_>| {
             name.write_fmt(text).expect("writing to a String cannot fail");
             name.len()
         };
-        let number_end = add(format_args!("{}/{n:010}", self.prefix));
-        let (mut end, mut more) = (number_end, n);
+        let number_end = append(format_args!("{}/{n:010}", self.prefix));
+        let (mut end, mut padding) = (number_end, n);
         while end < length {
-            more = scatter(more.wrapping_add(0x9e37_79b9_7f4a_7c15));
-            end = add(format_args!("{more:016x}"));
+            padding = mix64(padding.wrapping_add(0x9e37_79b9_7f4a_7c15));
+            end = append(format_args!("{padding:016x}"));
         }
         name.truncate(length.max(number_end));
         name.into()
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_have_the_length_asked_for_and_sort_as_their_numbers() {
+    fn names_have_requested_length_and_sort_numerically() {
         for length in [16, 17, 33, 40, 100] {
             let keys = OmKeys { prefix: "freon".into(), name_length: length };
             let names: Vec<Bytes> = [0, 1, 9, 10, 999_999_999, 9_999_999_999].map(|n| keys.name(n)).into();

@@ -11,13 +11,13 @@ use ozone_client::{CallContext, Client};
 use ozone_common::id::ContainerId;
 use tokio::sync::Mutex;
 
-use crate::drive::{Done, Load, Step, Worker, drive};
+use crate::driver::{CompletedOperation, LoadOptions, StepOutcome, Worker, run_workers};
 use crate::ockg::TIMEOUT;
-use crate::om_keys::scatter;
+use crate::om_keys::mix64;
 use crate::{OmKeys, Report};
 
 /// Length in bytes that is recorded for each created key. No data is written.
-const LENGTH: u64 = 4096;
+const KEY_LENGTH: u64 = 4096;
 
 /// Number of block IDs requested at a time, which is the maximum for one grant.
 const GRANT_BLOCKS: u32 = 1024;
@@ -54,18 +54,18 @@ pub struct Options {
 
 /// The unused block IDs of the current grant, shared by all workers.
 #[derive(Default)]
-struct Blocks {
+struct BlockPool {
     grant: u64,
-    left: Vec<Block>,
+    unused: Vec<Block>,
 }
 
-struct Caller {
+struct OmWorker {
     client: Client,
     bucket: BucketInfo,
     names: OmKeys,
     options: Options,
-    keys: u64,
-    blocks: Arc<Mutex<Blocks>>,
+    key_count: u64,
+    blocks: Arc<Mutex<BlockPool>>,
     request_id: Arc<str>,
 }
 
@@ -76,64 +76,69 @@ struct Caller {
 pub async fn run(
     client: &Client,
     bucket: &BucketInfo,
-    load: &Load,
+    load: &LoadOptions,
     names: &OmKeys,
     options: &Options,
     progress: impl Fn(u64) + Send + Sync + 'static,
 ) -> Result<Report> {
     let blocks = Arc::new(Mutex::default());
-    let workers = std::iter::repeat_with(|| Caller {
+    let workers = std::iter::repeat_with(|| OmWorker {
         client: client.clone(),
         bucket: bucket.clone(),
         names: names.clone(),
         options: options.clone(),
-        keys: options.keys.unwrap_or(load.number_of_tests).max(1),
+        key_count: options.keys.unwrap_or(load.number_of_tests).max(1),
         blocks: Arc::clone(&blocks),
         request_id: "ommg".into(),
     });
-    let measured = drive(load, workers, progress).await?;
+    let measured = run_workers(load, workers, progress).await?;
     Ok(Report::new("ommg", load, 0, &measured))
 }
 
-impl Caller {
+impl OmWorker {
     fn context(&self) -> CallContext {
         CallContext::new(self.request_id.clone(), None, TIMEOUT)
     }
 
     /// Returns an unused block and the ID of its grant. Acquires a new grant if the current one is exhausted.
-    async fn block(&self) -> Result<(u64, Block)> {
+    async fn next_block(&self) -> Result<(u64, Block)> {
         let mut blocks = self.blocks.lock().await;
-        if let Some(block) = blocks.left.pop() {
+        if let Some(block) = blocks.unused.pop() {
             return Ok((blocks.grant, block));
         }
         let request = om::AcquireGrant {
             replication: self.bucket.replication.clone(),
             blocks: GRANT_BLOCKS,
-            max_block_length: LENGTH,
+            max_block_length: KEY_LENGTH,
             exclude: Vec::new(),
         };
         let grant = self.client.acquire_grant(&self.context(), request).await?;
         blocks.grant = grant.id;
         for range in grant.ranges {
             let container = ContainerId::new(range.container);
-            let ids = (0..range.count).filter_map(|at| container?.block(range.first_local + at));
-            blocks.left.extend(ids.map(|id| Block { id: id.get(), epoch: range.epoch, length: LENGTH, crc32c: 0 }));
+            let ids = (0..range.count).filter_map(|index| container?.block(range.first_local + index));
+            blocks.unused.extend(ids.map(|id| Block {
+                id: id.get(),
+                epoch: range.epoch,
+                length: KEY_LENGTH,
+                crc32c: 0,
+            }));
         }
-        match blocks.left.pop() {
+        match blocks.unused.pop() {
             Some(block) => Ok((blocks.grant, block)),
             None => bail!("failed to allocate a block: the OM returned an empty grant"),
         }
     }
 
     async fn create(&self, n: u64) -> Result<u64> {
-        let (grant, mut block) = self.block().await?;
-        let random = [scatter(n), scatter(!n)];
+        let (grant, mut block) = self.next_block().await?;
+        let random = [mix64(n), mix64(!n)];
         block.crc32c = random[0] as u32;
         let request = om::CommitKey {
             bucket: self.bucket.address.clone(),
             bucket_id: self.bucket.id,
             key: self.names.name(self.options.first + n),
-            length: LENGTH,
+            length: KEY_LENGTH,
             meta: Some(om::ObjectMeta {
                 etag_md5: Bytes::from(random.map(u64::to_be_bytes).concat()),
                 headers: [("content-type".to_owned(), "binary/octet-stream".to_owned())].into(),
@@ -149,14 +154,14 @@ impl Caller {
 
     /// Returns the name of a pseudorandom existing key. The sequence depends on the process ID, so that a run does not
     /// benefit from keys that the previous run left in the cache.
-    fn anywhere(&self, n: u64) -> Bytes {
-        let run = scatter(u64::from(std::process::id()));
-        self.names.name(scatter(run.wrapping_add(n)) % self.keys)
+    fn random_key(&self, n: u64) -> Bytes {
+        let run_seed = mix64(u64::from(std::process::id()));
+        self.names.name(mix64(run_seed.wrapping_add(n)) % self.key_count)
     }
 
     async fn stat(&self, n: u64) -> Result<u64> {
         let batch = u64::from(self.options.batch);
-        let name = |at: u64| self.anywhere(n * batch + at);
+        let name = |index: u64| self.random_key(n * batch + index);
         if batch == 1 {
             let request = om::LookupKey { bucket: self.bucket.address.clone(), key: name(0), ..Default::default() };
             self.client.lookup_key(&self.context(), request).await?;
@@ -164,8 +169,8 @@ impl Caller {
         }
         let keys = (0..batch).map(name).collect();
         let request = om::StatKeys { bucket: self.bucket.address.clone(), keys };
-        let found = self.client.stat_keys(&self.context(), request).await?;
-        match found.keys.iter().filter(|found| found.info.is_some()).count() as u64 {
+        let response = self.client.stat_keys(&self.context(), request).await?;
+        match response.keys.iter().filter(|entry| entry.info.is_some()).count() as u64 {
             count if count == batch => Ok(count),
             count => bail!("found only {count} of the {batch} requested keys"),
         }
@@ -174,7 +179,7 @@ impl Caller {
     async fn list(&self, n: u64) -> Result<u64> {
         let request = om::ListKeys {
             bucket: self.bucket.address.clone(),
-            start_after: self.anywhere(n),
+            start_after: self.random_key(n),
             limit: self.options.batch,
             ..Default::default()
         };
@@ -183,7 +188,7 @@ impl Caller {
 
     async fn delete(&self, n: u64) -> Result<u64> {
         let batch = u64::from(self.options.batch);
-        let name = |at: u64| self.names.name(self.options.first + n * batch + at);
+        let name = |index: u64| self.names.name(self.options.first + n * batch + index);
         if batch == 1 {
             let request = om::DeleteKey { bucket: self.bucket.address.clone(), key: name(0), ..Default::default() };
             self.client.delete_key(&self.context(), request).await?;
@@ -194,16 +199,16 @@ impl Caller {
             keys: (0..batch).map(name).collect(),
             ..Default::default()
         };
-        let deleted = self.client.delete_keys(&self.context(), request).await?;
-        match deleted.errors.iter().find(|error| error.code != 0) {
+        let response = self.client.delete_keys(&self.context(), request).await?;
+        match response.errors.iter().find(|error| error.code != 0) {
             None => Ok(batch),
             Some(error) => bail!("failed to delete a key of the batch: {}", error.message),
         }
     }
 }
 
-impl Worker for Caller {
-    async fn step(&mut self, n: u64) -> Step {
+impl Worker for OmWorker {
+    async fn step(&mut self, n: u64) -> StepOutcome {
         let (operation, outcome) = match self.options.operation {
             Operation::Create => ("CREATE", self.create(n).await),
             Operation::Stat => ("STAT", self.stat(n).await),
@@ -211,8 +216,8 @@ impl Worker for Caller {
             Operation::Delete => ("DELETE", self.delete(n).await),
         };
         match outcome {
-            Ok(items) => Step::Done(Done { operation, items, bytes: 0 }),
-            Err(error) => Step::Failed(operation, error),
+            Ok(items) => StepOutcome::Completed(CompletedOperation { operation, items, bytes: 0 }),
+            Err(error) => StepOutcome::Failed(operation, error),
         }
     }
 }

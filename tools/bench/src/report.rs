@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use crate::drive::{Load, Measured, Totals};
+use crate::driver::{LoadOptions, Measurements, OperationStats};
 
 /// The parameters and results of a run. The JSON output uses these field names in camel case.
 #[derive(Clone, Debug, Serialize)]
@@ -19,7 +19,7 @@ pub struct Report {
     /// Duration of the run in seconds.
     pub seconds: f64,
     /// Results by operation type, followed by an `ALL` entry if there are several types.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<OperationReport>,
     /// Number of failed operations.
     pub errors: u64,
     /// Messages of the first few errors.
@@ -33,7 +33,7 @@ pub struct Report {
 /// The results for one operation type.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Operation {
+pub struct OperationReport {
     /// Name of the operation type.
     pub name: String,
     /// Number of successful operations.
@@ -89,35 +89,35 @@ pub struct ProcessUsage {
 
 impl Report {
     /// Computes the report from the raw measurements of a run.
-    pub fn new(test: &'static str, load: &Load, size: u64, measured: &Measured) -> Self {
+    pub fn new(test: &'static str, load: &LoadOptions, size: u64, measured: &Measurements) -> Self {
         let seconds = measured.elapsed.as_secs_f64().max(1e-9);
         let mut operations: Vec<_> =
-            measured.operations.iter().map(|(name, totals)| Operation::new(name, totals, seconds)).collect();
-        let mut all = Totals::default();
+            measured.operations.iter().map(|(name, totals)| OperationReport::new(name, totals, seconds)).collect();
+        let mut all = OperationStats::default();
         for totals in measured.operations.values() {
             all.merge(totals);
         }
         if operations.len() > 1 {
-            operations.push(Operation::new("ALL", &all, seconds));
+            operations.push(OperationReport::new("ALL", &all, seconds));
         }
-        let per = |cpu: f64, count: f64| if count > 0.0 { cpu / count } else { 0.0 };
+        let ratio = |cpu: f64, count: f64| if count > 0.0 { cpu / count } else { 0.0 };
         let process = |role: &str, cpu_seconds: f64, resident, resident_peak| ProcessUsage {
             role: role.to_owned(),
             cpu_seconds,
-            cpu_us_per_operation: per(cpu_seconds * 1e6, all.latencies.count() as f64),
-            cpu_us_per_item: per(cpu_seconds * 1e6, all.items as f64),
-            cpu_seconds_per_gib: per(cpu_seconds, all.bytes as f64 / (1u64 << 30) as f64),
+            cpu_us_per_operation: ratio(cpu_seconds * 1e6, all.latencies.count() as f64),
+            cpu_us_per_item: ratio(cpu_seconds * 1e6, all.items as f64),
+            cpu_seconds_per_gib: ratio(cpu_seconds, all.bytes as f64 / (1u64 << 30) as f64),
             resident,
             resident_peak,
         };
-        let used = &measured.processes;
-        let mut processes: Vec<_> = used
+        let usages = &measured.processes;
+        let mut processes: Vec<_> = usages
             .iter()
             .map(|(role, usage)| process(role, usage.cpu_seconds, usage.resident, usage.resident_peak))
             .collect();
-        if used.len() > 1 {
-            let sum = |of: fn(&crate::cpu::Usage) -> u64| used.iter().map(|(_, usage)| of(usage)).sum();
-            let cpu = used.iter().map(|(_, usage)| usage.cpu_seconds).sum();
+        if usages.len() > 1 {
+            let sum = |field: fn(&crate::cpu::Usage) -> u64| usages.iter().map(|(_, usage)| field(usage)).sum();
+            let cpu = usages.iter().map(|(_, usage)| usage.cpu_seconds).sum();
             processes.push(process("total", cpu, sum(|usage| usage.resident), sum(|usage| usage.resident_peak)));
         }
         Self {
@@ -127,9 +127,9 @@ impl Report {
             seconds,
             operations,
             errors: all.errors,
-            first_errors: measured.messages.clone(),
+            first_errors: measured.error_messages.clone(),
             processes,
-            load_cpu_seconds: measured.own.cpu_seconds,
+            load_cpu_seconds: measured.generator_usage.cpu_seconds,
         }
     }
 
@@ -182,10 +182,10 @@ impl Report {
     }
 }
 
-impl Operation {
-    fn new(name: &str, totals: &Totals, seconds: f64) -> Self {
+impl OperationReport {
+    fn new(name: &str, totals: &OperationStats, seconds: f64) -> Self {
         let latencies = &totals.latencies;
-        let quantile = |share| latencies.quantile_us(share) as f64 / 1000.0;
+        let quantile = |fraction| latencies.quantile_us(fraction) as f64 / 1000.0;
         Self {
             name: name.to_owned(),
             count: latencies.count(),
@@ -212,23 +212,24 @@ mod tests {
 
     use super::*;
     use crate::cpu::Usage;
-    use crate::drive::Processes;
+    use crate::driver::Processes;
 
     #[test]
-    fn figures_follow_from_what_was_measured() {
-        let mut totals = Totals { items: 4, bytes: 4 << 20, errors: 1, ..Totals::default() };
+    fn computes_report_from_measurements() {
+        let mut totals = OperationStats { items: 4, bytes: 4 << 20, errors: 1, ..OperationStats::default() };
         for ms in [1, 2, 3, 4] {
             totals.latencies.record(Duration::from_millis(ms));
         }
         let usage = Usage { cpu_seconds: 0.5, resident: 10 << 20, resident_peak: 20 << 20 };
-        let measured = Measured {
+        let measured = Measurements {
             elapsed: Duration::from_secs(2),
             operations: BTreeMap::from([("PUT", totals.clone()), ("GET", totals)]),
-            messages: vec!["PUT: no".into()],
+            error_messages: vec!["PUT: no".into()],
             processes: vec![("om".into(), usage), ("scm".into(), usage)],
-            own: usage,
+            generator_usage: usage,
         };
-        let load = Load { threads: 3, number_of_tests: 8, duration: None, pids: Processes::default(), errors_max: 1 };
+        let load =
+            LoadOptions { threads: 3, number_of_tests: 8, duration: None, pids: Processes::default(), errors_max: 1 };
         let report = Report::new("s3kg", &load, 1 << 20, &measured);
         let names: Vec<_> = report.operations.iter().map(|op| op.name.as_str()).collect();
         assert_eq!(names, ["GET", "PUT", "ALL"]);
@@ -247,9 +248,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_no_division() {
-        let load = Load { threads: 1, number_of_tests: 0, duration: None, pids: Processes::default(), errors_max: 1 };
-        let report = Report::new("ockg", &load, 0, &Measured::default());
+    fn empty_run_does_not_divide_by_zero() {
+        let load =
+            LoadOptions { threads: 1, number_of_tests: 0, duration: None, pids: Processes::default(), errors_max: 1 };
+        let report = Report::new("ockg", &load, 0, &Measurements::default());
         assert!(report.operations.is_empty() && report.text().contains("ockg"));
     }
 }

@@ -19,9 +19,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use ring::digest;
 
-use crate::content::Contents;
-use crate::drive::{Done, Load, Step, Worker, drive};
-use crate::s3::{Account, Connection, Endpoint, Request};
+use crate::content::KeyContents;
+use crate::driver::{CompletedOperation, LoadOptions, StepOutcome, Worker, run_workers};
+use crate::s3::{Connection, Credentials, Endpoint, Request};
 use crate::{KeySpace, Report};
 
 /// Options that select the gateway, the credentials and the requests to send.
@@ -59,7 +59,7 @@ pub struct Options {
 
 /// A type of S3 request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum RequestKind {
     Put,
     Get,
     Head,
@@ -69,30 +69,30 @@ enum Kind {
 }
 
 /// The name in `--mix`, the name in reports, and the variant of each request type.
-const KINDS: [(&str, &str, Kind); 6] = [
-    ("put", "PUT", Kind::Put),
-    ("get", "GET", Kind::Get),
-    ("head", "HEAD", Kind::Head),
-    ("delete", "DELETE", Kind::Delete),
-    ("delete-many", "DELETE-MANY", Kind::DeleteMany),
-    ("list", "LIST", Kind::List),
+const REQUEST_KINDS: [(&str, &str, RequestKind); 6] = [
+    ("put", "PUT", RequestKind::Put),
+    ("get", "GET", RequestKind::Get),
+    ("head", "HEAD", RequestKind::Head),
+    ("delete", "DELETE", RequestKind::Delete),
+    ("delete-many", "DELETE-MANY", RequestKind::DeleteMany),
+    ("list", "LIST", RequestKind::List),
 ];
 
-impl Kind {
+impl RequestKind {
     fn name(self) -> &'static str {
-        KINDS.iter().find(|(_, _, kind)| *kind == self).map_or("", |(_, name, _)| name)
+        REQUEST_KINDS.iter().find(|(_, _, kind)| *kind == self).map_or("", |(_, name, _)| name)
     }
-    fn reads(self) -> bool {
+    fn is_read(self) -> bool {
         matches!(self, Self::Get | Self::Head)
     }
-    fn deletes(self) -> bool {
+    fn is_delete(self) -> bool {
         matches!(self, Self::Delete | Self::DeleteMany)
     }
 }
 
 /// A weighted mix of request types.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Mix(Vec<(Kind, u32)>);
+pub struct Mix(Vec<(RequestKind, u32)>);
 
 impl Mix {
     /// Parses a mix such as `put` or `get=45,head=30,put=25`.
@@ -100,40 +100,40 @@ impl Mix {
     /// # Errors
     /// Fails if a request type is unknown, a weight is not an integer from 0 to 1,000,000, or all weights are 0.
     pub fn parse(text: &str) -> Result<Self> {
-        let mut shares = Vec::new();
+        let mut weights = Vec::new();
         for word in text.split(',') {
-            let (name, share) = word.split_once('=').unwrap_or((word, "1"));
-            let known = KINDS.iter().find(|(known, _, _)| *known == name.trim());
-            let (_, _, kind) = known.with_context(|| {
+            let (name, weight) = word.split_once('=').unwrap_or((word, "1"));
+            let entry = REQUEST_KINDS.iter().find(|(entry, _, _)| *entry == name.trim());
+            let (_, _, kind) = entry.with_context(|| {
                 format!(
                     "unknown request type `{name}`; expected one of: {}",
-                    KINDS.map(|(known, _, _)| known).join(", ")
+                    REQUEST_KINDS.map(|(known, _, _)| known).join(", ")
                 )
             })?;
-            let share: u32 = share
+            let weight: u32 = weight
                 .trim()
                 .parse()
                 .ok()
-                .filter(|share| *share <= 1_000_000)
+                .filter(|weight| *weight <= 1_000_000)
                 .with_context(|| format!("invalid weight in `{word}`: expected an integer from 0 to 1000000"))?;
-            shares.push((*kind, share));
+            weights.push((*kind, weight));
         }
-        if shares.iter().all(|(_, share)| *share == 0) {
+        if weights.iter().all(|(_, weight)| *weight == 0) {
             bail!("invalid mix `{text}`: at least one weight must be greater than 0");
         }
-        Ok(Self(shares))
+        Ok(Self(weights))
     }
 
-    fn any(&self, of: impl Fn(Kind) -> bool) -> bool {
-        self.0.iter().any(|(kind, share)| *share > 0 && of(*kind))
+    fn any(&self, predicate: impl Fn(RequestKind) -> bool) -> bool {
+        self.0.iter().any(|(kind, weight)| *weight > 0 && predicate(*kind))
     }
 
-    fn draw(&self, rng: &mut StdRng) -> Kind {
-        let total: u32 = self.0.iter().map(|(_, share)| share).sum();
-        let mut at = rng.random_range(0..total);
-        for (kind, share) in &self.0 {
-            match at.checked_sub(*share) {
-                Some(rest) => at = rest,
+    fn sample(&self, rng: &mut StdRng) -> RequestKind {
+        let total: u32 = self.0.iter().map(|(_, weight)| weight).sum();
+        let mut remaining = rng.random_range(0..total);
+        for (kind, weight) in &self.0 {
+            match remaining.checked_sub(*weight) {
+                Some(rest) => remaining = rest,
                 None => return *kind,
             }
         }
@@ -142,26 +142,26 @@ impl Mix {
 }
 
 /// The state that all workers share.
-struct Shared {
+struct SharedState {
     options: Options,
     keys: KeySpace,
-    contents: Contents,
+    contents: KeyContents,
     /// Number of the next key to write.
-    put: AtomicU64,
+    next_put: AtomicU64,
     /// Number of the next key to delete.
-    delete: AtomicU64,
+    next_delete: AtomicU64,
     /// Exclusive upper bound of the key numbers to delete.
     delete_end: u64,
     /// Reads choose a random key number in `read_start..options.keys`.
-    read_begin: u64,
+    read_start: u64,
 }
 
-struct Requester {
-    shared: Arc<Shared>,
+struct S3Worker {
+    shared: Arc<SharedState>,
     connection: Connection,
     rng: StdRng,
     /// Continuation token for this worker's next list request.
-    token: Option<String>,
+    continuation_token: Option<String>,
 }
 
 /// Creates the bucket if it does not exist, and then runs the load.
@@ -170,132 +170,132 @@ struct Requester {
 /// Fails if the options are inconsistent, the bucket cannot be created, or a monitored process has exited. Failed
 /// requests are counted in the report instead.
 pub async fn run(
-    load: &Load,
+    load: &LoadOptions,
     keys: &KeySpace,
     options: &Options,
     progress: impl Fn(u64) + Send + Sync + 'static,
 ) -> Result<Report> {
     let mix = &options.mix;
-    if options.keys == 0 && mix.any(|kind| kind.reads() || kind.deletes()) {
+    if options.keys == 0 && mix.any(|kind| kind.is_read() || kind.is_delete()) {
         bail!("a mix with reads or deletes requires --keys, the number of existing keys with the prefix");
     }
-    let half = if mix.any(Kind::reads) { options.keys / 2 } else { options.keys };
-    let delete_end = if mix.any(Kind::deletes) { half } else { 0 };
+    let deletable_keys = if mix.any(RequestKind::is_read) { options.keys / 2 } else { options.keys };
+    let delete_end = if mix.any(RequestKind::is_delete) { deletable_keys } else { 0 };
     let endpoint = Endpoint::parse(&options.endpoint)?;
-    let account = Account {
+    let credentials = Credentials {
         access_key: options.access_key.clone(),
         secret_key: options.secret_key.clone(),
         region: options.region.clone(),
         sign_payload: !options.unsigned_payload,
     };
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SharedState {
         options: options.clone(),
         keys: keys.clone(),
         contents: keys.contents(),
-        put: AtomicU64::new(options.keys),
-        delete: AtomicU64::new(0),
+        next_put: AtomicU64::new(options.keys),
+        next_delete: AtomicU64::new(0),
         delete_end,
-        read_begin: delete_end,
+        read_start: delete_end,
     });
-    make_bucket(&mut Connection::new(&endpoint, &account), &options.bucket).await?;
-    let workers = (0..u64::from(load.threads)).map(|worker| Requester {
+    ensure_bucket(&mut Connection::new(&endpoint, &credentials), &options.bucket).await?;
+    let workers = (0..u64::from(load.threads)).map(|worker| S3Worker {
         shared: shared.clone(),
-        connection: Connection::new(&endpoint, &account),
+        connection: Connection::new(&endpoint, &credentials),
         rng: StdRng::seed_from_u64(keys.seed.wrapping_mul(1_000_003).wrapping_add(worker)),
-        token: None,
+        continuation_token: None,
     });
-    let measured = drive(load, workers, progress).await?;
+    let measured = run_workers(load, workers, progress).await?;
     Ok(Report::new("s3kg", load, keys.size.get(), &measured))
 }
 
-async fn make_bucket(connection: &mut Connection, bucket: &str) -> Result<()> {
+async fn ensure_bucket(connection: &mut Connection, bucket: &str) -> Result<()> {
     let request =
         Request { method: Method::PUT, bucket, key: b"", query: &[], headers: &[], body: std::iter::empty().collect() };
-    let answer = connection.send(request, &[StatusCode::OK, StatusCode::CONFLICT]).await;
-    answer.with_context(|| format!("failed to create bucket {bucket}"))?.drain().await
+    let response = connection.send(request, &[StatusCode::OK, StatusCode::CONFLICT]).await;
+    response.with_context(|| format!("failed to create bucket {bucket}"))?.drain().await
 }
 
-impl Requester {
-    fn request<'a>(&self, method: Method, bucket: &'a str, key: &'a [u8]) -> Request<'a> {
+impl S3Worker {
+    fn new_request<'a>(&self, method: Method, bucket: &'a str, key: &'a [u8]) -> Request<'a> {
         Request { method, bucket, key, query: &[], headers: &[], body: std::iter::empty().collect() }
     }
 
     /// Sends one request of type `kind`. Returns `None` if no keys are left to delete.
-    async fn perform(&mut self, kind: Kind) -> Result<Option<Done>> {
+    async fn execute(&mut self, kind: RequestKind) -> Result<Option<CompletedOperation>> {
         let shared = self.shared.clone();
         let (bucket, size) = (shared.options.bucket.as_str(), shared.keys.size.get());
-        let done = |items, bytes| Ok(Some(Done { operation: kind.name(), items, bytes }));
+        let completed = |items, bytes| Ok(Some(CompletedOperation { operation: kind.name(), items, bytes }));
         match kind {
-            Kind::Put => {
-                let key = shared.keys.name(shared.put.fetch_add(1, Ordering::Relaxed));
-                let body = shared.contents.pieces(&key, size).collect();
-                let request = Request { body, ..self.request(Method::PUT, bucket, &key) };
+            RequestKind::Put => {
+                let key = shared.keys.name(shared.next_put.fetch_add(1, Ordering::Relaxed));
+                let body = shared.contents.slices(&key, size).collect();
+                let request = Request { body, ..self.new_request(Method::PUT, bucket, &key) };
                 self.connection.send(request, &[StatusCode::OK]).await?.drain().await?;
-                done(1, size)
+                completed(1, size)
             }
-            Kind::Get => {
-                let key = self.draw_key();
+            RequestKind::Get => {
+                let key = self.random_key();
                 self.get(&key).await?;
-                done(1, size)
+                completed(1, size)
             }
-            Kind::Head => {
-                let key = self.draw_key();
-                let request = self.request(Method::HEAD, bucket, &key);
-                let answer = self.connection.send(request, &[StatusCode::OK]).await?;
-                if answer.length != Some(size) {
+            RequestKind::Head => {
+                let key = self.random_key();
+                let request = self.new_request(Method::HEAD, bucket, &key);
+                let response = self.connection.send(request, &[StatusCode::OK]).await?;
+                if response.length != Some(size) {
                     bail!(
                         "size mismatch in key {}: expected {size} bytes, found {:?}",
                         String::from_utf8_lossy(&key),
-                        answer.length
+                        response.length
                     );
                 }
-                answer.drain().await?;
-                done(1, 0)
+                response.drain().await?;
+                completed(1, 0)
             }
-            Kind::Delete => {
-                let n = shared.delete.fetch_add(1, Ordering::Relaxed);
+            RequestKind::Delete => {
+                let n = shared.next_delete.fetch_add(1, Ordering::Relaxed);
                 if n >= shared.delete_end {
                     return Ok(None);
                 }
                 let key = shared.keys.name(n);
-                let request = self.request(Method::DELETE, bucket, &key);
+                let request = self.new_request(Method::DELETE, bucket, &key);
                 self.connection.send(request, &[StatusCode::NO_CONTENT]).await?.drain().await?;
-                done(1, 0)
+                completed(1, 0)
             }
-            Kind::DeleteMany => {
-                let first = shared.delete.fetch_add(DELETE_KEYS_MAX as u64, Ordering::Relaxed);
+            RequestKind::DeleteMany => {
+                let first = shared.next_delete.fetch_add(DELETE_KEYS_MAX as u64, Ordering::Relaxed);
                 let end = (first + DELETE_KEYS_MAX as u64).min(shared.delete_end);
                 if first >= end {
                     return Ok(None);
                 }
                 self.delete_many(first..end).await?;
-                done(end - first, 0)
+                completed(end - first, 0)
             }
-            Kind::List => done(self.list().await?, 0),
+            RequestKind::List => completed(self.list().await?, 0),
         }
     }
 
-    fn draw_key(&mut self) -> Bytes {
-        let n = self.rng.random_range(self.shared.read_begin..self.shared.options.keys);
+    fn random_key(&mut self) -> Bytes {
+        let n = self.rng.random_range(self.shared.read_start..self.shared.options.keys);
         self.shared.keys.name(n)
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<()> {
         let shared = self.shared.clone();
-        let request = self.request(Method::GET, &shared.options.bucket, key);
-        let mut answer = self.connection.send(request, &[StatusCode::OK]).await?;
+        let request = self.new_request(Method::GET, &shared.options.bucket, key);
+        let mut response = self.connection.send(request, &[StatusCode::OK]).await?;
         let mut offset = 0;
-        let mut same = true;
+        let mut content_matches = true;
         // Read the entire body even after a mismatch, so that the connection can be reused.
-        while let Some(bytes) = answer.next().await? {
-            same &= !shared.options.validate || shared.contents.matches(key, offset, &bytes);
+        while let Some(bytes) = response.next().await? {
+            content_matches &= !shared.options.validate || shared.contents.matches(key, offset, &bytes);
             offset += bytes.len() as u64;
         }
         let size = shared.keys.size.get();
         if offset != size {
             bail!("size mismatch in key {}: expected {size} bytes, received {offset}", String::from_utf8_lossy(key));
         }
-        if !same {
+        if !content_matches {
             bail!("content mismatch in key {}", String::from_utf8_lossy(key));
         }
         Ok(())
@@ -316,11 +316,14 @@ impl Requester {
             query: &[("delete", "")],
             headers: &[("content-type", "application/xml"), ("x-amz-checksum-sha256", &checksum)],
             body: std::iter::once(Bytes::from(body)).collect(),
-            ..self.request(Method::POST, &shared.options.bucket, b"")
+            ..self.new_request(Method::POST, &shared.options.bucket, b"")
         };
-        let answer = self.connection.send(request, &[StatusCode::OK]).await?.text().await?;
-        if contains(&answer, b"<Error>") {
-            bail!("DeleteObjects failed for some keys: {}", String::from_utf8_lossy(&answer[..answer.len().min(1000)]));
+        let response = self.connection.send(request, &[StatusCode::OK]).await?.read_to_end().await?;
+        if contains(&response, b"<Error>") {
+            bail!(
+                "DeleteObjects failed for some keys: {}",
+                String::from_utf8_lossy(&response[..response.len().min(1000)])
+            );
         }
         Ok(())
     }
@@ -329,40 +332,40 @@ impl Requester {
     async fn list(&mut self) -> Result<u64> {
         let shared = self.shared.clone();
         let max_keys = LIST_LIMIT_MAX.to_string();
-        let token = self.token.take();
+        let token = self.continuation_token.take();
         let prefix = format!("{}/", shared.keys.prefix);
         let mut query = vec![("list-type", "2"), ("max-keys", &max_keys), ("prefix", &prefix)];
         if let Some(token) = &token {
             query.insert(0, ("continuation-token", token));
         }
-        let request = Request { query: &query, ..self.request(Method::GET, &shared.options.bucket, b"") };
-        let page = self.connection.send(request, &[StatusCode::OK]).await?.text().await?;
+        let request = Request { query: &query, ..self.new_request(Method::GET, &shared.options.bucket, b"") };
+        let page = self.connection.send(request, &[StatusCode::OK]).await?.read_to_end().await?;
         let text = std::str::from_utf8(&page).context("the list response is not valid UTF-8")?;
-        self.token = element(text, "NextContinuationToken").map(unescape_xml);
-        if self.token.is_none() && element(text, "IsTruncated") == Some("true") {
+        self.continuation_token = xml_element(text, "NextContinuationToken").map(unescape_xml);
+        if self.continuation_token.is_none() && xml_element(text, "IsTruncated") == Some("true") {
             bail!("the list response is truncated but has no continuation token");
         }
         Ok(text.matches("<Key>").count() as u64)
     }
 }
 
-impl Worker for Requester {
-    async fn step(&mut self, _: u64) -> Step {
-        let kind = self.shared.options.mix.draw(&mut self.rng);
-        match self.perform(kind).await {
-            Ok(Some(done)) => Step::Done(done),
-            Ok(None) => Step::Over,
-            Err(error) => Step::Failed(kind.name(), error),
+impl Worker for S3Worker {
+    async fn step(&mut self, _: u64) -> StepOutcome {
+        let kind = self.shared.options.mix.sample(&mut self.rng);
+        match self.execute(kind).await {
+            Ok(Some(completed)) => StepOutcome::Completed(completed),
+            Ok(None) => StepOutcome::NoMoreWork,
+            Err(error) => StepOutcome::Failed(kind.name(), error),
         }
     }
 }
 
 /// Returns the text of the first XML element called `name`. A substring search is sufficient because the response
 /// format is known.
-fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let begin = text.find(&format!("<{name}>"))? + name.len() + 2;
-    let length = text[begin..].find(&format!("</{name}>"))?;
-    Some(&text[begin..begin + length])
+fn xml_element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let start = text.find(&format!("<{name}>"))? + name.len() + 2;
+    let length = text[start..].find(&format!("</{name}>"))?;
+    Some(&text[start..start + length])
 }
 
 fn escape_xml(text: &str) -> String {
@@ -382,38 +385,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mixes() {
-        assert_eq!(Mix::parse("put").unwrap(), Mix(vec![(Kind::Put, 1)]));
+    fn parses_and_samples_mixes() {
+        assert_eq!(Mix::parse("put").unwrap(), Mix(vec![(RequestKind::Put, 1)]));
         let mix = Mix::parse("get=45, head=30,delete-many=0,put=25").unwrap();
-        assert!(mix.any(Kind::reads) && !mix.any(Kind::deletes));
+        assert!(mix.any(RequestKind::is_read) && !mix.any(RequestKind::is_delete));
         let mut rng = StdRng::seed_from_u64(1);
-        let mut drawn = [0; 3];
+        let mut counts = [0; 3];
         for _ in 0..10_000 {
-            match mix.draw(&mut rng) {
-                Kind::Get => drawn[0] += 1,
-                Kind::Head => drawn[1] += 1,
-                Kind::Put => drawn[2] += 1,
+            match mix.sample(&mut rng) {
+                RequestKind::Get => counts[0] += 1,
+                RequestKind::Head => counts[1] += 1,
+                RequestKind::Put => counts[2] += 1,
                 other => panic!("sampled {other:?}, which has no weight"),
             }
         }
-        assert!(drawn[0] > 4200 && drawn[1] > 2700 && drawn[2] > 2200, "{drawn:?}");
-        for (wrong, expected) in [
+        assert!(counts[0] > 4200 && counts[1] > 2700 && counts[2] > 2200, "{counts:?}");
+        for (invalid, expected) in [
             ("post", "unknown request type"),
             ("put=x", "invalid weight"),
             ("put=0", "greater than 0"),
             ("", "unknown request type"),
         ] {
-            let error = format!("{:#}", Mix::parse(wrong).unwrap_err());
-            assert!(error.contains(expected), "{wrong}: {error}");
+            let error = format!("{:#}", Mix::parse(invalid).unwrap_err());
+            assert!(error.contains(expected), "{invalid}: {error}");
         }
     }
 
     #[test]
-    fn answers_are_taken_apart() {
+    fn extracts_and_escapes_xml_text() {
         let text = "<R><IsTruncated>true</IsTruncated><NextContinuationToken>a&amp;lt;b</NextContinuationToken></R>";
-        assert_eq!(element(text, "IsTruncated"), Some("true"));
-        assert_eq!(element(text, "NextContinuationToken").map(unescape_xml).as_deref(), Some("a&lt;b"));
-        assert_eq!(element(text, "Key"), None);
+        assert_eq!(xml_element(text, "IsTruncated"), Some("true"));
+        assert_eq!(xml_element(text, "NextContinuationToken").map(unescape_xml).as_deref(), Some("a&lt;b"));
+        assert_eq!(xml_element(text, "Key"), None);
         assert_eq!(escape_xml("a<b>&c"), "a&lt;b&gt;&amp;c");
         assert!(contains(b"xx<Error>", b"<Error>") && !contains(b"", b"<Error>"));
     }

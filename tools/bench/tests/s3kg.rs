@@ -10,21 +10,21 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use ozone_bench::drive::Processes;
+use ozone_bench::driver::Processes;
 use ozone_bench::s3kg::{self, Mix, Options};
-use ozone_bench::{KeySpace, Load, Report};
+use ozone_bench::{KeySpace, LoadOptions, Report};
 use ozone_common::config::ByteSize;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 #[derive(Default)]
-struct Gateway {
+struct FakeGateway {
     objects: Mutex<BTreeMap<String, Bytes>>,
     /// If set, every GET response has a bit flipped in its last byte.
-    lies: bool,
+    corrupts_reads: bool,
 }
 
-impl Gateway {
+impl FakeGateway {
     async fn serve(self: Arc<Self>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -34,7 +34,7 @@ impl Gateway {
                 let gateway = self.clone();
                 let service = service_fn(move |request| {
                     let gateway = gateway.clone();
-                    async move { Ok::<_, Infallible>(gateway.answer(request).await) }
+                    async move { Ok::<_, Infallible>(gateway.handle(request).await) }
                 });
                 tokio::spawn(
                     hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service),
@@ -44,7 +44,7 @@ impl Gateway {
         endpoint
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn handle(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         assert!(head.headers["authorization"].to_str().unwrap().starts_with("AWS4-HMAC-SHA256 Credential=me/"));
@@ -60,7 +60,7 @@ impl Gateway {
                 objects.insert(key.to_owned(), body);
                 respond(StatusCode::OK, Bytes::new())
             }
-            (Method::GET, "") => respond(StatusCode::OK, page(&objects, query).into()),
+            (Method::GET, "") => respond(StatusCode::OK, list_page(&objects, query).into()),
             (method @ (Method::GET | Method::HEAD), key) => match objects.get(key) {
                 None => respond(StatusCode::NOT_FOUND, Bytes::from_static(b"<Error><Code>NoSuchKey</Code></Error>")),
                 Some(object) if method == Method::HEAD => {
@@ -68,7 +68,7 @@ impl Gateway {
                 }
                 Some(object) => {
                     let mut bytes = object.to_vec();
-                    if self.lies {
+                    if self.corrupts_reads {
                         *bytes.last_mut().unwrap() ^= 1;
                     }
                     respond(StatusCode::OK, bytes.into())
@@ -91,23 +91,24 @@ impl Gateway {
 }
 
 /// Returns a list page of up to ten keys, regardless of `max-keys`. The continuation token is the page's last key.
-fn page(objects: &BTreeMap<String, Bytes>, query: &str) -> String {
+fn list_page(objects: &BTreeMap<String, Bytes>, query: &str) -> String {
     let after =
         query.strip_prefix("continuation-token=").map(|rest| rest.split('&').next().unwrap().replace("%2F", "/"));
     let all: Vec<_> = objects.keys().filter(|key| after.as_ref().is_none_or(|after| *key > after)).collect();
     let keys: String = all.iter().take(10).map(|key| format!("<Contents><Key>{key}</Key></Contents>")).collect();
-    let more = match all.get(9) {
+    let pagination = match all.get(9) {
         Some(last) if all.len() > 10 => {
             format!("<IsTruncated>true</IsTruncated><NextContinuationToken>{last}</NextContinuationToken>")
         }
         _ => "<IsTruncated>false</IsTruncated>".into(),
     };
-    format!("<ListBucketResult>{more}{keys}</ListBucketResult>")
+    format!("<ListBucketResult>{pagination}{keys}</ListBucketResult>")
 }
 
 async fn run(endpoint: &str, mix: &str, number_of_tests: u64, keys: u64) -> anyhow::Result<Report> {
-    let load = Load { threads: 4, number_of_tests, duration: None, pids: Processes::default(), errors_max: 1000 };
-    let space = KeySpace { prefix: "p".into(), size: ByteSize(5000), seed: 1 };
+    let load =
+        LoadOptions { threads: 4, number_of_tests, duration: None, pids: Processes::default(), errors_max: 1000 };
+    let key_space = KeySpace { prefix: "p".into(), size: ByteSize(5000), seed: 1 };
     let options = Options {
         endpoint: endpoint.to_owned(),
         bucket: "buck".into(),
@@ -119,12 +120,12 @@ async fn run(endpoint: &str, mix: &str, number_of_tests: u64, keys: u64) -> anyh
         secret_key: "secret".into(),
         region: "us-east-1".into(),
     };
-    s3kg::run(&load, &space, &options, |_| {}).await
+    s3kg::run(&load, &key_space, &options, |_| {}).await
 }
 
 #[tokio::test]
-async fn every_kind_of_request_does_what_it_says() {
-    let gateway = Arc::new(Gateway::default());
+async fn runs_every_request_type() {
+    let gateway = Arc::new(FakeGateway::default());
     let endpoint = gateway.clone().serve().await;
     let count = |report: &Report, name: &str| {
         let found = report.operations.iter().find(|operation| operation.name == name);
@@ -159,8 +160,8 @@ async fn every_kind_of_request_does_what_it_says() {
 }
 
 #[tokio::test]
-async fn a_wrong_byte_is_noticed() {
-    let gateway = Arc::new(Gateway { lies: true, ..Gateway::default() });
+async fn detects_corrupt_content() {
+    let gateway = Arc::new(FakeGateway { corrupts_reads: true, ..FakeGateway::default() });
     let endpoint = gateway.serve().await;
     assert_eq!(run(&endpoint, "put", 5, 0).await.unwrap().errors, 0);
     let report = run(&endpoint, "get", 7, 5).await.unwrap();

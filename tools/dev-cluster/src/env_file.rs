@@ -11,7 +11,7 @@ use crate::Error;
 
 /// The endpoints and credentials of a running cluster, as written to `cluster.env`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Access {
+pub struct ConnectionInfo {
     /// The S3 endpoint, such as `http://127.0.0.1:9878`.
     pub s3_endpoint: String,
     /// The HTTPS endpoint for S3, if TLS is enabled.
@@ -40,23 +40,24 @@ pub struct Access {
     pub data: String,
 }
 
-impl Access {
+impl ConnectionInfo {
     fn variables(&self) -> Vec<(&'static str, String)> {
         let mut variables = vec![
-            ("OZONE_S3_ENDPOINT", quoted(&self.s3_endpoint)),
-            ("OZONE_WEBHDFS_ENDPOINT", quoted(&self.webhdfs_endpoint)),
-            ("OZONE_HDFS_URI", quoted(&self.hdfs_uri)),
-            ("OZONE_OFS_URI", quoted(&self.ofs_uri)),
-            ("OZONE_OM_ADDRESS", quoted(&self.om_address)),
-            ("OZONE_SCM_ADDRESS", quoted(&self.scm_address)),
-            ("AWS_ACCESS_KEY_ID", quoted(&self.access_key)),
-            ("AWS_SECRET_ACCESS_KEY", quoted(&self.secret_key)),
-            ("AWS_REGION", quoted(&self.region)),
+            ("OZONE_S3_ENDPOINT", shell_quote(&self.s3_endpoint)),
+            ("OZONE_WEBHDFS_ENDPOINT", shell_quote(&self.webhdfs_endpoint)),
+            ("OZONE_HDFS_URI", shell_quote(&self.hdfs_uri)),
+            ("OZONE_OFS_URI", shell_quote(&self.ofs_uri)),
+            ("OZONE_OM_ADDRESS", shell_quote(&self.om_address)),
+            ("OZONE_SCM_ADDRESS", shell_quote(&self.scm_address)),
+            ("AWS_ACCESS_KEY_ID", shell_quote(&self.access_key)),
+            ("AWS_SECRET_ACCESS_KEY", shell_quote(&self.secret_key)),
+            ("AWS_REGION", shell_quote(&self.region)),
             ("OZONE_PIDS", format!("\"{}\"", self.pids)),
-            ("OZONE_DATA", quoted(&self.data)),
+            ("OZONE_DATA", shell_quote(&self.data)),
         ];
-        let of_tls = [("OZONE_S3_TLS_ENDPOINT", &self.tls_endpoint), ("AWS_CA_BUNDLE", &self.ca_bundle)];
-        variables.extend(of_tls.into_iter().filter_map(|(name, value)| Some((name, quoted(value.as_ref()?)))));
+        let tls_variables = [("OZONE_S3_TLS_ENDPOINT", &self.tls_endpoint), ("AWS_CA_BUNDLE", &self.ca_bundle)];
+        variables
+            .extend(tls_variables.into_iter().filter_map(|(name, value)| Some((name, shell_quote(value.as_ref()?)))));
         variables
     }
 
@@ -74,28 +75,28 @@ impl Access {
 
     /// Writes the file atomically, with mode 0600.
     pub(crate) fn save(&self, path: &Path) -> Result<(), Error> {
-        replace(path, self.render().as_bytes()).map_err(Error::io("write", path))
+        write_private_file(path, self.render().as_bytes()).map_err(Error::io("write", path))
     }
 }
 
 /// Atomically replaces `path` with a file that only its owner can read.
 #[expect(clippy::disallowed_methods, reason = "the file must be created with mode 0600, which `Disk` does not support")]
-pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("env.tmp");
-    match std::fs::remove_file(&beside) {
+pub(crate) fn write_private_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("env.tmp");
+    match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
+    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    std::fs::rename(&beside, path)
+    std::fs::rename(&temporary, path)
 }
 
 /// Quotes `value`, if necessary, so that a shell reads it as one word.
-fn quoted(value: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/:._-+@%".contains(&byte);
-    match !value.is_empty() && value.bytes().all(plain) {
+fn shell_quote(value: &str) -> String {
+    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"/:._-+@%".contains(&byte);
+    match !value.is_empty() && value.bytes().all(is_safe) {
         true => value.to_owned(),
         false => format!("'{}'", value.replace('\'', r"'\''")),
     }
@@ -108,10 +109,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_reads_back_what_was_written() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("cluster.env");
-        let access = Access {
+    fn shell_can_source_the_env_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.env");
+        let info = ConnectionInfo {
             s3_endpoint: "http://127.0.0.1:9878".into(),
             tls_endpoint: Some("https://127.0.0.1:9879".into()),
             ca_bundle: Some("/tmp/a b/tls.pem".into()),
@@ -126,8 +127,8 @@ mod tests {
             pids: "om=12 scm=13 dn1=14".into(),
             data: "/tmp/a b/`c`".into(),
         };
-        access.save(&path).unwrap();
-        access.save(&path).unwrap();
+        info.save(&path).unwrap();
+        info.save(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(std::fs::read_to_string(&path).unwrap().contains("\nOZONE_PIDS=\"om=12 scm=13 dn1=14\"\n"));
         // The inner shell sees the variables only if they were exported.
@@ -138,22 +139,22 @@ mod tests {
             path.display()
         );
         let output = std::process::Command::new("sh").args(["-euc", &script]).output().unwrap();
-        let told = String::from_utf8(output.stdout).unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
         let expected = [
-            &access.s3_endpoint,
-            &access.om_address,
-            &access.scm_address,
-            &access.access_key,
-            &access.secret_key,
-            &access.region,
-            &access.pids,
-            &access.data,
-            access.tls_endpoint.as_ref().unwrap(),
-            access.ca_bundle.as_ref().unwrap(),
-            &access.webhdfs_endpoint,
-            &access.hdfs_uri,
-            &access.ofs_uri,
+            &info.s3_endpoint,
+            &info.om_address,
+            &info.scm_address,
+            &info.access_key,
+            &info.secret_key,
+            &info.region,
+            &info.pids,
+            &info.data,
+            info.tls_endpoint.as_ref().unwrap(),
+            info.ca_bundle.as_ref().unwrap(),
+            &info.webhdfs_endpoint,
+            &info.hdfs_uri,
+            &info.ofs_uri,
         ];
-        assert_eq!(told.lines().collect::<Vec<_>>(), expected, "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(stdout.lines().collect::<Vec<_>>(), expected, "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

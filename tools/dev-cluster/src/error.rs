@@ -13,7 +13,7 @@ pub enum Error {
         "`{}` is not empty and is not an O3 cluster directory; nothing was changed. Choose another with --data",
         path.display()
     )]
-    Foreign {
+    NotClusterDirectory {
         /// The rejected path.
         path: PathBuf,
     },
@@ -22,7 +22,7 @@ pub enum Error {
         "`{}`: the marker file `{}` has an unsupported version (expected 1); nothing was changed",
         path.display(), crate::home::MARKER
     )]
-    Version {
+    UnsupportedVersion {
         /// The cluster's directory.
         path: PathBuf,
     },
@@ -37,7 +37,7 @@ pub enum Error {
         "the cluster in `{}` is already running ({pids}); stop it with `ozone dev stop --data {}`",
         path.display(), path.display()
     )]
-    Running {
+    AlreadyRunning {
         /// The cluster's directory.
         path: PathBuf,
         /// The process ID of each role, as in `cluster.env`.
@@ -47,7 +47,7 @@ pub enum Error {
     #[error(
         "not enough disk space: the file system of `{}` has {} free, and a cluster needs {needed}; \
          nothing was changed",
-        path.display(), mib(*available)
+        path.display(), format_mib(*available)
     )]
     NoSpace {
         /// The directory for the new cluster.
@@ -59,24 +59,24 @@ pub enum Error {
     },
     /// Another process listens on a required port or has reserved it.
     #[error(
-        "port {port} ({what}) is in use; stop the process that uses it, or choose another with {flag} \
+        "port {port} ({listener}) is in use; stop the process that uses it, or choose another with {flag} \
          (0 = any free port)"
     )]
     PortInUse {
         /// The port number.
         port: u16,
         /// The listener that needs the port, such as `the S3 gateway`.
-        what: String,
+        listener: String,
         /// The flag that selects another port.
         flag: &'static str,
     },
     /// A port cannot be bound, for a reason other than [`Error::PortInUse`].
-    #[error("failed to listen on {address} ({what}): {source}")]
-    Port {
+    #[error("failed to listen on {address} ({listener}): {source}")]
+    Bind {
         /// The address to listen on.
         address: String,
         /// The listener that needs the port.
-        what: String,
+        listener: String,
         /// The error from the operating system.
         source: io::Error,
     },
@@ -90,10 +90,10 @@ pub enum Error {
     #[error(transparent)]
     Secret(#[from] ozone_common::peer::SecretFileError),
     /// An operation on a file in the cluster's directory failed.
-    #[error("failed to {attempt} `{}`: {source}", path.display())]
+    #[error("failed to {operation} `{}`: {source}", path.display())]
     Io {
         /// The operation, as a verb such as `read`.
-        attempt: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The error from the operating system.
@@ -111,10 +111,10 @@ pub enum Error {
     #[error("interrupted while the cluster was starting")]
     Interrupted,
     /// The cluster did not become ready in time.
-    #[error("startup timed out after {seconds} s: {what}; see the logs in `{}`", log.display())]
-    TooLate {
+    #[error("startup timed out after {seconds} s: {state}; see the logs in `{}`", log.display())]
+    Timeout {
         /// The role that was not ready, and its last known state.
-        what: String,
+        state: String,
         /// The timeout, in seconds.
         seconds: u64,
         /// The log directory.
@@ -133,9 +133,9 @@ impl From<ozone_server::Error> for Error {
 }
 
 impl Error {
-    pub(crate) fn io(attempt: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
-        move |source| Self::Io { attempt, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 
     pub(crate) fn role(role: impl Into<String>, message: impl std::fmt::Display) -> Self {
@@ -143,6 +143,6 @@ impl Error {
     }
 }
 
-fn mib(bytes: u64) -> String {
+fn format_mib(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

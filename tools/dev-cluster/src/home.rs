@@ -33,16 +33,16 @@ pub(crate) const MARKER: &str = "OZONE-DEV";
 const MARKER_TEXT: &str = "ozone-dev 1\n";
 
 /// Free space required at the first start. Logs, tables and open containers use it before any object is stored.
-const SPACE_FIRST: ByteSize = ByteSize::mib(256);
+const INITIAL_SPACE_MIN: ByteSize = ByteSize::mib(256);
 
 /// Maximum time to wait for another process to release the lock.
-const LOCK_PATIENCE: Duration = Duration::from_millis(200);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The state of a path that can be used as a cluster's directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Found {
+pub(crate) enum DirectoryState {
     /// The directory is empty or does not exist.
-    Nothing,
+    Empty,
     /// The directory has the marker file.
     Cluster,
 }
@@ -61,15 +61,15 @@ impl Home {
     /// Returns [`Error::NoCluster`] if the directory is empty or missing, [`Error::NotClusterDirectory`] if it contains
     /// something else, and [`Error::UnsupportedVersion`] if its marker file has another version.
     pub fn open(path: &Path, env: &Env) -> Result<Self, Error> {
-        let (home, found) = Self::look(path, env)?;
-        match found {
-            Found::Cluster => Ok(home),
-            Found::Nothing => Err(Error::NoCluster { path: home.path }),
+        let (home, state) = Self::inspect(path, env)?;
+        match state {
+            DirectoryState::Cluster => Ok(home),
+            DirectoryState::Empty => Err(Error::NoCluster { path: home.path }),
         }
     }
 
     /// Determines the state of the directory at `path`, without writing anything.
-    pub(crate) fn look(path: &Path, env: &Env) -> Result<(Self, Found), Error> {
+    pub(crate) fn inspect(path: &Path, env: &Env) -> Result<(Self, DirectoryState), Error> {
         let path = std::path::absolute(path).map_err(Error::io("resolve", path))?;
         if path.to_str().is_none_or(|text| text.chars().any(char::is_control)) {
             return Err(Error::Settings(format!("invalid path {path:?}: must be UTF-8 without control characters")));
@@ -77,12 +77,12 @@ impl Home {
         let home = Self { path, env: env.clone() };
         let disk = &env.disk;
         if !disk.exists(&home.path) {
-            return Ok((home, Found::Nothing));
+            return Ok((home, DirectoryState::Empty));
         }
         let names = match disk.list(&home.path) {
             Ok(names) => names,
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-                return Err(Error::Foreign { path: home.path });
+                return Err(Error::NotClusterDirectory { path: home.path });
             }
             Err(error) => return Err(Error::io("list", &home.path)(error)),
         };
@@ -90,23 +90,23 @@ impl Home {
             let marker = home.file(MARKER);
             let text = disk.read(&marker).map_err(Error::io("read", &marker))?;
             return match text == MARKER_TEXT.as_bytes() {
-                true => Ok((home, Found::Cluster)),
-                false => Err(Error::Version { path: home.path }),
+                true => Ok((home, DirectoryState::Cluster)),
+                false => Err(Error::UnsupportedVersion { path: home.path }),
             };
         }
         // An interrupted first start may have left the marker's temporary file.
         if names.iter().all(|name| Path::new(name) == Path::new(MARKER).with_extension("tmp")) {
-            return Ok((home, Found::Nothing));
+            return Ok((home, DirectoryState::Empty));
         }
-        Err(Error::Foreign { path: home.path })
+        Err(Error::NotClusterDirectory { path: home.path })
     }
 
     /// Checks that the file system has enough free space for a new cluster. An existing cluster skips this check and
     /// starts even on a full disk, so that objects can be deleted.
     pub(crate) fn check_space(&self) -> Result<(), Error> {
-        let needed = SPACE_FIRST;
-        let there = self.path.ancestors().find(|path| self.env.disk.exists(path)).unwrap_or(Path::new("/"));
-        let available = self.env.disk.space(there).map_err(Error::io("get the free space of", there))?.available;
+        let needed = INITIAL_SPACE_MIN;
+        let existing = self.path.ancestors().find(|path| self.env.disk.exists(path)).unwrap_or(Path::new("/"));
+        let available = self.env.disk.space(existing).map_err(Error::io("get the free space of", existing))?.available;
         if available < needed.get() {
             return Err(Error::NoSpace { path: self.path.clone(), available, needed });
         }
@@ -114,8 +114,8 @@ impl Home {
     }
 
     /// Creates the directory and writes its marker file.
-    pub(crate) fn claim(&self) -> Result<(), Error> {
-        let fail = |source| Error::Io { attempt: "create", path: self.path.clone(), source };
+    pub(crate) fn create(&self) -> Result<(), Error> {
+        let fail = |source| Error::Io { operation: "create", path: self.path.clone(), source };
         self.env.disk.create_dir_all(&self.path).map_err(fail)?;
         self.env.disk.write_atomic(&self.file(MARKER), MARKER_TEXT.as_bytes()).map_err(fail)
     }
@@ -125,21 +125,21 @@ impl Home {
         let path = self.file("lock");
         let file = open_lock(&path, true).map_err(Error::io("open", &path))?;
         // Retry briefly: a child that the previous holder has just forked shares the lock until it calls `exec`.
-        let deadline = Instant::now() + LOCK_PATIENCE;
-        let taken = loop {
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let result = loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < deadline => {
-                    std::thread::sleep(LOCK_PATIENCE / 20)
+                    std::thread::sleep(LOCK_TIMEOUT / 20)
                 }
-                taken => break taken,
+                result => break result,
             }
         };
-        match taken {
+        match result {
             Ok(()) => Ok(Lock(file)),
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let pids = self.pids().map(|pids| pids.to_string()).unwrap_or_default();
                 let pids = if pids.is_empty() { "still starting".to_owned() } else { format!("pid {pids}") };
-                Err(Error::Running { path: self.path.clone(), pids })
+                Err(Error::AlreadyRunning { path: self.path.clone(), pids })
             }
             Err(error) => Err(Error::io("lock", &path)(error.into())),
         }
@@ -192,7 +192,7 @@ impl Home {
     }
 
     /// Returns the path of the settings file.
-    pub fn settings(&self) -> PathBuf {
+    pub fn settings_file(&self) -> PathBuf {
         self.file("ozone.toml")
     }
 
@@ -202,17 +202,17 @@ impl Home {
     }
 
     /// Returns the path of the log directory.
-    pub fn log(&self) -> PathBuf {
+    pub fn log_dir(&self) -> PathBuf {
         self.file("log")
     }
 
     /// Returns the path of the file with the cluster's ID and secret.
-    pub fn secret(&self) -> PathBuf {
+    pub fn secret_file(&self) -> PathBuf {
         self.file("cluster.secret")
     }
 
     /// Returns the paths of the self-signed certificate and of its private key.
-    pub(crate) fn certificate(&self) -> [PathBuf; 2] {
+    pub(crate) fn certificate_files(&self) -> [PathBuf; 2] {
         [self.file("tls.pem"), self.file("tls.key")]
     }
 
@@ -236,8 +236,8 @@ pub(crate) struct Lock(File);
 
 impl Lock {
     /// Sets whether child processes that start from now on inherit the lock.
-    pub(crate) fn inherit(&self, yes: bool) -> Result<(), Error> {
-        let flags = if yes { FdFlags::empty() } else { FdFlags::CLOEXEC };
+    pub(crate) fn set_inheritable(&self, inheritable: bool) -> Result<(), Error> {
+        let flags = if inheritable { FdFlags::empty() } else { FdFlags::CLOEXEC };
         fcntl_setfd(self.0.as_fd(), flags)
             .map_err(|error| Error::io("set the close-on-exec flag of", Path::new("lock"))(error.into()))
     }
@@ -249,41 +249,41 @@ mod tests {
     use crate::processes::Process;
 
     #[test]
-    fn only_an_empty_or_own_folder_is_taken() {
-        let top = tempfile::tempdir().unwrap();
+    fn accepts_only_an_empty_or_marked_directory() {
+        let root = tempfile::tempdir().unwrap();
         let env = Env::system();
-        let look = |path: &Path| Home::look(path, &env).map(|(_, found)| found);
-        let folder = top.path().join("a/b");
-        assert_eq!(look(&folder).unwrap(), Found::Nothing);
-        assert!(matches!(Home::open(&folder, &env), Err(Error::NoCluster { .. })));
-        assert!(!top.path().join("a").exists(), "inspecting a path must not create it");
-        let (home, _) = Home::look(&folder, &env).unwrap();
-        home.claim().unwrap();
-        assert_eq!(look(&folder).unwrap(), Found::Cluster);
-        Home::open(&folder, &env).unwrap();
+        let inspect = |path: &Path| Home::inspect(path, &env).map(|(_, state)| state);
+        let directory = root.path().join("a/b");
+        assert_eq!(inspect(&directory).unwrap(), DirectoryState::Empty);
+        assert!(matches!(Home::open(&directory, &env), Err(Error::NoCluster { .. })));
+        assert!(!root.path().join("a").exists(), "inspecting a path must not create it");
+        let (home, _) = Home::inspect(&directory, &env).unwrap();
+        home.create().unwrap();
+        assert_eq!(inspect(&directory).unwrap(), DirectoryState::Cluster);
+        Home::open(&directory, &env).unwrap();
 
         env.disk.write_atomic(&home.file(MARKER), b"ozone-dev 2\n").unwrap();
-        let error = look(&folder).unwrap_err().to_string();
+        let error = inspect(&directory).unwrap_err().to_string();
         assert!(error.contains("unsupported version") && !error.contains('\n'), "{error}");
 
         // A crash while the marker is written leaves only its temporary file.
-        let other = top.path().join("other");
+        let other = root.path().join("other");
         env.disk.create_dir_all(&other).unwrap();
-        assert_eq!(look(&other).unwrap(), Found::Nothing);
+        assert_eq!(inspect(&other).unwrap(), DirectoryState::Empty);
         env.disk.open(&other.join("OZONE-DEV.tmp"), true).unwrap();
-        assert_eq!(look(&other).unwrap(), Found::Nothing);
+        assert_eq!(inspect(&other).unwrap(), DirectoryState::Empty);
         env.disk.write_atomic(&other.join("thesis.tex"), b"x").unwrap();
-        let error = look(&other).unwrap_err().to_string();
+        let error = inspect(&other).unwrap_err().to_string();
         assert!(error.contains("is not empty and is not an O3 cluster directory"), "{error}");
-        assert!(matches!(look(&other.join("thesis.tex")), Err(Error::Foreign { .. })));
-        assert!(matches!(look(Path::new("/tmp/a\nb")), Err(Error::Settings(_))));
+        assert!(matches!(inspect(&other.join("thesis.tex")), Err(Error::NotClusterDirectory { .. })));
+        assert!(matches!(inspect(Path::new("/tmp/a\nb")), Err(Error::Settings(_))));
     }
 
     #[test]
-    fn one_start_at_a_time() {
-        let top = tempfile::tempdir().unwrap();
-        let (home, _) = Home::look(&top.path().join("x"), &Env::system()).unwrap();
-        home.claim().unwrap();
+    fn lock_prevents_a_second_start() {
+        let root = tempfile::tempdir().unwrap();
+        let (home, _) = Home::inspect(&root.path().join("x"), &Env::system()).unwrap();
+        home.create().unwrap();
         assert!(!home.is_running().unwrap());
         let lock = home.lock().unwrap();
         assert!(home.is_running().unwrap());
@@ -297,11 +297,11 @@ mod tests {
     }
 
     #[test]
-    fn too_little_space_is_told_before_anything_is_made() {
-        let top = tempfile::tempdir().unwrap();
-        let (home, _) = Home::look(&top.path().join("x/y"), &Env::system()).unwrap();
+    fn checks_free_space_before_the_directory_exists() {
+        let root = tempfile::tempdir().unwrap();
+        let (home, _) = Home::inspect(&root.path().join("x/y"), &Env::system()).unwrap();
         home.check_space().unwrap();
-        let error = Error::NoSpace { path: "/x".into(), available: 3 << 19, needed: SPACE_FIRST }.to_string();
+        let error = Error::NoSpace { path: "/x".into(), available: 3 << 19, needed: INITIAL_SPACE_MIN }.to_string();
         assert!(error.starts_with(
             "not enough disk space: the file system of `/x` has 1.5 MiB free, and a cluster needs 256MiB"
         ));

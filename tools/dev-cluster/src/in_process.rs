@@ -16,14 +16,14 @@ use crate::start::STOP_ORDER;
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A role that runs as a task in this process.
-struct Started {
+struct RoleTask {
     role: Role,
     stop: CancellationToken,
-    ended: JoinHandle<Result<(), ozone_common::Error>>,
+    task: JoinHandle<Result<(), ozone_common::Error>>,
 }
 
 /// The roles that run in this process.
-pub(crate) struct InProcess(Vec<Started>);
+pub(crate) struct InProcess(Vec<RoleTask>);
 
 impl InProcess {
     /// Starts all roles concurrently. If one fails to start, stops the others and returns its error.
@@ -45,7 +45,7 @@ impl InProcess {
         let mut failure = None;
         for (role, stop, start) in starting {
             match start.await {
-                Ok(Ok(join)) => this.0.push(Started { role, stop, ended: tokio::spawn(join) }),
+                Ok(Ok(join)) => this.0.push(RoleTask { role, stop, task: tokio::spawn(join) }),
                 Ok(Err(error)) => failure = failure.or(Some(error.into())),
                 Err(panic) => failure = failure.or_else(|| Some(Error::role(role.to_string(), panic))),
             }
@@ -61,30 +61,30 @@ impl InProcess {
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self.0.iter().find(|started| started.stop.is_cancelled()) {
             None => Ok(()),
-            Some(started) => Err(by_itself(started.role)),
+            Some(started) => Err(unexpected_stop(started.role)),
         }
     }
 
     /// Waits until a role stops unexpectedly, and returns the error for it. A role that fails cancels its own token.
-    pub(crate) async fn failed(&self) -> Error {
-        let ends = self.0.iter().map(|started| Box::pin(started.stop.cancelled()));
-        let ((), index, _) = futures::future::select_all(ends).await;
-        by_itself(self.0[index].role)
+    pub(crate) async fn wait_for_failure(&self) -> Error {
+        let cancellations = self.0.iter().map(|started| Box::pin(started.stop.cancelled()));
+        let ((), index, _) = futures::future::select_all(cancellations).await;
+        unexpected_stop(self.0[index].role)
     }
 
     /// Stops the roles in `STOP_ORDER`. Returns the first failure, after all roles have been stopped.
     pub(crate) async fn stop(self) -> Result<(), Error> {
         let mut failure = None;
-        let mut left = self.0;
-        for order in STOP_ORDER {
-            let (group, others): (Vec<_>, Vec<_>) = left.into_iter().partition(|started| order(started.role));
-            left = others;
+        let mut remaining = self.0;
+        for in_stage in STOP_ORDER {
+            let (group, others): (Vec<_>, Vec<_>) = remaining.into_iter().partition(|started| in_stage(started.role));
+            remaining = others;
             for started in &group {
                 started.stop.cancel();
             }
             for started in group {
                 let name = started.role.to_string();
-                let outcome = match tokio::time::timeout(STOP_TIMEOUT, started.ended).await {
+                let outcome = match tokio::time::timeout(STOP_TIMEOUT, started.task).await {
                     Ok(Ok(Ok(()))) => continue,
                     Ok(Ok(Err(error))) => Error::role(name, error),
                     Ok(Err(panic)) => Error::role(name, panic),
@@ -97,6 +97,6 @@ impl InProcess {
     }
 }
 
-fn by_itself(role: Role) -> Error {
+fn unexpected_stop(role: Role) -> Error {
     Error::role(role.to_string(), "stopped unexpectedly; see the logs for the cause")
 }

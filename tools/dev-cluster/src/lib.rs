@@ -10,7 +10,6 @@
 //!
 //! [`Home`] represents the cluster's directory, and records which processes run in it.
 
-mod access;
 mod children;
 mod env_file;
 mod error;
@@ -20,20 +19,21 @@ mod in_process;
 mod ports;
 mod prepare;
 mod processes;
+mod readiness;
 mod spec;
 mod start;
 mod user;
 
 pub use children::{role_command, stop};
-pub use env_file::Access;
+pub use env_file::ConnectionInfo;
 pub use error::Error;
-pub use health::{Health, ask};
+pub use health::{Health, check_health};
 pub use home::Home;
 pub use ozone_server::{
-    ClientConfig, ClusterConfig, Counts, DATANODES_MAX, DevConfig, Fill, MANAGERS_MAX, Role, Settings, fill_om,
-    found_group, init_member, keep_new_files_private, new_secret, recover_group, start_role,
+    ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, FillOptions, MANAGERS_MAX, Role, RoleCounts, Settings,
+    fill_om, found_group, init_member, keep_new_files_private, new_secret, recover_group, start_role,
 };
 pub use processes::{Pids, Process};
-pub use spec::{Ports, Spec};
+pub use spec::{ClusterSpec, Ports};
 pub use start::Cluster;
 pub use user::invoking_user;

@@ -24,11 +24,11 @@ use crate::Error;
 
 /// How to choose a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Wanted {
+pub(crate) enum PortChoice {
     /// Use this port, and fail if it is in use.
-    Exactly(u16),
+    Fixed(u16),
     /// Use this port if it is free, and otherwise any free port.
-    Preferably(u16),
+    Preferred(u16),
     /// Use any free port.
     Any,
 }
@@ -37,29 +37,29 @@ pub(crate) enum Wanted {
 #[derive(Clone, Debug)]
 pub(crate) struct Purpose {
     /// The listener that needs the port, such as `the S3 gateway`.
-    pub what: String,
+    pub listener: String,
     /// The flag that sets the port.
     pub flag: &'static str,
 }
 
 /// A reserved port: a bound socket and its claim. Dropping the reservation releases the port.
-pub(crate) struct Held {
+pub(crate) struct Reservation {
     _socket: TcpSocket,
     _claim: UnixDatagram,
 }
 
 /// The lowest port that is chosen at random. The end-to-end tests assign the ports below it.
-const FREE_FROM: u16 = 16_000;
+const RANDOM_PORT_MIN: u16 = 16_000;
 /// Maximum time to wait for a claim that was just released. A forked child shares the claim until it calls `exec`.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
 /// LIMIT: maximum number of random ports to try.
-const DRAWS_MAX: usize = 2_000;
+const ATTEMPTS_MAX: usize = 2_000;
 
 /// A port that a role needs.
-pub(crate) struct Request {
+pub(crate) struct PortRequest {
     /// The host to listen on; the port is ignored.
     pub address: SocketAddr,
-    pub wanted: Wanted,
+    pub choice: PortChoice,
     pub purpose: Purpose,
 }
 
@@ -67,32 +67,32 @@ pub(crate) struct Request {
 ///
 /// # Errors
 /// Returns [`Error::Settings`] if two requests have the same fixed port, and otherwise the errors of [`reserve`].
-pub(crate) fn reserve_all(requests: &[Request], rng: &dyn Rng) -> Result<Vec<(SocketAddr, Held)>, Error> {
+pub(crate) fn reserve_all(requests: &[PortRequest], rng: &dyn Rng) -> Result<Vec<(SocketAddr, Reservation)>, Error> {
     for (index, request) in requests.iter().enumerate() {
-        let collides = |other: &&Request| {
+        let collides = |other: &&PortRequest| {
             let hosts = [other.address.ip(), request.address.ip()];
-            other.wanted == request.wanted && (hosts[0] == hosts[1] || hosts.iter().any(|host| host.is_unspecified()))
+            other.choice == request.choice && (hosts[0] == hosts[1] || hosts.iter().any(|host| host.is_unspecified()))
         };
-        if let Wanted::Exactly(port) = request.wanted
+        if let PortChoice::Fixed(port) = request.choice
             && let Some(other) = requests[..index].iter().find(collides)
         {
-            let Purpose { what, flag } = &request.purpose;
-            let other = &other.purpose.what;
+            let Purpose { listener, flag } = &request.purpose;
+            let other = &other.purpose.listener;
             return Err(Error::Settings(format!(
-                "port {port} is assigned to both {other} and {what}; choose another with {flag} (0 = any free port)"
+                "port {port} is assigned to both {other} and {listener}; choose another with {flag} (0 = any free port)"
             )));
         }
     }
     // ORDER: reserve fixed ports first, so that a port chosen for one role is never a port that a later role requires.
     let mut order: Vec<_> = requests.iter().enumerate().collect();
-    order.sort_by_key(|(_, request)| match request.wanted {
-        Wanted::Exactly(_) => 0,
-        Wanted::Preferably(_) => 1,
-        Wanted::Any => 2,
+    order.sort_by_key(|(_, request)| match request.choice {
+        PortChoice::Fixed(_) => 0,
+        PortChoice::Preferred(_) => 1,
+        PortChoice::Any => 2,
     });
     let mut reserved = Vec::with_capacity(requests.len());
-    for (index, Request { address, wanted, purpose }) in order {
-        reserved.push((index, reserve(*address, *wanted, purpose, rng)?));
+    for (index, PortRequest { address, choice, purpose }) in order {
+        reserved.push((index, reserve(*address, *choice, purpose, rng)?));
     }
     reserved.sort_by_key(|(index, _)| *index);
     Ok(reserved.into_iter().map(|(_, port)| port).collect())
@@ -104,39 +104,42 @@ pub(crate) fn reserve_all(requests: &[Request], rng: &dyn Rng) -> Result<Vec<(So
 /// Returns [`Error::PortInUse`] if a fixed port is in use, and [`Error::Bind`] for any other failure.
 fn reserve(
     mut address: SocketAddr,
-    wanted: Wanted,
+    choice: PortChoice,
     purpose: &Purpose,
     rng: &dyn Rng,
-) -> Result<(SocketAddr, Held), Error> {
-    let fail =
-        |address: SocketAddr, source| Error::Port { address: address.to_string(), what: purpose.what.clone(), source };
-    match wanted {
-        Wanted::Exactly(port) => {
+) -> Result<(SocketAddr, Reservation), Error> {
+    let fail = |address: SocketAddr, source| Error::Bind {
+        address: address.to_string(),
+        listener: purpose.listener.clone(),
+        source,
+    };
+    match choice {
+        PortChoice::Fixed(port) => {
             address.set_port(port);
             // Set `SO_REUSEADDR`, so that connections of a previous run in `TIME_WAIT` do not block the port.
-            return match hold(address, true) {
-                Ok(held) => Ok((address, held)),
+            return match bind_and_claim(address, true) {
+                Ok(reservation) => Ok((address, reservation)),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                    Err(Error::PortInUse { port, what: purpose.what.clone(), flag: purpose.flag })
+                    Err(Error::PortInUse { port, listener: purpose.listener.clone(), flag: purpose.flag })
                 }
                 Err(error) => Err(fail(address, error)),
             };
         }
-        Wanted::Preferably(port) => {
+        PortChoice::Preferred(port) => {
             address.set_port(port);
-            if let Ok(held) = hold(address, false) {
-                return Ok((address, held));
+            if let Ok(reservation) = bind_and_claim(address, false) {
+                return Ok((address, reservation));
             }
         }
-        Wanted::Any => {}
+        PortChoice::Any => {}
     }
-    let end = kernel_range_start().filter(|start| *start >= FREE_FROM + 2_000).unwrap_or(u16::MAX);
-    for _ in 0..DRAWS_MAX {
+    let end = ephemeral_range_start().filter(|start| *start >= RANDOM_PORT_MIN + 2_000).unwrap_or(u16::MAX);
+    for _ in 0..ATTEMPTS_MAX {
         let mut random = [0; 4];
         rng.fill(&mut random);
-        address.set_port(FREE_FROM + (u32::from_le_bytes(random) % u32::from(end - FREE_FROM)) as u16);
-        match hold(address, false) {
-            Ok(held) => return Ok((address, held)),
+        address.set_port(RANDOM_PORT_MIN + (u32::from_le_bytes(random) % u32::from(end - RANDOM_PORT_MIN)) as u16);
+        match bind_and_claim(address, false) {
+            Ok(reservation) => return Ok((address, reservation)),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(fail(address, error)),
         }
@@ -146,14 +149,14 @@ fn reserve(
 
 /// Binds and claims `address`. With `reuse_address`, the bind succeeds even if other sockets are bound to the address,
 /// provided that none of them listens.
-fn hold(address: SocketAddr, shared: bool) -> io::Result<Held> {
+fn bind_and_claim(address: SocketAddr, reuse_address: bool) -> io::Result<Reservation> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(shared)?;
+    socket.set_reuseaddr(reuse_address)?;
     socket.bind(address)?;
     // Allow the role to bind the same address from now on.
     socket.set_reuseaddr(true)?;
-    let claim = claim(address, if shared { CLAIM_TIMEOUT } else { Duration::ZERO })?;
-    Ok(Held { _socket: socket, _claim: claim })
+    let claim = claim(address, if reuse_address { CLAIM_TIMEOUT } else { Duration::ZERO })?;
+    Ok(Reservation { _socket: socket, _claim: claim })
 }
 
 /// Claims an address among all starting clusters in this network namespace. Fails with `AddrInUse` if another cluster
@@ -172,7 +175,7 @@ fn claim(address: SocketAddr, timeout: Duration) -> io::Result<UnixDatagram> {
 }
 
 /// Returns the first port of the kernel's ephemeral port range.
-fn kernel_range_start() -> Option<u16> {
+fn ephemeral_range_start() -> Option<u16> {
     std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?.split_whitespace().next()?.parse().ok()
 }
 
@@ -182,17 +185,17 @@ mod tests {
 
     use super::*;
 
-    fn check(wanted: Wanted) -> Result<(SocketAddr, Held), Error> {
-        let purpose = Purpose { what: "the test".into(), flag: "--test-port" };
-        reserve("127.0.0.1:0".parse().unwrap(), wanted, &purpose, &SystemRng)
+    fn reserve_local(choice: PortChoice) -> Result<(SocketAddr, Reservation), Error> {
+        let purpose = Purpose { listener: "the test".into(), flag: "--test-port" };
+        reserve("127.0.0.1:0".parse().unwrap(), choice, &purpose, &SystemRng)
     }
 
     #[tokio::test]
-    async fn a_held_port_is_free_for_its_role_only() {
-        let (address, held) = check(Wanted::Any).unwrap();
+    async fn only_the_role_can_bind_a_reserved_port() {
+        let (address, reservation) = reserve_local(PortChoice::Any).unwrap();
         // Another search cannot get the port, either at random or as its preferred port.
-        assert!(hold(address, false).is_err());
-        let (other, _) = check(Wanted::Preferably(address.port())).unwrap();
+        assert!(bind_and_claim(address, false).is_err());
+        let (other, _) = reserve_local(PortChoice::Preferred(address.port())).unwrap();
         assert_ne!(other.port(), address.port());
         // The role can listen on the reserved port, and keeps listening after the reservation is dropped.
         let role = TcpSocket::new_v4().unwrap();
@@ -200,10 +203,10 @@ mod tests {
         role.bind(address).unwrap();
         let listener = role.listen(8).unwrap();
         tokio::net::TcpStream::connect(address).await.unwrap();
-        drop(held);
+        drop(reservation);
         tokio::net::TcpStream::connect(address).await.unwrap();
         // The port is now reported as in use.
-        let error = check(Wanted::Exactly(address.port())).err().unwrap().to_string();
+        let error = reserve_local(PortChoice::Fixed(address.port())).err().unwrap().to_string();
         assert_eq!(
             error,
             format!(
@@ -213,47 +216,50 @@ mod tests {
             )
         );
         drop(listener);
-        check(Wanted::Exactly(address.port())).unwrap();
-        check(Wanted::Preferably(1)).unwrap();
+        reserve_local(PortChoice::Fixed(address.port())).unwrap();
+        reserve_local(PortChoice::Preferred(1)).unwrap();
     }
 
     #[tokio::test]
-    async fn ports_are_found_below_the_kernels_range() {
-        let start = kernel_range_start().unwrap();
-        let held: Vec<_> = (0..50).map(|_| check(Wanted::Any).unwrap()).collect();
-        let mut ports: Vec<u16> = held.iter().map(|(address, _)| address.port()).collect();
+    async fn chooses_ports_below_the_ephemeral_range() {
+        let start = ephemeral_range_start().unwrap();
+        let reservations: Vec<_> = (0..50).map(|_| reserve_local(PortChoice::Any).unwrap()).collect();
+        let mut ports: Vec<u16> = reservations.iter().map(|(address, _)| address.port()).collect();
         ports.sort_unstable();
         ports.dedup();
         assert_eq!(ports.len(), 50, "no port may be reserved twice");
-        assert!(start < FREE_FROM + 2_000 || ports.iter().all(|port| (FREE_FROM..start).contains(port)), "{ports:?}");
+        assert!(
+            start < RANDOM_PORT_MIN + 2_000 || ports.iter().all(|port| (RANDOM_PORT_MIN..start).contains(port)),
+            "{ports:?}"
+        );
     }
 
-    fn request(what: &str, wanted: Wanted) -> Request {
-        let purpose = Purpose { what: what.into(), flag: "--test-port" };
-        Request { address: "127.0.0.1:0".parse().unwrap(), wanted, purpose }
+    fn request(listener: &str, choice: PortChoice) -> PortRequest {
+        let purpose = Purpose { listener: listener.into(), flag: "--test-port" };
+        PortRequest { address: "127.0.0.1:0".parse().unwrap(), choice, purpose }
     }
 
     #[tokio::test]
-    async fn a_chosen_port_is_never_one_that_a_later_role_must_have() {
+    async fn fixed_ports_take_precedence_over_chosen_ports() {
         // The port that this seed draws first is also preferred by one role and required by another.
         let seed = u64::from(std::process::id());
-        let port = reserve_all(&[request("probe", Wanted::Any)], &SeededRng::new(seed)).unwrap()[0].0.port();
-        let wanted = [Wanted::Any, Wanted::Preferably(port), Wanted::Exactly(port)];
-        let reserved = reserve_all(&wanted.map(|wanted| request("a role", wanted)), &SeededRng::new(seed)).unwrap();
+        let port = reserve_all(&[request("probe", PortChoice::Any)], &SeededRng::new(seed)).unwrap()[0].0.port();
+        let choices = [PortChoice::Any, PortChoice::Preferred(port), PortChoice::Fixed(port)];
+        let reserved = reserve_all(&choices.map(|choice| request("a role", choice)), &SeededRng::new(seed)).unwrap();
         let ports: Vec<u16> = reserved.iter().map(|(address, _)| address.port()).collect();
         assert!(ports[2] == port && ports[0] != port && ports[1] != port && ports[0] != ports[1], "{ports:?}");
     }
 
     #[tokio::test]
-    async fn a_port_named_twice_is_refused() {
-        let requests = ["the OM", "datanode 2"].map(|what| request(what, Wanted::Exactly(12_345)));
+    async fn rejects_the_same_fixed_port_twice() {
+        let requests = ["the OM", "datanode 2"].map(|listener| request(listener, PortChoice::Fixed(12_345)));
         let error = reserve_all(&requests, &SystemRng).err().unwrap().to_string();
         assert!(error.contains("port 12345 is assigned to both the OM and datanode 2"), "{error}");
     }
 
     #[tokio::test]
-    async fn a_port_held_by_another_starting_cluster_is_in_use() {
-        let (address, _held) = check(Wanted::Any).unwrap();
-        assert!(matches!(check(Wanted::Exactly(address.port())), Err(Error::PortInUse { .. })));
+    async fn port_reserved_by_another_cluster_is_in_use() {
+        let (address, _reservation) = reserve_local(PortChoice::Any).unwrap();
+        assert!(matches!(reserve_local(PortChoice::Fixed(address.port())), Err(Error::PortInUse { .. })));
     }
 }

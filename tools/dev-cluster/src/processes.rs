@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 /// Interval between checks of whether a process has exited.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A process, identified by its PID and start time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,12 +20,12 @@ pub struct Process {
 
 impl Process {
     /// Returns the running process with this PID, if there is one.
-    pub fn of(pid: u32) -> Option<Self> {
+    pub fn from_pid(pid: u32) -> Option<Self> {
         Some(Self { pid, started: start_time(pid)? })
     }
 
     /// Returns the current process.
-    pub(crate) fn own() -> Self {
+    pub(crate) fn current() -> Self {
         let pid = std::process::id();
         Self { pid, started: start_time(pid).unwrap_or(0) }
     }
@@ -47,12 +47,12 @@ impl Process {
     }
 
     /// Waits for the process to exit. Returns false if it is still running at `deadline`.
-    pub(crate) async fn ended(self, deadline: Instant) -> bool {
+    pub(crate) async fn wait_for_exit(self, deadline: Instant) -> bool {
         while self.is_alive() {
             if Instant::now() >= deadline {
                 return false;
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         true
     }
@@ -92,7 +92,7 @@ impl Pids {
     }
 
     /// Returns the process that runs `role`.
-    pub fn of(&self, role: &str) -> Option<Process> {
+    pub fn get(&self, role: &str) -> Option<Process> {
         self.0.iter().find(|(name, _)| name == role || name == "all").map(|(_, process)| *process)
     }
 
@@ -117,32 +117,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_reads_back_and_nothing_else_does() {
+    fn pids_round_trip_and_invalid_lines_are_rejected() {
         let pids = Pids(vec![
             ("om".into(), Process { pid: 12, started: 345 }),
             ("dn1".into(), Process { pid: 14, started: 346 }),
         ]);
         assert_eq!(Pids::parse(&pids.render()).unwrap(), pids);
         assert_eq!(pids.to_string(), "om=12 dn1=14");
-        assert_eq!(pids.of("dn1").unwrap().pid, 14);
-        assert_eq!(pids.of("scm"), None);
+        assert_eq!(pids.get("dn1").unwrap().pid, 14);
+        assert_eq!(pids.get("scm"), None);
         assert_eq!(Pids::parse("").unwrap(), Pids::default());
-        for wrong in ["om", "om 12", "om x 1", "om 1 2 3", "om -1 2"] {
-            assert_eq!(Pids::parse(wrong), None, "{wrong}");
+        for invalid in ["om", "om 12", "om x 1", "om 1 2 3", "om -1 2"] {
+            assert_eq!(Pids::parse(invalid), None, "{invalid}");
         }
     }
 
     #[tokio::test]
-    async fn a_process_lives_until_it_has_ended() {
-        let own = Process::own();
-        assert!(own.is_alive() && Process::of(own.pid) == Some(own));
-        assert!(!Process { started: own.started + 1, ..own }.is_alive(), "a reused PID must not match");
+    async fn detects_process_exit_and_pid_reuse() {
+        let current = Process::current();
+        assert!(current.is_alive() && Process::from_pid(current.pid) == Some(current));
+        assert!(!Process { started: current.started + 1, ..current }.is_alive(), "a reused PID must not match");
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let process = Process::of(child.id()).unwrap();
-        assert!(!process.ended(Instant::now()).await);
+        let process = Process::from_pid(child.id()).unwrap();
+        assert!(!process.wait_for_exit(Instant::now()).await);
         process.signal(Signal::TERM);
         // The child has not been reaped yet, so it is a zombie, which counts as exited.
-        assert!(process.ended(Instant::now() + Duration::from_secs(10)).await);
+        assert!(process.wait_for_exit(Instant::now() + Duration::from_secs(10)).await);
         child.wait().unwrap();
         process.signal(Signal::TERM);
         assert!(!process.is_alive());

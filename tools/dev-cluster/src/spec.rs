@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 /// Describes the cluster to start.
 #[derive(Clone, Debug, Default)]
-pub struct Spec {
+pub struct ClusterSpec {
     /// The cluster's directory.
     pub data: PathBuf,
     /// Number of OMs. `None` keeps the number of the previous start, or uses 1.

@@ -7,12 +7,12 @@ use ozone_server::{Role, Settings};
 use tokio_util::sync::CancellationToken;
 
 use crate::children::Children;
-use crate::env_file::Access;
+use crate::env_file::ConnectionInfo;
 use crate::home::{Home, Lock};
 use crate::in_process::InProcess;
 use crate::prepare::{Prepared, prepare};
 use crate::processes::{Pids, Process};
-use crate::{Error, Spec, access};
+use crate::{ClusterSpec, Error, readiness};
 
 /// The stages of a shutdown. Each predicate selects the roles that stop together. The gateways stop first and the roles
 /// that they depend on later, so that requests in flight can finish.
@@ -27,13 +27,13 @@ pub(crate) const STOP_ORDER: [fn(Role) -> bool; 4] = [
 pub struct Cluster {
     home: Home,
     settings: Settings,
-    access: Access,
+    connection_info: ConnectionInfo,
     roles: Roles,
 }
 
 enum Roles {
-    Here { roles: InProcess, _lock: Lock },
-    Apart(Children),
+    InProcess { roles: InProcess, _lock: Lock },
+    Processes(Children),
 }
 
 impl Cluster {
@@ -43,24 +43,29 @@ impl Cluster {
     /// # Errors
     /// Fails if the cluster does not become ready, or if `stop` is canceled during the start. No role is left running,
     /// and a directory that contains something other than a cluster is not changed.
-    pub async fn start_here(
-        spec: &Spec,
+    pub async fn start_in_process(
+        spec: &ClusterSpec,
         env: &Env,
         stop: &CancellationToken,
-        begin: impl FnOnce(&Home, &Settings) -> Result<(), Error>,
+        before_start: impl FnOnce(&Home, &Settings) -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        let Prepared { home, settings, secret, lock, held } = prepare(spec, env)?;
-        begin(&home, &settings)?;
-        let pids = Pids(vec![("all".into(), Process::own())]);
+        let Prepared { home, settings, secret, lock, reservations } = prepare(spec, env)?;
+        before_start(&home, &settings)?;
+        let pids = Pids(vec![("all".into(), Process::current())]);
         home.save_pids(&pids)?;
         let roles = InProcess::start(&home, &settings, &secret, env).await?;
-        drop(held);
-        let opened = async {
-            access::ready(&home, &settings, env, &mut || asked(stop).and_then(|()| roles.check())).await?;
-            access::grant(&home, &settings, env, pids.to_string()).await
+        drop(reservations);
+        let startup = async {
+            readiness::wait_until_ready(&home, &settings, env, &mut || {
+                check_interrupted(stop).and_then(|()| roles.check())
+            })
+            .await?;
+            readiness::write_env_file(&home, &settings, env, pids.to_string()).await
         };
-        match opened.await {
-            Ok(access) => Ok(Self { home, settings, access, roles: Roles::Here { roles, _lock: lock } }),
+        match startup.await {
+            Ok(connection_info) => {
+                Ok(Self { home, settings, connection_info, roles: Roles::InProcess { roles, _lock: lock } })
+            }
             Err(error) => {
                 if let Err(error) = roles.stop().await {
                     tracing::warn!(%error, "failed to stop the roles after a failed start");
@@ -74,21 +79,29 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails in the same cases as [`Cluster::start_in_process`].
-    pub async fn start_apart(spec: &Spec, env: &Env, stop: &CancellationToken, program: &Path) -> Result<Self, Error> {
+    pub async fn start_processes(
+        spec: &ClusterSpec,
+        env: &Env,
+        stop: &CancellationToken,
+        program: &Path,
+    ) -> Result<Self, Error> {
         // The roles read the secret themselves.
-        let Prepared { home, settings, secret: _, lock, held } = prepare(spec, env)?;
+        let Prepared { home, settings, secret: _, lock, reservations } = prepare(spec, env)?;
         let mut children = Children::start(program, &home, &settings, &lock)?;
         let pids = children.pids();
-        let opened = async {
+        let startup = async {
             home.save_pids(&pids)?;
-            access::ready(&home, &settings, env, &mut || asked(stop).and_then(|()| children.check(&home))).await?;
-            access::grant(&home, &settings, env, pids.to_string()).await
+            readiness::wait_until_ready(&home, &settings, env, &mut || {
+                check_interrupted(stop).and_then(|()| children.check(&home))
+            })
+            .await?;
+            readiness::write_env_file(&home, &settings, env, pids.to_string()).await
         };
-        match opened.await {
+        match startup.await {
             // From here on, the roles' processes hold the directory's lock.
-            Ok(access) => Ok(Self { home, settings, access, roles: Roles::Apart(children) }),
+            Ok(connection_info) => Ok(Self { home, settings, connection_info, roles: Roles::Processes(children) }),
             Err(error) => {
-                drop(held);
+                drop(reservations);
                 if let Err(error) = children.stop().await {
                     tracing::warn!(%error, "failed to stop the roles after a failed start");
                 }
@@ -98,8 +111,8 @@ impl Cluster {
     }
 
     /// Returns the cluster's endpoints and credentials.
-    pub const fn access(&self) -> &Access {
-        &self.access
+    pub const fn connection_info(&self) -> &ConnectionInfo {
+        &self.connection_info
     }
 
     /// Returns the cluster's settings.
@@ -119,20 +132,20 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a role in this process stopped unexpectedly, or if a role did not stop cleanly.
-    pub async fn run(self, shutdown: CancellationToken, lost: impl FnMut(String)) -> Result<(), Error> {
+    pub async fn run(self, shutdown: CancellationToken, on_failure: impl FnMut(String)) -> Result<(), Error> {
         match self.roles {
-            Roles::Here { roles, _lock } => {
+            Roles::InProcess { roles, _lock } => {
                 let failure = tokio::select! {
                     () = shutdown.cancelled() => None,
-                    failure = roles.failed() => Some(failure),
+                    failure = roles.wait_for_failure() => Some(failure),
                 };
                 let stopped = roles.stop().await;
                 failure.map_or(stopped, Err)
             }
-            Roles::Apart(mut children) => {
+            Roles::Processes(mut children) => {
                 tokio::select! {
                     () = shutdown.cancelled() => children.stop().await,
-                    () = children.wait(&self.home, lost) => Ok(()),
+                    () = children.wait(&self.home, on_failure) => Ok(()),
                 }
             }
         }
@@ -140,6 +153,6 @@ impl Cluster {
 }
 
 /// Returns [`Error::Interrupted`] if `stop` is canceled.
-fn asked(stop: &CancellationToken) -> Result<(), Error> {
+fn check_interrupted(stop: &CancellationToken) -> Result<(), Error> {
     if stop.is_cancelled() { Err(Error::Interrupted) } else { Ok(()) }
 }

@@ -1,6 +1,6 @@
 //! `ozone admin datanode`: lists datanodes, and takes them out of service or back into it.
 
-mod leaving;
+mod drain;
 mod usage;
 
 use anyhow::{Result, bail};
@@ -12,14 +12,14 @@ use ozone_common::env::{Clock, SystemClock};
 use ozone_common::id::DatanodeId;
 use serde::Serialize;
 
-use crate::connect::{ClusterArgs, Needs};
+use crate::connect::{ClusterArgs, Manager};
 use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone admin datanode`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// List all datanodes that have registered, including dead ones
-    List(Which),
+    List(NodeFilter),
     /// Show the capacity and disk usage of datanodes
     #[command(name = "usageinfo")]
     UsageInfo(usage::UsageArgs),
@@ -28,7 +28,7 @@ pub enum Command {
     /// The command returns at once. Use `ozone admin datanode status decommission` to follow the progress.
     Decommission {
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: NodeArgs,
     },
     /// Take datanodes out of service temporarily
     ///
@@ -36,29 +36,29 @@ pub enum Command {
     /// datanode status maintenance` to follow the progress.
     Maintenance {
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: NodeArgs,
         /// Duration of the maintenance, in hours or with a unit such as 90min; 0 means until `recommission`
-        #[arg(long, default_value = "0", value_name = "HOURS", value_parser = hours)]
+        #[arg(long, default_value = "0", value_name = "HOURS", value_parser = parse_hours)]
         end: TimeSpan,
     },
     /// Return datanodes to service from decommissioning or maintenance
     Recommission {
         #[command(flatten)]
-        nodes: Nodes,
+        nodes: NodeArgs,
     },
     /// Show the progress of decommissioning or maintenance, and what it is waiting for
     Status {
         /// Operation whose progress to show
         #[arg(value_enum, default_value = "decommission")]
-        kind: Leaving,
+        kind: DrainKind,
         #[command(flatten)]
-        which: Which,
+        which: NodeFilter,
     },
 }
 
 /// Options that filter datanodes.
 #[derive(Args, Default, Debug)]
-pub struct Which {
+pub struct NodeFilter {
     /// Show only the datanode with this ID
     #[arg(long, visible_aliases = ["uuid", "node-id"], value_name = "UUID")]
     id: Option<DatanodeId>,
@@ -70,13 +70,13 @@ pub struct Which {
     health: Option<Health>,
     /// Show only datanodes in this operational state
     #[arg(long, value_enum, ignore_case = true, value_name = "STATE")]
-    operational_state: Option<Operation>,
+    operational_state: Option<OperationalState>,
 }
 
-impl Which {
-    fn has(&self, node: &NodeInfo) -> bool {
+impl NodeFilter {
+    fn matches(&self, node: &NodeInfo) -> bool {
         self.id.is_none_or(|id| uuid(node) == id.to_string())
-            && self.ip.as_ref().is_none_or(|host| place(node) == *host || is_on(node, host))
+            && self.ip.as_ref().is_none_or(|host| node_address(node) == *host || is_on_host(node, host))
             && self.health.is_none_or(|health| format!("{health:?}").eq_ignore_ascii_case(&node.health))
             && self.operational_state.is_none_or(|operation| operation.name() == node.operation)
     }
@@ -84,7 +84,7 @@ impl Which {
 
 /// The datanodes that a command applies to.
 #[derive(Args, Debug)]
-pub struct Nodes {
+pub struct NodeArgs {
     /// Datanodes, each given by ID, by HOST:PORT, or by host if it runs only one datanode
     #[arg(required = true, value_name = "DATANODE")]
     nodes: Vec<String>,
@@ -92,7 +92,7 @@ pub struct Nodes {
 
 /// An operation that takes a datanode out of service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum Leaving {
+pub enum DrainKind {
     /// Permanent removal from the cluster
     Decommission,
     /// Temporary removal from service
@@ -112,7 +112,7 @@ pub enum Health {
 
 /// A datanode's operational state, which admins control.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum Operation {
+pub enum OperationalState {
     /// In normal operation
     #[value(name = "IN_SERVICE")]
     InService,
@@ -130,7 +130,7 @@ pub enum Operation {
     InMaintenance,
 }
 
-impl Operation {
+impl OperationalState {
     const fn name(self) -> &'static str {
         match self {
             Self::InService => "IN_SERVICE",
@@ -145,44 +145,44 @@ impl Operation {
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Needs::Scm, None, async |at| {
+        cluster.run(Manager::Scm, None, async |connection| {
             let request = ListNodes { waits: matches!(self, Self::Status { .. }) };
-            let mut nodes = at.client.scm()?.list_nodes(&at.context(), request).await?.nodes;
-            let change = async |wanted: Nodes, operation: &str, until_ms: u64| -> Result<()> {
-                let found = wanted.nodes.iter().map(|name| find(&nodes, name)).collect::<Result<Vec<_>>>()?;
-                let ids = found.iter().filter_map(|node| node.address.as_ref()).map(|at| at.datanode.clone());
+            let mut nodes = connection.client.scm()?.list_nodes(&connection.context(), request).await?.nodes;
+            let set_state = async |targets: NodeArgs, operation: &str, until_ms: u64| -> Result<()> {
+                let found = targets.nodes.iter().map(|name| find(&nodes, name)).collect::<Result<Vec<_>>>()?;
+                let ids = found.iter().filter_map(|node| node.address.as_ref()).map(|address| address.datanode.clone());
                 let request = SetNodeOperation { nodes: ids.collect(), operation: operation.to_owned(), until_ms };
-                at.client.scm()?.set_node_operation(&at.context(), request).await?;
+                connection.client.scm()?.set_node_operation(&connection.context(), request).await?;
                 for node in found {
-                    output.line(format_args!("datanode {} ({}) is {operation}", uuid(node), place(node)))?;
+                    output.line(format_args!("datanode {} ({}) is {operation}", uuid(node), node_address(node)))?;
                 }
                 Ok(())
             };
             match self {
-                Self::List(which) => {
-                    nodes.retain(|node| which.has(node));
-                    let json: Vec<_> = nodes.iter().map(Node::from).collect();
+                Self::List(filter) => {
+                    nodes.retain(|node| filter.matches(node));
+                    let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
                     Ok(output.show(&json, || describe(&nodes))?)
                 }
                 Self::UsageInfo(args) => {
-                    nodes.retain(|node| args.which.has(node));
-                    let chosen = args.choose(&nodes);
-                    Ok(output.show(&chosen, || usage::describe(&chosen))?)
+                    nodes.retain(|node| args.which.matches(node));
+                    let selected = args.select(&nodes);
+                    Ok(output.show(&selected, || usage::describe(&selected))?)
                 }
-                Self::Decommission { nodes } => change(nodes, "DECOMMISSIONING", 0).await,
-                Self::Recommission { nodes } => change(nodes, "IN_SERVICE", 0).await,
+                Self::Decommission { nodes } => set_state(nodes, "DECOMMISSIONING", 0).await,
+                Self::Recommission { nodes } => set_state(nodes, "IN_SERVICE", 0).await,
                 Self::Maintenance { nodes, end } => {
                     let until_ms = match end.as_millis() {
                         0 => 0,
                         end => SystemClock.now_ms().saturating_add(end),
                     };
-                    change(nodes, "ENTERING_MAINTENANCE", until_ms).await
+                    set_state(nodes, "ENTERING_MAINTENANCE", until_ms).await
                 }
                 Self::Status { kind, which } => {
-                    let word = if kind == Leaving::Maintenance { "MAINTENANCE" } else { "DECOMMISSION" };
-                    nodes.retain(|node| node.operation.contains(word) && which.has(node));
-                    let json: Vec<_> = nodes.iter().map(Node::from).collect();
-                    Ok(output.show(&json, || leaving::describe(&nodes))?)
+                    let state_name = if kind == DrainKind::Maintenance { "MAINTENANCE" } else { "DECOMMISSION" };
+                    nodes.retain(|node| node.operation.contains(state_name) && which.matches(node));
+                    let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
+                    Ok(output.show(&json, || drain::describe(&nodes))?)
                 }
             }
         })
@@ -190,7 +190,7 @@ impl Command {
 }
 
 /// Parses a duration. A number without a unit means hours, as in Apache Ozone.
-fn hours(text: &str) -> Result<TimeSpan, String> {
+fn parse_hours(text: &str) -> Result<TimeSpan, String> {
     match text.parse::<u32>() {
         Ok(hours) => Ok(TimeSpan::secs(u64::from(hours) * 3600)),
         Err(_) => text.parse().map_err(|error| format!("{error}")),
@@ -199,10 +199,10 @@ fn hours(text: &str) -> Result<TimeSpan, String> {
 
 /// Runs `ozone admin printTopology`.
 pub fn print_topology(cluster: &ClusterArgs, output: Output) -> Result<()> {
-    cluster.run(Needs::Scm, None, async |at| {
-        let mut nodes = at.client.scm()?.list_nodes(&at.context(), ListNodes::default()).await?.nodes;
-        nodes.sort_by_cached_key(|node| (node.rack.clone(), node.machine.clone(), place(node)));
-        let json: Vec<_> = nodes.iter().map(Node::from).collect();
+    cluster.run(Manager::Scm, None, async |connection| {
+        let mut nodes = connection.client.scm()?.list_nodes(&connection.context(), ListNodes::default()).await?.nodes;
+        nodes.sort_by_cached_key(|node| (node.rack.clone(), node.machine.clone(), node_address(node)));
+        let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
         Ok(output.show(&json, || describe_topology(&nodes))?)
     })
 }
@@ -220,7 +220,7 @@ fn describe_topology(nodes: &[NodeInfo]) -> String {
         // If no machine is configured, each host counts as a separate machine.
         let machine = if node.machine.is_empty() { "-" } else { &node.machine };
         let state = [&node.health, &node.operation].map(String::clone);
-        [vec![node.rack.clone(), machine.to_owned(), place(node)], state.into(), vec![uuid(node)]].concat()
+        [vec![node.rack.clone(), machine.to_owned(), node_address(node)], state.into(), vec![uuid(node)]].concat()
     };
     render::table(&columns, nodes.iter().map(row))
 }
@@ -230,21 +230,22 @@ fn uuid(node: &NodeInfo) -> String {
     DatanodeId::from_slice(&bytes).map_or_else(|_| hex::encode(&bytes), |id| id.to_string())
 }
 
-fn place(node: &NodeInfo) -> String {
-    node.address.as_ref().map_or_else(|| "-".into(), place_of)
+fn node_address(node: &NodeInfo) -> String {
+    node.address.as_ref().map_or_else(|| "-".into(), host_and_port)
 }
 
-fn place_of(address: &NodeAddress) -> String {
+fn host_and_port(address: &NodeAddress) -> String {
     format!("{}:{}", address.host, address.data_port)
 }
 
-fn is_on(node: &NodeInfo, host: &str) -> bool {
+fn is_on_host(node: &NodeInfo, host: &str) -> bool {
     node.address.as_ref().is_some_and(|address| address.host == host)
 }
 
 /// Returns the single datanode whose ID, address or host is `name`.
 fn find<'a>(nodes: &'a [NodeInfo], name: &str) -> Result<&'a NodeInfo> {
-    let mut found = nodes.iter().filter(|node| uuid(node) == name || place(node) == name || is_on(node, name));
+    let mut found =
+        nodes.iter().filter(|node| uuid(node) == name || node_address(node) == name || is_on_host(node, name));
     match (found.next(), found.next()) {
         (Some(node), None) => Ok(node),
         (None, _) => bail!("datanode `{name}` not found; `datanode list` shows the IDs and addresses"),
@@ -268,11 +269,12 @@ fn describe(nodes: &[NodeInfo]) -> String {
     render::table(
         &columns,
         nodes.iter().map(|node| {
-            let sum =
-                |of: fn(&ozone_client::proto::scm::v1::DiskVolumeReport) -> u64| node.volumes.iter().map(of).sum();
+            let sum = |field: fn(&ozone_client::proto::scm::v1::DiskVolumeReport) -> u64| {
+                node.volumes.iter().map(field).sum()
+            };
             vec![
                 uuid(node),
-                place(node),
+                node_address(node),
                 node.health.clone(),
                 node.operation.clone(),
                 format!("{:.1} s ago", node.last_heartbeat_ms as f64 / 1000.0),
@@ -288,9 +290,9 @@ fn describe(nodes: &[NodeInfo]) -> String {
 
 /// Formats the number of a datanode's disk volumes by media type, such as `1 SSD, 4 HDD (1 failed)`.
 fn disks(node: &NodeInfo) -> String {
-    let of = |media| node.volumes.iter().filter(|volume| volume.media() == media).count();
+    let count_disks = |media| node.volumes.iter().filter(|volume| volume.media() == media).count();
     let classes = [(Media::Ssd, " SSD"), (Media::Hdd, " HDD"), (Media::Unspecified, "")];
-    let counts = classes.map(|(media, name)| (of(media), name)).into_iter().filter(|(count, _)| *count > 0);
+    let counts = classes.map(|(media, name)| (count_disks(media), name)).into_iter().filter(|(count, _)| *count > 0);
     let text = counts.map(|(count, name)| format!("{count}{name}")).collect::<Vec<_>>().join(", ");
     match node.volumes.iter().filter(|volume| volume.failed).count() {
         0 => text,
@@ -301,7 +303,7 @@ fn disks(node: &NodeInfo) -> String {
 /// The JSON output for a datanode. Fields that Apache Ozone also has use its names.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Node {
+struct NodeJson {
     id: String,
     host_name: String,
     port: u32,
@@ -322,14 +324,14 @@ struct Node {
     percent_done: Option<u64>,
     /// The reasons why that operation has not finished. Only `status` fills this in.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    waits: Vec<leaving::Reason>,
+    waits: Vec<drain::ReasonJson>,
     version: String,
-    volumes: Vec<Volume>,
+    volumes: Vec<VolumeJson>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Volume {
+struct VolumeJson {
     id: String,
     capacity: u64,
     used: u64,
@@ -339,10 +341,10 @@ struct Volume {
     media: &'static str,
 }
 
-impl From<&NodeInfo> for Node {
+impl From<&NodeInfo> for NodeJson {
     fn from(node: &NodeInfo) -> Self {
         let address = node.address.clone().unwrap_or_default();
-        let volumes = node.volumes.iter().map(|volume| Volume {
+        let volumes = node.volumes.iter().map(|volume| VolumeJson {
             id: DatanodeId::from_slice(&volume.volume)
                 .map_or_else(|_| hex::encode(&volume.volume), |id| id.to_string()),
             capacity: volume.capacity,
@@ -368,8 +370,8 @@ impl From<&NodeInfo> for Node {
             corrupt_blocks: node.corrupt_blocks,
             containers_left: node.containers_left,
             bytes_left: node.bytes_left,
-            percent_done: leaving::percent_done(node),
-            waits: node.waits.iter().map(leaving::Reason::from).collect(),
+            percent_done: drain::percent_done(node),
+            waits: node.waits.iter().map(drain::ReasonJson::from).collect(),
             version: node.version.clone(),
             volumes: volumes.collect(),
         }
@@ -384,14 +386,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_maintenance_lasts_hours_or_as_long_as_is_said() {
-        let ms = |text| hours(text).map(TimeSpan::as_millis);
+    fn maintenance_duration_defaults_to_hours() {
+        let ms = |text| parse_hours(text).map(TimeSpan::as_millis);
         assert_eq!([ms("0"), ms("2"), ms("90s")], [Ok(0), Ok(7_200_000), Ok(90_000)]);
-        assert!(hours("soon").is_err());
+        assert!(parse_hours("soon").is_err());
     }
 
     #[test]
-    fn a_datanode_for_people_and_programs() {
+    fn formats_datanode_as_table_and_json() {
         let volume = DiskVolumeReport {
             used: 1 << 20,
             available: 3 << 30,
@@ -426,7 +428,7 @@ mod tests {
                 "0"
             ]
         );
-        let json = serde_json::to_value(Node::from(&node)).unwrap();
+        let json = serde_json::to_value(NodeJson::from(&node)).unwrap();
         assert_eq!((&json["healthState"], &json["opState"]), (&"HEALTHY".into(), &"IN_SERVICE".into()));
         assert_eq!((&json["volumes"][1]["failed"], &json["volumes"][1]["media"]), (&true.into(), &"HDD".into()));
     }

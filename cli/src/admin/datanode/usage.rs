@@ -6,14 +6,14 @@ use clap::Args;
 use ozone_client::proto::scm::v1::{DiskVolumeReport, NodeInfo};
 use serde::Serialize;
 
-use super::{Which, place, uuid};
+use super::{NodeFilter, node_address, uuid};
 use crate::render::{self, Column};
 
 /// The arguments of `ozone admin datanode usageinfo`.
 #[derive(Args, Debug)]
 pub struct UsageArgs {
     #[command(flatten)]
-    pub(super) which: Which,
+    pub(super) which: NodeFilter,
     /// Sort by disk usage, fullest datanode first
     #[arg(short, long, conflicts_with = "least_used")]
     most_used: bool,
@@ -27,23 +27,23 @@ pub struct UsageArgs {
 
 impl UsageArgs {
     /// Returns the usage of `nodes`, sorted and truncated as the options request.
-    pub fn choose(&self, nodes: &[NodeInfo]) -> Vec<Usage> {
-        let mut all: Vec<Usage> = nodes.iter().map(Usage::from).collect();
-        let fullness = |usage: &Usage| (usage.used_percent * 100.0) as u64;
+    pub fn select(&self, nodes: &[NodeInfo]) -> Vec<NodeUsage> {
+        let mut usages: Vec<NodeUsage> = nodes.iter().map(NodeUsage::from).collect();
+        let fullness = |usage: &NodeUsage| (usage.used_percent * 100.0) as u64;
         if self.most_used {
-            all.sort_by_key(|usage| Reverse(fullness(usage)));
+            usages.sort_by_key(|usage| Reverse(fullness(usage)));
         } else if self.least_used {
-            all.sort_by_key(fullness);
+            usages.sort_by_key(fullness);
         }
-        all.truncate(self.count.map_or(usize::MAX, |count| count as usize));
-        all
+        usages.truncate(self.count.map_or(usize::MAX, |count| count as usize));
+        usages
     }
 }
 
 /// A datanode's disk usage in bytes, which is also the JSON output.
 #[derive(Clone, PartialEq, Serialize, Debug)]
 #[serde(rename_all = "camelCase")]
-pub struct Usage {
+pub struct NodeUsage {
     id: String,
     address: String,
     capacity: u64,
@@ -55,15 +55,15 @@ pub struct Usage {
     container_count: u32,
 }
 
-impl From<&NodeInfo> for Usage {
+impl From<&NodeInfo> for NodeUsage {
     fn from(node: &NodeInfo) -> Self {
         // Failed disk volumes contribute neither capacity nor usage.
         let disks = node.volumes.iter().filter(|volume| !volume.failed);
-        let sum = |of: fn(&DiskVolumeReport) -> u64| disks.clone().map(of).sum::<u64>();
+        let sum = |field: fn(&DiskVolumeReport) -> u64| disks.clone().map(field).sum::<u64>();
         let (capacity, remaining) = (sum(|volume| volume.capacity), sum(|volume| volume.available));
         Self {
             id: uuid(node),
-            address: place(node),
+            address: node_address(node),
             capacity,
             ozone_used: sum(|volume| volume.used),
             remaining,
@@ -73,7 +73,7 @@ impl From<&NodeInfo> for Usage {
     }
 }
 
-pub(super) fn describe(all: &[Usage]) -> String {
+pub(super) fn describe(usages: &[NodeUsage]) -> String {
     let columns = [
         Column::Text("DATANODE"),
         Column::Text("ADDRESS"),
@@ -83,12 +83,12 @@ pub(super) fn describe(all: &[Usage]) -> String {
         Column::Number("FULL"),
         Column::Number("CONTAINERS"),
     ];
-    let row = |usage: &Usage| {
+    let row = |usage: &NodeUsage| {
         let [capacity, used, remaining] = [usage.capacity, usage.ozone_used, usage.remaining].map(render::bytes);
         let (full, containers) = (format!("{:.1} %", usage.used_percent), usage.container_count.to_string());
         vec![usage.id.clone(), usage.address.clone(), capacity, used, remaining, full, containers]
     };
-    render::table(&columns, all.iter().map(row))
+    render::table(&columns, usages.iter().map(row))
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fullest_and_the_emptiest_are_found() {
+    fn sorts_by_usage_and_applies_count() {
         let node = |port: u32, available: u64| {
             let volume = DiskVolumeReport { capacity: 1000, used: 50, available, ..Default::default() };
             NodeInfo {
@@ -108,15 +108,19 @@ mod tests {
             }
         };
         let nodes = [node(1, 500), node(2, 100), node(3, 900)];
-        let chosen = |most_used, least_used, count| {
-            let which = Which::default();
-            let all = UsageArgs { which, most_used, least_used, count }.choose(&nodes);
+        let selected = |most_used, least_used, count| {
+            let which = NodeFilter::default();
+            let all = UsageArgs { which, most_used, least_used, count }.select(&nodes);
             all.into_iter().map(|usage| usage.address).collect::<Vec<_>>()
         };
-        assert_eq!(chosen(false, false, None), ["h:1", "h:2", "h:3"]);
-        assert_eq!(chosen(true, false, Some(2)), ["h:2", "h:1"]);
-        assert_eq!(chosen(false, true, Some(1)), ["h:3"]);
-        assert!(describe(&[Usage::from(&nodes[1])]).contains("1000 B"), "{}", describe(&[Usage::from(&nodes[1])]));
-        assert_eq!(Usage::from(&nodes[1]).used_percent, 90.0);
+        assert_eq!(selected(false, false, None), ["h:1", "h:2", "h:3"]);
+        assert_eq!(selected(true, false, Some(2)), ["h:2", "h:1"]);
+        assert_eq!(selected(false, true, Some(1)), ["h:3"]);
+        assert!(
+            describe(&[NodeUsage::from(&nodes[1])]).contains("1000 B"),
+            "{}",
+            describe(&[NodeUsage::from(&nodes[1])])
+        );
+        assert_eq!(NodeUsage::from(&nodes[1]).used_percent, 90.0);
     }
 }

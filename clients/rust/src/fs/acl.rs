@@ -16,7 +16,7 @@ use ozone_common::name::POSIX_ACL;
 use ozone_proto::om::v1 as om;
 
 use super::FileSystem;
-use super::path::Place;
+use super::path::ResolvedPath;
 use super::status::FileStatus;
 use crate::context::CallContext;
 
@@ -50,14 +50,23 @@ pub struct AclEntry {
 }
 
 impl AclEntry {
-    fn is_same(&self, other: &Self) -> bool {
+    fn has_same_key(&self, other: &Self) -> bool {
         (self.is_default, self.kind, &self.name) == (other.is_default, other.kind, &other.name)
     }
 }
 
 /// Formats permission bits in `rwx` notation, such as `r-x`.
-pub fn rights_text(rights: u8) -> String {
-    [(4, 'r'), (2, 'w'), (1, 'x')].map(|(bit, letter)| if rights & bit == 0 { '-' } else { letter }).iter().collect()
+pub fn format_permissions(permissions: u8) -> String {
+    [(4, 'r'), (2, 'w'), (1, 'x')]
+        .map(|(bit, letter)| if permissions & bit == 0 { '-' } else { letter })
+        .iter()
+        .collect()
+}
+
+/// Former name of [`format_permissions`].
+#[deprecated(note = "renamed to `format_permissions`")]
+pub fn rights_text(permissions: u8) -> String {
+    format_permissions(permissions)
 }
 
 impl fmt::Display for AclEntry {
@@ -69,7 +78,7 @@ impl fmt::Display for AclEntry {
             Kind::Mask => "mask",
             Kind::Other => "other",
         };
-        write!(f, "{scope}{kind}:{}:{}", self.name, rights_text(self.rights))
+        write!(f, "{scope}{kind}:{}:{}", self.name, format_permissions(self.rights))
     }
 }
 
@@ -79,7 +88,8 @@ impl FromStr for AclEntry {
     /// Parses `[default:]user|group|mask|other:[NAME][:rwx]`. If the permissions are omitted, as in a removal, the
     /// entry has none.
     fn from_str(text: &str) -> Result<Self, Error> {
-        let wrong = || Error::invalid(format!("Invalid <aclSpec> : `{text}`; expected an entry like `user:alice:r-x`"));
+        let invalid =
+            || Error::invalid(format!("Invalid <aclSpec> : `{text}`; expected an entry like `user:alice:r-x`"));
         let (is_default, rest) = text.strip_prefix("default:").map_or((false, text), |rest| (true, rest));
         let mut parts = rest.split(':');
         let kind = match parts.next() {
@@ -87,24 +97,24 @@ impl FromStr for AclEntry {
             Some("group") => Kind::Group,
             Some("mask") => Kind::Mask,
             Some("other") => Kind::Other,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         let name = parts.next().unwrap_or_default().to_owned();
         let letters = parts.next().unwrap_or_default();
         if parts.next().is_some() || !matches!(kind, Kind::User | Kind::Group) && !name.is_empty() {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let mut rights = 0;
+        let mut permissions = 0;
         for letter in letters.chars() {
-            rights |= match letter {
+            permissions |= match letter {
                 'r' => 4,
                 'w' => 2,
                 'x' => 1,
                 '-' => 0,
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             };
         }
-        Ok(Self { is_default, kind, name, rights })
+        Ok(Self { is_default, kind, name, rights: permissions })
     }
 }
 
@@ -132,9 +142,9 @@ pub enum AclChange {
 }
 
 /// Returns the full ACL: the stored entries plus the entries that the permission bits represent, including the mask.
-fn whole(mode: u32, stored: &[AclEntry]) -> Vec<AclEntry> {
+fn full_acl(mode: u32, stored: &[AclEntry]) -> Vec<AclEntry> {
     let bits = |shift: u32| (mode >> shift & 7) as u8;
-    let entry = |kind, rights| AclEntry { is_default: false, kind, name: String::new(), rights };
+    let entry = |kind, permissions| AclEntry { is_default: false, kind, name: String::new(), rights: permissions };
     let mut all = stored.to_vec();
     all.extend([entry(Kind::User, bits(6)), entry(Kind::Other, bits(0))]);
     let has_mask = stored.iter().any(|entry| !entry.is_default);
@@ -144,22 +154,27 @@ fn whole(mode: u32, stored: &[AclEntry]) -> Vec<AclEntry> {
 }
 
 /// Splits a full ACL into the permission bits and the entries that are stored separately.
-fn split(mode: u32, all: Vec<AclEntry>) -> (u32, Vec<AclEntry>) {
-    let of = |kind| {
-        let own = |entry: &&AclEntry| !entry.is_default && entry.kind == kind && entry.name.is_empty();
-        all.iter().find(own).map(|entry| u32::from(entry.rights))
+fn split_acl(mode: u32, all: Vec<AclEntry>) -> (u32, Vec<AclEntry>) {
+    let permissions_of = |kind| {
+        let is_unnamed = |entry: &&AclEntry| !entry.is_default && entry.kind == kind && entry.name.is_empty();
+        all.iter().find(is_unnamed).map(|entry| u32::from(entry.rights))
     };
-    let (user, group, mask, other) = (of(Kind::User), of(Kind::Group), of(Kind::Mask), of(Kind::Other));
+    let (user, group, mask, other) = (
+        permissions_of(Kind::User),
+        permissions_of(Kind::Group),
+        permissions_of(Kind::Mask),
+        permissions_of(Kind::Other),
+    );
     let bits = user.unwrap_or(0) << 6 | mask.or(group).unwrap_or(0) << 3 | other.unwrap_or(0);
-    let stored = |entry: &AclEntry| {
-        let is_bits = match entry.kind {
+    let is_stored = |entry: &AclEntry| {
+        let is_in_mode = match entry.kind {
             Kind::User => entry.name.is_empty(),
             Kind::Group => entry.name.is_empty() && mask.is_none(),
             Kind::Mask | Kind::Other => true,
         };
-        entry.is_default || !is_bits
+        entry.is_default || !is_in_mode
     };
-    (mode & !0o777 | bits, all.into_iter().filter(stored).collect())
+    (mode & !0o777 | bits, all.into_iter().filter(is_stored).collect())
 }
 
 /// Applies `change` to an ACL, and returns the new permission bits and stored entries.
@@ -168,15 +183,15 @@ fn split(mode: u32, all: Vec<AclEntry>) -> (u32, Vec<AclEntry>) {
 /// `InvalidArgument` if the result would lack the owner, group or other entry or a required mask, or would have
 /// duplicate or too many entries.
 fn change(mode: u32, stored: &[AclEntry], change: AclChange) -> Result<(u32, Vec<AclEntry>), Error> {
-    let mut all = whole(mode, stored);
-    let named = match change {
+    let mut all = full_acl(mode, stored);
+    let specified = match change {
         AclChange::Modify(entries) => {
-            all.retain(|old| !entries.iter().any(|new| new.is_same(old)));
+            all.retain(|old| !entries.iter().any(|new| new.has_same_key(old)));
             all.extend(entries.iter().cloned());
             entries
         }
         AclChange::Remove(entries) => {
-            all.retain(|old| !entries.iter().any(|gone| gone.is_same(old)));
+            all.retain(|old| !entries.iter().any(|removed| removed.has_same_key(old)));
             entries
         }
         AclChange::Set(entries) => {
@@ -196,32 +211,33 @@ fn change(mode: u32, stored: &[AclEntry], change: AclChange) -> Result<(u32, Vec
     };
     if all.iter().any(|entry| entry.is_default) {
         for kind in [Kind::User, Kind::Group, Kind::Other] {
-            let of = |is_default| AclEntry { is_default, kind, name: String::new(), rights: 0 };
-            if !all.iter().any(|entry| entry.is_same(&of(true))) {
-                let rights = all.iter().find(|entry| entry.is_same(&of(false))).map_or(0, |entry| entry.rights);
-                all.push(AclEntry { rights, ..of(true) });
+            let base_entry = |is_default| AclEntry { is_default, kind, name: String::new(), rights: 0 };
+            if !all.iter().any(|entry| entry.has_same_key(&base_entry(true))) {
+                let permissions =
+                    all.iter().find(|entry| entry.has_same_key(&base_entry(false))).map_or(0, |entry| entry.rights);
+                all.push(AclEntry { rights: permissions, ..base_entry(true) });
             }
         }
     }
     for is_default in [false, true] {
         let mask = AclEntry { is_default, kind: Kind::Mask, name: String::new(), rights: 0 };
-        let touched = named.iter().any(|entry| entry.is_default == is_default);
-        let told = named.iter().any(|entry| entry.is_same(&mask));
-        let bounded =
+        let is_scope_changed = specified.iter().any(|entry| entry.is_default == is_default);
+        let is_mask_specified = specified.iter().any(|entry| entry.has_same_key(&mask));
+        let is_masked =
             |entry: &&AclEntry| entry.is_default == is_default && (entry.kind == Kind::Group || !entry.name.is_empty());
-        let needed = all.iter().any(|entry| entry.is_default == is_default && !entry.name.is_empty());
-        let there = all.iter().any(|entry| entry.is_same(&mask));
-        if told && !there && needed {
+        let needs_mask = all.iter().any(|entry| entry.is_default == is_default && !entry.name.is_empty());
+        let has_mask = all.iter().any(|entry| entry.has_same_key(&mask));
+        if is_mask_specified && !has_mask && needs_mask {
             return Err(Error::invalid("Invalid ACL: mask is required and cannot be deleted."));
         }
-        if touched && !told && (needed || there) {
-            let rights = all.iter().filter(bounded).fold(0, |all, entry| all | entry.rights);
-            all.retain(|entry| !entry.is_same(&mask));
-            all.push(AclEntry { rights, ..mask });
+        if is_scope_changed && !is_mask_specified && (needs_mask || has_mask) {
+            let permissions = all.iter().filter(is_masked).fold(0, |all, entry| all | entry.rights);
+            all.retain(|entry| !entry.has_same_key(&mask));
+            all.push(AclEntry { rights: permissions, ..mask });
         }
     }
     all.sort_unstable();
-    if all.windows(2).any(|pair| pair[0].is_same(&pair[1])) {
+    if all.windows(2).any(|pair| pair[0].has_same_key(&pair[1])) {
         return Err(Error::invalid("Invalid ACL: multiple entries with same scope, type and name."));
     }
     for kind in [Kind::User, Kind::Group, Kind::Other] {
@@ -229,13 +245,13 @@ fn change(mode: u32, stored: &[AclEntry], change: AclChange) -> Result<(u32, Vec
             return Err(Error::invalid("Invalid ACL: the user, group and other entries are required."));
         }
     }
-    let most = [false, true].map(|scope| all.iter().filter(|entry| entry.is_default == scope).count());
-    if let Some(count) = most.into_iter().find(|count| *count > ENTRIES_MAX) {
+    let counts = [false, true].map(|scope| all.iter().filter(|entry| entry.is_default == scope).count());
+    if let Some(count) = counts.into_iter().find(|count| *count > ENTRIES_MAX) {
         return Err(Error::invalid(format!(
             "Invalid ACL: ACL has {count} entries, which exceeds maximum of {ENTRIES_MAX}."
         )));
     }
-    Ok(split(mode, all))
+    Ok(split_acl(mode, all))
 }
 
 impl FileStatus {
@@ -263,17 +279,22 @@ impl FileSystem {
     ///
     /// # Errors
     /// `InvalidArgument` if the resulting ACL is invalid, or any error of [`FileSystem::set_attributes`].
-    pub async fn change_acl(&self, ctx: &CallContext, place: &Place, wanted: AclChange) -> Result<(), Error> {
-        let status = self.status(ctx, place).await?;
+    pub async fn change_acl(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        acl_change: AclChange,
+    ) -> Result<(), Error> {
+        let status = self.status(ctx, location).await?;
         let default_on_file =
             |entries: &Vec<AclEntry>| !status.is_directory && entries.iter().any(|entry| entry.is_default);
-        if let AclChange::Modify(entries) | AclChange::Set(entries) = &wanted
+        if let AclChange::Modify(entries) | AclChange::Set(entries) = &acl_change
             && default_on_file(entries)
         {
             return Err(Error::invalid("Invalid ACL: only directories may have a default ACL."));
         }
         let before = status.acl();
-        let (mode, stored) = change(status.mode, &before, wanted)?;
+        let (mode, stored) = change(status.mode, &before, acl_change)?;
         let text = stored.iter().map(AclEntry::to_string).collect::<Vec<_>>().join(",");
         let (extended, removed) = match (text.is_empty(), before.is_empty()) {
             (true, true) => Default::default(),
@@ -281,7 +302,7 @@ impl FileSystem {
             (false, _) => ([(POSIX_ACL.to_owned(), Bytes::from(text))].into(), Vec::new()),
         };
         let set = om::SetAttributes { mode: Some(mode), extended, removed, ..om::SetAttributes::default() };
-        self.set_attributes(ctx, place, set).await
+        self.set_attributes(ctx, location, set).await
     }
 }
 
@@ -290,7 +311,7 @@ mod tests {
     use super::*;
 
     /// Applies `changes` in order, and returns the resulting mode and stored entries.
-    fn after(mode: u32, changes: Vec<AclChange>) -> Result<(u32, String), Error> {
+    fn apply_all(mode: u32, changes: Vec<AclChange>) -> Result<(u32, String), Error> {
         let (mut mode, mut stored) = (mode, Vec::new());
         for step in changes {
             (mode, stored) = change(mode, &stored, step)?;
@@ -299,11 +320,11 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_as_hdfs_has_them() {
+    fn changes_match_hdfs() {
         use AclChange::{Modify, Remove, RemoveAll, RemoveDefault, Set};
         let list = |text: &str| parse(text).unwrap();
         let bob = || Modify(list("user:bob:rwx"));
-        for (changes, mode, told) in [
+        for (changes, mode, expected) in [
             (vec![], 0o750, ""),
             (vec![bob()], 0o770, "user:bob:rwx,group::r-x"),
             (vec![Modify(list("user:bob:rwx,mask::r--"))], 0o740, "user:bob:rwx,group::r-x"),
@@ -319,27 +340,27 @@ mod tests {
             ),
             (vec![Modify(list("default:user:carol:r-x")), bob(), RemoveDefault], 0o770, "user:bob:rwx,group::r-x"),
         ] {
-            assert_eq!(after(0o750, changes.clone()).unwrap(), (mode, told.to_owned()), "{changes:?}");
+            assert_eq!(apply_all(0o750, changes.clone()).unwrap(), (mode, expected.to_owned()), "{changes:?}");
         }
-        for wrong in [
+        for invalid in [
             Set(list("user::rwx,group::r-x")),
             Remove(list("other::")),
             Modify(list("user:bob:r,user:bob:w")),
             Modify((0..ENTRIES_MAX).map(|n| format!("user:u{n}:r").parse().unwrap()).collect()),
         ] {
-            assert!(after(0o750, vec![wrong.clone()]).is_err(), "{wrong:?}");
+            assert!(apply_all(0o750, vec![invalid.clone()]).is_err(), "{invalid:?}");
         }
-        assert!(after(0o750, vec![bob(), Remove(list("mask::"))]).is_err());
+        assert!(apply_all(0o750, vec![bob(), Remove(list("mask::"))]).is_err());
     }
 
     #[test]
-    fn entries_read_back_or_are_refused() {
+    fn parses_valid_entries_and_rejects_invalid_ones() {
         for text in ["user::rwx", "default:group:dev:r-x", "mask::---", "other::--x"] {
             assert_eq!(text.parse::<AclEntry>().unwrap().to_string(), text);
         }
-        for wrong in ["", "bob", "user", "user:a:rwxq", "mask:a:r", "user:a:r:w", "owner::r"] {
-            let outcome = wrong.parse::<AclEntry>();
-            assert!(outcome.is_err() || wrong == "user", "{wrong}");
+        for invalid in ["", "bob", "user", "user:a:rwxq", "mask:a:r", "user:a:r:w", "owner::r"] {
+            let outcome = invalid.parse::<AclEntry>();
+            assert!(outcome.is_err() || invalid == "user", "{invalid}");
         }
     }
 }

@@ -17,15 +17,15 @@ pub const BYTES_PER_CRC: usize = 512;
 #[derive(Default)]
 pub struct BlockChecksum {
     /// Trailing bytes that do not yet fill a chunk of [`BYTES_PER_CRC`] bytes.
-    rest: Vec<u8>,
-    crcs: Context,
+    pending: Vec<u8>,
+    crc_digest: Context,
     count: u64,
-    whole: u32,
+    combined_crc: u32,
 }
 
 /// The checksums of a block, as returned by [`BlockChecksum::finish`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Finished {
+pub struct BlockDigest {
     /// MD5 of the concatenated CRCs, each encoded as four big-endian bytes.
     pub md5: [u8; 16],
     /// Number of CRCs.
@@ -34,37 +34,41 @@ pub struct Finished {
     pub crc32c: u32,
 }
 
+/// Former name of [`BlockDigest`].
+#[deprecated(note = "renamed to `BlockDigest`")]
+pub type Finished = BlockDigest;
+
 impl BlockChecksum {
     /// Adds the next bytes of the block.
     pub fn update(&mut self, mut bytes: &[u8]) {
-        if !self.rest.is_empty() {
-            let (first, others) = bytes.split_at(bytes.len().min(BYTES_PER_CRC - self.rest.len()));
-            self.rest.extend_from_slice(first);
+        if !self.pending.is_empty() {
+            let (first, others) = bytes.split_at(bytes.len().min(BYTES_PER_CRC - self.pending.len()));
+            self.pending.extend_from_slice(first);
             bytes = others;
-            if self.rest.len() == BYTES_PER_CRC {
-                let full = std::mem::take(&mut self.rest);
+            if self.pending.len() == BYTES_PER_CRC {
+                let full = std::mem::take(&mut self.pending);
                 self.add(&full);
             }
         }
-        let mut stretches = bytes.chunks_exact(BYTES_PER_CRC);
-        stretches.by_ref().for_each(|stretch| self.add(stretch));
-        self.rest.extend_from_slice(stretches.remainder());
+        let mut chunks = bytes.chunks_exact(BYTES_PER_CRC);
+        chunks.by_ref().for_each(|chunk| self.add(chunk));
+        self.pending.extend_from_slice(chunks.remainder());
     }
 
-    fn add(&mut self, stretch: &[u8]) {
-        let crc = crc32c(stretch);
-        self.crcs.update(&crc.to_be_bytes());
+    fn add(&mut self, chunk: &[u8]) {
+        let crc = crc32c(chunk);
+        self.crc_digest.update(&crc.to_be_bytes());
         self.count += 1;
-        self.whole = crc32c_combine(self.whole, crc, stretch.len() as u64);
+        self.combined_crc = crc32c_combine(self.combined_crc, crc, chunk.len() as u64);
     }
 
     /// Returns the checksums of all bytes that were added.
-    pub fn finish(mut self) -> Finished {
-        let rest = std::mem::take(&mut self.rest);
+    pub fn finish(mut self) -> BlockDigest {
+        let rest = std::mem::take(&mut self.pending);
         if !rest.is_empty() {
             self.add(&rest);
         }
-        Finished { md5: self.crcs.finish(), count: self.count, crc32c: self.whole }
+        BlockDigest { md5: self.crc_digest.finish(), count: self.count, crc32c: self.combined_crc }
     }
 }
 
@@ -83,21 +87,22 @@ impl FileChecksum {
     /// # Errors
     /// Any error of [`KeyReader::next`].
     pub async fn read(status: &FileStatus, mut reader: Option<KeyReader>) -> Result<Self, Error> {
-        let (mut blocks, mut sum, mut room) = (Blocks::default(), BlockChecksum::default(), status.block_size);
+        let (mut blocks, mut sum, mut block_remaining) =
+            (FileHasher::default(), BlockChecksum::default(), status.block_size);
         while let Some(reader) = &mut reader
             && let Some(mut bytes) = reader.next().await?
         {
             while !bytes.is_empty() {
-                let taken = bytes.split_to(bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX)));
+                let taken = bytes.split_to(bytes.len().min(usize::try_from(block_remaining).unwrap_or(usize::MAX)));
                 sum.update(&taken);
-                room -= taken.len() as u64;
-                if room == 0 {
+                block_remaining -= taken.len() as u64;
+                if block_remaining == 0 {
                     blocks.add(std::mem::take(&mut sum).finish());
-                    room = status.block_size;
+                    block_remaining = status.block_size;
                 }
             }
         }
-        if room < status.block_size {
+        if block_remaining < status.block_size {
             blocks.add(sum.finish());
         }
         Ok(blocks.finish())
@@ -106,17 +111,17 @@ impl FileChecksum {
 
 /// Combines the digests of a file's blocks. It uses constant memory, because a block can be as small as 512 bytes.
 #[derive(Default)]
-struct Blocks {
+struct FileHasher {
     digests: Context,
     count: u64,
     /// Number of CRCs in the first block.
-    crcs: u64,
+    crcs_per_block: u64,
 }
 
-impl Blocks {
-    fn add(&mut self, block: Finished) {
+impl FileHasher {
+    fn add(&mut self, block: BlockDigest) {
         if self.count == 0 {
-            self.crcs = block.count;
+            self.crcs_per_block = block.count;
         }
         self.digests.update(&block.md5);
         self.count += 1;
@@ -124,7 +129,7 @@ impl Blocks {
 
     /// Computes the result in the same way as Hadoop's `FileChecksumHelper`.
     fn finish(mut self) -> FileChecksum {
-        let per_block = if self.count > 1 { self.crcs } else { 0 };
+        let per_block = if self.count > 1 { self.crcs_per_block } else { 0 };
         let (per_crc, crc) = if self.count == 0 { (0_u32, "CRC32") } else { (BYTES_PER_CRC as u32, "CRC32C") };
         // Hadoop hashes its whole buffer, including the unused part. The buffer starts with space for two digests and
         // grows by doubling.
@@ -146,14 +151,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digests_of_blocks_are_padded_as_by_hadoop() {
+    fn pads_block_digests_like_hadoop() {
         for (length, algorithm, digest) in [
             (0, "MD5-of-0MD5-of-0CRC32", 0x70bc8f4b72a86921468bf8e8441dce51_u128),
             (1024, "MD5-of-0MD5-of-512CRC32C", 0x481cad00f02e1353f5d7991b24312f1d),
             (2048, "MD5-of-2MD5-of-512CRC32C", 0x64350a2aa272178605db81af824f75a5),
             (2049, "MD5-of-2MD5-of-512CRC32C", 0xc09de526e5a28dfef5184cc29e3ed241),
         ] {
-            let mut blocks = Blocks::default();
+            let mut blocks = FileHasher::default();
             for bytes in vec![b'x'; length].chunks(1024) {
                 let mut sum = BlockChecksum::default();
                 sum.update(bytes);
@@ -176,7 +181,7 @@ mod tests {
             let mut checksum = BlockChecksum::default();
             cuts.windows(2).for_each(|cut| checksum.update(&bytes[cut[0]..cut[1]]));
             let crcs: Vec<u8> = bytes.chunks(BYTES_PER_CRC).flat_map(|chunk| crc32c(chunk).to_be_bytes()).collect();
-            let expected = Finished { md5: md5(&crcs), count: crcs.len() as u64 / 4, crc32c: crc32c(&bytes) };
+            let expected = BlockDigest { md5: md5(&crcs), count: crcs.len() as u64 / 4, crc32c: crc32c(&bytes) };
             prop_assert_eq!(checksum.finish(), expected);
         }
     }

@@ -7,7 +7,7 @@
 //! [`FileSystem::move_to`] implements the rules of Hadoop's legacy rename, which returns `false` instead of an error.
 
 pub mod acl;
-mod buckets;
+mod bucket_cache;
 pub mod checksum;
 pub mod path;
 pub mod status;
@@ -18,8 +18,8 @@ use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1 as om;
 
-use self::buckets::Buckets;
-use self::path::{Place, Root};
+use self::bucket_cache::BucketCache;
+use self::path::{ResolvedPath, Root};
 use self::status::FileStatus;
 pub use self::write::Creation;
 use crate::client::Client;
@@ -59,7 +59,7 @@ const PAGE: u32 = 1000;
 pub struct FileSystem {
     client: Client,
     root: Root,
-    buckets: Buckets,
+    bucket_cache: BucketCache,
 }
 
 /// One page of a directory listing.
@@ -85,7 +85,7 @@ pub struct Summary {
 impl FileSystem {
     /// Creates a filesystem whose `/` is `root`.
     pub fn new(client: Client, root: Root) -> Self {
-        Self { client, root, buckets: Buckets::default() }
+        Self { client, root, bucket_cache: BucketCache::default() }
     }
 
     /// Returns a filesystem that shares this one's client and cache, and whose `/` is `root`.
@@ -102,7 +102,7 @@ impl FileSystem {
     ///
     /// # Errors
     /// `InvalidPath` if the path is relative or has a `.` or `..` component.
-    pub fn find(&self, path: &str) -> Result<Place, Error> {
+    pub fn find(&self, path: &str) -> Result<ResolvedPath, Error> {
         self.root.find(path)
     }
 
@@ -111,7 +111,7 @@ impl FileSystem {
     /// # Errors
     /// `BucketNotFound` or `VolumeNotFound` if the bucket or its volume does not exist.
     pub async fn bucket(&self, ctx: &CallContext, address: &om::BucketAddress) -> Result<om::BucketInfo, Error> {
-        self.buckets.get(&self.client, ctx, address).await
+        self.bucket_cache.get(&self.client, ctx, address).await
     }
 
     /// Returns the status of a file or directory.
@@ -127,14 +127,14 @@ impl FileSystem {
     /// println!("{} bytes, owner {}, mode {:o}", status.length, status.owner, status.mode);
     /// # Ok(()) }
     /// ```
-    pub async fn status(&self, ctx: &CallContext, place: &Place) -> Result<FileStatus, Error> {
-        match place {
-            Place::Top => Ok(FileStatus::directory(Bytes::new(), String::new(), 0)),
-            Place::Volume(volume) => {
+    pub async fn status(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<FileStatus, Error> {
+        match location {
+            ResolvedPath::Top => Ok(FileStatus::directory(Bytes::new(), String::new(), 0)),
+            ResolvedPath::Volume(volume) => {
                 let info = self.client.info_volume(ctx, om::InfoVolume { volume: volume.clone() }).await?;
                 Ok(FileStatus::directory(info.name.into(), info.owner, info.modified_ms))
             }
-            Place::In(bucket, path) => {
+            ResolvedPath::In(bucket, path) => {
                 let request = om::GetStatus { bucket: Some(bucket.clone()), path: path.clone() };
                 let info = self.client.get_status(ctx, request).await?.info;
                 Ok(info.ok_or_else(|| Error::internal("the OM's response to GetStatus has no key info"))?.into())
@@ -146,12 +146,18 @@ impl FileSystem {
     ///
     /// # Errors
     /// Any other error of [`FileSystem::status`].
-    pub async fn look(&self, ctx: &CallContext, place: &Place) -> Result<Option<FileStatus>, Error> {
-        match self.status(ctx, place).await {
+    pub async fn try_status(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<Option<FileStatus>, Error> {
+        match self.status(ctx, location).await {
             Ok(status) => Ok(Some(status)),
-            Err(error) if is_absent(&error) => Ok(None),
+            Err(error) if is_not_found(&error) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Former name of [`Self::try_status`].
+    #[deprecated(note = "renamed to `try_status`")]
+    pub async fn look(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<Option<FileStatus>, Error> {
+        self.try_status(ctx, location).await
     }
 
     /// Returns one page of a directory's direct children, starting after the name `after`.
@@ -161,17 +167,23 @@ impl FileSystem {
     ///
     /// # Errors
     /// The same as [`FileSystem::status`].
-    pub async fn list(&self, ctx: &CallContext, place: &Place, after: &[u8], limit: u32) -> Result<Listing, Error> {
+    pub async fn list(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        after: &[u8],
+        limit: u32,
+    ) -> Result<Listing, Error> {
         let start_after = || String::from_utf8_lossy(after).into_owned();
-        match place {
-            Place::Top => {
+        match location {
+            ResolvedPath::Top => {
                 let request = om::ListVolumes { prefix: String::new(), start_after: start_after(), limit };
                 let page = self.client.list_volumes(ctx, request).await?;
                 let entry =
                     |info: om::VolumeInfo| FileStatus::directory(info.name.into(), info.owner, info.modified_ms);
                 Ok(Listing { entries: page.volumes.into_iter().map(entry).collect(), more: page.truncated })
             }
-            Place::Volume(volume) => {
+            ResolvedPath::Volume(volume) => {
                 let request = om::ListBuckets {
                     volume: volume.clone(),
                     start_after: start_after(),
@@ -185,31 +197,33 @@ impl FileSystem {
                 };
                 Ok(Listing { entries: page.buckets.into_iter().map(entry).collect(), more: page.truncated })
             }
-            Place::In(..) if self.root.is_shadowed(place) && self.status(ctx, place).await?.is_directory => {
+            ResolvedPath::In(..)
+                if self.root.is_shadowed(location) && self.status(ctx, location).await?.is_directory =>
+            {
                 Ok(Listing::default())
             }
-            Place::In(bucket, path) => {
+            ResolvedPath::In(bucket, path) => {
                 // A directory sorts as `name/`. Resume from there, because names that continue with a character lower
                 // than `/` were already listed.
                 let mut start_after = after.to_vec();
-                if !after.is_empty() && self.is_known_directory(ctx, &place.join(after)?).await? {
+                if !after.is_empty() && self.is_visible_directory(ctx, &location.join(after)?).await? {
                     start_after.push(b'/');
                 }
-                let (of, path) = (Some(bucket.clone()), path.clone());
-                let request = om::ListStatus { bucket: of, path, start_after: start_after.into(), limit };
+                let (address, path) = (Some(bucket.clone()), path.clone());
+                let request = om::ListStatus { bucket: address, path, start_after: start_after.into(), limit };
                 match self.client.list_status(ctx, request).await {
                     Ok(page) => {
                         let mut entries: Vec<FileStatus> = page.keys.into_iter().map(FileStatus::from).collect();
                         // If the caller may not stat the directory `after`, the OM lists it again. Skip it.
-                        let again = entries.iter().position(|entry| entry.is_directory && entry.name == after);
-                        entries.drain(..again.map_or(0, |at| at + 1));
+                        let repeated = entries.iter().position(|entry| entry.is_directory && entry.name == after);
+                        entries.drain(..repeated.map_or(0, |index| index + 1));
                         if page.truncated {
                             entries.truncate(resumable_count(&entries));
                         }
                         Ok(Listing { entries, more: page.truncated })
                     }
                     Err(error) if error.code == ErrorCode::NotADirectory => {
-                        let file = FileStatus { name: Bytes::new(), ..self.status(ctx, place).await? };
+                        let file = FileStatus { name: Bytes::new(), ..self.status(ctx, location).await? };
                         Ok(Listing { entries: if after.is_empty() { vec![file] } else { Vec::new() }, more: false })
                     }
                     Err(error) => Err(error),
@@ -239,13 +253,13 @@ impl FileSystem {
     pub fn entries<'a>(
         &'a self,
         context: impl Fn() -> CallContext + Send + 'a,
-        place: &'a Place,
+        location: &'a ResolvedPath,
     ) -> BoxStream<'a, Result<FileStatus, Error>> {
         let pages = stream::try_unfold(Some(Bytes::new()), move |after: Option<Bytes>| {
-            let wanted = after.map(|after| (context(), after));
+            let next_request = after.map(|after| (context(), after));
             async move {
-                let Some((ctx, after)) = wanted else { return Ok(None) };
-                let page = self.list(&ctx, place, &after, PAGE).await?;
+                let Some((ctx, after)) = next_request else { return Ok(None) };
+                let page = self.list(&ctx, location, &after, PAGE).await?;
                 let next = match page.entries.last() {
                     _ if !page.more => None,
                     Some(last) => Some(last.name.clone()),
@@ -259,10 +273,10 @@ impl FileSystem {
 
     /// Returns whether `location` is a directory. Returns `false` if the caller may not stat it, which is possible even
     /// if the caller may list its parent.
-    async fn is_known_directory(&self, ctx: &CallContext, place: &Place) -> Result<bool, Error> {
-        match self.look(ctx, place).await {
+    async fn is_visible_directory(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<bool, Error> {
+        match self.try_status(ctx, location).await {
             Err(error) if error.code == ErrorCode::PermissionDenied => Ok(false),
-            found => Ok(found?.is_some_and(|it| it.is_directory)),
+            found => Ok(found?.is_some_and(|status| status.is_directory)),
         }
     }
 
@@ -285,43 +299,48 @@ impl FileSystem {
     pub async fn make_directory(
         &self,
         ctx: &CallContext,
-        place: &Place,
+        location: &ResolvedPath,
         mode: u32,
         only_last: bool,
     ) -> Result<(), Error> {
-        place.check_new()?;
-        let or_there = async |made: Result<(), Error>| match made.as_ref().map_err(|error| error.code) {
+        location.validate_for_create()?;
+        let ignore_existing = async |created: Result<(), Error>| match created.as_ref().map_err(|error| error.code) {
             Err(ErrorCode::VolumeAlreadyExists | ErrorCode::BucketAlreadyExists) => Ok(()),
             // The OM checks the create permission first, but the caller does not need it for an existing directory.
-            Err(ErrorCode::PermissionDenied) if self.is_known_directory(ctx, place).await? => Ok(()),
-            _ => made,
+            Err(ErrorCode::PermissionDenied) if self.is_visible_directory(ctx, location).await? => Ok(()),
+            _ => created,
         };
-        match place {
-            Place::Top => Ok(()),
-            Place::Volume(volume) => {
+        match location {
+            ResolvedPath::Top => Ok(()),
+            ResolvedPath::Volume(volume) => {
                 let request = om::CreateVolume { volume: volume.clone(), ..om::CreateVolume::default() };
-                or_there(self.client.create_volume(ctx, request).await.map(drop)).await
+                ignore_existing(self.client.create_volume(ctx, request).await.map(drop)).await
             }
-            Place::In(bucket, path) if path.is_empty() => {
+            ResolvedPath::In(bucket, path) if path.is_empty() => {
                 let request = om::CreateBucket {
                     address: Some(bucket.clone()),
                     layout: "FILE_SYSTEM_OPTIMIZED".into(),
                     create_volume: !only_last,
                     ..om::CreateBucket::default()
                 };
-                or_there(self.client.create_bucket(ctx, request).await.map(drop)).await
+                ignore_existing(self.client.create_bucket(ctx, request).await.map(drop)).await
             }
-            Place::In(bucket, path) => {
+            ResolvedPath::In(bucket, path) => {
                 let attributes = status::attributes(mode, true, 0);
                 let request =
                     om::CreateDirectory { bucket: Some(bucket.clone()), path: path.clone(), attributes, only_last };
                 match self.client.create_directory(ctx, request.clone()).await {
                     Err(Error { code: ErrorCode::BucketNotFound | ErrorCode::VolumeNotFound, .. }) if !only_last => {
-                        Box::pin(self.make_directory(ctx, &Place::In(bucket.clone(), Bytes::new()), mode, false))
-                            .await?;
+                        Box::pin(self.make_directory(
+                            ctx,
+                            &ResolvedPath::In(bucket.clone(), Bytes::new()),
+                            mode,
+                            false,
+                        ))
+                        .await?;
                         self.client.create_directory(ctx, request).await.map(drop)
                     }
-                    made => made.map(drop),
+                    created => created.map(drop),
                 }
             }
         }
@@ -352,13 +371,13 @@ impl FileSystem {
     pub async fn rename(
         &self,
         ctx: &CallContext,
-        from: &Place,
-        to: &Place,
+        from: &ResolvedPath,
+        to: &ResolvedPath,
         replace: bool,
         call: u64,
     ) -> Result<(), Error> {
-        to.check_new()?;
-        let (Place::In(bucket, from), Place::In(other, to)) = (from, to) else {
+        to.validate_for_create()?;
+        let (ResolvedPath::In(bucket, from), ResolvedPath::In(other, to)) = (from, to) else {
             return Err(Error::invalid("volumes and buckets cannot be renamed"));
         };
         if bucket != other {
@@ -382,27 +401,33 @@ impl FileSystem {
     pub async fn move_to(
         &self,
         ctx: &CallContext,
-        from: &Place,
-        to: &Place,
+        from: &ResolvedPath,
+        to: &ResolvedPath,
         call: u64,
-    ) -> Result<Option<Place>, Error> {
+    ) -> Result<Option<ResolvedPath>, Error> {
         if from == to {
-            return Ok(self.look(ctx, from).await?.filter(|it| !it.is_directory).map(|_| to.clone()));
+            return Ok(self.try_status(ctx, from).await?.filter(|status| !status.is_directory).map(|_| to.clone()));
         }
         // The target usually does not exist, so try the rename first and save a request.
         if let Some(to) = self.try_rename(ctx, from, to.clone(), call).await? {
             return Ok(Some(to));
         }
-        match self.look(ctx, to).await {
+        match self.try_status(ctx, to).await {
             Ok(Some(target)) if target.is_directory => self.try_rename(ctx, from, to.join(from.name())?, call).await,
             Err(error) if error.code != ErrorCode::NotADirectory => Err(error),
             _ => Ok(None),
         }
     }
 
-    async fn try_rename(&self, ctx: &CallContext, from: &Place, to: Place, call: u64) -> Result<Option<Place>, Error> {
+    async fn try_rename(
+        &self,
+        ctx: &CallContext,
+        from: &ResolvedPath,
+        to: ResolvedPath,
+        call: u64,
+    ) -> Result<Option<ResolvedPath>, Error> {
         match self.rename(ctx, from, &to, false, call).await {
-            Err(error) if is_absent(&error) => Ok(None),
+            Err(error) if is_not_found(&error) => Ok(None),
             Ok(()) => Ok(Some(to)),
             Err(error) => match error.code {
                 ErrorCode::KeyAlreadyExists
@@ -433,17 +458,17 @@ impl FileSystem {
     /// }
     /// # Ok(()) }
     /// ```
-    pub async fn delete(&self, ctx: &CallContext, place: &Place, recursive: bool) -> Result<bool, Error> {
-        let deleted = match place {
-            Place::In(bucket, path) if !path.is_empty() => {
+    pub async fn delete(&self, ctx: &CallContext, location: &ResolvedPath, recursive: bool) -> Result<bool, Error> {
+        let deleted = match location {
+            ResolvedPath::In(bucket, path) if !path.is_empty() => {
                 let (bucket, path) = (Some(bucket.clone()), path.clone());
                 let request = om::DeletePath { bucket, path, recursive, to_trash: false, if_closed_at: 0 };
                 self.client.delete_path(ctx, request).await.map(drop)
             }
-            Place::Volume(volume) => {
+            ResolvedPath::Volume(volume) => {
                 self.client.delete_volume(ctx, om::DeleteVolume { volume: volume.clone() }).await.map(drop)
             }
-            Place::In(bucket, _) if self.root != Root::Bucket(bucket.clone()) => {
+            ResolvedPath::In(bucket, _) if self.root != Root::Bucket(bucket.clone()) => {
                 self.delete_bucket(ctx, bucket, recursive).await
             }
             root => {
@@ -458,7 +483,7 @@ impl FileSystem {
         };
         match deleted {
             Ok(()) => Ok(true),
-            Err(error) if is_absent(&error) => Ok(false),
+            Err(error) if is_not_found(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -469,7 +494,7 @@ impl FileSystem {
         // delete. This also deletes a link without touching the bucket that it points to.
         match self.client.delete_bucket(ctx, request.clone()).await {
             Err(error) if recursive && error.code == ErrorCode::BucketNotEmpty => {
-                self.empty(ctx, bucket).await?;
+                self.empty_bucket(ctx, bucket).await?;
                 self.client.delete_bucket(ctx, request).await.map(drop)
             }
             deleted => deleted.map(drop),
@@ -478,23 +503,23 @@ impl FileSystem {
 
     /// Deletes all contents of a bucket. Deletes nothing if uploads or snapshots would prevent deleting the bucket
     /// afterwards.
-    async fn empty(&self, ctx: &CallContext, bucket: &om::BucketAddress) -> Result<(), Error> {
+    async fn empty_bucket(&self, ctx: &CallContext, bucket: &om::BucketAddress) -> Result<(), Error> {
         let request = om::ListUploads { bucket: Some(bucket.clone()), limit: 1, ..om::ListUploads::default() };
         if !self.client.list_uploads(ctx, request).await?.uploads.is_empty() {
             let text = "cannot delete the bucket: it has unfinished multipart uploads; abort them first";
             return Err(Error::new(ErrorCode::BucketNotEmpty, text));
         }
-        let place = &Place::In(bucket.clone(), Bytes::new());
-        if self.summary(ctx, place).await?.used.snapshots != 0 {
+        let root = &ResolvedPath::In(bucket.clone(), Bytes::new());
+        if self.summary(ctx, root).await?.used.snapshots != 0 {
             return Err(Error::new(
                 ErrorCode::ContainsSnapshot,
                 "cannot delete the bucket: its directories have snapshots; delete them first",
             ));
         }
         loop {
-            let page = self.list(ctx, place, b"", PAGE).await?;
+            let page = self.list(ctx, root, b"", PAGE).await?;
             for entry in &page.entries {
-                Box::pin(self.delete(ctx, &place.join(&entry.name)?, true)).await?;
+                Box::pin(self.delete(ctx, &root.join(&entry.name)?, true)).await?;
             }
             if !page.more {
                 return Ok(());
@@ -506,29 +531,29 @@ impl FileSystem {
     ///
     /// # Errors
     /// The same as [`FileSystem::status`].
-    pub async fn summary(&self, ctx: &CallContext, place: &Place) -> Result<Summary, Error> {
-        match place {
-            Place::In(bucket, path) => {
+    pub async fn summary(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<Summary, Error> {
+        match location {
+            ResolvedPath::In(bucket, path) => {
                 let request = om::GetContentSummary { bucket: Some(bucket.clone()), path: path.clone() };
                 let used = self.client.content_summary(ctx, request).await?;
-                let bound = |quota: u64| (quota != 0).then_some(quota);
-                Ok(Summary { used, quota_names: bound(used.quota_names), quota_bytes: bound(used.quota_bytes) })
+                let nonzero = |quota: u64| (quota != 0).then_some(quota);
+                Ok(Summary { used, quota_names: nonzero(used.quota_names), quota_bytes: nonzero(used.quota_bytes) })
             }
-            above => {
+            parent => {
                 let mut sum =
                     Summary { used: om::ContentSummary { directories: 1, ..Default::default() }, ..Summary::default() };
-                let mut entries = self.entries(|| ctx.clone(), above);
+                let mut entries = self.entries(|| ctx.clone(), parent);
                 while let Some(entry) = entries.try_next().await? {
-                    let child = above.join(&entry.name)?;
-                    let below = match Box::pin(self.summary(ctx, &child)).await {
+                    let child = parent.join(&entry.name)?;
+                    let child_usage = match Box::pin(self.summary(ctx, &child)).await {
                         // Skip a dangling link, or a bucket that was deleted concurrently.
-                        Err(error) if is_absent(&error) => continue,
+                        Err(error) if is_not_found(&error) => continue,
                         summary => summary?.used,
                     };
-                    sum.used.length += below.length;
-                    sum.used.files += below.files;
-                    sum.used.directories += below.directories;
-                    sum.used.space_consumed += below.space_consumed;
+                    sum.used.length += child_usage.length;
+                    sum.used.files += child_usage.files;
+                    sum.used.directories += child_usage.directories;
+                    sum.used.space_consumed += child_usage.space_consumed;
                 }
                 Ok(sum)
             }
@@ -544,26 +569,31 @@ impl FileSystem {
     /// - `PermissionDenied` if the caller may not make the change.
     /// - `AttributeNotFound` if an extended attribute to remove does not exist.
     /// - `NotSupported` if the path is not in a bucket.
-    pub async fn set_attributes(&self, ctx: &CallContext, place: &Place, set: om::SetAttributes) -> Result<(), Error> {
-        let (bucket, path) = self.entry(place, "attributes")?;
+    pub async fn set_attributes(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        set: om::SetAttributes,
+    ) -> Result<(), Error> {
+        let (bucket, path) = self.bucket_and_path(location, "attributes")?;
         if path.is_empty() {
             // A bucket's root directory has no row. Its owner is changed with `ozone sh bucket setowner`, and changes
             // of its mode, group and times are ignored.
-            let known = set.extended.is_empty() && set.removed.is_empty() && set.owner.is_none();
-            let refusal = Error::new(
+            let is_ignorable = set.extended.is_empty() && set.removed.is_empty() && set.owner.is_none();
+            let unsupported = Error::new(
                 ErrorCode::NotSupported,
                 "cannot set the owner or extended attributes of a bucket's root directory",
             );
-            return if known { Ok(()) } else { Err(refusal) };
+            return if is_ignorable { Ok(()) } else { Err(unsupported) };
         }
         self.client.set_attributes(ctx, om::SetAttributes { bucket: Some(bucket), path, ..set }).await.map(drop)
     }
 
     /// Splits `location` into its bucket and path. `feature` names the unsupported feature in the error for a volume.
-    fn entry(&self, place: &Place, what: &str) -> Result<(om::BucketAddress, Bytes), Error> {
-        match place {
-            Place::In(bucket, path) => Ok((bucket.clone(), path.clone())),
-            _ => Err(Error::new(ErrorCode::NotSupported, format!("volumes do not support {what}"))),
+    fn bucket_and_path(&self, location: &ResolvedPath, feature: &str) -> Result<(om::BucketAddress, Bytes), Error> {
+        match location {
+            ResolvedPath::In(bucket, path) => Ok((bucket.clone(), path.clone())),
+            _ => Err(Error::new(ErrorCode::NotSupported, format!("volumes do not support {feature}"))),
         }
     }
 
@@ -591,12 +621,12 @@ impl FileSystem {
     pub async fn open(
         &self,
         ctx: &CallContext,
-        place: &Place,
+        location: &ResolvedPath,
         offset: u64,
         length: Option<u64>,
     ) -> Result<(FileStatus, Option<KeyReader>), Error> {
-        let found = self.locate(ctx, place, offset, length.unwrap_or(0)).await?;
-        let (bucket, _) = self.entry(place, "file data")?;
+        let found = self.locate(ctx, location, offset, length.unwrap_or(0)).await?;
+        let (bucket, _) = self.bucket_and_path(location, "file data")?;
         let status = FileStatus::from(found.info.clone().unwrap_or_default());
         let end = length.map_or(status.length, |length| offset.saturating_add(length).min(status.length));
         let reader = (offset < end).then(|| self.client.reader(ctx, &bucket, &found, offset..end)).transpose()?;
@@ -611,12 +641,12 @@ impl FileSystem {
     pub async fn locate(
         &self,
         ctx: &CallContext,
-        place: &Place,
+        location: &ResolvedPath,
         offset: u64,
         length: u64,
     ) -> Result<om::KeyFound, Error> {
         let not_a_file = || Error::new(ErrorCode::NotAFile, "cannot read the path: it is a directory");
-        let Place::In(bucket, path) = place else { return Err(not_a_file()) };
+        let ResolvedPath::In(bucket, path) = location else { return Err(not_a_file()) };
         if path.is_empty() {
             return Err(not_a_file());
         }
@@ -631,7 +661,7 @@ impl FileSystem {
         match self.client.lookup_key(ctx, request).await {
             Err(error)
                 if error.code == ErrorCode::KeyNotFound
-                    && self.look(ctx, place).await?.is_some_and(|it| it.is_directory) =>
+                    && self.try_status(ctx, location).await?.is_some_and(|status| status.is_directory) =>
             {
                 Err(not_a_file())
             }
@@ -641,7 +671,7 @@ impl FileSystem {
 }
 
 /// Returns whether `error` means that a path, or any of its ancestors, does not exist.
-fn is_absent(error: &Error) -> bool {
+fn is_not_found(error: &Error) -> bool {
     use ErrorCode::{BucketNotFound, DirectoryNotFound, KeyNotFound, SnapshotNotFound, VolumeNotFound};
     matches!(error.code, KeyNotFound | DirectoryNotFound | BucketNotFound | VolumeNotFound | SnapshotNotFound)
 }
@@ -653,7 +683,7 @@ fn is_absent(error: &Error) -> bool {
 /// page. A page without a safe last entry is returned whole.
 fn resumable_count(entries: &[FileStatus]) -> usize {
     let last_pair = entries.windows(2).rposition(|pair| !pair[0].name.starts_with(&pair[1].name));
-    last_pair.map_or(entries.len(), |at| at + 2)
+    last_pair.map_or(entries.len(), |index| index + 2)
 }
 
 #[cfg(test)]
@@ -661,7 +691,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_does_not_end_with_a_directory_whose_bare_name_sorts_earlier() {
+    fn page_never_ends_with_directory_whose_bare_name_sorts_earlier() {
         let entry = |name: &'static str| {
             FileStatus::from(om::KeyInfo { key: name.into(), is_directory: name.ends_with('/'), ..Default::default() })
         };

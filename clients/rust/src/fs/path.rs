@@ -14,7 +14,7 @@ const RESERVED: &[u8] = b".reserved";
 
 /// A path that has been resolved to a position in the namespace. The position need not exist.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Place {
+pub enum ResolvedPath {
     /// The directory that contains all volumes.
     Top,
     /// A volume.
@@ -23,7 +23,11 @@ pub enum Place {
     In(BucketAddress, Bytes),
 }
 
-impl Place {
+/// Former name of [`ResolvedPath`].
+#[deprecated(note = "renamed to `ResolvedPath`")]
+pub type Place = ResolvedPath;
+
+impl ResolvedPath {
     /// Returns the path of the child `name` of this directory.
     ///
     /// # Errors
@@ -54,16 +58,16 @@ impl Place {
     ///
     /// # Errors
     /// `InvalidPath` if the path contains `:` or starts with `.reserved`.
-    pub(super) fn check_new(&self) -> Result<(), Error> {
+    pub(super) fn validate_for_create(&self) -> Result<(), Error> {
         let Self::In(_, path) = self else { return Ok(()) };
-        let why = if path.contains(&b':') {
+        let reason = if path.contains(&b':') {
             "Hadoop's clients cannot list a directory that contains a name with `:`"
         } else if path.split(|byte| *byte == b'/').next() == Some(RESERVED) {
             "`.reserved` cannot be created at the top of a bucket"
         } else {
             return Ok(());
         };
-        Err(invalid(&String::from_utf8_lossy(path), why))
+        Err(invalid(&String::from_utf8_lossy(path), reason))
     }
 }
 
@@ -105,83 +109,93 @@ impl Root {
     ///
     /// # Errors
     /// `InvalidPath` if the path is relative or has a `.` or `..` component.
-    pub fn find(&self, path: &str) -> Result<Place, Error> {
+    pub fn find(&self, path: &str) -> Result<ResolvedPath, Error> {
         if !path.starts_with('/') {
             return Err(invalid(path, "the path must be absolute"));
         }
         if path.split('/').any(|part| part == "." || part == "..") {
             return Err(invalid(path, "the path must not have a `.` or `..` component"));
         }
-        let below = |directory| path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'));
-        let of_all = below(ALL_VOLUMES);
-        let mut parts = of_all.or(below(RAW)).unwrap_or(path).split('/').filter(|part| !part.is_empty());
+        let strip_directory =
+            |directory| path.strip_prefix(directory).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+        let under_all_volumes = strip_directory(ALL_VOLUMES);
+        let mut parts =
+            under_all_volumes.or(strip_directory(RAW)).unwrap_or(path).split('/').filter(|part| !part.is_empty());
         let bucket = match self {
-            Self::Bucket(bucket) if of_all.is_none() => bucket.clone(),
+            Self::Bucket(bucket) if under_all_volumes.is_none() => bucket.clone(),
             _ => {
-                let Some(volume) = parts.next() else { return Ok(Place::Top) };
-                let Some(bucket) = parts.next() else { return Ok(Place::Volume(volume.to_owned())) };
+                let Some(volume) = parts.next() else { return Ok(ResolvedPath::Top) };
+                let Some(bucket) = parts.next() else { return Ok(ResolvedPath::Volume(volume.to_owned())) };
                 BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() }
             }
         };
         let rest: Vec<&str> = parts.collect();
-        Ok(Place::In(bucket, rest.join("/").into()))
+        Ok(ResolvedPath::In(bucket, rest.join("/").into()))
     }
 
     /// Returns whether `location` is a real `/.reserved` directory, which only S3 can create. The paths of its entries
     /// resolve elsewhere, even to other buckets, so a client that walks `/` must not see them.
-    pub(super) fn is_shadowed(&self, place: &Place) -> bool {
-        matches!((self, place), (Self::Bucket(root), Place::In(bucket, path)) if path == RESERVED && root == bucket)
+    pub(super) fn is_shadowed(&self, location: &ResolvedPath) -> bool {
+        matches!((self, location), (Self::Bucket(root), ResolvedPath::In(bucket, path)) if path == RESERVED && root == bucket)
     }
 }
 
-fn invalid(path: &str, why: &str) -> Error {
-    Error::new(ErrorCode::InvalidPath, format!("Invalid path name {path}: {why}"))
+fn invalid(path: &str, reason: &str) -> Error {
+    Error::new(ErrorCode::InvalidPath, format!("Invalid path name {path}: {reason}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn place(volume: &str, bucket: &str, path: &str) -> Place {
-        Place::In(BucketAddress { volume: volume.into(), bucket: bucket.into() }, path.to_owned().into())
+    fn in_bucket(volume: &str, bucket: &str, path: &str) -> ResolvedPath {
+        ResolvedPath::In(BucketAddress { volume: volume.into(), bucket: bucket.into() }, path.to_owned().into())
     }
 
     #[test]
-    fn paths_lead_below_the_root_and_past_it() {
+    fn resolves_ordinary_and_reserved_paths() {
         let (all, one): (Root, Root) = ("/".parse().unwrap(), "/s3v/hdfs".parse().unwrap());
-        for (path, of_all, of_one) in [
-            ("/", Place::Top, place("s3v", "hdfs", "")),
-            ("/v", Place::Volume("v".into()), place("s3v", "hdfs", "v")),
-            ("/v/b", place("v", "b", ""), place("s3v", "hdfs", "v/b")),
-            ("//v/b//a/b/", place("v", "b", "a/b"), place("s3v", "hdfs", "v/b/a/b")),
-            ("/.reserved/volumes", Place::Top, Place::Top),
-            ("/.reserved/volumes/v/b/a", place("v", "b", "a"), place("v", "b", "a")),
-            ("/.reserved/raw", Place::Top, place("s3v", "hdfs", "")),
-            ("/.reserved/raw/v/b", place("v", "b", ""), place("s3v", "hdfs", "v/b")),
-            ("/.reserved/volumesx", place(".reserved", "volumesx", ""), place("s3v", "hdfs", ".reserved/volumesx")),
+        for (path, from_volumes, from_bucket) in [
+            ("/", ResolvedPath::Top, in_bucket("s3v", "hdfs", "")),
+            ("/v", ResolvedPath::Volume("v".into()), in_bucket("s3v", "hdfs", "v")),
+            ("/v/b", in_bucket("v", "b", ""), in_bucket("s3v", "hdfs", "v/b")),
+            ("//v/b//a/b/", in_bucket("v", "b", "a/b"), in_bucket("s3v", "hdfs", "v/b/a/b")),
+            ("/.reserved/volumes", ResolvedPath::Top, ResolvedPath::Top),
+            ("/.reserved/volumes/v/b/a", in_bucket("v", "b", "a"), in_bucket("v", "b", "a")),
+            ("/.reserved/raw", ResolvedPath::Top, in_bucket("s3v", "hdfs", "")),
+            ("/.reserved/raw/v/b", in_bucket("v", "b", ""), in_bucket("s3v", "hdfs", "v/b")),
+            (
+                "/.reserved/volumesx",
+                in_bucket(".reserved", "volumesx", ""),
+                in_bucket("s3v", "hdfs", ".reserved/volumesx"),
+            ),
         ] {
-            assert_eq!((all.find(path).unwrap(), one.find(path).unwrap()), (of_all, of_one), "{path}");
+            assert_eq!((all.find(path).unwrap(), one.find(path).unwrap()), (from_volumes, from_bucket), "{path}");
         }
-        for wrong in ["", "a", "/a/../b", "/./a", "/a/.."] {
-            assert_eq!(one.find(wrong).unwrap_err().code, ErrorCode::InvalidPath, "{wrong}");
+        for invalid in ["", "a", "/a/../b", "/./a", "/a/.."] {
+            assert_eq!(one.find(invalid).unwrap_err().code, ErrorCode::InvalidPath, "{invalid}");
         }
-        for wrong in ["", "a/b", "/a", "/a/b/c", "/a/", "//a"] {
-            assert!(wrong.parse::<Root>().is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn only_what_hadoop_can_use_is_made() {
-        for wrong in ["a:b", "a:b/c", "d/10:00", ".reserved", ".reserved/volumes/x"] {
-            assert_eq!(place("v", "b", wrong).check_new().unwrap_err().code, ErrorCode::InvalidPath, "{wrong}");
-        }
-        for right in ["", "a", "a/.reserved", ".reservedx", "day=10%3A00"] {
-            place("v", "b", right).check_new().unwrap();
+        for invalid in ["", "a/b", "/a", "/a/b/c", "/a/", "//a"] {
+            assert!(invalid.parse::<Root>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_child_is_found_where_its_path_leads() {
+    fn rejects_new_paths_that_hadoop_cannot_use() {
+        for invalid in ["a:b", "a:b/c", "d/10:00", ".reserved", ".reserved/volumes/x"] {
+            assert_eq!(
+                in_bucket("v", "b", invalid).validate_for_create().unwrap_err().code,
+                ErrorCode::InvalidPath,
+                "{invalid}"
+            );
+        }
+        for valid in ["", "a", "a/.reserved", ".reservedx", "day=10%3A00"] {
+            in_bucket("v", "b", valid).validate_for_create().unwrap();
+        }
+    }
+
+    #[test]
+    fn join_matches_resolving_the_child_path() {
         let all = Root::Volumes;
         for (directory, name) in [("/", "v"), ("/v", "b"), ("/v/b", "x"), ("/v/b/x", "y")] {
             let child = all.find(directory).unwrap().join(name.as_bytes()).unwrap();

@@ -86,8 +86,8 @@ impl From<om::KeyInfo> for FileStatus {
     fn from(info: om::KeyInfo) -> Self {
         let om::Attributes { mode, group, accessed_ms, extended, block_size } = info.attributes.unwrap_or_default();
         let is_directory = info.is_directory;
-        let kept = info.replication.parse::<Replication>().ok().filter(|_| !is_directory);
-        let copies = kept.filter(|kept| kept.scheme().is_none()).map_or(1, |kept| kept.replicas() as u32);
+        let config = info.replication.parse::<Replication>().ok().filter(|_| !is_directory);
+        let replicas = config.filter(|config| config.scheme().is_none()).map_or(1, |config| config.replicas() as u32);
         let name = match info.key.strip_suffix(b"/") {
             Some(name) if is_directory => info.key.slice(..name.len()),
             _ => info.key,
@@ -103,8 +103,8 @@ impl From<om::KeyInfo> for FileStatus {
             mode: mode.unwrap_or(if is_directory { DIRECTORY_MODE } else { FILE_MODE }),
             owner: info.owner,
             group,
-            replication: if is_directory { 0 } else { copies },
-            kept,
+            replication: if is_directory { 0 } else { replicas },
+            kept: config,
             block_size: match block_size {
                 _ if is_directory => 0,
                 0 => BLOCK_SIZE,
@@ -122,9 +122,9 @@ impl From<om::KeyInfo> for FileStatus {
 
 /// Returns the attributes to store for a new file or directory. Default values are omitted to keep rows small.
 pub(super) fn attributes(mode: u32, is_directory: bool, block_size: u64) -> Option<om::Attributes> {
-    let usual = if is_directory { DIRECTORY_MODE } else { FILE_MODE };
+    let default_mode = if is_directory { DIRECTORY_MODE } else { FILE_MODE };
     let attributes = om::Attributes {
-        mode: (mode != usual).then_some(mode),
+        mode: (mode != default_mode).then_some(mode),
         block_size: if block_size == BLOCK_SIZE { 0 } else { block_size },
         ..om::Attributes::default()
     };
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_said_is_as_usual() {
+    fn unset_attributes_have_default_values() {
         let info = om::KeyInfo {
             key: "f".into(),
             length: 3,
@@ -153,7 +153,7 @@ mod tests {
         let directory = FileStatus::from(om::KeyInfo { key: "d/".into(), is_directory: true, ..info.clone() });
         assert_eq!((directory.name.as_ref(), directory.mode, directory.replication), (&b"d"[..], 0o755, 0));
         assert_eq!((attributes(0o644, false, BLOCK_SIZE), attributes(0o755, true, 0)), (None, None));
-        let told = FileStatus::from(om::KeyInfo { attributes: attributes(0o600, false, 1 << 20), ..info });
-        assert_eq!((told.mode, told.block_size), (0o600, 1 << 20));
+        let explicit = FileStatus::from(om::KeyInfo { attributes: attributes(0o600, false, 1 << 20), ..info });
+        assert_eq!((explicit.mode, explicit.block_size), (0o600, 1 << 20));
     }
 }

@@ -9,14 +9,14 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_md5::md5;
 use ozone_proto::om::v1::{self as om, OpenMode};
 
-use super::path::Place;
+use super::path::ResolvedPath;
 use super::status::FileStatus;
 use super::{FileSystem, status};
 use crate::context::CallContext;
 use crate::write::{FileWriter, KeyWriter, Written};
 
 /// Timeout of each step of a long-running operation.
-const STEP: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options for creating a file.
 #[derive(Clone, Copy, Debug)]
@@ -37,8 +37,8 @@ impl Creation {
     /// # Errors
     /// - `KeyAlreadyExists` if the path is a volume or bucket, and so always a directory.
     /// - `InvalidPath` if the path has a name that [`FileSystem::make_directory`] rejects.
-    pub fn request(self, place: &Place, holder: String) -> Result<om::OpenFile, Error> {
-        let (bucket, path) = new_file(place)?;
+    pub fn request(self, location: &ResolvedPath, holder: String) -> Result<om::OpenFile, Error> {
+        let (bucket, path) = new_file_address(location)?;
         let mode = if self.overwrite { OpenMode::Overwrite } else { OpenMode::Create };
         Ok(om::OpenFile {
             bucket: Some(bucket),
@@ -54,17 +54,17 @@ impl Creation {
 }
 
 /// Returns a file's bucket and path, or `None` if `location` can only be a directory.
-fn file(place: &Place) -> Option<(om::BucketAddress, Bytes)> {
-    match place {
-        Place::In(bucket, path) if !path.is_empty() => Some((bucket.clone(), path.clone())),
+fn file_address(location: &ResolvedPath) -> Option<(om::BucketAddress, Bytes)> {
+    match location {
+        ResolvedPath::In(bucket, path) if !path.is_empty() => Some((bucket.clone(), path.clone())),
         _ => None,
     }
 }
 
 /// Returns the bucket and path of a file that is about to be created, after validating its name.
-fn new_file(place: &Place) -> Result<(om::BucketAddress, Bytes), Error> {
-    place.check_new()?;
-    file(place)
+fn new_file_address(location: &ResolvedPath) -> Result<(om::BucketAddress, Bytes), Error> {
+    location.validate_for_create()?;
+    file_address(location)
         .ok_or_else(|| Error::new(ErrorCode::KeyAlreadyExists, "cannot create the file: the path is a directory"))
 }
 
@@ -80,12 +80,15 @@ impl FileSystem {
     pub async fn open_new(
         &self,
         ctx: &CallContext,
-        place: &Place,
+        location: &ResolvedPath,
         creation: Creation,
         holder: String,
         call: u64,
     ) -> Result<om::FileOpened, Error> {
-        self.client.open_file(ctx, om::OpenFile { call, ..creation.request(place, holder)? }).await.map_err(of_new)
+        self.client
+            .open_file(ctx, om::OpenFile { call, ..creation.request(location, holder)? })
+            .await
+            .map_err(map_create_error)
     }
 
     /// Creates a file and returns a writer for it. The empty file is visible immediately.
@@ -103,10 +106,15 @@ impl FileSystem {
     /// writer.close().await?;
     /// # Ok(()) }
     /// ```
-    pub async fn create(&self, ctx: &CallContext, place: &Place, creation: Creation) -> Result<FileWriter, Error> {
-        let request = creation.request(place, String::new())?;
+    pub async fn create(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        creation: Creation,
+    ) -> Result<FileWriter, Error> {
+        let request = creation.request(location, String::new())?;
         let bucket = self.bucket(ctx, request.bucket.as_ref().unwrap_or(&om::BucketAddress::default())).await?;
-        self.client.file_writer(ctx, bucket, request).await.map_err(of_new)
+        self.client.file_writer(ctx, bucket, request).await.map_err(map_create_error)
     }
 
     /// Starts to write a file atomically. Nothing is visible until the data is passed to [`FileSystem::finish`].
@@ -125,11 +133,16 @@ impl FileSystem {
     /// fs.finish(ctx, &path, creation, writer.finish().await?).await?;
     /// # Ok(()) }
     /// ```
-    pub async fn begin(&self, ctx: &CallContext, place: &Place, creation: Creation) -> Result<KeyWriter, Error> {
-        let (address, path) = new_file(place)?;
+    pub async fn begin(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        creation: Creation,
+    ) -> Result<KeyWriter, Error> {
+        let (address, path) = new_file_address(location)?;
         if creation.only_last
             && let Some(end) = path.iter().rposition(|byte| *byte == b'/')
-            && self.look(ctx, &Place::In(address.clone(), path.slice(..end))).await?.is_none()
+            && self.try_status(ctx, &ResolvedPath::In(address.clone(), path.slice(..end))).await?.is_none()
         {
             return Err(Error::new(
                 ErrorCode::DirectoryNotFound,
@@ -146,11 +159,11 @@ impl FileSystem {
     pub async fn finish(
         &self,
         ctx: &CallContext,
-        place: &Place,
+        location: &ResolvedPath,
         creation: Creation,
         written: Written,
     ) -> Result<(), Error> {
-        let (bucket, key) = new_file(place)?;
+        let (bucket, key) = new_file_address(location)?;
         let (commit, _hold) = written.into_commit(om::CommitKey {
             bucket: Some(bucket),
             key,
@@ -158,7 +171,7 @@ impl FileSystem {
             attributes: status::attributes(creation.mode, false, creation.block_size),
             ..om::CommitKey::default()
         });
-        self.client.commit_key(ctx, commit).await.map(drop).map_err(of_new)
+        self.client.commit_key(ctx, commit).await.map(drop).map_err(map_create_error)
     }
 
     /// Opens an existing file and returns a writer that appends to it.
@@ -167,8 +180,8 @@ impl FileSystem {
     /// - `KeyNotFound` if the file does not exist.
     /// - `NotAFile` if the path is a directory.
     /// - `LeaseHeld` if another writer has the file open.
-    pub async fn append(&self, ctx: &CallContext, place: &Place) -> Result<FileWriter, Error> {
-        let (address, path) = file(place)
+    pub async fn append(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<FileWriter, Error> {
+        let (address, path) = file_address(location)
             .ok_or_else(|| Error::new(ErrorCode::NotAFile, "cannot append to the path: it is a directory"))?;
         let bucket = self.bucket(ctx, &address).await?;
         let request = om::OpenFile { path, mode: OpenMode::Append.into(), ..om::OpenFile::default() };
@@ -179,8 +192,8 @@ impl FileSystem {
     ///
     /// # Errors
     /// `InvalidArgument` if the file is shorter than `length`, or any error of [`FileSystem::append`].
-    pub async fn truncate(&self, ctx: &CallContext, place: &Place, length: u64) -> Result<(), Error> {
-        let mut writer = self.append(ctx, place).await?;
+    pub async fn truncate(&self, ctx: &CallContext, location: &ResolvedPath, length: u64) -> Result<(), Error> {
+        let mut writer = self.append(ctx, location).await?;
         let before = writer.length();
         if length > before {
             // Close the file now instead of on drop, because the caller may reopen it as soon as it sees the error.
@@ -190,10 +203,10 @@ impl FileSystem {
             return Err(Error::invalid(text));
         }
         if length < before {
-            writer.begin_anew();
+            writer.replace_contents();
             // The path may refer to another file by now, so identify the file by its lease.
             let lease = writer.lease();
-            self.copy(ctx, place, |status| status.lease == lease, length, &mut writer).await?;
+            self.copy(ctx, location, |status| status.lease == lease, length, &mut writer).await?;
         }
         writer.close().await
     }
@@ -210,7 +223,12 @@ impl FileSystem {
     ///
     /// Do not retry an error that occurs while or after the target is closed. Its message describes the state of the
     /// files.
-    pub async fn concat(&self, ctx: &CallContext, target: &Place, sources: &[Place]) -> Result<(), Error> {
+    pub async fn concat(
+        &self,
+        ctx: &CallContext,
+        target: &ResolvedPath,
+        sources: &[ResolvedPath],
+    ) -> Result<(), Error> {
         if sources.is_empty() {
             return Err(Error::invalid("concat: no source files"));
         }
@@ -220,7 +238,7 @@ impl FileSystem {
         if sources.iter().any(is_in_snapshot) {
             return Err(Error::invalid("concat: a source is in a snapshot and cannot be deleted"));
         }
-        let mut found = Vec::with_capacity(sources.len());
+        let mut statuses = Vec::with_capacity(sources.len());
         for source in sources {
             let status = self.status(ctx, source).await?;
             if status.is_directory {
@@ -229,32 +247,35 @@ impl FileSystem {
             if status.lease != 0 {
                 return Err(Error::new(ErrorCode::LeaseHeld, "concat: a source is open for writing"));
             }
-            found.push(status);
+            statuses.push(status);
         }
-        let name = concat_name(&self.entry(&sources[0], "file data")?.0, found[0].generation);
+        let id = concat_id(&self.bucket_and_path(&sources[0], "file data")?.0, statuses[0].generation);
         let mut writer = self.append(ctx, target).await?;
-        for (source, status) in sources.iter().zip(&found) {
-            let is_same = |now: &FileStatus| now.content == status.content;
-            self.copy(&ctx.renewed(STEP), source, is_same, status.length, &mut writer).await?;
+        for (source, status) in sources.iter().zip(&statuses) {
+            let is_same = |current: &FileStatus| current.content == status.content;
+            self.copy(&ctx.renewed(STEP_TIMEOUT), source, is_same, status.length, &mut writer).await?;
         }
-        writer.close_concat(name).await.map_err(|error| match error.code {
-            ErrorCode::PreconditionFailed => unfinished(
+        writer.close_concat(id).await.map_err(|error| match error.code {
+            ErrorCode::PreconditionFailed => partial_concat_error(
                 error,
                 "an earlier concat already appended the first source to the target; nothing was added or deleted",
             ),
-            _ => unfinished(
+            _ => partial_concat_error(
                 error,
                 "no source was deleted; check the target's length to see whether the data was appended",
             ),
         })?;
-        for (source, before) in sources.iter().zip(found) {
-            let (bucket, path) = self.entry(source, "file data")?;
+        for (source, before) in sources.iter().zip(statuses) {
+            let (bucket, path) = self.bucket_and_path(source, "file data")?;
             let (bucket, if_closed_at) = (Some(bucket), before.generation);
             let request =
                 om::DeletePath { bucket, path: path.clone(), recursive: false, to_trash: false, if_closed_at };
-            self.client.delete_path(&ctx.renewed(STEP), request).await.map_err(|error| {
+            self.client.delete_path(&ctx.renewed(STEP_TIMEOUT), request).await.map_err(|error| {
                 let path = String::from_utf8_lossy(&path);
-                unfinished(error, &format!("the data was appended, but `{path}` and later sources may still exist"))
+                partial_concat_error(
+                    error,
+                    &format!("the data was appended, but `{path}` and later sources may still exist"),
+                )
             })?;
         }
         Ok(())
@@ -267,13 +288,13 @@ impl FileSystem {
     async fn copy(
         &self,
         ctx: &CallContext,
-        from: &Place,
-        is_meant: impl FnOnce(&FileStatus) -> bool,
+        from: &ResolvedPath,
+        is_expected: impl FnOnce(&FileStatus) -> bool,
         length: u64,
         to: &mut FileWriter,
     ) -> Result<(), Error> {
         let (status, mut reader) = self.open(ctx, from, 0, Some(length)).await?;
-        if !is_meant(&status) || status.length < length {
+        if !is_expected(&status) || status.length < length {
             return Err(Error::new(ErrorCode::KeyChanged, "cannot copy the file: it was replaced concurrently"));
         }
         while let Some(reader) = &mut reader
@@ -286,24 +307,24 @@ impl FileSystem {
 }
 
 /// Maps the error of a create. If the path is a directory, the caller gets `KeyAlreadyExists`.
-fn of_new(error: Error) -> Error {
+fn map_create_error(error: Error) -> Error {
     if error.code == ErrorCode::NotAFile { Error::new(ErrorCode::KeyAlreadyExists, error.message) } else { error }
 }
 
-fn is_in_snapshot(place: &Place) -> bool {
-    matches!(place, Place::In(_, path) if split_snapshot(path).is_some())
+fn is_in_snapshot(location: &ResolvedPath) -> bool {
+    matches!(location, ResolvedPath::In(_, path) if split_snapshot(path).is_some())
 }
 
 /// Derives a nonzero id for a concat from its first source, because not every client sends call ids. That source is
 /// deleted first, so a retry either has the same id or does not find the source.
-fn concat_name(bucket: &om::BucketAddress, generation: u64) -> u64 {
+fn concat_id(bucket: &om::BucketAddress, generation: u64) -> u64 {
     let digest = md5(format!("{}/{}/{generation}", bucket.volume, bucket.bucket).as_bytes());
     digest.first_chunk().map_or(0, |first| u64::from_be_bytes(*first)).max(1)
 }
 
 /// Wraps the error of a concat that may have changed its target. It replaces any code that would make a client retry or
 /// assume that the target is missing.
-fn unfinished(error: Error, state: &str) -> Error {
+fn partial_concat_error(error: Error, state: &str) -> Error {
     use ErrorCode as E;
     let code = match error.code {
         E::KeyChanged | E::PermissionDenied | E::PreconditionFailed | E::QuotaExceeded => error.code,
@@ -313,7 +334,7 @@ fn unfinished(error: Error, state: &str) -> Error {
 }
 
 /// Returns whether all paths differ. This runs in linear time, because one request can list a million sources.
-fn are_distinct(target: &Place, sources: &[Place]) -> bool {
+fn are_distinct(target: &ResolvedPath, sources: &[ResolvedPath]) -> bool {
     let mut seen = HashSet::from([target]);
     sources.iter().all(|source| seen.insert(source))
 }
@@ -323,12 +344,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeat_is_found_among_many_sources() {
-        let mut sources: Vec<Place> = (0..100_000).map(|n| Place::Volume(format!("v{n}"))).collect();
-        assert!(are_distinct(&Place::Top, &sources));
+    fn detects_duplicate_among_many_sources() {
+        let mut sources: Vec<ResolvedPath> = (0..100_000).map(|n| ResolvedPath::Volume(format!("v{n}"))).collect();
+        assert!(are_distinct(&ResolvedPath::Top, &sources));
         assert!(!are_distinct(&sources[7], &sources));
         sources.push(sources[7].clone());
-        assert!(!are_distinct(&Place::Top, &sources));
+        assert!(!are_distinct(&ResolvedPath::Top, &sources));
     }
 
     fn address(bucket: &str) -> om::BucketAddress {
@@ -336,25 +357,26 @@ mod tests {
     }
 
     #[test]
-    fn a_source_in_a_snapshot_is_recognized() {
+    fn detects_source_in_snapshot() {
         for (path, expected) in [(".snapshot/s/f", true), ("d/.snapshot/s/f", true), ("d/f.snapshot", false)] {
-            assert_eq!(is_in_snapshot(&Place::In(address("one"), path.into())), expected, "{path}");
+            assert_eq!(is_in_snapshot(&ResolvedPath::In(address("one"), path.into())), expected, "{path}");
         }
     }
 
     #[test]
-    fn concats_of_different_sources_have_different_names() {
-        let names = [("one", 1), ("one", 2), ("two", 1)].map(|(bucket, at)| concat_name(&address(bucket), at));
-        assert_eq!(HashSet::from(names).len(), 3);
+    fn concat_ids_differ_by_source() {
+        let ids =
+            [("one", 1), ("one", 2), ("two", 1)].map(|(bucket, generation)| concat_id(&address(bucket), generation));
+        assert_eq!(HashSet::from(ids).len(), 3);
     }
 
     #[test]
-    fn an_unfinished_concat_is_not_to_be_retried() {
+    fn partial_concat_is_not_retryable() {
         use ErrorCode as E;
         for (cause, code) in
             [(E::Unavailable, E::Internal), (E::KeyNotFound, E::Internal), (E::KeyChanged, E::KeyChanged)]
         {
-            let error = unfinished(Error::new(cause, "cause"), "state");
+            let error = partial_concat_error(Error::new(cause, "cause"), "state");
             assert_eq!((error.code, error.retry), (code, RetryClass::Never));
             assert_eq!(error.message, "concat: state: cause");
         }

@@ -27,7 +27,7 @@ use ozone_common::limits::BYTES_PER_CHECKSUM as WINDOW;
 use ozone_proto::common::v1::Block;
 use parking_lot::Mutex;
 
-use super::fetch::{Piece, block_name};
+use super::fetch::{VerifiedChunk, block_name};
 
 /// Number of bytes charged for each extent in addition to its data.
 const OVERHEAD: u64 = 512;
@@ -62,17 +62,17 @@ struct Miss {
     /// Hash of the position.
     hash: u64,
     /// The value of `State::missed_total` before this miss.
-    at: u64,
+    missed_before: u64,
 }
 
 struct State {
     extents: BTreeMap<Position, Extent>,
     /// The keys of `extents` in LRU order. It is unbounded, because the capacity is counted in bytes.
-    by_use: LruCache<Position, ()>,
+    lru: LruCache<Position, ()>,
     /// Total charge of all cached extents, in bytes.
-    held: u64,
+    size: u64,
     /// Total charge of all misses so far, in bytes.
-    missed: u64,
+    missed_total: u64,
     /// Recent misses, indexed by hash. A new miss overwrites an older one in the same slot.
     misses: Vec<Miss>,
 }
@@ -83,7 +83,7 @@ pub(crate) struct Cache {
     state: Mutex<State>,
     hit_bytes: Counter,
     missed_bytes: Counter,
-    held_bytes: Gauge,
+    cached_bytes: Gauge,
 }
 
 fn charge(bytes: &Bytes) -> u64 {
@@ -96,73 +96,74 @@ impl Cache {
             capacity: capacity.get(),
             state: Mutex::new(State {
                 extents: BTreeMap::new(),
-                by_use: LruCache::unbounded(),
-                held: 0,
-                missed: 0,
+                lru: LruCache::unbounded(),
+                size: 0,
+                missed_total: 0,
                 misses: vec![Miss::default(); MISSES_MAX],
             }),
             hit_bytes: metrics::counter!("ozone_client_cache_hit_bytes_total"),
             missed_bytes: metrics::counter!("ozone_client_cache_missed_bytes_total"),
-            held_bytes: metrics::gauge!("ozone_client_cache_bytes"),
+            cached_bytes: metrics::gauge!("ozone_client_cache_bytes"),
         }
     }
 
     /// Returns a cached prefix of `range`, which must not be empty. The prefix is the whole range or at least one
     /// checksum window, because tiny extents would only slow down a long read.
-    pub fn get(&self, block: &Block, range: Range<u64>) -> Option<Piece> {
-        let least = (range.end - range.start).min(WINDOW as u64);
-        let (start, extent) = self.state.lock().touch(Position::new(block, range.start), least)?;
+    pub fn get(&self, block: &Block, range: Range<u64>) -> Option<VerifiedChunk> {
+        let length_min = (range.end - range.start).min(WINDOW as u64);
+        let (start, extent) = self.state.lock().touch(Position::new(block, range.start), length_min)?;
         let end = (range.end - start).min(extent.bytes.len() as u64);
-        let Some(piece) = extent.verified((range.start - start) as usize..end as usize) else {
+        let Some(chunk) = extent.verified_slice((range.start - start) as usize..end as usize) else {
             tracing::error!(
                 block = %block_name(block),
                 "cached data is corrupt; fetching it again. Check this machine's memory"
             );
-            self.forget(block);
+            self.invalidate(block);
             return None;
         };
-        self.hit_bytes.increment(piece.bytes.len() as u64);
-        Some(piece)
+        self.hit_bytes.increment(chunk.bytes.len() as u64);
+        Some(chunk)
     }
 
     /// Records a fetch of `chunk` from `offset` of a block, and caches the chunk if the admission policy allows.
-    pub fn offer(&self, block: &Block, offset: u64, piece: &Piece) {
+    pub fn offer(&self, block: &Block, offset: u64, chunk: &VerifiedChunk) {
         let position = Position::new(block, offset);
-        self.missed_bytes.increment(piece.bytes.len() as u64);
-        if self.state.lock().miss(position, charge(&piece.bytes)).is_none_or(|distance| distance > self.capacity) {
+        self.missed_bytes.increment(chunk.bytes.len() as u64);
+        if self.state.lock().record_miss(position, charge(&chunk.bytes)).is_none_or(|distance| distance > self.capacity)
+        {
             return;
         }
-        let windows = if piece.windows.is_empty() { windows(&piece.bytes).into() } else { piece.windows[..].into() };
+        let windows = if chunk.windows.is_empty() { windows(&chunk.bytes).into() } else { chunk.windows[..].into() };
         // A copy of payload: the chunk points into a connection's buffer or into memory that is shared with a datanode.
-        let bytes = Bytes::copy_from_slice(&piece.bytes);
+        let bytes = Bytes::copy_from_slice(&chunk.bytes);
         let mut state = self.state.lock();
         state.insert(position, bytes, windows);
-        while state.held > self.capacity
-            && let Some((&oldest, ())) = state.by_use.peek_lru()
+        while state.size > self.capacity
+            && let Some((&oldest, ())) = state.lru.peek_lru()
         {
             state.remove(oldest);
         }
-        self.held_bytes.set(state.held as f64);
+        self.cached_bytes.set(state.size as f64);
     }
 
     /// Removes all extents of a block, after a checksum mismatch.
-    pub fn forget(&self, block: &Block) {
+    pub fn invalidate(&self, block: &Block) {
         let mut state = self.state.lock();
         state.remove_within(Position::new(block, 0), block.length);
-        self.held_bytes.set(state.held as f64);
+        self.cached_bytes.set(state.size as f64);
     }
 }
 
 impl Extent {
     /// Returns a part of the extent, or `None` if the data does not match its checksums.
-    fn verified(&self, part: Range<usize>) -> Option<Piece> {
+    fn verified_slice(&self, part: Range<usize>) -> Option<VerifiedChunk> {
         let (first, last) = (part.start / WINDOW, part.end.div_ceil(WINDOW));
-        let (around, stored) = (first * WINDOW..self.bytes.len().min(last * WINDOW), &self.windows[first..last]);
+        let (aligned, stored) = (first * WINDOW..self.bytes.len().min(last * WINDOW), &self.windows[first..last]);
         let bytes = self.bytes.slice(part.clone());
         // ORDER: compute the new checksums before verifying the stored ones, so that the verification covers both.
-        let windows = if part == around { stored.to_vec() } else { windows(&bytes) };
+        let windows = if part == aligned { stored.to_vec() } else { windows(&bytes) };
         let crc32c = Some(combine_windows(&windows, bytes.len() as u64));
-        first_mismatch(&self.bytes[around], stored).is_none().then_some(Piece { bytes, crc32c, windows })
+        first_mismatch(&self.bytes[aligned], stored).is_none().then_some(VerifiedChunk { bytes, crc32c, windows })
     }
 }
 
@@ -174,17 +175,20 @@ impl State {
         if start.offset + (extent.bytes.len() as u64) < from.offset + length {
             return None;
         }
-        self.by_use.promote(start);
+        self.lru.promote(start);
         Some((start.offset, extent.clone()))
     }
 
     /// Records a miss. Returns the reuse distance: the bytes fetched since the previous miss at this position, which is
     /// the capacity that a hit would have required.
-    fn miss(&mut self, position: Position, charge: u64) -> Option<u64> {
+    fn record_miss(&mut self, position: Position, charge: u64) -> Option<u64> {
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(position);
-        let last = std::mem::replace(&mut self.misses[hash as usize % MISSES_MAX], Miss { hash, at: self.missed });
-        let distance = (last.hash == hash).then(|| charge.max(self.missed - last.at));
-        self.missed += charge;
+        let last = std::mem::replace(
+            &mut self.misses[hash as usize % MISSES_MAX],
+            Miss { hash, missed_before: self.missed_total },
+        );
+        let distance = (last.hash == hash).then(|| charge.max(self.missed_total - last.missed_before));
+        self.missed_total += charge;
         distance
     }
 
@@ -194,8 +198,8 @@ impl State {
             return;
         }
         self.remove_within(position, length);
-        self.held += charge(&bytes);
-        self.by_use.put(position, ());
+        self.size += charge(&bytes);
+        self.lru.put(position, ());
         self.extents.insert(position, Extent { bytes, windows });
     }
 
@@ -210,8 +214,8 @@ impl State {
 
     fn remove(&mut self, start: Position) {
         if let Some(extent) = self.extents.remove(&start) {
-            self.by_use.pop(&start);
-            self.held -= charge(&extent.bytes);
+            self.lru.pop(&start);
+            self.size -= charge(&extent.bytes);
         }
     }
 }
@@ -231,7 +235,7 @@ mod tests {
         Block { id, length: LENGTH, ..Block::default() }
     }
 
-    fn stored(id: u64, range: Range<u64>) -> Bytes {
+    fn block_data(id: u64, range: Range<u64>) -> Bytes {
         static BYTES: LazyLock<Bytes> = LazyLock::new(|| (0..2 * LENGTH).map(|n| (n * n % 65_521) as u8).collect());
         BYTES.slice((id + range.start) as usize..(id + range.end) as usize)
     }
@@ -239,19 +243,19 @@ mod tests {
     /// Reads a range like a `KeyReader`, checks the cached data, and returns whether the whole range was cached.
     fn read(cache: &Cache, id: u64, mut range: Range<u64>) -> bool {
         while !range.is_empty() {
-            let Some(piece) = cache.get(&block(id), range.clone()) else {
-                let piece = Piece { bytes: stored(id, range.clone()), crc32c: None, windows: Vec::new() };
-                cache.offer(&block(id), range.start, &piece);
+            let Some(chunk) = cache.get(&block(id), range.clone()) else {
+                let chunk = VerifiedChunk { bytes: block_data(id, range.clone()), crc32c: None, windows: Vec::new() };
+                cache.offer(&block(id), range.start, &chunk);
                 return false;
             };
-            assert!(!piece.bytes.is_empty() && stored(id, range.clone()).starts_with(&piece.bytes));
-            assert_eq!((piece.crc32c, piece.windows), (Some(crc32c(&piece.bytes)), windows(&piece.bytes)));
-            range.start += piece.bytes.len() as u64;
+            assert!(!chunk.bytes.is_empty() && block_data(id, range.clone()).starts_with(&chunk.bytes));
+            assert_eq!((chunk.crc32c, chunk.windows), (Some(crc32c(&chunk.bytes)), windows(&chunk.bytes)));
+            range.start += chunk.bytes.len() as u64;
         }
         true
     }
 
-    fn of_blocks(count: u64) -> Cache {
+    fn cache_for_blocks(count: u64) -> Cache {
         Cache::new(ByteSize(count * (LENGTH + OVERHEAD)))
     }
 
@@ -261,8 +265,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_twice_outlasts_scans_and_loops_over_more_than_fits() {
-        let cache = of_blocks(4);
+    fn hot_blocks_survive_scans_and_oversized_loops() {
+        let cache = cache_for_blocks(4);
         assert_eq!([(); 3].map(|()| hits(&cache, 0..4)), [0, 0, 4]);
         assert_eq!(hits(&cache, 100..200), 0);
         assert_eq!(hits(&cache, (10..15).cycle().take(50)), 0);
@@ -270,27 +274,27 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_goes_first() {
-        let cache = of_blocks(2);
+    fn evicts_least_recently_used() {
+        let cache = cache_for_blocks(2);
         hits(&cache, [1, 1, 2, 2, 1, 3, 3]);
         assert_eq!((hits(&cache, [1, 3]), hits(&cache, [2])), (2, 0));
     }
 
     #[test]
-    fn a_long_read_is_not_served_in_crumbs() {
-        let cache = of_blocks(1);
+    fn long_read_ignores_tiny_extents() {
+        let cache = cache_for_blocks(1);
         assert_eq!([(); 3].map(|()| read(&cache, 1, 0..8)), [false, false, true]);
         assert!(cache.get(&block(1), 0..LENGTH).is_none());
     }
 
     #[test]
-    fn bytes_that_rot_in_memory_are_fetched_anew() {
+    fn refetches_data_corrupted_in_memory() {
         for range in [0..LENGTH, 20_000..20_001] {
-            let cache = of_blocks(1);
+            let cache = cache_for_blocks(1);
             hits(&cache, [1, 1]);
-            let mut rotten = stored(1, 0..LENGTH).to_vec();
-            rotten[20_000] ^= 1;
-            cache.state.lock().extents.first_entry().unwrap().get_mut().bytes = rotten.into();
+            let mut corrupt = block_data(1, 0..LENGTH).to_vec();
+            corrupt[20_000] ^= 1;
+            cache.state.lock().extents.first_entry().unwrap().get_mut().bytes = corrupt.into();
             assert!(!read(&cache, 1, range));
             assert!(hits(&cache, [1, 1, 1]) > 0, "valid data replaces the corrupt extent");
         }
@@ -311,9 +315,9 @@ mod tests {
             for (id, a, b) in reads {
                 read(&cache, id, a.min(b)..a.max(b));
                 let state = cache.state.lock();
-                prop_assert!(state.held <= capacity);
-                prop_assert_eq!(state.held, state.extents.values().map(|extent| charge(&extent.bytes)).sum::<u64>());
-                prop_assert_eq!(state.by_use.len(), state.extents.len());
+                prop_assert!(state.size <= capacity);
+                prop_assert_eq!(state.size, state.extents.values().map(|extent| charge(&extent.bytes)).sum::<u64>());
+                prop_assert_eq!(state.lru.len(), state.extents.len());
                 let ends = state.extents.iter().map(|(at, extent)| (at.block, at.offset + extent.bytes.len() as u64));
                 prop_assert!(ends.is_sorted_by(|a, b| a < b), "no extent is contained in another");
             }

@@ -7,22 +7,22 @@ use std::sync::Arc;
 use ozone_common::Error;
 use ozone_proto::common::v1::LocatedBlock;
 
-use super::fetch::{Fetch, Piece, Source};
+use super::fetch::{BlockSource, Fetch, VerifiedChunk};
 use crate::client::Client;
 
 /// Returns the verified bytes of `range`, in order.
 pub(crate) async fn read(
     client: &Client,
     request_id: &Arc<str>,
-    source: &Arc<Source>,
+    source: &Arc<BlockSource>,
     range: Range<u64>,
-) -> Result<Vec<Piece>, Error> {
+) -> Result<Vec<VerifiedChunk>, Error> {
     let mut fetch = Fetch::new(client, request_id, source, range.start, range.end);
-    let mut pieces = Vec::new();
-    while let Some(piece) = poll_fn(|cx| fetch.poll_next(cx)).await? {
-        pieces.push(piece);
+    let mut chunks = Vec::new();
+    while let Some(chunk) = poll_fn(|cx| fetch.poll_next(cx)).await? {
+        chunks.push(chunk);
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 /// Returns all verified bytes of a block, in order.
@@ -30,7 +30,7 @@ pub(crate) async fn read_whole(
     client: &Client,
     request_id: &Arc<str>,
     located: &LocatedBlock,
-) -> Result<Vec<Piece>, Error> {
-    let source = Arc::new(Source::new(located)?);
+) -> Result<Vec<VerifiedChunk>, Error> {
+    let source = Arc::new(BlockSource::new(located)?);
     read(client, request_id, &source, 0..source.block.length).await
 }

@@ -20,16 +20,16 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::{Block, LocatedBlock, Token};
 use ozone_proto::convert::{block_id, required};
 use ozone_proto::datanode::v1::{ReadBlock, ReportCorrupt, Request, Response, request, response};
-use ozone_rpc::data::{Connection, Lane, ResponseStream, Target};
+use ozone_rpc::data::{Connection, ConnectionClass, ResponseStream, Target};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::address::targets;
 use crate::client::Client;
-use crate::locate::targets;
 
 /// Reads of up to this many bytes use the connection for small requests.
-const SMALL_LANE_MAX: u64 = 64 << 10;
+const SMALL_READ_MAX: u64 = 64 << 10;
 /// LIMIT: maximum number of replicas that one fetch reads from concurrently.
-const ASKED_MAX: usize = 3;
+const CONCURRENT_REPLICAS_MAX: usize = 3;
 const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
 
 /// Formats a block's id for errors and logs.
@@ -38,7 +38,7 @@ pub(super) fn block_name(block: &Block) -> String {
 }
 
 /// A block and the datanodes from which it can be read.
-pub(crate) struct Source {
+pub(crate) struct BlockSource {
     pub block: Block,
     /// Offset of the block within its key.
     pub offset: u64,
@@ -50,10 +50,10 @@ pub(crate) struct Source {
     /// The erasure coding scheme, or `None` if the block is replicated.
     pub scheme: Option<Scheme>,
     /// Indexes of the shards that are known to be missing.
-    pub without: Vec<usize>,
+    pub missing_shards: Vec<usize>,
 }
 
-impl Source {
+impl BlockSource {
     pub(super) fn new(located: &LocatedBlock) -> Result<Self, Error> {
         let block = required(located.block, "block")?;
         block_id(block.id)?;
@@ -64,19 +64,19 @@ impl Source {
             decoders: located.decoders as usize,
             token: required(located.token.clone(), "token")?,
             scheme: (!located.scheme.is_empty()).then(|| located.scheme.parse()).transpose()?,
-            without: Vec::new(),
+            missing_shards: Vec::new(),
         })
     }
 
     /// Returns the number of datanodes that store the block itself, rather than parity.
-    fn holders(&self) -> usize {
+    fn holder_count(&self) -> usize {
         self.replicas.len().saturating_sub(self.decoders)
     }
 
     /// Returns the datanode for which to record the latency of a read from `replica`. Returns `None` for a decoder,
     /// because reconstructing a block takes longer than reading it.
-    fn timed(&self, replica: usize) -> Option<DatanodeId> {
-        self.replicas.get(replica).filter(|_| replica < self.holders()).map(|target| target.datanode)
+    fn latency_node(&self, replica: usize) -> Option<DatanodeId> {
+        self.replicas.get(replica).filter(|_| replica < self.holder_count()).map(|target| target.datanode)
     }
 
     /// Returns the offset within the key at which the block ends.
@@ -87,7 +87,7 @@ impl Source {
 
 /// Verified bytes of a block, with their checksums if available.
 #[derive(Clone)]
-pub(crate) struct Piece {
+pub(crate) struct VerifiedChunk {
     pub bytes: Bytes,
     /// CRC32C of `bytes`, or `None` if the chunk contains a partial checksum window.
     pub crc32c: Option<u32>,
@@ -95,7 +95,7 @@ pub(crate) struct Piece {
     pub windows: Vec<u32>,
 }
 
-enum State {
+enum ReadState {
     Opening(BoxFuture<'static, Result<(Arc<Connection>, ResponseStream), Error>>),
     Streaming(Arc<Connection>, ResponseStream),
     Failed(Error),
@@ -111,38 +111,38 @@ enum Failure {
 }
 
 /// A read request in flight to one replica.
-struct Reader {
+struct ReplicaRead {
     replica: usize,
     since: Instant,
     /// The offset at which the replica's next chunk must start, or `None` before its first chunk.
-    expect: Option<u64>,
-    state: State,
+    next_offset: Option<u64>,
+    state: ReadState,
 }
 
 /// A read of one range of one block or shard, from whichever replica delivers it first.
 pub(super) struct Fetch {
     client: Client,
     request_id: Arc<str>,
-    source: Arc<Source>,
+    source: Arc<BlockSource>,
     /// The 1-based number of the shard that `source` describes, or 0 for a whole block.
     shard: u32,
     /// Offset in the block of the next byte to return.
-    at: u64,
+    position: u64,
     /// Offset in the block at which the range ends.
     end: u64,
     untried: VecDeque<usize>,
-    readers: Vec<Reader>,
-    hedge: Option<Pin<Box<Sleep>>>,
+    reads: Vec<ReplicaRead>,
+    hedge_timer: Option<Pin<Box<Sleep>>>,
     /// The pending hedge waits for `hedge_max`, so it needs no hedge credit.
-    hedge_free: bool,
-    step: Pin<Box<Sleep>>,
+    is_hedge_free: bool,
+    step_timer: Pin<Box<Sleep>>,
     last_error: Option<Error>,
 }
 
 impl Fetch {
     /// Creates a fetch for the bytes `start..end` of a block.
-    pub(super) fn new(client: &Client, request_id: &Arc<str>, source: &Arc<Source>, at: u64, end: u64) -> Self {
-        let (holders, decoders) = source.replicas.split_at(source.holders());
+    pub(super) fn new(client: &Client, request_id: &Arc<str>, source: &Arc<BlockSource>, start: u64, end: u64) -> Self {
+        let (holders, decoders) = source.replicas.split_at(source.holder_count());
         let latencies = &client.inner.latencies;
         let mut untried = latencies.order(holders, source.block.id);
         untried.extend(latencies.order(decoders, source.block.id).into_iter().map(|index| index + holders.len()));
@@ -151,40 +151,40 @@ impl Fetch {
             request_id: request_id.clone(),
             source: source.clone(),
             shard: 0,
-            at,
+            position: start,
             end,
             untried: untried.into(),
-            readers: Vec::with_capacity(2),
-            hedge: None,
-            hedge_free: false,
-            step: Box::pin(sleep_until(Instant::now() + client.inner.tuning.step_timeout.duration())),
+            reads: Vec::with_capacity(2),
+            hedge_timer: None,
+            is_hedge_free: false,
+            step_timer: Box::pin(sleep_until(Instant::now() + client.inner.tuning.step_timeout.duration())),
             last_error: None,
         }
     }
 
     /// Creates a fetch for the bytes `start..end` of a shard, numbered from 1. `source` describes the shard as if it
     /// were a block, but without a checksum.
-    pub(super) fn of_shard(
+    pub(super) fn for_shard(
         client: &Client,
         request_id: &Arc<str>,
-        source: &Arc<Source>,
+        source: &Arc<BlockSource>,
         shard: u32,
-        at: u64,
+        start: u64,
         end: u64,
     ) -> Self {
-        Self { shard, ..Self::new(client, request_id, source, at, end) }
+        Self { shard, ..Self::new(client, request_id, source, start, end) }
     }
 
-    pub(super) fn source(&self) -> &Arc<Source> {
+    pub(super) fn source(&self) -> &Arc<BlockSource> {
         &self.source
     }
 
     /// Sends the first request, so that this fetch makes progress while an earlier one is being consumed.
     pub(super) fn poll_start(&mut self, cx: &mut Context<'_>) {
-        if self.readers.is_empty() {
-            self.ask_next();
+        if self.reads.is_empty() {
+            self.request_next_replica();
         }
-        for reader in &mut self.readers {
+        for reader in &mut self.reads {
             reader.poll_open(cx);
         }
     }
@@ -193,23 +193,23 @@ impl Fetch {
     ///
     /// # Errors
     /// The last replica's error, once all replicas have failed. The fetch must not be polled again after that.
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Piece>, Error>> {
-        if self.at >= self.end {
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<VerifiedChunk>, Error>> {
+        if self.position >= self.end {
             return Poll::Ready(Ok(None));
         }
         loop {
-            if self.readers.is_empty() && !self.ask_next() {
-                let none =
+            if self.reads.is_empty() && !self.request_next_replica() {
+                let no_replicas =
                     || Error::new(ErrorCode::ReplicasUnknown, "cannot read the block: no replica location is known");
-                return Poll::Ready(Err(self.last_error.take().unwrap_or_else(none)));
+                return Poll::Ready(Err(self.last_error.take().unwrap_or_else(no_replicas)));
             }
-            if let Some(piece) = self.poll_readers(cx) {
-                return Poll::Ready(Ok(Some(piece)));
+            if let Some(chunk) = self.poll_reads(cx) {
+                return Poll::Ready(Ok(Some(chunk)));
             }
-            if self.readers.is_empty() {
+            if self.reads.is_empty() {
                 continue;
             }
-            if self.step.poll_unpin(cx).is_ready() {
+            if self.step_timer.poll_unpin(cx).is_ready() {
                 self.time_out();
                 continue;
             }
@@ -220,45 +220,48 @@ impl Fetch {
         }
     }
 
-    fn poll_readers(&mut self, cx: &mut Context<'_>) -> Option<Piece> {
+    fn poll_reads(&mut self, cx: &mut Context<'_>) -> Option<VerifiedChunk> {
         let mut index = 0;
-        while let Some(reader) = self.readers.get_mut(index) {
-            let Poll::Ready(answer) = reader.poll_answer(cx) else {
+        while let Some(reader) = self.reads.get_mut(index) {
+            let Poll::Ready(frame) = reader.poll_response(cx) else {
                 index += 1;
                 continue;
             };
             let outcome =
-                answer.and_then(|(response, payload)| self.accept(index, response, payload).map_err(Failure::Local));
+                frame.and_then(|(response, payload)| self.accept(index, response, payload).map_err(Failure::Local));
             match outcome {
-                Ok(piece) => return Some(piece),
-                Err(failure) => self.drop_reader(index, failure),
+                Ok(chunk) => return Some(chunk),
+                Err(failure) => self.fail_read(index, failure),
             }
         }
         None
     }
 
     /// Verifies a replica's response. If it is valid, cancels the reads from other replicas and returns the chunk.
-    fn accept(&mut self, index: usize, response: Response, payload: Bytes) -> Result<Piece, Error> {
+    fn accept(&mut self, index: usize, response: Response, payload: Bytes) -> Result<VerifiedChunk, Error> {
         let Some(response::Op::ReadData(data)) = response.op else {
             return Err(Error::internal("the response to ReadBlock has an unexpected type"));
         };
-        let reader = &mut self.readers[index];
-        let expected = reader.expect.unwrap_or(self.at / WINDOW * WINDOW);
+        let reader = &mut self.reads[index];
+        let expected = reader.next_offset.unwrap_or(self.position / WINDOW * WINDOW);
         let length = payload.len() as u64;
         let end = data.offset.saturating_add(length);
-        if data.offset != expected || end <= self.at || end > self.source.block.length {
+        if data.offset != expected || end <= self.position || end > self.source.block.length {
             return Err(Error::internal(format!(
                 "the read returned bytes {}..{end}, but offset {expected} was expected",
                 data.offset
             )));
         }
-        let corrupt = |at: u64, why: &str| {
-            Error::new(ErrorCode::Corrupt, format!("corrupt data at block offset {at}: it does not match {why}"))
+        let corrupt = |offset: u64, checksum: &str| {
+            Error::new(
+                ErrorCode::Corrupt,
+                format!("corrupt data at block offset {offset}: it does not match {checksum}"),
+            )
         };
         if let Some(window) = first_mismatch(&payload, &data.crcs) {
-            let at = data.offset + window as u64 * WINDOW;
-            self.report_corrupt(index, at);
-            return Err(corrupt(at, "its checksum"));
+            let offset = data.offset + window as u64 * WINDOW;
+            self.report_corrupt(index, offset);
+            return Err(corrupt(offset, "its checksum"));
         }
         let crc32c = combine_windows(&data.crcs, length);
         if self.shard == 0 && length == self.source.block.length && crc32c != self.source.block.crc32c {
@@ -266,43 +269,47 @@ impl Fetch {
             self.report_corrupt(index, 0);
             return Err(corrupt(0, "the block's committed checksum"));
         }
-        let reader = &mut self.readers[index];
-        reader.expect = Some(end);
+        let reader = &mut self.reads[index];
+        reader.next_offset = Some(end);
         let now = Instant::now();
-        let node = self.source.timed(reader.replica);
+        let node = self.source.latency_node(reader.replica);
         if let Some(node) = node {
             self.client.inner.latencies.record(node, now - reader.since);
         }
         reader.since = now;
-        if self.readers.len() > 1 {
+        if self.reads.len() > 1 {
             self.keep_only(index, now);
         }
-        let from = self.at - data.offset;
+        let from = self.position - data.offset;
         let to = length.min(self.end - data.offset);
-        let whole = from == 0 && to == length;
-        self.at = data.offset + to;
-        self.step.as_mut().reset(now + self.client.inner.tuning.step_timeout.duration());
-        self.hedge = None;
-        let windows = if whole { data.crcs } else { Vec::new() };
-        Ok(Piece { windows, bytes: payload.slice(from as usize..to as usize), crc32c: whole.then_some(crc32c) })
+        let is_whole = from == 0 && to == length;
+        self.position = data.offset + to;
+        self.step_timer.as_mut().reset(now + self.client.inner.tuning.step_timeout.duration());
+        self.hedge_timer = None;
+        let windows = if is_whole { data.crcs } else { Vec::new() };
+        Ok(VerifiedChunk {
+            windows,
+            bytes: payload.slice(from as usize..to as usize),
+            crc32c: is_whole.then_some(crc32c),
+        })
     }
 
     /// Keeps only the read at `index`. Records the latency of the slower replicas, which can be tried again later.
     fn keep_only(&mut self, index: usize, now: Instant) {
-        let winner = self.readers.swap_remove(index);
-        for loser in std::mem::replace(&mut self.readers, vec![winner]) {
-            if let Some(node) = self.source.timed(loser.replica) {
+        let winner = self.reads.swap_remove(index);
+        for loser in std::mem::replace(&mut self.reads, vec![winner]) {
+            if let Some(node) = self.source.latency_node(loser.replica) {
                 self.client.inner.latencies.record(node, now - loser.since);
             }
             self.untried.push_back(loser.replica);
         }
     }
 
-    fn drop_reader(&mut self, index: usize, failure: Failure) {
-        let reader = self.readers.swap_remove(index);
+    fn fail_read(&mut self, index: usize, failure: Failure) {
+        let reader = self.reads.swap_remove(index);
         let block = &self.source.block;
         let Some(target) = self.source.replicas.get(reader.replica) else { return };
-        self.client.inner.latencies.failed(target.datanode);
+        self.client.inner.latencies.record_failure(target.datanode);
         let (Failure::Transport(error) | Failure::Local(error)) = &failure;
         tracing::debug!(
             datanode = %target.datanode, block = %block_name(block), request_id = &*self.request_id, error = %error,
@@ -315,91 +322,96 @@ impl Fetch {
     }
 
     fn time_out(&mut self) {
-        while let Some(reader) = self.readers.last_mut() {
+        while let Some(reader) = self.reads.last_mut() {
             let failure = match &mut reader.state {
-                State::Streaming(_, stream) => Failure::Transport(stream.give_up()),
+                ReadState::Streaming(_, stream) => Failure::Transport(stream.time_out()),
                 _ => Failure::Local(Error::new(
                     ErrorCode::DeadlineExceeded,
                     "timed out before the read request was sent",
                 )),
             };
-            self.drop_reader(self.readers.len() - 1, failure);
+            self.fail_read(self.reads.len() - 1, failure);
         }
-        self.step.as_mut().reset(Instant::now() + self.client.inner.tuning.step_timeout.duration());
+        self.step_timer.as_mut().reset(Instant::now() + self.client.inner.tuning.step_timeout.duration());
     }
 
     /// Waits for the hedge timer. Returns `Ready` after it has sent a hedged request to another replica.
     fn poll_hedge(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.readers.len() >= ASKED_MAX || self.untried.is_empty() {
+        if self.reads.len() >= CONCURRENT_REPLICAS_MAX || self.untried.is_empty() {
             return Poll::Pending;
         }
         let latencies = &self.client.inner.latencies;
-        let hedge = match &mut self.hedge {
+        let hedge = match &mut self.hedge_timer {
             Some(hedge) => hedge,
             None => {
-                let only = if self.readers.len() == 1 { self.readers.first() } else { None };
+                let only = if self.reads.len() == 1 { self.reads.first() } else { None };
                 let node = only.and_then(|reader| self.source.replicas.get(reader.replica));
                 let wait = node.map_or(latencies.hedge_max(), |target| latencies.hedge_after(target.datanode));
-                self.hedge_free = wait >= latencies.hedge_max();
-                self.hedge.insert(Box::pin(sleep_until(Instant::now() + wait)))
+                self.is_hedge_free = wait >= latencies.hedge_max();
+                self.hedge_timer.insert(Box::pin(sleep_until(Instant::now() + wait)))
             }
         };
         if hedge.poll_unpin(cx).is_pending() {
             return Poll::Pending;
         }
-        if !self.hedge_free && !latencies.take_hedge() {
+        if !self.is_hedge_free && !latencies.try_take_hedge_credit() {
             // The hedge credit is used up, so the whole cluster seems slow. Hedge only after `hedge_max`, which needs
             // no credit.
-            self.hedge_free = true;
+            self.is_hedge_free = true;
             hedge.as_mut().reset(Instant::now() + latencies.hedge_max());
             return hedge.poll_unpin(cx);
         }
         metrics::counter!("ozone_client_hedged_reads_total").increment(1);
-        self.hedge = None;
-        self.ask_next();
+        self.hedge_timer = None;
+        self.request_next_replica();
         Poll::Ready(())
     }
 
     /// Sends the request to the best untried replica. Returns `false` if there is none.
-    fn ask_next(&mut self) -> bool {
+    fn request_next_replica(&mut self) -> bool {
         let Some(replica) = self.untried.pop_front() else { return false };
         let Some(target) = self.source.replicas.get(replica).cloned() else { return false };
-        let length = self.end - self.at;
-        let lane = if length <= SMALL_LANE_MAX { Lane::Small } else { Lane::Bulk };
+        let length = self.end - self.position;
+        let class = if length <= SMALL_READ_MAX { ConnectionClass::Small } else { ConnectionClass::Bulk };
         let read = ReadBlock {
             block: self.source.block.id,
             epoch: self.source.block.epoch,
             block_length: self.source.block.length,
-            offset: self.at,
+            offset: self.position,
             length,
             token: Some(self.source.token.clone()),
             shard: self.shard,
-            decode: replica >= self.source.holders(),
+            decode: replica >= self.source.holder_count(),
             background: false,
         };
         let request =
             Request { request_id: self.request_id.as_ref().to_owned(), op: Some(request::Op::ReadBlock(read)) };
         // The response is aligned to checksum windows, so it can exceed the range at both ends.
-        let answer_bytes = (length + 2 * WINDOW) as usize;
+        let response_bytes = (length + 2 * WINDOW) as usize;
         let now = Instant::now();
         let deadline = now + self.client.inner.tuning.step_timeout.duration();
-        if self.readers.is_empty() {
+        if self.reads.is_empty() {
             // Restart the timer, because a slow caller may have created this fetch long ago.
-            self.step.as_mut().reset(deadline);
+            self.step_timer.as_mut().reset(deadline);
         }
         let data = self.client.inner.data.clone();
         let opening = async move {
-            let connection = data.connection(&target, lane, deadline).await?;
-            let stream = connection.stream(&request, Bytes::new(), answer_bytes, deadline).await?;
+            let connection = data.connection(&target, class, deadline).await?;
+            let stream = connection.stream(&request, Bytes::new(), response_bytes, deadline).await?;
             Ok((connection, stream))
         };
-        self.readers.push(Reader { replica, since: now, expect: None, state: State::Opening(opening.boxed()) });
+        self.reads.push(ReplicaRead {
+            replica,
+            since: now,
+            next_offset: None,
+            state: ReadState::Opening(opening.boxed()),
+        });
         true
     }
 
     /// Reports a checksum mismatch to the datanode, which then verifies the replica itself.
     fn report_corrupt(&self, index: usize, at: u64) {
-        if let Some(Reader { state: State::Streaming(connection, _), .. }) = self.readers.get(index) {
+        if let Some(ReplicaRead { state: ReadState::Streaming(connection, _), .. }) = self.reads.get(index) {
             let report =
                 ReportCorrupt { block: self.source.block.id, offset: at, token: Some(self.source.token.clone()) };
             tracing::warn!(
@@ -415,35 +427,37 @@ impl Fetch {
     }
 }
 
-impl Reader {
+impl ReplicaRead {
     fn poll_open(&mut self, cx: &mut Context<'_>) {
-        if let State::Opening(opening) = &mut self.state
+        if let ReadState::Opening(opening) = &mut self.state
             && let Poll::Ready(outcome) = opening.poll_unpin(cx)
         {
             self.state = match outcome {
-                Ok((connection, stream)) => State::Streaming(connection, stream),
-                Err(error) => State::Failed(error),
+                Ok((connection, stream)) => ReadState::Streaming(connection, stream),
+                Err(error) => ReadState::Failed(error),
             };
         }
     }
 
-    fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Response, Bytes), Failure>> {
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Response, Bytes), Failure>> {
         self.poll_open(cx);
         match &mut self.state {
-            State::Opening(_) => Poll::Pending,
-            State::Streaming(_, stream) => match stream.poll_next(cx) {
-                Poll::Ready(Ok(Some(answer))) => Poll::Ready(Ok(answer)),
+            ReadState::Opening(_) => Poll::Pending,
+            ReadState::Streaming(_, stream) => match stream.poll_next(cx) {
+                Poll::Ready(Ok(Some(frame))) => Poll::Ready(Ok(frame)),
                 Poll::Ready(Ok(None)) => {
                     Poll::Ready(Err(Failure::Local(Error::internal("the response ended before the end of the range"))))
                 }
                 Poll::Ready(Err(error)) => Poll::Ready(Err(Failure::Transport(error))),
                 Poll::Pending => Poll::Pending,
             },
-            State::Failed(_) => match std::mem::replace(&mut self.state, State::Done) {
-                State::Failed(error) => Poll::Ready(Err(Failure::Transport(error))),
+            ReadState::Failed(_) => match std::mem::replace(&mut self.state, ReadState::Done) {
+                ReadState::Failed(error) => Poll::Ready(Err(Failure::Transport(error))),
                 _ => Poll::Pending,
             },
-            State::Done => Poll::Ready(Err(Failure::Local(Error::internal("the read was polled after it had failed")))),
+            ReadState::Done => {
+                Poll::Ready(Err(Failure::Local(Error::internal("the read was polled after it had failed"))))
+            }
         }
     }
 }

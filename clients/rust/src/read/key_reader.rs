@@ -18,7 +18,7 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::om::v1::{BucketAddress, KeyFound, KeyInfo, LookupKey};
 use tokio::time::timeout_at;
 
-use super::fetch::{Fetch, Piece, Source, block_name};
+use super::fetch::{BlockSource, Fetch, VerifiedChunk, block_name};
 use super::lease::{ReadLease, overlaps};
 use super::stripe::StripeFetch;
 use crate::client::Client;
@@ -28,7 +28,7 @@ use crate::flow::NARROW;
 /// A token that expires within this time is not used to start a read.
 const TOKEN_MARGIN_MS: u64 = 3_000;
 /// Time allowed for a caller of [`is_fresh`] to start its read.
-const BEGIN_WITHIN_MS: u64 = 2_000;
+const START_WITHIN_MS: u64 = 2_000;
 /// Maximum number of lookups without progress, after which the reader returns the last error.
 const REFRESHES_MAX: u32 = 3;
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
@@ -40,7 +40,7 @@ const SLICE_MAX: usize = 256 << 10;
 
 /// The running CRC32C of a block that is being read from its first byte.
 #[derive(Clone, Copy)]
-struct Running {
+struct RunningChecksum {
     block: u64,
     length: u64,
     crc32c: u32,
@@ -48,53 +48,53 @@ struct Running {
 
 /// A verified chunk that is being returned in slices.
 #[derive(Default)]
-struct Current {
+struct CurrentChunk {
     bytes: Bytes,
     /// CRC32C of each 16 KiB of `bytes`, or empty if they are not available.
     windows: Vec<u32>,
     /// Number of bytes that were already returned.
-    given: usize,
+    returned: usize,
     /// The block's checksum up to this chunk, if the block is being read from its first byte.
-    before: Option<Running>,
+    before: Option<RunningChecksum>,
 }
 
 /// The new locations of a reader's blocks after a refresh.
-struct Refreshed {
+struct RefreshedLocations {
     found: KeyFound,
     /// The key could not be looked up, so the blocks were located through the read lease.
     is_leased: bool,
 }
 
 /// A read of one range of a block that is in flight.
-enum Stretch {
-    Copies(Fetch),
-    Shards(StripeFetch),
+enum RangeRead {
+    Replicated(Fetch),
+    ErasureCoded(StripeFetch),
     /// A cache hit. It holds its only chunk until that is returned.
-    Cached(Arc<Source>, Option<Piece>),
+    Cached(Arc<BlockSource>, Option<VerifiedChunk>),
 }
 
-impl Stretch {
-    fn source(&self) -> &Arc<Source> {
+impl RangeRead {
+    fn source(&self) -> &Arc<BlockSource> {
         match self {
-            Self::Copies(fetch) => fetch.source(),
-            Self::Shards(fetch) => fetch.source(),
+            Self::Replicated(fetch) => fetch.source(),
+            Self::ErasureCoded(fetch) => fetch.source(),
             Self::Cached(source, _) => source,
         }
     }
 
     fn poll_start(&mut self, cx: &mut Context<'_>) {
         match self {
-            Self::Copies(fetch) => fetch.poll_start(cx),
-            Self::Shards(fetch) => fetch.poll_start(cx),
+            Self::Replicated(fetch) => fetch.poll_start(cx),
+            Self::ErasureCoded(fetch) => fetch.poll_start(cx),
             Self::Cached(..) => {}
         }
     }
 
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Piece>, Error>> {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<VerifiedChunk>, Error>> {
         match self {
-            Self::Copies(fetch) => fetch.poll_next(cx),
-            Self::Shards(fetch) => fetch.poll_next(cx),
-            Self::Cached(_, piece) => Poll::Ready(Ok(piece.take())),
+            Self::Replicated(fetch) => fetch.poll_next(cx),
+            Self::ErasureCoded(fetch) => fetch.poll_next(cx),
+            Self::Cached(_, chunk) => Poll::Ready(Ok(chunk.take())),
         }
     }
 }
@@ -112,18 +112,18 @@ pub struct KeyReader {
     content: u64,
     /// The version id in a versioned bucket, with which the key can be looked up after it is overwritten.
     version: String,
-    sources: Vec<Arc<Source>>,
+    sources: Vec<Arc<BlockSource>>,
     inline: Bytes,
     /// Offset in the key of the first byte after `current`.
-    at: u64,
+    position: u64,
     /// Offset in the key at which the range ends.
     end: u64,
     /// Offset in the key up to which fetches are queued.
     planned: u64,
-    fetches: VecDeque<Stretch>,
-    running: Option<Running>,
+    fetches: VecDeque<RangeRead>,
+    running: Option<RunningChecksum>,
     /// The chunk that is being returned. `position` has already advanced past it.
-    current: Current,
+    current: CurrentChunk,
     /// The CRC32Cs of the bytes that were returned last, if the caller requested them and they are available.
     windows: Option<Vec<u32>>,
     /// See [`KeyReader::set_window`].
@@ -132,9 +132,9 @@ pub struct KeyReader {
     /// The caller owns the lease, and started its download with an earlier reader.
     is_lease_shared: bool,
     token_margin_ms: u64,
-    refreshing: Option<BoxFuture<'static, Result<Refreshed, Error>>>,
+    refreshing: Option<BoxFuture<'static, Result<RefreshedLocations, Error>>>,
     refreshes: u32,
-    begun: bool,
+    has_started: bool,
 }
 
 /// Converts the lookup result of an encrypted key so that a reader returns the stored ciphertext. This is for callers
@@ -152,7 +152,7 @@ pub fn as_stored(mut found: KeyFound) -> KeyFound {
 /// callers that cache block locations.
 pub fn is_fresh(found: &KeyFound, now_ms: u64) -> bool {
     let mut tokens = found.blocks.iter().filter_map(|block| block.token.as_ref());
-    tokens.all(|token| token.expires_ms > now_ms.saturating_add(BEGIN_WITHIN_MS + TOKEN_MARGIN_MS))
+    tokens.all(|token| token.expires_ms > now_ms.saturating_add(START_WITHIN_MS + TOKEN_MARGIN_MS))
 }
 
 impl Client {
@@ -239,12 +239,12 @@ impl Client {
             version: info.version.clone(),
             sources: Vec::new(),
             inline: Bytes::new(),
-            at: range.start,
+            position: range.start,
             end: range.end,
             planned: range.start,
             fetches: VecDeque::new(),
             running: None,
-            current: Current::default(),
+            current: CurrentChunk::default(),
             windows: None,
             window: None,
             lease: None,
@@ -252,9 +252,9 @@ impl Client {
             token_margin_ms: TOKEN_MARGIN_MS,
             refreshing: None,
             refreshes: 0,
-            begun: false,
+            has_started: false,
         };
-        reader.locate(found)?;
+        reader.set_locations(found)?;
         Ok(reader)
     }
 }
@@ -270,7 +270,7 @@ impl KeyReader {
     /// - `DeadlineExceeded` if the first byte does not arrive by the context's deadline.
     /// - The last replica's error, if all replicas failed even after their locations were refreshed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        if self.begun {
+        if self.has_started {
             return std::future::poll_fn(|cx| self.poll_next(cx)).await;
         }
         let deadline = self.ctx.deadline;
@@ -294,7 +294,7 @@ impl KeyReader {
 
     /// Returns the number of bytes that are left to read.
     pub fn remaining(&self) -> u64 {
-        self.end - self.at + (self.current.bytes.len() - self.current.given) as u64
+        self.end - self.position + (self.current.bytes.len() - self.current.returned) as u64
     }
 
     /// Limits the read-ahead to about `bytes`, and returns at most 256 KiB at a time from now on. If the limit shrinks,
@@ -303,18 +303,18 @@ impl KeyReader {
         if self.window.replace(bytes).is_none_or(|before| before <= bytes) {
             return;
         }
-        let Current { bytes, given, before, .. } = std::mem::take(&mut self.current);
-        if given < bytes.len() {
-            self.at -= (bytes.len() - given) as u64;
-            let length = given as u64;
-            self.running = before.map(|before| Running {
+        let CurrentChunk { bytes, returned, before, .. } = std::mem::take(&mut self.current);
+        if returned < bytes.len() {
+            self.position -= (bytes.len() - returned) as u64;
+            let length = returned as u64;
+            self.running = before.map(|before| RunningChecksum {
                 length: before.length + length,
-                crc32c: crc32c_combine(before.crc32c, crc32c(&bytes[..given]), length),
+                crc32c: crc32c_combine(before.crc32c, crc32c(&bytes[..returned]), length),
                 ..before
             });
         }
         self.fetches.clear();
-        self.planned = self.at;
+        self.planned = self.position;
     }
 
     /// Polls for the next bytes like [`KeyReader::next`], for use in a body stream. It does not enforce the deadline
@@ -327,12 +327,12 @@ impl KeyReader {
             if !self.current.bytes.is_empty() {
                 return Poll::Ready(Ok(Some(self.next_slice())));
             }
-            if self.at >= self.end {
+            if self.position >= self.end {
                 return Poll::Ready(Ok(None));
             }
             if !self.inline.is_empty() {
-                let bytes = self.inline.slice(self.at as usize..self.end as usize);
-                self.at = self.end;
+                let bytes = self.inline.slice(self.position as usize..self.end as usize);
+                self.position = self.end;
                 return Poll::Ready(Ok(Some(bytes)));
             }
             if let Some(refreshing) = &mut self.refreshing {
@@ -351,7 +351,7 @@ impl KeyReader {
                 continue;
             };
             match head.poll_next(cx) {
-                Poll::Ready(Ok(Some(piece))) => self.give(piece)?,
+                Poll::Ready(Ok(Some(chunk))) => self.accept_chunk(chunk)?,
                 Poll::Ready(Ok(None)) => {
                     self.fetches.pop_front();
                 }
@@ -376,15 +376,15 @@ impl KeyReader {
     }
 
     fn next_slice(&mut self) -> Bytes {
-        let Current { bytes, windows, given, .. } = &mut self.current;
-        let from = *given;
-        *given = if self.window.is_some() { bytes.len().min(from + SLICE_MAX) } else { bytes.len() };
-        if let Some(wanted) = &mut self.windows {
-            let of_slice = windows.get(from / BYTES_PER_CHECKSUM..given.div_ceil(BYTES_PER_CHECKSUM));
-            *wanted = of_slice.unwrap_or_default().to_vec();
+        let CurrentChunk { bytes, windows, returned, .. } = &mut self.current;
+        let from = *returned;
+        *returned = if self.window.is_some() { bytes.len().min(from + SLICE_MAX) } else { bytes.len() };
+        if let Some(output) = &mut self.windows {
+            let slice_crcs = windows.get(from / BYTES_PER_CHECKSUM..returned.div_ceil(BYTES_PER_CHECKSUM));
+            *output = slice_crcs.unwrap_or_default().to_vec();
         }
-        if *given < bytes.len() {
-            return bytes.slice(from..*given);
+        if *returned < bytes.len() {
+            return bytes.slice(from..*returned);
         }
         let mut last = std::mem::take(&mut self.current).bytes;
         bytes::Buf::advance(&mut last, from);
@@ -393,19 +393,19 @@ impl KeyReader {
 
     /// Makes `chunk` the current chunk. If a block was read whole, verifies its committed checksum before returning its
     /// last bytes.
-    fn give(&mut self, piece: Piece) -> Result<(), Error> {
-        let stretch =
+    fn accept_chunk(&mut self, chunk: VerifiedChunk) -> Result<(), Error> {
+        let range_read =
             self.fetches.front().ok_or_else(|| Error::internal("received a chunk while no read was in flight"))?;
-        let (source, cache) = (stretch.source(), self.client.inner.cache.as_ref());
-        let in_block = self.at - source.offset;
-        let length = piece.bytes.len() as u64;
+        let (source, cache) = (range_read.source(), self.client.inner.cache.as_ref());
+        let block_offset = self.position - source.offset;
+        let length = chunk.bytes.len() as u64;
         let before = match self.running {
-            _ if in_block == 0 => Some(Running { block: source.block.id, length: 0, crc32c: 0 }),
-            running => running.filter(|running| running.block == source.block.id && running.length == in_block),
+            _ if block_offset == 0 => Some(RunningChecksum { block: source.block.id, length: 0, crc32c: 0 }),
+            running => running.filter(|running| running.block == source.block.id && running.length == block_offset),
         };
-        let running = before.zip(piece.crc32c).map(|(before, crc32c)| Running {
+        let running = before.zip(chunk.crc32c).map(|(before, crc32c)| RunningChecksum {
             length: before.length + length,
-            crc32c: if in_block == 0 { crc32c } else { crc32c_combine(before.crc32c, crc32c, length) },
+            crc32c: if block_offset == 0 { crc32c } else { crc32c_combine(before.crc32c, crc32c, length) },
             ..before
         });
         self.running = running;
@@ -414,20 +414,20 @@ impl KeyReader {
             && running.crc32c != source.block.crc32c
         {
             if let Some(cache) = cache {
-                cache.forget(&source.block);
+                cache.invalidate(&source.block);
             }
             return Err(Error::new(
                 ErrorCode::Corrupt,
                 format!("block {} is corrupt: it does not match its committed checksum", block_name(&source.block)),
             )
-            .with_retry(if self.begun { RetryClass::Never } else { RetryClass::Same }));
+            .with_retry(if self.has_started { RetryClass::Never } else { RetryClass::Same }));
         }
-        if let (Some(cache), Stretch::Copies(_) | Stretch::Shards(_)) = (cache, stretch) {
-            cache.offer(&source.block, in_block, &piece);
+        if let (Some(cache), RangeRead::Replicated(_) | RangeRead::ErasureCoded(_)) = (cache, range_read) {
+            cache.offer(&source.block, block_offset, &chunk);
         }
-        self.at += length;
-        self.current = Current { bytes: piece.bytes, windows: piece.windows, given: 0, before };
-        self.begun = true;
+        self.position += length;
+        self.current = CurrentChunk { bytes: chunk.bytes, windows: chunk.windows, returned: 0, before };
+        self.has_started = true;
         self.refreshes = 0;
         Ok(())
     }
@@ -446,8 +446,11 @@ impl KeyReader {
     }
 
     fn take_lease(&mut self, found: &KeyFound) {
-        if !self.is_lease_shared && !found.is_inline && (self.lease.is_some() || self.end - self.at > UNLEASED_MAX) {
-            self.lease = Some(self.client.lease(found, self.at..self.end));
+        if !self.is_lease_shared
+            && !found.is_inline
+            && (self.lease.is_some() || self.end - self.position > UNLEASED_MAX)
+        {
+            self.lease = Some(self.client.lease(found, self.position..self.end));
         }
     }
 
@@ -457,8 +460,8 @@ impl KeyReader {
         let read_size = self.client.inner.tuning.read_size.get();
         let mut now_ms = None;
         while self.fetches.len() < prefetch && self.planned < self.end {
-            let at = self.sources.partition_point(|source| source.end() <= self.planned);
-            let Some(source) = self.sources.get(at) else {
+            let index = self.sources.partition_point(|source| source.end() <= self.planned);
+            let Some(source) = self.sources.get(index) else {
                 return Err(Error::internal(format!("no block contains byte {} of the key", self.planned)));
             };
             let now_ms = *now_ms.get_or_insert_with(|| self.client.inner.env.clock.now_ms());
@@ -472,14 +475,14 @@ impl KeyReader {
             let to = ((from / step + 1) * step).min(source.block.length).min(self.end - source.offset);
             let to = to.min(read_max.saturating_add(from - from % BYTES_PER_CHECKSUM as u64));
             let (client, request_id) = (&self.client, &self.ctx.request_id);
-            if let Some(piece) = client.inner.cache.as_ref().and_then(|cache| cache.get(&source.block, from..to)) {
-                self.planned += piece.bytes.len() as u64;
-                self.fetches.push_back(Stretch::Cached(source.clone(), Some(piece)));
+            if let Some(chunk) = client.inner.cache.as_ref().and_then(|cache| cache.get(&source.block, from..to)) {
+                self.planned += chunk.bytes.len() as u64;
+                self.fetches.push_back(RangeRead::Cached(source.clone(), Some(chunk)));
                 continue;
             }
             self.fetches.push_back(match source.scheme {
-                None => Stretch::Copies(Fetch::new(client, request_id, source, from, to)),
-                Some(_) => Stretch::Shards(StripeFetch::new(client, request_id, source, from, to)),
+                None => RangeRead::Replicated(Fetch::new(client, request_id, source, from, to)),
+                Some(_) => RangeRead::ErasureCoded(StripeFetch::new(client, request_id, source, from, to)),
             });
             self.planned = source.offset + to;
         }
@@ -497,50 +500,50 @@ impl KeyReader {
             want_data: true,
             content: self.content,
             refresh: true,
-            data_offset: self.at,
-            data_length: self.end - self.at,
+            data_offset: self.position,
+            data_length: self.end - self.position,
             version: self.version.clone(),
             markers: false,
         };
         // Before the first byte the caller can start again with the key's new content.
-        let lease = self.lease.clone().filter(|_| self.begun || self.is_lease_shared);
-        let (rest, content) = (self.at..self.end, self.content);
+        let lease = self.lease.clone().filter(|_| self.has_started || self.is_lease_shared);
+        let (remaining, content) = (self.position..self.end, self.content);
         self.refreshing = Some(
             async move {
                 tokio::time::sleep(pause).await;
                 let (error, lease) = match (client.lookup_key(&ctx, request).await, lease) {
                     (Err(error), Some(lease)) => (error, lease),
-                    (found, _) => return found.map(|found| Refreshed { found, is_leased: false }),
+                    (found, _) => return found.map(|found| RefreshedLocations { found, is_leased: false }),
                 };
-                let blocks = client.locate_blocks(&ctx, &lease.blocks(&rest)).await.map_err(|lease_error| {
+                let blocks = client.locate_blocks(&ctx, &lease.blocks(&remaining)).await.map_err(|lease_error| {
                     error.context(format_args!("the download cannot continue under its read lease ({lease_error})"))
                 })?;
                 let info = Some(KeyInfo { content, ..KeyInfo::default() });
-                Ok(Refreshed { found: KeyFound { info, blocks, ..KeyFound::default() }, is_leased: true })
+                Ok(RefreshedLocations { found: KeyFound { info, blocks, ..KeyFound::default() }, is_leased: true })
             }
             .boxed(),
         );
     }
 
-    fn relocate(&mut self, Refreshed { found, is_leased }: &Refreshed) -> Result<(), Error> {
+    fn relocate(&mut self, RefreshedLocations { found, is_leased }: &RefreshedLocations) -> Result<(), Error> {
         match &found.info {
             Some(info) if info.content == self.content => {}
             _ => return Err(Error::new(ErrorCode::KeyChanged, "the key was overwritten during the read")),
         }
-        self.locate(found)?;
+        self.set_locations(found)?;
         if !is_leased {
             self.take_lease(found);
         }
         // Without this, tokens whose TTL is below the usual margin would be refreshed before every read.
         let expires_ms = self.sources.first().map_or(u64::MAX, |source| source.token.expires_ms);
-        let left_ms = expires_ms.saturating_sub(self.client.inner.env.clock.now_ms());
-        self.token_margin_ms = TOKEN_MARGIN_MS.min(left_ms / 2);
+        let remaining_ms = expires_ms.saturating_sub(self.client.inner.env.clock.now_ms());
+        self.token_margin_ms = TOKEN_MARGIN_MS.min(remaining_ms / 2);
         self.fetches.clear();
-        self.planned = self.at;
+        self.planned = self.position;
         Ok(())
     }
 
-    fn locate(&mut self, found: &KeyFound) -> Result<(), Error> {
+    fn set_locations(&mut self, found: &KeyFound) -> Result<(), Error> {
         if found.is_inline {
             if (found.inline.len() as u64) < self.end {
                 return Err(Error::internal("the inline data from the OM is shorter than the key"));
@@ -548,19 +551,22 @@ impl KeyReader {
             self.inline = found.inline.clone();
             return Ok(());
         }
-        if self.at == self.end {
+        if self.position == self.end {
             return Ok(());
         }
         // The response may contain only the blocks of the requested range.
-        let rest = self.at..self.end;
-        let mut blocks = found.blocks.iter().filter(|located| overlaps(located, &rest)).peekable();
+        let remaining = self.position..self.end;
+        let mut blocks = found.blocks.iter().filter(|located| overlaps(located, &remaining)).peekable();
         let mut next = blocks.peek().map_or(0, |first| first.offset);
-        if next > self.at {
-            return Err(Error::internal(format!("the key's blocks start at offset {next}, after byte {}", self.at)));
+        if next > self.position {
+            return Err(Error::internal(format!(
+                "the key's blocks start at offset {next}, after byte {}",
+                self.position
+            )));
         }
         self.sources.clear();
         for located in blocks {
-            let source = Source::new(located)?;
+            let source = BlockSource::new(located)?;
             if source.offset != next || source.block.length == 0 {
                 return Err(Error::internal(format!("the key's blocks have a gap at offset {next}")));
             }
@@ -576,7 +582,7 @@ impl KeyReader {
     /// Sets the retry class of a `KeyChanged` error. The caller cannot restart a stream that has already returned
     /// bytes.
     fn final_error(&self, error: Error) -> Error {
-        match (error.code, self.begun) {
+        match (error.code, self.has_started) {
             (ErrorCode::KeyChanged, true) => error.with_retry(RetryClass::Never),
             (ErrorCode::KeyChanged, false) => error.with_retry(RetryClass::AfterRefresh),
             _ => error,
@@ -591,13 +597,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locations_are_stale_before_a_reader_refuses_any_of_their_tokens() {
+    fn locations_become_stale_before_reader_rejects_their_tokens() {
         let block = |expires_ms: u64| LocatedBlock {
             token: Some(Token { expires_ms, ..Token::default() }),
             ..LocatedBlock::default()
         };
         let found = KeyFound { blocks: vec![block(90_000), block(60_000)], ..KeyFound::default() };
-        let stale_ms = 60_000 - TOKEN_MARGIN_MS - BEGIN_WITHIN_MS;
+        let stale_ms = 60_000 - TOKEN_MARGIN_MS - START_WITHIN_MS;
         assert!(is_fresh(&found, stale_ms - 1));
         assert!(!is_fresh(&found, stale_ms));
         assert!(is_fresh(&KeyFound::default(), u64::MAX), "inline bytes need no token");

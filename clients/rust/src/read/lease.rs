@@ -33,12 +33,12 @@ const BATCH_MAX: usize = 1024;
 #[derive(Default)]
 pub(crate) struct ReadLeases {
     state: Mutex<State>,
-    earlier: Notify,
+    wake_earlier: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    next: u64,
+    last_id: u64,
     /// The next renewal time and the blocks of each lease, by lease id.
     leases: HashMap<u64, (Instant, Arc<[LocatedBlock]>)>,
     /// The next wakeup of the renewal task, or `None` if the task is not running.
@@ -48,13 +48,13 @@ struct State {
 /// Keeps blocks readable until it is dropped, for at most `om.read_lease_max`.
 pub struct ReadLease {
     leases: Arc<ReadLeases>,
-    number: u64,
+    id: u64,
     blocks: Arc<[LocatedBlock]>,
 }
 
 impl Drop for ReadLease {
     fn drop(&mut self) {
-        self.leases.state.lock().leases.remove(&self.number);
+        self.leases.state.lock().leases.remove(&self.id);
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) fn overlaps(located: &LocatedBlock, range: &Range<u64>) -> bool {
 
 /// Returns the form in which a block is leased. It has the id from the key's row, because the OM deletes the block
 /// under that id.
-fn leased(located: &LocatedBlock) -> LocatedBlock {
+fn to_leased_block(located: &LocatedBlock) -> LocatedBlock {
     let (block, token) = match &located.lease_token {
         Some(token) => {
             let id = token.container << ozone_common::id::LOCAL_BITS | u64::from(token.first_local);
@@ -84,31 +84,31 @@ impl Client {
     /// runtime.
     pub fn lease(&self, found: &KeyFound, range: Range<u64>) -> Arc<ReadLease> {
         let blocks: Arc<[LocatedBlock]> =
-            found.blocks.iter().filter(|block| overlaps(block, &range)).map(leased).collect();
+            found.blocks.iter().filter(|block| overlaps(block, &range)).map(to_leased_block).collect();
         let expires_ms =
             blocks.first().and_then(|block| block.token.as_ref()).map_or(u64::MAX, |token| token.expires_ms);
-        let left = Duration::from_millis(expires_ms.saturating_sub(self.inner.env.clock.now_ms()));
-        let due = Instant::now() + (left / 3).min(FIRST_RENEWAL_MAX);
+        let remaining = Duration::from_millis(expires_ms.saturating_sub(self.inner.env.clock.now_ms()));
+        let due = Instant::now() + (remaining / 3).min(FIRST_RENEWAL_MAX);
         let leases = self.inner.read_leases.clone();
         let mut state = leases.state.lock();
-        state.next += 1;
-        let number = state.next;
-        state.leases.insert(number, (due, blocks.clone()));
+        state.last_id += 1;
+        let id = state.last_id;
+        state.leases.insert(id, (due, blocks.clone()));
         match state.wakes_at {
             Some(wakes_at) if wakes_at <= due + PAUSE_MIN => {}
             Some(_) => {
                 state.wakes_at = Some(due);
-                leases.earlier.notify_one();
+                leases.wake_earlier.notify_one();
             }
             None => {
                 if let Ok(runtime) = Handle::try_current() {
                     state.wakes_at = Some(due);
-                    runtime.spawn(keep_leases(Arc::downgrade(&self.inner), leases.clone()));
+                    runtime.spawn(run_lease_renewal(Arc::downgrade(&self.inner), leases.clone()));
                 }
             }
         }
         drop(state);
-        Arc::new(ReadLease { leases, number, blocks })
+        Arc::new(ReadLease { leases, id, blocks })
     }
 
     /// Returns locations and fresh tokens for `blocks`, which must have the form that [`RenewRead`] requires.
@@ -133,13 +133,13 @@ impl Client {
 
     /// Renews the leases of `blocks` and returns their TTL.
     async fn renew_blocks(&self, blocks: &[&LocatedBlock]) -> Result<Duration, Error> {
-        let mut life = FIRST_RENEWAL_MAX;
+        let mut ttl = FIRST_RENEWAL_MAX;
         for batch in blocks.chunks(BATCH_MAX) {
             let request = RenewRead { blocks: batch.iter().copied().cloned().collect(), locate: false };
             let renewed = self.renew_read(&CallContext::new("read lease", None, CALL_TIMEOUT), request).await?;
-            life = Duration::from_millis(renewed.life_ms);
+            ttl = Duration::from_millis(renewed.life_ms);
         }
-        Ok(life)
+        Ok(ttl)
     }
 }
 
@@ -151,10 +151,10 @@ impl ReadLease {
 }
 
 /// Renews leases until none is left.
-async fn keep_leases(inner: Weak<Inner>, leases: Arc<ReadLeases>) {
+async fn run_lease_renewal(inner: Weak<Inner>, leases: Arc<ReadLeases>) {
     loop {
         let Some(wakes_at) = leases.state.lock().wakes_at else { return };
-        if timeout_at(wakes_at, leases.earlier.notified()).await.is_ok() {
+        if timeout_at(wakes_at, leases.wake_earlier.notified()).await.is_ok() {
             continue;
         }
         let Some(client) = inner.upgrade().map(|inner| Client { inner }) else { return };
@@ -174,7 +174,7 @@ async fn renew_due(client: &Client, leases: &ReadLeases) {
     let due: Vec<(u64, Arc<[LocatedBlock]>)> = {
         let state = leases.state.lock();
         let due = state.leases.iter().filter(|(_, (due, _))| *due <= now);
-        due.map(|(number, (_, blocks))| (*number, blocks.clone())).collect()
+        due.map(|(id, (_, blocks))| (*id, blocks.clone())).collect()
     };
     // Readers of the same block share one entry. The token that expires last stays renewable for longest.
     let expiry = |located: &LocatedBlock| located.token.as_ref().map(|token| token.expires_ms);
@@ -186,11 +186,11 @@ async fn renew_due(client: &Client, leases: &ReadLeases) {
         }
     }
     let next = match client.renew_blocks(&blocks.into_values().collect::<Vec<_>>()).await {
-        Ok(life) => now + life / 3,
+        Ok(ttl) => now + ttl / 3,
         Err(error) => {
-            if let Some(held_back) = WARNINGS.pass() {
+            if let Some(suppressed) = WARNINGS.pass() {
                 tracing::warn!(
-                    %error, held_back,
+                    %error, suppressed,
                     "failed to renew read leases; retrying, but downloads of deleted keys may fail"
                 );
             }
@@ -198,8 +198,8 @@ async fn renew_due(client: &Client, leases: &ReadLeases) {
         }
     };
     let mut state = leases.state.lock();
-    for (number, _) in &due {
-        if let Some((due, _)) = state.leases.get_mut(number) {
+    for (id, _) in &due {
+        if let Some((due, _)) = state.leases.get_mut(id) {
             *due = next;
         }
     }
@@ -212,11 +212,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_packed_block_is_leased_under_the_id_in_its_key() {
+    fn packed_block_is_leased_under_its_original_id() {
         let token = |container| Some(Token { container, first_local: 5, count: 1, ..Token::default() });
         let block = |container: u64| Some(Block { id: container << 24 | 5, length: 9, ..Block::default() });
         let packed =
             LocatedBlock { block: block(8), token: token(8), lease_token: token(3), ..LocatedBlock::default() };
-        assert_eq!(leased(&packed), LocatedBlock { block: block(3), token: token(3), ..LocatedBlock::default() });
+        assert_eq!(
+            to_leased_block(&packed),
+            LocatedBlock { block: block(3), token: token(3), ..LocatedBlock::default() }
+        );
     }
 }

@@ -21,6 +21,6 @@ pub(crate) mod latency;
 pub(crate) mod lease;
 pub(crate) mod stripe;
 
-pub(crate) use fetch::Source;
+pub(crate) use fetch::BlockSource;
 pub use key_reader::{KeyReader, as_stored, is_fresh};
 pub use lease::ReadLease;

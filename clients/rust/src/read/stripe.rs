@@ -28,7 +28,7 @@ use ozone_proto::common::v1::Block;
 
 use tokio::time::Instant;
 
-use super::fetch::{Fetch, Piece, Source};
+use super::fetch::{BlockSource, Fetch, VerifiedChunk};
 use crate::client::Client;
 
 /// Reads the bytes `range` of a block. The range must lie within one stripe.
@@ -38,43 +38,43 @@ use crate::client::Client;
 pub(crate) async fn read(
     client: &Client,
     request_id: &Arc<str>,
-    source: &Arc<Source>,
+    source: &Arc<BlockSource>,
     range: Range<u64>,
-) -> Result<Vec<Piece>, Error> {
+) -> Result<Vec<VerifiedChunk>, Error> {
     let scheme =
         source.scheme.ok_or_else(|| Error::internal("cannot read a stripe of a block that is not erasure-coded"))?;
     let layout = Layout::new(scheme, source.block.length);
-    let (mut cells, mut at) = (Vec::with_capacity(scheme.code().data()), range.start);
-    while at < range.end {
-        let cell = layout.cell(at);
-        let length = cell.length.min(range.end - at);
+    let (mut cells, mut offset) = (Vec::with_capacity(scheme.code().data()), range.start);
+    while offset < range.end {
+        let cell = layout.cell(offset);
+        let length = cell.length.min(range.end - offset);
         cells.push(Cell { length, ..cell });
-        at += length;
+        offset += length;
     }
-    let shards = Shards {
+    let reader = StripeReader {
         client,
         request_id,
         source,
         code: scheme.code(),
         layout,
-        failed: source.without.iter().copied().collect(),
-        got: BTreeMap::new(),
-        asked: BTreeMap::new(),
-        reading: FuturesUnordered::new(),
+        failed: source.missing_shards.iter().copied().collect(),
+        received: BTreeMap::new(),
+        requested: BTreeMap::new(),
+        in_flight: FuturesUnordered::new(),
     };
-    shards.read(&cells).await
+    reader.read(&cells).await
 }
 
 /// A contiguous range of a shard that was read or reconstructed.
-struct Got {
-    at: u64,
-    pieces: Vec<Piece>,
+struct ShardData {
+    offset: u64,
+    chunks: Vec<VerifiedChunk>,
 }
 
-impl Got {
+impl ShardData {
     fn range(&self) -> Range<u64> {
-        let length: usize = self.pieces.iter().map(|piece| piece.bytes.len()).sum();
-        self.at..self.at + length as u64
+        let length: usize = self.chunks.iter().map(|chunk| chunk.bytes.len()).sum();
+        self.offset..self.offset + length as u64
     }
 
     fn covers(&self, from: u64, to: u64) -> bool {
@@ -83,81 +83,81 @@ impl Got {
     }
 
     /// Returns `count` bytes from offset `from`, padded with zeros past the end of the data.
-    fn rows(&self, from: u64, count: usize) -> Bytes {
-        let skip = (from - self.at) as usize;
-        if let [piece] = &self.pieces[..]
-            && piece.bytes.len() >= skip + count
+    fn padded_slice(&self, from: u64, count: usize) -> Bytes {
+        let skip = (from - self.offset) as usize;
+        if let [chunk] = &self.chunks[..]
+            && chunk.bytes.len() >= skip + count
         {
-            return piece.bytes.slice(skip..skip + count);
+            return chunk.bytes.slice(skip..skip + count);
         }
-        let (mut rows, mut skip) = (BytesMut::with_capacity(count), skip);
-        for piece in &self.pieces {
-            let rest = piece.bytes.get(skip..).unwrap_or_default();
-            rows.extend_from_slice(&rest[..rest.len().min(count - rows.len())]);
-            skip = skip.saturating_sub(piece.bytes.len());
+        let (mut padded, mut skip) = (BytesMut::with_capacity(count), skip);
+        for chunk in &self.chunks {
+            let rest = chunk.bytes.get(skip..).unwrap_or_default();
+            padded.extend_from_slice(&rest[..rest.len().min(count - padded.len())]);
+            skip = skip.saturating_sub(chunk.bytes.len());
         }
-        rows.resize(count, 0);
-        rows.freeze()
+        padded.resize(count, 0);
+        padded.freeze()
     }
 }
 
 /// The result of one shard read: the shard's index, the requested range and the outcome.
-type Answer = (usize, Range<u64>, Result<Vec<Piece>, Error>);
+type ShardResponse = (usize, Range<u64>, Result<Vec<VerifiedChunk>, Error>);
 
-struct Shards<'a> {
+struct StripeReader<'a> {
     client: &'a Client,
     request_id: &'a Arc<str>,
-    source: &'a Arc<Source>,
+    source: &'a Arc<BlockSource>,
     code: Code,
     layout: Layout,
     /// Shards that have failed or are known to be missing, and must not be requested.
     failed: BTreeSet<usize>,
-    got: BTreeMap<usize, Got>,
-    asked: BTreeMap<usize, Range<u64>>,
-    reading: FuturesUnordered<BoxFuture<'static, Answer>>,
+    received: BTreeMap<usize, ShardData>,
+    requested: BTreeMap<usize, Range<u64>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, ShardResponse>>,
 }
 
-impl Shards<'_> {
-    async fn read(mut self, cells: &[Cell]) -> Result<Vec<Piece>, Error> {
+impl StripeReader<'_> {
+    async fn read(mut self, cells: &[Cell]) -> Result<Vec<VerifiedChunk>, Error> {
         let mut last_error = None;
-        for cell in cells.iter().filter(|cell| !self.source.without.contains(&cell.shard)) {
-            self.ask(cell.shard, cell.offset..cell.offset + cell.length);
+        for cell in cells.iter().filter(|cell| !self.source.missing_shards.contains(&cell.shard)) {
+            self.request(cell.shard, cell.offset..cell.offset + cell.length);
         }
         let latencies = &self.client.inner.latencies;
         let nodes = cells.iter().filter_map(|cell| self.source.replicas.get(cell.shard));
-        let mut patience = nodes.map(|target| latencies.hedge_after(target.datanode)).max().unwrap_or_default();
-        let mut late = Box::pin(tokio::time::sleep(patience));
+        let mut hedge_delay = nodes.map(|target| latencies.hedge_after(target.datanode)).max().unwrap_or_default();
+        let mut hedge_timer = Box::pin(tokio::time::sleep(hedge_delay));
         // Number of times that the hedge delay has elapsed.
-        let mut waits = 0_usize;
+        let mut hedges = 0_usize;
         loop {
-            let mut missing = self.missing(cells);
+            let mut missing = self.missing_cells(cells);
             if missing.is_empty() {
-                return Ok(cells.iter().flat_map(|cell| self.take(cell)).collect());
+                return Ok(cells.iter().flat_map(|cell| self.cell_chunks(cell)).collect());
             }
-            missing.retain(|cell| waits > 0 || self.failed.contains(&cell.shard));
+            missing.retain(|cell| hedges > 0 || self.failed.contains(&cell.shard));
             if !missing.is_empty() {
                 // Cover the offsets of all cells that have failed or are slow.
                 let from = missing.iter().map(|cell| cell.offset).min().unwrap_or_default();
                 let to = missing.iter().map(|cell| cell.offset + cell.length).max().unwrap_or_default();
-                if self.compute(&missing, from, to)? {
+                if self.reconstruct(&missing, from, to)? {
                     continue;
                 }
                 // The substitute shards may be slow too, so request one more for each further hedge.
-                self.ask_others(&missing, from, to, waits.saturating_sub(1));
-                if self.reading.is_empty() {
-                    let none =
+                self.request_others(&missing, from, to, hedges.saturating_sub(1));
+                if self.in_flight.is_empty() {
+                    let too_few_shards =
                         || Error::new(ErrorCode::Unavailable, "cannot read the block: too few shards are reachable");
-                    return Err(last_error.unwrap_or_else(none));
+                    return Err(last_error.unwrap_or_else(too_few_shards));
                 }
             }
             tokio::select! {
-                Some((shard, range, outcome)) = self.reading.next() => {
-                    if self.asked.get(&shard) == Some(&range) {
-                        self.asked.remove(&shard);
+                Some((shard, range, outcome)) = self.in_flight.next() => {
+                    if self.requested.get(&shard) == Some(&range) {
+                        self.requested.remove(&shard);
                     }
                     match outcome {
-                        Ok(pieces) if !self.has(shard, range.start, range.end) => {
-                            self.got.insert(shard, Got { at: range.start, pieces });
+                        Ok(pieces) if !self.has_range(shard, range.start, range.end) => {
+                            self.received.insert(shard, ShardData { offset: range.start, chunks: pieces });
                         }
                         Ok(_) => {}
                         Err(error) => {
@@ -166,49 +166,49 @@ impl Shards<'_> {
                         }
                     }
                 }
-                () = &mut late => {
-                    if patience < latencies.hedge_max() && !latencies.take_hedge() {
+                () = &mut hedge_timer => {
+                    if hedge_delay < latencies.hedge_max() && !latencies.try_take_hedge_credit() {
                         // The hedge credit is used up, so the whole cluster seems slow. Hedge only after `hedge_max`,
                         // which needs no credit.
-                        patience = latencies.hedge_max();
+                        hedge_delay = latencies.hedge_max();
                     } else {
-                        waits += 1;
+                        hedges += 1;
                         metrics::counter!("ozone_client_hedged_reads_total").increment(1);
                     }
-                    late.as_mut().reset(Instant::now() + patience);
+                    hedge_timer.as_mut().reset(Instant::now() + hedge_delay);
                 }
             }
         }
     }
 
-    fn missing(&self, cells: &[Cell]) -> Vec<Cell> {
-        let is_there = |cell: &&Cell| self.has(cell.shard, cell.offset, cell.offset + cell.length);
-        cells.iter().filter(|cell| !is_there(cell)).copied().collect()
+    fn missing_cells(&self, cells: &[Cell]) -> Vec<Cell> {
+        let is_received = |cell: &&Cell| self.has_range(cell.shard, cell.offset, cell.offset + cell.length);
+        cells.iter().filter(|cell| !is_received(cell)).copied().collect()
     }
 
-    fn ask(&mut self, shard: usize, range: Range<u64>) {
+    fn request(&mut self, shard: usize, range: Range<u64>) {
         let Some(target) = self.source.replicas.get(shard) else {
             self.failed.insert(shard);
             return;
         };
-        let source = Arc::new(Source {
+        let source = Arc::new(BlockSource {
             block: Block { length: self.layout.stored_length(shard), crc32c: 0, ..self.source.block },
             offset: 0,
             replicas: vec![target.clone()],
             token: self.source.token.clone(),
             scheme: None,
             decoders: 0,
-            without: Vec::new(),
+            missing_shards: Vec::new(),
         });
         let number = shard as u32 + 1;
-        let mut fetch = Fetch::of_shard(self.client, self.request_id, &source, number, range.start, range.end);
-        self.asked.insert(shard, range.clone());
-        self.reading.push(Box::pin(async move {
-            let mut pieces = Vec::new();
+        let mut fetch = Fetch::for_shard(self.client, self.request_id, &source, number, range.start, range.end);
+        self.requested.insert(shard, range.clone());
+        self.in_flight.push(Box::pin(async move {
+            let mut chunks = Vec::new();
             loop {
                 match std::future::poll_fn(|cx| fetch.poll_next(cx)).await {
-                    Ok(Some(piece)) => pieces.push(piece),
-                    Ok(None) => return (shard, range, Ok(pieces)),
+                    Ok(Some(chunk)) => chunks.push(chunk),
+                    Ok(None) => return (shard, range, Ok(chunks)),
                     Err(error) => return (shard, range, Err(error)),
                 }
             }
@@ -217,85 +217,89 @@ impl Shards<'_> {
 
     /// Returns whether the offsets `from..to` of a shard are available. Offsets past the shard's end always are,
     /// because they count as zeros.
-    fn has(&self, shard: usize, from: u64, to: u64) -> bool {
+    fn has_range(&self, shard: usize, from: u64, to: u64) -> bool {
         let end = self.layout.shard_length(shard).min(to);
-        end <= from || self.got.get(&shard).is_some_and(|got| got.covers(from, end))
+        end <= from || self.received.get(&shard).is_some_and(|data| data.covers(from, end))
     }
 
     /// Requests the offsets `from..to` of enough shards to reconstruct the `missing` cells, and of `extra` more shards.
-    fn ask_others(&mut self, missing: &[Cell], from: u64, to: u64, more: usize) {
+    fn request_others(&mut self, missing: &[Cell], from: u64, to: u64, extra: usize) {
         let end = |shard: usize| self.layout.shard_length(shard).min(to);
-        let is_coming = |shard: usize| {
-            let asked = self.asked.get(&shard);
-            asked.is_some_and(|asked| asked.start <= from && asked.end >= end(shard))
+        let is_in_flight = |shard: usize| {
+            let requested = self.requested.get(&shard);
+            requested.is_some_and(|requested| requested.start <= from && requested.end >= end(shard))
         };
         let usable = |shard: &usize| !self.failed.contains(shard) && missing.iter().all(|cell| cell.shard != *shard);
-        let (there, rest): (Vec<usize>, Vec<usize>) =
-            (0..self.code.shards()).filter(usable).partition(|shard| self.has(*shard, from, to) || is_coming(*shard));
-        let others = rest.into_iter().take((self.code.data() + more).saturating_sub(there.len()));
+        let (available, rest): (Vec<usize>, Vec<usize>) = (0..self.code.shards())
+            .filter(usable)
+            .partition(|shard| self.has_range(*shard, from, to) || is_in_flight(*shard));
+        let others = rest.into_iter().take((self.code.data() + extra).saturating_sub(available.len()));
         let others: Vec<(usize, u64)> = others.map(|shard| (shard, end(shard))).collect();
         for (shard, end) in others {
             // Include the shard's range that is already received or in flight, because the response replaces it.
-            let known = self.got.get(&shard).map(Got::range).into_iter().chain(self.asked.get(&shard).cloned());
-            let range = known.fold(from..end, |all, known| all.start.min(known.start)..all.end.max(known.end));
-            self.ask(shard, range);
+            let existing =
+                self.received.get(&shard).map(ShardData::range).into_iter().chain(self.requested.get(&shard).cloned());
+            let range =
+                existing.fold(from..end, |merged, other| merged.start.min(other.start)..merged.end.max(other.end));
+            self.request(shard, range);
         }
     }
 
     /// Reconstructs the offsets `from..to` of the `missing` cells' shards. Returns `false` if too few other shards are
     /// available.
-    fn compute(&mut self, missing: &[Cell], from: u64, to: u64) -> Result<bool, Error> {
+    fn reconstruct(&mut self, missing: &[Cell], from: u64, to: u64) -> Result<bool, Error> {
         let count = (to - from) as usize;
-        let rows = |shard: usize| match self.got.get(&shard) {
-            Some(got) if got.at <= from => (shard, got.rows(from, count)),
+        let shard_bytes = |shard: usize| match self.received.get(&shard) {
+            Some(data) if data.offset <= from => (shard, data.padded_slice(from, count)),
             _ => (shard, Bytes::from(vec![0; count])),
         };
         let is_missing = |shard: &usize| missing.iter().any(|cell| cell.shard == *shard);
-        let there = (0..self.code.shards()).filter(|shard| !is_missing(shard) && self.has(*shard, from, to));
-        let present: Vec<(usize, Bytes)> = there.take(self.code.data()).map(rows).collect();
+        let available = (0..self.code.shards()).filter(|shard| !is_missing(shard) && self.has_range(*shard, from, to));
+        let present: Vec<(usize, Bytes)> = available.take(self.code.data()).map(shard_bytes).collect();
         if present.len() < self.code.data() {
             return Ok(false);
         }
-        let mut made: Vec<(usize, Buffer)> = missing.iter().map(|cell| (cell.shard, PAYLOADS.take(count))).collect();
-        Codec::new(self.code).reconstruct(&present, &mut made)?;
-        for (shard, bytes) in made {
-            let pieces = vec![Piece { bytes: bytes.freeze(), crc32c: None, windows: Vec::new() }];
-            self.got.insert(shard, Got { at: from, pieces });
+        let mut reconstructed: Vec<(usize, Buffer)> =
+            missing.iter().map(|cell| (cell.shard, PAYLOADS.take(count))).collect();
+        Codec::new(self.code).reconstruct(&present, &mut reconstructed)?;
+        for (shard, bytes) in reconstructed {
+            let chunks = vec![VerifiedChunk { bytes: bytes.freeze(), crc32c: None, windows: Vec::new() }];
+            self.received.insert(shard, ShardData { offset: from, chunks });
         }
         Ok(true)
     }
 
     /// Returns the bytes of an available cell, with their checksums.
-    fn take(&self, cell: &Cell) -> Vec<Piece> {
-        let Some(got) = self.got.get(&cell.shard) else { return Vec::new() };
-        let summed = |bytes: Bytes| Piece { crc32c: Some(crc32c(&bytes)), bytes, windows: Vec::new() };
-        if got.range() != (cell.offset..cell.offset + cell.length) {
-            return vec![summed(got.rows(cell.offset, cell.length as usize))];
+    fn cell_chunks(&self, cell: &Cell) -> Vec<VerifiedChunk> {
+        let Some(data) = self.received.get(&cell.shard) else { return Vec::new() };
+        let with_checksum = |bytes: Bytes| VerifiedChunk { crc32c: Some(crc32c(&bytes)), bytes, windows: Vec::new() };
+        if data.range() != (cell.offset..cell.offset + cell.length) {
+            return vec![with_checksum(data.padded_slice(cell.offset, cell.length as usize))];
         }
-        let piece = |piece: &Piece| match piece.crc32c {
-            Some(_) => piece.clone(),
-            None => summed(piece.bytes.clone()),
+        let chunk = |chunk: &VerifiedChunk| match chunk.crc32c {
+            Some(_) => chunk.clone(),
+            None => with_checksum(chunk.bytes.clone()),
         };
-        got.pieces.iter().map(piece).collect()
+        data.chunks.iter().map(chunk).collect()
     }
 }
 
 /// A read of a range within one stripe. It fetches the whole range and then returns it chunk by chunk.
 pub(super) struct StripeFetch {
-    source: Arc<Source>,
-    reading: Option<BoxFuture<'static, Result<Vec<Piece>, Error>>>,
-    read: Result<VecDeque<Piece>, Error>,
+    source: Arc<BlockSource>,
+    reading: Option<BoxFuture<'static, Result<Vec<VerifiedChunk>, Error>>>,
+    result: Result<VecDeque<VerifiedChunk>, Error>,
 }
 
 impl StripeFetch {
     /// Creates a fetch for the bytes `start..end` of a block, which must lie within one stripe.
-    pub(super) fn new(client: &Client, request_id: &Arc<str>, source: &Arc<Source>, at: u64, end: u64) -> Self {
+    pub(super) fn new(client: &Client, request_id: &Arc<str>, source: &Arc<BlockSource>, start: u64, end: u64) -> Self {
         let (client, request_id, block) = (client.clone(), request_id.clone(), source.clone());
-        let reading = async move { read(&client, &request_id, &block, at..end).await };
-        Self { source: source.clone(), reading: Some(reading.boxed()), read: Ok(VecDeque::new()) }
+        let reading = async move { read(&client, &request_id, &block, start..end).await };
+        Self { source: source.clone(), reading: Some(reading.boxed()), result: Ok(VecDeque::new()) }
     }
 
-    pub(super) fn source(&self) -> &Arc<Source> {
+    pub(super) fn source(&self) -> &Arc<BlockSource> {
         &self.source
     }
 
@@ -305,16 +309,16 @@ impl StripeFetch {
             && let Poll::Ready(outcome) = reading.poll_unpin(cx)
         {
             self.reading = None;
-            self.read = outcome.map(VecDeque::from);
+            self.result = outcome.map(VecDeque::from);
         }
     }
 
     /// Returns the next chunk, like [`Fetch::poll_next`].
-    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Piece>, Error>> {
+    pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<VerifiedChunk>, Error>> {
         self.poll_start(cx);
-        match &mut self.read {
+        match &mut self.result {
             _ if self.reading.is_some() => Poll::Pending,
-            Ok(pieces) => Poll::Ready(Ok(pieces.pop_front())),
+            Ok(chunks) => Poll::Ready(Ok(chunks.pop_front())),
             Err(error) => Poll::Ready(Err(error.clone())),
         }
     }

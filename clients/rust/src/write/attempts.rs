@@ -5,14 +5,14 @@ use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::Instant;
 
-use super::{Blame, blame};
+use super::{FailureCause, failure_cause};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::BlockLease;
 
 /// LIMIT: maximum number of containers that one block tries without backoff. A datanode's restart closes all its open
 /// containers, and the client can hold ids in each of them.
-const QUICK_MAX: usize = 32;
+const IMMEDIATE_RETRIES_MAX: usize = 32;
 /// Number of attempts that must fail on full disks before the cluster counts as full. Each attempt uses other datanodes
 /// if possible.
 const FULL_ATTEMPTS: u32 = 3;
@@ -21,7 +21,7 @@ const FULL_ATTEMPTS: u32 = 3;
 #[derive(Default)]
 pub(super) struct Attempts {
     containers: Vec<ContainerId>,
-    full: u32,
+    disk_full_count: u32,
     backoff: Backoff,
 }
 
@@ -30,25 +30,25 @@ impl Attempts {
     ///
     /// # Errors
     /// The last failure, if the deadline would pass or no further attempt can succeed.
-    pub(super) async fn failed(
+    pub(super) async fn wait_to_retry(
         &mut self,
         client: &Client,
         ctx: &CallContext,
         lease: &BlockLease,
         mut failed: Vec<(usize, Error)>,
     ) -> Result<(), Error> {
-        if let Err(error) = client.note_failures(lease, &failed) {
-            self.full += 1;
-            if error.code != ErrorCode::DiskFull || self.full == FULL_ATTEMPTS {
+        if let Err(error) = client.handle_failures(lease, &failed) {
+            self.disk_full_count += 1;
+            if error.code != ErrorCode::DiskFull || self.disk_full_count == FULL_ATTEMPTS {
                 return Err(error);
             }
         }
-        let is_busy = failed.iter().all(|(_, error)| blame(error) == Blame::Later);
+        let is_busy = failed.iter().all(|(_, error)| failure_cause(error) == FailureCause::Overload);
         let Some((_, error)) = failed.pop() else { return Ok(()) };
         let error = error.context(format_args!("failed to write block {}", lease.block));
         tracing::debug!(request_id = &*ctx.request_id, %error, "retrying the block in another container");
         let container = lease.block.container();
-        if is_busy || self.containers.len() == QUICK_MAX || self.containers.contains(&container) {
+        if is_busy || self.containers.len() == IMMEDIATE_RETRIES_MAX || self.containers.contains(&container) {
             return self.backoff.pause(error, ctx.deadline, &*client.inner.env.rng).await;
         }
         self.containers.push(container);

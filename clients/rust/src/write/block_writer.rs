@@ -23,7 +23,7 @@ use ozone_proto::datanode::v1::{
     AbandonBlock, FinishBlock, OpenBlock, Request, SealBlock, WriteChunk, request, response,
 };
 use ozone_proto::om::v1::ReportFailedWrite;
-use ozone_rpc::data::{Connection, Lane, Payload};
+use ozone_rpc::data::{Connection, ConnectionClass, Payload};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -31,20 +31,20 @@ use super::attempts::Attempts;
 use super::gather::{Gathered, gather};
 use crate::client::Client;
 use crate::context::CallContext;
-use crate::lease::{BlockLease, GrantHold, Size};
+use crate::lease::{BlockLease, GrantHold, SizeClass};
 
 struct Replica {
     index: usize,
     connection: Arc<Connection>,
 }
 
-struct ChunkDone {
+struct ChunkResult {
     length: usize,
     failed: Vec<(usize, Error)>,
 }
 
 /// A new block that is open on all member datanodes of a container.
-pub(super) struct Opened {
+pub(super) struct OpenedBlock {
     pub lease: BlockLease,
     /// A connection to each member datanode, in the container's order.
     pub connections: Vec<Arc<Connection>>,
@@ -58,11 +58,11 @@ pub(super) async fn open(
     ctx: &CallContext,
     replication: Replication,
     durability: Durability,
-) -> Result<Opened, Error> {
+) -> Result<OpenedBlock, Error> {
     let inner = &client.inner;
     let mut attempts = Attempts::default();
     loop {
-        let lease = inner.leases.take(client, ctx, replication, Size::Large).await?;
+        let lease = inner.leases.take(client, ctx, replication, SizeClass::Large).await?;
         let open = OpenBlock {
             block: lease.block.get(),
             epoch: lease.epoch,
@@ -71,28 +71,28 @@ pub(super) async fn open(
             members: lease.members.to_vec(),
             media: Media::from(replication.media) as i32,
         };
-        let request = request_of(ctx, request::Op::OpenBlock(open));
-        let asked = Asked { farewell: abandon(ctx, &lease), connections: Mutex::default() };
+        let request = new_request(ctx, request::Op::OpenBlock(open));
+        let guard = AbandonGuard { request: abandon_request(ctx, &lease), connections: Mutex::default() };
         let opening = lease.replicas.iter().map(async |target| {
-            let connection = inner.data.connection(target, Lane::Bulk, ctx.deadline).await?;
-            asked.connections.lock().push(connection.clone());
+            let connection = inner.data.connection(target, ConnectionClass::Bulk, ctx.deadline).await?;
+            guard.connections.lock().push(connection.clone());
             let (response, _) = connection.call(&request, Bytes::new(), ctx.deadline).await?;
             match response.op {
                 Some(response::Op::BlockOpened(opened)) => Ok((connection, opened.window_bytes as usize)),
-                _ => Err(unexpected(&connection, "OpenBlock")),
+                _ => Err(unexpected_response(&connection, "OpenBlock")),
             }
         });
-        let late = inner.tuning.late_replica.duration();
-        let mut gathered = gather(opening.enumerate().collect(), 1, late, ctx.deadline).await;
+        let lag_max = inner.tuning.late_replica.duration();
+        let mut gathered = gather(opening.enumerate().collect(), 1, lag_max, ctx.deadline).await;
         if gathered.failed.is_empty() {
-            asked.connections.lock().clear();
-            gathered.done.sort_by_key(|(index, _)| *index);
-            let window = gathered.done.iter().map(|(_, (_, window))| *window).min().unwrap_or(0);
-            let connections = gathered.done.into_iter().map(|(_, (connection, _))| connection).collect();
-            return Ok(Opened { lease, connections, window });
+            guard.connections.lock().clear();
+            gathered.succeeded.sort_by_key(|(index, _)| *index);
+            let window = gathered.succeeded.iter().map(|(_, (_, window))| *window).min().unwrap_or(0);
+            let connections = gathered.succeeded.into_iter().map(|(_, (connection, _))| connection).collect();
+            return Ok(OpenedBlock { lease, connections, window });
         }
-        drop(asked);
-        attempts.failed(client, ctx, &lease, gathered.failed).await?;
+        drop(guard);
+        attempts.wait_to_retry(client, ctx, &lease, gathered.failed).await?;
     }
 }
 
@@ -100,28 +100,28 @@ pub(super) async fn open(
 ///
 /// This includes datanodes that have not responded yet, because an open block delays the close of its container. The
 /// guard is cleared once all datanodes have opened the block.
-struct Asked {
-    farewell: Request,
+struct AbandonGuard {
+    request: Request,
     connections: Mutex<Vec<Arc<Connection>>>,
 }
 
-impl Drop for Asked {
+impl Drop for AbandonGuard {
     fn drop(&mut self) {
-        self.connections.get_mut().iter().for_each(|connection| connection.notify(&self.farewell));
+        self.connections.get_mut().iter().for_each(|connection| connection.notify(&self.request));
     }
 }
 
 /// Builds the request that makes a datanode discard an open block.
-pub(super) fn abandon(ctx: &CallContext, lease: &BlockLease) -> Request {
-    request_of(ctx, request::Op::AbandonBlock(AbandonBlock { block: lease.block.get() }))
+pub(super) fn abandon_request(ctx: &CallContext, lease: &BlockLease) -> Request {
+    new_request(ctx, request::Op::AbandonBlock(AbandonBlock { block: lease.block.get() }))
 }
 
 /// Whether a block accepted a chunk.
-pub(crate) enum Pushed {
+pub(crate) enum ChunkOutcome {
     /// The chunk is in flight to all replicas.
-    Taken,
+    Accepted,
     /// A replica failed earlier. The caller must finish this block and write the chunk to a new one.
-    Broken,
+    Rejected,
 }
 
 /// Writes one replicated block.
@@ -135,10 +135,10 @@ pub(crate) struct BlockWriter {
     window: usize,
     sent: u64,
     crc32c: u32,
-    in_flight: FuturesUnordered<BoxFuture<'static, ChunkDone>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, ChunkResult>>,
     in_flight_bytes: usize,
     /// See [`BlockWriter::set_long_lag_timeout`].
-    is_patient: bool,
+    has_long_lag_timeout: bool,
     ended: bool,
 }
 
@@ -150,7 +150,7 @@ impl BlockWriter {
         replication: Replication,
         durability: Durability,
     ) -> Result<Self, Error> {
-        let Opened { lease, connections, window } = open(client, ctx, replication, durability).await?;
+        let OpenedBlock { lease, connections, window } = open(client, ctx, replication, durability).await?;
         let replicas = connections.into_iter().enumerate().map(|(index, connection)| Replica { index, connection });
         Ok(Self {
             client: client.clone(),
@@ -162,14 +162,14 @@ impl BlockWriter {
             crc32c: 0,
             in_flight: FuturesUnordered::new(),
             in_flight_bytes: 0,
-            is_patient: false,
+            has_long_lag_timeout: false,
             ended: false,
             lease,
         })
     }
 
     /// Returns the number of bytes that still fit in the block.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn remaining_capacity(&self) -> u64 {
         self.lease.max_length.min(self.client.inner.tuning.block_size.get()).saturating_sub(self.sent)
     }
 
@@ -177,8 +177,8 @@ impl BlockWriter {
     ///
     /// A slow upload loses little by waiting, but all open blocks of a container fail if their writers drop different
     /// replicas of it.
-    pub(crate) fn set_patient(&mut self, is_patient: bool) {
-        self.is_patient = is_patient;
+    pub(crate) fn set_long_lag_timeout(&mut self, enabled: bool) {
+        self.has_long_lag_timeout = enabled;
     }
 
     fn step_deadline(&self) -> Instant {
@@ -189,63 +189,63 @@ impl BlockWriter {
     ///
     /// Not cancel-safe, because the chunk may have reached only some replicas. After a cancellation, drop the writer,
     /// which abandons the block.
-    pub(crate) async fn chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<Pushed, Error> {
+    pub(crate) async fn write_chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<ChunkOutcome, Error> {
         while self.in_flight_bytes > 0 && self.in_flight_bytes + payload.len() > self.window {
-            self.settle_one().await;
+            self.await_next_ack().await;
         }
         if !self.failed.is_empty() {
-            return Ok(Pushed::Broken);
+            return Ok(ChunkOutcome::Rejected);
         }
         let chunk = WriteChunk { block: self.lease.block.get(), offset: self.sent, crcs: crcs.to_vec() };
-        let request = request_of(&self.ctx, request::Op::WriteChunk(chunk));
+        let request = new_request(&self.ctx, request::Op::WriteChunk(chunk));
         let deadline = self.step_deadline();
         let tuning = &self.client.inner.tuning;
-        let late = if self.is_patient { tuning.late_finish } else { tuning.late_replica }.duration();
-        let mut answers = Vec::with_capacity(self.replicas.len());
+        let lag_max = if self.has_long_lag_timeout { tuning.late_finish } else { tuning.late_replica }.duration();
+        let mut responses = Vec::with_capacity(self.replicas.len());
         let mut failed = Vec::new();
         for replica in &self.replicas {
             // Send sequentially, so that each replica receives the block's chunks in order. Sending waits only for
             // credit, which runs out if a datanode stalls. Such a datanode must not delay the others for long, unless
             // the block needs it to reach `min_replicas`.
             let is_needed = self.replicas.len() - failed.len() <= self.lease.min_replicas;
-            let until = if is_needed { deadline } else { deadline.min(Instant::now() + late) };
-            match replica.connection.send(&request, payload.clone(), until).await {
-                Ok(mut answer) => answers.push((replica.index, async move { answer.wait(deadline).await })),
+            let send_deadline = if is_needed { deadline } else { deadline.min(Instant::now() + lag_max) };
+            match replica.connection.send(&request, payload.clone(), send_deadline).await {
+                Ok(mut response) => responses.push((replica.index, async move { response.wait(deadline).await })),
                 Err(error) => failed.push((replica.index, error)),
             }
         }
         let (length, needed) = (payload.len(), self.lease.min_replicas);
         self.in_flight_bytes += length;
         self.in_flight.push(Box::pin(async move {
-            let Gathered { failed: late_ones, .. } = gather(answers, needed, late, deadline).await;
-            failed.extend(late_ones);
-            ChunkDone { length, failed }
+            let Gathered { failed: unacknowledged, .. } = gather(responses, needed, lag_max, deadline).await;
+            failed.extend(unacknowledged);
+            ChunkResult { length, failed }
         }));
         self.crc32c = crc32c_combine(self.crc32c, combine_windows(crcs, length as u64), length as u64);
         self.sent += length as u64;
-        Ok(Pushed::Taken)
+        Ok(ChunkOutcome::Accepted)
     }
 
     /// Waits until all chunks are acknowledged, or their replicas have failed.
     pub(crate) async fn drain(&mut self) {
         while !self.in_flight.is_empty() {
-            self.settle_one().await;
+            self.await_next_ack().await;
         }
     }
 
-    async fn settle_one(&mut self) {
+    async fn await_next_ack(&mut self) {
         if let Some(done) = self.in_flight.next().await {
             self.in_flight_bytes -= done.length;
-            self.lose(done.failed);
+            self.drop_replicas(done.failed);
         }
     }
 
     /// Removes failed replicas from the write, and abandons the block on them.
-    fn lose(&mut self, failed: Vec<(usize, Error)>) {
+    fn drop_replicas(&mut self, failed: Vec<(usize, Error)>) {
         for (index, error) in failed {
-            if let Some(at) = self.replicas.iter().position(|replica| replica.index == index) {
-                let lost = self.replicas.remove(at);
-                lost.connection.notify(&self.farewell());
+            if let Some(position) = self.replicas.iter().position(|replica| replica.index == index) {
+                let lost = self.replicas.remove(position);
+                lost.connection.notify(&self.abandon_request());
                 self.failed.push((index, error));
             }
         }
@@ -255,22 +255,22 @@ impl BlockWriter {
     pub(crate) async fn finish(mut self) -> Result<Option<(Block, GrantHold)>, Error> {
         self.drain().await;
         if self.sent == 0 {
-            self.client.note_failures(&self.lease, &self.failed)?;
+            self.client.handle_failures(&self.lease, &self.failed)?;
             return Ok(None);
         }
         let is_finished = self.failed.is_empty();
         if is_finished {
             let finish = FinishBlock { block: self.lease.block.get(), length: self.sent };
-            let request = request_of(&self.ctx, request::Op::FinishBlock(finish));
-            let late = self.client.inner.tuning.late_finish.duration();
-            let deadline = self.step_deadline() + late;
+            let request = new_request(&self.ctx, request::Op::FinishBlock(finish));
+            let lag_max = self.client.inner.tuning.late_finish.duration();
+            let deadline = self.step_deadline() + lag_max;
             let calls = self
                 .replicas
                 .iter()
                 .map(async |replica| replica.connection.call(&request, Bytes::new(), deadline).await.map(|_| ()));
             let calls = calls.zip(&self.replicas).map(|(call, replica)| (replica.index, call)).collect();
-            let gathered = gather(calls, self.lease.min_replicas, late, deadline).await;
-            self.lose(gathered.failed);
+            let gathered = gather(calls, self.lease.min_replicas, lag_max, deadline).await;
+            self.drop_replicas(gathered.failed);
         }
         let epoch = if self.failed.is_empty() { self.lease.epoch } else { self.seal_survivors(is_finished).await? };
         self.ended = true;
@@ -291,12 +291,12 @@ impl BlockWriter {
         let client = self.client.clone();
         let mut epoch = self.lease.epoch;
         let mut reported = 0;
-        client.note_failures(&self.lease, &self.failed)?;
-        client.inner.leases.forget(self.lease.block.container());
+        client.handle_failures(&self.lease, &self.failed)?;
+        client.inner.leases.discard_container(self.lease.block.container());
         loop {
-            self.check_enough()?;
-            let newly = self.failed.iter().skip(reported);
-            let failed = newly.filter_map(|(index, _)| self.lease.members.get(*index).cloned()).collect();
+            self.check_min_replicas()?;
+            let unreported = self.failed.iter().skip(reported);
+            let failed = unreported.filter_map(|(index, _)| self.lease.members.get(*index).cloned()).collect();
             let reason = self.failed.last().map(|(_, error)| error.to_string()).unwrap_or_default();
             reported = self.failed.len();
             let report = ReportFailedWrite {
@@ -313,11 +313,11 @@ impl BlockWriter {
             let is_member = |replica: &mut Replica| {
                 reply.members.iter().any(|m| m.datanode == replica.connection.target().datanode.as_bytes()[..])
             };
-            let farewell = self.farewell();
+            let abandon = self.abandon_request();
             for dropped in self.replicas.extract_if(.., |replica| !is_member(replica)) {
-                dropped.connection.notify(&farewell);
+                dropped.connection.notify(&abandon);
             }
-            self.check_enough()?;
+            self.check_min_replicas()?;
             if is_finished {
                 return Ok(self.lease.epoch);
             }
@@ -327,39 +327,40 @@ impl BlockWriter {
             if gathered.failed.is_empty() {
                 return Ok(epoch);
             }
-            client.note_failures(&self.lease, &gathered.failed)?;
-            self.lose(gathered.failed);
+            client.handle_failures(&self.lease, &gathered.failed)?;
+            self.drop_replicas(gathered.failed);
         }
     }
 
     async fn seal(&mut self, ctx: &CallContext, seal: SealBlock) -> Gathered<()> {
         let inner = &self.client.inner;
-        let (length, request) = (self.sent, request_of(ctx, request::Op::SealBlock(seal)));
+        let (length, request) = (self.sent, new_request(ctx, request::Op::SealBlock(seal)));
         let calls = self.replicas.iter().map(async |replica| {
             let target = replica.connection.target();
-            let (response, _) = inner.data.call(target, Lane::Bulk, &request, Bytes::new(), ctx.deadline).await?;
+            let (response, _) =
+                inner.data.call(target, ConnectionClass::Bulk, &request, Bytes::new(), ctx.deadline).await?;
             match response.op {
                 Some(response::Op::BlockSealed(sealed)) if sealed.length == length => Ok(()),
                 Some(response::Op::BlockSealed(sealed)) => Err(Error::new(
                     ErrorCode::BlockNotFound,
                     format!("{target}: sealed the block at {} bytes instead of {length}", sealed.length),
                 )),
-                _ => Err(unexpected(&replica.connection, "SealBlock")),
+                _ => Err(unexpected_response(&replica.connection, "SealBlock")),
             }
         });
         let calls = calls.zip(&self.replicas).map(|(call, replica)| (replica.index, call)).collect();
         gather(calls, self.lease.min_replicas, inner.tuning.late_finish.duration(), ctx.deadline).await
     }
 
-    fn check_enough(&self) -> Result<(), Error> {
+    fn check_min_replicas(&self) -> Result<(), Error> {
         if self.replicas.len() >= self.lease.min_replicas {
             return Ok(());
         }
-        let why = self.failed.last().map(|(_, error)| error.to_string()).unwrap_or_default();
+        let last_error = self.failed.last().map(|(_, error)| error.to_string()).unwrap_or_default();
         Err(Error::new(
             ErrorCode::Unavailable,
             format!(
-                "failed to write block {}: {} of {} replicas are left, but {} are required; last error: {why}",
+                "failed to write block {}: {} of {} replicas are left, but {} are required; last error: {last_error}",
                 self.lease.block,
                 self.replicas.len(),
                 self.lease.replicas.len(),
@@ -368,8 +369,8 @@ impl BlockWriter {
         ))
     }
 
-    fn farewell(&self) -> Request {
-        abandon(&self.ctx, &self.lease)
+    fn abandon_request(&self) -> Request {
+        abandon_request(&self.ctx, &self.lease)
     }
 }
 
@@ -377,18 +378,18 @@ impl BlockWriter {
 impl Drop for BlockWriter {
     fn drop(&mut self) {
         if !self.ended && !self.replicas.is_empty() {
-            let farewell = self.farewell();
+            let abandon = self.abandon_request();
             for replica in &self.replicas {
-                replica.connection.notify(&farewell);
+                replica.connection.notify(&abandon);
             }
         }
     }
 }
 
-pub(super) fn request_of(ctx: &CallContext, op: request::Op) -> Request {
+pub(super) fn new_request(ctx: &CallContext, op: request::Op) -> Request {
     Request { request_id: ctx.request_id.as_ref().to_owned(), op: Some(op) }
 }
 
-fn unexpected(connection: &Connection, op: &str) -> Error {
+fn unexpected_response(connection: &Connection, op: &str) -> Error {
     Error::internal(format!("{}: the response to {op} has an unexpected type", connection.target()))
 }

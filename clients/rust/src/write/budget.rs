@@ -15,11 +15,11 @@ use tokio::time::timeout;
 /// LIMIT: maximum number of chunks that narrow writers have in flight to datanodes.
 const CHUNKS_MAX: usize = 128;
 /// How long a chunk waits for a permit. The chunk is already in memory, so after this time it is sent without one.
-const CHUNK_PATIENCE: Duration = Duration::from_secs(1);
+const CHUNK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// LIMIT: maximum number of bytes of staged stripes that narrow writers read back and write concurrently.
 const STRIPE_BYTES_MAX: usize = 64 << 20;
 /// LIMIT: how long a stripe waits for that memory. Thousands of uploads may complete a stripe at the same time.
-const STRIPE_PATIENCE: Duration = Duration::from_secs(300);
+const STRIPE_WAIT_MAX: Duration = Duration::from_secs(300);
 /// LIMIT: maximum number of files that buffer a long tail in order to merge their last blocks (`tail.rs`).
 const LONG_TAILS_MAX: usize = 128;
 
@@ -46,19 +46,23 @@ fn budget(budgets: &Budgets, replication: Replication, size: usize) -> Arc<Semap
 impl WriteBudgets {
     /// Waits briefly for a permit to send a narrow writer's chunk. Returns `None` on timeout, and the caller then sends
     /// the chunk anyway.
-    pub(super) async fn chunk(&self, replication: Replication) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn chunk_permit(&self, replication: Replication) -> Option<OwnedSemaphorePermit> {
         let chunks = budget(&self.chunks, replication, CHUNKS_MAX);
-        timeout(CHUNK_PATIENCE, chunks.acquire_owned()).await.ok()?.ok()
+        timeout(CHUNK_WAIT_MAX, chunks.acquire_owned()).await.ok()?.ok()
     }
 
     /// Waits for the memory to write `bytes` staged bytes, and for the same amount again for their parity.
     ///
     /// # Errors
     /// `Overloaded` if the wait times out.
-    pub(super) async fn stripe(&self, replication: Replication, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
+    pub(super) async fn stripe_permit(
+        &self,
+        replication: Replication,
+        bytes: u64,
+    ) -> Result<OwnedSemaphorePermit, Error> {
         let stripes = budget(&self.stripes, replication, STRIPE_BYTES_MAX);
         let permits = (2 * bytes).min(STRIPE_BYTES_MAX as u64) as u32;
-        timeout(STRIPE_PATIENCE, stripes.acquire_many_owned(permits)).await.ok().and_then(Result::ok).ok_or_else(|| {
+        timeout(STRIPE_WAIT_MAX, stripes.acquire_many_owned(permits)).await.ok().and_then(Result::ok).ok_or_else(|| {
             let text = format!("cannot write a stripe of {replication}: timed out waiting for memory; try again later");
             Error::new(ErrorCode::Overloaded, text)
         })
@@ -70,15 +74,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn stuck_writers_hold_up_neither_chunks_nor_other_replications() {
+    async fn stuck_writers_block_neither_chunks_nor_other_replications() {
         let [stuck, other] = ["rs-6-3-1024k", "rs-3-2-1024k"].map(|text| text.parse::<Replication>().unwrap());
         let budgets = WriteBudgets::default();
-        let mut held = vec![budgets.stripe(stuck, 1 << 30).await.unwrap()];
-        while let Some(turn) = budgets.chunk(stuck).await {
-            held.push(turn);
+        let mut permits = vec![budgets.stripe_permit(stuck, 1 << 30).await.unwrap()];
+        while let Some(permit) = budgets.chunk_permit(stuck).await {
+            permits.push(permit);
         }
-        assert_eq!(held.len(), 1 + CHUNKS_MAX);
-        assert!(budgets.chunk(other).await.is_some());
-        assert!(budgets.stripe(other, 1 << 30).await.is_ok());
+        assert_eq!(permits.len(), 1 + CHUNKS_MAX);
+        assert!(budgets.chunk_permit(other).await.is_some());
+        assert!(budgets.stripe_permit(other, 1 << 30).await.is_ok());
     }
 }

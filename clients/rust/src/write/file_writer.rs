@@ -16,20 +16,22 @@ use crate::client::{Client, Inner};
 use crate::context::CallContext;
 
 /// Timeout of each step. The file itself can stay open indefinitely.
-const STEP: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between lease renewals: a third of the time after which another writer may take over the lease.
-const RENEWAL: Duration = Duration::from_secs(20);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Renews the file leases of `holder` periodically, until `stop` is cancelled or the client is dropped.
-async fn renew(inner: Weak<Inner>, holder: String, stop: CancellationToken) {
+async fn run_lease_renewal(inner: Weak<Inner>, holder: String, stop: CancellationToken) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RENEWAL) => {}
+            () = tokio::time::sleep(RENEWAL_INTERVAL) => {}
         }
         let Some(client) = inner.upgrade().map(|inner| Client { inner }) else { return };
         let request = om::RenewLease { holder: holder.clone() };
-        if let Err(error) = client.renew_lease(&CallContext::new("lease renewal", None, RENEWAL), request).await {
+        if let Err(error) =
+            client.renew_lease(&CallContext::new("lease renewal", None, RENEWAL_INTERVAL), request).await
+        {
             tracing::warn!(%error, "failed to renew the lease of an open file; retrying");
         }
     }
@@ -64,7 +66,7 @@ pub struct FileWriter {
     /// The file's inline bytes, until the first append writes them again.
     inline: Bytes,
     /// The next commit replaces the file's contents instead of appending to them.
-    anew: bool,
+    is_replacing: bool,
     epoch: u64,
     /// The id passed to [`FileWriter::close_concat`], or 0.
     concat: u64,
@@ -91,7 +93,7 @@ impl Drop for FileWriter {
         let (client, ctx) = (self.client.clone(), self.ctx.clone());
         runtime.spawn(async move {
             // Retry until the OM responds, because the file would otherwise stay open until its lease expires.
-            while let Err(error) = client.sync_file(&ctx.renewed(STEP), request.clone()).await {
+            while let Err(error) = client.sync_file(&ctx.renewed(STEP_TIMEOUT), request.clone()).await {
                 match error.retry {
                     RetryClass::Never => {
                         if error.code != ErrorCode::LeaseEnded {
@@ -114,13 +116,19 @@ impl Drop for FileWriter {
 ///
 /// If that differs from the bucket's replication, inline data is disabled, because the OM may have too few members to
 /// provide the same redundancy.
-pub fn kept_as(bucket: om::BucketInfo, kept: Option<Replication>) -> om::BucketInfo {
-    match kept.map(|kept| kept.to_string()) {
+pub fn with_replication(bucket: om::BucketInfo, replication: Option<Replication>) -> om::BucketInfo {
+    match replication.map(|replication| replication.to_string()) {
         Some(replication) if replication != bucket.replication => {
             om::BucketInfo { replication, inline_max: 0, ..bucket }
         }
         _ => bucket,
     }
+}
+
+/// Former name of [`with_replication`].
+#[deprecated(note = "renamed to `with_replication`")]
+pub fn kept_as(bucket: om::BucketInfo, replication: Option<Replication>) -> om::BucketInfo {
+    with_replication(bucket, replication)
 }
 
 impl Client {
@@ -141,13 +149,13 @@ impl Client {
         let holder = format!("client-{}-{:016x}", self.inner.om.client_id(), self.inner.env.rng.next_u64());
         let stop = CancellationToken::new();
         let renewal = stop.clone().drop_guard();
-        tokio::spawn(renew(Arc::downgrade(&self.inner), holder.clone(), stop));
+        tokio::spawn(run_lease_renewal(Arc::downgrade(&self.inner), holder.clone(), stop));
         let request = om::OpenFile { bucket: bucket.address.clone(), holder, ..request };
         let opened = self.open_file(ctx, request).await?;
         let info = opened.info.ok_or_else(|| Error::internal("the OM's response to OpenFile has no key info"))?;
         let synced = if opened.inline.is_empty() { info.length } else { 0 };
-        let kept = (!info.replication.is_empty()).then(|| info.replication.parse()).transpose()?;
-        let mut writer = self.leased_writer(ctx, kept_as(bucket, kept), info.lease, synced);
+        let replication = (!info.replication.is_empty()).then(|| info.replication.parse()).transpose()?;
+        let mut writer = self.leased_writer(ctx, with_replication(bucket, replication), info.lease, synced);
         (writer.inline, writer.renewal) = (opened.inline, Some(renewal));
         Ok(writer)
     }
@@ -162,7 +170,7 @@ impl Client {
             lease,
             synced: length,
             inline: Bytes::new(),
-            anew: false,
+            is_replacing: false,
             epoch: 0,
             concat: 0,
             writer: None,
@@ -182,7 +190,7 @@ impl FileWriter {
 
     /// Returns whether [`FileWriter::await_placement`] might wait, because a request for blocks has failed.
     pub fn may_wait(&self) -> bool {
-        self.client.inner.leases.has_refusal()
+        self.client.inner.leases.has_failure()
     }
 
     /// Waits like [`Client::await_placement`] for a stream of unknown length.
@@ -190,7 +198,7 @@ impl FileWriter {
     /// # Errors
     /// The same as [`Client::await_placement`].
     pub async fn await_placement(&mut self) -> Result<(), Error> {
-        self.client.await_placement(&self.ctx.renewed(STEP), &self.bucket, None).await
+        self.client.await_placement(&self.ctx.renewed(STEP_TIMEOUT), &self.bucket, None).await
     }
 
     /// Returns the id of the file lease, which identifies the open file even after a rename. It is 0 once the file is
@@ -205,8 +213,14 @@ impl FileWriter {
     }
 
     /// Makes the next sync replace the file's contents instead of appending to them. Call this before the first write.
+    pub fn replace_contents(&mut self) {
+        (self.is_replacing, self.synced, self.inline) = (true, 0, Bytes::new());
+    }
+
+    /// Former name of [`Self::replace_contents`].
+    #[deprecated(note = "renamed to `replace_contents`")]
     pub fn begin_anew(&mut self) {
-        (self.anew, self.synced, self.inline) = (true, 0, Bytes::new());
+        self.replace_contents();
     }
 
     /// Appends bytes. They become visible to readers at the next sync or close.
@@ -214,10 +228,10 @@ impl FileWriter {
     /// # Errors
     /// The same as [`KeyWriter::write`]. After an error, every further call returns the same error.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.check()?;
-        self.begin();
-        let outcome = self.take(bytes).await;
-        self.end(outcome)
+        self.check_usable()?;
+        self.begin_call();
+        let outcome = self.write_inner(bytes).await;
+        self.end_call(outcome)
     }
 
     /// Switches between low memory use and high throughput, like [`KeyWriter::set_narrow`].
@@ -232,20 +246,20 @@ impl FileWriter {
         }
     }
 
-    async fn take(&mut self, bytes: Bytes) -> Result<(), Error> {
+    async fn write_inner(&mut self, bytes: Bytes) -> Result<(), Error> {
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
             None => {
-                let mut writer = self.client.writer(&self.ctx.renewed(STEP), &self.bucket, None)?;
+                let mut writer = self.client.writer(&self.ctx.renewed(STEP_TIMEOUT), &self.bucket, None)?;
                 writer.set_narrow(self.is_narrow).await?;
                 writer
             }
         };
         self.tail.add(&bytes);
-        self.tail.fit(&self.client.inner.write_budgets.long_tails);
-        let before = std::mem::take(&mut self.inline);
-        if !before.is_empty() {
-            writer.write(before).await?;
+        self.tail.enforce_budget(&self.client.inner.write_budgets.long_tails);
+        let inline = std::mem::take(&mut self.inline);
+        if !inline.is_empty() {
+            writer.write(inline).await?;
         }
         writer.write(bytes).await?;
         self.writer = Some(writer);
@@ -258,11 +272,11 @@ impl FileWriter {
     /// `LeaseEnded` or `KeyNotFound` if another client closed, replaced or deleted the file. The failed sync does not
     /// affect data that was synced earlier.
     pub async fn sync(&mut self) -> Result<(), Error> {
-        self.check()?;
+        self.check_usable()?;
         let Some(writer) = self.writer.take() else { return Ok(()) };
-        self.begin();
+        self.begin_call();
         let outcome = self.sync_block(writer).await;
-        self.end(outcome)
+        self.end_call(outcome)
     }
 
     /// Finishes and commits the current block, which may replace small blocks at the end of the file.
@@ -271,35 +285,35 @@ impl FileWriter {
         let is_first = self.synced == 0;
         let merge = if is_first { None } else { self.tail.plan() };
         if let Some(merge) = merge {
-            let written = self.write_whole(&merge.pieces).await?;
+            let written = self.write_merged_block(&merge.fragments).await?;
             let outcome = self.commit(Some(written), false, Some((merge.blocks, merge.length))).await;
             match outcome {
-                Err(error) if error.code == ErrorCode::ContainsSnapshot => self.tail.keep_blocks(),
+                Err(error) if error.code == ErrorCode::ContainsSnapshot => self.tail.freeze_blocks(),
                 outcome => {
                     outcome?;
-                    self.tail.synced(Some(merge));
+                    self.tail.record_sync(Some(merge));
                     return Ok(());
                 }
             }
         }
         writer.use_blocks();
-        writer.renew(&self.ctx.renewed(STEP));
+        writer.renew(&self.ctx.renewed(STEP_TIMEOUT));
         let written = writer.finish().await?;
         // The tail counts one block for each sync, but a writer that paused or lost a replica has made several.
         let is_one_block = written.blocks.len() == 1;
         self.commit(Some(written), false, None).await?;
         match is_first || !is_one_block {
             true => self.tail.clear(),
-            false => self.tail.synced(None),
+            false => self.tail.record_sync(None),
         }
         Ok(())
     }
 
-    async fn write_whole(&mut self, pieces: &[Bytes]) -> Result<Written, Error> {
-        let mut writer = self.client.writer(&self.ctx.renewed(STEP), &self.bucket, None)?;
+    async fn write_merged_block(&mut self, fragments: &[Bytes]) -> Result<Written, Error> {
+        let mut writer = self.client.writer(&self.ctx.renewed(STEP_TIMEOUT), &self.bucket, None)?;
         writer.use_blocks();
-        for piece in pieces {
-            writer.write(piece.clone()).await?;
+        for fragment in fragments {
+            writer.write(fragment.clone()).await?;
         }
         writer.finish().await
     }
@@ -310,13 +324,13 @@ impl FileWriter {
     /// # Errors
     /// The same as [`FileWriter::sync`].
     pub async fn close(mut self) -> Result<(), Error> {
-        self.check()?;
+        self.check_usable()?;
         let written = match self.writer.take() {
             Some(mut writer) => {
                 if self.synced != 0 {
                     writer.use_blocks();
                 }
-                writer.renew(&self.ctx.renewed(STEP));
+                writer.renew(&self.ctx.renewed(STEP_TIMEOUT));
                 Some(writer.finish().await?)
             }
             None => None,
@@ -328,8 +342,8 @@ impl FileWriter {
     ///
     /// # Errors
     /// `PreconditionFailed` if the file's latest concat had the same id. Nothing is appended in that case.
-    pub(crate) async fn close_concat(mut self, name: u64) -> Result<(), Error> {
-        self.concat = name;
+    pub(crate) async fn close_concat(mut self, id: u64) -> Result<(), Error> {
+        self.concat = id;
         self.close().await
     }
 
@@ -339,10 +353,10 @@ impl FileWriter {
         &mut self,
         written: Option<Written>,
         close: bool,
-        instead: Option<(u32, u64)>,
+        replaced_tail: Option<(u32, u64)>,
     ) -> Result<(), Error> {
-        let (replaces, replaced) = instead.unwrap_or_default();
-        let offset = self.synced - replaced;
+        let (replaces, replaced_length) = replaced_tail.unwrap_or_default();
+        let offset = self.synced - replaced_length;
         let Written { length, blocks, grants, inline, crc32c, hold: _hold } = written.unwrap_or_default();
         let request = om::SyncFile {
             bucket: self.bucket.address.clone(),
@@ -355,30 +369,30 @@ impl FileWriter {
             inline_crc32c: inline.is_some().then_some(crc32c),
             inline: inline.unwrap_or_default(),
             close,
-            anew: self.anew,
+            anew: self.is_replacing,
             replaces,
             epoch: self.epoch,
             concat: self.concat,
         };
-        self.client.sync_file(&self.ctx.renewed(STEP), request).await?;
+        self.client.sync_file(&self.ctx.renewed(STEP_TIMEOUT), request).await?;
         self.synced = offset + length;
-        self.anew = false;
+        self.is_replacing = false;
         if close {
             self.lease = 0;
         }
         Ok(())
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn check_usable(&self) -> Result<(), Error> {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
     /// Marks the writer as failed until `end_call` runs. A cancelled call has lost bytes, so no more may be appended.
-    fn begin(&mut self) {
+    fn begin_call(&mut self) {
         self.failure = Some(Error::internal("the writer is unusable because an earlier call was cancelled"));
     }
 
-    fn end(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
+    fn end_call(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
         self.failure = outcome.as_ref().err().cloned();
         outcome
     }
@@ -389,12 +403,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_file_that_is_kept_as_its_bucket_gets_inline_bytes() {
+    fn inline_data_requires_the_bucket_replication() {
         let [own, other] = ["RATIS/THREE", "rs-6-3-1024k"].map(|text| text.parse::<Replication>().unwrap());
         let bucket = om::BucketInfo { replication: own.to_string(), inline_max: 4096, ..om::BucketInfo::default() };
-        for (kept, replication, inline_max) in [(None, own, 4096), (Some(own), own, 4096), (Some(other), other, 0)] {
-            let got = kept_as(bucket.clone(), kept);
-            assert_eq!((got.replication, got.inline_max), (replication.to_string(), inline_max));
+        for (file_replication, replication, inline_max) in
+            [(None, own, 4096), (Some(own), own, 4096), (Some(other), other, 0)]
+        {
+            let actual = with_replication(bucket.clone(), file_replication);
+            assert_eq!((actual.replication, actual.inline_max), (replication.to_string(), inline_max));
         }
     }
 }

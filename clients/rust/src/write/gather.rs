@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// The successful and failed responses, each with the index of its replica.
 pub(crate) struct Gathered<T> {
-    pub done: Vec<(usize, T)>,
+    pub succeeded: Vec<(usize, T)>,
     pub failed: Vec<(usize, Error)>,
 }
 
@@ -25,37 +25,37 @@ pub(crate) struct Gathered<T> {
 pub(crate) async fn gather<T, F>(
     calls: Vec<(usize, F)>,
     needed: usize,
-    late: Duration,
+    lag_max: Duration,
     deadline: Instant,
 ) -> Gathered<T>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let mut missing: Vec<usize> = calls.iter().map(|(index, _)| *index).collect();
+    let mut pending: Vec<usize> = calls.iter().map(|(index, _)| *index).collect();
     let mut waiting: FuturesUnordered<_> =
         calls.into_iter().map(|(index, call)| async move { (index, call.await) }).collect();
-    let mut gathered = Gathered { done: Vec::with_capacity(missing.len()), failed: Vec::new() };
-    let mut until = deadline;
-    while !missing.is_empty() {
-        let Ok(next) = timeout_at(until, waiting.next()).await else { break };
+    let mut gathered = Gathered { succeeded: Vec::with_capacity(pending.len()), failed: Vec::new() };
+    let mut cutoff = deadline;
+    while !pending.is_empty() {
+        let Ok(next) = timeout_at(cutoff, waiting.next()).await else { break };
         let Some((index, outcome)) = next else { break };
-        missing.retain(|waiting| *waiting != index);
+        pending.retain(|waiting| *waiting != index);
         match outcome {
             Ok(value) => {
-                gathered.done.push((index, value));
-                if gathered.done.len() == needed {
-                    until = until.min(Instant::now() + late);
+                gathered.succeeded.push((index, value));
+                if gathered.succeeded.len() == needed {
+                    cutoff = cutoff.min(Instant::now() + lag_max);
                 }
             }
             Err(error) => gathered.failed.push((index, error)),
         }
     }
-    let why = if gathered.done.len() < needed {
+    let reason = if gathered.succeeded.len() < needed {
         "timed out waiting for the replica"
     } else {
         "timed out: the replica lags far behind the others"
     };
-    gathered.failed.extend(missing.into_iter().map(|index| (index, Error::new(ErrorCode::DeadlineExceeded, why))));
+    gathered.failed.extend(pending.into_iter().map(|index| (index, Error::new(ErrorCode::DeadlineExceeded, reason))));
     gathered
 }
 
@@ -66,34 +66,40 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn late_ones_fail_only_after_those_needed() {
-        let call = |ms: u64, good: bool| {
+    async fn slow_calls_time_out_only_after_enough_succeed() {
+        let call = |ms: u64, succeeds: bool| {
             async move {
                 tokio::time::sleep(Duration::from_millis(ms)).await;
-                if good { Ok(ms) } else { Err(Error::internal("bad")) }
+                if succeeds { Ok(ms) } else { Err(Error::internal("bad")) }
             }
             .boxed()
         };
-        let late = Duration::from_millis(100);
+        let lag_max = Duration::from_millis(100);
         let start = Instant::now();
-        let far = start + Duration::from_secs(60);
-        let got = gather(vec![(0, call(50, true)), (1, call(60, true)), (2, call(9000, true))], 1, late, far).await;
+        let deadline = start + Duration::from_secs(60);
+        let result =
+            gather(vec![(0, call(50, true)), (1, call(60, true)), (2, call(9000, true))], 1, lag_max, deadline).await;
         assert!((150..3000).contains(&start.elapsed().as_millis()));
-        assert_eq!(got.done.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [0, 1]);
+        assert_eq!(result.succeeded.iter().map(|(i, _)| *i).collect::<Vec<_>>(), [0, 1]);
         assert_eq!(
-            got.failed.iter().map(|(i, e)| (*i, e.code)).collect::<Vec<_>>(),
+            result.failed.iter().map(|(i, e)| (*i, e.code)).collect::<Vec<_>>(),
             [(2, ErrorCode::DeadlineExceeded)]
         );
-        let got = gather(vec![(0, call(1, true)), (1, call(300, true)), (2, call(9000, true))], 2, late, far).await;
-        assert_eq!((got.done.len(), got.failed.len()), (2, 1), "the lag limit does not apply to a needed call");
-        let got = gather(vec![(0, call(1, false)), (1, call(200, true))], 1, late, far).await;
-        assert_eq!((got.done.len(), got.failed.len()), (1, 1), "a failure starts no timer");
-        let got = gather(vec![(0, call(5000, true))], 1, late, Instant::now() + late).await;
-        assert_eq!((got.done.len(), got.failed.len()), (0, 1));
+        let result =
+            gather(vec![(0, call(1, true)), (1, call(300, true)), (2, call(9000, true))], 2, lag_max, deadline).await;
+        assert_eq!(
+            (result.succeeded.len(), result.failed.len()),
+            (2, 1),
+            "the lag limit does not apply to a needed call"
+        );
+        let result = gather(vec![(0, call(1, false)), (1, call(200, true))], 1, lag_max, deadline).await;
+        assert_eq!((result.succeeded.len(), result.failed.len()), (1, 1), "a failure starts no timer");
+        let result = gather(vec![(0, call(5000, true))], 1, lag_max, Instant::now() + lag_max).await;
+        assert_eq!((result.succeeded.len(), result.failed.len()), (0, 1));
         assert!(
-            gather(Vec::<(usize, futures::future::Ready<Result<(), Error>>)>::new(), 1, late, far)
+            gather(Vec::<(usize, futures::future::Ready<Result<(), Error>>)>::new(), 1, lag_max, deadline)
                 .await
-                .done
+                .succeeded
                 .is_empty()
         );
     }

@@ -17,7 +17,7 @@ use ozone_rpc::data::Payload;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::block_writer::{BlockWriter, Pushed};
+use super::block_writer::{BlockWriter, ChunkOutcome};
 use super::shard_writer::ShardWriter;
 use super::small;
 use super::staging::Staging;
@@ -87,47 +87,47 @@ impl std::fmt::Debug for Hold {
 
 /// An open block that is written in chunks.
 enum LargeBlock {
-    Copies(BlockWriter),
-    Shards(ShardWriter),
+    Replicated(BlockWriter),
+    ErasureCoded(ShardWriter),
 }
 
 impl LargeBlock {
     async fn open(
         client: &Client,
         ctx: &CallContext,
-        kept: Replication,
+        replication: Replication,
         durability: Durability,
     ) -> Result<Self, Error> {
-        Ok(match kept.scheme() {
-            Some(scheme) => Self::Shards(ShardWriter::open(client, ctx, kept, scheme, durability).await?),
-            None => Self::Copies(BlockWriter::open(client, ctx, kept, durability).await?),
+        Ok(match replication.scheme() {
+            Some(scheme) => Self::ErasureCoded(ShardWriter::open(client, ctx, replication, scheme, durability).await?),
+            None => Self::Replicated(BlockWriter::open(client, ctx, replication, durability).await?),
         })
     }
 
-    fn room(&self) -> u64 {
+    fn remaining_capacity(&self) -> u64 {
         match self {
-            Self::Copies(block) => block.room(),
-            Self::Shards(block) => block.room(),
+            Self::Replicated(block) => block.remaining_capacity(),
+            Self::ErasureCoded(block) => block.remaining_capacity(),
         }
     }
 
-    async fn chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<Pushed, Error> {
+    async fn write_chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<ChunkOutcome, Error> {
         match self {
-            Self::Copies(block) => block.chunk(payload, crcs).await,
-            Self::Shards(block) => block.chunk(payload, crcs).await,
+            Self::Replicated(block) => block.write_chunk(payload, crcs).await,
+            Self::ErasureCoded(block) => block.write_chunk(payload, crcs).await,
         }
     }
 
     /// Finishes the block in a separate task, which makes progress while the writer waits for more data.
-    fn finish(self) -> Finishing {
+    fn finish(self) -> FinishTask {
         AbortOnDropHandle::new(match self {
-            Self::Copies(block) => tokio::spawn(block.finish()),
-            Self::Shards(block) => tokio::spawn(block.finish()),
+            Self::Replicated(block) => tokio::spawn(block.finish()),
+            Self::ErasureCoded(block) => tokio::spawn(block.finish()),
         })
     }
 }
 
-type Finishing = AbortOnDropHandle<Result<Option<(Block, GrantHold)>, Error>>;
+type FinishTask = AbortOnDropHandle<Result<Option<(Block, GrantHold)>, Error>>;
 
 /// Writes the data of one key or multipart upload part. Created by [`Client::writer`].
 ///
@@ -141,22 +141,22 @@ pub struct KeyWriter {
     inline_max: usize,
     length: u64,
     /// The first bytes, which are buffered until they exceed the size of one frame.
-    pieces: Payload,
+    initial_buffer: Payload,
     streaming: bool,
     chunk: Payload,
     block: Option<LargeBlock>,
     /// The length of `block`, and the time of its last append.
     block_length: u64,
-    grown_at: Option<Instant>,
+    last_append_at: Option<Instant>,
     is_narrow: bool,
     /// Bytes that come before `chunk`. Only a narrow erasure-coded writer has any.
     staging: Staging,
-    finishing: Option<Finishing>,
+    finishing: Option<FinishTask>,
     blocks: Vec<Block>,
     holds: Vec<GrantHold>,
     failure: Option<Error>,
     /// Set while a write runs. If it is still set at the next call, that write was cancelled and has lost bytes.
-    busy: bool,
+    is_writing: bool,
 }
 
 impl Client {
@@ -200,19 +200,19 @@ impl Client {
             durability,
             inline_max: usize::try_from(bucket.inline_max).unwrap_or(0),
             length: 0,
-            pieces: Payload::default(),
+            initial_buffer: Payload::default(),
             streaming: size_hint.is_some_and(|size| size > SMALL_BLOCK_MAX as u64),
             chunk: Payload::default(),
             block: None,
             block_length: 0,
-            grown_at: None,
+            last_append_at: None,
             is_narrow: false,
             staging: Staging::default(),
             finishing: None,
             blocks: Vec::new(),
             holds: Vec::new(),
             failure: None,
-            busy: false,
+            is_writing: false,
         })
     }
 }
@@ -229,10 +229,10 @@ impl KeyWriter {
     ///
     /// After an error, every further call returns the same error.
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.check()?;
-        self.busy = true;
-        let outcome = self.take(bytes).await;
-        self.conclude(outcome)
+        self.check_usable()?;
+        self.is_writing = true;
+        let outcome = self.write_inner(bytes).await;
+        self.end_call(outcome)
     }
 
     /// Switches between a narrow writer, which uses little memory while data arrives slowly, and a wide writer, which
@@ -248,18 +248,18 @@ impl KeyWriter {
         if !is_narrow && !self.is_narrow {
             return Ok(());
         }
-        self.check()?;
-        self.busy = true;
+        self.check_usable()?;
+        self.is_writing = true;
         // Boxed, here and below, to keep the rarely used state out of every upload's future.
-        let outcome = Box::pin(self.adapt(is_narrow)).await;
-        self.conclude(outcome)
+        let outcome = Box::pin(self.apply_mode(is_narrow)).await;
+        self.end_call(outcome)
     }
 
-    async fn adapt(&mut self, is_narrow: bool) -> Result<(), Error> {
+    async fn apply_mode(&mut self, is_narrow: bool) -> Result<(), Error> {
         match (std::mem::replace(&mut self.is_narrow, is_narrow), is_narrow) {
             (_, false) => self.unstage().await,
             (false, true) => self.shrink().await,
-            (true, true) => self.tend_idle_block().await,
+            (true, true) => self.flush_idle_block().await,
         }
     }
 
@@ -267,14 +267,14 @@ impl KeyWriter {
     async fn shrink(&mut self) -> Result<(), Error> {
         self.end_partial_stripe().await?;
         self.streaming |= self.length > CHUNK_NARROW as u64;
-        let mut buffered = std::mem::take(&mut self.pieces).into_pieces();
-        buffered.extend(std::mem::take(&mut self.chunk).into_pieces());
-        for piece in buffered {
-            if self.streaming { self.feed_narrow(piece).await? } else { self.pieces.push(piece) }
+        let mut buffered = std::mem::take(&mut self.initial_buffer).into_buffers();
+        buffered.extend(std::mem::take(&mut self.chunk).into_buffers());
+        for fragment in buffered {
+            if self.streaming { self.feed_narrow(fragment).await? } else { self.initial_buffer.push(fragment) }
         }
         // A copy of payload: the remaining bytes must not keep alive the large buffers that they arrived in.
-        for left in [&mut self.pieces, &mut self.chunk] {
-            *left = Bytes::from(left.slices().collect::<Vec<_>>().concat()).into();
+        for buffer in [&mut self.initial_buffer, &mut self.chunk] {
+            *buffer = Bytes::from(buffer.slices().collect::<Vec<_>>().concat()).into();
         }
         Ok(())
     }
@@ -287,26 +287,26 @@ impl KeyWriter {
 
     async fn end_block(&mut self) -> Result<(), Error> {
         if let Some(block) = self.block.take() {
-            self.end(block).await?;
+            self.start_finishing(block).await?;
         }
-        self.settle().await
+        self.await_finishing().await
     }
 
-    async fn tend_idle_block(&mut self) -> Result<(), Error> {
-        if self.block.is_none() || self.grown_at.is_some_and(|at| at.elapsed() < BLOCK_IDLE_MAX) {
+    async fn flush_idle_block(&mut self) -> Result<(), Error> {
+        if self.block.is_none() || self.last_append_at.is_some_and(|at| at.elapsed() < BLOCK_IDLE_MAX) {
             return Ok(());
         }
-        let whole = self.chunk.len() / BYTES_PER_CHECKSUM * BYTES_PER_CHECKSUM;
-        if whole == 0 || self.replication.scheme().is_some() {
+        let aligned = self.chunk.len() / BYTES_PER_CHECKSUM * BYTES_PER_CHECKSUM;
+        if aligned == 0 || self.replication.scheme().is_some() {
             return self.end_block().await;
         }
         let buffered = std::mem::take(&mut self.chunk).into_bytes();
-        self.chunk = Bytes::copy_from_slice(&buffered[whole..]).into();
-        self.send_narrow(buffered.slice(..whole).into()).await
+        self.chunk = Bytes::copy_from_slice(&buffered[aligned..]).into();
+        self.send_narrow(buffered.slice(..aligned).into()).await
     }
 
-    fn conclude(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
-        self.busy = false;
+    fn end_call(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
+        self.is_writing = false;
         if let Err(error) = &outcome {
             self.failure = Some(error.clone());
             self.block = None;
@@ -314,10 +314,12 @@ impl KeyWriter {
         outcome
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn check_usable(&self) -> Result<(), Error> {
         match &self.failure {
             Some(failure) => Err(failure.clone()),
-            None if self.busy => Err(Error::internal("the writer is unusable because an earlier write was cancelled")),
+            None if self.is_writing => {
+                Err(Error::internal("the writer is unusable because an earlier write was cancelled"))
+            }
             None => Ok(()),
         }
     }
@@ -338,7 +340,7 @@ impl KeyWriter {
         self.length
     }
 
-    async fn take(&mut self, bytes: Bytes) -> Result<(), Error> {
+    async fn write_inner(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.length += bytes.len() as u64;
         if self.length > OBJECT_LENGTH_MAX {
             return Err(Error::new(
@@ -351,14 +353,14 @@ impl KeyWriter {
         }
         // Keep a single buffer without copying it. Coalesce further small buffers, because data may arrive byte by
         // byte.
-        match self.pieces.is_empty() {
-            true => self.pieces = bytes.into(),
-            false => self.pieces.push(bytes),
+        match self.initial_buffer.is_empty() {
+            true => self.initial_buffer = bytes.into(),
+            false => self.initial_buffer.push(bytes),
         }
         if self.length > (if self.is_narrow { CHUNK_NARROW } else { SMALL_BLOCK_MAX }) as u64 {
             self.streaming = true;
-            for piece in std::mem::take(&mut self.pieces).into_pieces() {
-                self.feed(piece).await?;
+            for fragment in std::mem::take(&mut self.initial_buffer).into_buffers() {
+                self.feed(fragment).await?;
             }
         }
         Ok(())
@@ -383,19 +385,19 @@ impl KeyWriter {
 
     /// Sends or stages a chunk, and returns when its memory is free again.
     async fn send_narrow(&mut self, chunk: Payload) -> Result<(), Error> {
-        let permit = self.client.inner.write_budgets.chunk(self.replication).await;
+        let permit = self.client.inner.write_budgets.chunk_permit(self.replication).await;
         let Some(scheme) = self.replication.scheme() else {
             self.send(chunk).await?;
-            if let Some(LargeBlock::Copies(block)) = &mut self.block {
+            if let Some(LargeBlock::Replicated(block)) = &mut self.block {
                 block.drain().await;
             }
             return Ok(());
         };
-        let ctx = self.step();
+        let ctx = self.step_context();
         self.staging.add(&self.client, &ctx, (self.replication, self.durability), chunk.into_bytes()).await?;
         drop(permit);
         if self.staging.length() >= scheme.stripe_size() as u64 {
-            let permit = self.client.inner.write_budgets.stripe(self.replication, self.staging.length()).await?;
+            let permit = self.client.inner.write_budgets.stripe_permit(self.replication, self.staging.length()).await?;
             self.unstage().await?;
             let rest = std::mem::take(&mut self.chunk);
             if !rest.is_empty() {
@@ -413,13 +415,13 @@ impl KeyWriter {
             return Ok(());
         }
         let (staging, buffered) = (std::mem::take(&mut self.staging), std::mem::take(&mut self.chunk));
-        for located in staging.locate(&self.client, &self.step()).await? {
-            for piece in copy::read_whole(&self.client, &self.ctx.request_id, &located).await? {
-                self.feed_wide(piece.bytes).await?;
+        for located in staging.locate(&self.client, &self.step_context()).await? {
+            for staged in copy::read_whole(&self.client, &self.ctx.request_id, &located).await? {
+                self.feed_wide(staged.bytes).await?;
             }
         }
-        for piece in buffered.into_pieces() {
-            self.feed_wide(piece).await?;
+        for fragment in buffered.into_buffers() {
+            self.feed_wide(fragment).await?;
         }
         Ok(())
     }
@@ -445,58 +447,58 @@ impl KeyWriter {
                 Some(block) => block,
                 None => {
                     self.block_length = 0;
-                    LargeBlock::open(&self.client, &self.step(), self.replication, self.durability).await?
+                    LargeBlock::open(&self.client, &self.step_context(), self.replication, self.durability).await?
                 }
             };
-            if let LargeBlock::Copies(copies) = &mut block {
-                copies.set_patient(self.is_narrow);
+            if let LargeBlock::Replicated(writer) = &mut block {
+                writer.set_long_lag_timeout(self.is_narrow);
             }
-            let pushed = block.chunk(&chunk, &crcs).await?;
-            let full = block.room() < size;
-            match pushed {
-                Pushed::Taken if full => return self.end(block).await,
-                Pushed::Taken => {
+            let outcome = block.write_chunk(&chunk, &crcs).await?;
+            let is_full = block.remaining_capacity() < size;
+            match outcome {
+                ChunkOutcome::Accepted if is_full => return self.start_finishing(block).await,
+                ChunkOutcome::Accepted => {
                     self.block = Some(block);
                     self.block_length += chunk.len() as u64;
-                    self.grown_at = Some(Instant::now());
-                    let is_over = self.finishing.as_ref().is_some_and(AbortOnDropHandle::is_finished);
-                    return if is_over { self.settle().await } else { Ok(()) };
+                    self.last_append_at = Some(Instant::now());
+                    let is_finished = self.finishing.as_ref().is_some_and(AbortOnDropHandle::is_finished);
+                    return if is_finished { self.await_finishing().await } else { Ok(()) };
                 }
-                Pushed::Broken => self.end(block).await?,
+                ChunkOutcome::Rejected => self.start_finishing(block).await?,
             }
         }
     }
 
     /// Starts to finish a block in the background. It waits for the previous block first, so only one finishes at a
     /// time.
-    async fn end(&mut self, block: LargeBlock) -> Result<(), Error> {
-        self.settle().await?;
+    async fn start_finishing(&mut self, block: LargeBlock) -> Result<(), Error> {
+        self.await_finishing().await?;
         self.finishing = Some(block.finish());
         Ok(())
     }
 
     /// Waits for the block that is being finished.
-    async fn settle(&mut self) -> Result<(), Error> {
+    async fn await_finishing(&mut self) -> Result<(), Error> {
         if let Some(finishing) = self.finishing.take() {
             let outcome = finishing
                 .await
                 .map_err(|error| Error::internal(format!("the task that finishes a block failed: {error}")))?;
-            self.keep(outcome?);
+            self.add_block(outcome?);
         }
         Ok(())
     }
 
-    fn keep(&mut self, block: Option<(Block, GrantHold)>) {
+    fn add_block(&mut self, block: Option<(Block, GrantHold)>) {
         if let Some((block, hold)) = block {
             self.blocks.push(block);
-            if self.holds.iter().all(|known| known.id() != hold.id()) {
+            if self.holds.iter().all(|existing| existing.id() != hold.id()) {
                 self.holds.push(hold);
             }
         }
     }
 
     /// Returns a context with the timeout of one step. The stream as a whole has no time limit.
-    fn step(&self) -> CallContext {
+    fn step_context(&self) -> CallContext {
         self.ctx.renewed(self.client.inner.tuning.step_timeout.duration())
     }
 
@@ -505,21 +507,22 @@ impl KeyWriter {
     /// # Errors
     /// The same as [`KeyWriter::write`].
     pub async fn finish(mut self) -> Result<Written, Error> {
-        self.check()?;
+        self.check_usable()?;
         let mut written = Written { length: self.length, ..Written::default() };
         if self.length == 0 {
             return Ok(written);
         }
         let mut permit = None;
         if self.staging.length() != 0 {
-            permit = Some(self.client.inner.write_budgets.stripe(self.replication, self.staging.length()).await?);
+            permit =
+                Some(self.client.inner.write_budgets.stripe_permit(self.replication, self.staging.length()).await?);
             Box::pin(self.unstage()).await?;
         }
         if !self.streaming || self.length <= SMALL_BLOCK_MAX as u64 && self.block.is_none() && self.blocks.is_empty() {
             // The data may be shorter than the size hint, so a streaming writer can still end up with a small value.
             let bytes = match self.streaming {
                 true => std::mem::take(&mut self.chunk).into_bytes(),
-                false => std::mem::take(&mut self.pieces).into_bytes(),
+                false => std::mem::take(&mut self.initial_buffer).into_bytes(),
             };
             if bytes.len() as u64 == self.length {
                 if bytes.len() <= self.inline_max {
@@ -530,7 +533,7 @@ impl KeyWriter {
                 let ctx = self.ctx.clone();
                 let (block, hold) =
                     small::put(&self.client, &ctx, self.replication.small(), self.durability, bytes).await?;
-                self.keep(Some((block, hold)));
+                self.add_block(Some((block, hold)));
                 return Ok(self.complete_written(written));
             }
             self.chunk = bytes.into();
@@ -538,11 +541,11 @@ impl KeyWriter {
         let rest = std::mem::take(&mut self.chunk);
         if !rest.is_empty() {
             if self.block.is_none() && rest.len() <= SMALL_BLOCK_MAX {
-                self.settle().await?;
-                let ctx = self.step();
-                let kept = self.replication.small();
-                let tail = small::put(&self.client, &ctx, kept, self.durability, rest.into_bytes()).await?;
-                self.keep(Some(tail));
+                self.await_finishing().await?;
+                let ctx = self.step_context();
+                let replication = self.replication.small();
+                let tail = small::put(&self.client, &ctx, replication, self.durability, rest.into_bytes()).await?;
+                self.add_block(Some(tail));
             } else {
                 self.send(rest).await?;
             }
@@ -557,7 +560,7 @@ impl KeyWriter {
         written.grants = self.holds.iter().map(GrantHold::id).collect();
         written.hold = Hold(std::mem::take(&mut self.holds));
         written.crc32c =
-            written.blocks.iter().fold(0, |whole, block| crc32c_combine(whole, block.crc32c, block.length));
+            written.blocks.iter().fold(0, |combined, block| crc32c_combine(combined, block.crc32c, block.length));
         debug_assert_eq!(written.blocks.iter().map(|block| block.length).sum::<u64>(), written.length);
         written
     }

@@ -25,7 +25,9 @@ mod staging;
 mod tail;
 
 pub(crate) use budget::WriteBudgets;
-pub use file_writer::{FileWriter, kept_as};
+#[expect(deprecated, reason = "programs of release 0.1.0 use this path")]
+pub use file_writer::kept_as;
+pub use file_writer::{FileWriter, with_replication};
 pub use key_writer::{Hold, KeyWriter, Written};
 
 use ozone_common::{Error, ErrorCode, RetryClass};
@@ -36,29 +38,29 @@ use crate::lease::BlockLease;
 
 /// The cause of a replica's failure, which decides how the writer reacts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Blame {
+enum FailureCause {
     /// The datanode is faulty. Exclude it for a while.
     Node,
     /// The container or its block ids are unusable, for example because it was closed, its epoch changed or a token
     /// expired. Use another container.
     Container,
     /// The datanode is only busy. Retry later.
-    Later,
+    Overload,
     /// The request itself is invalid, so every replica would reject it.
-    Caller,
+    Request,
 }
 
-fn blame(error: &Error) -> Blame {
+fn failure_cause(error: &Error) -> FailureCause {
     match error.code {
         ErrorCode::ContainerNotOpen
         | ErrorCode::ContainerNotFound
         | ErrorCode::StaleEpoch
         | ErrorCode::InvalidToken
         | ErrorCode::GrantExpired
-        | ErrorCode::BlockDeleted => Blame::Container,
-        ErrorCode::Overloaded => Blame::Later,
-        ErrorCode::InvalidArgument | ErrorCode::TooLarge | ErrorCode::NotSupported => Blame::Caller,
-        _ => Blame::Node,
+        | ErrorCode::BlockDeleted => FailureCause::Container,
+        ErrorCode::Overloaded => FailureCause::Overload,
+        ErrorCode::InvalidArgument | ErrorCode::TooLarge | ErrorCode::NotSupported => FailureCause::Request,
+        _ => FailureCause::Node,
     }
 }
 
@@ -66,21 +68,21 @@ impl Client {
     /// Excludes datanodes and discards block ids according to the failures of a block's replicas.
     ///
     /// Returns an error if another attempt cannot succeed.
-    fn note_failures(&self, lease: &BlockLease, failed: &[(usize, Error)]) -> Result<(), Error> {
+    fn handle_failures(&self, lease: &BlockLease, failed: &[(usize, Error)]) -> Result<(), Error> {
         for (index, error) in failed {
-            match blame(error) {
-                Blame::Node => {
+            match failure_cause(error) {
+                FailureCause::Node => {
                     if let Some(target) = lease.replicas.get(*index) {
-                        self.avoid(target, error);
+                        self.exclude_datanode(target, error);
                     }
                     if lease.forced {
                         // The container was used only for lack of alternatives, and there may be some by now.
-                        self.inner.leases.forget(lease.block.container());
+                        self.inner.leases.discard_container(lease.block.container());
                     }
                 }
-                Blame::Container => self.inner.leases.forget(lease.block.container()),
-                Blame::Later => {}
-                Blame::Caller => return Err(error.clone()),
+                FailureCause::Container => self.inner.leases.discard_container(lease.block.container()),
+                FailureCause::Overload => {}
+                FailureCause::Request => return Err(error.clone()),
             }
         }
         let full = failed.iter().filter(|(_, error)| error.code == ErrorCode::DiskFull);
@@ -94,7 +96,7 @@ impl Client {
         Ok(())
     }
 
-    fn avoid(&self, target: &Target, error: &Error) {
+    fn exclude_datanode(&self, target: &Target, error: &Error) {
         if !self.inner.excluded.contains(target.datanode) {
             tracing::warn!(
                 datanode = %target.datanode, host = &*target.host, error = %error,

@@ -32,16 +32,16 @@ use ozone_proto::om::v1::ReportFailedWrite;
 use ozone_rpc::data::{Connection, Payload};
 use tokio::time::Instant;
 
-use super::block_writer::{Opened, Pushed, abandon, open, request_of};
+use super::block_writer::{ChunkOutcome, OpenedBlock, abandon_request, new_request, open};
 use super::gather::gather;
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{BlockLease, GrantHold};
 use crate::placement::is_outage;
-use crate::read::{Source, copy, stripe};
+use crate::read::{BlockSource, copy, stripe};
 
 /// Maximum number of times that a block is rewritten in another container before the write fails.
-const MOVES_MAX: usize = 4;
+const REWRITES_MAX: usize = 4;
 
 /// The write state of one shard.
 struct Shard {
@@ -51,11 +51,11 @@ struct Shard {
     sent: u64,
     crc32c: u32,
     /// The shard's last bytes, if they do not fill a checksum window. They are sent with the trailer.
-    rest: Payload,
+    remainder: Payload,
     in_flight: usize,
 }
 
-struct Answer {
+struct ChunkAck {
     shard: usize,
     length: usize,
     outcome: Result<(), Error>,
@@ -69,7 +69,7 @@ pub(crate) struct ShardWriter {
     /// The erasure coding scheme of `replication`.
     scheme: Scheme,
     /// Whether every datanode gets the whole block instead of a shard.
-    is_copies: bool,
+    is_replicated: bool,
     durability: Durability,
     lease: BlockLease,
     window: usize,
@@ -78,7 +78,7 @@ pub(crate) struct ShardWriter {
     stripe: Stripe,
     length: u64,
     crc32c: u32,
-    in_flight: FuturesUnordered<BoxFuture<'static, Answer>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, ChunkAck>>,
     ended: bool,
 }
 
@@ -92,27 +92,27 @@ impl ShardWriter {
         scheme: Scheme,
         durability: Durability,
     ) -> Result<Self, Error> {
-        let (Opened { lease, connections, window }, is_copies) = match open(client, ctx, replication, durability).await
-        {
-            Err(error) if is_outage(&error) => {
-                let opened = open(client, ctx, replication.small(), durability).await?;
-                static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
-                if let Some(held_back) = WARNINGS.pass() {
-                    tracing::warn!(
-                        %error, held_back,
-                        "too few datanodes for erasure coding; writing replicated blocks instead"
-                    );
+        let (OpenedBlock { lease, connections, window }, is_replicated) =
+            match open(client, ctx, replication, durability).await {
+                Err(error) if is_outage(&error) => {
+                    let opened = open(client, ctx, replication.small(), durability).await?;
+                    static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
+                    if let Some(suppressed) = WARNINGS.pass() {
+                        tracing::warn!(
+                            %error, suppressed,
+                            "too few datanodes for erasure coding; writing replicated blocks instead"
+                        );
+                    }
+                    metrics::counter!("ozone_client_ec_fallback_blocks_total").increment(1);
+                    (opened, true)
                 }
-                metrics::counter!("ozone_client_ec_fallback_blocks_total").increment(1);
-                (opened, true)
-            }
-            opened => (opened?, false),
-        };
+                opened => (opened?, false),
+            };
         let shard = |connection| Shard {
             connection: Some(connection),
             sent: 0,
             crc32c: 0,
-            rest: Payload::default(),
+            remainder: Payload::default(),
             in_flight: 0,
         };
         Ok(Self {
@@ -120,7 +120,7 @@ impl ShardWriter {
             ctx: ctx.clone(),
             replication,
             scheme,
-            is_copies,
+            is_replicated,
             durability,
             lease,
             window,
@@ -136,21 +136,21 @@ impl ShardWriter {
 
     /// Returns the number of bytes that still fit in the block. The block ends at a stripe boundary, so that no parity
     /// is spent on a partial stripe.
-    pub(crate) fn room(&self) -> u64 {
-        let most = self.lease.max_length.min(self.client.inner.tuning.block_size.get());
+    pub(crate) fn remaining_capacity(&self) -> u64 {
+        let length_max = self.lease.max_length.min(self.client.inner.tuning.block_size.get());
         let stripe = self.scheme.stripe_size() as u64;
-        (most / stripe * stripe).max(stripe.min(most)).saturating_sub(self.length)
+        (length_max / stripe * stripe).max(stripe.min(length_max)).saturating_sub(self.length)
     }
 
     /// Sends a chunk to its shards, once it fits in their windows. A chunk that ends in a partial checksum window must
     /// be the last one.
-    pub(crate) async fn chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<Pushed, Error> {
-        self.take_answers().await;
+    pub(crate) async fn write_chunk(&mut self, payload: &Payload, crcs: &[u32]) -> Result<ChunkOutcome, Error> {
+        self.process_ready_acks().await;
         if !self.failed.is_empty() {
-            return Ok(Pushed::Broken);
+            return Ok(ChunkOutcome::Rejected);
         }
         let length = payload.len() as u64;
-        if self.is_copies {
+        if self.is_replicated {
             for shard in 0..self.shards.len() {
                 self.send_windows(shard, payload.clone(), crcs).await;
             }
@@ -159,28 +159,28 @@ impl ShardWriter {
             self.send_cells(payload, crcs).await?;
         }
         self.crc32c = crc32c_combine(self.crc32c, combine_windows(crcs, length), length);
-        Ok(Pushed::Taken)
+        Ok(ChunkOutcome::Accepted)
     }
 
     async fn send_cells(&mut self, payload: &Payload, crcs: &[u32]) -> Result<(), Error> {
-        let mut pieces = payload.clone().into_pieces().into_iter();
-        let (mut piece, mut next_crcs) = (Bytes::new(), crcs);
-        let mut left = payload.len();
-        while left > 0 {
+        let mut fragments = payload.clone().into_buffers().into_iter();
+        let (mut fragment, mut next_crcs) = (Bytes::new(), crcs);
+        let mut remaining = payload.len();
+        while remaining > 0 {
             let cell = Layout::new(self.scheme, u64::MAX).cell(self.length);
             let mut part = Payload::default();
-            let count = left.min(cell.length as usize);
+            let count = remaining.min(cell.length as usize);
             while part.len() < count {
-                if piece.is_empty() {
-                    piece = pieces.next().unwrap_or_default();
+                if fragment.is_empty() {
+                    fragment = fragments.next().unwrap_or_default();
                 }
-                let bytes = piece.split_to(piece.len().min(count - part.len()));
+                let bytes = fragment.split_to(fragment.len().min(count - part.len()));
                 self.stripe.write(&bytes)?;
                 part.push(bytes);
             }
-            let (own, rest) = next_crcs.split_at(count.div_ceil(BYTES_PER_CHECKSUM));
-            self.send(cell.shard, part, own).await;
-            (next_crcs, left) = (rest, left - count);
+            let (cell_crcs, rest) = next_crcs.split_at(count.div_ceil(BYTES_PER_CHECKSUM));
+            self.send(cell.shard, part, cell_crcs).await;
+            (next_crcs, remaining) = (rest, remaining - count);
             self.length += count as u64;
             if self.length.is_multiple_of(self.scheme.stripe_size() as u64) {
                 self.send_parity().await;
@@ -199,67 +199,67 @@ impl ShardWriter {
 
     /// Sends bytes to a shard, and holds back any partial checksum window at their end.
     async fn send(&mut self, shard: usize, payload: Payload, crcs: &[u32]) {
-        let whole = payload.len() / BYTES_PER_CHECKSUM * BYTES_PER_CHECKSUM;
-        if whole == payload.len() {
+        let aligned = payload.len() / BYTES_PER_CHECKSUM * BYTES_PER_CHECKSUM;
+        if aligned == payload.len() {
             return self.send_windows(shard, payload, crcs).await;
         }
         let mut bytes = payload.into_bytes();
-        let rest = bytes.split_off(whole);
+        let rest = bytes.split_off(aligned);
         if !bytes.is_empty() {
             self.send_windows(shard, bytes.into(), &crcs[..crcs.len() - 1]).await;
         }
-        self.shards[shard].rest = rest.into();
+        self.shards[shard].remainder = rest.into();
     }
 
     /// Sends a payload that consists of whole checksum windows or ends the shard.
     async fn send_windows(&mut self, shard: usize, payload: Payload, crcs: &[u32]) {
         let length = payload.len();
         while self.shards[shard].in_flight > 0 && self.shards[shard].in_flight + length > self.window {
-            self.settle_one().await;
+            self.await_next_ack().await;
         }
         let tuning = &self.client.inner.tuning;
-        let to = &mut self.shards[shard];
-        let chunk = WriteChunk { block: self.lease.block.get(), offset: to.sent, crcs: crcs.to_vec() };
-        to.crc32c = crc32c_combine(to.crc32c, combine_windows(crcs, length as u64), length as u64);
-        to.sent += length as u64;
-        let Some(connection) = &to.connection else { return };
-        let request = request_of(&self.ctx, request::Op::WriteChunk(chunk));
+        let state = &mut self.shards[shard];
+        let chunk = WriteChunk { block: self.lease.block.get(), offset: state.sent, crcs: crcs.to_vec() };
+        state.crc32c = crc32c_combine(state.crc32c, combine_windows(crcs, length as u64), length as u64);
+        state.sent += length as u64;
+        let Some(connection) = &state.connection else { return };
+        let request = new_request(&self.ctx, request::Op::WriteChunk(chunk));
         let deadline = Instant::now() + tuning.late_finish.duration();
         match connection.send(&request, payload, deadline).await {
-            Ok(mut answer) => {
-                to.in_flight += length;
+            Ok(mut response) => {
+                state.in_flight += length;
                 self.in_flight.push(Box::pin(async move {
-                    let outcome = answer.wait(deadline).await.map(drop);
-                    Answer { shard, length, outcome }
+                    let outcome = response.wait(deadline).await.map(drop);
+                    ChunkAck { shard, length, outcome }
                 }));
             }
-            Err(error) => self.lose(shard, error),
+            Err(error) => self.drop_shard(shard, error),
         }
     }
 
-    async fn settle_one(&mut self) {
-        if let Some(answer) = self.in_flight.next().await {
-            self.settle(answer);
+    async fn await_next_ack(&mut self) {
+        if let Some(ack) = self.in_flight.next().await {
+            self.process_ack(ack);
         }
     }
 
     /// Processes the acknowledgments that have already arrived, without waiting.
-    async fn take_answers(&mut self) {
-        while let Some(Some(answer)) = futures::FutureExt::now_or_never(self.in_flight.next()) {
-            self.settle(answer);
+    async fn process_ready_acks(&mut self) {
+        while let Some(Some(ack)) = futures::FutureExt::now_or_never(self.in_flight.next()) {
+            self.process_ack(ack);
         }
     }
 
-    fn settle(&mut self, Answer { shard, length, outcome }: Answer) {
+    fn process_ack(&mut self, ChunkAck { shard, length, outcome }: ChunkAck) {
         self.shards[shard].in_flight -= length;
         if let Err(error) = outcome {
-            self.lose(shard, error);
+            self.drop_shard(shard, error);
         }
     }
 
-    fn lose(&mut self, shard: usize, error: Error) {
+    fn drop_shard(&mut self, shard: usize, error: Error) {
         if let Some(connection) = self.shards[shard].connection.take() {
-            connection.notify(&abandon(&self.ctx, &self.lease));
+            connection.notify(&abandon_request(&self.ctx, &self.lease));
             self.failed.push((shard, error));
         }
     }
@@ -267,39 +267,43 @@ impl ShardWriter {
     /// Finishes the block on all its shards. If a shard has failed, rewrites the block in another container. Returns
     /// `None` if the block is empty.
     pub(crate) async fn finish(mut self) -> Result<Option<(Block, GrantHold)>, Error> {
-        self.end().await?;
+        self.finish_shards().await?;
         if self.length == 0 {
             return Ok(None);
         }
-        let whole = if self.failed.is_empty() { self } else { self.moved().await? };
-        let block =
-            Block { id: whole.lease.block.get(), epoch: whole.lease.epoch, length: whole.length, crc32c: whole.crc32c };
-        Ok(Some((block, whole.lease.hold.share())))
+        let complete = if self.failed.is_empty() { self } else { self.rewrite_elsewhere().await? };
+        let block = Block {
+            id: complete.lease.block.get(),
+            epoch: complete.lease.epoch,
+            length: complete.length,
+            crc32c: complete.crc32c,
+        };
+        Ok(Some((block, complete.lease.hold.share())))
     }
 
     /// Finishes all surviving shards, which makes them readable.
-    async fn end(&mut self) -> Result<(), Error> {
+    async fn finish_shards(&mut self) -> Result<(), Error> {
         if self.length == 0 {
-            return self.client.note_failures(&self.lease, &self.failed);
+            return self.client.handle_failures(&self.lease, &self.failed);
         }
-        if !self.is_copies {
+        if !self.is_replicated {
             self.send_trailers().await;
         }
         while !self.in_flight.is_empty() {
-            self.settle_one().await;
+            self.await_next_ack().await;
         }
         let tuning = &self.client.inner.tuning;
-        let late = tuning.late_finish.duration();
-        let deadline = Instant::now() + tuning.step_timeout.duration() + late;
+        let lag_max = tuning.late_finish.duration();
+        let deadline = Instant::now() + tuning.step_timeout.duration() + lag_max;
         let calls = self.shards.iter().enumerate().filter_map(|(index, shard)| {
             let connection = shard.connection.clone()?;
             let finish = FinishBlock { block: self.lease.block.get(), length: shard.sent };
-            let request = request_of(&self.ctx, request::Op::FinishBlock(finish));
+            let request = new_request(&self.ctx, request::Op::FinishBlock(finish));
             Some((index, async move { connection.call(&request, Bytes::new(), deadline).await.map(drop) }))
         });
-        let gathered = gather(calls.collect(), self.needed(), late, deadline).await;
+        let gathered = gather(calls.collect(), self.needed(), lag_max, deadline).await;
         for (shard, error) in gathered.failed {
-            self.lose(shard, error);
+            self.drop_shard(shard, error);
         }
         self.ended = true;
         Ok(())
@@ -311,13 +315,13 @@ impl ShardWriter {
             self.send_parity().await;
         }
         let crcs = self.shards.iter().map(|shard| {
-            let length = shard.rest.len() as u64;
-            crc32c_combine(shard.crc32c, combine_windows(&windows_of_pieces(shard.rest.slices()), length), length)
+            let length = shard.remainder.len() as u64;
+            crc32c_combine(shard.crc32c, combine_windows(&windows_of_pieces(shard.remainder.slices()), length), length)
         });
         let trailer = Trailer { layout: Layout::new(self.scheme, self.length), crcs: crcs.collect() };
         let trailer = Bytes::from(trailer.encode());
         for shard in 0..self.shards.len() {
-            let mut last = std::mem::take(&mut self.shards[shard].rest);
+            let mut last = std::mem::take(&mut self.shards[shard].remainder);
             last.push(trailer.clone());
             let crcs = windows_of_pieces(last.slices());
             self.send_windows(shard, last, &crcs).await;
@@ -326,15 +330,15 @@ impl ShardWriter {
 
     /// Returns the number of shards or replicas that are needed to read the whole block.
     fn needed(&self) -> usize {
-        if self.is_copies { 1 } else { self.scheme.code().data() }
+        if self.is_replicated { 1 } else { self.scheme.code().data() }
     }
 
     /// Stops using the container, excludes the failed datanodes and reports the failure to the OM. The OM's response
     /// has a new token, which allows more time to read the block back.
-    async fn give_up_container(&mut self) -> Result<(), Error> {
-        self.client.note_failures(&self.lease, &self.failed)?;
+    async fn abandon_container(&mut self) -> Result<(), Error> {
+        self.client.handle_failures(&self.lease, &self.failed)?;
         let container = self.lease.block.container();
-        self.client.inner.leases.forget(container);
+        self.client.inner.leases.discard_container(container);
         let report = ReportFailedWrite {
             grant: self.lease.hold.id(),
             container: container.get(),
@@ -342,7 +346,7 @@ impl ShardWriter {
             failed: self.failed.iter().filter_map(|(shard, _)| self.lease.members.get(*shard).cloned()).collect(),
             reason: self.failed.last().map(|(_, error)| error.to_string()).unwrap_or_default(),
         };
-        let ctx = self.step();
+        let ctx = self.step_context();
         match self.client.report_failed_write(&ctx, report).await {
             Ok(reply) => self.lease.token = reply.seal_token.unwrap_or_else(|| self.lease.token.clone()),
             // The SCM closes the container anyway once the datanode misses its heartbeats.
@@ -351,75 +355,76 @@ impl ShardWriter {
         Ok(())
     }
 
-    fn step(&self) -> CallContext {
+    fn step_context(&self) -> CallContext {
         self.ctx.renewed(self.client.inner.tuning.step_timeout.duration())
     }
 
     /// Rewrites the block in another container from its surviving shards, and returns the new block's writer.
-    async fn moved(&mut self) -> Result<Self, Error> {
-        let left = self.shards.iter().filter(|shard| shard.connection.is_some()).count();
-        let why = self.failed.last().map(|(_, error)| error.to_string()).unwrap_or_default();
+    async fn rewrite_elsewhere(&mut self) -> Result<Self, Error> {
+        let survivors = self.shards.iter().filter(|shard| shard.connection.is_some()).count();
+        let last_error = self.failed.last().map(|(_, error)| error.to_string()).unwrap_or_default();
         let block = self.lease.block;
-        let give_up = |what: String| {
-            let text = format!("failed to write block {block}: {what}; last error: {why}");
+        let write_error = |reason: String| {
+            let text = format!("failed to write block {block}: {reason}; last error: {last_error}");
             Error::new(ErrorCode::Unavailable, text)
         };
         let needed = self.needed();
-        if left < needed {
-            return Err(give_up(format!("{left} shards are left, but {needed} are required to rewrite it")));
+        if survivors < needed {
+            return Err(write_error(format!("{survivors} shards are left, but {needed} are required to rewrite it")));
         }
-        tracing::warn!(%block, left, error = %why, "shards failed during a write; rewriting the block elsewhere");
+        tracing::warn!(%block, survivors, error = %last_error, "shards failed during a write; rewriting the block elsewhere");
         metrics::counter!("ozone_client_blocks_moved_total").increment(1);
-        self.give_up_container().await?;
+        self.abandon_container().await?;
         let source = Arc::new(self.source());
-        for _ in 0..MOVES_MAX {
-            let mut copy = self.copy(&source).await?;
+        for _ in 0..REWRITES_MAX {
+            let mut copy = self.copy_to_new_block(&source).await?;
             if copy.failed.is_empty() {
                 return Ok(copy);
             }
-            copy.give_up_container().await?;
+            copy.abandon_container().await?;
         }
-        Err(give_up(format!("a shard failed in each of {MOVES_MAX} rewrites")))
+        Err(write_error(format!("a shard failed in each of {REWRITES_MAX} rewrites")))
     }
 
     /// Copies all of `source` to a new block. Returns early if a shard of the new block fails.
-    async fn copy(&mut self, source: &Arc<Source>) -> Result<Self, Error> {
-        let mut copy = Self::open(&self.client, &self.step(), self.replication, self.scheme, self.durability).await?;
-        let mut at = 0;
-        while at < self.length {
-            let end = (at + self.scheme.stripe_size() as u64).min(self.length);
-            let pieces = match self.is_copies {
-                true => copy::read(&self.client, &self.ctx.request_id, source, at..end).await?,
-                false => stripe::read(&self.client, &self.ctx.request_id, source, at..end).await?,
+    async fn copy_to_new_block(&mut self, source: &Arc<BlockSource>) -> Result<Self, Error> {
+        let mut copy =
+            Self::open(&self.client, &self.step_context(), self.replication, self.scheme, self.durability).await?;
+        let mut offset = 0;
+        while offset < self.length {
+            let end = (offset + self.scheme.stripe_size() as u64).min(self.length);
+            let chunks = match self.is_replicated {
+                true => copy::read(&self.client, &self.ctx.request_id, source, offset..end).await?,
+                false => stripe::read(&self.client, &self.ctx.request_id, source, offset..end).await?,
             };
-            for piece in pieces {
-                let payload = Payload::from(piece.bytes);
+            for chunk in chunks {
+                let payload = Payload::from(chunk.bytes);
                 let crcs = windows_of_pieces(payload.slices());
-                if let Pushed::Broken = copy.chunk(&payload, &crcs).await? {
+                if let ChunkOutcome::Rejected = copy.write_chunk(&payload, &crcs).await? {
                     return Ok(copy);
                 }
             }
-            at = end;
+            offset = end;
         }
-        copy.end().await?;
+        copy.finish_shards().await?;
         Ok(copy)
     }
 
     /// Returns a source from which the written block can be read back.
-    fn source(&self) -> Source {
+    fn source(&self) -> BlockSource {
         let block =
             Block { id: self.lease.block.get(), epoch: self.lease.epoch, length: self.length, crc32c: self.crc32c };
         let lost = |shard: usize| self.shards[shard].connection.is_none();
         // Shards keep their positions, but failed replicas are omitted.
-        let replicas = self.lease.replicas.iter().enumerate().filter(|(shard, _)| !self.is_copies || !lost(*shard));
-        Source {
+        let replicas = self.lease.replicas.iter().enumerate().filter(|(shard, _)| !self.is_replicated || !lost(*shard));
+        BlockSource {
             block,
             offset: 0,
             replicas: replicas.map(|(_, target)| target.clone()).collect(),
             token: self.lease.token.clone(),
-            scheme: (!self.is_copies).then_some(self.scheme),
+            scheme: (!self.is_replicated).then_some(self.scheme),
             decoders: 0,
-            without: (0..self.shards.len()).filter(|shard| !self.is_copies && lost(*shard)).collect(),
+            missing_shards: (0..self.shards.len()).filter(|shard| !self.is_replicated && lost(*shard)).collect(),
         }
     }
 }
@@ -428,9 +433,9 @@ impl ShardWriter {
 impl Drop for ShardWriter {
     fn drop(&mut self) {
         if !self.ended {
-            let farewell: Request = abandon(&self.ctx, &self.lease);
+            let request: Request = abandon_request(&self.ctx, &self.lease);
             for connection in self.shards.iter().filter_map(|shard| shard.connection.as_ref()) {
-                connection.notify(&farewell);
+                connection.notify(&request);
             }
         }
     }

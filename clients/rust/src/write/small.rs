@@ -6,17 +6,17 @@ use ozone_common::checksum::{combine_windows, windows};
 use ozone_common::replication::Replication;
 use ozone_proto::common::v1::{Block, Durability, Media, Token};
 use ozone_proto::datanode::v1::{PutSmall, request};
-use ozone_rpc::data::Lane;
+use ozone_rpc::data::ConnectionClass;
 
 use super::attempts::Attempts;
-use super::block_writer::request_of;
+use super::block_writer::new_request;
 use super::gather::gather;
 use crate::client::Client;
 use crate::context::CallContext;
-use crate::lease::{GrantHold, Size};
+use crate::lease::{GrantHold, SizeClass};
 
 /// Blocks of up to this many bytes use the connection for small requests.
-const SMALL_LANE_MAX: usize = 64 << 10;
+const SMALL_WRITE_MAX: usize = 64 << 10;
 
 /// Writes `payload` as one block.
 ///
@@ -47,11 +47,11 @@ pub(super) async fn put_with_token(
 ) -> Result<(Block, GrantHold, Token), Error> {
     let crcs = windows(&payload);
     let crc32c = combine_windows(&crcs, payload.len() as u64);
-    let lane = if payload.len() <= SMALL_LANE_MAX { Lane::Small } else { Lane::Bulk };
+    let class = if payload.len() <= SMALL_WRITE_MAX { ConnectionClass::Small } else { ConnectionClass::Bulk };
     let inner = &client.inner;
     let mut attempts = Attempts::default();
     loop {
-        let lease = inner.leases.take(client, ctx, replication, Size::Small).await?;
+        let lease = inner.leases.take(client, ctx, replication, SizeClass::Small).await?;
         let put = PutSmall {
             block: lease.block.get(),
             epoch: lease.epoch,
@@ -61,14 +61,14 @@ pub(super) async fn put_with_token(
             members: lease.members.to_vec(),
             media: Media::from(replication.media) as i32,
         };
-        let request = request_of(ctx, request::Op::PutSmall(put));
+        let request = new_request(ctx, request::Op::PutSmall(put));
         let calls =
-            lease.replicas.iter().map(|target| inner.data.call(target, lane, &request, payload.clone(), ctx.deadline));
+            lease.replicas.iter().map(|target| inner.data.call(target, class, &request, payload.clone(), ctx.deadline));
         let gathered = gather(calls.enumerate().collect(), 1, inner.tuning.late_replica.duration(), ctx.deadline).await;
         if gathered.failed.is_empty() {
             let block = Block { id: lease.block.get(), epoch: lease.epoch, length: payload.len() as u64, crc32c };
             return Ok((block, lease.hold, lease.token));
         }
-        attempts.failed(client, ctx, &lease, gathered.failed).await?;
+        attempts.wait_to_retry(client, ctx, &lease, gathered.failed).await?;
     }
 }

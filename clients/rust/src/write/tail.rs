@@ -14,26 +14,26 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Number of blocks of one level that are merged into one block of the next level.
-const FAN: usize = 8;
+const FAN_IN: usize = 8;
 /// LIMIT: maximum size of a merged block, and so of the data that a writer buffers for merging.
 const MERGED_MAX: usize = 1 << 20;
 /// Maximum number of bytes that a writer buffers without one of its client's permits for long tails.
 const SHORT_MAX: usize = 64 << 10;
 
-struct Block {
+struct TailBlock {
     /// Number of times that the block's data has been merged.
     level: u32,
-    pieces: Vec<Bytes>,
+    fragments: Vec<Bytes>,
     length: usize,
 }
 
 /// The data of a file's last small blocks, which is buffered so that the blocks can be merged.
 #[derive(Default)]
 pub(super) struct Tail {
-    blocks: Vec<Block>,
+    blocks: Vec<TailBlock>,
     /// The data written since the last sync, as long as it is small enough to merge.
-    recent: Vec<Bytes>,
-    recent_length: usize,
+    unsynced: Vec<Bytes>,
+    unsynced_length: usize,
     /// Held while more than [`SHORT_MAX`] bytes are buffered.
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -45,22 +45,23 @@ pub(super) struct Merge {
     /// Total length of the blocks to replace.
     pub length: u64,
     /// The data of the next block: the data of the replaced blocks, followed by the unsynced data.
-    pub pieces: Vec<Bytes>,
+    pub fragments: Vec<Bytes>,
 }
 
 impl Tail {
     /// Records bytes that were written to the file.
     pub fn add(&mut self, bytes: &Bytes) {
-        self.recent_length = self.recent_length.saturating_add(bytes.len());
-        if self.recent_length <= MERGED_MAX {
-            self.recent.push(bytes.clone());
+        self.unsynced_length = self.unsynced_length.saturating_add(bytes.len());
+        if self.unsynced_length <= MERGED_MAX {
+            self.unsynced.push(bytes.clone());
         }
     }
 
     /// Takes a permit if the tail is long. Without a permit, drops the oldest blocks, which are then never merged.
-    pub fn fit(&mut self, permits: &Arc<Semaphore>) {
-        let mut length = self.blocks.iter().map(|block| block.length).sum::<usize>().saturating_add(self.recent_length);
-        if self.recent_length <= MERGED_MAX && length > SHORT_MAX {
+    pub fn enforce_budget(&mut self, permits: &Arc<Semaphore>) {
+        let mut length =
+            self.blocks.iter().map(|block| block.length).sum::<usize>().saturating_add(self.unsynced_length);
+        if self.unsynced_length <= MERGED_MAX && length > SHORT_MAX {
             self.permit = self.permit.take().or_else(|| permits.clone().try_acquire_owned().ok());
             if self.permit.is_some() {
                 return;
@@ -72,50 +73,50 @@ impl Tail {
         }
         if length > SHORT_MAX {
             // The next block will count as too large to be merged.
-            (self.recent, self.recent_length) = (Vec::new(), self.recent_length.max(MERGED_MAX + 1));
+            (self.unsynced, self.unsynced_length) = (Vec::new(), self.unsynced_length.max(MERGED_MAX + 1));
         }
     }
 
     /// Returns the merge to perform at the next sync, if any.
     pub fn plan(&self) -> Option<Merge> {
         let (mut count, mut level) = (0, 0);
-        while self.blocks.iter().rev().skip(count).take_while(|block| block.level == level).count() >= FAN - 1 {
-            count += FAN - 1;
+        while self.blocks.iter().rev().skip(count).take_while(|block| block.level == level).count() >= FAN_IN - 1 {
+            count += FAN_IN - 1;
             level += 1;
         }
         let merged = &self.blocks[self.blocks.len() - count..];
         let length: usize = merged.iter().map(|block| block.length).sum();
-        if count == 0 || length + self.recent_length > MERGED_MAX {
+        if count == 0 || length + self.unsynced_length > MERGED_MAX {
             return None;
         }
-        let pieces = merged.iter().flat_map(|block| &block.pieces).chain(&self.recent).cloned().collect();
-        Some(Merge { blocks: count as u32, length: length as u64, pieces })
+        let pieces = merged.iter().flat_map(|block| &block.fragments).chain(&self.unsynced).cloned().collect();
+        Some(Merge { blocks: count as u32, length: length as u64, fragments: pieces })
     }
 
     /// Records that the unsynced data was committed as a block, which replaced the blocks of `merge`.
-    pub fn synced(&mut self, merge: Option<Merge>) {
-        let (pieces, length) = (std::mem::take(&mut self.recent), std::mem::take(&mut self.recent_length));
+    pub fn record_sync(&mut self, merge: Option<Merge>) {
+        let (fragments, length) = (std::mem::take(&mut self.unsynced), std::mem::take(&mut self.unsynced_length));
         let block = match merge {
-            Some(Merge { blocks, length: of_others, pieces }) => {
-                let left = self.blocks.len() - blocks as usize;
-                let level = self.blocks.drain(left..).map(|block| block.level).max().unwrap_or(0) + 1;
-                Block { level, pieces, length: length + of_others as usize }
+            Some(Merge { blocks, length: replaced_length, fragments }) => {
+                let first_replaced = self.blocks.len() - blocks as usize;
+                let level = self.blocks.drain(first_replaced..).map(|block| block.level).max().unwrap_or(0) + 1;
+                TailBlock { level, fragments, length: length + replaced_length as usize }
             }
-            None => Block { level: 0, pieces, length },
+            None => TailBlock { level: 0, fragments, length },
         };
         self.blocks.push(block);
         // Merging a block also merges all later ones. Drop the blocks for which that would exceed `MERGED_MAX`.
-        let mut held = 0;
-        let is_little = |block: &&Block| {
-            held += block.length;
-            held <= MERGED_MAX
+        let mut total = 0;
+        let fits = |block: &&TailBlock| {
+            total += block.length;
+            total <= MERGED_MAX
         };
-        let kept = self.blocks.iter().rev().take_while(is_little).count();
+        let kept = self.blocks.iter().rev().take_while(fits).count();
         self.blocks.drain(..self.blocks.len() - kept);
     }
 
     /// Excludes the existing blocks from future merges, because a snapshot refers to them.
-    pub fn keep_blocks(&mut self) {
+    pub fn freeze_blocks(&mut self) {
         self.blocks.clear();
     }
 
@@ -131,23 +132,29 @@ mod tests {
 
     /// Simulates `syncs` syncs of `size` bytes each. Returns the lengths of the file's blocks and the total bytes
     /// written.
-    fn after(syncs: usize, size: usize) -> (Vec<usize>, usize) {
+    fn simulate(syncs: usize, size: usize) -> (Vec<usize>, usize) {
         let (mut tail, mut blocks, mut written) = (Tail::default(), Vec::new(), 0);
         for n in 0..syncs {
             tail.add(&Bytes::from(vec![n as u8; size]));
             let merge = tail.plan();
             let mut length = size;
             if let Some(merge) = &merge {
-                let taken = blocks.split_off(blocks.len() - merge.blocks as usize);
-                assert_eq!(taken.iter().sum::<usize>() as u64, merge.length);
+                let replaced = blocks.split_off(blocks.len() - merge.blocks as usize);
+                assert_eq!(replaced.iter().sum::<usize>() as u64, merge.length);
                 length += merge.length as usize;
-                assert_eq!(merge.pieces.iter().map(Bytes::len).sum::<usize>(), length);
+                assert_eq!(merge.fragments.iter().map(Bytes::len).sum::<usize>(), length);
                 let first = (n + 1) * size - length;
-                assert!(merge.pieces.iter().enumerate().all(|(at, piece)| piece[0] == (first / size + at) as u8));
+                assert!(
+                    merge
+                        .fragments
+                        .iter()
+                        .enumerate()
+                        .all(|(index, fragment)| fragment[0] == (first / size + index) as u8)
+                );
             }
             blocks.push(length);
             written += length;
-            tail.synced(merge);
+            tail.record_sync(merge);
             assert!(
                 tail.blocks.iter().map(|block| block.length).sum::<usize>() <= MERGED_MAX,
                 "the tail exceeds its limit"
@@ -157,36 +164,37 @@ mod tests {
     }
 
     #[test]
-    fn without_a_permit_a_tail_is_short_and_merges_only_what_it_remembers() {
+    fn tail_without_permit_stays_short_and_merges_correctly() {
         let (mut tail, mut blocks, permits) = (Tail::default(), Vec::<Vec<u8>>::new(), Arc::new(Semaphore::new(0)));
         let mut file = Vec::<u8>::new();
         for n in 0..2000_usize {
             let bytes = vec![n as u8; if n % 300 == 299 { 100_000 } else { 700 }];
             file.extend(&bytes);
             tail.add(&Bytes::from(bytes.clone()));
-            tail.fit(&permits);
-            let remembered = tail.blocks.iter().flat_map(|block| &block.pieces).chain(&tail.recent);
-            assert!(remembered.map(Bytes::len).sum::<usize>() <= SHORT_MAX);
+            tail.enforce_budget(&permits);
+            let buffered = tail.blocks.iter().flat_map(|block| &block.fragments).chain(&tail.unsynced);
+            assert!(buffered.map(Bytes::len).sum::<usize>() <= SHORT_MAX);
             let merge = tail.plan();
             blocks.truncate(blocks.len() - merge.as_ref().map_or(0, |merge| merge.blocks as usize));
-            blocks.push(merge.as_ref().map_or(bytes, |merge| merge.pieces.concat()));
-            tail.synced(merge);
+            blocks.push(merge.as_ref().map_or(bytes, |merge| merge.fragments.concat()));
+            tail.record_sync(merge);
         }
         assert!(blocks.concat() == file && blocks.len() < 200, "{} blocks", blocks.len());
     }
 
     #[test]
-    fn a_file_has_few_blocks_however_often_it_is_synced() {
+    fn frequent_syncs_leave_few_blocks() {
         for size in [1, 1000, 5000, 300_000, 2_000_000] {
             for syncs in [1, 7, 8, 9, 64, 1000, 5000] {
                 if size * syncs > 1 << 30 {
                     continue;
                 }
-                let (blocks, written) = after(syncs, size);
+                let (blocks, written) = simulate(syncs, size);
                 assert_eq!(blocks.iter().sum::<usize>(), syncs * size);
                 // A block that is no longer merged has at least an eighth of the maximum size.
-                let most = if size > MERGED_MAX { syncs } else { syncs * size / (MERGED_MAX / FAN / 2) + 7 * 8 };
-                assert!(blocks.len() <= most, "{} blocks after {syncs} syncs of {size}", blocks.len());
+                let blocks_max =
+                    if size > MERGED_MAX { syncs } else { syncs * size / (MERGED_MAX / FAN_IN / 2) + 7 * 8 };
+                assert!(blocks.len() <= blocks_max, "{} blocks after {syncs} syncs of {size}", blocks.len());
                 assert!(written <= 8 * syncs * size, "{written} bytes for {syncs} syncs of {size}");
             }
         }

@@ -67,11 +67,11 @@ impl Cluster {
     }
 
     /// Writes `data` in calls of `write_size` bytes, checks the result, and stores it as the fake OM's only key.
-    pub async fn write(&self, data: &[u8], piece: usize) -> Result<Written, ozone_common::Error> {
+    pub async fn write(&self, data: &[u8], write_size: usize) -> Result<Written, ozone_common::Error> {
         let bucket = BucketInfo { replication: self.replication.to_owned(), ..bucket(0) };
         let mut writer = self.client.writer(&ctx(20_000), &bucket, None)?;
-        for piece in data.chunks(piece.max(1)) {
-            writer.write(Bytes::copy_from_slice(piece)).await?;
+        for chunk in data.chunks(write_size.max(1)) {
+            writer.write(Bytes::copy_from_slice(chunk)).await?;
         }
         let written = writer.finish().await?;
         self.check(data, &written);
@@ -84,15 +84,15 @@ impl Cluster {
     /// Asserts that each block has enough member datanodes, and that each of them stores the block's data and epoch.
     pub fn check(&self, data: &[u8], written: &Written) {
         assert_eq!(written.length, data.len() as u64);
-        let mut at = 0;
+        let mut offset = 0;
         if let Some(inline) = &written.inline {
             assert_eq!(inline, data);
             assert!(written.blocks.is_empty());
             return assert_eq!(written.crc32c, crc32c(data));
         }
         for block in &written.blocks {
-            let bytes = &data[at..at + block.length as usize];
-            at += bytes.len();
+            let bytes = &data[offset..offset + block.length as usize];
+            offset += bytes.len();
             assert_eq!(block.crc32c, crc32c(bytes), "block {:#x}", block.id);
             // A block keeps its older epoch if the survivors had finished it before another replica was dropped.
             assert!(block.epoch <= self.om.epoch(block.id), "block {:#x}", block.id);
@@ -103,15 +103,16 @@ impl Cluster {
             let members = self.om.members(block.id);
             assert!(members.len() >= 2, "the block has fewer than min_replicas members");
             for node in self.nodes.iter().filter(|node| members.contains(&node.address.datanode)) {
-                let held = node.held(block.id).unwrap_or_else(|| panic!("{:#x} is not on {}", block.id, node.id));
-                assert!(held.sealed && held.bytes == bytes, "{:#x} on {}", block.id, node.id);
-                assert_eq!(held.epoch, block.epoch);
+                let stored =
+                    node.stored_block(block.id).unwrap_or_else(|| panic!("{:#x} is not on {}", block.id, node.id));
+                assert!(stored.sealed && stored.bytes == bytes, "{:#x} on {}", block.id, node.id);
+                assert_eq!(stored.epoch, block.epoch);
             }
             let container = block.id >> ozone_common::id::LOCAL_BITS;
             assert!(written.grants.contains(&container), "the fake OM uses the container id as the grant id");
             assert!(crate::fake_om::local(block.id) >= 1);
         }
-        assert_eq!(at, data.len());
+        assert_eq!(offset, data.len());
         if !data.is_empty() {
             assert_eq!(written.crc32c, crc32c(data));
         }
@@ -122,9 +123,9 @@ impl Cluster {
         let layout = Layout::new(scheme, block.length);
         let shards = self.om.members(block.id).into_iter().map(|member| {
             let node = self.nodes.iter().find(|node| node.address.datanode == member).unwrap();
-            let held = node.held(block.id).unwrap_or_else(|| panic!("{:#x} is not on {}", block.id, node.id));
-            assert!(held.sealed && held.epoch == block.epoch);
-            held.bytes
+            let stored = node.stored_block(block.id).unwrap_or_else(|| panic!("{:#x} is not on {}", block.id, node.id));
+            assert!(stored.sealed && stored.epoch == block.epoch);
+            stored.bytes
         });
         let shards: Vec<Vec<u8>> = shards.collect();
         assert_eq!(shards.len(), scheme.code().shards());
@@ -137,37 +138,37 @@ impl Cluster {
             let trailer = Trailer::decode(&shard[layout.shard_length(index) as usize..]);
             assert_eq!(trailer, Some(Trailer { layout, crcs: crcs.clone() }));
         }
-        let mut at = 0;
-        while at < block.length {
-            let cell = layout.cell(at);
-            let held = &shards[cell.shard][cell.offset as usize..][..cell.length as usize];
-            assert!(held == &bytes[at as usize..][..held.len()], "shard {} at {}", cell.shard, cell.offset);
-            at += cell.length;
+        let mut offset = 0;
+        while offset < block.length {
+            let cell = layout.cell(offset);
+            let stored = &shards[cell.shard][cell.offset as usize..][..cell.length as usize];
+            assert!(stored == &bytes[offset as usize..][..stored.len()], "shard {} at {}", cell.shard, cell.offset);
+            offset += cell.length;
         }
     }
 
     /// Waits until every unfinished block is abandoned on the live datanodes. An open block would prevent its container
     /// from closing.
-    pub async fn check_none_is_left_open(&self) {
+    pub async fn assert_no_open_blocks(&self) {
         let is_left_open = |node: &Arc<FakeDatanode>| {
             let state = node.state.lock();
-            let open = state.blocks.iter().any(|(block, held)| !held.sealed && !state.abandoned.contains(block));
+            let open = state.blocks.iter().any(|(block, stored)| !stored.sealed && !state.abandoned.contains(block));
             open && node.is_alive()
         };
-        until("all unfinished blocks are abandoned", || !self.nodes.iter().any(is_left_open)).await;
+        wait_until("all unfinished blocks are abandoned", || !self.nodes.iter().any(is_left_open)).await;
     }
 
     pub async fn read(&self, range: std::ops::Range<u64>) -> Result<Vec<u8>, ozone_common::Error> {
         // For odd offsets, look up only the requested range, as a gateway does.
         let found = match range.start % 2 {
-            0 => self.om.found(),
-            _ => self.om.found_in(range.start, range.end - range.start),
+            0 => self.om.lookup(),
+            _ => self.om.lookup_range(range.start, range.end - range.start),
         };
         let mut reader = self.client.reader(&ctx(10_000), &BucketAddress::default(), &found, range)?;
         let mut bytes = Vec::new();
-        while let Some(piece) = reader.next().await? {
-            assert!(!piece.is_empty());
-            bytes.extend_from_slice(&piece);
+        while let Some(chunk) = reader.next().await? {
+            assert!(!chunk.is_empty());
+            bytes.extend_from_slice(&chunk);
         }
         assert_eq!(reader.remaining(), 0);
         Ok(bytes)
@@ -187,10 +188,10 @@ pub fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(|i| (i as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes()[6]).collect()
 }
 
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
     while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "{what}");
+        assert!(tokio::time::Instant::now() < deadline, "{description}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }

@@ -13,12 +13,12 @@ use crate::cluster::{Cluster, bucket, ctx, pattern, tuning};
 use crate::fake_datanode::{FakeDatanode, Fault, On};
 
 const MIB: usize = 1 << 20;
-const CODED: &str = "EC/rs-3-2-512k";
+const ERASURE_CODED: &str = "EC/rs-3-2-512k";
 
 /// Starts a cluster in which exclusions never expire and no datanode counts as slow on a busy machine.
 async fn start(nodes: u8, replication: &'static str) -> Cluster {
-    let (late, exclude_for) = (TimeSpan::secs(5), TimeSpan::secs(600));
-    let tuning = Tuning { late_replica: late, late_finish: late, exclude_for, ..tuning() };
+    let (lag_max, exclude_for) = (TimeSpan::secs(5), TimeSpan::secs(600));
+    let tuning = Tuning { late_replica: lag_max, late_finish: lag_max, exclude_for, ..tuning() };
     let mut cluster = Cluster::start(nodes, tuning).await;
     cluster.replication = replication;
     cluster
@@ -38,28 +38,28 @@ fn restart(node: &Arc<FakeDatanode>) {
 }
 
 /// Returns the number of datanodes that store each block: 5 if it is erasure-coded, 3 if it is replicated.
-fn widths(cluster: &Cluster, written: &Written) -> Vec<usize> {
+fn member_counts(cluster: &Cluster, written: &Written) -> Vec<usize> {
     written.blocks.iter().map(|block| cluster.om.members(block.id).len()).collect()
 }
 
-async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
+async fn eventually(description: &str, condition: impl AsyncFn() -> bool) {
     let started = Instant::now();
     while !condition().await {
-        assert!(started.elapsed() < Duration::from_secs(60), "{what}");
+        assert!(started.elapsed() < Duration::from_secs(60), "{description}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spent_grants_are_released_once_no_writer_holds_them() {
+async fn releases_exhausted_grants_once_no_writer_holds_them() {
     let cluster = Cluster::start(3, Tuning { lease_blocks_max: 1, ..tuning() }).await;
     let held = cluster.write(&pattern(100), 100).await.unwrap();
-    let mut spent = Vec::new();
+    let mut exhausted = Vec::new();
     for _ in 0..20 {
-        spent.extend(cluster.write(&pattern(100), 100).await.unwrap().grants);
+        exhausted.extend(cluster.write(&pattern(100), 100).await.unwrap().grants);
     }
     let is_released = |grant: &u64| cluster.om.state.lock().released.contains(grant);
-    eventually("exhausted grants are released", async || spent.iter().all(is_released)).await;
+    eventually("exhausted grants are released", async || exhausted.iter().all(is_released)).await;
     let grant = held.grants[0];
     assert!(!is_released(&grant), "the grant was released before its block was committed");
     drop(held);
@@ -67,7 +67,7 @@ async fn spent_grants_are_released_once_no_writer_holds_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_fails_no_write() {
+async fn writes_succeed_during_rolling_restart() {
     for length in [5000, 3 * MIB] {
         let cluster = start(3, "RATIS/THREE").await;
         for node in cluster.nodes.iter().cycle().take(6) {
@@ -79,7 +79,7 @@ async fn a_rolling_restart_fails_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_outage_is_reported_with_its_numbers_and_ends_when_a_datanode_is_back() {
+async fn outage_reports_datanode_counts_and_ends_after_restart() {
     let cluster = start(3, "RATIS/THREE").await;
     cluster.nodes[..2].iter().for_each(|node| kill(node));
     let started = Instant::now();
@@ -100,39 +100,39 @@ async fn an_outage_is_reported_with_its_numbers_and_ends_when_a_datanode_is_back
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shards_fall_back_on_copies_while_a_datanode_is_down() {
-    let cluster = start(5, CODED).await;
+async fn erasure_coding_falls_back_to_replication_while_datanode_is_down() {
+    let cluster = start(5, ERASURE_CODED).await;
     let data = pattern(3 * MIB + 77);
     kill(&cluster.nodes[1]);
-    assert_eq!(widths(&cluster, &cluster.write(&data, 100_000).await.unwrap()), [3, 3, 3]);
+    assert_eq!(member_counts(&cluster, &cluster.write(&data, 100_000).await.unwrap()), [3, 3, 3]);
     for lost in [0, 2] {
-        cluster.nodes[lost].inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound));
+        cluster.nodes[lost].inject_fault(On::Read, 0, Fault::Reject(ErrorCode::BlockNotFound));
     }
     assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "the key survives two more failures");
     restart(&cluster.nodes[1]);
-    let has_shards = async || widths(&cluster, &cluster.write(&data, 100_000).await.unwrap())[0] == 5;
+    let has_shards = async || member_counts(&cluster, &cluster.write(&data, 100_000).await.unwrap())[0] == 5;
     eventually("shards are written again", has_shards).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_that_loses_a_shard_without_a_spare_datanode_moves_to_copies() {
+async fn failed_shard_without_spare_datanode_falls_back_to_replication() {
     let data = pattern(MIB + 300_077);
     for (on, after) in [(On::Open, 0), (On::Chunk, 0), (On::Chunk, 1), (On::Finish, 0)] {
-        let cluster = start(5, CODED).await;
-        cluster.nodes[0].inject_fault(on, after, Fault::Refuse(ErrorCode::VolumeFailed));
+        let cluster = start(5, ERASURE_CODED).await;
+        cluster.nodes[0].inject_fault(on, after, Fault::Reject(ErrorCode::VolumeFailed));
         let written = cluster.write(&data, 100_000).await.unwrap_or_else(|error| panic!("{on:?} {after}: {error}"));
-        assert!(widths(&cluster, &written).iter().all(|width| *width == 3), "{on:?} {after}");
+        assert!(member_counts(&cluster, &written).iter().all(|count| *count == 3), "{on:?} {after}");
         assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "{on:?} {after}");
-        cluster.check_none_is_left_open().await;
+        cluster.assert_no_open_blocks().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_in_copies_that_loses_one_is_never_committed_with_fewer() {
-    let cluster = start(5, CODED).await;
+async fn fallback_block_is_never_committed_with_missing_replica() {
+    let cluster = start(5, ERASURE_CODED).await;
     kill(&cluster.nodes[0]);
     let data = pattern(MIB + 400_000);
-    let bucket = BucketInfo { replication: CODED.into(), ..bucket(0) };
+    let bucket = BucketInfo { replication: ERASURE_CODED.into(), ..bucket(0) };
     let mut writer = cluster.client.writer(&ctx(60_000), &bucket, None).unwrap();
     writer.write(Bytes::from(data.clone())).await.unwrap();
     kill(&cluster.nodes[1]);
@@ -148,8 +148,8 @@ async fn a_block_in_copies_that_loses_one_is_never_committed_with_fewer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_is_too_small_for_the_code_gets_no_copies() {
-    let cluster = start(4, CODED).await;
+async fn no_fallback_if_cluster_is_too_small_for_erasure_coding() {
+    let cluster = start(4, ERASURE_CODED).await;
     let error = cluster.write(&pattern(3 * MIB), MIB).await.unwrap_err();
     assert!(error.message.contains("needs 5 datanodes; 4 are usable"), "{error}");
 }

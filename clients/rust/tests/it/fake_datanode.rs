@@ -19,23 +19,23 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 pub const WINDOW: usize = 16 << 10;
-const PIECE: usize = 4 * WINDOW;
+const READ_CHUNK_SIZE: usize = 4 * WINDOW;
 
 /// A fault to inject into the requests of one kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
-    Refuse(ErrorCode),
+    Reject(ErrorCode),
     Hang,
     /// Responds after this many milliseconds.
     Slow(u64),
     /// Ends a read after the first chunk, as if the range were complete.
-    Short,
+    Truncate,
     /// Flips a bit in the payload of a read.
     FlipBit,
     /// Returns wrong data from a read, with checksums that match the wrong data.
-    OtherBytes,
+    WrongData,
     /// Crashes the datanode after the first chunk of a read.
-    DieMidway,
+    CrashDuringRead,
 }
 
 /// The kind of request that a fault applies to.
@@ -50,7 +50,7 @@ pub enum On {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct StoredBlock {
     pub bytes: Vec<u8>,
     pub epoch: u32,
     pub sealed: bool,
@@ -58,22 +58,22 @@ pub struct Held {
 
 #[derive(Default)]
 pub struct State {
-    pub blocks: BTreeMap<u64, Held>,
+    pub blocks: BTreeMap<u64, StoredBlock>,
     /// For each kind of request, the number of requests that still succeed and the fault to inject after them.
     pub faults: BTreeMap<On, (usize, Fault)>,
     pub abandoned: Vec<u64>,
     pub corrupt_reports: Vec<(u64, u64)>,
     pub requests: usize,
     /// Reads reject tokens that expire before this time.
-    pub tokens_from_ms: u64,
+    pub token_expiry_min_ms: u64,
     hung: Vec<Responder>,
 }
 
 impl State {
     fn fault(&mut self, on: On) -> Option<Fault> {
-        let (pass, fault) = self.faults.get_mut(&on)?;
-        if *pass > 0 {
-            *pass -= 1;
+        let (skip, fault) = self.faults.get_mut(&on)?;
+        if *skip > 0 {
+            *skip -= 1;
             return None;
         }
         Some(*fault)
@@ -82,7 +82,7 @@ impl State {
 
 pub struct Handler {
     state: Arc<Mutex<State>>,
-    die: CancellationToken,
+    crash: CancellationToken,
 }
 
 fn respond(op: response::Op) -> Response {
@@ -90,13 +90,13 @@ fn respond(op: response::Op) -> Response {
 }
 
 impl Handler {
-    fn answer(&self, reply: Responder, fault: Option<Fault>, outcome: Result<Response, Error>) {
+    fn reply_with_fault(&self, reply: Responder, fault: Option<Fault>, outcome: Result<Response, Error>) {
         match fault {
-            None => reply.answer(outcome),
-            Some(Fault::Refuse(code)) => reply.fail(Error::new(code, "scripted")),
+            None => reply.finish_with(outcome),
+            Some(Fault::Reject(code)) => reply.fail(Error::new(code, "scripted")),
             Some(Fault::Slow(ms)) => drop(tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(ms)).await;
-                reply.answer(outcome);
+                reply.finish_with(outcome);
             })),
             Some(_) => self.state.lock().hung.push(reply),
         }
@@ -106,72 +106,73 @@ impl Handler {
         if first_mismatch(payload, crcs).is_some() {
             return Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"));
         }
-        let held = Held { bytes: payload.to_vec(), epoch, sealed: true };
-        match self.state.lock().blocks.insert(block, held) {
+        let stored = StoredBlock { bytes: payload.to_vec(), epoch, sealed: true };
+        match self.state.lock().blocks.insert(block, stored) {
             None => Ok(respond(response::Op::Done(Done {}))),
             Some(_) => Err(Error::new(ErrorCode::InvalidBlock, "a block id was used twice")),
         }
     }
 
     fn read(&self, read: &ReadBlock, mut reply: Responder) {
-        let (held, fault) = {
+        let (stored, fault) = {
             let mut state = self.state.lock();
             let fault = state.fault(On::Read);
             let expires = read.token.as_ref().map_or(0, |token| token.expires_ms);
-            if expires < state.tokens_from_ms {
+            if expires < state.token_expiry_min_ms {
                 return reply.fail(Error::new(ErrorCode::InvalidToken, "expired"));
             }
             match fault {
-                Some(Fault::Refuse(code)) => return reply.fail(Error::new(code, "scripted")),
+                Some(Fault::Reject(code)) => return reply.fail(Error::new(code, "scripted")),
                 Some(Fault::Hang) => return state.hung.push(reply),
                 _ => {}
             }
             (state.blocks.get(&read.block).cloned(), fault)
         };
-        let good =
-            held.filter(|held| held.sealed && held.epoch >= read.epoch && held.bytes.len() as u64 >= read.block_length);
-        let Some(mut held) = good else {
+        let readable = stored.filter(|stored| {
+            stored.sealed && stored.epoch >= read.epoch && stored.bytes.len() as u64 >= read.block_length
+        });
+        let Some(mut stored) = readable else {
             return reply.fail(Error::new(ErrorCode::BlockNotFound, "block not found"));
         };
-        let end = ((read.offset + read.length) as usize).next_multiple_of(WINDOW).min(held.bytes.len());
-        let mut at = read.offset as usize / WINDOW * WINDOW;
-        if fault == Some(Fault::OtherBytes) {
-            held.bytes[at] ^= 1;
+        let end = ((read.offset + read.length) as usize).next_multiple_of(WINDOW).min(stored.bytes.len());
+        let mut offset = read.offset as usize / WINDOW * WINDOW;
+        if fault == Some(Fault::WrongData) {
+            stored.bytes[offset] ^= 1;
         }
-        let die = self.die.clone();
+        let crash = self.crash.clone();
         tokio::spawn(async move {
             if let Some(Fault::Slow(ms)) = fault {
                 tokio::time::sleep(Duration::from_millis(ms)).await;
             }
-            while at < end {
-                let to = (at + PIECE).min(end);
-                let mut payload = held.bytes[at..to].to_vec();
+            while offset < end {
+                let to = (offset + READ_CHUNK_SIZE).min(end);
+                let mut payload = stored.bytes[offset..to].to_vec();
                 let crcs = windows(&payload);
-                if fault == Some(Fault::FlipBit) && at > 0 {
-                    payload[to - at - 1] ^= 0x40;
+                if fault == Some(Fault::FlipBit) && offset > 0 {
+                    payload[to - offset - 1] ^= 0x40;
                 }
-                let last = to == end || fault == Some(Fault::Short);
-                let response = respond(response::Op::ReadData(ReadData { offset: at as u64, crcs, last }));
-                let payload = place(&mut reply, payload);
+                let last = to == end || fault == Some(Fault::Truncate);
+                let response = respond(response::Op::ReadData(ReadData { offset: offset as u64, crcs, last }));
+                let payload = place_payload(&mut reply, payload);
                 if last {
                     return reply.finish(&response, payload);
                 }
-                reply.room().await;
+                reply.wait_for_capacity().await;
                 reply.send(&response, payload);
-                if fault == Some(Fault::DieMidway) {
-                    die.cancel();
+                if fault == Some(Fault::CrashDuringRead) {
+                    crash.cancel();
                     return;
                 }
-                at = to;
+                offset = to;
             }
         });
     }
 }
 
 /// Places a chunk like a real datanode: in the reader's shared memory, if the reader provided any.
-fn place(reply: &mut Responder, payload: Vec<u8>) -> Placed {
-    let Some(lent) = reply.lent() else { return Bytes::from(payload).into() };
-    lent[..payload.len()].copy_from_slice(&payload);
+fn place_payload(reply: &mut Responder, payload: Vec<u8>) -> Placed {
+    let Some(shared) = reply.shared_buffer() else { return Bytes::from(payload).into() };
+    shared[..payload.len()].copy_from_slice(&payload);
     Placed::Given(payload.len())
 }
 
@@ -194,30 +195,30 @@ impl DataHandler for Handler {
                     None | Some(Fault::Slow(_)) => self.put(put.block, put.epoch, &put.crcs, &payload),
                     Some(_) => Err(Error::internal("not reached")),
                 };
-                self.answer(reply, fault, outcome);
+                self.reply_with_fault(reply, fault, outcome);
             }
             request::Op::OpenBlock(open) => {
                 let fault = self.state.lock().fault(On::Open);
-                let held = Held { bytes: Vec::new(), epoch: open.epoch, sealed: false };
-                self.state.lock().blocks.insert(open.block, held);
+                let stored = StoredBlock { bytes: Vec::new(), epoch: open.epoch, sealed: false };
+                self.state.lock().blocks.insert(open.block, stored);
                 connection.push(open.block);
                 let opened = BlockOpened { window_bytes: 1 << 20 };
-                self.answer(reply, fault, Ok(respond(response::Op::BlockOpened(opened))));
+                self.reply_with_fault(reply, fault, Ok(respond(response::Op::BlockOpened(opened))));
             }
             request::Op::WriteChunk(chunk) => {
                 let fault = self.state.lock().fault(On::Chunk);
                 let outcome = if matches!(fault, None | Some(Fault::Slow(_))) {
                     let mut state = self.state.lock();
                     match state.blocks.get_mut(&chunk.block) {
-                        Some(held) if held.sealed => Err(Error::new(ErrorCode::StaleEpoch, "sealed")),
-                        Some(held) if held.bytes.len() as u64 != chunk.offset => {
+                        Some(stored) if stored.sealed => Err(Error::new(ErrorCode::StaleEpoch, "sealed")),
+                        Some(stored) if stored.bytes.len() as u64 != chunk.offset => {
                             Err(Error::new(ErrorCode::OutOfOrder, "the chunk does not start at the end of the block"))
                         }
                         Some(_) if first_mismatch(&payload, &chunk.crcs).is_some() => {
                             Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"))
                         }
-                        Some(held) => {
-                            held.bytes.extend_from_slice(&payload);
+                        Some(stored) => {
+                            stored.bytes.extend_from_slice(&payload);
                             Ok(respond(response::Op::Done(Done {})))
                         }
                         None => Err(Error::new(ErrorCode::BlockNotFound, "not open")),
@@ -225,45 +226,45 @@ impl DataHandler for Handler {
                 } else {
                     Err(Error::internal("not reached"))
                 };
-                self.answer(reply, fault, outcome);
+                self.reply_with_fault(reply, fault, outcome);
             }
             request::Op::FinishBlock(finish) => {
                 let fault = self.state.lock().fault(On::Finish);
                 let outcome = match self.state.lock().blocks.get_mut(&finish.block) {
-                    Some(held) if held.bytes.len() as u64 == finish.length => {
-                        held.sealed = true;
+                    Some(stored) if stored.bytes.len() as u64 == finish.length => {
+                        stored.sealed = true;
                         Ok(respond(response::Op::Done(Done {})))
                     }
                     _ => Err(Error::new(ErrorCode::BlockNotFound, "length mismatch")),
                 };
-                self.answer(reply, fault, outcome);
+                self.reply_with_fault(reply, fault, outcome);
             }
             request::Op::SealBlock(seal) => {
                 let fault = self.state.lock().fault(On::Seal);
                 let outcome = match self.state.lock().blocks.get_mut(&seal.block) {
-                    Some(held) if held.epoch < seal.epoch => {
-                        held.epoch = seal.epoch;
-                        held.sealed = true;
+                    Some(stored) if stored.epoch < seal.epoch => {
+                        stored.epoch = seal.epoch;
+                        stored.sealed = true;
                         if let Some(length) = seal.length {
-                            held.bytes.truncate(length as usize);
+                            stored.bytes.truncate(length as usize);
                         }
-                        let sealed = BlockSealed { length: held.bytes.len() as u64 };
+                        let sealed = BlockSealed { length: stored.bytes.len() as u64 };
                         Ok(respond(response::Op::BlockSealed(sealed)))
                     }
                     _ => Err(Error::new(ErrorCode::StaleEpoch, "the epoch must increase")),
                 };
-                self.answer(reply, fault, outcome);
+                self.reply_with_fault(reply, fault, outcome);
             }
             request::Op::ReadBlock(read) => self.read(&read, reply),
             request::Op::ReportCorrupt(report) => {
                 self.state.lock().corrupt_reports.push((report.block, report.offset));
-                reply.answer(Ok(respond(response::Op::Done(Done {}))));
+                reply.finish_with(Ok(respond(response::Op::Done(Done {}))));
             }
             request::Op::AbandonBlock(abandon) => {
                 let mut state = self.state.lock();
                 state.abandoned.push(abandon.block);
                 drop(state);
-                reply.answer(Ok(respond(response::Op::Done(Done {}))));
+                reply.finish_with(Ok(respond(response::Op::Done(Done {}))));
             }
         }
     }
@@ -313,16 +314,16 @@ impl FakeDatanode {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind((&*self.address.host, port))).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let die = CancellationToken::new();
-        let handler = Arc::new(Handler { state: self.state.clone(), die: die.clone() });
+        let crash = CancellationToken::new();
+        let handler = Arc::new(Handler { state: self.state.clone(), crash: crash.clone() });
         let config = DataServerConfig::new(self.cluster, self.id);
         let serving = serve(listener, config, handler, CancellationToken::new());
-        runtime.spawn(die.clone().run_until_cancelled_owned(serving));
+        runtime.spawn(crash.clone().run_until_cancelled_owned(serving));
         let state = self.state.clone();
         // A scripted crash drops every connection at once.
         let handle = runtime.handle().clone();
         std::thread::spawn(move || {
-            handle.block_on(die.cancelled());
+            handle.block_on(crash.cancelled());
             state.lock().faults.insert(On::Read, (0, Fault::Hang));
         });
         *self.runtime.lock() = Some(runtime);
@@ -344,11 +345,11 @@ impl FakeDatanode {
         self.state.lock().faults.insert(on, (after, fault));
     }
 
-    pub fn heal(&self) {
+    pub fn clear_faults(&self) {
         self.state.lock().faults.clear();
     }
 
-    pub fn held(&self, block: u64) -> Option<Held> {
+    pub fn stored_block(&self, block: u64) -> Option<StoredBlock> {
         self.state.lock().blocks.get(&block).cloned()
     }
 }

@@ -29,24 +29,24 @@ struct Container {
 pub struct OmState {
     pub nodes: Vec<NodeAddress>,
     containers: BTreeMap<u64, Container>,
-    next: u64,
+    next_container: u64,
     pub acquired: usize,
     pub excluded: Vec<Vec<Bytes>>,
     pub reports: Vec<ReportFailedWrite>,
     pub renewed: usize,
     pub released: Vec<u64>,
     pub lookups: usize,
-    pub grant_life_ms: u64,
+    pub grant_ttl_ms: u64,
     /// Error codes with which the next `AcquireGrant` or `DeleteBucket` requests fail.
-    pub refusals: Vec<ErrorCode>,
+    pub scripted_errors: Vec<ErrorCode>,
     /// The only key: its generation, and its blocks or inline bytes.
     pub generation: u64,
     pub blocks: Vec<Block>,
     pub inline: Option<Bytes>,
-    pub read_token_life_ms: u64,
+    pub read_token_ttl_ms: u64,
     pub read_renewals: usize,
     /// Rejects renewals as if every read lease had reached its time limit.
-    pub refuses_read_leases: bool,
+    pub rejects_read_leases: bool,
     pub shards: u64,
     /// The lease holder of each `OpenFile` request.
     pub holders: Vec<String>,
@@ -63,20 +63,20 @@ impl FakeOm {
     pub fn new(nodes: Vec<NodeAddress>) -> Arc<Self> {
         let state = OmState {
             nodes,
-            next: 1,
-            grant_life_ms: 600_000,
+            next_container: 1,
+            grant_ttl_ms: 600_000,
             generation: 1,
-            read_token_life_ms: 60_000,
+            read_token_ttl_ms: 60_000,
             read_renewals: 0,
-            refuses_read_leases: false,
+            rejects_read_leases: false,
             shards: 1,
             ..OmState::default()
         };
         Arc::new(Self { state: Mutex::new(state), env: Env::system() })
     }
 
-    fn token(&self, life_ms: u64) -> Token {
-        Token { expires_ms: self.env.clock.now_ms() + life_ms, ..Token::default() }
+    fn token(&self, ttl_ms: u64) -> Token {
+        Token { expires_ms: self.env.clock.now_ms() + ttl_ms, ..Token::default() }
     }
 
     /// Returns the current member datanodes of a block's container.
@@ -95,7 +95,7 @@ impl FakeOm {
         self.state.lock().containers[&(block >> LOCAL_BITS)].epoch
     }
 
-    pub fn found(&self) -> KeyFound {
+    pub fn lookup(&self) -> KeyFound {
         let state = self.state.lock();
         let length = state.inline.as_ref().map_or(state.blocks.iter().map(|b| b.length).sum(), |i| i.len() as u64);
         let info = KeyInfo {
@@ -113,7 +113,7 @@ impl FakeOm {
                 block: Some(*block),
                 offset,
                 replicas: container.members.clone(),
-                token: Some(self.token(state.read_token_life_ms)),
+                token: Some(self.token(state.read_token_ttl_ms)),
                 ..LocatedBlock::default()
             };
             offset += block.length;
@@ -129,10 +129,12 @@ impl FakeOm {
     }
 
     /// Returns the lookup result for a range. As with the real OM, it contains only the blocks that overlap the range.
-    pub fn found_in(&self, offset: u64, length: u64) -> KeyFound {
-        let mut found = self.found();
+    pub fn lookup_range(&self, offset: u64, length: u64) -> KeyFound {
+        let mut found = self.lookup();
         let end = if length == 0 { u64::MAX } else { offset + length };
-        found.blocks.retain(|at| at.offset < end && at.offset + at.block.as_ref().unwrap().length > offset);
+        found
+            .blocks
+            .retain(|located| located.offset < end && located.offset + located.block.as_ref().unwrap().length > offset);
         found
     }
 
@@ -140,7 +142,7 @@ impl FakeOm {
         let mut state = self.state.lock();
         state.acquired += 1;
         state.excluded.push(request.exclude.clone());
-        if let Some(code) = state.refusals.pop() {
+        if let Some(code) = state.scripted_errors.pop() {
             return Err(Error::new(code, "scripted"));
         }
         let replication: Replication = request.replication.parse()?;
@@ -153,10 +155,10 @@ impl FakeOm {
             let retry = if state.nodes.len() < min { RetryClass::Never } else { RetryClass::Same };
             return Err(Error::new(ErrorCode::InsufficientDatanodes, text).with_retry(retry));
         }
-        let container = state.next;
-        state.next += 1;
+        let container = state.next_container;
+        state.next_container += 1;
         state.containers.insert(container, Container { replication, epoch: 1, members: members.clone() });
-        let life = state.grant_life_ms;
+        let ttl_ms = state.grant_ttl_ms;
         Ok(om_response::Op::Grant(Grant {
             id: container,
             ranges: vec![BlockRange {
@@ -165,9 +167,9 @@ impl FakeOm {
                 count: request.blocks,
                 epoch: 1,
                 replicas: members,
-                token: Some(self.token(life)),
+                token: Some(self.token(ttl_ms)),
             }],
-            expires_ms: self.env.clock.now_ms() + life,
+            expires_ms: self.env.clock.now_ms() + ttl_ms,
             max_block_length: request.max_block_length,
             min_replicas: min as u32,
         }))
@@ -198,7 +200,7 @@ impl FakeOm {
             om_request::Op::RenewGrant(request) => {
                 let mut state = self.state.lock();
                 state.renewed += 1;
-                let life = state.grant_life_ms;
+                let ttl_ms = state.grant_ttl_ms;
                 let container = &state.containers[&request.grant];
                 Ok(om_response::Op::Grant(Grant {
                     id: request.grant,
@@ -208,9 +210,9 @@ impl FakeOm {
                         count: 1000,
                         epoch: container.epoch,
                         replicas: container.members.clone(),
-                        token: Some(self.token(life)),
+                        token: Some(self.token(ttl_ms)),
                     }],
-                    expires_ms: self.env.clock.now_ms() + life,
+                    expires_ms: self.env.clock.now_ms() + ttl_ms,
                     ..Grant::default()
                 }))
             }
@@ -228,12 +230,12 @@ impl FakeOm {
                 if request.content != 0 && request.content != generation {
                     return Err(Error::new(ErrorCode::KeyChanged, "the key was overwritten"));
                 }
-                Ok(om_response::Op::KeyFound(self.found_in(request.data_offset, request.data_length)))
+                Ok(om_response::Op::KeyFound(self.lookup_range(request.data_offset, request.data_length)))
             }
             om_request::Op::RenewRead(request) => {
                 let mut state = self.state.lock();
                 state.read_renewals += 1;
-                if state.refuses_read_leases {
+                if state.rejects_read_leases {
                     return Err(Error::new(ErrorCode::InvalidToken, "the read lease has expired"));
                 }
                 let locate = |leased: LocatedBlock| {
@@ -241,12 +243,12 @@ impl FakeOm {
                     LocatedBlock {
                         scheme: container.replication.scheme().map(|scheme| scheme.to_string()).unwrap_or_default(),
                         replicas: container.members.clone(),
-                        token: Some(self.token(state.read_token_life_ms)),
+                        token: Some(self.token(state.read_token_ttl_ms)),
                         ..leased
                     }
                 };
                 let blocks = request.blocks.into_iter().filter(|_| request.locate).map(locate).collect();
-                let life_ms = state.read_token_life_ms;
+                let life_ms = state.read_token_ttl_ms;
                 Ok(om_response::Op::ReadRenewed(ozone_proto::om::v1::ReadRenewed { life_ms, blocks }))
             }
             om_request::Op::OpenFile(request) => {
@@ -258,7 +260,7 @@ impl FakeOm {
                 Ok(om_response::Op::KeyCommitted(Default::default()))
             }
             om_request::Op::InfoBucket(_) => Ok(om_response::Op::Bucket(crate::cluster::bucket(0))),
-            om_request::Op::DeleteBucket(_) => match self.state.lock().refusals.pop() {
+            om_request::Op::DeleteBucket(_) => match self.state.lock().scripted_errors.pop() {
                 Some(code) => Err(Error::new(code, "scripted")),
                 None => Ok(om_response::Op::Empty(Empty {})),
             },
@@ -275,8 +277,8 @@ impl FakeOm {
 impl CallHandler for FakeOm {
     fn call(&self, call: IncomingCall) -> BoxFuture<'_, Result<Bytes, Error>> {
         let request = OmRequest::decode(call.request).expect("the client sends a valid request");
-        let known = [0, self.state.lock().shards].contains(&request.shard_map_version);
-        let outcome = match known {
+        let is_current = [0, self.state.lock().shards].contains(&request.shard_map_version);
+        let outcome = match is_current {
             true => self.serve(request.op.expect("the request has an operation")),
             false => Err(Error::new(ErrorCode::ShardMoved, "the shard map has changed")),
         };

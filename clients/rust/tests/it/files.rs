@@ -2,28 +2,28 @@
 
 use bytes::Bytes;
 use ozone_client::fs::FileSystem;
-use ozone_client::fs::path::{Place, Root};
+use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_common::ErrorCode;
 use ozone_proto::om::v1::{BucketAddress, OpenFile};
 
 use crate::cluster::{Cluster, bucket, ctx, tuning};
 
 #[tokio::test]
-async fn a_link_goes_without_what_it_leads_to() {
+async fn deleting_link_does_not_empty_its_target() {
     let cluster = Cluster::start(3, tuning()).await;
     let fs = FileSystem::new(cluster.client.clone(), Root::Volumes);
     let link = BucketAddress { volume: "vol".into(), bucket: "link".into() };
-    assert!(fs.delete(&ctx(5_000), &Place::In(link, Bytes::new()), true).await.unwrap());
+    assert!(fs.delete(&ctx(5_000), &ResolvedPath::In(link, Bytes::new()), true).await.unwrap());
 }
 
 #[tokio::test]
-async fn a_bucket_that_cannot_be_deleted_is_not_emptied() {
+async fn undeletable_bucket_is_not_emptied() {
     let cluster = Cluster::start(3, tuning()).await;
     let fs = FileSystem::new(cluster.client.clone(), Root::Volumes);
-    let place = Place::In(BucketAddress { volume: "vol".into(), bucket: "kept".into() }, Bytes::new());
+    let location = ResolvedPath::In(BucketAddress { volume: "vol".into(), bucket: "kept".into() }, Bytes::new());
     for code in [ErrorCode::PermissionDenied, ErrorCode::ContainsSnapshot, ErrorCode::BucketNotEmpty] {
-        cluster.om.state.lock().refusals.push(code);
-        assert_eq!(fs.delete(&ctx(5_000), &place, true).await.unwrap_err().code, code);
+        cluster.om.state.lock().scripted_errors.push(code);
+        assert_eq!(fs.delete(&ctx(5_000), &location, true).await.unwrap_err().code, code);
     }
 }
 
@@ -38,9 +38,9 @@ async fn writers_do_not_share_a_lease_holder() {
 }
 
 #[tokio::test]
-async fn a_file_is_closed_by_the_time_its_truncate_is_refused() {
+async fn rejected_truncate_closes_file_before_returning() {
     let cluster = Cluster::start(3, tuning()).await;
     let fs = FileSystem::new(cluster.client.clone(), Root::Volumes);
-    let refusal = fs.truncate(&ctx(5_000), &fs.find("/vol/bucket/empty").unwrap(), 1).await.unwrap_err();
-    assert_eq!((refusal.code, cluster.om.state.lock().closed), (ErrorCode::InvalidArgument, 1));
+    let error = fs.truncate(&ctx(5_000), &fs.find("/vol/bucket/empty").unwrap(), 1).await.unwrap_err();
+    assert_eq!((error.code, cluster.om.state.lock().closed), (ErrorCode::InvalidArgument, 1));
 }

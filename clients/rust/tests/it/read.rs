@@ -9,14 +9,14 @@ use ozone_common::config::ByteSize;
 use ozone_proto::om::v1::{BucketAddress, LookupKey};
 use proptest::prelude::*;
 
-use crate::cluster::{Cluster, ctx, pattern, tuning, until};
+use crate::cluster::{Cluster, ctx, pattern, tuning, wait_until};
 use crate::fake_datanode::{Fault, On};
 
 const MIB: usize = 1 << 20;
 
 /// Calls keep working after the shard map changes, because the client fetches the new map and retries.
 #[tokio::test]
-async fn a_stale_shard_map_is_asked_for_anew() {
+async fn refetches_stale_shard_map() {
     let cluster = Cluster::start(3, tuning()).await;
     for shards in [1, 2, 2, 3] {
         cluster.om.state.lock().shards = shards;
@@ -27,7 +27,7 @@ async fn a_stale_shard_map_is_asked_for_anew() {
 
 /// Compares random ranges of keys of various sizes with the data that was written.
 #[test]
-fn any_range_reads_as_the_bytes_written() {
+fn random_ranges_match_written_data() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let cluster = runtime.block_on(Cluster::start(3, tuning()));
     let bytes: Vec<Vec<u8>> = [1, 16_384, 16_385, 700_000, 3 * MIB + 4321].map(pattern).into();
@@ -52,14 +52,14 @@ fn any_range_reads_as_the_bytes_written() {
 async fn one_good_replica_is_enough() {
     let data = pattern(2 * MIB + 999);
     for fault in [
-        Fault::Refuse(ErrorCode::BlockNotFound),
-        Fault::Refuse(ErrorCode::VolumeFailed),
-        Fault::Refuse(ErrorCode::Overloaded),
+        Fault::Reject(ErrorCode::BlockNotFound),
+        Fault::Reject(ErrorCode::VolumeFailed),
+        Fault::Reject(ErrorCode::Overloaded),
         Fault::Hang,
-        Fault::Short,
+        Fault::Truncate,
         Fault::FlipBit,
-        Fault::OtherBytes,
-        Fault::DieMidway,
+        Fault::WrongData,
+        Fault::CrashDuringRead,
     ] {
         let cluster = Cluster::start(3, tuning()).await;
         cluster.write(&data, MIB).await.unwrap();
@@ -68,12 +68,12 @@ async fn one_good_replica_is_enough() {
         for range in [0..data.len() as u64, 100_000..1_500_001, 2_000_000..2_097_153] {
             let started = Instant::now();
             let outcome = cluster.read(range.clone()).await;
-            if fault == Fault::OtherBytes && range.end - range.start > 65_536 {
+            if fault == Fault::WrongData && range.end - range.start > 65_536 {
                 // Wrong data with matching checksums is detected only if the whole block is read, before its last bytes
                 // are returned.
                 if let Ok(read) = &outcome {
-                    let whole = range.start == 0;
-                    assert!(!whole || *read == data, "a read of a whole block returned wrong data");
+                    let is_whole = range.start == 0;
+                    assert!(!is_whole || *read == data, "a read of a whole block returned wrong data");
                 }
                 continue;
             }
@@ -82,30 +82,30 @@ async fn one_good_replica_is_enough() {
             assert!(started.elapsed() < Duration::from_secs(8), "{fault:?}: {:?}", started.elapsed());
         }
         if fault == Fault::FlipBit {
-            let told = || cluster.nodes[..2].iter().any(|node| !node.state.lock().corrupt_reports.is_empty());
-            until("the corruption is reported to the datanode", told).await;
+            let is_reported = || cluster.nodes[..2].iter().any(|node| !node.state.lock().corrupt_reports.is_empty());
+            wait_until("the corruption is reported to the datanode", is_reported).await;
             assert!(cluster.nodes[2].state.lock().corrupt_reports.is_empty());
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_keys_are_compared_with_their_committed_checksum() {
+async fn verifies_small_keys_against_committed_checksum() {
     let cluster = Cluster::start(3, tuning()).await;
     let data = pattern(5000);
     cluster.write(&data, 5000).await.unwrap();
     for node in &cluster.nodes[..2] {
-        node.inject_fault(On::Read, 0, Fault::OtherBytes);
+        node.inject_fault(On::Read, 0, Fault::WrongData);
     }
     for _ in 0..6 {
         assert!(cluster.read(0..5000).await.unwrap() == data, "the good replica is found");
     }
-    cluster.nodes[2].inject_fault(On::Read, 0, Fault::OtherBytes);
+    cluster.nodes[2].inject_fault(On::Read, 0, Fault::WrongData);
     assert_eq!(cluster.read(0..5000).await.unwrap_err().code, ErrorCode::Corrupt, "wrong data is never returned");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_replica_costs_one_hedge_and_is_avoided_then() {
+async fn slow_replica_is_hedged_once_and_then_avoided() {
     let cluster = Cluster::start(3, tuning()).await;
     let data = pattern(50_000);
     cluster.write(&data, 50_000).await.unwrap();
@@ -124,45 +124,45 @@ async fn a_slow_replica_costs_one_hedge_and_is_avoided_then() {
     for _ in 0..30 {
         cluster.read(0..50_000).await.unwrap();
     }
-    let asked = cluster.nodes[0].state.lock().requests - before;
-    assert!(asked <= 5, "the slow replica received {asked} of 30 reads");
+    let requests = cluster.nodes[0].state.lock().requests - before;
+    assert!(requests <= 5, "the slow replica received {requests} of 30 reads");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fresh_locations_are_fetched_under_the_same_generation() {
+async fn refreshes_locations_for_the_same_generation() {
     let cluster = Cluster::start(3, tuning()).await;
     let data = pattern(3 * MIB);
     cluster.write(&data, MIB).await.unwrap();
-    let found = cluster.om.found();
+    let found = cluster.om.lookup();
     // Make the datanodes reject the tokens issued so far, and give new tokens a longer TTL.
-    let edge = cluster.om.env.clock.now_ms() + 90_000;
+    let expiry_min_ms = cluster.om.env.clock.now_ms() + 90_000;
     for node in &cluster.nodes {
-        node.state.lock().tokens_from_ms = edge;
+        node.state.lock().token_expiry_min_ms = expiry_min_ms;
     }
-    cluster.om.state.lock().read_token_life_ms = 300_000;
+    cluster.om.state.lock().read_token_ttl_ms = 300_000;
     let mut reader = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &found, 0..3 << 20).unwrap();
     let mut read = Vec::new();
-    while let Some(piece) = reader.next().await.unwrap() {
-        read.extend_from_slice(&piece);
+    while let Some(chunk) = reader.next().await.unwrap() {
+        read.extend_from_slice(&chunk);
     }
     assert!(read == data);
     assert!(cluster.om.state.lock().lookups >= 1);
 
     // An overwrite is retryable before the first byte. After that, it permanently fails a reader whose lease has
     // expired.
-    cluster.om.state.lock().refuses_read_leases = true;
-    let mut unbegun = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &found, 0..3 << 20).unwrap();
-    let fresh = cluster.om.found();
-    let mut begun = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &fresh, 0..3 << 20).unwrap();
-    begun.next().await.unwrap().unwrap();
+    cluster.om.state.lock().rejects_read_leases = true;
+    let mut unstarted = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &found, 0..3 << 20).unwrap();
+    let fresh = cluster.om.lookup();
+    let mut started = cluster.client.reader(&ctx(10_000), &BucketAddress::default(), &fresh, 0..3 << 20).unwrap();
+    started.next().await.unwrap().unwrap();
     cluster.om.state.lock().generation = 2;
     for node in &cluster.nodes {
-        node.state.lock().tokens_from_ms = u64::MAX;
+        node.state.lock().token_expiry_min_ms = u64::MAX;
     }
-    let error = unbegun.next().await.unwrap_err();
+    let error = unstarted.next().await.unwrap_err();
     assert_eq!((error.code, error.retry), (ErrorCode::KeyChanged, RetryClass::AfterRefresh));
     let error = loop {
-        match begun.next().await {
+        match started.next().await {
             Ok(Some(_)) => {}
             Ok(None) => panic!("the read must not complete"),
             Err(error) => break error,
@@ -172,7 +172,7 @@ async fn fresh_locations_are_fetched_under_the_same_generation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_replica_the_error_comes_in_time() {
+async fn fails_promptly_if_all_replicas_are_down() {
     let cluster = Cluster::start(3, tuning()).await;
     cluster.write(&pattern(50_000), 50_000).await.unwrap();
     for node in &cluster.nodes {
@@ -199,7 +199,7 @@ async fn inline_bytes_need_no_datanode() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_read_twice_needs_no_datanode_until_the_key_is_written_anew() {
+async fn serves_repeated_reads_from_cache_until_key_is_overwritten() {
     for (nodes, replication) in [(3, "RATIS/THREE"), (5, "EC/rs-3-2-512k")] {
         let mut cluster = Cluster::with_cache(nodes, Tuning::default(), ByteSize::mib(16)).await;
         cluster.replication = replication;
@@ -211,24 +211,24 @@ async fn what_was_read_twice_needs_no_datanode_until_the_key_is_written_anew() {
             cluster.write(data, MIB).await.unwrap();
             check(777, 2_500_001).await;
             check(777, 2_500_001).await;
-            cluster.nodes.iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::Overloaded)));
+            cluster.nodes.iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::Reject(ErrorCode::Overloaded)));
             check(777, 2_500_001).await;
             check(100_003, 1_800_000).await;
-            cluster.nodes.iter().for_each(|node| node.heal());
+            cluster.nodes.iter().for_each(|node| node.clear_faults());
             check(2_000_000, data.len()).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_that_prove_not_to_be_the_committed_ones_are_not_kept() {
+async fn cache_drops_data_that_fails_committed_checksum() {
     let cluster = Cluster::with_cache(3, tuning(), ByteSize::mib(16)).await;
     let data = pattern(2 * MIB);
     cluster.write(&data, MIB).await.unwrap();
-    cluster.nodes.iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::OtherBytes));
+    cluster.nodes.iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::WrongData));
     for _ in 0..3 {
         assert_eq!(cluster.read(0..data.len() as u64).await.unwrap_err().code, ErrorCode::Corrupt);
     }
-    cluster.nodes.iter().for_each(|node| node.heal());
+    cluster.nodes.iter().for_each(|node| node.clear_faults());
     assert!(cluster.read(0..data.len() as u64).await.unwrap() == data);
 }

@@ -21,7 +21,7 @@ async fn start(nodes: u8, replication: &'static str) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_three_of_nine_may_be_lost() {
+async fn tolerates_loss_of_any_three_of_nine_shards() {
     let cluster = start(9, "EC/rs-6-3-512k").await;
     // One full stripe, and a second that ends in its third cell.
     let data = pattern(8 * CELL + 12_345);
@@ -29,31 +29,31 @@ async fn any_three_of_nine_may_be_lost() {
     let length = data.len() as u64;
     let mut patterns = 0;
     for lost in (0..1_u32 << 9).filter(|lost| lost.count_ones() <= 3) {
-        let is_lost = |at: usize| lost >> at & 1 == 1;
-        for (at, node) in cluster.nodes.iter().enumerate() {
-            node.heal();
-            if is_lost(at) {
-                node.inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound));
+        let is_lost = |index: usize| lost >> index & 1 == 1;
+        for (index, node) in cluster.nodes.iter().enumerate() {
+            node.clear_faults();
+            if is_lost(index) {
+                node.inject_fault(On::Read, 0, Fault::Reject(ErrorCode::BlockNotFound));
             }
         }
         patterns += 1;
         assert!(cluster.read(0..length).await.unwrap() == data, "lost shards: {lost:09b}");
     }
     assert_eq!(patterns, 1 + 9 + 36 + 84);
-    cluster.nodes[..4].iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::Refuse(ErrorCode::BlockNotFound)));
+    cluster.nodes[..4].iter().for_each(|node| node.inject_fault(On::Read, 0, Fault::Reject(ErrorCode::BlockNotFound)));
     assert!(cluster.read(0..length).await.is_err(), "five shards are too few to decode");
 }
 
 /// Reads random ranges of keys whose lengths are near window, cell and stripe boundaries, while up to two shards fail
 /// in various ways.
 #[test]
-fn any_range_reads_as_the_bytes_written_while_shards_are_lost() {
+fn random_ranges_match_written_data_with_lost_shards() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let cluster = runtime.block_on(start(5, "EC/rs-3-2-512k"));
     let fault = prop_oneof![
-        Just(Fault::Refuse(ErrorCode::BlockNotFound)),
+        Just(Fault::Reject(ErrorCode::BlockNotFound)),
         Just(Fault::FlipBit),
-        Just(Fault::Short),
+        Just(Fault::Truncate),
         Just(Fault::Hang),
     ];
     let near = (3..9_usize, prop_oneof![Just(0), -3..4_isize, Just(16 << 10), -20_000..20_000_isize]);
@@ -63,12 +63,12 @@ fn any_range_reads_as_the_bytes_written_while_shards_are_lost() {
     runner
         .run(&case, |((cells, off), a, b, (one, other, fault))| {
             let data = pattern((cells * CELL).saturating_add_signed(off).max(3 * CELL));
-            cluster.nodes.iter().for_each(|node| node.heal());
+            cluster.nodes.iter().for_each(|node| node.clear_faults());
             runtime.block_on(cluster.write(&data, 100_000)).unwrap();
             cluster.nodes[one].inject_fault(On::Read, 0, fault);
             cluster.nodes[other].inject_fault(On::Read, 0, fault);
-            let place = |part: f64| (part * data.len() as f64) as u64;
-            let range = place(a.min(b))..place(a.max(b));
+            let offset_at = |fraction: f64| (fraction * data.len() as f64) as u64;
+            let range = offset_at(a.min(b))..offset_at(a.max(b));
             let read = runtime.block_on(cluster.read(range.clone())).unwrap();
             prop_assert!(read == data[range.start as usize..range.end as usize]);
             Ok(())
@@ -78,7 +78,7 @@ fn any_range_reads_as_the_bytes_written_while_shards_are_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_shard_costs_one_hedge() {
+async fn slow_shard_costs_one_hedge() {
     let cluster = start(5, "EC/rs-3-2-512k").await;
     let data = pattern(6 * CELL);
     cluster.write(&data, 300_000).await.unwrap();
@@ -90,9 +90,9 @@ async fn a_late_shard_costs_one_hedge() {
 
 /// Early hedges are rationed so that they do not overload a slow cluster. Fast reads must not use up that credit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_that_need_no_hedge_cost_none() {
-    let patient = Tuning { hedge_max: TimeSpan::secs(8), late_finish: TimeSpan::secs(2), ..tuning() };
-    let mut cluster = Cluster::start(5, patient).await;
+async fn fast_reads_spend_no_hedge_credit() {
+    let long_timeouts = Tuning { hedge_max: TimeSpan::secs(8), late_finish: TimeSpan::secs(2), ..tuning() };
+    let mut cluster = Cluster::start(5, long_timeouts).await;
     cluster.replication = "EC/rs-3-2-512k";
     let data = pattern(6 * CELL);
     cluster.write(&data, 300_000).await.unwrap();
@@ -107,9 +107,9 @@ async fn reads_that_need_no_hedge_cost_none() {
 
 /// However two of seven datanodes fail, a key is committed with all its shards or not at all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_block_that_loses_shards_is_written_elsewhere() {
+async fn rewrites_block_that_loses_shards() {
     let data = pattern(9 * CELL + 77);
-    let full = Fault::Refuse(ErrorCode::DiskFull);
+    let full = Fault::Reject(ErrorCode::DiskFull);
     for (on, after, fault) in [
         (On::Open, 0, full),
         (On::Open, 0, Fault::Hang),
@@ -127,14 +127,14 @@ async fn a_block_that_loses_shards_is_written_elsewhere() {
         cluster.nodes[1].inject_fault(On::Read, 0, full);
         cluster.nodes[2].inject_fault(On::Read, 0, full);
         assert!(cluster.read(0..data.len() as u64).await.unwrap() == data, "{on:?} {after} {fault:?}");
-        cluster.check_none_is_left_open().await;
+        cluster.assert_no_open_blocks().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_fewer_shards_left_than_the_code_needs_nothing_is_committed() {
+async fn write_fails_if_too_few_shards_survive() {
     let cluster = start(5, "EC/rs-3-2-512k").await;
-    cluster.nodes[2..].iter().for_each(|node| node.inject_fault(On::Finish, 0, Fault::Refuse(ErrorCode::VolumeFailed)));
+    cluster.nodes[2..].iter().for_each(|node| node.inject_fault(On::Finish, 0, Fault::Reject(ErrorCode::VolumeFailed)));
     let error = cluster.write(&pattern(4 * CELL), 100_000).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
     // Small keys are replicated, and enough datanodes are left for that.
@@ -143,12 +143,12 @@ async fn with_fewer_shards_left_than_the_code_needs_nothing_is_committed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_that_is_dropped_leaves_no_shard_open() {
+async fn dropped_writer_leaves_no_shard_open() {
     let cluster = start(5, "EC/rs-3-2-512k").await;
     let bucket =
         ozone_proto::om::v1::BucketInfo { replication: cluster.replication.into(), ..crate::cluster::bucket(0) };
     let mut writer = cluster.client.writer(&crate::cluster::ctx(5_000), &bucket, None).unwrap();
     writer.write(pattern(4 * CELL).into()).await.unwrap();
     drop(writer);
-    cluster.check_none_is_left_open().await;
+    cluster.assert_no_open_blocks().await;
 }

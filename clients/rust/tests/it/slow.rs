@@ -8,11 +8,11 @@ use ozone_common::checksum::windows;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_proto::om::v1::{BucketAddress, BucketInfo};
 
-use crate::cluster::{Cluster, bucket, ctx, pattern, until};
+use crate::cluster::{Cluster, bucket, ctx, pattern, wait_until};
 use crate::fake_datanode::{Fault, On};
 
 const MIB: usize = 1 << 20;
-const CODED: &str = "EC/rs-3-2-1024k";
+const ERASURE_CODED: &str = "EC/rs-3-2-1024k";
 
 async fn start(replication: &'static str) -> Cluster {
     let mut cluster = Cluster::start(5, Tuning { block_size: ByteSize::mib(9), ..Tuning::default() }).await;
@@ -22,7 +22,7 @@ async fn start(replication: &'static str) -> Cluster {
 
 fn reader(cluster: &Cluster, range: std::ops::Range<usize>) -> KeyReader {
     let range = range.start as u64..range.end as u64;
-    cluster.client.reader(&ctx(60_000), &BucketAddress::default(), &cluster.om.found(), range).unwrap()
+    cluster.client.reader(&ctx(60_000), &BucketAddress::default(), &cluster.om.lookup(), range).unwrap()
 }
 
 /// Reads to the end, and makes the reader narrow for two of every five slices.
@@ -40,9 +40,9 @@ async fn read_changing_window(mut reader: KeyReader) -> Result<Vec<u8>, ErrorCod
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_whose_window_changes_returns_the_same_verified_bytes() {
+async fn changing_read_window_returns_same_verified_data() {
     let data = pattern(4 * MIB + 5);
-    for replication in ["RATIS/THREE", CODED] {
+    for replication in ["RATIS/THREE", ERASURE_CODED] {
         let cluster = start(replication).await;
         cluster.write(&data, MIB).await.unwrap();
         for range in [0..data.len(), 1001..3 * MIB + 7] {
@@ -55,9 +55,9 @@ async fn a_reader_whose_window_changes_returns_the_same_verified_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_that_turns_narrow_and_back_writes_the_same_bytes_in_few_blocks() {
-    const PIECE: usize = 100_000;
-    for replication in ["RATIS/THREE", CODED] {
+async fn switching_to_narrow_and_back_writes_same_data_in_few_blocks() {
+    const WRITE_SIZE: usize = 100_000;
+    for replication in ["RATIS/THREE", ERASURE_CODED] {
         let cluster = start(replication).await;
         let bucket = BucketInfo { replication: replication.to_owned(), ..bucket(0) };
         // Each case has the key's length, the writes during which the writer is narrow, and the maximum number of
@@ -67,9 +67,9 @@ async fn a_writer_that_turns_narrow_and_back_writes_the_same_bytes_in_few_blocks
         {
             let data = pattern(length);
             let mut writer = cluster.client.writer(&ctx(60_000), &bucket, None).unwrap();
-            for (number, piece) in data.chunks(PIECE).enumerate() {
+            for (number, chunk) in data.chunks(WRITE_SIZE).enumerate() {
                 writer.set_narrow(narrow.contains(&number)).await.unwrap();
-                writer.write(Bytes::copy_from_slice(piece)).await.unwrap();
+                writer.write(Bytes::copy_from_slice(chunk)).await.unwrap();
             }
             let written = writer.finish().await.unwrap();
             cluster.check(&data, &written);
@@ -79,24 +79,24 @@ async fn a_writer_that_turns_narrow_and_back_writes_the_same_bytes_in_few_blocks
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_reader_renews_its_lease_and_outlives_its_key() {
+async fn paused_reader_renews_lease_and_outlives_key() {
     let (cluster, data) = (start("RATIS/THREE").await, pattern(2 * MIB));
     cluster.write(&data, MIB).await.unwrap();
     let renewals = || cluster.om.state.lock().read_renewals;
     drop(reader(&cluster, 0..data.len()));
     assert_eq!(renewals(), 0);
 
-    cluster.om.state.lock().read_token_life_ms = 600;
+    cluster.om.state.lock().read_token_ttl_ms = 600;
     let mut paused = reader(&cluster, 0..data.len());
     paused.set_window(NARROW);
     let first = paused.next().await.unwrap().unwrap();
     cluster.om.state.lock().generation += 1;
-    until("the lease is renewed although the reader is not polled", || renewals() >= 4).await;
+    wait_until("the lease is renewed although the reader is not polled", || renewals() >= 4).await;
     assert!([first.to_vec(), read_changing_window(paused).await.unwrap()].concat() == data);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_narrow_writer_waits_for_a_late_replica() {
+async fn narrow_writer_waits_for_slow_replica() {
     let tuning = Tuning { late_finish: TimeSpan::secs(20), ..Tuning::default() };
     let (cluster, data) = (Cluster::start(3, tuning).await, pattern(300_000));
     cluster.nodes[0].inject_fault(On::Chunk, 0, Fault::Slow(1_500));

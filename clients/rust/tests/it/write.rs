@@ -18,7 +18,7 @@ fn tuning() -> Tuning {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sizes_around_every_bound_come_out_whole() {
+async fn round_trips_sizes_near_every_boundary() {
     let cluster = Cluster::start(3, tuning()).await;
     let cases = [
         (1, 1, 1),
@@ -31,9 +31,9 @@ async fn sizes_around_every_bound_come_out_whole() {
         (5 * MIB + 12_345, 40_001, 3),
         (4 * MIB + 5, 4 * MIB + 5, 3),
     ];
-    for (length, piece, blocks) in cases {
+    for (length, write_size, blocks) in cases {
         let data = pattern(length);
-        let written = cluster.write(&data, piece).await.unwrap();
+        let written = cluster.write(&data, write_size).await.unwrap();
         assert_eq!(written.blocks.len(), blocks, "{length}");
         assert_eq!(cluster.read(0..length as u64).await.unwrap(), data);
     }
@@ -43,7 +43,7 @@ async fn sizes_around_every_bound_come_out_whole() {
 }
 
 #[tokio::test]
-async fn small_values_travel_in_the_commit_where_the_bucket_allows() {
+async fn stores_small_values_inline_if_bucket_allows() {
     let cluster = Cluster::start(3, tuning()).await;
     for (length, inline) in [(1, true), (4096, true), (4097, false)] {
         let data = pattern(length);
@@ -58,7 +58,7 @@ async fn small_values_travel_in_the_commit_where_the_bucket_allows() {
 }
 
 #[tokio::test]
-async fn ids_are_leased_in_bulk_and_given_back() {
+async fn acquires_ids_in_bulk_and_releases_them_on_shutdown() {
     let cluster = Cluster::start(3, tuning()).await;
     for i in 0..200 {
         cluster.write(&pattern(100 + i), 1000).await.unwrap();
@@ -73,7 +73,7 @@ async fn ids_are_leased_in_bulk_and_given_back() {
 #[tokio::test]
 async fn grants_in_use_are_renewed() {
     let cluster = Cluster::start(3, tuning()).await;
-    cluster.om.state.lock().grant_life_ms = 8_000;
+    cluster.om.state.lock().grant_ttl_ms = 8_000;
     let mut writer = cluster.client.writer(&ctx(5_000), &bucket(0), Some(10 << 20)).unwrap();
     writer.write(Bytes::from(pattern(MIB))).await.unwrap();
     tokio::time::sleep(Duration::from_millis(4_500)).await;
@@ -83,9 +83,9 @@ async fn grants_in_use_are_renewed() {
 
 /// Otherwise the OM would free blocks that are about to be committed.
 #[tokio::test]
-async fn what_is_written_keeps_its_grant_until_the_commit_is_answered() {
+async fn hold_keeps_grant_alive_until_commit_returns() {
     let cluster = Cluster::start(3, tuning()).await;
-    cluster.om.state.lock().grant_life_ms = 6_000;
+    cluster.om.state.lock().grant_ttl_ms = 6_000;
     let written = cluster.write(&pattern(100), 100).await.unwrap();
     let (_, _hold) = written.into_commit(CommitKey::default());
     tokio::time::sleep(Duration::from_millis(6_800)).await;
@@ -94,36 +94,36 @@ async fn what_is_written_keeps_its_grant_until_the_commit_is_answered() {
 }
 
 /// Makes one of four datanodes fail, and asserts that writes succeed without it.
-async fn survives(data: &[u8], break_it: impl Fn(&Cluster), reports: bool) {
+async fn assert_write_survives(data: &[u8], inject_failure: impl Fn(&Cluster), expects_report: bool) {
     let cluster = Cluster::start(4, tuning()).await;
-    break_it(&cluster);
+    inject_failure(&cluster);
     let started = Instant::now();
     let written = cluster.write(data, 100_000).await.unwrap();
     assert!(started.elapsed() < Duration::from_secs(4), "a slow node costs one hedge: {:?}", started.elapsed());
-    assert_eq!(!cluster.om.state.lock().reports.is_empty(), reports);
+    assert_eq!(!cluster.om.state.lock().reports.is_empty(), expects_report);
     assert!(!written.blocks.is_empty());
     let next = cluster.write(data, 100_000).await.unwrap();
     let first = &cluster.nodes[0].address.datanode;
     for block in next.blocks {
         assert!(!cluster.om.members(block.id).contains(first), "the failed datanode is excluded");
     }
-    cluster.check_none_is_left_open().await;
+    cluster.assert_no_open_blocks().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_block_is_written_elsewhere() {
+async fn retries_small_block_in_another_container() {
     let data = pattern(5000);
-    for fault in [Fault::Refuse(ErrorCode::DiskFull), Fault::Refuse(ErrorCode::VolumeFailed), Fault::Hang] {
-        survives(&data, |cluster| cluster.nodes[0].inject_fault(On::PutSmall, 0, fault), false).await;
+    for fault in [Fault::Reject(ErrorCode::DiskFull), Fault::Reject(ErrorCode::VolumeFailed), Fault::Hang] {
+        assert_write_survives(&data, |cluster| cluster.nodes[0].inject_fault(On::PutSmall, 0, fault), false).await;
     }
-    survives(&data, |cluster| cluster.nodes[0].kill(), false).await;
+    assert_write_survives(&data, |cluster| cluster.nodes[0].kill(), false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_block_goes_on_with_the_survivors() {
+async fn large_block_continues_on_surviving_replicas() {
     let data = pattern(3 * MIB + 77);
-    let full = Fault::Refuse(ErrorCode::DiskFull);
-    for (on, after, fault, reports) in [
+    let full = Fault::Reject(ErrorCode::DiskFull);
+    for (on, after, fault, expects_report) in [
         (On::Open, 0, full, false),
         (On::Open, 0, Fault::Hang, false),
         (On::Chunk, 0, full, true),
@@ -132,16 +132,16 @@ async fn a_large_block_goes_on_with_the_survivors() {
         (On::Finish, 0, full, true),
         (On::Finish, 0, Fault::Hang, true),
     ] {
-        survives(&data, |cluster| cluster.nodes[0].inject_fault(on, after, fault), reports).await;
+        assert_write_survives(&data, |cluster| cluster.nodes[0].inject_fault(on, after, fault), expects_report).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn once_all_datanodes_are_full_writers_are_told_at_once() {
+async fn fails_promptly_if_all_datanodes_are_full() {
     for data in [pattern(5000), pattern(2 * MIB)] {
         let cluster = Cluster::start(4, tuning()).await;
         for (node, on) in cluster.nodes.iter().flat_map(|node| [(node, On::PutSmall), (node, On::Open)]) {
-            node.inject_fault(on, 0, Fault::Refuse(ErrorCode::DiskFull));
+            node.inject_fault(on, 0, Fault::Reject(ErrorCode::DiskFull));
         }
         for _ in 0..2 {
             let started = Instant::now();
@@ -149,14 +149,14 @@ async fn once_all_datanodes_are_full_writers_are_told_at_once() {
             assert_eq!((error.code, error.retry), (ErrorCode::DiskFull, RetryClass::Never), "{error}");
             assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
         }
-        cluster.nodes.iter().for_each(|node| node.heal());
+        cluster.nodes.iter().for_each(|node| node.clear_faults());
         let written = cluster.write(&data, 100_000).await.unwrap();
         cluster.check(&data, &written);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_block_waits_for_disks_that_it_needs() {
+async fn large_block_waits_for_slow_required_replicas() {
     let data = pattern(2 * MIB + 77);
     for on in [On::Chunk, On::Finish] {
         let cluster = Cluster::start(3, tuning()).await;
@@ -169,15 +169,15 @@ async fn a_large_block_waits_for_disks_that_it_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_datanode_that_dies_while_a_key_is_written_costs_nothing() {
+async fn write_survives_datanode_crash() {
     let cluster = Cluster::start(4, tuning()).await;
     let data = pattern(6 * MIB);
     let mut writer = cluster.client.writer(&ctx(20_000), &bucket(0), None).unwrap();
-    for (i, piece) in data.chunks(200_000).enumerate() {
+    for (i, chunk) in data.chunks(200_000).enumerate() {
         if i == 8 {
             cluster.nodes[1].kill();
         }
-        writer.write(Bytes::copy_from_slice(piece)).await.unwrap();
+        writer.write(Bytes::copy_from_slice(chunk)).await.unwrap();
     }
     let written = writer.finish().await.unwrap();
     cluster.check(&data, &written);
@@ -185,18 +185,18 @@ async fn a_datanode_that_dies_while_a_key_is_written_costs_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_that_fails_to_seal_is_reported_too() {
+async fn write_fails_if_too_few_survivors_seal() {
     // The first three datanodes store the block. One fails a chunk and another fails the seal, which leaves too few.
     let cluster = Cluster::start(5, tuning()).await;
-    cluster.nodes[0].inject_fault(On::Chunk, 2, Fault::Refuse(ErrorCode::DiskFull));
-    cluster.nodes[1].inject_fault(On::Seal, 0, Fault::Refuse(ErrorCode::VolumeFailed));
+    cluster.nodes[0].inject_fault(On::Chunk, 2, Fault::Reject(ErrorCode::DiskFull));
+    cluster.nodes[1].inject_fault(On::Seal, 0, Fault::Reject(ErrorCode::VolumeFailed));
     let error = cluster.write(&pattern(2 * MIB), 100_000).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Unavailable, "{error}");
     assert!(error.message.contains("1 of 3 replicas are left, but 2 are required"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn never_on_fewer_than_min_replicas() {
+async fn never_writes_to_fewer_than_min_replicas() {
     let cluster = Cluster::start(3, tuning()).await;
     cluster.nodes[0].kill();
     let written = cluster.write(&pattern(5000), 5000).await.unwrap();
@@ -210,7 +210,7 @@ async fn never_on_fewer_than_min_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_datanode_that_comes_back_is_used_again() {
+async fn restarted_datanode_is_used_again() {
     let cluster = Cluster::start(3, Tuning { exclude_for: TimeSpan::millis(400), ..tuning() }).await;
     cluster.nodes[2].kill();
     cluster.write(&pattern(5000), 5000).await.unwrap();
@@ -226,49 +226,49 @@ async fn a_datanode_that_comes_back_is_used_again() {
 }
 
 #[tokio::test]
-async fn a_closed_container_is_left_without_blaming_its_datanodes() {
+async fn closed_container_does_not_exclude_its_datanodes() {
     let cluster = Cluster::start(3, tuning()).await;
     for on in [On::PutSmall, On::Open] {
         let length = if on == On::Open { 2 * MIB } else { 5000 };
         for code in [ErrorCode::ContainerNotOpen, ErrorCode::StaleEpoch, ErrorCode::InvalidToken] {
-            cluster.nodes[0].inject_fault(on, 0, Fault::Refuse(code));
+            cluster.nodes[0].inject_fault(on, 0, Fault::Reject(code));
             let nodes = cluster.nodes.clone();
-            let heal = tokio::spawn(async move {
+            let recovery = tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(30)).await;
-                nodes[0].heal();
+                nodes[0].clear_faults();
             });
             cluster.write(&pattern(length), length).await.unwrap();
-            heal.await.unwrap();
+            recovery.await.unwrap();
         }
     }
     assert!(cluster.om.state.lock().excluded.iter().all(Vec::is_empty));
 }
 
 #[tokio::test]
-async fn a_writer_that_is_dropped_leaves_nothing_open() {
+async fn dropped_writer_leaves_no_block_open() {
     let cluster = Cluster::start(3, tuning()).await;
     let mut writer = cluster.client.writer(&ctx(5_000), &bucket(0), None).unwrap();
     writer.write(Bytes::from(pattern(3 * MIB / 2))).await.unwrap();
     drop(writer);
-    cluster.check_none_is_left_open().await;
+    cluster.assert_no_open_blocks().await;
 
     // The same holds if the writer is dropped while it is still opening a block.
     cluster.nodes[0].inject_fault(On::Open, 0, Fault::Hang);
     let mut writer = cluster.client.writer(&ctx(5_000), &bucket(0), None).unwrap();
-    let begun = tokio::time::timeout(Duration::from_millis(100), writer.write(Bytes::from(pattern(3 * MIB / 2))));
-    assert!(begun.await.is_err(), "the write waits for the hung datanode");
+    let write = tokio::time::timeout(Duration::from_millis(100), writer.write(Bytes::from(pattern(3 * MIB / 2))));
+    assert!(write.await.is_err(), "the write waits for the hung datanode");
     drop(writer);
-    cluster.check_none_is_left_open().await;
+    cluster.assert_no_open_blocks().await;
 }
 
 #[tokio::test]
-async fn safe_mode_is_waited_for_until_the_deadline() {
+async fn retries_safe_mode_until_deadline() {
     let cluster = Cluster::start(3, tuning()).await;
-    cluster.om.state.lock().refusals = vec![ErrorCode::SafeMode; 3];
+    cluster.om.state.lock().scripted_errors = vec![ErrorCode::SafeMode; 3];
     cluster.write(&pattern(5000), 5000).await.unwrap();
-    cluster.om.state.lock().refusals = vec![ErrorCode::SafeMode; 1000];
+    cluster.om.state.lock().scripted_errors = vec![ErrorCode::SafeMode; 1000];
     let fresh = Cluster::start(3, tuning()).await;
-    fresh.om.state.lock().refusals = vec![ErrorCode::SafeMode; 1000];
+    fresh.om.state.lock().scripted_errors = vec![ErrorCode::SafeMode; 1000];
     let mut writer = fresh.client.writer(&ctx(300), &bucket(0), None).unwrap();
     writer.write(Bytes::from(pattern(5000))).await.unwrap();
     assert_eq!(writer.finish().await.unwrap_err().code, ErrorCode::SafeMode);

@@ -16,10 +16,10 @@ use ozone_kvstore::mem::MemStore;
 use ozone_kvstore::{Batch, Direction, Read as _, Store as _, Table};
 use parking_lot::Mutex;
 
-use crate::background::maintenance::Upkeep;
-use crate::format::row::{BLOCKS, BlockRow, COUNTS, PIECES, SEGMENTS, SegmentRow, TABLES, TOMBSTONES, UNFINISHED};
+use crate::background::maintenance::MaintenanceWorker;
+use crate::format::row::{BLOCKS, BlockRow, CHUNKS, COUNTS, SEGMENTS, SegmentRow, TABLES, TOMBSTONES, UNFINISHED};
 use crate::replica::relocate;
-use crate::replica::segment_writer::Lane;
+use crate::replica::segment_writer::SegmentWriter;
 use crate::store::{
     Durability, LocalRange, NewReplica, OpenBlock, Options, Owner, PutSmall, Read, ReplicaReport, Seal, Store,
     VolumeConfig, Writer,
@@ -27,43 +27,44 @@ use crate::store::{
 use crate::volume::OpenIndex;
 
 /// Holds the result of a store call once its callback has run.
-pub(crate) type Answer<T = ()> = Arc<Mutex<Option<Result<T, Error>>>>;
+pub(crate) type PendingResult<T = ()> = Arc<Mutex<Option<Result<T, Error>>>>;
 
 /// Returns an empty result slot and the callback that fills it.
-pub(crate) fn answer<T: Send + 'static>() -> (Answer<T>, impl FnOnce(Result<T, Error>) + Send + 'static) {
-    let slot: Answer<T> = Arc::default();
-    let told = slot.clone();
+pub(crate) fn pending_result<T: Send + 'static>() -> (PendingResult<T>, impl FnOnce(Result<T, Error>) + Send + 'static)
+{
+    let slot: PendingResult<T> = Arc::default();
+    let callback_slot = slot.clone();
     (slot, move |outcome| {
-        assert!(told.lock().replace(outcome).is_none(), "the callback ran twice");
+        assert!(callback_slot.lock().replace(outcome).is_none(), "the callback ran twice");
     })
 }
 
 /// Takes the result of a call. Panics if the call has not completed.
-pub(crate) fn outcome<T>(answer: &Answer<T>) -> Result<T, Error> {
-    answer.lock().take().expect("the call should have completed")
+pub(crate) fn take_result<T>(pending: &PendingResult<T>) -> Result<T, Error> {
+    pending.lock().take().expect("the call should have completed")
 }
 
 /// Returns the error code of a call. Panics if the call succeeded.
-pub(crate) fn code<T: std::fmt::Debug>(outcome: Result<T, Error>) -> ErrorCode {
+pub(crate) fn error_code<T: std::fmt::Debug>(outcome: Result<T, Error>) -> ErrorCode {
     outcome.expect_err("the call should have failed").code
 }
 
-pub(crate) struct World {
+pub(crate) struct Fixture {
     pub disk: MemDisk,
     /// The index of each volume. The volumes are the directories `/v1`, `/v2` and so on.
     pub indexes: Vec<MemStore>,
     /// A disk volume that fails to open.
-    pub broken: Option<usize>,
+    pub broken_volume: Option<usize>,
     /// A disk volume whose open advances the clock by an hour, and then blocks while the mutex is locked.
-    pub hanging: Option<(usize, Arc<Mutex<()>>)>,
+    pub hanging_volume: Option<(usize, Arc<Mutex<()>>)>,
     /// Number of upcoming index opens after which the index finds the disk full.
-    pub full_openings: Arc<Mutex<u64>>,
+    pub full_index_opens: Arc<Mutex<u64>>,
     pub clock: Arc<ManualClock>,
     pub rng: Arc<SeededRng>,
     /// `drop_store` drops the store after the writers and the maintenance workers.
     pub store: Option<Store>,
-    pub lanes: Vec<Lane>,
-    pub upkeeps: Vec<Upkeep>,
+    pub writers: Vec<SegmentWriter>,
+    pub workers: Vec<MaintenanceWorker>,
 }
 
 pub(crate) fn container(id: u64) -> ContainerId {
@@ -83,23 +84,23 @@ pub(crate) fn content(block: BlockId, length: usize) -> Bytes {
         .into()
 }
 
-impl World {
+impl Fixture {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut world = Self {
+        let mut fixture = Self {
             disk: MemDisk::new(),
             indexes: Vec::new(),
-            broken: None,
-            hanging: None,
-            full_openings: Arc::default(),
+            broken_volume: None,
+            hanging_volume: None,
+            full_index_opens: Arc::default(),
             clock: Arc::new(ManualClock::at(1_000_000)),
             rng: Arc::new(SeededRng::new(seed)),
             store: None,
-            lanes: Vec::new(),
-            upkeeps: Vec::new(),
+            writers: Vec::new(),
+            workers: Vec::new(),
         };
-        world.add_volume();
-        world.open();
-        world
+        fixture.add_volume();
+        fixture.open();
+        fixture
     }
 
     /// Adds a disk volume, which is used from the next startup on.
@@ -124,55 +125,56 @@ impl World {
         let config = |number| VolumeConfig { path: Self::volume_path(number), media: None, reserved_bytes: 1 << 20 };
         let configs: Vec<VolumeConfig> = (0..self.indexes.len()).map(config).collect();
         let owner = Owner { cluster: ClusterId::from_bytes([1; 16]), datanode: DatanodeId::from_bytes([2; 16]) };
-        let (indexes, disk, broken) = (self.indexes.clone(), self.disk.clone(), self.broken);
-        let (full_openings, hanging, clock) = (self.full_openings.clone(), self.hanging.clone(), self.clock.clone());
+        let (indexes, disk, broken) = (self.indexes.clone(), self.disk.clone(), self.broken_volume);
+        let (full_index_opens, hanging, clock) =
+            (self.full_index_opens.clone(), self.hanging_volume.clone(), self.clock.clone());
         let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
             let number = (0..indexes.len()).find(|number| path.starts_with(Self::volume_path(*number)));
             if number == broken {
                 let source = std::io::Error::other("simulated disk failure");
                 return Err(ozone_kvstore::Error::Io { attempted: "open an index".into(), source });
             }
-            if let Some((_, until)) = hanging.as_ref().filter(|(hanging, _)| number == Some(*hanging)) {
+            if let Some((_, gate)) = hanging.as_ref().filter(|(hanging, _)| number == Some(*hanging)) {
                 clock.advance(3_600_000);
-                drop(until.lock());
+                drop(gate.lock());
             }
             let index = &indexes[number.expect("the path should belong to a volume of this fixture")];
             // The index is in memory, so clear it here if its directory was removed.
             if !disk.exists(path) {
-                let made = disk.create_dir_all(path);
-                made.map_err(|source| ozone_kvstore::Error::Io { attempted: "create an index".into(), source })?;
+                let created = disk.create_dir_all(path);
+                created.map_err(|source| ozone_kvstore::Error::Io { attempted: "create an index".into(), source })?;
                 let mut all = Batch::new();
                 TABLES.iter().for_each(|(table, _)| all.delete_range(*table, Vec::new(), vec![0xff; 32]));
                 index.write(&all)?;
                 index.flush()?;
             }
-            let mut full_openings = full_openings.lock();
-            index.set_full(*full_openings > 0);
-            *full_openings = full_openings.saturating_sub(1);
+            let mut full_index_opens = full_index_opens.lock();
+            index.set_full(*full_index_opens > 0);
+            *full_index_opens = full_index_opens.saturating_sub(1);
             Ok(Arc::new(index.clone()))
         };
         // Effectively disable the bandwidth limits, so that tests never pause.
         let options = Options { scan_bandwidth: 1 << 50, balancer_bandwidth: 1 << 50, ..Options::default() };
         let open_index: Arc<OpenIndex> = Arc::new(open_index);
-        let opened = Store::open_by_hand(&configs, &owner, options, &self.env(), &open_index);
-        let (store, lanes, upkeeps) = opened?;
-        (self.store, self.lanes, self.upkeeps) = (Some(store), lanes, upkeeps);
+        let opened = Store::open_without_threads(&configs, &owner, options, &self.env(), &open_index);
+        let (store, writers, workers) = opened?;
+        (self.store, self.writers, self.workers) = (Some(store), writers, workers);
         Ok(())
     }
 
     pub(crate) fn drop_store(&mut self) {
-        self.lanes.clear();
-        self.upkeeps.clear();
+        self.writers.clear();
+        self.workers.clear();
         self.store = None;
     }
 
     /// Shuts the store down cleanly and opens it again.
     pub(crate) fn restart(&mut self) {
-        self.settle();
-        for lane in &mut self.lanes {
-            lane.end_all();
+        self.run_until_idle();
+        for writer in &mut self.writers {
+            writer.end_all();
         }
-        self.upkeeps.iter().for_each(Upkeep::end);
+        self.workers.iter().for_each(MaintenanceWorker::shut_down);
         self.indexes.iter().for_each(|index| index.flush().expect("in-memory flush failed"));
         self.drop_store();
         self.open();
@@ -214,104 +216,109 @@ impl World {
     }
 
     /// Runs one maintenance tick on every volume, and one step of any replica move.
-    pub(crate) fn background(&mut self) {
+    pub(crate) fn run_background(&mut self) {
         let shared = self.store().shared().clone();
-        for (volume, upkeep) in shared.volumes().zip(&mut self.upkeeps) {
-            upkeep.turn(volume.todo.take(Duration::ZERO));
+        for (volume, worker) in shared.volumes().zip(&mut self.workers) {
+            worker.tick(volume.tasks.take(Duration::ZERO));
             if volume.failure().is_some() {
-                upkeep.end();
+                worker.shut_down();
             }
         }
-        relocate::go_on(&shared);
+        relocate::advance(&shared);
     }
 
     /// Runs all queued writes and background work.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..4 {
-            while self.lanes.iter_mut().any(Lane::turn) {}
-            self.background();
+            while self.writers.iter_mut().any(SegmentWriter::run_once) {}
+            self.run_background();
         }
-        while self.lanes.iter_mut().any(Lane::turn) {}
+        while self.writers.iter_mut().any(SegmentWriter::run_once) {}
     }
 
     // ---- Store calls. The `submit_*` methods only queue a call; the others also run it.
 
-    pub(crate) fn put_later(&self, block: BlockId, epoch: u32, data: &Bytes, durability: Durability) -> Answer {
-        let (answer, done) = answer();
+    pub(crate) fn submit_put(&self, block: BlockId, epoch: u32, data: &Bytes, durability: Durability) -> PendingResult {
+        let (pending, done) = pending_result();
         let members = [Bytes::from_static(&[2; 16])];
         let put = PutSmall {
             block,
             epoch,
-            new: NewReplica { members: &members, media: None },
+            new_replica: NewReplica { members: &members, media: None },
             durability,
             crcs: windows(data),
         };
         self.store().put_small(put, data.clone(), done);
-        answer
+        pending
     }
 
     pub(crate) fn put(&mut self, block: BlockId, data: &Bytes) -> Result<(), Error> {
-        let answer = self.put_later(block, 1, data, Durability::Disk);
-        self.settle();
-        outcome(&answer)
+        let pending = self.submit_put(block, 1, data, Durability::Disk);
+        self.run_until_idle();
+        take_result(&pending)
     }
 
     pub(crate) fn open_block(&self, block: BlockId, epoch: u32) -> Result<Writer, Error> {
-        self.store().open_block(OpenBlock { block, epoch, new: Default::default(), durability: Durability::Disk })
+        self.store().open_block(OpenBlock {
+            block,
+            epoch,
+            new_replica: Default::default(),
+            durability: Durability::Disk,
+        })
     }
 
-    pub(crate) fn append_later(writer: &mut Writer, offset: usize, data: Bytes) -> Answer {
-        let (answer, done) = answer();
+    pub(crate) fn submit_append(writer: &mut Writer, offset: usize, data: Bytes) -> PendingResult {
+        let (pending, done) = pending_result();
         writer.append(offset as u64, windows(&data), data, done);
-        answer
+        pending
     }
 
     pub(crate) fn append(&mut self, writer: &mut Writer, offset: usize, data: Bytes) -> Result<(), Error> {
-        let answer = Self::append_later(writer, offset, data);
-        self.settle();
-        outcome(&answer)
+        let pending = Self::submit_append(writer, offset, data);
+        self.run_until_idle();
+        take_result(&pending)
     }
 
     pub(crate) fn finish(&mut self, writer: Writer, length: usize) -> Result<(), Error> {
-        let (answer, done) = answer();
+        let (pending, done) = pending_result();
         writer.finish(length as u64, done);
-        self.settle();
-        outcome(&answer)
+        self.run_until_idle();
+        take_result(&pending)
     }
 
-    pub(crate) fn seal_later(&self, block: BlockId, epoch: u32, length: Option<u64>) -> Answer<u64> {
-        let (answer, done) = answer();
+    pub(crate) fn submit_seal(&self, block: BlockId, epoch: u32, length: Option<u64>) -> PendingResult<u64> {
+        let (pending, done) = pending_result();
         self.store().seal(Seal { block, epoch, length }, done);
-        answer
+        pending
     }
 
     pub(crate) fn seal(&mut self, block: BlockId, epoch: u32, length: Option<u64>) -> Result<u64, Error> {
-        let answer = self.seal_later(block, epoch, length);
-        self.settle();
-        outcome(&answer)
+        let pending = self.submit_seal(block, epoch, length);
+        self.run_until_idle();
+        take_result(&pending)
     }
 
-    pub(crate) fn delete_later(&self, id: u64, first: u32, count: u32, transaction: u64) -> Answer {
-        let (answer, done) = answer();
+    pub(crate) fn submit_delete(&self, id: u64, first: u32, count: u32, transaction: u64) -> PendingResult {
+        let (pending, done) = pending_result();
         self.store().delete(container(id), &[LocalRange { first, count }], transaction, done);
-        answer
+        pending
     }
 
     pub(crate) fn delete(&mut self, id: u64, first: u32, count: u32, transaction: u64) -> Result<(), Error> {
-        let answer = self.delete_later(id, first, count, transaction);
-        self.settle();
-        outcome(&answer)
+        let pending = self.submit_delete(id, first, count, transaction);
+        self.run_until_idle();
+        take_result(&pending)
     }
 
     pub(crate) fn close(&mut self, id: u64, epoch: u32) -> Result<(), Error> {
-        let (answer, done) = answer();
+        let (pending, done) = pending_result();
         self.store().close_container(container(id), epoch, (&[], 0), done);
-        self.settle();
-        outcome(&answer)
+        self.run_until_idle();
+        take_result(&pending)
     }
 
     /// Reads a range of a block as a client does: verifies the checksums and trims the data to the range.
-    pub(crate) fn read_part(
+    pub(crate) fn read_range(
         &self,
         block: BlockId,
         epoch: u32,
@@ -324,30 +331,30 @@ impl World {
         let mut start = None;
         // Every second chunk is read into our own buffer, to check that nothing else is written to it.
         static UNTOUCHED: [u8; 1 << 20] = [0xa5; 1 << 20];
-        let mut memory = PAYLOADS.take(UNTOUCHED.len());
+        let mut buffer = PAYLOADS.take(UNTOUCHED.len());
         for number in 0.. {
-            memory.copy_from_slice(&UNTOUCHED);
-            let gives = number % 2 == 0;
-            let piece = match plan.next_cached(gives.then_some(&mut memory[..]))? {
-                Some(piece) => piece,
-                None => plan.next_piece(gives.then_some(&mut memory[..]))?,
+            buffer.copy_from_slice(&UNTOUCHED);
+            let use_buffer = number % 2 == 0;
+            let chunk = match plan.next_cached(use_buffer.then_some(&mut buffer[..]))? {
+                Some(chunk) => chunk,
+                None => plan.next_blocking(use_buffer.then_some(&mut buffer[..]))?,
             };
-            let data = match piece.data {
+            let data = match chunk.data {
                 Placed::Own(bytes) => bytes,
                 Placed::Given(length) => {
-                    assert!(memory[length..] == UNTOUCHED[length..], "the read wrote beyond the chunk");
-                    Bytes::copy_from_slice(&memory[..length])
+                    assert!(buffer[length..] == UNTOUCHED[length..], "the read wrote beyond the chunk");
+                    Bytes::copy_from_slice(&buffer[..length])
                 }
             };
-            let expected = *start.get_or_insert(piece.offset) + bytes.len() as u64;
-            assert_eq!(piece.offset, expected, "chunks must be contiguous");
-            assert!(piece.offset.is_multiple_of(16 << 10) && data.len() <= 1 << 20 && !data.is_empty());
-            if first_mismatch(&data, &piece.crcs).is_some() {
-                self.store().report_corrupt(block, piece.offset);
+            let expected = *start.get_or_insert(chunk.offset) + bytes.len() as u64;
+            assert_eq!(chunk.offset, expected, "chunks must be contiguous");
+            assert!(chunk.offset.is_multiple_of(16 << 10) && data.len() <= 1 << 20 && !data.is_empty());
+            if first_mismatch(&data, &chunk.crcs).is_some() {
+                self.store().report_corrupt(block, chunk.offset);
                 return Err(Error::new(ErrorCode::Corrupt, "checksum mismatch"));
             }
             bytes.extend_from_slice(&data);
-            if piece.last {
+            if chunk.last {
                 break;
             }
         }
@@ -358,7 +365,7 @@ impl World {
     }
 
     pub(crate) fn read(&self, block: BlockId, epoch: u32, length: usize) -> Result<Vec<u8>, Error> {
-        self.read_part(block, epoch, length as u64, 0, length as u64)
+        self.read_range(block, epoch, length as u64, 0, length as u64)
     }
 
     pub(crate) fn report(&self, id: u64) -> Option<ReplicaReport> {
@@ -370,7 +377,7 @@ impl World {
     /// Returns the index rows that must be equal for equal logical states, however the state was reached.
     pub(crate) fn rows(&self) -> BTreeMap<(&'static str, Vec<u8>), Vec<u8>> {
         let mut rows = BTreeMap::new();
-        for table in [BLOCKS, PIECES, UNFINISHED, TOMBSTONES, SEGMENTS, COUNTS] {
+        for table in [BLOCKS, CHUNKS, UNFINISHED, TOMBSTONES, SEGMENTS, COUNTS] {
             self.visit(table, |key, value| {
                 // Compare only live bytes, because a segment's indexed length depends on when the row was written.
                 let value = match table {
@@ -412,9 +419,9 @@ impl World {
             let Some(replica) = shared.get(report.container) else { continue };
             let Ok(volume) = shared.volume_of(&replica) else { continue };
             let rows = volume.index.segments(report.container).expect("segment rows should be readable");
-            let known = replica.totals.lock().segments.clone();
-            let known: Vec<_> = known.into_iter().map(|(number, segment)| (number, segment.row)).collect();
-            assert_eq!(known, rows, "segments of {}", report.container);
+            let cached = replica.totals.lock().segments.clone();
+            let cached: Vec<_> = cached.into_iter().map(|(number, segment)| (number, segment.row)).collect();
+            assert_eq!(cached, rows, "segments of {}", report.container);
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use ozone_common::ErrorCode;
 use ozone_common::env::{Disk, RealDisk};
 
-use super::fixture::{World, block, code, content};
+use super::fixture::{Fixture, block, content, error_code};
 use crate::store::ReplicaState;
 
 /// The format version that this build writes.
@@ -21,80 +21,80 @@ fn golden(version: u32) -> PathBuf {
 }
 
 /// Writes every kind of record. Leaves one closed replica, and one open replica as a crash would leave it.
-fn write_everything() -> World {
-    let mut world = World::new(1);
+fn write_everything() -> Fixture {
+    let mut fixture = Fixture::new(1);
     for (local, length) in [(1, 10), (2, 300), (3, 5000)] {
-        world.put(block(1, local), &content(block(1, local), length)).unwrap();
+        fixture.put(block(1, local), &content(block(1, local), length)).unwrap();
     }
     for local in [10, 11, 12] {
         let data = content(block(1, local), 20_000);
-        let mut writer = world.open_block(block(1, local), 1).unwrap();
-        world.append(&mut writer, 0, data.slice(..16 << 10)).unwrap();
-        world.append(&mut writer, 16 << 10, data.slice(16 << 10..)).unwrap();
+        let mut writer = fixture.open_block(block(1, local), 1).unwrap();
+        fixture.append(&mut writer, 0, data.slice(..16 << 10)).unwrap();
+        fixture.append(&mut writer, 16 << 10, data.slice(16 << 10..)).unwrap();
         if local == 10 {
-            world.finish(writer, data.len()).unwrap();
+            fixture.finish(writer, data.len()).unwrap();
         }
     }
-    assert_eq!(world.seal(block(1, 11), 2, Some(10_000)).unwrap(), 10_000);
-    assert_eq!(world.seal(block(1, 13), 2, None).unwrap(), 0);
-    world.delete(1, 2, 1, 7).unwrap();
-    world.close(1, 2).unwrap();
+    assert_eq!(fixture.seal(block(1, 11), 2, Some(10_000)).unwrap(), 10_000);
+    assert_eq!(fixture.seal(block(1, 13), 2, None).unwrap(), 0);
+    fixture.delete(1, 2, 1, 7).unwrap();
+    fixture.close(1, 2).unwrap();
     // Block 12 is never finished or sealed, so let its grace period expire.
-    world.clock.advance(600_000);
-    world.settle();
-    world.put(block(2, 1), &content(block(2, 1), 100)).unwrap();
-    world
+    fixture.clock.advance(600_000);
+    fixture.run_until_idle();
+    fixture.put(block(2, 1), &content(block(2, 1), 100)).unwrap();
+    fixture
 }
 
 /// Asserts the contents that every later version must read from those replicas.
-fn check(world: &World) {
+fn assert_contents(fixture: &Fixture) {
     for (local, epoch, length) in BLOCKS {
         let data = content(block(1, local), 20_000.max(length));
-        assert_eq!(world.read(block(1, local), epoch, length).unwrap(), data[..length], "block {local}");
+        assert_eq!(fixture.read(block(1, local), epoch, length).unwrap(), data[..length], "block {local}");
     }
     for (deleted_or_unfinished, length) in [(2, 300), (12, 20_000)] {
-        let read = world.read(block(1, deleted_or_unfinished), 1, length);
-        assert_eq!(code(read), ErrorCode::BlockNotFound, "block {deleted_or_unfinished}");
+        let read = fixture.read(block(1, deleted_or_unfinished), 1, length);
+        assert_eq!(error_code(read), ErrorCode::BlockNotFound, "block {deleted_or_unfinished}");
     }
-    assert_eq!(world.read(block(2, 1), 1, 100).unwrap(), content(block(2, 1), 100));
-    let closed = world.report(1).unwrap();
+    assert_eq!(fixture.read(block(2, 1), 1, 100).unwrap(), content(block(2, 1), 100));
+    let closed = fixture.report(1).unwrap();
     assert_eq!((closed.state, closed.epoch, closed.block_count), (ReplicaState::Closed, 2, BLOCKS.len() as u64));
-    assert_eq!(world.report(2).unwrap().state, ReplicaState::Closing);
-    world.check_totals();
+    assert_eq!(fixture.report(2).unwrap().state, ReplicaState::Closing);
+    fixture.check_totals();
 }
 
-fn replicas(world: &World) -> BTreeMap<PathBuf, Vec<u8>> {
-    let root = World::volume_path(0).join("containers");
-    let files = world
+fn replica_files(fixture: &Fixture) -> BTreeMap<PathBuf, Vec<u8>> {
+    let root = Fixture::volume_path(0).join("containers");
+    let files = fixture
         .disk
         .files()
         .into_iter()
-        .filter_map(|path| Some((path.strip_prefix(&root).ok()?.to_owned(), world.file(&path))));
+        .filter_map(|path| Some((path.strip_prefix(&root).ok()?.to_owned(), fixture.file(&path))));
     files.collect()
 }
 
 #[test]
-fn replicas_of_every_version_are_read() {
+fn reads_replicas_of_every_format_version() {
     for version in 1..=VERSION {
-        let mut world = World::new(2);
+        let mut fixture = Fixture::new(2);
         for folder in std::fs::read_dir(golden(version)).unwrap().map(Result::unwrap) {
-            let to = world.store().shared().volumes().next().unwrap().containers().join(folder.file_name());
-            world.disk.create_dir_all(&to).unwrap();
+            let to = fixture.store().shared().volumes().next().unwrap().containers_dir().join(folder.file_name());
+            fixture.disk.create_dir_all(&to).unwrap();
             for file in std::fs::read_dir(folder.path()).unwrap().map(Result::unwrap) {
-                world.disk.write_atomic(&to.join(file.file_name()), &std::fs::read(file.path()).unwrap()).unwrap();
+                fixture.disk.write_atomic(&to.join(file.file_name()), &std::fs::read(file.path()).unwrap()).unwrap();
             }
         }
-        world.lose_index();
-        check(&world);
+        fixture.lose_index();
+        assert_contents(&fixture);
     }
 }
 
 #[test]
-fn what_is_written_today_is_the_newest_version() {
-    let mut world = write_everything();
-    let written = replicas(&world);
-    world.restart();
-    check(&world);
+fn writes_the_latest_format_version() {
+    let mut fixture = write_everything();
+    let written = replica_files(&fixture);
+    fixture.restart();
+    assert_contents(&fixture);
     let read = |path: &PathBuf| std::fs::read(golden(VERSION).join(path)).unwrap_or_default();
     let expected: BTreeMap<PathBuf, Vec<u8>> = written.keys().map(|path| (path.clone(), read(path))).collect();
     if written == expected {
@@ -105,9 +105,9 @@ fn what_is_written_today_is_the_newest_version() {
         RealDisk.create_dir_all(folder.join(path).parent().unwrap()).unwrap();
         RealDisk.write_atomic(&folder.join(path), bytes).unwrap();
     }
-    let differ: Vec<&PathBuf> = written.keys().filter(|path| written[*path] != expected[*path]).collect();
+    let differing: Vec<&PathBuf> = written.keys().filter(|path| written[*path] != expected[*path]).collect();
     panic!(
-        "{differ:?} differ from format version {VERSION}. A format change needs a new version number and \
+        "{differing:?} differ from format version {VERSION}. A format change needs a new version number and \
          golden files in {}; copy them from {}",
         golden(VERSION + 1).display(),
         folder.display()

@@ -2,108 +2,108 @@
 
 use ozone_common::ErrorCode;
 
-use super::fixture::{World, block, code, container, content, outcome};
+use super::fixture::{Fixture, block, container, content, error_code, take_result};
 use crate::store::{Durability, ReplicaState};
 
 #[test]
-fn a_crash_after_compaction_misses_no_segment() {
+fn crash_after_compaction_reports_no_missing_segment() {
     let small = content(block(1, 1), 100 << 10);
     // The seed decides how much of the index survives the kill.
     for seed in 0..12 {
-        let mut world = World::new(seed);
-        let puts = (0..100).map(|local| world.put_later(block(1, local), 1, &small, Durability::Disk));
+        let mut fixture = Fixture::new(seed);
+        let puts = (0..100).map(|local| fixture.submit_put(block(1, local), 1, &small, Durability::Disk));
         let puts: Vec<_> = puts.collect();
-        world.settle();
-        puts.iter().for_each(|put| outcome(put).unwrap());
-        world.delete(1, 10, 90, 1).unwrap();
-        world.restart();
-        world.settle();
-        let before = world.segments();
+        fixture.run_until_idle();
+        puts.iter().for_each(|put| take_result(put).unwrap());
+        fixture.delete(1, 10, 90, 1).unwrap();
+        fixture.restart();
+        fixture.run_until_idle();
+        let before = fixture.segments();
         for _ in 0..2 {
-            world.clock.advance(60_001);
-            world.settle();
+            fixture.clock.advance(60_001);
+            fixture.run_until_idle();
         }
-        assert!(!world.segments().contains(&before[0]), "the sparse segment must be removed");
-        world.kill();
-        assert_eq!(world.report(1).unwrap().state, ReplicaState::Closing, "seed {seed}");
+        assert!(!fixture.segments().contains(&before[0]), "the sparse segment must be removed");
+        fixture.kill();
+        assert_eq!(fixture.report(1).unwrap().state, ReplicaState::Closing, "seed {seed}");
         for local in 0..10 {
-            assert_eq!(world.read(block(1, local), 1, small.len()).unwrap(), small, "seed {seed}, block {local}");
+            assert_eq!(fixture.read(block(1, local), 1, small.len()).unwrap(), small, "seed {seed}, block {local}");
         }
-        world.check_totals();
-        let rows = world.rows();
-        world.lose_index();
-        assert_eq!(world.rows(), rows, "seed {seed}");
+        fixture.check_totals();
+        let rows = fixture.rows();
+        fixture.lose_index();
+        assert_eq!(fixture.rows(), rows, "seed {seed}");
     }
 }
 
 #[test]
-fn a_put_is_queued_under_the_hold_that_judged_it() {
-    let mut world = World::new(1);
+fn put_is_validated_and_queued_under_one_lock() {
+    let mut fixture = Fixture::new(1);
     let data = content(block(1, 1), 100);
-    world.put(block(1, 1), &data).unwrap();
-    let shared = world.store().shared().clone();
+    fixture.put(block(1, 1), &data).unwrap();
+    let shared = fixture.store().shared().clone();
     let replica = shared.get(container(1)).unwrap();
-    let queue = &shared.volume_of(&replica).unwrap().small;
+    let queue = &shared.volume_of(&replica).unwrap().small_queue;
     // Block the queue. If the put released the replica's lock while it waits, a delete or a close could overtake it.
-    let held = queue.hold();
+    let queue_lock = queue.hold();
     let late = std::thread::scope(|scope| {
-        let put = scope.spawn(|| world.put_later(block(1, 2), 1, &data, Durability::Disk));
-        let mut taken = 0;
-        while taken < 1000 {
+        let put = scope.spawn(|| fixture.submit_put(block(1, 2), 1, &data, Durability::Disk));
+        let mut times_locked = 0;
+        while times_locked < 1000 {
             match replica.state.try_lock() {
                 Some(state) => {
                     assert_eq!(state.in_flight, 0, "the put released the lock before it was queued");
-                    taken = 0;
+                    times_locked = 0;
                 }
-                None => taken += 1,
+                None => times_locked += 1,
             }
             std::thread::yield_now();
         }
-        drop(held);
+        drop(queue_lock);
         put.join().unwrap()
     });
-    world.settle();
-    outcome(&late).unwrap();
+    fixture.run_until_idle();
+    take_result(&late).unwrap();
 }
 
 #[test]
-fn a_delete_on_its_way_keeps_out_what_comes_after_it() {
+fn in_flight_delete_rejects_a_later_put() {
     for length in [100, 200 << 10] {
-        let mut world = World::new(1);
+        let mut fixture = Fixture::new(1);
         let data = content(block(1, 1), length);
         // A promise allows a put of the block although its ID is already known.
-        assert_eq!(world.seal(block(1, 1), 2, None).unwrap(), 0);
-        let delete = world.delete_later(1, 1, 1, 1);
-        let put = world.put_later(block(1, 1), 2, &data, Durability::Disk);
-        world.settle();
-        outcome(&delete).unwrap();
-        assert_eq!(code(outcome(&put)), ErrorCode::BlockDeleted, "{length}");
-        assert_eq!(code(world.read(block(1, 1), 2, length)), ErrorCode::BlockNotFound, "{length}");
-        world.check_totals();
-        let rows = world.rows();
-        world.lose_index();
-        assert_eq!(world.rows(), rows, "{length}");
+        assert_eq!(fixture.seal(block(1, 1), 2, None).unwrap(), 0);
+        let delete = fixture.submit_delete(1, 1, 1, 1);
+        let put = fixture.submit_put(block(1, 1), 2, &data, Durability::Disk);
+        fixture.run_until_idle();
+        take_result(&delete).unwrap();
+        assert_eq!(error_code(take_result(&put)), ErrorCode::BlockDeleted, "{length}");
+        assert_eq!(error_code(fixture.read(block(1, 1), 2, length)), ErrorCode::BlockNotFound, "{length}");
+        fixture.check_totals();
+        let rows = fixture.rows();
+        fixture.lose_index();
+        assert_eq!(fixture.rows(), rows, "{length}");
     }
 }
 
 #[test]
-fn a_put_that_fails_frees_no_id_that_was_deleted_meanwhile() {
-    let mut world = World::new(1);
+fn failed_put_does_not_free_a_deleted_id() {
+    let mut fixture = Fixture::new(1);
     let data = content(block(1, 1), 5000);
-    world.put(block(1, 1), &data).unwrap();
-    let put = world.put_later(block(1, 2), 1, &data, Durability::Disk);
-    world.disk.faults.set_available(0);
-    let jobs = world.store().shared().clone();
-    let delete = world.delete_later(1, 2, 1, 1);
+    fixture.put(block(1, 1), &data).unwrap();
+    let put = fixture.submit_put(block(1, 2), 1, &data, Durability::Disk);
+    fixture.disk.faults.set_available(0);
+    let shared = fixture.store().shared().clone();
+    let delete = fixture.submit_delete(1, 2, 1, 1);
     // Hold the delete back, so that only the put finds the disk full.
-    let queue = &jobs.volumes().next().unwrap().small;
-    let delete_job = queue.take_back().unwrap();
-    while world.lanes.iter_mut().any(|lane| lane.turn()) {}
-    assert_eq!(code(outcome(&put)), ErrorCode::DiskFull);
-    world.disk.faults.clear();
+    let queue = &shared.volumes().next().unwrap().small_queue;
+    let delete_job = queue.pop_last().unwrap();
+    while fixture.writers.iter_mut().any(|writer| writer.run_once()) {}
+    assert_eq!(error_code(take_result(&put)), ErrorCode::DiskFull);
+    fixture.disk.faults.clear();
     queue.push(delete_job).map_err(|_| ()).unwrap();
-    world.settle();
-    outcome(&delete).unwrap();
-    assert_eq!(code(world.put(block(1, 2), &data)), ErrorCode::BlockDeleted);
-    assert_eq!(code(world.read(block(1, 2), 1, 5000)), ErrorCode::BlockNotFound);
+    fixture.run_until_idle();
+    take_result(&delete).unwrap();
+    assert_eq!(error_code(fixture.put(block(1, 2), &data)), ErrorCode::BlockDeleted);
+    assert_eq!(error_code(fixture.read(block(1, 2), 1, 5000)), ErrorCode::BlockNotFound);
 }

@@ -73,15 +73,17 @@ pub fn load<T: DeserializeOwned>(sources: &Sources) -> Result<T, ConfigError> {
     for (name, value) in &sources.env {
         if let Some(key) = name.strip_prefix(ENV_PREFIX) {
             let key = key.split("__").map(str::to_ascii_lowercase).collect::<Vec<_>>();
-            table = set::<T>(table, &key, value, &format!("environment variable {name}"))?;
+            table = apply_override::<T>(table, &key, value, &format!("environment variable {name}"))?;
         }
     }
     for (name, value) in &sources.flags {
         let key = name.split('.').map(str::to_owned).collect::<Vec<_>>();
-        table = set::<T>(table, &key, value, &format!("flag for `{name}`"))?;
+        table = apply_override::<T>(table, &key, value, &format!("flag for `{name}`"))?;
     }
-    T::deserialize(table)
-        .map_err(|error| ConfigError::Invalid { origin: "settings".into(), message: explain(error.message()) })
+    T::deserialize(table).map_err(|error| ConfigError::Invalid {
+        origin: "settings".into(),
+        message: suggest_known_setting(error.message()),
+    })
 }
 
 /// Parses the text of a settings file. `path` is used only in error messages.
@@ -107,46 +109,51 @@ fn invalid_in_file(path: &Path, text: &str, span: Option<Range<usize>>, message:
         }
         None => format!("`{}`", path.display()),
     };
-    ConfigError::Invalid { origin, message: explain(message) }
+    ConfigError::Invalid { origin, message: suggest_known_setting(message) }
 }
 
 /// Overrides one setting. `text` is used as a string if the setting accepts that, and is otherwise parsed as a TOML
 /// value, such as `true`, `3` or `["a"]`.
-fn set<T: DeserializeOwned>(table: Table, key: &[String], text: &str, origin: &str) -> Result<Table, ConfigError> {
+fn apply_override<T: DeserializeOwned>(
+    table: Table,
+    key: &[String],
+    text: &str,
+    origin: &str,
+) -> Result<Table, ConfigError> {
     let fail = |message: String| ConfigError::Invalid { origin: origin.into(), message };
-    let put = |value: Value| -> Result<Table, ConfigError> {
+    let with_value = |value: Value| -> Result<Table, ConfigError> {
         let (last, sections) = key.split_last().expect("splitting a string yields at least one part");
         let mut table = table.clone();
-        let mut place = &mut table;
+        let mut current = &mut table;
         for section in sections {
-            place = place
+            current = current
                 .entry(section.clone())
                 .or_insert_with(|| Value::Table(Table::new()))
                 .as_table_mut()
                 .ok_or_else(|| fail(format!("`{section}` is a value, not a section")))?;
         }
-        place.insert(last.clone(), value);
+        current.insert(last.clone(), value);
         rename_override(&mut table);
         Ok(table)
     };
-    let as_text = put(Value::String(text.to_owned()))?;
+    let as_text = with_value(Value::String(text.to_owned()))?;
     let text_error = match T::deserialize(as_text.clone()) {
         Ok(_) => return Ok(as_text),
         Err(error) => error,
     };
     let parsed = format!("v = {text}").parse::<Table>().ok().and_then(|mut table| table.remove("v"));
     match parsed {
-        None | Some(Value::String(_)) => Err(fail(explain(text_error.message()))),
+        None | Some(Value::String(_)) => Err(fail(suggest_known_setting(text_error.message()))),
         Some(value) => {
-            let table = put(value)?;
-            T::deserialize(table.clone()).map_err(|error| fail(explain(error.message())))?;
+            let table = with_value(value)?;
+            T::deserialize(table.clone()).map_err(|error| fail(suggest_known_setting(error.message())))?;
             Ok(table)
         }
     }
 }
 
 /// Rewrites serde's message about an unknown field to suggest the closest known name. Other messages are only trimmed.
-fn explain(message: &str) -> String {
+fn suggest_known_setting(message: &str) -> String {
     let message = message.trim();
     let Some((unknown, known)) = message.strip_prefix("unknown field `").and_then(|rest| rest.split_once('`')) else {
         return message.to_owned();
@@ -155,8 +162,8 @@ fn explain(message: &str) -> String {
     // serde also lists the old names that a type accepts itself; do not suggest them.
     let is_old = |name: &str| ALIASES.iter().any(|alias| alias.old == name && all.contains(&alias.new));
     let known: Vec<&str> = all.iter().copied().filter(|name| !is_old(name)).collect();
-    match known.iter().min_by_key(|name| distance(unknown, name)) {
-        Some(nearest) if distance(unknown, nearest) <= nearest.len().max(unknown.len()) / 2 => {
+    match known.iter().min_by_key(|name| edit_distance(unknown, name)) {
+        Some(nearest) if edit_distance(unknown, nearest) <= nearest.len().max(unknown.len()) / 2 => {
             format!("unknown setting `{unknown}`; did you mean `{nearest}`?")
         }
         Some(_) => format!("unknown setting `{unknown}`; expected one of: {}", known.join(", ")),
@@ -165,7 +172,7 @@ fn explain(message: &str) -> String {
 }
 
 /// Returns the Levenshtein distance between two strings.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {
@@ -187,7 +194,7 @@ mod tests {
 
     #[derive(Debug, Default, PartialEq, Deserialize)]
     #[serde(default, deny_unknown_fields)]
-    struct Whole {
+    struct Settings {
         om: Section,
         name: String,
     }
@@ -207,18 +214,18 @@ mod tests {
         }
     }
 
-    fn check(file: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Whole, String> {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ozone.toml");
+    fn load_from(file: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Settings, String> {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("ozone.toml");
         std::io::Write::write_all(&mut std::fs::File::create(&path).unwrap(), file.as_bytes()).unwrap();
-        let own = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
-        load(&Sources { file: Some(path), env: own(env), flags: own(flags) })
-            .map_err(|error| error.to_string().replace(folder.path().to_str().unwrap(), ""))
+        let owned = |pairs: &[(&str, &str)]| pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
+        load(&Sources { file: Some(path), env: owned(env), flags: owned(flags) })
+            .map_err(|error| error.to_string().replace(directory.path().to_str().unwrap(), ""))
     }
 
     #[test]
-    fn later_sources_win_and_the_rest_keeps_its_default() {
-        let whole = check(
+    fn later_sources_override_earlier_ones_and_defaults() {
+        let settings = load_from(
             "name = 'file'\n[om]\ncache = '1MiB'\ntimeout = 5\nbind = 'file'",
             &[("OZONE__OM__CACHE", "2MiB"), ("OZONE__OM__BIND", "env"), ("OZONE__NAME", "17"), ("PATH", "x")],
             &[("om.bind", "flag"), ("om.peers", r#"["a", "b"]"#), ("om.enabled", "true")],
@@ -231,12 +238,12 @@ mod tests {
             peers: vec!["a".into(), "b".into()],
             enabled: true,
         };
-        assert_eq!(whole, Whole { om, name: "17".into() });
-        assert_eq!(load::<Whole>(&Sources::default()).unwrap(), Whole::default());
+        assert_eq!(settings, Settings { om, name: "17".into() });
+        assert_eq!(load::<Settings>(&Sources::default()).unwrap(), Settings::default());
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_place() {
+    fn errors_report_the_problem_and_its_origin() {
         for (file, env, flag, expected) in [
             ("[om]\nbnd = 'x'", None, None, "`/ozone.toml` line 2: unknown setting `bnd`; did you mean `bind`?"),
             ("[om]\nzzzzzzzz = 'x'", None, None, "expected one of: bind, cache, timeout, peers, enabled"),
@@ -259,17 +266,17 @@ mod tests {
             ("name = 'x'", Some(("OZONE__NAME__X", "1")), None, "`name` is a value, not a section"),
             ("", None, Some(("om.cache", "1MB")), "flag for `om.cache`: invalid size `1MB`"),
         ] {
-            let error = check(file, env.as_slice(), flag.as_slice()).unwrap_err();
+            let error = load_from(file, env.as_slice(), flag.as_slice()).unwrap_err();
             assert!(error.contains(expected), "{file:?} {env:?} {flag:?}: {error}");
         }
-        let absent = load::<Whole>(&Sources { file: Some("/nowhere/ozone.toml".into()), ..Sources::default() });
+        let absent = load::<Settings>(&Sources { file: Some("/nowhere/ozone.toml".into()), ..Sources::default() });
         assert!(absent.unwrap_err().to_string().contains("failed to read the settings file `/nowhere/ozone.toml`"));
     }
 
     #[test]
     fn distance_counts_edits() {
         for (a, b, edits) in [("", "", 0), ("", "abc", 3), ("bind", "bnd", 1), ("kitten", "sitting", 3)] {
-            assert_eq!((distance(a, b), distance(b, a)), (edits, edits));
+            assert_eq!((edit_distance(a, b), edit_distance(b, a)), (edits, edits));
         }
     }
 }

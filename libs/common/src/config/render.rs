@@ -25,7 +25,7 @@ pub struct Definition<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Field<'a> {
     name: &'a str,
-    about: Vec<&'a str>,
+    doc_lines: Vec<&'a str>,
 }
 
 /// Renders a settings file in which every setting is commented out and shows its default value.
@@ -38,21 +38,21 @@ pub fn render(defaults: &impl Serialize, definitions: &[Definition<'_>], hidden:
     let defaults = Table::try_from(defaults)
         .map_err(|error| Error::internal(format!("failed to serialize the default settings: {error}")))?;
     let mut text = String::new();
-    for field in fields(definitions, "", &defaults)? {
+    for field in documented_fields(definitions, "", &defaults)? {
         if hidden.contains(&field.name) {
             continue;
         }
         match defaults.get(field.name) {
-            Some(Value::Table(values)) => section(&mut text, &field, field.name, values, definitions)?,
-            value => setting(&mut text, &field, value),
+            Some(Value::Table(values)) => write_section(&mut text, &field, field.name, values, definitions)?,
+            value => write_setting(&mut text, &field, value),
         }
     }
     Ok(text)
 }
 
-fn section(
+fn write_section(
     text: &mut String,
-    about: &Field<'_>,
+    section_field: &Field<'_>,
     path: &str,
     values: &Table,
     definitions: &[Definition<'_>],
@@ -60,52 +60,56 @@ fn section(
     if !text.is_empty() {
         text.push('\n');
     }
-    comment(text, about);
-    line(text, format_args!("[{path}]"));
-    let fields = fields(definitions, path, values)?;
+    write_comment(text, section_field);
+    write_line(text, format_args!("[{path}]"));
+    let fields = documented_fields(definitions, path, values)?;
     // An empty map is rendered as a setting, not as a section.
     let is_section = |value: Option<&Value>| value.and_then(Value::as_table).is_some_and(|inner| !inner.is_empty());
     let (sections, settings): (Vec<_>, Vec<_>) = fields.iter().partition(|field| is_section(values.get(field.name)));
     for field in settings {
-        setting(text, field, values.get(field.name));
+        write_setting(text, field, values.get(field.name));
     }
     for field in sections {
         if let Some(Value::Table(inner)) = values.get(field.name) {
-            section(text, field, &format!("{path}.{}", field.name), inner, definitions)?;
+            write_section(text, field, &format!("{path}.{}", field.name), inner, definitions)?;
         }
     }
     Ok(())
 }
 
-fn setting(text: &mut String, field: &Field<'_>, value: Option<&Value>) {
-    comment(text, field);
+fn write_setting(text: &mut String, field: &Field<'_>, value: Option<&Value>) {
+    write_comment(text, field);
     match value {
-        Some(value) => line(text, format_args!("#{} = {value}", field.name)),
-        None => line(text, format_args!("#{} is not set", field.name)),
+        Some(value) => write_line(text, format_args!("#{} = {value}", field.name)),
+        None => write_line(text, format_args!("#{} is not set", field.name)),
     }
 }
 
-fn comment(text: &mut String, field: &Field<'_>) {
-    for about in &field.about {
-        line(text, format_args!("{}", format!("# {about}").trim_end()));
+fn write_comment(text: &mut String, field: &Field<'_>) {
+    for doc_line in &field.doc_lines {
+        write_line(text, format_args!("{}", format!("# {doc_line}").trim_end()));
     }
 }
 
-fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
+fn write_line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     writeln!(text, "{arguments}").expect("writing to a String does not fail");
 }
 
 /// Returns the fields of a section's struct, after checking that every key in `values` is a documented field.
-fn fields<'a>(definitions: &[Definition<'a>], section: &str, values: &Table) -> Result<Vec<Field<'a>>, Error> {
+fn documented_fields<'a>(
+    definitions: &[Definition<'a>],
+    section: &str,
+    values: &Table,
+) -> Result<Vec<Field<'a>>, Error> {
     let definition = definitions
         .iter()
         .find(|definition| definition.section == section)
         .ok_or_else(|| Error::internal(format!("section `{section}` has no definition")))?;
-    let fields = parse(definition).ok_or_else(|| {
+    let fields = parse_fields(definition).ok_or_else(|| {
         Error::internal(format!("`{}` is not in the source that defines `{section}`", definition.name))
     })?;
     for key in values.keys() {
-        if !fields.iter().any(|field| field.name == key && !field.about.is_empty()) {
+        if !fields.iter().any(|field| field.name == key && !field.doc_lines.is_empty()) {
             return Err(Error::internal(format!("setting `{key}` of `{section}` has no comment")));
         }
     }
@@ -113,21 +117,21 @@ fn fields<'a>(definitions: &[Definition<'a>], section: &str, values: &Table) -> 
 }
 
 /// Extracts a struct's public fields and their doc comments. Expects rustfmt's layout, with one field per line.
-fn parse<'a>(definition: &Definition<'a>) -> Option<Vec<Field<'a>>> {
-    let head = format!("pub struct {} {{", definition.name);
-    let mut lines = definition.source.lines().skip_while(|line| line.trim() != head);
+fn parse_fields<'a>(definition: &Definition<'a>) -> Option<Vec<Field<'a>>> {
+    let header = format!("pub struct {} {{", definition.name);
+    let mut lines = definition.source.lines().skip_while(|line| line.trim() != header);
     lines.next()?;
-    let (mut fields, mut about, mut skipped, mut renamed) = (Vec::new(), Vec::new(), false, None);
+    let (mut fields, mut doc_lines, mut skipped, mut renamed) = (Vec::new(), Vec::new(), false, None);
     for line in lines {
         let line = line.trim();
         if let Some(comment) = line.strip_prefix("///") {
-            about.push(comment.trim());
+            doc_lines.push(comment.trim());
         } else if line.starts_with("#[serde(skip)]") {
             skipped = true;
         } else if let Some(rest) = line.strip_prefix("#[serde(rename = \"") {
             renamed = rest.split('"').next();
         } else if let Some((name, _)) = line.strip_prefix("pub ").and_then(|rest| rest.split_once(':')) {
-            let field = Field { name: renamed.take().unwrap_or(name), about: std::mem::take(&mut about) };
+            let field = Field { name: renamed.take().unwrap_or(name), doc_lines: std::mem::take(&mut doc_lines) };
             if !std::mem::take(&mut skipped) {
                 fields.push(field);
             }
@@ -199,14 +203,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_described_is_an_error() {
+    fn rejects_undocumented_settings() {
         let render = |text: &str, definitions: &[Definition<'_>]| {
             let defaults: Table = text.parse().unwrap();
             render(&defaults, definitions, &["own"]).unwrap_err().message
         };
         assert!(render("[role]", &DEFINITIONS[..1]).contains("`role` has no definition"));
         assert!(render("[role]\nport = 1", &DEFINITIONS).contains("setting `port` of `role` has no comment"));
-        let nowhere = [Definition { name: "Nowhere", ..DEFINITIONS[0] }];
-        assert!(render("name = 'a'", &nowhere).contains("`Nowhere` is not in the source"));
+        let missing_struct = [Definition { name: "Nowhere", ..DEFINITIONS[0] }];
+        assert!(render("name = 'a'", &missing_struct).contains("`Nowhere` is not in the source"));
     }
 }

@@ -116,9 +116,9 @@ impl FromStr for TimeSpan {
     }
 }
 
-fn write_in_units(f: &mut fmt::Formatter<'_>, value: u64, units: &[(&str, u64)], of_zero: &str) -> fmt::Result {
+fn write_in_units(f: &mut fmt::Formatter<'_>, value: u64, units: &[(&str, u64)], zero_unit: &str) -> fmt::Result {
     if value == 0 {
-        return write!(f, "0{of_zero}");
+        return write!(f, "0{zero_unit}");
     }
     match units.iter().find(|(_, factor)| value.is_multiple_of(*factor)) {
         Some((unit, factor)) => write!(f, "{}{unit}", value / factor),
@@ -127,13 +127,13 @@ fn write_in_units(f: &mut fmt::Formatter<'_>, value: u64, units: &[(&str, u64)],
 }
 
 /// Parses digits followed by an optional unit. Returns `None` for any other text, or if the result overflows 64 bits.
-fn parse_with_units(text: &str, units: &[(&str, u64)], plain: u64) -> Option<u64> {
+fn parse_with_units(text: &str, units: &[(&str, u64)], default_factor: u64) -> Option<u64> {
     let text = text.trim();
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let unit = unit.trim_start();
     let factor = match unit {
-        "" => plain,
+        "" => default_factor,
         unit => units.iter().find(|(name, _)| *name == unit)?.1,
     };
     number.parse::<u64>().ok()?.checked_mul(factor)
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_spans_as_people_write_them() {
+    fn parses_and_formats_sizes_and_durations() {
         for (text, bytes) in
             [("0", 0), ("17", 17), ("17B", 17), ("4KiB", 4096), ("256 MiB", 256 << 20), ("5GiB", 5 << 30)]
         {
@@ -190,12 +190,12 @@ mod tests {
         {
             assert_eq!(text.parse::<TimeSpan>().unwrap().as_millis(), millis, "{text}");
         }
-        for wrong in ["", "MiB", "-1", "1.5GiB", "256MB", "256mib", "1 2", "18446744073709551616", "99999999999PiB"] {
-            let error = wrong.parse::<ByteSize>().unwrap_err();
+        for invalid in ["", "MiB", "-1", "1.5GiB", "256MB", "256mib", "1 2", "18446744073709551616", "99999999999PiB"] {
+            let error = invalid.parse::<ByteSize>().unwrap_err();
             assert!(error.message.contains("such as `256MiB`"), "{error}");
         }
-        for wrong in ["", "s", "-1s", "1.5s", "3 weeks", "1M"] {
-            let error = wrong.parse::<TimeSpan>().unwrap_err();
+        for invalid in ["", "s", "-1s", "1.5s", "3 weeks", "1M"] {
+            let error = invalid.parse::<TimeSpan>().unwrap_err();
             assert!(error.message.contains("such as `30s`"), "{error}");
         }
         assert_eq!(ByteSize::mib(256).to_string(), "256MiB");

@@ -17,7 +17,7 @@ const SCRATCH_BYTES: usize = 1 << 20;
 /// One slice of a vectored write.
 enum Part<'a> {
     /// Whole, aligned pages in the caller's memory.
-    Given(&'a [u8]),
+    Borrowed(&'a [u8]),
     /// A range of the scratch buffer.
     Copied(Range<usize>),
 }
@@ -56,31 +56,31 @@ impl Scratch {
 /// # Errors
 /// `InvalidInput` if `offset` or the total length is not a multiple of [`DIRECT_ALIGN`], or any error from the write.
 pub(super) fn write(file: &File, slices: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
-    check(slices, offset)?;
-    let mut scratch = Scratch::new(length(slices).min(SCRATCH_BYTES));
+    check_write(slices, offset)?;
+    let mut scratch = Scratch::new(total_length(slices).min(SCRATCH_BYTES));
     let mut parts: Vec<Part<'_>> = Vec::new();
     for slice in slices {
         let mut rest: &[u8] = slice;
         while !rest.is_empty() {
-            let at_page = scratch.len().is_multiple_of(DIRECT_ALIGN);
+            let at_page_boundary = scratch.len().is_multiple_of(DIRECT_ALIGN);
             if scratch.len() >= SCRATCH_BYTES {
                 offset += flush(file, &mut scratch, &mut parts, offset)?;
             }
-            let pages = rest.len() / DIRECT_ALIGN * DIRECT_ALIGN;
-            if at_page && pages > 0 && rest.as_ptr().align_offset(DIRECT_ALIGN) == 0 {
-                let (whole, after) = rest.split_at(pages);
-                parts.push(Part::Given(whole));
+            let whole_pages_length = rest.len() / DIRECT_ALIGN * DIRECT_ALIGN;
+            if at_page_boundary && whole_pages_length > 0 && rest.as_ptr().align_offset(DIRECT_ALIGN) == 0 {
+                let (whole, after) = rest.split_at(whole_pages_length);
+                parts.push(Part::Borrowed(whole));
                 rest = after;
                 continue;
             }
             // Copy only up to the file's next page boundary, because the following bytes may not need a copy.
-            let take = (DIRECT_ALIGN - scratch.len() % DIRECT_ALIGN).min(rest.len());
-            let (copied, after) = rest.split_at(take);
-            let from = scratch.len();
+            let copy_length = (DIRECT_ALIGN - scratch.len() % DIRECT_ALIGN).min(rest.len());
+            let (copied, after) = rest.split_at(copy_length);
+            let start = scratch.len();
             scratch.push(copied);
             match parts.last_mut() {
-                Some(Part::Copied(range)) if range.end == from => range.end = scratch.len(),
-                _ => parts.push(Part::Copied(from..scratch.len())),
+                Some(Part::Copied(range)) if range.end == start => range.end = scratch.len(),
+                _ => parts.push(Part::Copied(start..scratch.len())),
             }
             rest = after;
         }
@@ -89,8 +89,8 @@ pub(super) fn write(file: &File, slices: &[IoSlice<'_>], mut offset: u64) -> io:
 }
 
 /// Rejects a direct write that the kernel would reject as misaligned.
-pub(super) fn check(slices: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
-    check_range("write", length(slices), offset)
+pub(super) fn check_write(slices: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+    check_range("write", total_length(slices), offset)
 }
 
 /// Rejects a direct read that the kernel would reject as misaligned.
@@ -102,15 +102,16 @@ pub(super) fn check_read(buffer: &[u8], offset: u64) -> io::Result<()> {
     check_range("read", buffer.len(), offset)
 }
 
-fn check_range(what: &str, length: usize, offset: u64) -> io::Result<()> {
+fn check_range(operation: &str, length: usize, offset: u64) -> io::Result<()> {
     if length.is_multiple_of(DIRECT_ALIGN) && offset.is_multiple_of(DIRECT_ALIGN as u64) {
         return Ok(());
     }
-    let text = format!("direct {what} of {length} bytes at offset {offset} is not aligned to {DIRECT_ALIGN} bytes");
+    let text =
+        format!("direct {operation} of {length} bytes at offset {offset} is not aligned to {DIRECT_ALIGN} bytes");
     Err(io::Error::new(io::ErrorKind::InvalidInput, text))
 }
 
-fn length(slices: &[IoSlice<'_>]) -> usize {
+fn total_length(slices: &[IoSlice<'_>]) -> usize {
     slices.iter().map(|slice| slice.len()).sum()
 }
 
@@ -119,11 +120,11 @@ fn flush(file: &File, scratch: &mut Scratch, parts: &mut Vec<Part<'_>>, offset: 
     let mut slices: Vec<IoSlice<'_>> = parts
         .iter()
         .map(|part| match part {
-            Part::Given(bytes) => IoSlice::new(bytes),
+            Part::Borrowed(bytes) => IoSlice::new(bytes),
             Part::Copied(range) => IoSlice::new(scratch.get(range)),
         })
         .collect();
-    let length = length(&slices) as u64;
+    let length = total_length(&slices) as u64;
     super::disk::write_vectored(file, &mut slices, offset)?;
     parts.clear();
     scratch.bytes.truncate(scratch.start);
@@ -141,7 +142,7 @@ mod tests {
 
     /// Creates a directory next to the test binary, because the system's temporary directory may be in memory and lack
     /// direct I/O.
-    fn folder() -> tempfile::TempDir {
+    fn temp_dir_on_disk() -> tempfile::TempDir {
         let program = std::env::current_exe().unwrap();
         tempfile::tempdir_in(program.parent().unwrap()).unwrap()
     }
@@ -155,7 +156,7 @@ mod tests {
             large in any::<bool>(),
             page in 0..3_u64,
         ) {
-            let folder = folder();
+            let folder = temp_dir_on_disk();
             let path = folder.path().join("f");
             let disk = RealDisk;
             disk.open(&path, true).unwrap();
@@ -184,9 +185,9 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kernel_would_refuse_is_refused_with_its_numbers() {
-        let folder = folder();
-        let path = folder.path().join("f");
+    fn rejects_misaligned_writes_and_reports_the_length() {
+        let directory = temp_dir_on_disk();
+        let path = directory.path().join("f");
         RealDisk.open(Path::new(&path), true).unwrap();
         let file = RealDisk.open_direct(&path).unwrap();
         let page = vec![1; DIRECT_ALIGN];

@@ -54,20 +54,20 @@ pub trait Disk: Send + Sync + 'static {
     ///
     /// # Errors
     /// `WouldBlock` if this process or another one already holds the lock.
-    fn lock(&self, folder: &Path) -> io::Result<FolderLock>;
+    fn lock(&self, directory: &Path) -> io::Result<FolderLock>;
 
     /// Atomically replaces a small file, so that a crash leaves either the old or the new contents.
     ///
     /// Writes and syncs a temporary file, renames it to `path`, and syncs the directory.
     fn write_atomic(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let beside = path.with_extension("tmp");
-        if self.exists(&beside) {
-            self.remove_file(&beside)?;
+        let temp_path = path.with_extension("tmp");
+        if self.exists(&temp_path) {
+            self.remove_file(&temp_path)?;
         }
-        let file = self.open(&beside, true)?;
+        let file = self.open(&temp_path, true)?;
         file.write_all_at(&mut [IoSlice::new(bytes)], 0)?;
         file.sync_data()?;
-        self.rename(&beside, path)?;
+        self.rename(&temp_path, path)?;
         self.sync_dir(path.parent().unwrap_or(Path::new("/")))
     }
     /// Reads all of a small file. Needs only read permission, so it works on read-only files and mounts.
@@ -168,20 +168,21 @@ impl RealDisk {
 #[expect(clippy::disallowed_methods, reason = "the only place that opens files that contain user data")]
 impl Disk for RealDisk {
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        let stood = path.is_dir();
-        let above = |folder: &Path| match folder.parent() {
+        let existed = path.is_dir();
+        let parent_of = |directory: &Path| match directory.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent.to_path_buf(),
             _ => Path::new(".").to_path_buf(),
         };
-        let holders: Vec<_> = path.ancestors().skip(1).take_while(|folder| !folder.is_dir()).map(above).collect();
+        let parents_to_sync: Vec<_> =
+            path.ancestors().skip(1).take_while(|ancestor| !ancestor.is_dir()).map(parent_of).collect();
         fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
-        for holder in holders {
-            self.sync_dir(&holder)?;
+        for parent in parents_to_sync {
+            self.sync_dir(&parent)?;
         }
-        match self.sync_dir(&above(path)) {
+        match self.sync_dir(&parent_of(path)) {
             // The directory was created for this process in a parent that it cannot read. Its creator is responsible
             // for making the entry durable.
-            Err(error) if stood && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            Err(error) if existed && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             // An existing directory needs the sync too: an earlier run may have created it and been killed before
             // syncing.
             synced => synced,
@@ -253,19 +254,19 @@ impl Disk for RealDisk {
         let read = |queue: &str| fs::read_to_string(Path::new(&device).join(queue).join("rotational")).ok();
         read("queue").or_else(|| read("../queue")).map(|text| text.trim() != "0")
     }
-    fn lock(&self, folder: &Path) -> io::Result<FolderLock> {
+    fn lock(&self, directory: &Path) -> io::Result<FolderLock> {
         use rustix::fs::{FlockOperation, flock};
-        let path = folder.join(LOCK_FILE);
+        let path = directory.join(LOCK_FILE);
         let file = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(Locked(file)))
+        Ok(Box::new(LockedFile(file)))
     }
 }
 
 /// A file on which this process holds an exclusive `flock`.
-struct Locked(fs::File);
+struct LockedFile(fs::File);
 
-impl Drop for Locked {
+impl Drop for LockedFile {
     /// Unlocks explicitly. Closing the file is not enough, because a forked child shares all open files and their locks
     /// until it calls `exec`.
     fn drop(&mut self) {
@@ -342,15 +343,15 @@ impl DiskFile for RealFile {
         match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, length) {
             // The file system does not support `fallocate`, so allocate the space by writing zeros.
             Err(rustix::io::Errno::OPNOTSUPP) => {
-                let (zeros, mut at) = (vec![0; 1 << 20], self.len()?);
-                while at < length {
-                    let count = (length - at).min(zeros.len() as u64);
-                    self.write_all_at(&mut [IoSlice::new(&zeros[..count as usize])], at)?;
-                    at += count;
+                let (zeros, mut offset) = (vec![0; 1 << 20], self.len()?);
+                while offset < length {
+                    let count = (length - offset).min(zeros.len() as u64);
+                    self.write_all_at(&mut [IoSlice::new(&zeros[..count as usize])], offset)?;
+                    offset += count;
                 }
                 self.sync_data()
             }
-            done => Ok(done?),
+            result => Ok(result?),
         }
     }
     fn len(&self) -> io::Result<u64> {
@@ -373,19 +374,19 @@ mod tests {
 
     #[test]
     fn new_files_and_directories_are_private() {
-        let top = tempfile::tempdir().unwrap();
-        let folder = top.path().join("a/b");
-        RealDisk.create_dir_all(&folder).unwrap();
-        RealDisk.open(&folder.join("opened"), true).unwrap();
-        RealDisk.write_atomic(&folder.join("written"), b"secret").unwrap();
-        RealDisk.lock(&folder).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("a/b");
+        RealDisk.create_dir_all(&directory).unwrap();
+        RealDisk.open(&directory.join("opened"), true).unwrap();
+        RealDisk.write_atomic(&directory.join("written"), b"secret").unwrap();
+        RealDisk.lock(&directory).unwrap();
         for name in ["a", "a/b", "a/b/opened", "a/b/written", "a/b/LOCK"] {
-            assert_eq!(fs::metadata(top.path().join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
+            assert_eq!(fs::metadata(root.path().join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
         }
     }
 
     #[test]
-    fn a_file_that_cannot_be_written_is_read() {
+    fn reads_a_file_that_is_not_writable() {
         // Not even root can open a running program for writing.
         let path = std::env::current_exe().unwrap();
         assert!(RealDisk.open(&path, false).is_err());
@@ -393,21 +394,21 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_ends_with_its_guard_though_a_child_that_starts_shares_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let lock = RealDisk.lock(folder.path()).unwrap();
-        let _child = lock.downcast_ref::<Locked>().unwrap().0.try_clone().unwrap();
+    fn dropping_the_guard_unlocks_even_if_a_child_shares_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = RealDisk.lock(directory.path()).unwrap();
+        let _child = lock.downcast_ref::<LockedFile>().unwrap().0.try_clone().unwrap();
         drop(lock);
-        RealDisk.lock(folder.path()).unwrap();
+        RealDisk.lock(directory.path()).unwrap();
     }
 
     #[test]
-    fn a_locked_folder_is_free_again_with_its_guard() {
-        let folder = tempfile::tempdir().unwrap();
-        let guard = RealDisk.lock(folder.path()).unwrap();
-        let taken = RealDisk.lock(folder.path()).err().unwrap();
-        assert_eq!(taken.kind(), io::ErrorKind::WouldBlock);
+    fn directory_stays_locked_until_the_guard_is_dropped() {
+        let directory = tempfile::tempdir().unwrap();
+        let guard = RealDisk.lock(directory.path()).unwrap();
+        let error = RealDisk.lock(directory.path()).err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
         drop(guard);
-        RealDisk.lock(folder.path()).unwrap();
+        RealDisk.lock(directory.path()).unwrap();
     }
 }

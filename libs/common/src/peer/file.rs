@@ -20,7 +20,7 @@ const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Text {
+struct SecretFile {
     version: u32,
     cluster: String,
     secret: String,
@@ -74,8 +74,9 @@ pub enum SecretFileError {
 /// # Errors
 /// [`SecretFileError::Io`] if writing fails. The old file is never partially overwritten.
 pub fn save_secret(path: &Path, secret: &ClusterSecret) -> Result<(), SecretFileError> {
-    let text = Text { version: VERSION, cluster: secret.cluster.to_string(), secret: hex::encode(secret.expose()) };
-    let text = toml::to_string(&text).expect("a number and two strings always serialize to TOML");
+    let contents =
+        SecretFile { version: VERSION, cluster: secret.cluster.to_string(), secret: hex::encode(secret.expose()) };
+    let text = toml::to_string(&contents).expect("a number and two strings always serialize to TOML");
     write_private(path, text.as_bytes())
 }
 
@@ -88,16 +89,16 @@ pub fn save_secret(path: &Path, secret: &ClusterSecret) -> Result<(), SecretFile
     reason = "the file must be created with mode 0600, which the `Disk` trait does not guarantee"
 )]
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
-    let beside = path.with_added_extension("tmp");
+    let temp_path = path.with_added_extension("tmp");
     let write = || -> io::Result<()> {
-        match fs::remove_file(&beside) {
+        match fs::remove_file(&temp_path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
+        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        fs::rename(&beside, path)?;
+        fs::rename(&temp_path, path)?;
         fs::File::open(path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
     };
     write().map_err(|source| SecretFileError::Io { attempt: "write", path: path.to_owned(), source })
@@ -153,14 +154,15 @@ pub fn load_secret(path: &Path) -> Result<ClusterSecret, SecretFileError> {
     let malformed = |what| SecretFileError::Malformed { path: path.to_owned(), what };
     let text = read_private(path, 4096)?;
     // Discard the parser's message, because it quotes the line and could leak the secret.
-    let text: Text = toml::from_str(&text)
+    let contents: SecretFile = toml::from_str(&text)
         .map_err(|_| malformed("expected exactly the fields `version`, `cluster` and `secret`"))?;
-    if text.version != VERSION {
+    if contents.version != VERSION {
         return Err(malformed("unsupported version; expected 1"));
     }
-    let cluster: ClusterId = text.cluster.parse().map_err(|_| malformed("`cluster` is not a valid cluster ID"))?;
+    let cluster: ClusterId = contents.cluster.parse().map_err(|_| malformed("`cluster` is not a valid cluster ID"))?;
     let mut secret = [0; 32];
-    hex::decode_to_slice(&text.secret, &mut secret).map_err(|_| malformed("`secret` is not 64 hexadecimal digits"))?;
+    hex::decode_to_slice(&contents.secret, &mut secret)
+        .map_err(|_| malformed("`secret` is not 64 hexadecimal digits"))?;
     Ok(ClusterSecret::new(cluster, secret))
 }
 
@@ -174,9 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn a_saved_secret_loads_and_is_for_its_owner_only() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("cluster.secret");
+    fn saved_secret_loads_and_must_be_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.secret");
         let secret = ClusterSecret::new(ClusterId::from_bytes([0x1a; 16]), [0xc3; 32]);
         write(&path.with_added_extension("tmp"), "left by a crash", 0o644);
         for _ in 0..2 {
@@ -196,11 +198,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_secret_file_is_refused_without_showing_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("cluster.secret");
+    fn rejects_malformed_file_without_leaking_the_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cluster.secret");
         let (id, key) = ("1a".repeat(16), "c3".repeat(32));
-        for (text, what) in [
+        for (text, expected) in [
             (String::new(), "expected exactly the fields"),
             (format!("version = 1\ncluster = '{id}'\nsecret = '{key}'\nmore = 1"), "expected exactly the fields"),
             (format!("version = 2\ncluster = '{id}'\nsecret = '{key}'"), "version"),
@@ -211,9 +213,9 @@ mod tests {
         ] {
             write(&path, &text, 0o600);
             let error = load_secret(&path).unwrap_err().to_string();
-            assert!(error.contains(what) && !error.contains(&key), "{text}: {error}");
+            assert!(error.contains(expected) && !error.contains(&key), "{text}: {error}");
         }
-        assert!(matches!(load_secret(&folder.path().join("absent")), Err(SecretFileError::Io { .. })));
+        assert!(matches!(load_secret(&directory.path().join("absent")), Err(SecretFileError::Io { .. })));
     }
 
     #[test]

@@ -123,27 +123,27 @@ pub struct ProofClaims<'a> {
 impl PeerKey {
     /// Returns the MAC of `claims`.
     pub fn prove(&self, claims: &ProofClaims<'_>) -> Vec<u8> {
-        hmac::sign(&self.0, &encode_proof(claims)).as_ref().to_vec()
+        hmac::sign(&self.0, &encode_claims(claims)).as_ref().to_vec()
     }
 
     /// Verifies a peer's MAC.
     ///
     /// # Errors
     /// `Unauthenticated` if the MAC does not match, or if the peer's time is off by more than [`PROOF_SKEW_MAX_MS`].
-    pub fn check(&self, claims: &ProofClaims<'_>, proof: &[u8], now_ms: u64) -> Result<(), Error> {
+    pub fn check(&self, claims: &ProofClaims<'_>, mac: &[u8], now_ms: u64) -> Result<(), Error> {
         if claims.time_ms.abs_diff(now_ms) > PROOF_SKEW_MAX_MS {
             return Err(Error::new(
                 ErrorCode::Unauthenticated,
                 "authentication failed: the peer's clock differs by more than 5 minutes; synchronize the clocks",
             ));
         }
-        hmac::verify(&self.0, &encode_proof(claims), proof).map_err(|_| {
+        hmac::verify(&self.0, &encode_claims(claims), mac).map_err(|_| {
             Error::new(ErrorCode::Unauthenticated, "authentication failed: the peer does not hold this cluster's key")
         })
     }
 }
 
-fn encode_proof(claims: &ProofClaims<'_>) -> Vec<u8> {
+fn encode_claims(claims: &ProofClaims<'_>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(80 + claims.context.len());
     bytes.push(1); // version of this layout
     bytes.extend_from_slice(claims.cluster.as_bytes());
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_is_good_for_its_service_peer_and_time_only() {
+    fn mac_is_valid_only_for_its_service_peer_and_time() {
         let secret = ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32]);
         let key = secret.peer_key();
         let claims = ProofClaims {
@@ -172,15 +172,15 @@ mod tests {
             nonce: &[3; 16],
             context: "om.Sessions",
         };
-        let proof = key.prove(&claims);
-        assert!(key.check(&claims, &proof, 1_000_000 + PROOF_SKEW_MAX_MS).is_ok());
-        assert!(key.check(&claims, &proof, 1_000_001 + PROOF_SKEW_MAX_MS).is_err());
-        assert!(key.check(&ProofClaims { context: "scm.Sessions", ..claims }, &proof, 1_000_000).is_err());
-        assert!(key.check(&ProofClaims { role: PeerRole::Om, ..claims }, &proof, 1_000_000).is_err());
-        assert!(key.check(&ProofClaims { peer: &[9; 16], ..claims }, &proof, 1_000_000).is_err());
+        let mac = key.prove(&claims);
+        assert!(key.check(&claims, &mac, 1_000_000 + PROOF_SKEW_MAX_MS).is_ok());
+        assert!(key.check(&claims, &mac, 1_000_001 + PROOF_SKEW_MAX_MS).is_err());
+        assert!(key.check(&ProofClaims { context: "scm.Sessions", ..claims }, &mac, 1_000_000).is_err());
+        assert!(key.check(&ProofClaims { role: PeerRole::Om, ..claims }, &mac, 1_000_000).is_err());
+        assert!(key.check(&ProofClaims { peer: &[9; 16], ..claims }, &mac, 1_000_000).is_err());
         assert!(key.check(&claims, &[], 1_000_000).is_err());
         let other = ClusterSecret::new(ClusterId::from_bytes([9; 16]), [7; 32]);
-        assert!(other.peer_key().check(&claims, &proof, 1_000_000).is_err());
+        assert!(other.peer_key().check(&claims, &mac, 1_000_000).is_err());
         assert_ne!(secret.derive(b"a"), secret.derive(b"b"));
         assert!(!format!("{secret:?}").contains("07"), "debug output must not contain the secret");
     }

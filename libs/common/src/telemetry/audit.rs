@@ -55,7 +55,7 @@ pub fn audit(record: &Record<'_>) {
         let (result, reason) = record.result();
         tracing::info!(
             target: "audit",
-            role = record.role, user = record.who, op = record.op, resource = %Plain(record.resource),
+            role = record.role, user = record.who, op = record.op, resource = %Escaped(record.resource),
             result, reason, request_id = record.request_id
         );
     }
@@ -91,9 +91,9 @@ impl Record<'_> {
 }
 
 /// Displays a value with control characters escaped.
-struct Plain<'a>(&'a dyn fmt::Display);
+struct Escaped<'a>(&'a dyn fmt::Display);
 
-impl fmt::Display for Plain<'_> {
+impl fmt::Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
         write!(text, "{}", self.0)?;
@@ -125,14 +125,14 @@ mod tests {
 
     use super::*;
 
-    fn check(record: &Record<'_>, expected: &str) {
+    fn assert_line(record: &Record<'_>, expected: &str) {
         let mut line = String::new();
         record.write(&mut line, 1_769_860_800_007);
         assert_eq!(line, format!("2026-01-31T12:00:00.007Z {expected}\n"));
     }
 
     #[test]
-    fn lines_cannot_be_forged_by_names() {
+    fn crafted_names_cannot_forge_lines() {
         let record = Record {
             role: "om",
             who: "alice",
@@ -141,7 +141,10 @@ mod tests {
             outcome: Outcome::Success,
             request_id: "4f1c",
         };
-        check(&record, "role=om user=alice op=CREATE_KEY resource=/s3v/photos/cat.jpg result=SUCCESS request_id=4f1c");
+        assert_line(
+            &record,
+            "role=om user=alice op=CREATE_KEY resource=/s3v/photos/cat.jpg result=SUCCESS request_id=4f1c",
+        );
         let error = Error::new(crate::ErrorCode::Unauthenticated, "wrong signature");
         let denied = Record {
             who: "",
@@ -150,7 +153,7 @@ mod tests {
             request_id: "-",
             ..record
         };
-        check(
+        assert_line(
             &denied,
             "role=om user=- op=CREATE_KEY resource=\"/a b\\n2026 role=om \\\"x\\\" result=SUCCESS\\u{202e}\" \
              result=UNAUTHENTICATED reason=\"wrong signature\" request_id=\"-\"",
@@ -158,9 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn lines_reach_the_file_soon_and_in_order() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit.log");
+    fn writes_lines_promptly_and_in_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit.log");
         audit_file::start(RotatingFile::open(&path, 4).unwrap());
         let write = |n: u32| {
             let (resource, outcome) = (format!("/{n}"), Outcome::Success);

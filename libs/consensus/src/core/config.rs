@@ -52,7 +52,7 @@ pub enum ConfigError {
 
 impl Config {
     /// Returns the default configuration, which suits members on a local network.
-    pub fn of(id: MemberId, seed: u64) -> Self {
+    pub fn new(id: MemberId, seed: u64) -> Self {
         Self {
             id,
             election_timeout: Duration::from_millis(600),
@@ -75,13 +75,13 @@ impl Config {
         if self.heartbeat_interval.is_zero() || self.heartbeat_interval * 3 > self.election_timeout {
             return Err(ConfigError::Heartbeat { heartbeat: self.heartbeat_interval, election: self.election_timeout });
         }
-        let bounds = [
+        let limits = [
             ("append_bytes_max", self.append_bytes_max),
             ("inflight_appends_max", self.inflight_appends_max),
             ("uncommitted_bytes_max", self.uncommitted_bytes_max),
             ("reads_max", self.reads_max),
         ];
-        match bounds.iter().find(|(_, bound)| *bound == 0) {
+        match limits.iter().find(|(_, limit)| *limit == 0) {
             Some((name, _)) => Err(ConfigError::Zero(name)),
             None => Ok(()),
         }
@@ -93,11 +93,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_cannot_work_are_named() {
-        assert_eq!(Config::of(MemberId(1), 0).validate(), Ok(()));
-        let slow = Config { heartbeat_interval: Duration::from_millis(400), ..Config::of(MemberId(1), 0) };
+    fn validation_names_the_invalid_setting() {
+        assert_eq!(Config::new(MemberId(1), 0).validate(), Ok(()));
+        let slow = Config { heartbeat_interval: Duration::from_millis(400), ..Config::new(MemberId(1), 0) };
         assert!(slow.validate().unwrap_err().to_string().contains("400ms"));
-        let none = Config { reads_max: 0, ..Config::of(MemberId(1), 0) };
-        assert_eq!(none.validate(), Err(ConfigError::Zero("reads_max")));
+        let no_reads = Config { reads_max: 0, ..Config::new(MemberId(1), 0) };
+        assert_eq!(no_reads.validate(), Err(ConfigError::Zero("reads_max")));
     }
 }

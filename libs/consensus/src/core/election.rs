@@ -17,126 +17,130 @@ use super::state::{Candidate, Follower, Stage, State};
 
 impl Raft {
     /// Sets the election deadline to a random time between one and two election timeouts from now.
-    pub(super) fn put_off_election(&mut self) {
+    pub(super) fn reset_election_timer(&mut self) {
         let timeout = self.config.election_timeout;
-        let extra = timeout.mul_f64((self.draw() >> 11) as f64 / (1u64 << 53) as f64);
-        self.election_due = self.now + timeout + extra;
+        let jitter = timeout.mul_f64((self.next_random() >> 11) as f64 / (1u64 << 53) as f64);
+        self.election_deadline = self.now + timeout + jitter;
     }
 
     /// Returns whether this member must assume that a leader is alive. That is the case if it recently heard from a
     /// leader, if it has just restarted and may have forgotten such contact, or if it is the leader itself, which would
     /// have stepped down without a quorum.
-    pub(super) fn hears_leader(&self) -> bool {
-        if self.now < self.votes_from {
+    pub(super) fn has_live_leader(&self) -> bool {
+        if self.now < self.no_votes_until {
             return true;
         }
         match &self.state {
             State::Leader(_) => true,
-            State::Follower(Follower { leader: Some((_, heard)) }) => self.now < *heard + self.config.election_timeout,
+            State::Follower(Follower { leader: Some((_, last_contact)) }) => {
+                self.now < *last_contact + self.config.election_timeout
+            }
             State::Follower(_) | State::Candidate(_) => false,
         }
     }
 
     /// Handles an election timeout by starting a pre-vote. A sole voter skips the pre-vote.
-    pub(super) fn seek_election(&mut self) {
-        if let State::Candidate(Candidate { stage: Stage::Vote { own_vote_in }, .. }) = &self.state
-            && *own_vote_in > self.output_durable
+    pub(super) fn start_pre_vote(&mut self) {
+        if let State::Candidate(Candidate { stage: Stage::Vote { own_vote_output: own_vote_in }, .. }) = &self.state
+            && *own_vote_in > self.durable_output
         {
             // Persisting the vote takes longer than the election timeout. A new term would only restart that wait.
-            return self.put_off_election();
+            return self.reset_election_timer();
         }
-        if self.members.latest().1.is_sole_voter(self.config.id) {
+        if self.memberships.latest().1.is_sole_voter(self.config.id) {
             return self.campaign(false);
         }
-        self.put_off_election();
-        self.lose_forwarded_reads();
-        if !self.may_support(self.log.last()) {
-            return self.follow(self.hard.term, None);
+        self.reset_election_timer();
+        self.fail_forwarded_reads();
+        if !self.may_vote_for(self.log.last()) {
+            return self.become_follower(self.hard_state.term, None);
         }
         let votes = BTreeMap::from([(self.config.id, true)]);
         self.state = State::Candidate(Candidate { stage: Stage::PreVote, votes });
         let last = self.log.last();
         for to in self.other_voters() {
-            self.send_in(self.hard.term.next(), to, Body::PreVote { last });
+            self.send_with_term(self.hard_state.term.next(), to, Body::PreVote { last });
         }
     }
 
     /// Starts a new term and requests votes for it.
     pub(super) fn campaign(&mut self, transfer: bool) {
         self.skip_unknown_terms();
-        let term = self.hard.term.next();
-        self.follow(term, None);
-        self.hard.vote = Some(self.config.id);
+        let term = self.hard_state.term.next();
+        self.become_follower(term, None);
+        self.hard_state.vote = Some(self.config.id);
         // The candidate counts its own vote and requests other votes only after its vote is durable. Otherwise it could
         // restart without the vote and vote for another member in the same term.
-        let own_vote_in = self.output_last + 1;
-        self.state = State::Candidate(Candidate { stage: Stage::Vote { own_vote_in }, votes: BTreeMap::new() });
+        let own_vote_output = self.last_output + 1;
+        self.state = State::Candidate(Candidate { stage: Stage::Vote { own_vote_output }, votes: BTreeMap::new() });
         let last = self.log.last();
         for to in self.other_voters() {
-            self.send_durable(to, Body::Vote { last, transfer });
+            self.send_when_durable(to, Body::RequestVote { last, transfer });
         }
     }
 
     /// Becomes a follower in the current term or a later one.
-    pub(super) fn follow(&mut self, term: Term, leader: Option<MemberId>) {
-        assert!(term >= self.hard.term, "the term must not decrease");
-        if term > self.hard.term {
-            self.hard = super::HardState { term, vote: None };
-            self.hard_unsaved = true;
+    pub(super) fn become_follower(&mut self, term: Term, leader: Option<MemberId>) {
+        assert!(term >= self.hard_state.term, "the term must not decrease");
+        if term > self.hard_state.term {
+            self.hard_state = super::HardState { term, vote: None };
+            self.hard_state_unsaved = true;
             // The deferred messages belong to the previous term.
-            self.held.clear();
+            self.deferred_messages.clear();
             self.guard.verified = Index::ZERO;
         }
-        self.lose_forwarded_reads();
+        self.fail_forwarded_reads();
         let leader = leader.map(|leader| (leader, self.now));
-        let before = std::mem::replace(&mut self.state, State::Follower(Follower { leader }));
-        if let State::Leader(lead) = before {
-            let lost = lead.reads.into_ids().map(|id| super::ReadDone { id, index: None });
-            self.reads_done.extend(lost);
+        let previous_state = std::mem::replace(&mut self.state, State::Follower(Follower { leader }));
+        if let State::Leader(lead) = previous_state {
+            let failed = lead.reads.into_local_ids().map(|id| super::ReadOutcome { id, index: None });
+            self.finished_reads.extend(failed);
         }
-        self.put_off_election();
+        self.reset_election_timer();
     }
 
     fn other_voters(&self) -> Vec<MemberId> {
-        let own = self.config.id;
-        self.members.latest().1.voters().iter().copied().filter(|voter| *voter != own).collect()
+        let own_id = self.config.id;
+        self.memberships.latest().1.voters().iter().copied().filter(|voter| *voter != own_id).collect()
     }
 
     pub(super) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: EntryId) {
-        let is_eligible = !self.hears_leader() && last >= self.log.last() && self.may_support(last);
+        let is_eligible = !self.has_live_leader() && last >= self.log.last() && self.may_vote_for(last);
         if is_eligible {
             self.skip_unknown_terms();
         }
-        let free = term > self.hard.term || (term == self.hard.term && self.hard.vote.is_none_or(|vote| vote == from));
-        if free && is_eligible && term > self.guard.spent {
-            self.send_in(term, from, Body::PreVoteReply { granted: true });
+        let can_vote = term > self.hard_state.term
+            || (term == self.hard_state.term && self.hard_state.vote.is_none_or(|vote| vote == from));
+        if can_vote && is_eligible && term > self.guard.maybe_voted_term {
+            self.send_with_term(term, from, Body::PreVoteReply { granted: true });
         } else {
             self.send(from, Body::PreVoteReply { granted: false });
         }
     }
 
     pub(super) fn on_pre_vote_granted(&mut self, from: MemberId, term: Term) {
-        if term != self.hard.term.next() {
+        if term != self.hard_state.term.next() {
             return;
         }
         let State::Candidate(Candidate { stage: Stage::PreVote, votes }) = &mut self.state else { return };
         votes.insert(from, true);
-        if self.members.latest().1.is_quorum(votes.keys().copied()) {
+        if self.memberships.latest().1.is_quorum(votes.keys().copied()) {
             self.campaign(false);
         }
     }
 
     pub(super) fn on_vote(&mut self, from: MemberId, last: EntryId) {
-        let free = self.hard.vote.map_or(self.hard.term > self.guard.spent, |vote| vote == from);
-        if !free || last < self.log.last() || !self.may_support(last) {
+        let can_vote =
+            self.hard_state.vote.map_or(self.hard_state.term > self.guard.maybe_voted_term, |vote| vote == from);
+        if !can_vote || last < self.log.last() || !self.may_vote_for(last) {
             return self.send(from, Body::VoteReply { granted: false });
         }
-        if self.hard.vote.is_none() {
-            self.hard.vote = Some(from);
-            self.hard_unsaved = true;
-            self.put_off_election();
+        if self.hard_state.vote.is_none() {
+            self.hard_state.vote = Some(from);
+            self.hard_state_unsaved = true;
+            self.reset_election_timer();
         }
-        self.send_durable(from, Body::VoteReply { granted: true });
+        self.send_when_durable(from, Body::VoteReply { granted: true });
     }
 
     pub(super) fn on_vote_reply(&mut self, from: MemberId, granted: bool) {
@@ -147,26 +151,31 @@ impl Raft {
 
     /// Counts the candidate's vote for itself, once that vote is durable.
     pub(super) fn count_own_vote(&mut self) {
-        let State::Candidate(Candidate { stage: Stage::Vote { own_vote_in }, votes }) = &mut self.state else { return };
-        if *own_vote_in <= self.output_durable && votes.insert(self.config.id, true).is_none() {
+        let State::Candidate(Candidate { stage: Stage::Vote { own_vote_output: own_vote_in }, votes }) =
+            &mut self.state
+        else {
+            return;
+        };
+        if *own_vote_in <= self.durable_output && votes.insert(self.config.id, true).is_none() {
             self.count_votes();
         }
     }
 
     fn count_votes(&mut self) {
         let State::Candidate(Candidate { votes, .. }) = &self.state else { return };
-        let members = &self.members.latest().1;
-        let of = |kind| votes.iter().filter(move |(_, granted)| **granted == kind).map(|(voter, _)| *voter);
-        if members.is_quorum(of(true)) {
-            self.start_leading();
-        } else if members.is_quorum(of(false)) {
-            self.follow(self.hard.term, None);
+        let members = &self.memberships.latest().1;
+        let voters_with =
+            |outcome| votes.iter().filter(move |(_, granted)| **granted == outcome).map(|(voter, _)| *voter);
+        if members.is_quorum(voters_with(true)) {
+            self.become_leader();
+        } else if members.is_quorum(voters_with(false)) {
+            self.become_follower(self.hard_state.term, None);
         }
     }
 
     /// Handles the leader's request to start an election for a leadership transfer.
     pub(super) fn on_timeout_now(&mut self, from: MemberId) {
-        if self.state.leader() == Some(from) && self.may_lead() {
+        if self.state.leader() == Some(from) && self.may_campaign() {
             self.campaign(true);
         }
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::id::EntryId;
-use super::membership::{Malformed, Membership};
+use super::membership::{Membership, MembershipError};
 
 /// An entry of the Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,7 +42,7 @@ pub enum PayloadError {
     Layout(usize),
     /// A membership entry is invalid.
     #[error("invalid membership entry: {0}")]
-    Members(#[from] Malformed),
+    Members(#[from] MembershipError),
 }
 
 impl Payload {
@@ -104,7 +104,7 @@ mod tests {
     use crate::core::id::MemberId;
 
     #[test]
-    fn payloads_survive_their_stored_form() {
+    fn payloads_round_trip() {
         let members = Membership::new([MemberId(1), MemberId(7)], [MemberId(u64::MAX)]).unwrap();
         let data = Payload::Data(Bytes::from_static(b"rows"));
         for payload in [Payload::Noop, Payload::Members(members), data, Payload::Layout(7)] {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_payloads_are_refused() {
+    fn rejects_invalid_payloads() {
         assert_eq!(Payload::decode(4, Bytes::new()), Err(PayloadError::Kind(4)));
         assert_eq!(Payload::decode(3, Bytes::new()), Err(PayloadError::Layout(0)));
         assert_eq!(Payload::decode(0, Bytes::from_static(b"x")), Err(PayloadError::Noop(1)));

@@ -17,7 +17,7 @@ pub enum StartError {
 
 /// The reason why a request was rejected. A rejected request changes nothing and never takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum RequestError {
     /// Only the leader can serve the request.
     #[error("this member is not the leader; the leader is {leader:?}")]
     NotLeader {
@@ -34,7 +34,7 @@ pub enum Refused {
     #[error(
         "too many uncommitted proposals: {bytes} bytes are waiting for a quorum and the maximum is {max}; retry later"
     )]
-    Uncommitted {
+    TooManyUncommittedBytes {
         /// Bytes that are proposed but not yet committed.
         bytes: usize,
         /// The configured maximum in bytes.
@@ -42,7 +42,7 @@ pub enum Refused {
     },
     /// The read barrier would exceed [`super::Config::reads_max`].
     #[error("the maximum of {max} reads are already waiting for a quorum; retry later")]
-    Reads {
+    TooManyReads {
         /// The configured maximum.
         max: usize,
     },
@@ -54,7 +54,7 @@ pub enum Refused {
     },
     /// A leader may not change the membership until it has committed an entry of its own term.
     #[error("the leader's first entry {noop} is not committed yet; retry later")]
-    TermUnconfirmed {
+    NoopUncommitted {
         /// The index of the no-op entry at the start of the leader's term.
         noop: Index,
     },
@@ -63,12 +63,12 @@ pub enum Refused {
     #[error(
         "invalid membership change: the member is unknown, already present or the last voter, or the group is full"
     )]
-    Senseless,
+    InvalidChange,
     /// The learner is too far behind to be promoted. As a voter it could delay every commit.
     #[error(
         "cannot promote member {member}: it has replicated the log up to entry {matched} of {last}; let it catch up"
     )]
-    Behind {
+    LearnerBehind {
         /// The learner to promote.
         member: MemberId,
         /// The learner's match index.

@@ -9,7 +9,7 @@ pub struct MemberId(pub u64);
 
 impl MemberId {
     /// Derives the member ID from the identity of a data directory.
-    pub fn of(identity: ozone_common::id::ClientId) -> Self {
+    pub fn from_identity(identity: ozone_common::id::ClientId) -> Self {
         let (first, _) = identity.as_bytes().split_first_chunk::<8>().expect("an identity has 16 bytes");
         // The ID 0 is reserved to mean "no member".
         Self(u64::from_be_bytes(*first).max(1))

@@ -18,7 +18,7 @@ pub enum Violation {
         "index order violated: member {member} has compacted {cut}, applied {applied}, committed {commit}, \
          persisted {persisted}, last {last}"
     )]
-    OwnOrder {
+    IndexOrder {
         /// The member that violates the order.
         member: MemberId,
         /// The last compacted index.
@@ -87,42 +87,42 @@ pub enum Violation {
 ///
 /// # Errors
 /// [`Violation::IndexOrder`] if the indexes are out of order.
-pub fn own_order(raft: &Raft) -> Result<(), Violation> {
-    let (cut, applied, commit) = (raft.log.cut().index, raft.given_out, raft.commit);
+pub fn index_order(raft: &Raft) -> Result<(), Violation> {
+    let (compacted, applied, commit) = (raft.log.compacted().index, raft.last_applied, raft.commit);
     let (persisted, last) = (raft.log.persisted(), raft.log.last().index);
-    if cut <= applied && applied <= persisted && persisted <= last && applied <= commit && commit <= last {
+    if compacted <= applied && applied <= persisted && persisted <= last && applied <= commit && commit <= last {
         return Ok(());
     }
-    Err(Violation::OwnOrder { member: raft.config.id, cut, applied, commit, persisted, last })
+    Err(Violation::IndexOrder { member: raft.config.id, cut: compacted, applied, commit, persisted, last })
 }
 
 /// Checks log matching: if two logs contain an entry with the same index and term, they are identical up to that entry.
 ///
 /// # Errors
 /// [`Violation::LogMatching`] if the logs differ before an entry on which they agree.
-pub fn log_matching(one: &Raft, two: &Raft) -> Result<(), Violation> {
-    let from = one.log.cut().index.max(two.log.cut().index);
-    let to = one.log.last().index.min(two.log.last().index);
+pub fn log_matching(first: &Raft, second: &Raft) -> Result<(), Violation> {
+    let from = first.log.compacted().index.max(second.log.compacted().index);
+    let to = first.log.last().index.min(second.log.last().index);
     // Terms are constant between term boundaries, so comparing the indexes around each boundary is enough.
-    let starts = one.log.term_starts().chain(two.log.term_starts());
-    let mut places: Vec<Index> = starts.flat_map(|start| [start.previous(), start]).chain([from, to]).collect();
-    places.retain(|place| (from..=to).contains(place));
-    places.sort_unstable();
-    let same = |place: &&Index| one.log.term_at(**place) == two.log.term_at(**place);
-    let Some(agree) = places.iter().rev().find(same).copied() else { return Ok(()) };
-    match places.iter().find(|place| **place < agree && !same(place)).copied() {
+    let starts = first.log.term_starts().chain(second.log.term_starts());
+    let mut indexes: Vec<Index> = starts.flat_map(|start| [start.previous(), start]).chain([from, to]).collect();
+    indexes.retain(|index| (from..=to).contains(index));
+    indexes.sort_unstable();
+    let same_term = |index: &&Index| first.log.term_at(**index) == second.log.term_at(**index);
+    let Some(agree) = indexes.iter().rev().find(same_term).copied() else { return Ok(()) };
+    match indexes.iter().find(|index| **index < agree && !same_term(index)).copied() {
         None => Ok(()),
-        Some(differ) => Err(Violation::LogMatching { one: one.config.id, two: two.config.id, agree, differ }),
+        Some(differ) => Err(Violation::LogMatching { one: first.config.id, two: second.config.id, agree, differ }),
     }
 }
 
 /// Records the leaders and committed entries observed in a group, and checks each new state against them.
 #[derive(Debug, Default)]
-pub struct Record {
+pub struct SafetyChecker {
     leaders: BTreeMap<Term, MemberId>,
     committed: BTreeMap<Index, Committed>,
     /// The highest commit index that has been checked for each member.
-    looked_at: BTreeMap<MemberId, Index>,
+    checked_commit: BTreeMap<MemberId, Index>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -130,16 +130,16 @@ struct Committed {
     term: Term,
     /// The term of the leader that committed the entry. All members are checked after each step, so this is the term of
     /// the member on which the commit was first observed.
-    by: Term,
+    commit_term: Term,
 }
 
-impl Record {
+impl SafetyChecker {
     /// Checks all safety properties after a step of the member `changed`. `others` are the remaining members.
     ///
     /// # Errors
     /// Returns the first violation found.
     pub fn check(&mut self, changed: &Raft, others: &[&Raft]) -> Result<(), Violation> {
-        own_order(changed)?;
+        index_order(changed)?;
         for other in others {
             log_matching(changed, other)?;
         }
@@ -167,12 +167,12 @@ impl Record {
     /// [`Violation::LeaderCompleteness`] if the leader lacks the entry.
     fn leader_completeness(&self, raft: &Raft, index: Index, entry: Committed) -> Result<(), Violation> {
         let Role::Leader { term, .. } = raft.role() else { return Ok(()) };
-        let has = index < raft.log.cut().index || raft.log.term_at(index) == Some(entry.term);
-        if entry.by >= term || has {
+        let has_entry = index < raft.log.compacted().index || raft.log.term_at(index) == Some(entry.term);
+        if entry.commit_term >= term || has_entry {
             return Ok(());
         }
-        let lacking = EntryId { term: entry.term, index };
-        Err(Violation::LeaderCompleteness { leader: raft.config.id, term, entry: lacking, by: entry.by })
+        let missing = EntryId { term: entry.term, index };
+        Err(Violation::LeaderCompleteness { leader: raft.config.id, term, entry: missing, by: entry.commit_term })
     }
 
     /// Checks state machine safety: each entry that this member has committed equals the entry that any member has ever
@@ -181,10 +181,10 @@ impl Record {
     /// # Errors
     /// Returns the violation if the entries differ, or if a leader in `others` lacks a newly committed entry.
     pub fn state_machine_safety(&mut self, raft: &Raft, others: &[&Raft]) -> Result<(), Violation> {
-        let looked_at = self.looked_at.entry(raft.config.id).or_default();
+        let checked_commit = self.checked_commit.entry(raft.config.id).or_default();
         // The entries that a snapshot covers were already checked on another member.
-        let from = (*looked_at).max(raft.log.cut().index.previous()).next();
-        *looked_at = raft.commit;
+        let from = (*checked_commit).max(raft.log.compacted().index.previous()).next();
+        *checked_commit = raft.commit;
         for index in (from.0..=raft.commit.0).map(Index) {
             let now = raft.log.term_at(index);
             match (self.committed.get(&index).copied(), now) {
@@ -193,7 +193,7 @@ impl Record {
                     return Err(Violation::StateMachineSafety { index, before: seen.term, member, now });
                 }
                 (None, Some(term)) => {
-                    let entry = Committed { term, by: raft.hard.term };
+                    let entry = Committed { term, commit_term: raft.hard_state.term };
                     self.committed.insert(index, entry);
                     others.iter().try_for_each(|other| self.leader_completeness(other, index, entry))?;
                 }

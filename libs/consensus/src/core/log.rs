@@ -35,33 +35,33 @@ pub trait ReadLog {
 
 /// The terms of all entries after the compaction point.
 #[derive(Clone, Debug)]
-pub(super) struct Terms {
-    cut: EntryId,
+pub(super) struct LogTerms {
+    compacted: EntryId,
     last: Index,
     /// The first index of each term that starts after the compaction point, in ascending order.
     spans: Vec<(Index, Term)>,
 }
 
-impl Terms {
-    pub(super) fn new(cut: EntryId) -> Self {
-        Self { cut, last: cut.index, spans: Vec::new() }
+impl LogTerms {
+    pub(super) fn new(compacted: EntryId) -> Self {
+        Self { compacted, last: compacted.index, spans: Vec::new() }
     }
 
-    pub(super) fn cut(&self) -> EntryId {
-        self.cut
+    pub(super) fn compacted(&self) -> EntryId {
+        self.compacted
     }
 
     pub(super) fn last(&self) -> EntryId {
-        EntryId { term: self.spans.last().map_or(self.cut.term, |(_, term)| *term), index: self.last }
+        EntryId { term: self.spans.last().map_or(self.compacted.term, |(_, term)| *term), index: self.last }
     }
 
     /// Returns the term at `index`, or `None` if `index` is before the compaction point or after the last entry.
     pub(super) fn at(&self, index: Index) -> Option<Term> {
-        if index < self.cut.index || index > self.last {
+        if index < self.compacted.index || index > self.last {
             return None;
         }
-        let begun = self.spans.partition_point(|(first, _)| *first <= index);
-        Some(if begun == 0 { self.cut.term } else { self.spans[begun - 1].1 })
+        let spans_started = self.spans.partition_point(|(first, _)| *first <= index);
+        Some(if spans_started == 0 { self.compacted.term } else { self.spans[spans_started - 1].1 })
     }
 
     /// Returns the last entry whose index and term are both at most those of `id`.
@@ -76,8 +76,12 @@ impl Terms {
                 Some(term) if term <= id.term => return EntryId { term, index },
                 Some(_) => {
                     // Skip the whole span, because all of its entries have the same later term.
-                    let begun = self.spans.partition_point(|(first, _)| *first <= index);
-                    index = if begun == 0 { self.cut.index.previous() } else { self.spans[begun - 1].0.previous() };
+                    let spans_started = self.spans.partition_point(|(first, _)| *first <= index);
+                    index = if spans_started == 0 {
+                        self.compacted.index.previous()
+                    } else {
+                        self.spans[spans_started - 1].0.previous()
+                    };
                 }
             }
         }
@@ -85,46 +89,46 @@ impl Terms {
 
     pub(super) fn push(&mut self, id: EntryId) {
         assert_eq!(id.index, self.last.next(), "log indexes must be contiguous");
-        let before = self.last().term;
-        assert!(id.term >= before, "terms must not decrease: {} follows {before}", id.term);
-        if id.term > before {
+        let previous_term = self.last().term;
+        assert!(id.term >= previous_term, "terms must not decrease: {} follows {previous_term}", id.term);
+        if id.term > previous_term {
             self.spans.push((id.index, id.term));
         }
         self.last = id.index;
     }
 
     pub(super) fn truncate_from(&mut self, from: Index) {
-        assert!(from > self.cut.index, "compacted entries are committed and must not be truncated");
+        assert!(from > self.compacted.index, "compacted entries are committed and must not be truncated");
         let kept = self.spans.partition_point(|(first, _)| *first < from);
         self.spans.truncate(kept);
         self.last = self.last.min(from.previous());
     }
 
-    pub(super) fn cut_to(&mut self, index: Index) {
+    pub(super) fn compact_to(&mut self, index: Index) {
         let Some(term) = self.at(index) else { return };
-        let begun = self.spans.partition_point(|(first, _)| *first <= index);
-        self.spans.drain(..begun);
-        self.cut = EntryId { term, index };
+        let spans_started = self.spans.partition_point(|(first, _)| *first <= index);
+        self.spans.drain(..spans_started);
+        self.compacted = EntryId { term, index };
     }
 }
 
 /// The in-memory part of the log. The module documentation describes its regions and invariants.
 #[derive(Debug)]
 pub(super) struct Log {
-    terms: Terms,
+    terms: LogTerms,
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     cache_bytes_max: usize,
     persisted: Index,
     /// The last index that an output has passed to the driver for writing.
-    handed: Index,
+    submitted: Index,
     /// The outputs that are being written, each with its number and the last index that it makes durable.
-    writing: VecDeque<(u64, Index)>,
+    pending_writes: VecDeque<(u64, Index)>,
 }
 
 impl Log {
     /// Creates the log from the terms restored at startup. All restored entries are persisted.
-    pub(super) fn restored(terms: Terms, cache_bytes_max: usize) -> Self {
+    pub(super) fn restored(terms: LogTerms, cache_bytes_max: usize) -> Self {
         let last = terms.last().index;
         Self {
             terms,
@@ -132,8 +136,8 @@ impl Log {
             cache_bytes: 0,
             cache_bytes_max,
             persisted: last,
-            handed: last,
-            writing: VecDeque::new(),
+            submitted: last,
+            pending_writes: VecDeque::new(),
         }
     }
 
@@ -141,8 +145,8 @@ impl Log {
         self.terms.last()
     }
 
-    pub(super) fn cut(&self) -> EntryId {
-        self.terms.cut()
+    pub(super) fn compacted(&self) -> EntryId {
+        self.terms.compacted()
     }
 
     pub(super) fn persisted(&self) -> Index {
@@ -179,59 +183,59 @@ impl Log {
         while self.cache.back().is_some_and(|entry| entry.id.index >= from) {
             self.pop_back();
         }
-        self.limit_to(from.previous());
+        self.discard_writes_after(from.previous());
     }
 
     /// Stops counting entries after `index` as persisted or submitted, even if a pending write of them completes later.
-    fn limit_to(&mut self, index: Index) {
+    fn discard_writes_after(&mut self, index: Index) {
         self.persisted = self.persisted.min(index);
-        self.handed = self.handed.min(index);
-        for (_, covered) in &mut self.writing {
+        self.submitted = self.submitted.min(index);
+        for (_, covered) in &mut self.pending_writes {
             *covered = (*covered).min(index);
         }
     }
 
     /// Replaces the whole log with a snapshot.
     pub(super) fn reset_to(&mut self, snapshot: EntryId) {
-        self.terms = Terms::new(snapshot);
+        self.terms = LogTerms::new(snapshot);
         self.cache.clear();
         self.cache_bytes = 0;
-        self.limit_to(snapshot.index);
+        self.discard_writes_after(snapshot.index);
         self.persisted = snapshot.index;
-        self.handed = snapshot.index;
+        self.submitted = snapshot.index;
     }
 
     /// Drops the terms and cached entries up to `index`, which must be persisted.
-    pub(super) fn cut_to(&mut self, index: Index) {
-        self.terms.cut_to(index);
+    pub(super) fn compact_to(&mut self, index: Index) {
+        self.terms.compact_to(index);
         while self.cache.front().is_some_and(|entry| entry.id.index <= index) {
             self.pop_front();
         }
     }
 
     pub(super) fn has_unsaved(&self) -> bool {
-        self.handed < self.last().index
+        self.submitted < self.last().index
     }
 
     /// Takes the entries that no output has contained yet.
     pub(super) fn take_unsaved(&mut self) -> Vec<Entry> {
-        let from = self.handed.next();
-        self.handed = self.last().index;
-        self.cached(from, self.handed, usize::MAX)
+        let from = self.submitted.next();
+        self.submitted = self.last().index;
+        self.read_cached(from, self.submitted, usize::MAX)
     }
 
     /// Records that the driver is writing output `number`, which covers all entries submitted so far.
-    pub(super) fn being_written(&mut self, number: u64) {
-        self.writing.push_back((number, self.handed));
+    pub(super) fn start_write(&mut self, number: u64) {
+        self.pending_writes.push_back((number, self.submitted));
     }
 
     /// Records that all outputs up to and including `number` are durable, and trims the cache to its limit.
-    pub(super) fn written(&mut self, number: u64) {
-        while let Some((first, covered)) = self.writing.front().copied() {
-            if first > number {
+    pub(super) fn finish_write(&mut self, number: u64) {
+        while let Some((output, covered)) = self.pending_writes.front().copied() {
+            if output > number {
                 break;
             }
-            self.writing.pop_front();
+            self.pending_writes.pop_front();
             self.persisted = self.persisted.max(covered);
         }
         while self.cache_bytes > self.cache_bytes_max
@@ -251,11 +255,11 @@ impl Log {
         disk: &L,
     ) -> Result<Vec<Entry>, L::Error> {
         assert!(
-            from > self.cut().index && from <= to && to <= self.last().index,
+            from > self.compacted().index && from <= to && to <= self.last().index,
             "entries {from} to {to} must be in the log"
         );
         match self.cache.front() {
-            Some(first) if first.id.index <= from => Ok(self.cached(from, to, bytes_max)),
+            Some(first) if first.id.index <= from => Ok(self.read_cached(from, to, bytes_max)),
             first => {
                 let to = first.map_or(to, |first| to.min(first.id.index.previous()));
                 let entries = disk.read(from, to, bytes_max)?;
@@ -264,14 +268,14 @@ impl Log {
                         && entries.iter().zip(from.0..=to.0).all(|(entry, index)| entry.id.index.0 == index),
                     "reading entries {from} to {to} must return a non-empty prefix without gaps"
                 );
-                let right = entries.iter().all(|entry| self.contains(entry.id));
-                assert!(right, "entries {from} to {to} must have the terms with which they were written");
+                let terms_match = entries.iter().all(|entry| self.contains(entry.id));
+                assert!(terms_match, "entries {from} to {to} must have the terms with which they were written");
                 Ok(entries)
             }
         }
     }
 
-    fn cached(&self, from: Index, to: Index, bytes_max: usize) -> Vec<Entry> {
+    fn read_cached(&self, from: Index, to: Index, bytes_max: usize) -> Vec<Entry> {
         let Some(first) = self.cache.front().map(|entry| entry.id.index) else { return Vec::new() };
         let mut bytes = 0;
         let skip = (from.0 - first.0) as usize;

@@ -26,13 +26,13 @@ pub struct Membership {
 
 /// An invalid membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub enum MembershipError {
     /// The membership has no voter, so no leader could be elected.
     #[error("a group needs at least one voter")]
     NoVoter,
     /// A member is both a voter and a learner.
     #[error("member {0} is both voter and learner; it must be one of them")]
-    Twice(MemberId),
+    VoterAndLearner(MemberId),
     /// The number of members exceeds [`MEMBERS_MAX`].
     #[error("a group of {0} members exceeds the maximum of 15")]
     TooMany(usize),
@@ -67,17 +67,17 @@ impl Membership {
     pub fn new(
         voters: impl IntoIterator<Item = MemberId>,
         learners: impl IntoIterator<Item = MemberId>,
-    ) -> Result<Self, Malformed> {
+    ) -> Result<Self, MembershipError> {
         let members = Self { voters: voters.into_iter().collect(), learners: learners.into_iter().collect() };
         if members.voters.is_empty() {
-            return Err(Malformed::NoVoter);
+            return Err(MembershipError::NoVoter);
         }
         if let Some(both) = members.voters.intersection(&members.learners).next() {
-            return Err(Malformed::Twice(*both));
+            return Err(MembershipError::VoterAndLearner(*both));
         }
         let count = members.voters.len() + members.learners.len();
         if count > MEMBERS_MAX {
-            return Err(Malformed::TooMany(count));
+            return Err(MembershipError::TooMany(count));
         }
         Ok(members)
     }
@@ -128,7 +128,7 @@ impl Membership {
 
     /// Returns the membership that results from `change`, or `None` if the change is invalid, for example because it
     /// names an unknown member, removes the last voter or exceeds [`MEMBERS_MAX`].
-    pub fn after(&self, change: Change) -> Option<Self> {
+    pub fn with_change(&self, change: Change) -> Option<Self> {
         let (mut voters, mut learners) = (self.voters.clone(), self.learners.clone());
         let changed = match change {
             Change::AddLearner(member) => !self.contains(member) && learners.insert(member),
@@ -161,15 +161,15 @@ impl Membership {
     ///
     /// # Errors
     /// Fails if the bytes are not the encoding of a valid membership.
-    pub fn decode(mut bytes: &[u8]) -> Result<Self, Malformed> {
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, MembershipError> {
         let len = bytes.len();
         if len < 3 || bytes[0] != 1 {
-            return Err(Malformed::Encoding(len));
+            return Err(MembershipError::Encoding(len));
         }
         let (voters, learners) = (usize::from(bytes[1]), usize::from(bytes[2]));
         bytes.advance(3);
         if bytes.len() != 8 * (voters + learners) {
-            return Err(Malformed::Encoding(len));
+            return Err(MembershipError::Encoding(len));
         }
         let ids: Vec<MemberId> =
             std::iter::repeat_with(|| MemberId(bytes.get_u64_le())).take(voters + learners).collect();
@@ -177,7 +177,7 @@ impl Membership {
         if members.voters.len() + members.learners.len() == ids.len() {
             Ok(members)
         } else {
-            Err(Malformed::Encoding(len))
+            Err(MembershipError::Encoding(len))
         }
     }
 }
@@ -185,9 +185,9 @@ impl Membership {
 /// The memberships in the log, each with the index at which it takes effect. The first is the membership of the latest
 /// snapshot, and the last is the current one.
 #[derive(Debug)]
-pub(super) struct History(Vec<(Index, Membership)>);
+pub(super) struct MembershipHistory(Vec<(Index, Membership)>);
 
-impl History {
+impl MembershipHistory {
     pub(super) fn new(since: Index, members: Membership) -> Self {
         Self(vec![(since, members)])
     }
@@ -204,8 +204,8 @@ impl History {
 
     /// Returns the membership as of the entry at `index`.
     pub(super) fn at(&self, index: Index) -> &Membership {
-        let begun = self.0.partition_point(|(since, _)| *since <= index);
-        &self.0[begun.saturating_sub(1)].1
+        let started = self.0.partition_point(|(since, _)| *since <= index);
+        &self.0[started.saturating_sub(1)].1
     }
 
     /// Records a membership entry that was appended to the log.
@@ -221,9 +221,9 @@ impl History {
     }
 
     /// Drops the memberships that were superseded at or before `index`.
-    pub(super) fn forget_before(&mut self, index: Index) {
-        let begun = self.0.partition_point(|(since, _)| *since <= index);
-        self.0.drain(..begun.saturating_sub(1));
+    pub(super) fn compact_to(&mut self, index: Index) {
+        let started = self.0.partition_point(|(since, _)| *since <= index);
+        self.0.drain(..started.saturating_sub(1));
     }
 }
 
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_is_more_than_half_of_the_voters() {
+    fn quorum_is_a_majority_of_voters() {
         let check = |voters: &[u64], present: &[u64], expected| {
             assert_eq!(
                 group(voters, &[9]).is_quorum(present.iter().map(|id| MemberId(*id))),
@@ -255,45 +255,46 @@ mod tests {
     }
 
     #[test]
-    fn what_a_quorum_reached_agrees_with_counting() {
+    fn reached_by_quorum_agrees_with_is_quorum() {
         for count in 1..=5u64 {
             let members = group(&(1..=count).collect::<Vec<_>>(), &[]);
             for seed in 0..200u64 {
                 let value = |member: MemberId| (member.0 * 7 + seed * 31) % 5;
                 let reached = members.reached_by_quorum(value);
-                let at_least = |bar| members.is_quorum(members.iter().filter(|member| value(*member) >= bar));
+                let at_least =
+                    |threshold| members.is_quorum(members.iter().filter(|member| value(*member) >= threshold));
                 assert!(at_least(reached) && !at_least(reached + 1));
             }
         }
     }
 
     #[test]
-    fn changes_that_make_no_sense_are_none() {
+    fn applies_valid_changes_and_rejects_invalid_ones() {
         let members = group(&[1, 2], &[3]);
-        assert_eq!(members.after(Change::AddLearner(MemberId(2))), None);
-        assert_eq!(members.after(Change::AddLearner(MemberId(4))), Some(group(&[1, 2], &[3, 4])));
-        assert_eq!(members.after(Change::Promote(MemberId(1))), None);
-        assert_eq!(members.after(Change::Promote(MemberId(3))), Some(group(&[1, 2, 3], &[])));
-        assert_eq!(members.after(Change::Demote(MemberId(2))), Some(group(&[1], &[2, 3])));
-        assert_eq!(members.after(Change::Remove(MemberId(5))), None);
-        assert_eq!(group(&[1], &[3]).after(Change::Remove(MemberId(1))), None);
-        assert_eq!(group(&[1], &[3]).after(Change::Demote(MemberId(1))), None);
+        assert_eq!(members.with_change(Change::AddLearner(MemberId(2))), None);
+        assert_eq!(members.with_change(Change::AddLearner(MemberId(4))), Some(group(&[1, 2], &[3, 4])));
+        assert_eq!(members.with_change(Change::Promote(MemberId(1))), None);
+        assert_eq!(members.with_change(Change::Promote(MemberId(3))), Some(group(&[1, 2, 3], &[])));
+        assert_eq!(members.with_change(Change::Demote(MemberId(2))), Some(group(&[1], &[2, 3])));
+        assert_eq!(members.with_change(Change::Remove(MemberId(5))), None);
+        assert_eq!(group(&[1], &[3]).with_change(Change::Remove(MemberId(1))), None);
+        assert_eq!(group(&[1], &[3]).with_change(Change::Demote(MemberId(1))), None);
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_membership() {
+    fn rejects_invalid_encodings() {
         for bytes in
             [&b""[..], b"\x01", b"\x01\x00\x00", b"\x02\x01\x00\x01\x00\x00\x00\x00\x00\x00\x00", b"\x01\x01\x00\x01"]
         {
             assert!(Membership::decode(bytes).is_err(), "{bytes:?}");
         }
-        let twice = [&[1u8, 2, 0][..], &7u64.to_le_bytes(), &7u64.to_le_bytes()].concat();
-        assert_eq!(Membership::decode(&twice), Err(Malformed::Encoding(19)));
+        let duplicate = [&[1u8, 2, 0][..], &7u64.to_le_bytes(), &7u64.to_le_bytes()].concat();
+        assert_eq!(Membership::decode(&duplicate), Err(MembershipError::Encoding(19)));
     }
 
     #[test]
-    fn history_follows_the_log() {
-        let mut history = History::new(Index(5), group(&[1], &[]));
+    fn history_tracks_appends_truncation_and_compaction() {
+        let mut history = MembershipHistory::new(Index(5), group(&[1], &[]));
         history.push(Index(8), group(&[1], &[2]));
         history.push(Index(9), group(&[1, 2], &[]));
         assert_eq!(history.at(Index(5)), &group(&[1], &[]));
@@ -301,7 +302,7 @@ mod tests {
         assert_eq!(history.at(Index(8)), &group(&[1], &[2]));
         history.truncate_from(Index(9));
         assert_eq!(history.latest(), &(Index(8), group(&[1], &[2])));
-        history.forget_before(Index(8));
+        history.compact_to(Index(8));
         assert_eq!(history.at(Index(8)), &group(&[1], &[2]));
         history.truncate_from(Index(3));
         assert_eq!(history.latest().0, Index(8));

@@ -43,7 +43,7 @@ pub enum Body {
         granted: bool,
     },
     /// Requests the receiver's vote in the message's term.
-    Vote {
+    RequestVote {
         /// The candidate's last log entry.
         last: EntryId,
         /// Whether the leader requested this election. If so, a voter may vote even though it is in contact with the
@@ -56,7 +56,7 @@ pub enum Body {
         granted: bool,
     },
     /// Replicates entries from the leader's log.
-    Append {
+    AppendEntries {
         /// The entry that precedes `entries`. The receiver accepts the entries only if its log contains this entry.
         prev: EntryId,
         /// Consecutive entries. Empty if the leader only probes whether the receiver has `prev`.
@@ -65,14 +65,14 @@ pub enum Body {
         commit: Index,
     },
     /// Acknowledges appended entries or an installed snapshot.
-    Appended {
+    AppendAccepted {
         /// The index up to which the sender's log matches the leader's and is persisted.
         matched: Index,
     },
     /// Rejects a [`Body::AppendEntries`] because the sender's log does not contain its `prev` entry.
-    AppendRefused {
+    AppendRejected {
         /// The index of the missing entry.
-        at: Index,
+        prev_index: Index,
         /// The sender's last entry whose index and term are at most those of the missing entry.
         hint: EntryId,
     },
@@ -91,14 +91,14 @@ pub enum Body {
     /// Requests a read index from the leader for the follower's pending read barriers up to `read`.
     ReadIndex {
         /// A random number that identifies this run of the sender, because barrier numbers restart in each run.
-        life: u64,
+        incarnation: u64,
         /// The number of the sender's latest read barrier.
         read: u64,
     },
     /// The reply to [`Body::ReadIndex`].
-    ReadGranted {
+    ReadIndexReply {
         /// The `incarnation` of the request.
-        life: u64,
+        incarnation: u64,
         /// The `read` of the request.
         read: u64,
         /// The read index. Once it is applied, a read sees every write that was acknowledged before the request.
@@ -113,5 +113,5 @@ pub enum Body {
     /// Asks the receiver to start an election immediately, to complete a leadership transfer.
     TimeoutNow,
     /// Informs the receiver that its message had an earlier term than the sender's.
-    Outdated,
+    StaleTerm,
 }

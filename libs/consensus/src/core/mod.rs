@@ -31,7 +31,7 @@ mod config;
 mod election;
 mod entry;
 mod error;
-mod follow;
+mod follower;
 mod id;
 #[cfg(any(test, feature = "test-util"))]
 pub mod invariants;
@@ -53,18 +53,18 @@ use std::time::Duration;
 
 pub use config::{Config, ConfigError};
 pub use entry::{Entry, Payload, PayloadError};
-pub use error::{Refused, StartError};
+pub use error::{RequestError, StartError};
 pub use id::{EntryId, Index, MemberId, Term};
 pub use log::ReadLog;
-pub use membership::{Change, MEMBERS_MAX, Malformed, Membership};
+pub use membership::{Change, MEMBERS_MAX, Membership, MembershipError};
 pub use message::{Body, Envelope, Message};
-pub use output::{Fetch, Output, ReadDone, ReadId, Role};
-pub use restore::{HardState, RestoreError, Restored, SnapshotMark};
+pub use output::{Output, ReadId, ReadOutcome, Role, SnapshotFetch};
+pub use restore::{HardState, RestoreError, RestoredState, SnapshotMark};
 pub use rollback::{Conflict, REPORT_WAIT, Report};
 
 use log::Log;
-use membership::History;
-use read_index::Forwarded;
+use membership::MembershipHistory;
+use read_index::ForwardedReads;
 use state::{Follower, State};
 
 /// The Raft state of one group member. The [module documentation](self) describes how to drive it.
@@ -72,40 +72,40 @@ use state::{Follower, State};
 pub struct Raft {
     config: Config,
     now: Duration,
-    random: u64,
-    hard: HardState,
-    hard_unsaved: bool,
+    rng_state: u64,
+    hard_state: HardState,
+    hard_state_unsaved: bool,
     log: Log,
-    members: History,
+    memberships: MembershipHistory,
     /// The mark of this member's latest snapshot.
     mark: SnapshotMark,
     /// A fetched snapshot that the next output will install.
-    install: Option<SnapshotMark>,
+    pending_install: Option<SnapshotMark>,
     /// The number of the output that installs the most recently fetched snapshot.
-    installed_in: u64,
+    install_output: u64,
     fetching: bool,
     commit: Index,
     /// The last index that was handed to the driver to apply.
-    given_out: Index,
+    last_applied: Index,
     state: State,
-    election_due: Duration,
+    election_deadline: Duration,
     /// The member grants no votes before this time, because a leader may hold a lease that relies on a heartbeat reply
     /// from this member, even one sent before a restart.
-    votes_from: Duration,
-    role_told: Role,
+    no_votes_until: Duration,
+    reported_role: Role,
     /// The number of the last output that the driver took.
-    output_last: u64,
+    last_output: u64,
     /// The number of the last output that had to be persisted.
-    output_written: u64,
+    written_output: u64,
     /// The number of the last output that the driver has persisted.
-    output_durable: u64,
+    durable_output: u64,
     messages: Vec<Envelope>,
     /// Messages that must not be sent until the output with the paired number is durable.
-    held: VecDeque<(u64, Envelope)>,
-    reads_asked: u64,
-    forwarded: Forwarded,
-    reads_done: Vec<ReadDone>,
-    fetch: Option<Fetch>,
+    deferred_messages: VecDeque<(u64, Envelope)>,
+    last_read_id: u64,
+    forwarded_reads: ForwardedReads,
+    finished_reads: Vec<ReadOutcome>,
+    fetch: Option<SnapshotFetch>,
     guard: rollback::Guard,
 }
 
@@ -127,7 +127,7 @@ pub struct Status {
     /// The index of the last persisted entry.
     pub persisted: Index,
     /// The last entry that log compaction removed.
-    pub cut: EntryId,
+    pub compacted: EntryId,
     /// The current membership.
     pub members: Membership,
 }
@@ -140,51 +140,51 @@ impl Raft {
     ///
     /// # Errors
     /// Fails if the configuration is invalid or the restored state is inconsistent.
-    pub fn new(config: Config, restored: Restored, now: Duration) -> Result<Self, StartError> {
+    pub fn new(config: Config, restored: RestoredState, now: Duration) -> Result<Self, StartError> {
         config.validate()?;
         restored.validate()?;
-        let Restored { mut hard, mark, applied, terms, members } = restored;
+        let RestoredState { mut hard_state, mark, applied, terms, members } = restored;
         // A crash may preserve the entries of a term but lose its hard state. The member cannot have voted in that
         // term, because a vote is durable before it is sent.
-        if terms.last().term > hard.term {
-            hard = HardState { term: terms.last().term, vote: None };
+        if terms.last().term > hard_state.term {
+            hard_state = HardState { term: terms.last().term, vote: None };
         }
         let commit = applied.max(mark.last.index);
         let mut raft = Self {
-            random: config.seed ^ config.id.0.rotate_left(32),
+            rng_state: config.seed ^ config.id.0.rotate_left(32),
             now,
-            hard,
-            hard_unsaved: false,
+            hard_state,
+            hard_state_unsaved: false,
             log: Log::restored(terms, config.cache_bytes_max),
-            members,
+            memberships: members,
             mark,
-            install: None,
-            installed_in: 0,
+            pending_install: None,
+            install_output: 0,
             fetching: false,
             commit,
-            given_out: applied,
+            last_applied: applied,
             state: State::Follower(Follower::default()),
-            election_due: now,
-            votes_from: now,
-            role_told: Role::Follower { leader: None },
-            output_last: 0,
-            output_written: 0,
-            output_durable: 0,
+            election_deadline: now,
+            no_votes_until: now,
+            reported_role: Role::Follower { leader: None },
+            last_output: 0,
+            written_output: 0,
+            durable_output: 0,
             messages: Vec::new(),
-            held: VecDeque::new(),
-            reads_asked: 0,
-            forwarded: Forwarded::default(),
-            reads_done: Vec::new(),
+            deferred_messages: VecDeque::new(),
+            last_read_id: 0,
+            forwarded_reads: ForwardedReads::default(),
+            finished_reads: Vec::new(),
             fetch: None,
             guard: rollback::Guard::default(),
             config,
         };
-        raft.forwarded.life = raft.draw();
-        raft.put_off_election();
-        if raft.members.latest().1.is_sole_voter(raft.config.id) {
+        raft.forwarded_reads.incarnation = raft.next_random();
+        raft.reset_election_timer();
+        if raft.memberships.latest().1.is_sole_voter(raft.config.id) {
             raft.campaign(false);
-        } else if raft.config.leases && raft.hard.term > Term(0) {
-            raft.votes_from = now + raft.config.election_timeout;
+        } else if raft.config.leases && raft.hard_state.term > Term(0) {
+            raft.no_votes_until = now + raft.config.election_timeout;
         }
         Ok(raft)
     }
@@ -194,9 +194,9 @@ impl Raft {
     pub fn tick(&mut self, now: Duration) {
         self.now = self.now.max(now);
         match &self.state {
-            State::Leader(_) => self.lead_on(),
-            State::Follower(_) | State::Candidate(_) if self.now >= self.election_due && self.may_lead() => {
-                self.seek_election()
+            State::Leader(_) => self.tick_leader(),
+            State::Follower(_) | State::Candidate(_) if self.now >= self.election_deadline && self.may_campaign() => {
+                self.start_pre_vote()
             }
             State::Follower(_) | State::Candidate(_) => {}
         }
@@ -204,11 +204,11 @@ impl Raft {
 
     /// Returns the time at which [`Raft::tick`] next has work to do, or `None` if no timer is running, as on a leader
     /// without followers.
-    pub fn next_due(&self) -> Option<Duration> {
+    pub fn next_deadline(&self) -> Option<Duration> {
         match &self.state {
             State::Leader(lead) if lead.progress.is_empty() => None,
-            State::Leader(lead) => Some(lead.beat_due.min(lead.quorum_due)),
-            State::Follower(_) | State::Candidate(_) if self.may_lead() => Some(self.election_due),
+            State::Leader(lead) => Some(lead.heartbeat_deadline.min(lead.quorum_deadline)),
+            State::Follower(_) | State::Candidate(_) if self.may_campaign() => Some(self.election_deadline),
             State::Follower(_) | State::Candidate(_) => None,
         }
     }
@@ -223,51 +223,53 @@ impl Raft {
             // The term in a pre-vote request or grant is hypothetical, so the receiver must not adopt it.
             Body::PreVote { last } => return self.on_pre_vote(from, term, last),
             Body::PreVoteReply { granted: true } => return self.on_pre_vote_granted(from, term),
-            Body::Vote { transfer: false, .. }
-                if self.now < self.votes_from || term > self.hard.term && self.hears_leader() =>
+            Body::RequestVote { transfer: false, .. }
+                if self.now < self.no_votes_until || term > self.hard_state.term && self.has_live_leader() =>
             {
                 return;
             }
             _ => {}
         }
-        if term < self.hard.term {
-            if matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::SnapshotOffer { .. }) {
+        if term < self.hard_state.term {
+            if matches!(body, Body::AppendEntries { .. } | Body::Heartbeat { .. } | Body::SnapshotOffer { .. }) {
                 // The sender is a stale leader: either it was replaced, or this member raised its term in a failed
                 // election. The reply informs the sender of the newer term.
-                self.send(from, Body::Outdated);
+                self.send(from, Body::StaleTerm);
             }
             return;
         }
-        if term > self.hard.term {
-            self.follow(term, None);
+        if term > self.hard_state.term {
+            self.become_follower(term, None);
         }
         if let State::Leader(lead) = &mut self.state
             && let Some(progress) = lead.progress.get_mut(&from)
         {
-            progress.heard = true;
+            progress.recently_active = true;
         }
         match body {
-            Body::Vote { last, .. } => self.on_vote(from, last),
+            Body::RequestVote { last, .. } => self.on_vote(from, last),
             Body::VoteReply { granted } => self.on_vote_reply(from, granted),
-            Body::Append { prev, entries, commit } => self.on_append(from, prev, entries, commit),
-            Body::Appended { matched } => self.on_appended(from, matched),
-            Body::AppendRefused { at, hint } => self.on_refused(from, at, hint),
+            Body::AppendEntries { prev, entries, commit } => self.on_append(from, prev, entries, commit),
+            Body::AppendAccepted { matched } => self.on_append_accepted(from, matched),
+            Body::AppendRejected { prev_index: at, hint } => self.on_append_rejected(from, at, hint),
             Body::Heartbeat { commit, round } => self.on_heartbeat(from, commit, round),
             Body::HeartbeatReply { round } => self.on_heartbeat_reply(from, round),
             Body::SnapshotOffer { mark } => self.on_snapshot_offer(from, mark),
-            Body::ReadIndex { life, read } => self.on_read_index(from, life, read),
-            Body::ReadGranted { life, read, index } => self.on_read_granted(from, life, read, index),
+            Body::ReadIndex { incarnation: life, read } => self.on_read_index(from, life, read),
+            Body::ReadIndexReply { incarnation: life, read, index } => {
+                self.on_read_index_reply(from, life, read, index)
+            }
             Body::TimeoutNow => self.on_timeout_now(from),
-            Body::PreVoteReply { .. } | Body::PreVote { .. } | Body::Outdated => {}
+            Body::PreVoteReply { .. } | Body::PreVote { .. } | Body::StaleTerm => {}
         }
     }
 
     /// Records that the driver has persisted all outputs up to and including `number`.
-    pub fn persisted(&mut self, number: u64) {
-        assert!(number <= self.output_last, "output {number} was reported as persisted but never taken");
-        self.output_durable = self.output_durable.max(number);
-        self.log.written(number);
-        while let Some((_, envelope)) = self.held.pop_front_if(|(needs, _)| *needs <= number) {
+    pub fn on_persisted(&mut self, number: u64) {
+        assert!(number <= self.last_output, "output {number} was reported as persisted but never taken");
+        self.durable_output = self.durable_output.max(number);
+        self.log.finish_write(number);
+        while let Some((_, envelope)) = self.deferred_messages.pop_front_if(|(required, _)| *required <= number) {
             self.messages.push(envelope);
         }
         self.count_own_vote();
@@ -283,22 +285,22 @@ impl Raft {
         self.replicate(log)?;
         let role = self.role();
         let mut output = Output {
-            number: self.output_last + 1,
-            hard_state: std::mem::take(&mut self.hard_unsaved).then_some(self.hard),
-            install: self.install.take(),
+            number: self.last_output + 1,
+            hard_state: std::mem::take(&mut self.hard_state_unsaved).then_some(self.hard_state),
+            install: self.pending_install.take(),
             append: if self.log.has_unsaved() { self.log.take_unsaved() } else { Vec::new() },
             messages: std::mem::take(&mut self.messages),
-            role: (role != self.role_told).then_some(role),
-            reads: std::mem::take(&mut self.reads_done),
+            role: (role != self.reported_role).then_some(role),
+            reads: std::mem::take(&mut self.finished_reads),
             fetch: self.fetch.take(),
         };
-        self.role_told = role;
+        self.reported_role = role;
         if output.must_persist() {
-            self.output_last += 1;
-            self.output_written = self.output_last;
-            self.log.being_written(self.output_last);
+            self.last_output += 1;
+            self.written_output = self.last_output;
+            self.log.start_write(self.last_output);
         } else {
-            output.number = self.output_last;
+            output.number = self.last_output;
         }
         Ok(output)
     }
@@ -311,11 +313,11 @@ impl Raft {
     pub fn take_committed<L: ReadLog>(&mut self, bytes_max: usize, log: &L) -> Result<Vec<Entry>, L::Error> {
         let to = self.commit.min(self.log.persisted());
         // The entries that follow a snapshot must not be applied until the snapshot is durably installed.
-        if self.given_out >= to || self.installed_in > self.output_durable {
+        if self.last_applied >= to || self.install_output > self.durable_output {
             return Ok(Vec::new());
         }
-        let entries = self.log.read(self.given_out.next(), to, bytes_max, log)?;
-        self.given_out = entries.last().map_or(self.given_out, |entry| entry.id.index);
+        let entries = self.log.read(self.last_applied.next(), to, bytes_max, log)?;
+        self.last_applied = entries.last().map_or(self.last_applied, |entry| entry.id.index);
         Ok(entries)
     }
 
@@ -323,14 +325,14 @@ impl Raft {
     pub fn status(&self) -> Status {
         Status {
             id: self.config.id,
-            term: self.hard.term,
+            term: self.hard_state.term,
             role: self.role(),
             leader: self.leader(),
             commit: self.commit,
             last: self.log.last(),
             persisted: self.log.persisted(),
-            cut: self.log.cut(),
-            members: self.members.latest().1.clone(),
+            compacted: self.log.compacted(),
+            members: self.memberships.latest().1.clone(),
         }
     }
 
@@ -341,7 +343,7 @@ impl Raft {
 
     /// Returns the current term.
     pub fn term(&self) -> Term {
-        self.hard.term
+        self.hard_state.term
     }
 
     /// Returns the ID of the last log entry, which may not be persisted yet.
@@ -351,7 +353,7 @@ impl Raft {
 
     /// Returns the current membership.
     pub fn members(&self) -> &Membership {
-        &self.members.latest().1
+        &self.memberships.latest().1
     }
 
     /// Returns the commit index.
@@ -377,7 +379,7 @@ impl Raft {
 
     /// Returns the membership as of the entry at `index`, which must not precede the latest snapshot.
     pub fn members_at(&self, index: Index) -> &Membership {
-        self.members.at(index)
+        self.memberships.at(index)
     }
 
     /// Returns this member's current role.
@@ -385,62 +387,63 @@ impl Raft {
         match &self.state {
             State::Follower(_) => Role::Follower { leader: self.leader() },
             State::Candidate(_) => Role::Candidate,
-            State::Leader(lead) => Role::Leader { term: self.hard.term, noop: lead.noop },
+            State::Leader(lead) => Role::Leader { term: self.hard_state.term, noop: lead.noop },
         }
     }
 
     /// Returns whether this member may start an election. A voter may, and so may a former voter whose removal is not
     /// yet known to be committed, because it may be the only member with a log recent enough to win (Raft thesis,
     /// §4.2.2).
-    fn may_lead(&self) -> bool {
-        let (since, members) = self.members.latest();
-        let was_voter = || self.members.previous().is_some_and(|members| members.is_voter(self.config.id));
+    fn may_campaign(&self) -> bool {
+        let (since, members) = self.memberships.latest();
+        let was_voter = || self.memberships.previous().is_some_and(|members| members.is_voter(self.config.id));
         members.is_voter(self.config.id) || (*since > self.commit && was_voter())
     }
 
     /// Queues a message with the current term.
     fn send(&mut self, to: MemberId, body: Body) {
-        self.send_in(self.hard.term, to, body);
+        self.send_with_term(self.hard_state.term, to, body);
     }
 
-    fn send_in(&mut self, term: Term, to: MemberId, body: Body) {
+    fn send_with_term(&mut self, term: Term, to: MemberId, body: Body) {
         self.messages.push(Envelope { to, message: Message { from: self.config.id, term, body } });
     }
 
     /// Queues a message to be sent once all state changes made so far are durable.
-    fn send_durable(&mut self, to: MemberId, body: Body) {
-        match self.durable_in() {
+    fn send_when_durable(&mut self, to: MemberId, body: Body) {
+        match self.awaited_output() {
             None => self.send(to, body),
             Some(number) => {
-                if let (Body::Appended { matched }, Some((needs, last))) = (&body, self.held.back_mut())
-                    && *needs == number
+                if let (Body::AppendAccepted { matched }, Some((required, last))) =
+                    (&body, self.deferred_messages.back_mut())
+                    && *required == number
                     && last.to == to
-                    && let Body::Appended { matched: before } = &mut last.message.body
+                    && let Body::AppendAccepted { matched: queued } = &mut last.message.body
                 {
                     // Acknowledgements are cumulative, so merge this one into the queued one.
-                    *before = (*before).max(*matched);
+                    *queued = (*queued).max(*matched);
                     return;
                 }
-                let message = Message { from: self.config.id, term: self.hard.term, body };
-                self.held.push_back((number, Envelope { to, message }));
+                let message = Message { from: self.config.id, term: self.hard_state.term, body };
+                self.deferred_messages.push_back((number, Envelope { to, message }));
             }
         }
     }
 
     /// Returns the number of the output that makes all state changes so far durable, or `None` if they already are.
-    fn durable_in(&self) -> Option<u64> {
-        if self.hard_unsaved || self.install.is_some() || self.log.has_unsaved() {
-            Some(self.output_last + 1)
+    fn awaited_output(&self) -> Option<u64> {
+        if self.hard_state_unsaved || self.pending_install.is_some() || self.log.has_unsaved() {
+            Some(self.last_output + 1)
         } else {
-            (self.output_written > self.output_durable).then_some(self.output_written)
+            (self.written_output > self.durable_output).then_some(self.written_output)
         }
     }
 
     /// Returns the next pseudorandom number (SplitMix64). Election timeouts must differ between members, but need not
     /// be unpredictable.
-    fn draw(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.random;
+    fn next_random(&mut self) -> u64 {
+        self.rng_state = self.rng_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut mixed = self.rng_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         mixed ^ (mixed >> 31)

@@ -31,9 +31,9 @@ pub struct Output {
     /// The member's new role, if it changed. Only the last of several changes in one iteration is reported.
     pub role: Option<Role>,
     /// Read barriers that were granted or have failed.
-    pub reads: Vec<ReadDone>,
+    pub reads: Vec<ReadOutcome>,
     /// A snapshot to fetch from another member, without touching the current state machine.
-    pub fetch: Option<Fetch>,
+    pub fetch: Option<SnapshotFetch>,
 }
 
 impl Output {
@@ -74,7 +74,7 @@ pub enum Role {
 
 /// A request to the driver to fetch a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Fetch {
+pub struct SnapshotFetch {
     /// The member that has the snapshot.
     pub from: MemberId,
     /// The mark of the offered snapshot. A later snapshot is also acceptable.
@@ -87,7 +87,7 @@ pub struct ReadId(pub u64);
 
 /// The outcome of a read barrier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReadDone {
+pub struct ReadOutcome {
     /// The barrier's ID.
     pub id: ReadId,
     /// The read index. Once this member has applied it, a read sees every write that was acknowledged before the

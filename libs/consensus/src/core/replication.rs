@@ -4,7 +4,7 @@ use super::Raft;
 use super::id::{EntryId, Index, MemberId};
 use super::log::ReadLog;
 use super::message::Body;
-use super::progress::Flow;
+use super::progress::ReplicationMode;
 use super::rollback::PROBE_AGAIN;
 use super::state::State;
 
@@ -16,13 +16,13 @@ impl Raft {
         let mut messages = Vec::new();
         for (member, progress) in &mut lead.progress {
             while progress.may_send(self.config.inflight_appends_max) {
-                let probing = matches!(progress.flow, Flow::Probe { .. });
+                let probing = matches!(progress.mode, ReplicationMode::Probe { .. });
                 if progress.next > last && !probing {
                     break;
                 }
-                let before = progress.next.previous();
-                let Some(term) = self.log.term_at(before) else {
-                    progress.flow = Flow::Snapshot { offered: self.mark.last.index };
+                let prev_index = progress.next.previous();
+                let Some(term) = self.log.term_at(prev_index) else {
+                    progress.mode = ReplicationMode::Snapshot { offered: self.mark.last.index };
                     messages.push((*member, Body::SnapshotOffer { mark: self.mark.clone() }));
                     break;
                 };
@@ -31,17 +31,17 @@ impl Raft {
                 } else {
                     self.log.read(progress.next, last, self.config.append_bytes_max, disk)?
                 };
-                let end = entries.last().map_or(before, |entry| entry.id.index);
-                progress.sent(end, self.now);
-                progress.commit_told = progress.commit_told.max(self.commit.min(end));
-                let prev = EntryId { term, index: before };
-                messages.push((*member, Body::Append { prev, entries, commit: self.commit }));
+                let end = entries.last().map_or(prev_index, |entry| entry.id.index);
+                progress.on_sent(end, self.now);
+                progress.commit_sent = progress.commit_sent.max(self.commit.min(end));
+                let prev = EntryId { term, index: prev_index };
+                messages.push((*member, Body::AppendEntries { prev, entries, commit: self.commit }));
             }
             // If no append carried the new commit index, send it in a heartbeat.
             let commit = self.commit.min(progress.matched);
-            if commit > progress.commit_told {
-                progress.commit_told = commit;
-                messages.push((*member, Body::Heartbeat { commit, round: lead.reads.latest }));
+            if commit > progress.commit_sent {
+                progress.commit_sent = commit;
+                messages.push((*member, Body::Heartbeat { commit, round: lead.reads.last_heartbeat }));
             }
         }
         for (to, body) in messages {
@@ -50,26 +50,26 @@ impl Raft {
         Ok(())
     }
 
-    pub(super) fn on_appended(&mut self, from: MemberId, matched: Index) {
-        let (last, cut, now) = (self.log.last().index, self.log.cut().index, self.now);
+    pub(super) fn on_append_accepted(&mut self, from: MemberId, matched: Index) {
+        let (last, compacted, now) = (self.log.last().index, self.log.compacted().index, self.now);
         let State::Leader(lead) = &mut self.state else { return };
         let Some(progress) = lead.progress.get_mut(&from) else { return };
         if matched > last {
             // Ignore the invalid reply: a follower cannot match beyond the end of the leader's log.
             return;
         }
-        progress.appended(matched, now, cut);
+        progress.on_accepted(matched, now, compacted);
         self.advance_commit();
-        self.tell_successor();
+        self.advance_transfer();
     }
 
-    pub(super) fn on_refused(&mut self, from: MemberId, at: Index, hint: EntryId) {
-        let agreed = self.log.last_not_after(hint).index;
+    pub(super) fn on_append_rejected(&mut self, from: MemberId, prev_index: Index, hint: EntryId) {
+        let match_hint = self.log.last_not_after(hint).index;
         let State::Leader(lead) = &mut self.state else { return };
         if let Some(progress) = lead.progress.get_mut(&from) {
-            match at {
-                PROBE_AGAIN => progress.start_over(agreed),
-                at => progress.refused(at, agreed),
+            match prev_index {
+                PROBE_AGAIN => progress.reset(match_hint),
+                index => progress.on_rejected(index, match_hint),
             }
         }
     }
@@ -77,18 +77,18 @@ impl Raft {
     /// Commits the highest entry that a quorum has persisted, if that entry is from the leader's own term. Entries of
     /// earlier terms are committed only indirectly, never by counting replicas (Raft §5.4.2).
     pub(super) fn advance_commit(&mut self) {
-        let own = self.config.id;
+        let own_id = self.config.id;
         let State::Leader(lead) = &mut self.state else { return };
         let persisted = self.log.persisted();
-        let reached = self.members.latest().1.reached_by_quorum(|member| match lead.progress.get(&member) {
-            _ if member == own => persisted,
+        let quorum_index = self.memberships.latest().1.reached_by_quorum(|member| match lead.progress.get(&member) {
+            _ if member == own_id => persisted,
             Some(progress) => progress.matched,
             None => Index::ZERO,
         });
-        if reached > self.commit && self.log.term_at(reached) == Some(self.hard.term) {
-            self.commit = reached;
-            lead.uncommitted.committed(reached);
-            self.leave_if_removed();
+        if quorum_index > self.commit && self.log.term_at(quorum_index) == Some(self.hard_state.term) {
+            self.commit = quorum_index;
+            lead.uncommitted.release_up_to(quorum_index);
+            self.step_down_if_removed();
         }
     }
 }

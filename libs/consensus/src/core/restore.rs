@@ -2,8 +2,8 @@
 
 use super::entry::{Entry, Payload};
 use super::id::{EntryId, Index, MemberId, Term};
-use super::log::Terms;
-use super::membership::{History, Membership};
+use super::log::LogTerms;
+use super::membership::{Membership, MembershipHistory};
 
 /// The term and vote, which must be durable before a member sends any message that depends on them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -26,7 +26,7 @@ pub struct SnapshotMark {
 
 impl SnapshotMark {
     /// Returns the mark of a new group's empty state. All initial members must use the same membership.
-    pub fn beginning(members: Membership) -> Self {
+    pub fn initial(members: Membership) -> Self {
         Self { last: EntryId::ZERO, members }
     }
 }
@@ -36,12 +36,12 @@ impl SnapshotMark {
 /// Create it with [`RestoredState::new`], and then call [`RestoredState::push_entry`] for each log entry in order. Only
 /// the terms and memberships of the entries are kept.
 #[derive(Debug)]
-pub struct Restored {
-    pub(super) hard: HardState,
+pub struct RestoredState {
+    pub(super) hard_state: HardState,
     pub(super) mark: SnapshotMark,
     pub(super) applied: Index,
-    pub(super) terms: Terms,
-    pub(super) members: History,
+    pub(super) terms: LogTerms,
+    pub(super) members: MembershipHistory,
 }
 
 /// An inconsistency in the restored state. Each variant means that data is lost or belongs to another history, so the
@@ -50,7 +50,7 @@ pub struct Restored {
 pub enum RestoreError {
     /// The log starts after the end of the snapshot.
     #[error("the log starts after entry {cut}, but the snapshot ends at entry {mark}: the entries between are lost")]
-    CutAfterMark {
+    LogStartsAfterSnapshot {
         /// The last compacted entry.
         cut: EntryId,
         /// The last entry of the snapshot.
@@ -68,7 +68,7 @@ pub enum RestoreError {
     },
     /// The log starts after the last applied entry, so it cannot bring the state machine up to date.
     #[error("the last applied entry is {applied}, but the log starts after entry {cut}: the entries between are lost")]
-    AppliedBeforeCut {
+    AppliedBeforeLog {
         /// The last applied index.
         applied: Index,
         /// The last compacted entry.
@@ -76,7 +76,7 @@ pub enum RestoreError {
     },
     /// An entry skips an index or has a lower term than its predecessor.
     #[error("entry {found} follows entry {last} in the log: indexes must be contiguous and terms must not decrease")]
-    Order {
+    OutOfOrder {
         /// The preceding entry.
         last: EntryId,
         /// The out-of-order entry.
@@ -86,7 +86,7 @@ pub enum RestoreError {
     #[error(
         "the log does not match the snapshot: the snapshot ends at entry {mark}, but the log has term {log:?} there"
     )]
-    Mark {
+    SnapshotMismatch {
         /// The log's term at the snapshot's last index, if the log reaches that index.
         log: Option<Term>,
         /// The last entry of the snapshot.
@@ -94,29 +94,29 @@ pub enum RestoreError {
     },
 }
 
-impl Restored {
+impl RestoredState {
     /// Creates a restored state with an empty log. `applied` is the last index that the state machine has applied, and
     /// `compacted` is the last entry removed by compaction, or [`EntryId::ZERO`] if there is none. A new member passes
     /// [`SnapshotMark::initial`] as `mark`.
-    pub fn new(hard: HardState, mark: SnapshotMark, applied: Index, cut: EntryId) -> Self {
-        let members = History::new(mark.last.index, mark.members.clone());
-        Self { hard, mark, applied, terms: Terms::new(cut), members }
+    pub fn new(hard_state: HardState, mark: SnapshotMark, applied: Index, compacted: EntryId) -> Self {
+        let members = MembershipHistory::new(mark.last.index, mark.members.clone());
+        Self { hard_state, mark, applied, terms: LogTerms::new(compacted), members }
     }
 
     /// Adds the next entry read from the log.
     ///
     /// # Errors
     /// [`RestoreError::OutOfOrder`] if the entry does not follow the previous one.
-    pub fn entry(&mut self, entry: &Entry) -> Result<(), RestoreError> {
+    pub fn push_entry(&mut self, push_entry: &Entry) -> Result<(), RestoreError> {
         let last = self.terms.last();
-        if entry.id.index != last.index.next() || entry.id.term < last.term {
-            return Err(RestoreError::Order { last, found: entry.id });
+        if push_entry.id.index != last.index.next() || push_entry.id.term < last.term {
+            return Err(RestoreError::OutOfOrder { last, found: push_entry.id });
         }
-        self.terms.push(entry.id);
-        if let Payload::Members(members) = &entry.payload
-            && entry.id.index > self.mark.last.index
+        self.terms.push(push_entry.id);
+        if let Payload::Members(members) = &push_entry.payload
+            && push_entry.id.index > self.mark.last.index
         {
-            self.members.push(entry.id.index, members.clone());
+            self.members.push(push_entry.id.index, members.clone());
         }
         Ok(())
     }
@@ -127,19 +127,19 @@ impl Restored {
     }
 
     pub(super) fn validate(&self) -> Result<(), RestoreError> {
-        let (cut, last, mark) = (self.terms.cut(), self.terms.last(), self.mark.last);
-        if cut.index > mark.index {
-            return Err(RestoreError::CutAfterMark { cut, mark });
+        let (compacted, last, mark) = (self.terms.compacted(), self.terms.last(), self.mark.last);
+        if compacted.index > mark.index {
+            return Err(RestoreError::LogStartsAfterSnapshot { cut: compacted, mark });
         }
-        if self.applied < cut.index {
-            return Err(RestoreError::AppliedBeforeCut { applied: self.applied, cut });
+        if self.applied < compacted.index {
+            return Err(RestoreError::AppliedBeforeLog { applied: self.applied, cut: compacted });
         }
         if self.applied > last.index {
             return Err(RestoreError::AppliedAfterLog { applied: self.applied, last });
         }
         let log = self.terms.at(mark.index);
         if log != Some(mark.term) {
-            return Err(RestoreError::Mark { log, mark });
+            return Err(RestoreError::SnapshotMismatch { log, mark });
         }
         Ok(())
     }
@@ -153,19 +153,20 @@ mod tests {
         Entry { id: EntryId::new(term, index), payload: Payload::Noop }
     }
 
-    fn restored(mark: EntryId, applied: u64, cut: EntryId, entries: &[(u64, u64)]) -> Restored {
+    fn restored(mark: EntryId, applied: u64, compacted: EntryId, entries: &[(u64, u64)]) -> RestoredState {
         let mark = SnapshotMark { last: mark, members: Membership::single(MemberId(1)) };
-        let mut restored = Restored::new(HardState::default(), mark, Index(applied), cut);
+        let mut restored = RestoredState::new(HardState::default(), mark, Index(applied), compacted);
         for (term, index) in entries {
-            restored.entry(&noop(*term, *index)).unwrap();
+            restored.push_entry(&noop(*term, *index)).unwrap();
         }
         restored
     }
 
     #[test]
-    fn a_whole_state_is_taken() {
-        let check =
-            |mark, applied, cut, entries: &[_]| assert_eq!(restored(mark, applied, cut, entries).validate(), Ok(()));
+    fn accepts_consistent_state() {
+        let check = |mark, applied, compacted, entries: &[_]| {
+            assert_eq!(restored(mark, applied, compacted, entries).validate(), Ok(()))
+        };
         check(EntryId::ZERO, 0, EntryId::ZERO, &[]);
         check(EntryId::ZERO, 1, EntryId::ZERO, &[(1, 1), (1, 2)]);
         check(EntryId::new(2, 5), 5, EntryId::new(2, 5), &[]);
@@ -173,10 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn a_state_with_holes_is_refused() {
-        let check = |restored: Restored, words: &str| {
+    fn rejects_inconsistent_state() {
+        let check = |restored: RestoredState, expected: &str| {
             let error = restored.validate().unwrap_err().to_string();
-            assert!(error.contains(words), "{error}");
+            assert!(error.contains(expected), "{error}");
         };
         check(restored(EntryId::ZERO, 3, EntryId::new(1, 3), &[]), "the entries between are lost");
         check(restored(EntryId::ZERO, 3, EntryId::ZERO, &[(1, 1)]), "persisted entries are lost");
@@ -186,10 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn a_log_out_of_order_is_refused() {
+    fn rejects_out_of_order_entries() {
         let mut restored = restored(EntryId::ZERO, 0, EntryId::ZERO, &[(2, 1)]);
-        assert!(matches!(restored.entry(&noop(2, 3)), Err(RestoreError::Order { .. })));
-        assert!(matches!(restored.entry(&noop(1, 2)), Err(RestoreError::Order { .. })));
-        assert!(restored.entry(&noop(2, 2)).is_ok());
+        assert!(matches!(restored.push_entry(&noop(2, 3)), Err(RestoreError::OutOfOrder { .. })));
+        assert!(matches!(restored.push_entry(&noop(1, 2)), Err(RestoreError::OutOfOrder { .. })));
+        assert!(restored.push_entry(&noop(2, 2)).is_ok());
     }
 }

@@ -53,19 +53,19 @@ pub(super) struct Guard {
     /// The latest entry that any member is known to have committed.
     floor: EntryId,
     /// The member may have voted in any term up to and including this one.
-    pub(super) spent: Term,
+    pub(super) maybe_voted_term: Term,
     /// The log is known to match the current leader's up to this index.
     pub(super) verified: Index,
     /// Present from startup until the member becomes leader or has caught up with a leader.
-    starting: Option<Starting>,
+    startup: Option<Startup>,
     conflict: Option<Conflict>,
 }
 
 #[derive(Debug)]
-struct Starting {
+struct Startup {
     since: Duration,
     /// The last log entry of each member that has reported, or zero once that member is unreachable.
-    logs: BTreeMap<MemberId, EntryId>,
+    last_entries: BTreeMap<MemberId, EntryId>,
     skipped_terms: bool,
 }
 
@@ -76,10 +76,10 @@ impl Raft {
     /// [`Raft::committed_floor`]. Both may be out of date.
     pub fn await_reports(&mut self, applied: EntryId, floor: EntryId) {
         if self.log.contains(applied) {
-            self.learn_commit(applied.index);
+            self.update_commit(applied.index);
         }
         self.guard.floor = floor.max(applied);
-        self.guard.starting = Some(Starting { since: self.now, logs: BTreeMap::new(), skipped_terms: false });
+        self.guard.startup = Some(Startup { since: self.now, last_entries: BTreeMap::new(), skipped_terms: false });
     }
 
     /// Handles the report of another member.
@@ -87,18 +87,18 @@ impl Raft {
         if report.applied.index > self.commit {
             self.guard.floor = self.guard.floor.max(report.applied);
         }
-        let Some(starting) = &mut self.guard.starting else { return };
-        if starting.logs.insert(from, report.last).is_none() {
-            self.guard.spent = self.guard.spent.max(report.term);
-            if report.term > self.hard.term {
-                self.follow(report.term, None);
+        let Some(startup) = &mut self.guard.startup else { return };
+        if startup.last_entries.insert(from, report.last).is_none() {
+            self.guard.maybe_voted_term = self.guard.maybe_voted_term.max(report.term);
+            if report.term > self.hard_state.term {
+                self.become_follower(report.term, None);
             }
         }
     }
 
     /// Records that another member is unreachable, so that no election waits for it.
     pub fn peer_unreachable(&mut self, member: MemberId) {
-        if let Some(last) = self.guard.starting.as_mut().and_then(|starting| starting.logs.get_mut(&member)) {
+        if let Some(last) = self.guard.startup.as_mut().and_then(|startup| startup.last_entries.get_mut(&member)) {
             *last = EntryId::ZERO;
         }
     }
@@ -115,49 +115,49 @@ impl Raft {
 
     /// Returns whether this member may vote for a candidate whose log ends at `last`. The candidate may be the member
     /// itself.
-    pub(super) fn may_support(&self, last: EntryId) -> bool {
+    pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
         if last < self.guard.floor {
             return false;
         }
-        let Some(starting) = &self.guard.starting else { return true };
-        let age = self.now.saturating_sub(starting.since);
-        let is_best = starting.logs.iter().all(|(id, other)| last >= *other || !self.members().is_voter(*id));
+        let Some(startup) = &self.guard.startup else { return true };
+        let age = self.now.saturating_sub(startup.since);
+        let is_best = startup.last_entries.iter().all(|(id, other)| last >= *other || !self.members().is_voter(*id));
         // The preference expires, because the member with the most up-to-date log may be unable to win.
-        age >= 2 * REPORT_WAIT || is_best && (age >= REPORT_WAIT || self.all_reported(starting))
+        age >= 2 * REPORT_WAIT || is_best && (age >= REPORT_WAIT || self.all_reported(startup))
     }
 
-    fn all_reported(&self, starting: &Starting) -> bool {
-        self.members().voters().iter().all(|voter| *voter == self.config.id || starting.logs.contains_key(voter))
+    fn all_reported(&self, startup: &Startup) -> bool {
+        self.members().voters().iter().all(|voter| *voter == self.config.id || startup.last_entries.contains_key(voter))
     }
 
     /// Jumps to a much later term if a voter that may know of later terms has not reported. This happens at most once
     /// per run.
     pub(super) fn skip_unknown_terms(&mut self) {
-        let Some(starting) = &self.guard.starting else { return };
-        if starting.skipped_terms || self.all_reported(starting) {
+        let Some(startup) = &self.guard.startup else { return };
+        if startup.skipped_terms || self.all_reported(startup) {
             return;
         }
-        self.guard.starting.iter_mut().for_each(|starting| starting.skipped_terms = true);
+        self.guard.startup.iter_mut().for_each(|startup| startup.skipped_terms = true);
         // The random part keeps two runs on the same copy from choosing the same term.
-        let term = Term(self.hard.term.0 + TERMS_SKIPPED_MIN + self.draw() % TERMS_SKIPPED_MIN);
-        self.follow(term, None);
+        let term = Term(self.hard_state.term.0 + TERMS_SKIPPED_MIN + self.next_random() % TERMS_SKIPPED_MIN);
+        self.become_follower(term, None);
     }
 
     /// Ends the wait for reports, because this member is the leader or has the current leader's committed log.
-    pub(super) fn end_start(&mut self) {
-        if self.guard.starting.take().is_some() {
-            self.guard.spent = self.guard.spent.max(self.hard.term);
+    pub(super) fn finish_startup(&mut self) {
+        if self.guard.startup.take().is_some() {
+            self.guard.maybe_voted_term = self.guard.maybe_voted_term.max(self.hard_state.term);
         }
     }
 
     /// Returns whether one of a leader's entries contradicts a committed entry, and records the conflict if so.
-    pub(super) fn finds_conflict(&mut self, leader: MemberId, mut ids: impl Iterator<Item = EntryId>) -> bool {
+    pub(super) fn detect_conflict(&mut self, leader: MemberId, mut ids: impl Iterator<Item = EntryId>) -> bool {
         let contradicts = |id: &EntryId| {
             id.index <= self.commit
                 && match self.log.term_at(id.index) {
                     Some(term) => term != id.term,
                     // The entry was compacted. Its term was not later than that of the entries after it.
-                    None => id.term > self.log.cut().term,
+                    None => id.term > self.log.compacted().term,
                 }
         };
         if let Some(entry) = ids.find(contradicts) {

@@ -16,10 +16,10 @@
 
 use super::Raft;
 use super::id::{EntryId, Index, MemberId};
-use super::membership::History;
+use super::membership::MembershipHistory;
 use super::message::Body;
-use super::output::Fetch;
-use super::progress::{Flow, Progress};
+use super::output::SnapshotFetch;
+use super::progress::{Progress, ReplicationMode};
 use super::restore::SnapshotMark;
 use super::state::State;
 
@@ -28,14 +28,15 @@ impl Raft {
     /// Returns the mark to store with the snapshot.
     pub fn snapshot_taken(&mut self, last: Index) -> SnapshotMark {
         assert!(
-            last <= self.given_out,
+            last <= self.last_applied,
             "a snapshot at index {last} must not be ahead of the last applied index {}",
-            self.given_out
+            self.last_applied
         );
         if last > self.mark.last.index {
             let term = self.log.term_at(last).expect("the log contains all entries after the latest snapshot");
-            self.mark = SnapshotMark { last: EntryId { term, index: last }, members: self.members.at(last).clone() };
-            self.members.forget_before(last);
+            self.mark =
+                SnapshotMark { last: EntryId { term, index: last }, members: self.memberships.at(last).clone() };
+            self.memberships.compact_to(last);
         }
         self.mark.clone()
     }
@@ -47,52 +48,52 @@ impl Raft {
 
     /// Returns the highest index up to which the log can be compacted without affecting a follower. Each follower
     /// either has that entry or is fetching a snapshot that includes it. The result never exceeds the latest snapshot.
-    pub fn needless(&self) -> Index {
-        self.needless_for(|_| true)
+    pub fn compaction_limit(&self) -> Index {
+        self.compaction_limit_for(|_| true)
     }
 
     /// Returns the [compaction limit](Raft::compaction_limit) for only the followers that `filter` selects.
-    pub fn needless_for(&self, counts: impl Fn(MemberId) -> bool) -> Index {
+    pub fn compaction_limit_for(&self, filter: impl Fn(MemberId) -> bool) -> Index {
         let latest = self.mark.last.index;
         let State::Leader(lead) = &self.state else { return latest };
-        let has = |progress: &Progress| match progress.flow {
-            Flow::Snapshot { offered } => offered,
-            Flow::Probe { .. } | Flow::Stream { .. } => progress.matched,
+        let covered_index = |progress: &Progress| match progress.mode {
+            ReplicationMode::Snapshot { offered } => offered,
+            ReplicationMode::Probe { .. } | ReplicationMode::Stream { .. } => progress.matched,
         };
-        let followers = lead.progress.iter().filter(|(member, _)| counts(**member));
-        followers.map(|(_, progress)| has(progress)).fold(latest, Index::min).max(self.log.cut().index)
+        let followers = lead.progress.iter().filter(|(member, _)| filter(**member));
+        followers.map(|(_, progress)| covered_index(progress)).fold(latest, Index::min).max(self.log.compacted().index)
     }
 
     /// Records that the driver is about to remove the entries up to `last`, so that the core no longer reads them.
     /// `last` must not exceed the latest snapshot.
-    pub fn cut_log(&mut self, last: Index) {
+    pub fn compact_log(&mut self, last: Index) {
         assert!(
             last <= self.mark.last.index,
             "cannot compact the log to index {last}, beyond the snapshot at index {}",
             self.mark.last.index
         );
-        self.log.cut_to(last);
+        self.log.compact_to(last);
     }
 
     pub(super) fn on_snapshot_offer(&mut self, from: MemberId, mark: SnapshotMark) {
-        self.hear_leader(from);
-        if self.finds_conflict(from, std::iter::once(mark.last)) {
+        self.on_leader_contact(from);
+        if self.detect_conflict(from, std::iter::once(mark.last)) {
             return;
         }
-        if self.has_no_use_for(&mark) {
-            return self.send_durable(from, Body::Appended { matched: self.commit });
+        if self.already_covers(&mark) {
+            return self.send_when_durable(from, Body::AppendAccepted { matched: self.commit });
         }
         if !self.fetching {
             self.fetching = true;
-            self.fetch = Some(Fetch { from, mark });
+            self.fetch = Some(SnapshotFetch { from, mark });
         }
     }
 
     /// Returns whether this member already has every entry of the snapshot. If the log contains the snapshot's last
     /// entry, this also advances the commit index to that entry.
-    fn has_no_use_for(&mut self, mark: &SnapshotMark) -> bool {
+    fn already_covers(&mut self, mark: &SnapshotMark) -> bool {
         if self.log.contains(mark.last) {
-            self.learn_commit(mark.last.index);
+            self.update_commit(mark.last.index);
         }
         mark.last.index <= self.commit
     }
@@ -113,18 +114,18 @@ impl Raft {
         self.fetching = false;
         // A leader has all committed entries, and a candidate may soon be leader. If the candidate loses, the next
         // leader offers a snapshot again.
-        if !matches!(self.state, State::Follower(_)) || self.has_no_use_for(&mark) {
+        if !matches!(self.state, State::Follower(_)) || self.already_covers(&mark) {
             return false;
         }
         self.log.reset_to(mark.last);
-        self.members = History::new(mark.last.index, mark.members.clone());
+        self.memberships = MembershipHistory::new(mark.last.index, mark.members.clone());
         self.commit = mark.last.index;
-        self.given_out = mark.last.index;
+        self.last_applied = mark.last.index;
         self.mark = mark.clone();
-        self.install = Some(mark);
-        self.installed_in = self.output_last + 1;
+        self.pending_install = Some(mark);
+        self.install_output = self.last_output + 1;
         if let Some(leader) = self.state.leader() {
-            self.send_durable(leader, Body::Appended { matched: self.commit });
+            self.send_when_durable(leader, Body::AppendAccepted { matched: self.commit });
         }
         true
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::id::{Index, MemberId};
 use super::progress::Progress;
-use super::read_index::Reads;
+use super::read_index::LeaderReads;
 
 /// A member's role and the state that belongs to that role.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) enum Stage {
     PreVote,
     /// The candidate requests votes in its current term. Its own vote counts once output `own_vote_output` is
     /// persisted.
-    Vote { own_vote_in: u64 },
+    Vote { own_vote_output: u64 },
 }
 
 /// The state of a leader.
@@ -47,13 +47,13 @@ pub(super) struct Leader {
     pub(super) noop: Index,
     /// The replication progress of every other member.
     pub(super) progress: BTreeMap<MemberId, Progress>,
-    pub(super) reads: Reads,
-    pub(super) beat_due: Duration,
-    pub(super) quorum_due: Duration,
+    pub(super) reads: LeaderReads,
+    pub(super) heartbeat_deadline: Duration,
+    pub(super) quorum_deadline: Duration,
     pub(super) transfer: Option<Transfer>,
     /// Whether the leader has sent `TimeoutNow` in this term. The recipient may start an election at any later time, so
     /// the leader can no longer hold a lease.
-    pub(super) handed_over: bool,
+    pub(super) lease_revoked: bool,
     /// The leader's own proposals that are not committed yet.
     pub(super) uncommitted: Uncommitted,
 }
@@ -63,9 +63,9 @@ pub(super) struct Leader {
 pub(super) struct Transfer {
     pub(super) to: MemberId,
     /// The time at which the transfer is aborted.
-    pub(super) due: Duration,
+    pub(super) deadline: Duration,
     /// Whether the leader has sent `TimeoutNow` to the target.
-    pub(super) told: bool,
+    pub(super) timeout_now_sent: bool,
 }
 
 /// The sizes of a leader's uncommitted proposals.
@@ -81,7 +81,7 @@ impl Uncommitted {
         self.bytes += bytes;
     }
 
-    pub(super) fn committed(&mut self, commit: Index) {
+    pub(super) fn release_up_to(&mut self, commit: Index) {
         while let Some((_, bytes)) = self.sizes.pop_front_if(|(index, _)| *index <= commit) {
             self.bytes -= bytes;
         }

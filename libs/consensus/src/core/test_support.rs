@@ -11,8 +11,8 @@ use super::*;
 /// An in-memory log whose contents count as durable.
 #[derive(Default)]
 pub(super) struct Disk {
-    pub(super) hard: HardState,
-    pub(super) cut: EntryId,
+    pub(super) hard_state: HardState,
+    pub(super) compacted: EntryId,
     pub(super) entries: Vec<Entry>,
 }
 
@@ -25,10 +25,10 @@ impl ReadLog for Disk {
 
 impl Disk {
     pub(super) fn write(&mut self, output: &Output) {
-        self.hard = output.hard_state.unwrap_or(self.hard);
+        self.hard_state = output.hard_state.unwrap_or(self.hard_state);
         if let Some(mark) = &output.install {
             self.entries.clear();
-            self.cut = mark.last;
+            self.compacted = mark.last;
         }
         if let Some(first) = output.append.first() {
             self.entries.retain(|entry| entry.id.index < first.id.index);
@@ -44,37 +44,43 @@ pub(super) struct Peer {
     /// All entries that the member has applied.
     pub(super) applied: Vec<Entry>,
     /// The outcomes of all read barriers.
-    pub(super) reads: Vec<ReadDone>,
+    pub(super) reads: Vec<ReadOutcome>,
     /// All snapshot fetches that the core has requested.
-    pub(super) fetches: Vec<Fetch>,
+    pub(super) fetches: Vec<SnapshotFetch>,
     /// While this is set, outputs are written but not reported as persisted.
-    pub(super) disk_hangs: bool,
+    pub(super) sync_stalled: bool,
     /// The number of the last output that was written.
     pub(super) written: u64,
 }
 
 impl Peer {
     /// Creates a member of a new group.
-    pub(super) fn new(config: Config, beginning: &Membership) -> Self {
-        Self::start(config, Disk::default(), SnapshotMark::beginning(beginning.clone()), Index::ZERO, Duration::ZERO)
+    pub(super) fn new(config: Config, initial_members: &Membership) -> Self {
+        Self::start(
+            config,
+            Disk::default(),
+            SnapshotMark::initial(initial_members.clone()),
+            Index::ZERO,
+            Duration::ZERO,
+        )
     }
 
     /// Starts a member from the contents of its disk.
     pub(super) fn start(config: Config, disk: Disk, mark: SnapshotMark, applied: Index, now: Duration) -> Self {
-        let mut restored = Restored::new(disk.hard, mark, applied, disk.cut);
-        disk.entries.iter().for_each(|entry| restored.entry(entry).unwrap());
+        let mut restored = RestoredState::new(disk.hard_state, mark, applied, disk.compacted);
+        disk.entries.iter().for_each(|entry| restored.push_entry(entry).unwrap());
         let raft = Raft::new(config, restored, now).unwrap();
         let (applied, reads, fetches) = (Vec::new(), Vec::new(), Vec::new());
-        Self { raft, disk, applied, reads, fetches, disk_hangs: false, written: 0 }
+        Self { raft, disk, applied, reads, fetches, sync_stalled: false, written: 0 }
     }
 
     /// Executes outputs until none remain, and returns the messages to send.
-    pub(super) fn turn(&mut self) -> Vec<Envelope> {
+    pub(super) fn process_outputs(&mut self) -> Vec<Envelope> {
         let mut messages = Vec::new();
         loop {
             let output = self.raft.output(&self.disk).unwrap();
             let committed = self.raft.take_committed(usize::MAX, &self.disk).unwrap();
-            invariants::own_order(&self.raft).unwrap();
+            invariants::index_order(&self.raft).unwrap();
             if output.is_empty() && committed.is_empty() {
                 return messages;
             }
@@ -84,14 +90,14 @@ impl Peer {
             self.reads.extend(output.reads);
             self.fetches.extend(output.fetch);
             messages.extend(output.messages);
-            if !self.disk_hangs {
-                self.raft.persisted(self.written);
+            if !self.sync_stalled {
+                self.raft.on_persisted(self.written);
             }
         }
     }
 
     /// Returns the data payloads that the member has applied.
-    pub(super) fn data(&self) -> Vec<&[u8]> {
+    pub(super) fn applied_data(&self) -> Vec<&[u8]> {
         self.applied
             .iter()
             .filter_map(|entry| match &entry.payload {
@@ -105,44 +111,44 @@ impl Peer {
 /// The members of a group and the network between them.
 pub(super) struct Group {
     pub(super) peers: BTreeMap<u64, Peer>,
-    pub(super) beginning: Membership,
+    pub(super) initial_members: Membership,
     config: fn(u64) -> Config,
     /// Members that can neither send nor receive messages.
-    pub(super) cut_off: BTreeSet<u64>,
+    pub(super) isolated: BTreeSet<u64>,
     pub(super) now: Duration,
-    under_way: VecDeque<Envelope>,
+    in_flight: VecDeque<Envelope>,
     /// The messages that were delivered.
     pub(super) delivered: Vec<Envelope>,
-    record: invariants::Record,
+    checker: invariants::SafetyChecker,
 }
 
 /// The election timeout of [`Config::new`].
-pub(super) const ELECTION: Duration = Duration::from_millis(600);
+pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 
 impl Group {
     /// Creates a group of voters with IDs 1 to `count`, with leases disabled.
     pub(super) fn new(count: u64) -> Self {
-        Self::with(count, |id| Config { leases: false, ..Config::of(MemberId(id), id) })
+        Self::with_config(count, |id| Config { leases: false, ..Config::new(MemberId(id), id) })
     }
 
     /// Creates a group of voters with IDs 1 to `count`, using `config` to configure each.
-    pub(super) fn with(count: u64, config: fn(u64) -> Config) -> Self {
-        let beginning = Membership::new((1..=count).map(MemberId), []).unwrap();
-        let peers = (1..=count).map(|id| (id, Peer::new(config(id), &beginning))).collect();
+    pub(super) fn with_config(count: u64, config: fn(u64) -> Config) -> Self {
+        let initial_members = Membership::new((1..=count).map(MemberId), []).unwrap();
+        let peers = (1..=count).map(|id| (id, Peer::new(config(id), &initial_members))).collect();
         Self {
             peers,
-            beginning,
+            initial_members,
             config,
-            cut_off: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             now: Duration::ZERO,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             delivered: Vec::new(),
-            record: invariants::Record::default(),
+            checker: invariants::SafetyChecker::default(),
         }
     }
 
     /// Creates a group like [`Group::new`] and elects member 1.
-    pub(super) fn led_by_one(count: u64) -> Self {
+    pub(super) fn with_leader(count: u64) -> Self {
         let mut group = Self::new(count);
         group.elect(1);
         group
@@ -157,13 +163,13 @@ impl Group {
     }
 
     /// Advances time without delivering messages, so that only the election timer of member `id` expires.
-    pub(super) fn lose_patience(&mut self, id: u64) {
-        self.now += ELECTION * 2;
+    pub(super) fn expire_election_timer(&mut self, id: u64) {
+        self.now += ELECTION_TIMEOUT * 2;
         let now = self.now;
         for (other, peer) in &mut self.peers {
             if *other != id {
                 peer.raft.now = now;
-                peer.raft.put_off_election();
+                peer.raft.reset_election_timer();
             }
         }
         self.raft(id).tick(now);
@@ -171,39 +177,39 @@ impl Group {
 
     /// Makes member `id` start and win an election.
     pub(super) fn elect(&mut self, id: u64) {
-        self.lose_patience(id);
-        self.settle();
-        assert!(self.leads(id), "member {id} should be the leader but is {:?}", self.raft(id).role());
+        self.expire_election_timer(id);
+        self.run_until_idle();
+        assert!(self.is_leader(id), "member {id} should be the leader but is {:?}", self.raft(id).role());
     }
 
-    pub(super) fn leads(&self, id: u64) -> bool {
+    pub(super) fn is_leader(&self, id: u64) -> bool {
         matches!(self.peers[&id].raft.role(), Role::Leader { .. })
     }
 
     /// Executes the outputs of all members, queues their messages and checks the safety properties.
-    pub(super) fn collect(&mut self) {
+    pub(super) fn process_outputs(&mut self) {
         for id in self.peers.keys().copied().collect::<Vec<_>>() {
-            let messages = self.peer(id).turn();
-            self.under_way.extend(messages.into_iter().filter(|_| !self.cut_off.contains(&id)));
+            let messages = self.peer(id).process_outputs();
+            self.in_flight.extend(messages.into_iter().filter(|_| !self.isolated.contains(&id)));
             let others: Vec<&Raft> =
                 self.peers.iter().filter(|(other, _)| **other != id).map(|(_, peer)| &peer.raft).collect();
-            self.record.check(&self.peers[&id].raft, &others).unwrap();
+            self.checker.check(&self.peers[&id].raft, &others).unwrap();
         }
     }
 
     /// Executes outputs and delivers messages until the group is idle.
-    pub(super) fn settle(&mut self) {
-        self.collect();
+    pub(super) fn run_until_idle(&mut self) {
+        self.process_outputs();
         while self.deliver_next().is_some() {
-            self.collect();
+            self.process_outputs();
         }
     }
 
     /// Delivers the oldest in-flight message, or drops it if its sender or recipient is isolated.
     pub(super) fn deliver_next(&mut self) -> Option<Envelope> {
-        let envelope = self.under_way.pop_front()?;
+        let envelope = self.in_flight.pop_front()?;
         let (from, to) = (envelope.message.from.0, envelope.to.0);
-        if self.peers.contains_key(&to) && !self.cut_off.contains(&to) && !self.cut_off.contains(&from) {
+        if self.peers.contains_key(&to) && !self.isolated.contains(&to) && !self.isolated.contains(&from) {
             self.delivered.push(envelope.clone());
             self.raft(to).step(envelope.message.clone());
         }
@@ -211,19 +217,19 @@ impl Group {
     }
 
     /// Drops all in-flight messages.
-    pub(super) fn lose_messages(&mut self) {
-        self.collect();
-        self.under_way.clear();
+    pub(super) fn drop_messages(&mut self) {
+        self.process_outputs();
+        self.in_flight.clear();
     }
 
     /// Advances time in steps of 50 ms, and runs the group until it is idle after each step.
-    pub(super) fn pass(&mut self, time: Duration) {
-        let end = self.now + time;
+    pub(super) fn advance(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.now < end {
             self.now += Duration::from_millis(50);
             let now = self.now;
             self.peers.values_mut().for_each(|peer| peer.raft.tick(now));
-            self.settle();
+            self.run_until_idle();
         }
     }
 
@@ -232,7 +238,7 @@ impl Group {
     }
 
     /// Returns the number of messages that match `kind` and were delivered since the last call.
-    pub(super) fn delivered(&mut self, kind: impl Fn(&Body) -> bool) -> usize {
+    pub(super) fn take_delivered_count(&mut self, kind: impl Fn(&Body) -> bool) -> usize {
         let delivered = std::mem::take(&mut self.delivered);
         delivered.iter().filter(|envelope| kind(&envelope.message.body)).count()
     }
@@ -240,7 +246,7 @@ impl Group {
     /// Restarts a member from the contents of its disk.
     pub(super) fn restart(&mut self, id: u64) {
         let peer = self.peers.remove(&id).unwrap();
-        let mark = SnapshotMark::beginning(self.beginning.clone());
+        let mark = SnapshotMark::initial(self.initial_members.clone());
         let config = Config { seed: id + 100, ..(self.config)(id) };
         let peer = Peer::start(config, peer.disk, mark, Index::ZERO, self.now);
         self.peers.insert(id, peer);

@@ -40,7 +40,7 @@ pub(crate) fn encode(fence: &Fence, batch: &Batch) -> Bytes {
     let mut ops = Vec::with_capacity(size);
     for op in &batch.ops {
         let table = op.table();
-        let number = tables.iter().position(|known| *known == table).unwrap_or_else(|| {
+        let table_index = tables.iter().position(|listed| *listed == table).unwrap_or_else(|| {
             tables.push(table);
             tables.len() - 1
         });
@@ -50,7 +50,7 @@ pub(crate) fn encode(fence: &Fence, batch: &Batch) -> Bytes {
             Op::DeleteRange { start, end, .. } => (DELETE_RANGE, start, Some(end)),
         };
         ops.put_u8(kind);
-        encode_varint(number as u64, &mut ops);
+        encode_varint(table_index as u64, &mut ops);
         put_bytes(&mut ops, key);
         if let Some(value) = value {
             put_bytes(&mut ops, value);
@@ -86,47 +86,47 @@ pub(crate) fn decode(bytes: &Bytes, tables: &[(Table, TableOptions)]) -> Result<
         return Err(format!("unsupported entry version {version}; this build supports version {VERSION}"));
     }
     let fence = Fence {
-        term: Term(number(&mut rest)?),
-        first_sequence: number(&mut rest)?,
-        commands: number(&mut rest)?,
-        now_ms: number(&mut rest)?,
+        term: Term(read_varint(&mut rest)?),
+        first_sequence: read_varint(&mut rest)?,
+        commands: read_varint(&mut rest)?,
+        now_ms: read_varint(&mut rest)?,
         digest: rest.try_get_u64().map_err(|_| "the entry is truncated in its fence".to_owned())?,
     };
-    let count = number(&mut rest)?;
+    let count = read_varint(&mut rest)?;
     if count > TABLES_MAX {
         return Err(format!("the entry lists {count} tables, which exceeds the maximum of {TABLES_MAX}"));
     }
-    let mut named = Vec::with_capacity(count as usize);
+    let mut entry_tables = Vec::with_capacity(count as usize);
     for _ in 0..count {
-        let name = take(&mut rest)?;
-        let known = tables.iter().map(|(table, _)| table).find(|table| table.0.as_bytes() == name);
-        named.push(*known.ok_or_else(|| {
+        let name = read_bytes(&mut rest)?;
+        let store_table = tables.iter().map(|(table, _)| table).find(|table| table.0.as_bytes() == name);
+        entry_tables.push(*store_table.ok_or_else(|| {
             format!("the entry changes table `{}`, which is unknown to this build", String::from_utf8_lossy(&name))
         })?);
     }
     let mut batch = Batch::new();
     while rest.has_remaining() {
         let kind = rest.get_u8();
-        let table = number(&mut rest)?;
-        let table = usize::try_from(table).ok().and_then(|table| named.get(table));
+        let table = read_varint(&mut rest)?;
+        let table = usize::try_from(table).ok().and_then(|table| entry_tables.get(table));
         let table = *table.ok_or_else(|| "an operation refers to a table that the entry does not list".to_owned())?;
-        let key = take(&mut rest)?;
+        let key = read_bytes(&mut rest)?;
         batch.ops.push(match kind {
-            PUT => Op::Put { table, key, value: take(&mut rest)? },
+            PUT => Op::Put { table, key, value: read_bytes(&mut rest)? },
             DELETE => Op::Delete { table, key },
-            DELETE_RANGE => Op::DeleteRange { table, start: key, end: take(&mut rest)? },
+            DELETE_RANGE => Op::DeleteRange { table, start: key, end: read_bytes(&mut rest)? },
             other => return Err(format!("unknown operation kind {other}; expected 1 to 3")),
         });
     }
     Ok((fence, batch))
 }
 
-fn number(rest: &mut Bytes) -> Result<u64, String> {
+fn read_varint(rest: &mut Bytes) -> Result<u64, String> {
     decode_varint(rest).map_err(|_| "the entry contains a truncated or invalid varint".to_owned())
 }
 
-fn take(rest: &mut Bytes) -> Result<Bytes, String> {
-    let length = number(rest)?;
+fn read_bytes(rest: &mut Bytes) -> Result<Bytes, String> {
+    let length = read_varint(rest)?;
     match usize::try_from(length) {
         Ok(length) if length <= rest.len() => Ok(rest.split_to(length)),
         _ => Err(format!("the entry is truncated in a key or value of {length} bytes")),
@@ -172,24 +172,24 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_and_cut_bytes_are_refused_without_panic(
+        fn decodes_arbitrary_and_truncated_bytes_without_panic(
             bytes in proptest::collection::vec(any::<u8>(), 0..100), ops in proptest::collection::vec(op(), 1..5), cut in any::<proptest::sample::Index>(),
         ) {
             let _ = decode(&bytes.clone().into(), &TABLES);
             let _ = decode(&[&[VERSION][..], &bytes].concat().into(), &TABLES);
             let fence = Fence { term: Term(1), first_sequence: 1, commands: 1, now_ms: 1, digest: 1 };
-            let whole = encode(&fence, &Batch { ops: ops.clone() });
-            let cut = whole.slice(..cut.index(whole.len()));
+            let encoded = encode(&fence, &Batch { ops: ops.clone() });
+            let truncated = encoded.slice(..cut.index(encoded.len()));
             // An entry truncated between two operations decodes as a shorter batch. The log record's checksum detects
             // that case.
-            if let Ok((_, batch)) = decode(&cut, &TABLES) {
+            if let Ok((_, batch)) = decode(&truncated, &TABLES) {
                 prop_assert!(batch.ops.len() < ops.len() && batch.ops[..] == ops[..batch.ops.len()]);
             }
         }
     }
 
     #[test]
-    fn an_unknown_table_is_named_and_the_documented_example_is_true() {
+    fn reports_unknown_table_and_matches_documented_example() {
         let mut batch = Batch::new();
         batch.put(TABLES[0].0, "a", "1");
         batch.delete(TABLES[0].0, "b");

@@ -16,7 +16,7 @@ use ozone_kvstore::{Batch, Store};
 
 use super::batch_entry::digest_after;
 use super::position::{GROUP_TABLES, Position};
-use super::snapshots::Folders;
+use super::snapshots::GroupDirs;
 use super::{GroupConfig, StopReason};
 use crate::core::{EntryId, Index, Term};
 use crate::executor::Stamp;
@@ -46,19 +46,19 @@ pub fn load(
     load: impl FnOnce(&RocksStore, Stamp, &Path) -> Result<Loaded>,
 ) -> Result<()> {
     let tables: Vec<_> = config.tables.iter().copied().chain(GROUP_TABLES).collect();
-    let folders = Folders::new(env.disk.clone(), config.folder.clone());
-    let _lock = folders.prepare()?;
+    let dirs = GroupDirs::new(env.disk.clone(), config.dir.clone());
+    let _lock = dirs.prepare()?;
     let identity = Identity { group: config.group, member: config.member };
-    let log = LogStore::open(env.disk.clone(), env.rng.clone(), &folders.log(), identity, config.limits.log);
+    let log = LogStore::open(env.disk.clone(), env.rng.clone(), &dirs.log(), identity, config.limits.log);
     let mut log = log.map_err(StopReason::from)?;
-    let open = |folder: &Path| RocksStore::open(folder, &tables, options).map_err(StopReason::from);
-    let store = open(&folders.store()?)?;
+    let open = |dir: &Path| RocksStore::open(dir, &tables, options).map_err(StopReason::from);
+    let store = open(&dirs.store()?)?;
     let position = Position::read(&store).map_err(StopReason::from)?;
     let position = position.filter(|position| position.last == log.last()).ok_or_else(|| {
         Error::invalid(format!(
             "cannot bulk-load: the {} in `{}` was not shut down cleanly",
             config.name,
-            config.folder.display()
+            config.dir.display()
         ))
     })?;
     if !position.members.is_sole_voter(config.member) || !position.members.learners().is_empty() {
@@ -67,38 +67,38 @@ pub fn load(
             config.name
         )));
     }
-    let mut refused = None;
-    let derived = folders.derive(&store, |folder| {
-        let copy = open(folder)?;
-        let first = Stamp {
+    let mut load_error = None;
+    let derived = dirs.stage_modified_copy(&store, |dir| {
+        let copy = open(dir)?;
+        let first_stamp = Stamp {
             now_ms: position.now_ms,
             term: position.last.term.0,
             sequence: position.sequence + 1,
             layout: position.layout,
         };
-        let loaded = load(&copy, first, folder).map_err(|error| {
+        let loaded = load(&copy, first_stamp, dir).map_err(|error| {
             let text = error.to_string();
-            refused = Some(error);
+            load_error = Some(error);
             StopReason::Invariant(text)
         })?;
-        let after = after(&position, log.hard_state().term, &loaded);
+        let new_position = position_after_load(&position, log.hard_state().term, &loaded);
         let mut rows = loaded.rows;
-        after.write(&mut rows);
+        new_position.write(&mut rows);
         copy.write(&rows)?;
         copy.flush()?;
-        Ok(after)
+        Ok(new_position)
     });
-    let after = derived.map_err(|reason| refused.take().unwrap_or_else(|| reason.into()))?;
+    let new_position = derived.map_err(|reason| load_error.take().unwrap_or_else(|| reason.into()))?;
     drop(store);
     // ORDER: the same as for a fetched snapshot. Once the log is reset, a restart uses the new state.
-    log.reset(after.last).map_err(StopReason::from)?;
-    folders.finish_install(after.last)?;
-    folders.restore(&after)?;
-    Ok(folders.remove_older_stores()?)
+    log.reset(new_position.last).map_err(StopReason::from)?;
+    dirs.finish_install(new_position.last)?;
+    dirs.restore(&new_position)?;
+    Ok(dirs.remove_older_stores()?)
 }
 
 /// Returns the store's position after a load, which counts as one entry.
-fn after(position: &Position, term: Term, loaded: &Loaded) -> Position {
+fn position_after_load(position: &Position, term: Term, loaded: &Loaded) -> Position {
     let numbers = [position.sequence + 1, loaded.commands, loaded.digest];
     let entry: Bytes = numbers.map(u64::to_be_bytes).concat().into();
     Position {

@@ -24,7 +24,7 @@ const BITS: u64 = 60;
 #[derive(Clone, Debug)]
 enum Step {
     /// Runs one iteration with `fresh` new calls and `retries` retried ones.
-    Turn { fresh: usize, repeats: usize, fill: usize },
+    Iteration { fresh: usize, retries: usize, padding: usize },
     /// Flushes the store.
     Flush,
     /// Makes the disk fail after `after` more writes or syncs.
@@ -35,7 +35,7 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        10 => (0usize..5, 0usize..3, 0usize..250).prop_map(|(fresh, repeats, fill)| Step::Turn { fresh, repeats, fill }),
+        10 => (0usize..5, 0usize..3, 0usize..250).prop_map(|(fresh, retries, padding)| Step::Iteration { fresh, retries, padding }),
         1 => Just(Step::Flush),
         3 => (any::<bool>(), 0u64..25).prop_map(|(writes, after)| Step::Fail { writes, after }),
         1 => (0u8..4).prop_map(|kind| Step::Crash { lose_store: kind == 0 }),
@@ -45,40 +45,40 @@ fn step() -> impl Strategy<Value = Step> {
 /// A client and the state of its calls.
 struct Caller {
     client: ClientId,
-    next: u64,
+    next_sequence: u64,
     /// The bit that each call adds, by call sequence number.
     calls: BTreeMap<u64, u64>,
     unanswered: Vec<u64>,
-    answers: BTreeMap<u64, Bytes>,
+    replies: BTreeMap<u64, Bytes>,
 }
 
 struct Run {
-    world: World,
+    fixture: Fixture,
     rng: SeededRng,
     member: Option<Member<Counters>>,
     caller: Caller,
     /// The call that received each command sequence number.
-    numbers: BTreeMap<u64, u64>,
+    call_by_command: BTreeMap<u64, u64>,
     counters: u8,
     crashes: usize,
 }
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let world = World::new(small());
+        let fixture = Fixture::new(small_limits());
         let caller = Caller {
-            client: world.client(),
-            next: 1,
+            client: fixture.client(),
+            next_sequence: 1,
             calls: BTreeMap::new(),
             unanswered: Vec::new(),
-            answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
         };
         let mut run = Self {
-            world,
+            fixture,
             rng: SeededRng::new(seed),
             member: None,
             caller,
-            numbers: BTreeMap::new(),
+            call_by_command: BTreeMap::new(),
             counters: 0,
             crashes: 0,
         };
@@ -92,18 +92,18 @@ impl Run {
         for attempt in 0.. {
             if attempt < 3 && self.rng.below(3) == 0 {
                 let after = self.rng.below(12);
-                let faults = &self.world.disk.faults;
+                let faults = &self.fixture.disk.faults;
                 if self.rng.below(2) == 0 { faults.fail_writes_after(after) } else { faults.fail_syncs_after(after) }
             }
-            let opened = self.world.open();
-            self.world.disk.faults.clear();
+            let opened = self.fixture.open();
+            self.fixture.disk.faults.clear();
             match opened {
                 Ok(member) => {
                     self.member = Some(member);
                     break;
                 }
                 Err(error) if attempt >= 3 => panic!("failed to start on a disk without faults: {error}"),
-                Err(_) => self.world.crash(&self.rng),
+                Err(_) => self.fixture.crash(&self.rng),
             }
         }
         self.check();
@@ -112,73 +112,77 @@ impl Run {
     fn crash(&mut self, lose_store: bool) {
         self.crashes += 1;
         self.member = None;
-        self.world.crash(&self.rng);
+        self.fixture.crash(&self.rng);
         if lose_store {
-            let folder = self.world.config().folder.join("store");
-            self.world.disk.remove_dir_all(&folder).unwrap();
-            *self.world.opener.store.lock() = None;
+            let dir = self.fixture.config().dir.join("store");
+            self.fixture.disk.remove_dir_all(&dir).unwrap();
+            *self.fixture.opener.store.lock() = None;
         }
         self.start();
     }
 
     fn check(&self) {
         let store = self.member.as_ref().expect("the member is running").store().clone();
-        let found = all(&*store);
+        let counters = read_counters(&*store);
         for (sequence, bit) in &self.caller.calls {
             let (counter, mask) = ((bit / BITS) as u8, 1 << (bit % BITS));
-            let has = found.get(&counter).copied().unwrap_or(0) & mask != 0;
-            assert!(has || !self.caller.answers.contains_key(sequence), "call {sequence} was acknowledged but is lost");
+            let took_effect = counters.get(&counter).copied().unwrap_or(0) & mask != 0;
+            assert!(
+                took_effect || !self.caller.replies.contains_key(sequence),
+                "call {sequence} was acknowledged but is lost"
+            );
         }
-        for (counter, value) in found {
+        for (counter, value) in counters {
             let called = self.caller.calls.values().filter(|bit| *bit / BITS == u64::from(counter));
             let called = called.fold(0u64, |sum, bit| sum | 1 << (bit % BITS));
             assert_eq!(value & !called, 0, "counter {counter} contains a bit that no call added");
         }
     }
 
-    fn call(&self, sequence: u64, fill: usize) -> (Option<Call>, Command) {
+    fn call(&self, sequence: u64, padding: usize) -> (Option<Call>, Command) {
         let bit = self.caller.calls[&sequence];
-        let lowest_unanswered = self.caller.unanswered.first().copied().unwrap_or(self.caller.next).min(sequence);
+        let lowest_unanswered =
+            self.caller.unanswered.first().copied().unwrap_or(self.caller.next_sequence).min(sequence);
         let call = Call { client: self.caller.client, sequence, lowest_unanswered };
-        (Some(call), Command::Add { name: (bit / BITS) as u8, by: 1 << (bit % BITS), fill })
+        (Some(call), Command::Add { name: (bit / BITS) as u8, by: 1 << (bit % BITS), padding })
     }
 
-    fn turn(&mut self, fresh: usize, repeats: usize, fill: usize) {
+    fn run_iteration(&mut self, fresh: usize, retries: usize, padding: usize) {
         let mut sequences = Vec::new();
-        for _ in 0..repeats {
+        for _ in 0..retries {
             // A client retries only calls whose reply it has not yet confirmed through `lowest_unanswered`.
-            let known: Vec<u64> = self.caller.unanswered.clone();
-            if let Some(sequence) = known.get(self.rng.below(known.len().max(1) as u64) as usize) {
+            let retryable: Vec<u64> = self.caller.unanswered.clone();
+            if let Some(sequence) = retryable.get(self.rng.below(retryable.len().max(1) as u64) as usize) {
                 sequences.push(*sequence);
             }
         }
         for _ in 0..fresh {
-            let sequence = self.caller.next;
-            self.caller.next += 1;
+            let sequence = self.caller.next_sequence;
+            self.caller.next_sequence += 1;
             let bit = self.caller.calls.len() as u64;
             self.counters = (bit / BITS) as u8;
             self.caller.calls.insert(sequence, bit);
             self.caller.unanswered.push(sequence);
             sequences.push(sequence);
         }
-        let commands = sequences.iter().map(|sequence| self.call(*sequence, fill)).collect();
+        let commands = sequences.iter().map(|sequence| self.call(*sequence, padding)).collect();
         let member = self.member.as_mut().expect("the member is running");
         // Delay the snapshot's completion by some iterations, as a background thread would.
         let inbox = member.inbox().clone();
-        let late = if self.rng.below(4) == 0 { None } else { inbox.take(false, None).snapshot };
-        let (result, mut answers) = turn(member, commands);
-        late.into_iter().for_each(|taken| inbox.snapshot(taken));
-        let mut answered_now = Vec::new();
-        for (sequence, answer) in sequences.into_iter().zip(&mut answers) {
-            if let Some(Ok(reply)) = answered(answer) {
-                answered_now.push((sequence, reply));
+        let delayed_snapshot = if self.rng.below(4) == 0 { None } else { inbox.take(false, None).snapshot };
+        let (result, mut receivers) = run_iteration(member, commands);
+        delayed_snapshot.into_iter().for_each(|outcome| inbox.snapshot_taken(outcome));
+        let mut acknowledged = Vec::new();
+        for (sequence, receiver) in sequences.into_iter().zip(&mut receivers) {
+            if let Some(Ok(reply)) = try_reply(receiver) {
+                acknowledged.push((sequence, reply));
             }
         }
-        for (sequence, reply) in answered_now {
-            let first = self.caller.answers.entry(sequence).or_insert_with(|| reply.clone());
+        for (sequence, reply) in acknowledged {
+            let first = self.caller.replies.entry(sequence).or_insert_with(|| reply.clone());
             assert_eq!(*first, reply, "call {sequence} got two different replies");
             let number = u64::from_be_bytes(reply[8..].try_into().unwrap());
-            let owner = self.numbers.entry(number).or_insert(sequence);
+            let owner = self.call_by_command.entry(number).or_insert(sequence);
             assert_eq!(*owner, sequence, "sequence number {number} was given to two calls");
             // Sometimes the reply is lost in transit, so the call is retried later.
             if self.rng.below(4) != 0 {
@@ -194,28 +198,28 @@ impl Run {
     fn run(&mut self, steps: &[Step]) {
         for step in steps {
             match step {
-                Step::Turn { fresh, repeats, fill } => self.turn(*fresh, *repeats, *fill),
+                Step::Iteration { fresh, retries, padding } => self.run_iteration(*fresh, *retries, *padding),
                 Step::Flush => self.member.as_ref().expect("the member is running").store().flush().unwrap(),
-                Step::Fail { writes: true, after } => self.world.disk.faults.fail_writes_after(*after),
-                Step::Fail { writes: false, after } => self.world.disk.faults.fail_syncs_after(*after),
+                Step::Fail { writes: true, after } => self.fixture.disk.faults.fail_writes_after(*after),
+                Step::Fail { writes: false, after } => self.fixture.disk.faults.fail_syncs_after(*after),
                 Step::Crash { lose_store } => self.crash(*lose_store),
             }
         }
         // Without faults, every call must eventually get a reply.
-        self.world.disk.faults.clear();
+        self.fixture.disk.faults.clear();
         for _ in 0..200 {
             if self.caller.unanswered.is_empty() {
                 break;
             }
-            self.turn(0, 3, 0);
+            self.run_iteration(0, 3, 0);
         }
         assert!(self.caller.unanswered.is_empty(), "every call gets a reply on a disk without faults");
         self.crash(false);
-        let found: u32 = all(&**self.member.as_ref().expect("the member is running").store())
+        let bits_set: u32 = read_counters(&**self.member.as_ref().expect("the member is running").store())
             .values()
             .map(|sum| sum.count_ones())
             .sum();
-        assert_eq!(found as usize, self.caller.calls.len(), "every call took effect exactly once");
+        assert_eq!(bits_set as usize, self.caller.calls.len(), "every call took effect exactly once");
     }
 }
 
@@ -223,7 +227,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 80, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_answered_call_is_in_once_whenever_power_fails(steps in proptest::collection::vec(step(), 1..60), seed in any::<u64>()) {
+    fn acknowledged_calls_take_effect_once_despite_power_loss(steps in proptest::collection::vec(step(), 1..60), seed in any::<u64>()) {
         Run::new(seed).run(&steps);
     }
 }
@@ -231,28 +235,28 @@ proptest! {
 /// Runs one history that appends, syncs, flushes, takes snapshots and compacts the log, with a crash after each write
 /// and each sync in turn.
 #[test]
-fn stopped_between_any_two_durable_effects() {
-    let turn = |fill| Step::Turn { fresh: 2, repeats: 1, fill };
+fn recovers_from_crash_after_every_write_and_sync() {
+    let iteration = |padding| Step::Iteration { fresh: 2, retries: 1, padding };
     for writes in [true, false] {
-        let mut stops = 0;
+        let mut crash_points = 0;
         for after in 0.. {
             let mut steps = vec![Step::Fail { writes, after }];
             for number in 0..40 {
-                steps.push(turn(number * 5));
+                steps.push(iteration(number * 5));
                 if number % 11 == 5 {
                     steps.push(Step::Flush);
                 }
             }
             let mut run = Run::new(after);
             run.run(&steps);
-            let snapshots = run.world.disk.list(&run.world.config().folder.join("snapshots")).unwrap();
+            let snapshots = run.fixture.disk.list(&run.fixture.config().dir.join("snapshots")).unwrap();
             assert!(snapshots.iter().any(|name| name != "new"), "the history is long enough for snapshots");
             // Every run ends with one crash. If that was the only one, the fault was set beyond the end of the history.
             if run.crashes == 1 {
                 break;
             }
-            stops += 1;
+            crash_points += 1;
         }
-        assert!(stops > 60, "only {stops} crash points were tested");
+        assert!(crash_points > 60, "only {crash_points} crash points were tested");
     }
 }

@@ -10,7 +10,7 @@ const MESSAGE_TTL: Duration = Duration::from_millis(500);
 /// A report, and the clock reading in it, is used for this long.
 const REPORT_TTL: Duration = Duration::from_secs(3);
 /// How long a member that is catching up may send no messages, for example while it installs a snapshot.
-const SILENCE_MAX: Duration = Duration::from_secs(300);
+const CATCH_UP_IDLE_MAX: Duration = Duration::from_secs(300);
 /// A member lags if it has not applied what another member had applied this long ago.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
@@ -49,23 +49,23 @@ struct Peer {
 
 /// The health information about the other members. All times are readings of the boot clock.
 #[derive(Debug, Default)]
-pub(super) struct Peers {
+pub(super) struct PeerTracker {
     peers: BTreeMap<MemberId, Peer>,
     /// The highest applied index of any member at recent times, oldest first.
     applied: VecDeque<(Duration, Index)>,
 }
 
-impl Peers {
-    pub fn message_from(&mut self, member: MemberId, now: Duration) {
+impl PeerTracker {
+    pub fn record_message(&mut self, member: MemberId, now: Duration) {
         self.peers.entry(member).or_default().message_at = Some(now);
     }
 
-    pub fn reported(&mut self, member: MemberId, applied: Index, clock: Option<i64>, now: Duration) {
+    pub fn record_report(&mut self, member: MemberId, applied: Index, clock: Option<i64>, now: Duration) {
         let peer = self.peers.entry(member).or_default();
         (peer.report, peer.clock, peer.failure) = (Some((now, applied)), clock, None);
     }
 
-    pub fn failed(&mut self, member: MemberId, failure: String) {
+    pub fn record_failure(&mut self, member: MemberId, failure: String) {
         let peer = self.peers.entry(member).or_default();
         (peer.report, peer.clock, peer.failure) = (None, None, Some(failure));
     }
@@ -82,23 +82,25 @@ impl Peers {
 
     /// Returns the health of a member that had applied `applied` at the time `at`.
     pub fn health_at(&self, applied: Index, at: Duration) -> Health {
-        let due = self.applied.iter().rev().find(|(then, _)| *then + LAG_MAX <= at).or(self.applied.front());
-        if due.is_some_and(|(_, due)| applied < *due) { Health::Lagging } else { Health::Healthy }
+        let expected =
+            self.applied.iter().rev().find(|(sampled_at, _)| *sampled_at + LAG_MAX <= at).or(self.applied.front());
+        if expected.is_some_and(|(_, expected)| applied < *expected) { Health::Lagging } else { Health::Healthy }
     }
 
     /// Returns another member's health. `matched` is its match index, which only the leader knows.
     pub fn health(&self, member: MemberId, matched: Option<Index>, now: Duration) -> Health {
-        let speaks = self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + MESSAGE_TTL);
+        let has_recent_message =
+            self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + MESSAGE_TTL);
         match self.report(member, now) {
             Some((at, applied)) => self.health_at(applied, at),
-            None if speaks => matched.map_or(Health::Healthy, |matched| self.health_at(matched, now)),
+            None if has_recent_message => matched.map_or(Health::Healthy, |matched| self.health_at(matched, now)),
             None => Health::Unreachable,
         }
     }
 
     /// Returns whether a member has sent a message recently enough that the log should be retained for it.
-    pub fn was_heard(&self, member: MemberId, now: Duration) -> bool {
-        self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + SILENCE_MAX)
+    pub fn is_recently_active(&self, member: MemberId, now: Duration) -> bool {
+        self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + CATCH_UP_IDLE_MAX)
     }
 
     /// Returns when a member last reported and its applied index, if that was recently.
@@ -124,28 +126,28 @@ mod tests {
     const OTHER: MemberId = MemberId(2);
 
     #[test]
-    fn a_member_is_unreachable_from_the_first_failed_request_unless_its_messages_arrive() {
-        let (mut peers, now) = (Peers::default(), Duration::from_secs(9));
+    fn failed_request_marks_member_unreachable_unless_its_messages_arrive() {
+        let (mut peers, now) = (PeerTracker::default(), Duration::from_secs(9));
         assert_eq!(peers.health(OTHER, None, now), Health::Unreachable);
-        peers.reported(OTHER, Index(5), Some(7), now);
+        peers.record_report(OTHER, Index(5), Some(7), now);
         assert_eq!((peers.health(OTHER, None, now), peers.clock(OTHER, now)), (Health::Healthy, Some(7)));
         assert_eq!(peers.health(OTHER, None, now + 2 * REPORT_TTL), Health::Unreachable);
-        peers.failed(OTHER, "refused".into());
+        peers.record_failure(OTHER, "refused".into());
         assert_eq!((peers.health(OTHER, None, now), peers.clock(OTHER, now)), (Health::Unreachable, None));
-        peers.message_from(OTHER, now);
+        peers.record_message(OTHER, now);
         assert_eq!(peers.health(OTHER, None, now), Health::Healthy);
     }
 
     #[test]
-    fn a_member_lags_by_time_and_not_by_the_number_of_entries() {
-        let mut peers = Peers::default();
+    fn measures_lag_in_time_rather_than_entries() {
+        let mut peers = PeerTracker::default();
         for second in 0..100 {
             peers.sample(Index(second * 10_000), Duration::from_secs(second), |_| true);
         }
         assert!(peers.applied.len() < 10);
         let now = Duration::from_secs(99);
         for (applied, health) in [(970_000, Health::Healthy), (969_999, Health::Lagging)] {
-            peers.reported(OTHER, Index(applied), None, now);
+            peers.record_report(OTHER, Index(applied), None, now);
             assert_eq!(peers.health(OTHER, Some(Index(990_000)), now), health);
         }
     }

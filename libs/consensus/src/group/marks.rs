@@ -16,17 +16,17 @@ const FILE: &str = "COMMITTED";
 
 /// Entries that are known to be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Marks {
+pub(crate) struct CommitMarks {
     /// The last entry that this member applied.
     pub applied: EntryId,
     /// The latest entry that another member reported as applied.
     pub others: EntryId,
 }
 
-impl Marks {
+impl CommitMarks {
     /// Reads the marks. Returns empty marks if the file is missing or corrupt, because the log does not depend on them.
-    pub fn read(disk: &dyn Disk, folder: &Path) -> io::Result<Self> {
-        let path = folder.join(FILE);
+    pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
+        let path = dir.join(FILE);
         if !disk.exists(&path) {
             return Ok(Self::default());
         }
@@ -36,8 +36,8 @@ impl Marks {
         }))
     }
 
-    pub fn write(&self, disk: &dyn Disk, folder: &Path) -> io::Result<()> {
-        disk.write_atomic(&folder.join(FILE), self.text().as_bytes())
+    pub fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        disk.write_atomic(&dir.join(FILE), self.text().as_bytes())
     }
 
     /// Returns the later of the marks.
@@ -63,11 +63,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_round_trip_and_a_truncated_or_changed_file_gives_none() {
-        let marks = Marks { applied: EntryId::new(3, 40), others: EntryId::new(4, 51) };
+    fn round_trips_and_rejects_truncated_or_modified_file() {
+        let marks = CommitMarks { applied: EntryId::new(3, 40), others: EntryId::new(4, 51) };
         let text = marks.text();
-        assert_eq!(Marks::parse(&text), Some(marks));
-        assert!((0..text.len()).all(|length| Marks::parse(&text[..length]).is_none()));
-        assert_eq!(Marks::parse(&text.replacen("40", "90", 1)), None);
+        assert_eq!(CommitMarks::parse(&text), Some(marks));
+        assert!((0..text.len()).all(|length| CommitMarks::parse(&text[..length]).is_none()));
+        assert_eq!(CommitMarks::parse(&text.replacen("40", "90", 1)), None);
     }
 }

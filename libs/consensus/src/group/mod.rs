@@ -6,7 +6,7 @@
 
 mod batch_entry;
 pub mod bulk;
-pub(crate) mod damage;
+pub(crate) mod corruption;
 mod health;
 mod inbox;
 pub(crate) mod marks;
@@ -16,8 +16,8 @@ mod open;
 mod position;
 pub(crate) mod recover;
 mod sessions;
+mod shared_state;
 mod snapshots;
-mod standing;
 mod status;
 #[cfg(feature = "test-util")]
 pub mod stepped;
@@ -51,14 +51,14 @@ use crate::executor::Executor;
 use crate::log_store::{LogConfig, LogError};
 use crate::transport::Transport;
 
-use inbox::{Admin, End, Inbox, Proposal};
+use inbox::{ControlRequest, Inbox, Proposal, Shutdown};
 #[cfg(test)]
 use position::Position;
-use snapshots::Folders;
-pub(crate) use snapshots::is_unchanging;
-use standing::Standing;
+use shared_state::SharedState;
+use snapshots::GroupDirs;
+pub(crate) use snapshots::is_immutable_file;
 
-use time::Reading;
+use time::ClockReading;
 
 pub use health::Health;
 pub use position::{FIRST_LAYOUT, GROUP_TABLES};
@@ -196,10 +196,10 @@ pub enum StopReason {
 impl StopReason {
     /// Returns whether this member's files are missing or corrupt, in which case it can recover from the other members.
     /// Divergence does not count, because it is unknown which member has the correct state.
-    pub(crate) const fn is_damage(&self) -> bool {
+    pub(crate) const fn is_corruption(&self) -> bool {
         matches!(
             self,
-            Self::Log(LogError::Damaged { .. })
+            Self::Log(LogError::Corrupt { .. })
                 | Self::Store(ozone_kvstore::Error::Corrupt { .. })
                 | Self::Start(_)
                 | Self::Restore(_)
@@ -214,9 +214,9 @@ impl From<StopReason> for Error {
     fn from(reason: StopReason) -> Self {
         let code = match &reason {
             StopReason::Log(LogError::Full { .. }) => ErrorCode::DiskFull,
-            reason if reason.is_damage() => ErrorCode::Corrupt,
+            reason if reason.is_corruption() => ErrorCode::Corrupt,
             StopReason::Diverged { .. } | StopReason::Conflict(_) | StopReason::LogBehind { .. } => ErrorCode::Corrupt,
-            StopReason::Log(LogError::Foreign { .. }) | StopReason::InUse { .. } => ErrorCode::InvalidArgument,
+            StopReason::Log(LogError::IdentityMismatch { .. }) | StopReason::InUse { .. } => ErrorCode::InvalidArgument,
             _ => ErrorCode::Unavailable,
         };
         Self::new(code, reason.to_string()).with_retry(RetryClass::Never)
@@ -272,7 +272,7 @@ pub struct GroupConfig {
     /// The member that founded the group. Equal to `member` if this member is the founder.
     pub founder: MemberId,
     /// The directory that contains the log, the store and the snapshots.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The role's tables. The group adds [`GROUP_TABLES`].
     pub tables: Vec<(Table, TableOptions)>,
     /// The latest layout version that this build supports. The build must support all versions from [`FIRST_LAYOUT`] up
@@ -290,12 +290,12 @@ pub trait OpenStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns the store's error if it cannot be opened.
-    fn open(&self, folder: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>>;
+    fn open(&self, dir: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>>;
 }
 
 impl OpenStore for RocksOptions {
-    fn open(&self, folder: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>> {
-        Ok(Arc::new(RocksStore::open(folder, tables, self)?))
+    fn open(&self, dir: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>> {
+        Ok(Arc::new(RocksStore::open(dir, tables, self)?))
     }
 }
 
@@ -304,7 +304,7 @@ struct LastHandle<C>(Arc<Inbox<C>>);
 
 impl<C> Drop for LastHandle<C> {
     fn drop(&mut self) {
-        self.0.end(End::Abandoned);
+        self.0.shutdown(Shutdown::Abandoned);
     }
 }
 
@@ -312,26 +312,26 @@ impl<C> Drop for LastHandle<C> {
 /// member stops as if it had crashed.
 pub struct Group<E: Executor> {
     inbox: Arc<Inbox<E::Command>>,
-    standing: Arc<Standing>,
+    shared: Arc<SharedState>,
     store: Arc<RwLock<Arc<dyn Store>>>,
-    snapshots: Folders,
+    snapshots: GroupDirs,
     clock: Arc<dyn Clock>,
     name: &'static str,
     thread: Arc<Mutex<Option<oneshot::Receiver<Result<(), Error>>>>>,
-    _last: Arc<LastHandle<E::Command>>,
+    _last_handle: Arc<LastHandle<E::Command>>,
 }
 
 impl<E: Executor> Clone for Group<E> {
     fn clone(&self) -> Self {
         Self {
             inbox: self.inbox.clone(),
-            standing: self.standing.clone(),
+            shared: self.shared.clone(),
             store: self.store.clone(),
             snapshots: self.snapshots.clone(),
             clock: self.clock.clone(),
             name: self.name,
             thread: self.thread.clone(),
-            _last: self._last.clone(),
+            _last_handle: self._last_handle.clone(),
         }
     }
 }
@@ -349,9 +349,9 @@ impl<E: Executor> Group<E> {
     /// - `SessionExpired`: the call's session was evicted, and the command was not executed.
     /// - `Unavailable`: the command may or may not take effect.
     pub async fn propose(&self, call: Option<Call>, command: E::Command) -> Result<Bytes, Error> {
-        let (answer, answered) = oneshot::channel();
-        self.inbox.propose(Proposal { call, command, answer })?;
-        answered.await.unwrap_or_else(|_| Err(self.gone()))
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.inbox.push_proposal(Proposal { call, command, reply_tx })?;
+        reply_rx.await.unwrap_or_else(|_| Err(self.stopped_error()))
     }
 
     /// Proposes a command that the role itself originates. It is not deduplicated, so it must be idempotent.
@@ -369,12 +369,12 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// `NotLeader`, `Overloaded` or `Unavailable`. The barrier changes nothing, so it is safe to retry.
     pub async fn read_barrier(&self) -> Result<(), Error> {
-        if self.standing.leads_alone() || self.standing.has_lease(self.clock.boot()) {
+        if self.shared.is_sole_leader() || self.shared.has_lease(self.clock.boot()) {
             return Ok(());
         }
-        let (answer, answered) = oneshot::channel();
-        self.inbox.read(answer)?;
-        answered.await.unwrap_or_else(|_| Err(self.gone()))
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.inbox.push_read(reply_tx)?;
+        reply_rx.await.unwrap_or_else(|_| Err(self.stopped_error()))
     }
 
     /// Returns the store with the applied rows. Call this again for each request, because installing a snapshot
@@ -385,13 +385,13 @@ impl<E: Executor> Group<E> {
 
     /// Returns a summary of this member's Raft state.
     pub fn state(&self) -> GroupState {
-        self.standing.get()
+        self.shared.get()
     }
 
     /// Returns a receiver that is notified when the term or the number of voters in [`Group::state`] changes, and when
     /// this member gains or loses leadership.
     pub fn state_changes(&self) -> watch::Receiver<()> {
-        self.standing.changed.subscribe()
+        self.shared.changed.subscribe()
     }
 
     /// Delivers a message from another member. The caller must have authenticated `message.from`.
@@ -408,7 +408,7 @@ impl<E: Executor> Group<E> {
     /// - `Unavailable`, which can be retried, if another change is in progress or the learner to promote is lagging.
     ///   Also if leadership was lost, in which case the change may or may not take effect.
     pub async fn change_members(&self, change: Change) -> Result<(), Error> {
-        self.ask(|answer| Admin::Change(change, answer)).await?
+        self.send_request(|reply_tx| ControlRequest::ChangeMembers(change, reply_tx)).await?
     }
 
     /// Upgrades the group to the latest layout version that this build supports. Afterwards, the group cannot be
@@ -417,7 +417,7 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// `NotLeader`, or `Unavailable` if leadership was lost, in which case the upgrade may or may not take effect.
     pub async fn finalize(&self) -> Result<(), Error> {
-        self.ask(Admin::Finalize).await?
+        self.send_request(ControlRequest::Finalize).await?
     }
 
     /// Starts transferring leadership to another voter.
@@ -425,7 +425,7 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// `NotLeader`, or `InvalidArgument` if `to` is not another voter.
     pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), Error> {
-        self.ask(|answer| Admin::Transfer(to, answer)).await?
+        self.send_request(|reply_tx| ControlRequest::TransferLeadership(to, reply_tx)).await?
     }
 
     /// Returns the membership as this member sees it.
@@ -433,7 +433,7 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// Fails if the member has stopped.
     pub async fn members(&self) -> Result<GroupMembers, Error> {
-        self.ask(Admin::Describe).await
+        self.send_request(ControlRequest::Describe).await
     }
 
     /// Returns the group's short name, such as `om`.
@@ -446,17 +446,17 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// Fails if the member has stopped.
     pub async fn status(&self) -> Result<GroupStatus, Error> {
-        self.ask(Admin::Status).await
+        self.send_request(ControlRequest::Status).await
     }
 
     /// Returns the problems found by the last health check, which is at most one second old.
     pub fn problems(&self) -> Problems {
-        self.standing.problems()
+        self.shared.problems()
     }
 
     /// Returns the group's time. Background work uses it instead of the machine's clock.
     pub fn time(&self) -> GroupTime {
-        self.standing.time(Reading::of(&*self.clock))
+        self.shared.time(ClockReading::take(&*self.clock))
     }
 
     /// Confirms or repairs the group's time. `admin_ms` is the admin's clock, which must agree with the new time.
@@ -464,42 +464,42 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// `NotLeader`; `InvalidArgument` if the clocks differ or the time would move in the other direction.
     pub async fn change_time(&self, change: TimeChange, admin_ms: u64) -> Result<(), Error> {
-        self.ask(|answer| Admin::Time(change, admin_ms, answer)).await?
+        self.send_request(|reply_tx| ControlRequest::ChangeTime(change, admin_ms, reply_tx)).await?
     }
 
     /// Supplies the current time of another role. If it agrees, a sole voter's dates follow a jump of its clock.
     pub fn witness_time(&self, time_ms: u64) {
-        self.notify(Admin::Witness(Reading::of(&*self.clock).offset_of(time_ms)));
+        self.notify(ControlRequest::Witness(ClockReading::take(&*self.clock).offset_of(time_ms)));
     }
 
     /// Delivers another member's report and the current reading of its clock.
     pub(crate) fn peer_reported(&self, member: MemberId, report: Report, clock_ms: Option<u64>) {
-        let clock = clock_ms.map(|clock_ms| Reading::of(&*self.clock).offset_of(clock_ms));
-        self.notify(Admin::Report(member, Ok((report, clock))));
+        let clock = clock_ms.map(|clock_ms| ClockReading::take(&*self.clock).offset_of(clock_ms));
+        self.notify(ControlRequest::Report(member, Ok((report, clock))));
     }
 
     /// Records that a request for another member's report failed.
     pub(crate) fn peer_failed(&self, member: MemberId, failure: &str) {
-        self.notify(Admin::Report(member, Err(failure.to_owned())));
+        self.notify(ControlRequest::Report(member, Err(failure.to_owned())));
     }
 
     /// Queues an observation for the member's thread. Dropping it is harmless, because its source repeats it regularly.
-    fn notify(&self, observation: Admin) {
-        if let Err(error) = self.inbox.admin(observation) {
+    fn notify(&self, observation: ControlRequest) {
+        if let Err(error) = self.inbox.push_control(observation) {
             tracing::debug!(group = self.name, %error, "dropped an observation of another member");
         }
     }
 
-    async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Admin) -> Result<T, Error> {
-        let (answer, answered) = oneshot::channel();
-        self.inbox.admin(request(answer))?;
-        answered.await.map_err(|_| self.gone())
+    async fn send_request<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> ControlRequest) -> Result<T, Error> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.inbox.push_control(request(reply_tx))?;
+        reply_rx.await.map_err(|_| self.stopped_error())
     }
 
     /// Reports that the role found corruption in the store. If the group has other voters, this member stops, and
     /// rejoins as a new member at its next start.
-    pub fn report_damage(&self, found: &str) {
-        if self.inbox.admin(Admin::Damaged(found.to_owned())).is_err() {
+    pub fn report_corruption(&self, detail: &str) {
+        if self.inbox.push_control(ControlRequest::StoreCorrupt(detail.to_owned())).is_err() {
             tracing::debug!(group = self.name, "dropped a corruption report: the member is stopping or overloaded");
         }
     }
@@ -509,10 +509,10 @@ impl<E: Executor> Group<E> {
     /// # Errors
     /// `Unavailable` if there is no snapshot yet, or a disk error.
     pub fn latest_snapshot(&self) -> Result<PathBuf, Error> {
-        if let Some(folder) = self.snapshots.latest_folder()? {
-            return Ok(folder);
+        if let Some(dir) = self.snapshots.latest_snapshot_dir()? {
+            return Ok(dir);
         }
-        self.inbox.admin(Admin::Snapshot)?;
+        self.inbox.push_control(ControlRequest::Snapshot)?;
         Err(Error::new(
             ErrorCode::Unavailable,
             format!("this {} member has no Raft snapshot yet; retry later", self.name),
@@ -526,15 +526,15 @@ impl<E: Executor> Group<E> {
     /// Fails if the member had already stopped or the flush failed. No acknowledged data is lost, because it is in the
     /// log.
     pub async fn close(&self) -> Result<(), Error> {
-        self.inbox.end(End::Close);
+        self.inbox.shutdown(Shutdown::Graceful);
         let thread = self.thread.lock().take();
         match thread {
-            Some(ended) => ended.await.unwrap_or_else(|_| Err(self.gone())),
+            Some(result_rx) => result_rx.await.unwrap_or_else(|_| Err(self.stopped_error())),
             None => Ok(()),
         }
     }
 
-    fn gone(&self) -> Error {
+    fn stopped_error(&self) -> Error {
         Error::new(ErrorCode::Unavailable, format!("this member of the {} group has stopped", self.name))
     }
 
@@ -556,16 +556,16 @@ impl<E: Executor> Group<E> {
     ) -> Result<Self, StopReason> {
         let name = config.name;
         let mut member =
-            open::open(config, env, opener, transport, executor, Box::new(on_hint), member::Keeper::Thread)?;
-        let (store, snapshots) = (member.current().clone(), member.folders().clone());
-        let (inbox, standing) = (member.inbox().clone(), member.standing().clone());
-        let (disk, folder) = (env.disk.clone(), member.folders().path().to_path_buf());
-        let (ended, thread) = oneshot::channel();
-        let (run_inbox, run_standing) = (inbox.clone(), standing.clone());
+            open::open(config, env, opener, transport, executor, Box::new(on_hint), member::SnapshotMode::Thread)?;
+        let (store, snapshots) = (member.shared_store().clone(), member.folders().clone());
+        let (inbox, shared) = (member.inbox().clone(), member.shared().clone());
+        let (disk, dir) = (env.disk.clone(), member.folders().path().to_path_buf());
+        let (result_tx, thread) = oneshot::channel();
+        let (thread_inbox, thread_shared) = (inbox.clone(), shared.clone());
         let run = move || {
             // The guard also cancels `stopped` if the thread panics.
             let guard = stopped.drop_guard();
-            let shut = open::ShutOnDrop { name, inbox: run_inbox, standing: run_standing };
+            let close_guard = open::CloseOnDrop { name, inbox: thread_inbox, shared: thread_shared };
             let result = member.run();
             if result.is_ok() {
                 // After a clean shutdown, the role does not need to be stopped.
@@ -575,25 +575,25 @@ impl<E: Executor> Group<E> {
                 Ok(()) => Error::new(ErrorCode::ShuttingDown, format!("this member of the {name} group was shut down")),
                 Err(reason) => {
                     tracing::error!(group = name, error = %reason, "stopping this Raft member after a fatal error");
-                    if reason.is_damage()
-                        && let Err(error) = damage::note(&*disk, &folder, &reason.to_string())
+                    if reason.is_corruption()
+                        && let Err(error) = corruption::write_marker(&*disk, &dir, &reason.to_string())
                     {
                         tracing::error!(group = name, %error, "failed to write the corruption marker");
                     }
                     Error::new(ErrorCode::Unavailable, format!("this member of the {name} group has stopped: {reason}"))
                 }
             };
-            shut.with(&error);
+            close_guard.close_with(&error);
             member.fail_all(&error);
             // Close the store before `close` returns to its caller.
             drop(member);
-            let _nobody_waits = ended.send(result.map_err(|_| error));
+            let _ignored = result_tx.send(result.map_err(|_| error));
         };
         std::thread::Builder::new().name(format!("{name}-group")).spawn(run).map_err(StopReason::Thread)?;
         Ok(Self {
-            _last: Arc::new(LastHandle(inbox.clone())),
+            _last_handle: Arc::new(LastHandle(inbox.clone())),
             inbox,
-            standing,
+            shared,
             store,
             snapshots,
             clock: env.clock.clone(),

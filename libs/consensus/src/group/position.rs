@@ -54,7 +54,7 @@ pub(crate) struct PositionRow {
 impl Position {
     /// Returns the position of an empty store, with `founder` as the only voter. It always has the first layout
     /// version, so that all members start from the same state regardless of their build.
-    pub fn beginning(founder: MemberId) -> Self {
+    pub fn initial(founder: MemberId) -> Self {
         let members = Membership::single(founder);
         Self { last: EntryId::ZERO, members, sequence: 0, now_ms: 0, digest: 0, layout: FIRST_LAYOUT }
     }

@@ -2,21 +2,20 @@
 
 use ozone_common::env::Env;
 
-use super::marks::Marks;
-use super::snapshots::Folders;
+use super::marks::CommitMarks;
+use super::snapshots::GroupDirs;
 use super::{GroupConfig, StopReason};
 use crate::core::{Entry, EntryId, HardState, Membership, Payload};
 use crate::log_store::{Identity, LogStore};
 
 /// Appends a membership entry that contains only this member to its log. Returns the ID of the preceding entry.
 pub(crate) fn make_sole_voter(config: &GroupConfig, env: &Env) -> Result<EntryId, StopReason> {
-    let folders = Folders::new(env.disk.clone(), config.folder.clone());
-    let _lock = folders.prepare()?;
+    let dirs = GroupDirs::new(env.disk.clone(), config.dir.clone());
+    let _lock = dirs.prepare()?;
     let identity = Identity { group: config.group, member: config.member };
-    let mut log = LogStore::open(env.disk.clone(), env.rng.clone(), &folders.log(), identity, config.limits.log)?;
-    let failed =
-        |source| StopReason::Disk { attempted: "reset the commit marks in", path: config.folder.clone(), source };
-    let marks = Marks::read(&*env.disk, &config.folder).map_err(failed)?;
+    let mut log = LogStore::open(env.disk.clone(), env.rng.clone(), &dirs.log(), identity, config.limits.log)?;
+    let failed = |source| StopReason::Disk { attempted: "reset the commit marks in", path: config.dir.clone(), source };
+    let marks = CommitMarks::read(&*env.disk, &config.dir).map_err(failed)?;
     let last = log.last();
     let term = log.hard_state().term.max(last.term).max(marks.highest().term).next();
     let entry = Entry {
@@ -24,6 +23,6 @@ pub(crate) fn make_sole_voter(config: &GroupConfig, env: &Env) -> Result<EntryId
         payload: Payload::Members(Membership::single(config.member)),
     };
     log.append(Some(HardState { term, vote: Some(config.member) }), &[entry])?;
-    Marks::default().write(&*env.disk, &config.folder).map_err(failed)?;
+    CommitMarks::default().write(&*env.disk, &config.dir).map_err(failed)?;
     Ok(last)
 }

@@ -43,7 +43,7 @@ const STORE: &str = "store";
 pub(super) const BEGUN: &str = "BEGUN";
 
 /// Returns whether a store file with this name is immutable, which is true of SST and blob files.
-pub(crate) fn is_unchanging(name: &str) -> bool {
+pub(crate) fn is_immutable_file(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }
 
@@ -52,44 +52,44 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// The directories that contain a group's files.
 #[derive(Clone)]
-pub(super) struct Folders {
+pub(super) struct GroupDirs {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// The outcome of taking a snapshot.
-pub(super) struct Taken {
+pub(super) struct SnapshotOutcome {
     /// The position up to which the snapshot is complete and the store is durable.
     pub position: Position,
     pub result: Result<(), StopReason>,
 }
 
-impl Folders {
-    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
-        Self { disk, folder }
+impl GroupDirs {
+    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
+        Self { disk, dir }
     }
 
     /// Returns the group's root directory.
     pub fn path(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
     pub fn log(&self) -> PathBuf {
-        self.folder.join("log")
+        self.dir.join("log")
     }
 
     /// Returns whether this member has ever had a log.
-    pub fn has_begun(&self) -> bool {
-        self.disk.exists(&self.folder.join(BEGUN))
+    pub fn has_log_marker(&self) -> bool {
+        self.disk.exists(&self.dir.join(BEGUN))
     }
 
     /// Records that this member has a log.
-    pub fn begin(&self) -> Result<(), StopReason> {
-        let path = self.folder.join(BEGUN);
+    pub fn write_log_marker(&self) -> Result<(), StopReason> {
+        let path = self.dir.join(BEGUN);
         if self.disk.exists(&path) {
             return Ok(());
         }
-        self.disk.write_atomic(&path, b"").map_err(self.failed("write", &path))
+        self.disk.write_atomic(&path, b"").map_err(self.disk_error("write", &path))
     }
 
     /// Returns the directory of the store that is in use.
@@ -99,14 +99,14 @@ impl Folders {
 
     fn generation(&self, number: u64) -> PathBuf {
         match number {
-            0 => self.folder.join(STORE),
-            number => self.folder.join(format!("{STORE}.{number}")),
+            0 => self.dir.join(STORE),
+            number => self.dir.join(format!("{STORE}.{number}")),
         }
     }
 
     /// Returns the generation numbers of the existing stores in ascending order.
     fn generations(&self) -> Result<Vec<u64>, StopReason> {
-        let names = self.disk.list(&self.folder).map_err(self.failed("list", &self.folder))?;
+        let names = self.disk.list(&self.dir).map_err(self.disk_error("list", &self.dir))?;
         let number = |name: String| match name.strip_prefix(STORE)? {
             "" => Some(0),
             number => number.strip_prefix('.')?.parse().ok(),
@@ -117,18 +117,18 @@ impl Folders {
     }
 
     fn store_new(&self) -> PathBuf {
-        self.folder.join("store.new")
+        self.dir.join("store.new")
     }
 
     fn snapshots(&self) -> PathBuf {
-        self.folder.join("snapshots")
+        self.dir.join("snapshots")
     }
 
     fn snapshot(&self, position: &Position) -> PathBuf {
         self.snapshots().join(format!("{:020}", position.index().0))
     }
 
-    fn failed(&self, attempted: &'static str, path: &Path) -> impl Fn(io::Error) -> StopReason + use<> {
+    fn disk_error(&self, attempted: &'static str, path: &Path) -> impl Fn(io::Error) -> StopReason + use<> {
         let path = path.to_path_buf();
         move |source| StopReason::Disk { attempted, path: path.clone(), source }
     }
@@ -137,17 +137,17 @@ impl Folders {
     /// snapshots.
     pub fn prepare(&self) -> Result<FolderLock, StopReason> {
         let snapshots = self.snapshots();
-        self.disk.create_dir_all(&snapshots).map_err(self.failed("create directory", &snapshots))?;
-        let lock = self.disk.lock(&self.folder).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => StopReason::InUse { folder: self.folder.clone() },
-            _ => self.failed("lock directory", &self.folder)(error),
+        self.disk.create_dir_all(&snapshots).map_err(self.disk_error("create directory", &snapshots))?;
+        let lock = self.disk.lock(&self.dir).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => StopReason::InUse { folder: self.dir.clone() },
+            _ => self.disk_error("lock directory", &self.dir)(error),
         })?;
-        self.disk.sync_dir(&self.folder).map_err(self.failed("sync directory", &self.folder))?;
+        self.disk.sync_dir(&self.dir).map_err(self.disk_error("sync directory", &self.dir))?;
         for path in [snapshots.join(NEW), self.store_new()] {
             self.remove(&path)?;
         }
         self.remove_older_stores()?;
-        self.remove_older()?;
+        self.remove_older_snapshots()?;
         Ok(lock)
     }
 
@@ -160,35 +160,35 @@ impl Folders {
 
     /// Adopts the fetched snapshot if the log starts right after it, which means that its installation has begun.
     /// Otherwise, discards the snapshot.
-    pub fn finish_install(&self, begins_after: EntryId) -> Result<(), StopReason> {
+    pub fn finish_install(&self, log_starts_after: EntryId) -> Result<(), StopReason> {
         let fetched = self.snapshots().join(FETCHED);
         if !self.disk.exists(&fetched) {
             return Ok(());
         }
         let position = self.read_meta(&fetched)?;
-        if position.last == begins_after { self.adopt(&position) } else { self.remove(&fetched) }
+        if position.last == log_starts_after { self.adopt(&position) } else { self.remove(&fetched) }
     }
 
     /// Makes the fetched snapshot this member's latest snapshot.
     fn adopt(&self, position: &Position) -> Result<(), StopReason> {
-        let (fetched, folder) = (self.snapshots().join(FETCHED), self.snapshots());
-        self.disk.rename(&fetched, &self.snapshot(position)).map_err(self.failed("rename snapshot", &fetched))?;
-        self.disk.sync_dir(&folder).map_err(self.failed("sync directory", &folder))?;
-        self.remove_older()
+        let (fetched, dir) = (self.snapshots().join(FETCHED), self.snapshots());
+        self.disk.rename(&fetched, &self.snapshot(position)).map_err(self.disk_error("rename snapshot", &fetched))?;
+        self.disk.sync_dir(&dir).map_err(self.disk_error("sync directory", &dir))?;
+        self.remove_older_snapshots()
     }
 
     /// Discards the fetched snapshot because it is no longer needed.
-    pub fn forget_fetched(&self) -> Result<(), StopReason> {
+    pub fn discard_fetched(&self) -> Result<(), StopReason> {
         self.remove(&self.snapshots().join(FETCHED))
     }
 
     /// Removes the directories of interrupted fetches, except for `keep`. Must not be called while a fetch is in
     /// progress.
-    pub fn forget_partial(&self, kept: Option<&str>) -> Result<(), StopReason> {
-        let folder = self.snapshots();
-        for name in self.disk.list(&folder).map_err(self.failed("list", &folder))? {
-            if name.starts_with(FROM) && Some(&*name) != kept {
-                self.remove(&folder.join(name))?;
+    pub fn discard_partial_fetches(&self, keep: Option<&str>) -> Result<(), StopReason> {
+        let dir = self.snapshots();
+        for name in self.disk.list(&dir).map_err(self.disk_error("list", &dir))? {
+            if name.starts_with(FROM) && Some(&*name) != keep {
+                self.remove(&dir.join(name))?;
             }
         }
         Ok(())
@@ -196,50 +196,50 @@ impl Folders {
 
     /// Returns the directory into which a snapshot of `member` is fetched. It may contain files from an earlier
     /// attempt. Partial fetches from other members are removed.
-    pub fn fetch_folder(&self, member: MemberId) -> Result<PathBuf, StopReason> {
-        let (folder, name) = (self.snapshots(), format!("{FROM}{:016x}", member.0));
-        self.forget_partial(Some(&name))?;
-        let path = folder.join(name);
-        self.disk.create_dir_all(&path).map_err(self.failed("create directory", &path))?;
+    pub fn fetch_dir(&self, member: MemberId) -> Result<PathBuf, StopReason> {
+        let (dir, name) = (self.snapshots(), format!("{FROM}{:016x}", member.0));
+        self.discard_partial_fetches(Some(&name))?;
+        let path = dir.join(name);
+        self.disk.create_dir_all(&path).map_err(self.disk_error("create directory", &path))?;
         Ok(path)
     }
 
     /// Verifies that the snapshot fetched into `dir` can be opened, stages it for installation and returns its
     /// position. Removes `dir` if it does not contain a complete snapshot.
-    pub fn take_fetched(
+    pub fn stage_fetched(
         &self,
-        folder: &Path,
+        dir: &Path,
         open: impl FnOnce(&Path) -> ozone_kvstore::Result<Arc<dyn Store>>,
     ) -> Result<Position, StopReason> {
-        let opened = || -> Result<Position, StopReason> {
-            self.read_meta(folder)?;
-            let store = open(folder)?;
+        let verify = || -> Result<Position, StopReason> {
+            self.read_meta(dir)?;
+            let store = open(dir)?;
             let position = Position::read(&*store)?;
             store.flush()?;
             let detail = || "the store has no position row".to_owned();
-            position.ok_or_else(|| StopReason::Snapshot { path: folder.to_path_buf(), detail: detail() })
+            position.ok_or_else(|| StopReason::Snapshot { path: dir.to_path_buf(), detail: detail() })
         };
-        let position = opened().inspect_err(|_| {
-            if let Err(error) = self.remove(folder) {
+        let position = verify().inspect_err(|_| {
+            if let Err(error) = self.remove(dir) {
                 tracing::warn!(%error, "failed to remove an unusable fetched snapshot");
             }
         })?;
-        self.publish(folder, &position, &self.snapshots().join(FETCHED))?;
+        self.publish(dir, &position, &self.snapshots().join(FETCHED))?;
         Ok(position)
     }
 
     /// Writes the META of a complete snapshot and renames the snapshot to `path`. ORDER: sync first, then rename.
     fn publish(&self, written: &Path, position: &Position, path: &Path) -> Result<(), StopReason> {
-        let (meta, folder) = (written.join(META), self.snapshots());
-        self.disk.write_atomic(&meta, &encode_meta(position)).map_err(self.failed("write", &meta))?;
+        let (meta, dir) = (written.join(META), self.snapshots());
+        self.disk.write_atomic(&meta, &encode_meta(position)).map_err(self.disk_error("write", &meta))?;
         self.remove(path)?;
-        self.disk.rename(written, path).map_err(self.failed("rename the snapshot to", path))?;
-        self.disk.sync_dir(&folder).map_err(self.failed("sync directory", &folder))
+        self.disk.rename(written, path).map_err(self.disk_error("rename the snapshot to", path))?;
+        self.disk.sync_dir(&dir).map_err(self.disk_error("sync directory", &dir))
     }
 
     /// Removes all complete snapshots except the latest.
-    fn remove_older(&self) -> Result<(), StopReason> {
-        let mut names = self.names()?;
+    fn remove_older_snapshots(&self) -> Result<(), StopReason> {
+        let mut names = self.snapshot_names()?;
         names.pop();
         names.into_iter().try_for_each(|name| self.remove(&self.snapshots().join(name)))
     }
@@ -247,7 +247,7 @@ impl Folders {
     /// Removes one of the group's directories if it exists.
     pub fn remove(&self, path: &Path) -> Result<(), StopReason> {
         if self.disk.exists(path) {
-            self.disk.remove_dir_all(path).map_err(self.failed("remove", path))?;
+            self.disk.remove_dir_all(path).map_err(self.disk_error("remove", path))?;
         }
         Ok(())
     }
@@ -257,42 +257,42 @@ impl Folders {
     }
 
     /// Returns the names of the complete snapshots in ascending order.
-    fn names(&self) -> Result<Vec<String>, StopReason> {
-        let folder = self.snapshots();
-        let names = self.disk.list(&folder).map_err(self.failed("list", &folder))?;
+    fn snapshot_names(&self) -> Result<Vec<String>, StopReason> {
+        let dir = self.snapshots();
+        let names = self.disk.list(&dir).map_err(self.disk_error("list", &dir))?;
         Ok(names.into_iter().filter(|name| name.parse::<u64>().is_ok()).collect())
     }
 
     /// Returns the position of the latest snapshot.
-    pub fn latest(&self) -> Result<Option<Position>, StopReason> {
-        self.latest_folder()?.map(|folder| self.read_meta(&folder)).transpose()
+    pub fn latest_snapshot(&self) -> Result<Option<Position>, StopReason> {
+        self.latest_snapshot_dir()?.map(|dir| self.read_meta(&dir)).transpose()
     }
 
     /// Returns the directory of the latest snapshot.
-    pub fn latest_folder(&self) -> Result<Option<PathBuf>, StopReason> {
-        Ok(self.names()?.pop().map(|name| self.snapshots().join(name)))
+    pub fn latest_snapshot_dir(&self) -> Result<Option<PathBuf>, StopReason> {
+        Ok(self.snapshot_names()?.pop().map(|name| self.snapshots().join(name)))
     }
 
-    fn read_meta(&self, folder: &Path) -> Result<Position, StopReason> {
-        let path = folder.join(META);
-        let bytes = self.disk.read(&path).map_err(self.failed("read", &path))?;
+    fn read_meta(&self, dir: &Path) -> Result<Position, StopReason> {
+        let path = dir.join(META);
+        let bytes = self.disk.read(&path).map_err(self.disk_error("read", &path))?;
         decode_meta(&bytes).map_err(|detail| StopReason::Snapshot { path, detail })
     }
 
     /// Writes a snapshot of a store that has applied at least `position`, and removes older snapshots. This can be
     /// slow.
-    pub fn take(&self, store: &dyn Store, position: &Position) -> Result<(), StopReason> {
+    pub fn take_snapshot(&self, store: &dyn Store, position: &Position) -> Result<(), StopReason> {
         let new = self.snapshots().join(NEW);
         self.remove(&new)?;
         store.checkpoint(&new)?;
         self.publish(&new, position, &self.snapshot(position))?;
         // ORDER: remove the older snapshots only after the new one is durable.
-        self.remove_older()
+        self.remove_older_snapshots()
     }
 
     /// Runs `change` on a copy of an idle store, and stages the copy for installation like a fetched snapshot. `change`
     /// must make the copy durable and return its new position. The original store is not modified.
-    pub fn derive(
+    pub fn stage_modified_copy(
         &self,
         store: &dyn Store,
         change: impl FnOnce(&Path) -> Result<Position, StopReason>,
@@ -311,18 +311,18 @@ impl Folders {
         let next = self.generations()?.pop().map_or(0, |last| last + 1);
         let (from, new, store) = (self.snapshot(position), self.store_new(), self.generation(next));
         self.remove(&new)?;
-        self.disk.create_dir_all(&new).map_err(self.failed("create directory", &new))?;
-        for name in self.disk.list(&from).map_err(self.failed("list", &from))? {
+        self.disk.create_dir_all(&new).map_err(self.disk_error("create directory", &new))?;
+        for name in self.disk.list(&from).map_err(self.disk_error("list", &from))? {
             let (from, to) = (from.join(&name), new.join(&name));
-            if is_unchanging(&name) {
-                self.disk.link(&from, &to).map_err(self.failed("link snapshot file", &from))?;
+            if is_immutable_file(&name) {
+                self.disk.link(&from, &to).map_err(self.disk_error("link snapshot file", &from))?;
             } else if name != META {
                 self.copy(&from, &to)?;
             }
         }
-        self.disk.sync_dir(&new).map_err(self.failed("sync directory", &new))?;
-        self.disk.rename(&new, &store).map_err(self.failed("rename the store to", &store))?;
-        self.disk.sync_dir(&self.folder).map_err(self.failed("sync directory", &self.folder))
+        self.disk.sync_dir(&new).map_err(self.disk_error("sync directory", &new))?;
+        self.disk.rename(&new, &store).map_err(self.disk_error("rename the store to", &store))?;
+        self.disk.sync_dir(&self.dir).map_err(self.disk_error("sync directory", &self.dir))
     }
 
     fn copy(&self, from: &Path, to: &Path) -> Result<(), StopReason> {
@@ -339,7 +339,7 @@ impl Folders {
                 offset += count as u64;
             }
         };
-        copy().map_err(self.failed("copy snapshot file", from))
+        copy().map_err(self.disk_error("copy snapshot file", from))
     }
 }
 
@@ -377,17 +377,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_interrupted_fetch_left_is_found_again_or_removed() {
+    fn keeps_partial_fetch_only_for_the_same_member() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        let folders = Folders::new(disk.clone(), "/group".into());
-        let _lock = folders.prepare().unwrap();
-        let part = folders.fetch_folder(MemberId(1)).unwrap().join("000007.sst");
+        let dirs = GroupDirs::new(disk.clone(), "/group".into());
+        let _lock = dirs.prepare().unwrap();
+        let part = dirs.fetch_dir(MemberId(1)).unwrap().join("000007.sst");
         disk.write_atomic(&part, b"rows").unwrap();
-        folders.fetch_folder(MemberId(1)).unwrap();
+        dirs.fetch_dir(MemberId(1)).unwrap();
         assert!(disk.exists(&part), "a fetch from the same member is resumed");
-        folders.fetch_folder(MemberId(2)).unwrap();
+        dirs.fetch_dir(MemberId(2)).unwrap();
         assert!(!disk.exists(&part));
-        folders.forget_partial(None).unwrap();
-        assert!(disk.list(&folders.snapshots()).unwrap().is_empty());
+        dirs.discard_partial_fetches(None).unwrap();
+        assert!(disk.list(&dirs.snapshots()).unwrap().is_empty());
     }
 }

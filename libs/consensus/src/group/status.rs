@@ -45,17 +45,17 @@ pub struct MemberHealth {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Problems {
     /// The problems that prevent this member from serving requests.
-    pub obstacles: Vec<String>,
+    pub errors: Vec<String>,
     /// The problems that need an admin's attention but do not prevent this member from serving requests.
     pub warnings: Vec<String>,
 }
 
 impl Problems {
     /// Returns the reasons why a member in this state is not ready, or an empty list if it is ready.
-    pub fn reasons(self, state: GroupState) -> Vec<String> {
+    pub fn not_ready_reasons(self, state: GroupState) -> Vec<String> {
         // The messages may be one second old, so ignore them if the member has become the leader since.
-        let details = self.obstacles.into_iter().filter(|_| !state.leader);
-        state.obstacle().map(str::to_owned).into_iter().chain(details).collect()
+        let details = self.errors.into_iter().filter(|_| !state.leader);
+        state.not_ready_reason().map(str::to_owned).into_iter().chain(details).collect()
     }
 }
 
@@ -63,7 +63,7 @@ impl GroupStatus {
     /// Returns the current problems. `role` is the group's name on the command line, such as `om`.
     pub fn problems(&self, role: &str) -> Problems {
         let mut problems = Problems::default();
-        problems.obstacles.extend(self.leader_problem(role));
+        problems.errors.extend(self.leader_problem(role));
         for (member, state) in self.group.members.iter().zip(&self.health) {
             let name = member.address.clone().unwrap_or_else(|| format!("{:016x}", member.id.0));
             let applied = state.applied.map_or_else(String::new, |index| format!(" at entry {index}"));
@@ -74,7 +74,7 @@ impl GroupStatus {
                     format!("member {name} is unreachable: {}", state.failure.as_deref().unwrap_or("no response"))
                 }
             };
-            if member.id == self.id { &mut problems.obstacles } else { &mut problems.warnings }.push(text);
+            if member.id == self.id { &mut problems.errors } else { &mut problems.warnings }.push(text);
         }
         problems.warnings.extend(self.time_problem(role));
         problems

@@ -11,8 +11,8 @@ use ozone_common::env::Env;
 use ozone_kvstore::Store;
 use tokio::sync::oneshot;
 
-use super::inbox::{Admin, Proposal};
-use super::member::{Keeper, Member};
+use super::inbox::{ControlRequest, Proposal};
+use super::member::{Member, SnapshotMode};
 use super::{GroupConfig, GroupStatus, OpenStore, StopReason, open};
 use crate::call::{Call, GroupMembers, GroupState};
 use crate::core::{Change, MemberId, Message, Report};
@@ -20,13 +20,13 @@ use crate::executor::Executor;
 use crate::transport::Transport;
 
 /// A pending reply, to be polled with `try_recv`.
-pub type Answer<T> = oneshot::Receiver<Result<T, Error>>;
+pub type ReplyReceiver<T> = oneshot::Receiver<Result<T, Error>>;
 
 /// A member that the caller drives. Its methods mirror those of [`super::Group`], and later iterations send the
 /// replies.
-pub struct Stepped<E: Executor>(Member<E>);
+pub struct SteppedMember<E: Executor>(Member<E>);
 
-impl<E: Executor> Stepped<E> {
+impl<E: Executor> SteppedMember<E> {
     /// Opens a member. See [`super::Group::open`].
     ///
     /// # Errors
@@ -38,21 +38,21 @@ impl<E: Executor> Stepped<E> {
         transport: Arc<dyn Transport>,
         executor: E,
     ) -> Result<Self, StopReason> {
-        open::open(config, env, opener, transport, executor, Box::new(|_| ()), Keeper::InTurn).map(Self)
+        open::open(config, env, opener, transport, executor, Box::new(|_| ()), SnapshotMode::Inline).map(Self)
     }
 
     /// Processes all queued inputs, and does all work that needs no waiting.
     ///
     /// # Errors
     /// Returns a fatal error, after which the member must be treated as crashed.
-    pub fn turn(&mut self) -> Result<(), StopReason> {
-        let arrived = self.0.inbox().take(false, None);
-        self.0.turn(arrived)
+    pub fn run_iteration(&mut self) -> Result<(), StopReason> {
+        let inputs = self.0.inbox().take(false, None);
+        self.0.run_iteration(inputs)
     }
 
     /// Returns the boot time at which the member needs an iteration even if no input arrives.
-    pub fn next_due(&self) -> Option<Duration> {
-        self.0.next_due()
+    pub fn next_deadline(&self) -> Option<Duration> {
+        self.0.next_deadline()
     }
 
     /// Delivers a message from another member.
@@ -64,40 +64,40 @@ impl<E: Executor> Stepped<E> {
     ///
     /// # Errors
     /// `Overloaded` if the queue is full.
-    pub fn propose(&self, call: Option<Call>, command: E::Command) -> Result<Answer<Bytes>, Error> {
-        let (answer, answered) = oneshot::channel();
-        self.0.inbox().propose(Proposal { call, command, answer })?;
-        Ok(answered)
+    pub fn propose(&self, call: Option<Call>, command: E::Command) -> Result<ReplyReceiver<Bytes>, Error> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.0.inbox().push_proposal(Proposal { call, command, reply_tx })?;
+        Ok(reply_rx)
     }
 
     /// Requests a read barrier.
     ///
     /// # Errors
     /// `Overloaded` if the queue is full.
-    pub fn read_barrier(&self) -> Result<Answer<()>, Error> {
-        let (answer, answered) = oneshot::channel();
-        self.0.inbox().read(answer)?;
-        Ok(answered)
+    pub fn read_barrier(&self) -> Result<ReplyReceiver<()>, Error> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.0.inbox().push_read(reply_tx)?;
+        Ok(reply_rx)
     }
 
     /// Changes the membership.
     ///
     /// # Errors
     /// `Overloaded` if the queue is full.
-    pub fn change_members(&self, change: Change) -> Result<Answer<()>, Error> {
-        let (answer, answered) = oneshot::channel();
-        self.0.inbox().admin(Admin::Change(change, answer))?;
-        Ok(answered)
+    pub fn change_members(&self, change: Change) -> Result<ReplyReceiver<()>, Error> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.0.inbox().push_control(ControlRequest::ChangeMembers(change, reply_tx))?;
+        Ok(reply_rx)
     }
 
     /// Starts transferring leadership.
     ///
     /// # Errors
     /// `Overloaded` if the queue is full.
-    pub fn transfer_leadership(&self, to: MemberId) -> Result<Answer<()>, Error> {
-        let (answer, answered) = oneshot::channel();
-        self.0.inbox().admin(Admin::Transfer(to, answer))?;
-        Ok(answered)
+    pub fn transfer_leadership(&self, to: MemberId) -> Result<ReplyReceiver<()>, Error> {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.0.inbox().push_control(ControlRequest::TransferLeadership(to, reply_tx))?;
+        Ok(reply_rx)
     }
 
     /// Returns the store with the applied rows.
@@ -107,7 +107,7 @@ impl<E: Executor> Stepped<E> {
 
     /// Returns a summary of this member's Raft state.
     pub fn state(&self) -> GroupState {
-        self.0.standing().get()
+        self.0.shared().get()
     }
 
     /// Returns the membership as this member sees it.
@@ -125,7 +125,7 @@ impl<E: Executor> Stepped<E> {
     /// # Errors
     /// `Overloaded` if the queue is full.
     pub fn peer_reported(&self, member: MemberId, report: Report, clock_offset_ms: i64) -> Result<(), Error> {
-        self.0.inbox().admin(Admin::Report(member, Ok((report, Some(clock_offset_ms)))))
+        self.0.inbox().push_control(ControlRequest::Report(member, Ok((report, Some(clock_offset_ms)))))
     }
 
     /// Returns the size of the log on disk in bytes.
@@ -138,10 +138,10 @@ impl<E: Executor> Stepped<E> {
     /// # Errors
     /// Fails if the snapshot directory cannot be listed.
     pub fn latest_snapshot(&self) -> Result<Option<PathBuf>, StopReason> {
-        let folder = self.0.folders().latest_folder()?;
-        if folder.is_none() && self.0.inbox().admin(Admin::Snapshot).is_err() {
+        let dir = self.0.folders().latest_snapshot_dir()?;
+        if dir.is_none() && self.0.inbox().push_control(ControlRequest::Snapshot).is_err() {
             tracing::debug!("failed to request a snapshot: the queue is full");
         }
-        Ok(folder)
+        Ok(dir)
     }
 }

@@ -21,7 +21,7 @@ use crate::core::MemberId;
 const KEY: &[u8] = b"time";
 
 /// Two clocks agree if they differ by at most this many milliseconds.
-pub(super) const AGREE_MS: u64 = 5_000;
+pub(super) const TOLERANCE_MS: u64 = 5_000;
 /// A difference up to this size, such as the duration of a reboot, needs no confirmation.
 const GAP_MAX_MS: u64 = 15 * 60_000;
 /// A difference up to [`GAP_MAX_MS`] is slewed away at a rate of one millisecond per this many milliseconds.
@@ -34,13 +34,13 @@ const ADMIN_SKEW_MAX_MS: u64 = 60_000;
 
 /// A simultaneous reading of a member's wall clock and boot clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
+pub(super) struct ClockReading {
     pub wall_ms: u64,
     pub boot_ms: u64,
 }
 
-impl Reading {
-    pub fn of(clock: &dyn Clock) -> Self {
+impl ClockReading {
+    pub fn take(clock: &dyn Clock) -> Self {
         Self { wall_ms: clock.now_ms(), boot_ms: clock.boot().as_millis() as u64 }
     }
 
@@ -56,7 +56,7 @@ impl Reading {
     /// Returns the time of the clock with this offset, or the wall clock's time if the two agree.
     pub fn prefer_wall(self, offset: i64) -> u64 {
         let time_ms = self.time_at(offset);
-        if time_ms.abs_diff(self.wall_ms) <= AGREE_MS { self.wall_ms } else { time_ms }
+        if time_ms.abs_diff(self.wall_ms) <= TOLERANCE_MS { self.wall_ms } else { time_ms }
     }
 }
 
@@ -114,11 +114,11 @@ pub enum TimeChange {
 
 /// The reason why a [`TimeChange`] is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Refusal {
+pub(super) enum TimeChangeError {
     /// The admin's clock agrees neither with the group's estimate nor with the leader's clock.
     ClocksDiffer,
     /// The change would move the time in the other direction.
-    Direction,
+    WrongDirection,
 }
 
 /// The row `time` of the table `raft`.
@@ -180,13 +180,13 @@ pub(super) struct Timekeeper {
 }
 
 impl Timekeeper {
-    pub fn new(member: MemberId, now: Reading) -> Self {
+    pub fn new(member: MemberId, now: ClockReading) -> Self {
         let estimate = now.offset_of(now.wall_ms);
         Self { member, estimate, confirmed: None, epoch: 0, latest_ms: 0, slewed_at_ms: now.boot_ms, agreed: None }
     }
 
     /// Loads the time from the applied state: the time row, if there is one, and the date of the last command.
-    pub fn load(&mut self, row: Option<&TimeRow>, last_stamp_ms: u64, now: Reading) {
+    pub fn load(&mut self, row: Option<&TimeRow>, last_stamp_ms: u64, now: ClockReading) {
         self.latest_ms = self.latest_ms.max(last_stamp_ms).max(row.map_or(0, |row| row.latest_ms));
         let (epoch, confirmed_ms) = match row {
             // On the machine that wrote the row, at least as much time has passed as its boot clock has advanced.
@@ -211,16 +211,16 @@ impl Timekeeper {
     }
 
     /// Compares the clocks, and updates the estimate and the confirmed time.
-    pub fn update(&mut self, now: Reading, others: OtherClocks<'_>) {
-        let own = now.offset_of(now.wall_ms);
+    pub fn update(&mut self, now: ClockReading, others: OtherClocks<'_>) {
+        let own_clock = now.offset_of(now.wall_ms);
         let step = now.boot_ms.saturating_sub(self.slewed_at_ms) / SLEW_DIVISOR;
         self.slewed_at_ms += step * SLEW_DIVISOR;
-        let mut clocks = [others.voters, &[own]].concat();
+        let mut clocks = [others.voters, &[own_clock]].concat();
         if others.voters.is_empty() {
             let distance = |offset: i64| self.confirmed.map_or(u64::MAX, |confirmed| confirmed.abs_diff(offset));
-            let came_back = distance(own) <= GAP_MAX_MS && distance(own) < distance(self.estimate);
-            let witnessed = others.witness.is_some_and(|witness| witness.abs_diff(own) <= AGREE_MS);
-            self.estimate = if came_back || witnessed { own } else { slew(self.estimate, own, step) };
+            let was_corrected = distance(own_clock) <= GAP_MAX_MS && distance(own_clock) < distance(self.estimate);
+            let witnessed = others.witness.is_some_and(|witness| witness.abs_diff(own_clock) <= TOLERANCE_MS);
+            self.estimate = if was_corrected || witnessed { own_clock } else { slew(self.estimate, own_clock, step) };
         } else {
             // Monotonic time breaks the tie between an even number of clocks.
             let mut votes = clocks.clone();
@@ -229,15 +229,16 @@ impl Timekeeper {
             self.estimate = votes[votes.len() / 2];
         }
         self.confirmed = self.confirmed.map(|confirmed| slew(confirmed, self.estimate, step));
-        clocks.retain(|clock| clock.abs_diff(self.estimate) <= AGREE_MS);
-        let lasting = self.agreed.filter(|(_, then)| then.abs_diff(self.estimate) <= GAP_MAX_MS);
+        clocks.retain(|clock| clock.abs_diff(self.estimate) <= TOLERANCE_MS);
+        let still_agreed =
+            self.agreed.filter(|(_, earlier_estimate)| earlier_estimate.abs_diff(self.estimate) <= GAP_MAX_MS);
         let has_quorum = clocks.len() >= others.quorum.max(2);
-        self.agreed = has_quorum.then(|| lasting.unwrap_or((now.boot_ms, self.estimate)));
+        self.agreed = has_quorum.then(|| still_agreed.unwrap_or((now.boot_ms, self.estimate)));
     }
 
     /// Confirms a moderate gap if a quorum of clocks has agreed for long enough. Returns whether the time was
     /// confirmed.
-    pub fn confirm_by_quorum(&mut self, now: Reading) -> bool {
+    pub fn confirm_by_quorum(&mut self, now: ClockReading) -> bool {
         let gap_ms = self.estimate.saturating_sub(self.confirmed()).max(0) as u64;
         let is_settled = self.agreed.is_some_and(|(since_ms, _)| now.boot_ms >= since_ms + QUORUM_WAIT_MS);
         let confirms = is_settled && gap_ms > GAP_MAX_MS && gap_ms <= QUORUM_GAP_MAX_MS;
@@ -248,13 +249,18 @@ impl Timekeeper {
     }
 
     /// Sets the confirmed time to the clock that agrees with the admin's, which shows `admin_ms`.
-    pub fn change(&mut self, change: TimeChange, admin_ms: u64, now: Reading) -> std::result::Result<(), Refusal> {
+    pub fn change(
+        &mut self,
+        change: TimeChange,
+        admin_ms: u64,
+        now: ClockReading,
+    ) -> std::result::Result<(), TimeChangeError> {
         let agrees = |offset: &i64| offset.abs_diff(now.offset_of(admin_ms)) <= ADMIN_SKEW_MAX_MS;
         let clocks = [self.estimate, now.offset_of(now.wall_ms)];
-        let target = clocks.into_iter().find(agrees).ok_or(Refusal::ClocksDiffer)?;
+        let target = clocks.into_iter().find(agrees).ok_or(TimeChangeError::ClocksDiffer)?;
         let is_forward = target > self.confirmed();
         if target.abs_diff(self.confirmed()) > ADMIN_SKEW_MAX_MS && is_forward != (change == TimeChange::Confirm) {
-            return Err(Refusal::Direction);
+            return Err(TimeChangeError::WrongDirection);
         }
         self.set(target);
         Ok(())
@@ -270,16 +276,16 @@ impl Timekeeper {
     }
 
     /// Returns the group's times.
-    pub fn time(&self, now: Reading) -> GroupTime {
+    pub fn time(&self, now: ClockReading) -> GroupTime {
         let now_ms = now.prefer_wall(self.estimate.max(self.confirmed()));
-        let expiry_ms = now_ms.min(now.prefer_wall(self.estimate)).min(now.time_at(self.confirmed()) + AGREE_MS);
+        let expiry_ms = now_ms.min(now.prefer_wall(self.estimate)).min(now.time_at(self.confirmed()) + TOLERANCE_MS);
         GroupTime { now_ms, expiry_ms, latest_ms: self.latest_ms }
     }
 
     /// Returns the times for a command that follows one dated `previous_ms`. Only a correction moves the date back.
-    pub fn stamp(&mut self, now: Reading, previous_ms: u64) -> GroupTime {
+    pub fn stamp(&mut self, now: ClockReading, previous_ms: u64) -> GroupTime {
         let mut time = self.time(now);
-        if previous_ms <= time.now_ms + 2 * AGREE_MS {
+        if previous_ms <= time.now_ms + 2 * TOLERANCE_MS {
             time.now_ms = time.now_ms.max(previous_ms);
         }
         self.latest_ms = self.latest_ms.max(time.now_ms);
@@ -287,7 +293,7 @@ impl Timekeeper {
     }
 
     /// Returns how the time relates to the clocks.
-    pub fn state(&self, now: Reading) -> TimeState {
+    pub fn state(&self, now: ClockReading) -> TimeState {
         let ahead_ms = self.confirmed().saturating_sub(self.estimate);
         if self.estimate.abs_diff(now.offset_of(now.wall_ms)) > ADMIN_SKEW_MAX_MS {
             TimeState::ClockIgnored
@@ -301,7 +307,7 @@ impl Timekeeper {
     }
 
     /// Returns the row that a leader writes.
-    pub fn row(&self, now: Reading) -> TimeRow {
+    pub fn row(&self, now: ClockReading) -> TimeRow {
         TimeRow {
             confirmed_ms: now.time_at(self.confirmed()),
             epoch: self.epoch,

@@ -32,7 +32,7 @@ pub(super) const CLOSING: u8 = 0x5a;
 /// LIMIT: Maximum size of a frame in bytes. A larger length in a header is treated as corruption and never allocated.
 pub(super) const FRAME_BYTES_MAX: usize = 128 << 20;
 /// Size in bytes of the unit that a disk writes atomically.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 /// The record kind of a hard state. Entry records use the kind of their payload ([`Payload::kind`]).
 const KIND_HARD_STATE: u8 = 0xff;
@@ -137,7 +137,7 @@ impl FrameHeader {
         bytes.put_u64(self.number);
         bytes.put_u32(self.bytes as u32);
         bytes.put_u32(self.records);
-        let checksum = salted(salt, &[&bytes]);
+        let checksum = salted_crc(salt, &[&bytes]);
         bytes.put_u32(checksum);
         bytes.try_into().expect("the encoded fields have the size of a frame header")
     }
@@ -145,12 +145,12 @@ impl FrameHeader {
     pub fn decode(bytes: &[u8], salt: u32) -> Option<Self> {
         let (used, mut checksum) = bytes.get(..FRAME_HEADER_BYTES)?.split_at(FRAME_HEADER_BYTES - 4);
         let mut rest = used.strip_prefix(FRAME_MAGIC)?;
-        if salted(salt, &[used]) != checksum.get_u32() {
+        if salted_crc(salt, &[used]) != checksum.get_u32() {
             return None;
         }
         let header = Self { number: rest.get_u64(), bytes: rest.get_u32() as usize, records: rest.get_u32() };
-        let fits = (FRAME_HEADER_BYTES + ALIGNMENT..=FRAME_BYTES_MAX).contains(&header.bytes);
-        (fits && header.bytes.is_multiple_of(ALIGNMENT)).then_some(header)
+        let is_valid_size = (FRAME_HEADER_BYTES + ALIGNMENT..=FRAME_BYTES_MAX).contains(&header.bytes);
+        (is_valid_size && header.bytes.is_multiple_of(ALIGNMENT)).then_some(header)
     }
 }
 
@@ -171,7 +171,7 @@ pub(super) fn record_header(kind: u8, id: EntryId, body: &[u8], salt: u32) -> [u
     bytes.put_bytes(0, 3);
     bytes.put_u64(id.term.0);
     bytes.put_u64(id.index.0);
-    let checksum = salted(salt, &[&bytes, body]);
+    let checksum = salted_crc(salt, &[&bytes, body]);
     bytes.put_u32(checksum);
     bytes.try_into().expect("the encoded fields have the size of a record header")
 }
@@ -189,25 +189,25 @@ pub(super) fn hard_state_record(state: HardState, salt: u32) -> Vec<u8> {
 /// is invalid.
 pub(super) fn decode_record(bytes: &Bytes, salt: u32) -> Option<Result<(Record, usize), String>> {
     let (mut header, after) = bytes.split_at_checked(RECORD_HEADER_BYTES)?;
-    let checked = &header[..RECORD_HEADER_BYTES - 4];
+    let checksummed = &header[..RECORD_HEADER_BYTES - 4];
     let length = header.get_u32() as usize;
     let kind = header.get_u8();
     header.advance(3);
     let id = EntryId::new(header.get_u64(), header.get_u64());
     let body = after.get(..length)?;
-    if salted(salt, &[checked, body]) != header.get_u32() {
+    if salted_crc(salt, &[checksummed, body]) != header.get_u32() {
         return None;
     }
     let end = RECORD_HEADER_BYTES + length;
     Some(if kind == KIND_HARD_STATE {
-        hard_state(id, body).map(|state| (Record::HardState(state), end))
+        decode_hard_state(id, body).map(|state| (Record::HardState(state), end))
     } else {
         let payload = Payload::decode(kind, bytes.slice(RECORD_HEADER_BYTES..end));
         payload.map(|payload| (Record::Entry(Entry { id, payload }), end)).map_err(|error| error.to_string())
     })
 }
 
-fn hard_state(id: EntryId, mut body: &[u8]) -> Result<HardState, String> {
+fn decode_hard_state(id: EntryId, mut body: &[u8]) -> Result<HardState, String> {
     let vote = body.try_get_u64().map_err(|_| "the hard state record is too short to contain a vote".to_owned())?;
     Ok(HardState { term: id.term, vote: (vote != 0).then_some(MemberId(vote)) })
 }
@@ -217,7 +217,7 @@ pub(super) fn closing_bytes(bytes: usize) -> usize {
     (bytes + 1).next_multiple_of(ALIGNMENT) - bytes
 }
 
-fn salted(salt: u32, parts: &[&[u8]]) -> u32 {
+fn salted_crc(salt: u32, parts: &[&[u8]]) -> u32 {
     let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
     digest.update(&salt.to_be_bytes());
     parts.iter().for_each(|part| digest.update(part));
@@ -232,22 +232,22 @@ fn salted(salt: u32, parts: &[&[u8]]) -> u32 {
 /// `rest` contains the file's bytes from the start of the frame, which is at `offset`. `header` is the frame's header,
 /// if that could be decoded.
 pub(super) fn may_be_torn(rest: &[u8], offset: u64, header: Option<FrameHeader>) -> bool {
-    let zeros = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+    let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     let Some(header) = header else {
         // The header and the rest of its sector are written atomically, so a torn header is either all zeros or
         // followed only by zeros (if the write stopped inside it). A header can also span two sectors, and either of
         // them may be the unwritten one.
         let (head, after) = rest.split_at(rest.len().min(FRAME_HEADER_BYTES));
-        let (first, second) = head.split_at(head.len().min(SECTOR - (offset % SECTOR as u64) as usize));
-        return zeros(first) || (!second.is_empty() && zeros(second)) || zeros(after);
+        let (first, second) = head.split_at(head.len().min(SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize));
+        return is_zero(first) || (!second.is_empty() && is_zero(second)) || is_zero(after);
     };
     let Some(frame) = rest.get(..header.bytes) else { return true };
     if frame.last() == Some(&0) {
         return true;
     }
-    let first = SECTOR - (offset % SECTOR as u64) as usize;
+    let first = SECTOR_BYTES - (offset % SECTOR_BYTES as u64) as usize;
     let (head, after) = frame.split_at(first.min(frame.len()));
-    zeros(head) || after.chunks(SECTOR).any(zeros)
+    is_zero(head) || after.chunks(SECTOR_BYTES).any(is_zero)
 }
 
 #[cfg(test)]
@@ -278,7 +278,7 @@ mod tests {
 
     /// Checks that the examples in docs/internals/formats/raft-log.md match the encoder's output.
     #[test]
-    fn the_documented_examples_are_true() {
+    fn documented_examples_match_the_encoding() {
         let doc = include_str!("../../../../docs/internals/formats/raft-log.md");
         let header = header();
         assert_eq!(Header::decode(&header.encode()).unwrap(), header);
@@ -299,12 +299,12 @@ mod tests {
     }
 
     #[test]
-    fn headers_say_what_is_wrong() {
+    fn header_errors_describe_the_problem() {
         let good = header().encode();
-        let check = |at: usize, expected: &str| {
+        let check = |offset: usize, expected: &str| {
             let mut bytes = good;
-            bytes[at] ^= 1;
-            assert!(Header::decode(&bytes).unwrap_err().contains(expected), "{at}");
+            bytes[offset] ^= 1;
+            assert!(Header::decode(&bytes).unwrap_err().contains(expected), "{offset}");
         };
         check(0, "wrong magic number");
         check(4, "version 0");
@@ -314,11 +314,11 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_torn_where_any_of_its_sectors_was_not_written() {
-        for offset in (0..SECTOR as u64).step_by(ALIGNMENT) {
+    fn header_is_torn_if_any_of_its_sectors_is_unwritten() {
+        for offset in (0..SECTOR_BYTES as u64).step_by(ALIGNMENT) {
             let whole = [0xa5; FRAME_HEADER_BYTES + 40];
             assert!(!may_be_torn(&whole, offset, None), "a fully written but invalid frame is corrupt");
-            let end = (SECTOR - offset as usize).min(whole.len());
+            let end = (SECTOR_BYTES - offset as usize).min(whole.len());
             let (mut first, mut later) = (whole, whole);
             first[..end].fill(0);
             assert!(may_be_torn(&first, offset, None), "first sector unwritten, offset {offset}");
@@ -333,7 +333,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_round_trip_and_a_flipped_bit_is_noticed(
+        fn records_round_trip_and_detect_a_flipped_bit(
             term in any::<u64>(), index in any::<u64>(), body in proptest::collection::vec(any::<u8>(), 0..40), salt in any::<u32>(),
             bit in any::<proptest::sample::Index>(),
         ) {
@@ -348,7 +348,7 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_are_read_without_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), salt in any::<u32>()) {
+        fn rejects_random_bytes_without_panicking(bytes in proptest::collection::vec(any::<u8>(), 0..200), salt in any::<u32>()) {
             prop_assert_eq!(FrameHeader::decode(&bytes, salt), None);
             prop_assert_eq!(decode_record(&bytes.clone().into(), salt), None);
             prop_assert!(Header::decode(&bytes).is_err());

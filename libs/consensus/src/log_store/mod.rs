@@ -61,7 +61,7 @@ pub enum LogError {
          from a backup",
         path.display()
     )]
-    Damaged {
+    Corrupt {
         /// The corrupt file.
         path: PathBuf,
         /// The byte offset of the corruption.
@@ -71,7 +71,7 @@ pub enum LogError {
     },
     /// A file belongs to another group or member.
     #[error("Raft log file `{}` belongs to {found}, not to {expected}", path.display())]
-    Foreign {
+    IdentityMismatch {
         /// The file with the wrong identity.
         path: PathBuf,
         /// The identity in the file's header.
@@ -106,18 +106,18 @@ pub struct LogConfig {
     /// Target size of a segment in bytes. The store starts a new segment if the next frame would exceed it.
     pub segment_bytes: u64,
     /// Number of bytes that the store fills with zeros each time that it extends a segment.
-    pub zero_ahead_bytes: u64,
+    pub preallocate_bytes: u64,
 }
 
 impl Default for LogConfig {
     fn default() -> Self {
-        Self { segment_bytes: 16 << 20, zero_ahead_bytes: 512 << 10 }
+        Self { segment_bytes: 16 << 20, preallocate_bytes: 512 << 10 }
     }
 }
 
 /// The term of an entry and the location of its record on disk.
 #[derive(Clone, Copy)]
-struct Slot {
+struct EntryLocation {
     term: Term,
     file: u64,
     offset: u32,
@@ -128,14 +128,14 @@ struct Slot {
 pub struct LogStore {
     disk: Arc<dyn Disk>,
     rng: Arc<dyn Rng>,
-    folder: PathBuf,
+    dir: PathBuf,
     identity: Identity,
     config: LogConfig,
     /// The segments, oldest first. There is always at least one, and the last receives appends.
     segments: VecDeque<Segment>,
     /// The entry that precedes the first entry of `locations`.
     previous: EntryId,
-    slots: VecDeque<Slot>,
+    locations: VecDeque<EntryLocation>,
     hard_state: HardState,
     next_frame: u64,
     poisoned: bool,
@@ -146,8 +146,8 @@ impl LogStore {
     ///
     /// # Errors
     /// Fails if the directory cannot be listed.
-    pub fn exists(disk: &dyn Disk, folder: &Path) -> Result<bool, LogError> {
-        Ok(disk.exists(folder) && !recover::file_numbers(disk, folder)?.is_empty())
+    pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
+        Ok(disk.exists(dir) && !recover::file_numbers(disk, dir)?.is_empty())
     }
 
     /// Creates an empty log whose first entry will follow `previous`.
@@ -160,25 +160,25 @@ impl LogStore {
     pub fn create(
         disk: Arc<dyn Disk>,
         rng: Arc<dyn Rng>,
-        folder: &Path,
+        dir: &Path,
         identity: Identity,
         config: LogConfig,
         previous: EntryId,
     ) -> Result<Self, LogError> {
-        assert!(!Self::exists(&*disk, folder)?, "the directory must not contain a log yet");
+        assert!(!Self::exists(&*disk, dir)?, "the directory must not contain a log yet");
         assert!(identity.member != MemberId(0), "member ID 0 is reserved");
-        disk.create_dir_all(folder).map_err(|source| io_error("create directory", folder, source))?;
-        let parent = folder.parent().unwrap_or(folder);
+        disk.create_dir_all(dir).map_err(|source| io_error("create directory", dir, source))?;
+        let parent = dir.parent().unwrap_or(dir);
         disk.sync_dir(parent).map_err(|source| io_error("sync directory", parent, source))?;
         let mut log = Self {
             disk,
             rng,
-            folder: folder.to_path_buf(),
+            dir: dir.to_path_buf(),
             identity,
             config,
             segments: VecDeque::new(),
             previous,
-            slots: VecDeque::new(),
+            locations: VecDeque::new(),
             hard_state: HardState::default(),
             next_frame: 1,
             poisoned: false,
@@ -194,22 +194,22 @@ impl LogStore {
     pub fn open(
         disk: Arc<dyn Disk>,
         rng: Arc<dyn Rng>,
-        folder: &Path,
+        dir: &Path,
         identity: Identity,
         config: LogConfig,
     ) -> Result<Self, LogError> {
-        let found = recover::recover(&disk, folder, identity)?;
+        let recovered = recover::recover(&disk, dir, identity)?;
         Ok(Self {
             disk,
             rng,
-            folder: folder.to_path_buf(),
+            dir: dir.to_path_buf(),
             identity,
             config,
-            segments: found.segments,
-            previous: found.previous,
-            slots: found.slots,
-            hard_state: found.hard_state,
-            next_frame: found.next_frame,
+            segments: recovered.segments,
+            previous: recovered.previous,
+            locations: recovered.locations,
+            hard_state: recovered.hard_state,
+            next_frame: recovered.next_frame,
             poisoned: false,
         })
     }
@@ -226,15 +226,21 @@ impl LogStore {
 
     /// Returns the ID of the last entry, or [`LogStore::previous`] if the log is empty.
     pub fn last(&self) -> EntryId {
-        match self.slots.back() {
-            Some(slot) => EntryId { term: slot.term, index: Index(self.previous.index.0 + self.slots.len() as u64) },
+        match self.locations.back() {
+            Some(location) => {
+                EntryId { term: location.term, index: Index(self.previous.index.0 + self.locations.len() as u64) }
+            }
             None => self.previous,
         }
     }
 
     /// Returns the term of the entry at `index`, or `None` if the log does not contain that index.
     pub fn term_at(&self, index: Index) -> Option<Term> {
-        if index == self.previous.index { Some(self.previous.term) } else { self.slot(index).map(|slot| slot.term) }
+        if index == self.previous.index {
+            Some(self.previous.term)
+        } else {
+            self.location(index).map(|location| location.term)
+        }
     }
 
     /// Returns the total size of the segment files in bytes.
@@ -242,9 +248,9 @@ impl LogStore {
         self.segments.iter().map(Segment::length).sum()
     }
 
-    fn slot(&self, index: Index) -> Option<&Slot> {
-        let at = index.0.checked_sub(self.previous.index.0 + 1)?;
-        self.slots.get(usize::try_from(at).ok()?)
+    fn location(&self, index: Index) -> Option<&EntryLocation> {
+        let position = index.0.checked_sub(self.previous.index.0 + 1)?;
+        self.locations.get(usize::try_from(position).ok()?)
     }
 
     /// Reads the entries `from..=to`. The result is limited to `bytes_max`, but contains at least one entry unless the
@@ -255,16 +261,16 @@ impl LogStore {
     pub fn read(&self, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let mut index = from;
-        while let Some(slot) = self.slot(index).filter(|_| index <= to) {
-            bytes += slot.bytes as usize;
+        while let Some(location) = self.location(index).filter(|_| index <= to) {
+            bytes += location.bytes as usize;
             if bytes > bytes_max && !entries.is_empty() {
                 break;
             }
-            let segment = self.segment(slot.file);
-            let entry = segment.read(u64::from(slot.offset), slot.bytes as usize)?;
-            if entry.id != (EntryId { term: slot.term, index }) {
-                let detail = format!("expected entry {}.{index}, found entry {}", slot.term, entry.id);
-                return Err(segment.damaged(u64::from(slot.offset), detail));
+            let segment = self.segment(location.file);
+            let entry = segment.read(u64::from(location.offset), location.bytes as usize)?;
+            if entry.id != (EntryId { term: location.term, index }) {
+                let detail = format!("expected entry {}.{index}, found entry {}", location.term, entry.id);
+                return Err(segment.corruption_error(u64::from(location.offset), detail));
             }
             entries.push(entry);
             index = index.next();
@@ -291,9 +297,9 @@ impl LogStore {
         if self.poisoned {
             return Err(LogError::Poisoned);
         }
-        let frame =
+        let frame_bytes =
             format::FRAME_HEADER_BYTES + (entries + 2) * (format::RECORD_HEADER_BYTES + format::ALIGNMENT) + body_bytes;
-        self.reserve_frame(frame as u64)
+        self.reserve_frame(frame_bytes as u64)
     }
 
     fn reserve_frame(&mut self, bytes: u64) -> Result<(), LogError> {
@@ -303,8 +309,8 @@ impl LogStore {
             let last = self.last();
             self.roll(last, false)?;
         }
-        let folder = self.folder.clone();
-        self.active().zero_ahead(bytes, config.zero_ahead_bytes).map_err(|error| full(error, &folder))
+        let dir = self.dir.clone();
+        self.active().preallocate(bytes, config.preallocate_bytes).map_err(|error| map_disk_full(error, &dir))
     }
 
     /// Appends a batch and makes it durable with one write and one fdatasync. The new entries replace any existing
@@ -348,12 +354,12 @@ impl LogStore {
         let salt = segment.header.salt;
         let state = hard_state.map(|state| format::hard_state_record(state, salt)).unwrap_or_default();
         let mut offset = segment.end() + (format::FRAME_HEADER_BYTES + state.len()) as u64;
-        let mut slots = Vec::with_capacity(entries.len());
+        let mut locations = Vec::with_capacity(entries.len());
         let mut headers = Vec::with_capacity(entries.len());
         for (entry, body) in entries.iter().zip(bodies) {
             headers.push(format::record_header(entry.payload.kind(), entry.id, body, salt));
             let bytes = format::RECORD_HEADER_BYTES + body.len();
-            slots.push(Slot {
+            locations.push(EntryLocation {
                 term: entry.id.term,
                 file: segment.header.file,
                 offset: u32::try_from(offset).expect("a segment is smaller than 4 GiB"),
@@ -381,7 +387,7 @@ impl LogStore {
         segment.append(&mut slices, header.bytes as u64)?;
 
         self.next_frame += 1;
-        self.slots.extend(slots);
+        self.locations.extend(locations);
         if let Some(state) = hard_state {
             self.hard_state = state;
         }
@@ -393,7 +399,7 @@ impl LogStore {
         let keep = from.previous();
         let term = self.term_at(keep).expect("the caller checked that the preceding entry exists");
         self.roll(EntryId { term, index: keep }, false)?;
-        self.slots.truncate((keep.0 - self.previous.index.0) as usize);
+        self.locations.truncate((keep.0 - self.previous.index.0) as usize);
         Ok(())
     }
 
@@ -408,7 +414,8 @@ impl LogStore {
             salt: self.rng.next_u64() as u32,
             reset,
         };
-        let segment = Segment::create(&*self.disk, &self.folder, header).map_err(|error| full(error, &self.folder))?;
+        let segment =
+            Segment::create(&*self.disk, &self.dir, header).map_err(|error| map_disk_full(error, &self.dir))?;
         self.segments.push_back(segment);
         Ok(())
     }
@@ -418,17 +425,17 @@ impl LogStore {
     ///
     /// # Errors
     /// Fails if a disk operation fails.
-    pub fn cut(&mut self, index: Index) -> Result<(), LogError> {
-        let begins = |at: usize| self.segments[at].header.previous;
+    pub fn compact(&mut self, index: Index) -> Result<(), LogError> {
+        let start_of = |position: usize| self.segments[position].header.previous;
         // Search from the newest segment, because a truncation can make a segment start before an older one. All
         // segments after the one found start after `index`.
-        let first = (0..self.segments.len()).rev().find(|at| begins(*at).index <= index).unwrap_or(0);
-        let previous = begins(first);
+        let first = (0..self.segments.len()).rev().find(|position| start_of(*position).index <= index).unwrap_or(0);
+        let previous = start_of(first);
         for _ in 0..first {
             self.remove_oldest()?;
         }
-        let gone = previous.index.0.saturating_sub(self.previous.index.0) as usize;
-        self.slots.drain(..gone);
+        let removed = previous.index.0.saturating_sub(self.previous.index.0) as usize;
+        self.locations.drain(..removed);
         self.previous = previous;
         Ok(())
     }
@@ -442,7 +449,7 @@ impl LogStore {
             return Err(LogError::Poisoned);
         }
         self.roll(previous, true)?;
-        self.slots.clear();
+        self.locations.clear();
         self.previous = previous;
         while self.segments.len() > 1 {
             self.remove_oldest()?;
@@ -457,7 +464,7 @@ impl LogStore {
         let Some(segment) = self.segments.pop_front() else { return Ok(()) };
         let path = segment.path();
         self.disk.remove_file(path).map_err(|source| io_error("remove", path, source))?;
-        self.disk.sync_dir(&self.folder).map_err(|source| io_error("sync directory", &self.folder, source))
+        self.disk.sync_dir(&self.dir).map_err(|source| io_error("sync directory", &self.dir, source))
     }
 }
 
@@ -466,10 +473,10 @@ fn io_error(attempted: &'static str, path: &Path, source: io::Error) -> LogError
 }
 
 /// Converts an out-of-space I/O error to [`LogError::Full`]. Use this only before any part of the batch is written.
-fn full(error: LogError, folder: &Path) -> LogError {
+fn map_disk_full(error: LogError, dir: &Path) -> LogError {
     match error {
         LogError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
-            LogError::Full { path: folder.to_path_buf() }
+            LogError::Full { path: dir.to_path_buf() }
         }
         error => error,
     }

@@ -10,10 +10,10 @@ use proptest::prelude::*;
 use super::*;
 use crate::core::Payload;
 
-const FOLDER: &str = "/log";
+const LOG_DIR: &str = "/log";
 const IDENTITY: Identity = Identity { group: [7; 16], member: MemberId(1) };
 /// Small sizes, so that the store often starts new segments and extends them.
-const CONFIG: LogConfig = LogConfig { segment_bytes: 1500, zero_ahead_bytes: 512 };
+const CONFIG: LogConfig = LogConfig { segment_bytes: 1500, preallocate_bytes: 512 };
 
 /// The expected contents of a log.
 #[derive(Clone, PartialEq, Debug)]
@@ -41,7 +41,7 @@ enum Step {
         vote: Option<u64>,
     },
     /// Compacts the log by up to this many entries.
-    Cut(usize),
+    Compact(usize),
     /// Resets the log to a snapshot that is this many entries beyond the last entry.
     Reset(u64),
     Reopen,
@@ -52,7 +52,7 @@ fn step() -> impl Strategy<Value = Step> {
     let replace = prop_oneof![4 => Just(0usize), 1 => 0usize..4];
     prop_oneof![
         12 => (replace, sizes, proptest::option::of(1u64..4)).prop_map(|(replace, sizes, vote)| Step::Append { replace, sizes, vote }),
-        3 => (0usize..20).prop_map(Step::Cut),
+        3 => (0usize..20).prop_map(Step::Compact),
         1 => (0u64..3).prop_map(Step::Reset),
         2 => Just(Step::Reopen),
     ]
@@ -60,11 +60,11 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn open(disk: &MemDisk) -> Result<LogStore, LogError> {
     let (disk, rng) = (Arc::new(disk.clone()), Arc::new(SeededRng::new(1)));
-    let folder = Path::new(FOLDER);
-    if LogStore::exists(&*disk, folder)? {
-        LogStore::open(disk, rng, folder, IDENTITY, CONFIG)
+    let dir = Path::new(LOG_DIR);
+    if LogStore::exists(&*disk, dir)? {
+        LogStore::open(disk, rng, dir, IDENTITY, CONFIG)
     } else {
-        LogStore::create(disk, rng, folder, IDENTITY, CONFIG, EntryId::ZERO)
+        LogStore::create(disk, rng, dir, IDENTITY, CONFIG, EntryId::ZERO)
     }
 }
 
@@ -105,9 +105,9 @@ fn run(log: &mut LogStore, model: &mut Model, step: &Step, term: &mut u64) -> (R
             model.hard_state = hard_state.unwrap_or(model.hard_state);
             log.append(hard_state, &entries)
         }
-        Step::Cut(count) => {
+        Step::Compact(count) => {
             let index = Index(model.previous.index.0 + (*count).min(model.entries.len()) as u64);
-            let result = log.cut(index);
+            let result = log.compact(index);
             // The amount that compaction removes depends on segment boundaries, but it never goes beyond `index`.
             for entry in model.entries.clone() {
                 if entry.id.index > index {
@@ -146,7 +146,7 @@ proptest! {
 
     /// After a power loss at any point, the log is in a valid state of the interrupted step and accepts further steps.
     #[test]
-    fn power_may_fail_at_every_write(steps in proptest::collection::vec(step(), 1..14), seed in any::<u64>()) {
+    fn recovers_from_power_loss_at_every_write(steps in proptest::collection::vec(step(), 1..14), seed in any::<u64>()) {
         // Each iteration injects the failure one write or sync later, until a run completes without a failure.
         for writes in [true, false] {
             for limit in 0.. {
@@ -189,7 +189,7 @@ proptest! {
     /// A corrupted durable byte either causes an error that names the file, or is in unused space. Recovery never drops
     /// an entry.
     #[test]
-    fn damage_is_refused_and_never_taken_for_a_torn_tail(
+    fn corruption_is_never_mistaken_for_a_torn_tail(
         sizes in proptest::collection::vec(1usize..900, 1..8), at in any::<proptest::sample::Index>(), mask in 1u8..,
     ) {
         let disk = MemDisk::new();
@@ -209,7 +209,7 @@ proptest! {
         let (path, _) = files.iter().find(|(_, length)| if at < *length { true } else { at -= length; false }).unwrap();
         disk.corrupt(path, at, mask);
         match open(&disk) {
-            Err(LogError::Damaged { path: named, .. } | LogError::Foreign { path: named, .. }) => prop_assert_eq!(&named, path),
+            Err(LogError::Corrupt { path: named, .. } | LogError::IdentityMismatch { path: named, .. }) => prop_assert_eq!(&named, path),
             Err(other) => prop_assert!(false, "{}", other),
             Ok(log) => {
                 let unused = at >= 100 && at < format::HEADER_BYTES as u64 || path == files.last().map(|(path, _)| path).unwrap() && at >= end;
@@ -222,7 +222,7 @@ proptest! {
 }
 
 #[test]
-fn what_a_start_found_outlives_the_next_power_cut() {
+fn recovered_entries_survive_the_next_power_loss() {
     let entry = |index| Entry { id: EntryId::new(1, index), payload: Payload::Data(Bytes::from(vec![1; 200])) };
     for seed in 0..50 {
         let disk = MemDisk::new();
@@ -233,14 +233,14 @@ fn what_a_start_found_outlives_the_next_power_cut() {
         disk.faults.clear();
         // Only the process restarts, so recovery sees the written data in the page cache even if it never reached the
         // disk.
-        let found = read(&open(&disk).unwrap());
+        let recovered = read(&open(&disk).unwrap());
         disk.crash(&SeededRng::new(seed));
-        assert_eq!(read(&open(&disk).unwrap()), found, "with seed {seed}");
+        assert_eq!(read(&open(&disk).unwrap()), recovered, "with seed {seed}");
     }
 }
 
 #[test]
-fn a_full_disk_is_told_before_anything_is_written() {
+fn reports_a_full_disk_before_writing_anything() {
     let disk = MemDisk::new();
     let mut log = open(&disk).unwrap();
     let entry = |index| Entry { id: EntryId::new(1, index), payload: Payload::Data(Bytes::from(vec![1; 400])) };
@@ -255,7 +255,7 @@ fn a_full_disk_is_told_before_anything_is_written() {
 }
 
 #[test]
-fn files_of_another_member_or_with_a_gap_are_refused() {
+fn rejects_files_of_another_member_and_missing_segments() {
     let disk = MemDisk::new();
     let mut log = open(&disk).unwrap();
     for index in 1..12 {
@@ -264,17 +264,17 @@ fn files_of_another_member_or_with_a_gap_are_refused() {
     }
     assert!(log.segments.len() > 3);
     let other = Identity { member: MemberId(2), ..IDENTITY };
-    let folder = Path::new(FOLDER);
+    let dir = Path::new(LOG_DIR);
     let disk_arc: Arc<dyn Disk> = Arc::new(disk.clone());
-    let error = LogStore::open(disk_arc, Arc::new(SeededRng::new(1)), folder, other, CONFIG).err().unwrap();
+    let error = LogStore::open(disk_arc, Arc::new(SeededRng::new(1)), dir, other, CONFIG).err().unwrap();
     assert!(error.to_string().contains("member 0000000000000001 of group 0707"), "{error}");
-    disk.remove_file(&segment::path_of(folder, 2)).unwrap();
+    disk.remove_file(&segment::segment_path(dir, 2)).unwrap();
     let error = open(&disk).err().unwrap();
     assert!(error.to_string().contains("the preceding file, number 2, is missing"), "{error}");
 }
 
 #[test]
-fn entries_are_read_within_a_bound_but_one_at_least() {
+fn read_respects_the_byte_limit_but_returns_at_least_one_entry() {
     let disk = MemDisk::new();
     let mut log = open(&disk).unwrap();
     let entries: Vec<Entry> = (1..=5)

@@ -26,14 +26,14 @@ pub(super) struct Segment {
 }
 
 /// Returns the path of the segment with the given number.
-pub(super) fn path_of(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("{number:020}.log"))
+pub(super) fn segment_path(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("{number:020}.log"))
 }
 
 impl Segment {
     /// Creates a segment file atomically and durably.
-    pub fn create(disk: &dyn Disk, folder: &Path, header: Header) -> Result<Self, LogError> {
-        let path = path_of(folder, header.file);
+    pub fn create(disk: &dyn Disk, dir: &Path, header: Header) -> Result<Self, LogError> {
+        let path = segment_path(dir, header.file);
         disk.write_atomic(&path, &header.encode()).map_err(|source| io_error("create", &path, source))?;
         let file = disk.open(&path, false).map_err(|source| io_error("open", &path, source))?;
         Ok(Self { header, path, file, end: HEADER_BYTES as u64, length: HEADER_BYTES as u64 })
@@ -60,25 +60,25 @@ impl Segment {
         self.end > HEADER_BYTES as u64
     }
 
-    pub fn damaged(&self, offset: u64, detail: String) -> LogError {
-        LogError::Damaged { path: self.path.clone(), offset, detail }
+    pub fn corruption_error(&self, offset: u64, detail: String) -> LogError {
+        LogError::Corrupt { path: self.path.clone(), offset, detail }
     }
 
     /// Ensures that at least `bytes` zeros follow the last frame, extending the file to a multiple of `step` if
     /// necessary. The zeros become durable with the next frame.
-    pub fn zero_ahead(&mut self, bytes: u64, step: u64) -> Result<(), LogError> {
+    pub fn preallocate(&mut self, bytes: u64, step: u64) -> Result<(), LogError> {
         let needed = self.end + bytes;
         if needed <= self.length {
             return Ok(());
         }
         let length = needed.next_multiple_of(step.max(1));
-        let mut at = self.length;
-        while at < length {
-            let count = ((length - at) as usize).min(ZEROS.len());
+        let mut offset = self.length;
+        while offset < length {
+            let count = ((length - offset) as usize).min(ZEROS.len());
             self.file
-                .write_all_at(&mut [IoSlice::new(&ZEROS[..count])], at)
+                .write_all_at(&mut [IoSlice::new(&ZEROS[..count])], offset)
                 .map_err(|source| io_error("extend", &self.path, source))?;
-            at += count as u64;
+            offset += count as u64;
         }
         self.length = length;
         Ok(())
@@ -100,10 +100,10 @@ impl Segment {
         match format::decode_record(&Bytes::from(buffer), self.header.salt) {
             Some(Ok((Record::Entry(entry), _))) => Ok(entry),
             Some(Ok((Record::HardState(_), _))) => {
-                Err(self.damaged(offset, "expected an entry, found a hard state".into()))
+                Err(self.corruption_error(offset, "expected an entry, found a hard state".into()))
             }
-            Some(Err(detail)) => Err(self.damaged(offset, detail)),
-            None => Err(self.damaged(offset, "checksum mismatch in an entry".into())),
+            Some(Err(detail)) => Err(self.corruption_error(offset, detail)),
+            None => Err(self.corruption_error(offset, "checksum mismatch in an entry".into())),
         }
     }
 }

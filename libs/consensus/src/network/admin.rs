@@ -53,17 +53,17 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
     Ok(Description {
         founder: group.founder.0,
         term: group.term,
-        last: group.last,
+        last: group.last_index,
         applied: group.applied,
         digest: group.digest,
         members: group.members.into_iter().zip(health).map(member).collect(),
         layout: group.layout,
-        layout_known: group.layout_known,
+        layout_known: group.layout_supported,
         answer: None,
-        last_id: Some(codec::id(report.last)),
-        applied_id: Some(codec::id(report.applied)),
+        last_id: Some(codec::encode_entry_id(report.last)),
+        applied_id: Some(codec::encode_entry_id(report.applied)),
         time: Some(time),
-        problems: [problems.obstacles, problems.warnings].concat(),
+        problems: [problems.errors, problems.warnings].concat(),
         unfounded: None,
     })
 }

@@ -19,7 +19,7 @@ use ozone_proto::consensus::v1::{
     FetchSnapshotRequest, Greeting, Group as Description, MessageBatch, SnapshotPiece, Unfounded,
 };
 use ozone_proto::convert::required;
-use ozone_rpc::session::hello::{Doorkeeper, answer};
+use ozone_rpc::session::hello::{PeerAuthenticator, server_hello};
 use ozone_rpc::status::to_status;
 use ozone_rpc::{channel, listener};
 use tokio::net::TcpListener;
@@ -29,21 +29,21 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::join::{self, FIND_TIMEOUT, PAUSE};
+use super::join::{self, FIND_TIMEOUT, RETRY_DELAY};
 use super::member::MemberConfig;
-use super::peers::Me;
+use super::peers::LocalMember;
 use crate::core::MemberId;
 use crate::group::recover::make_sole_voter;
 use crate::identity;
 
 /// How long a member may take to respond.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a waiting member logs why it is waiting.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The result of probing one configured member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Answer {
+enum PeerState {
     /// The member belongs to the group that `founder` founded. `has_leader` is set if that group has a leader at an
     /// address other than the probing member's.
     InGroup { founder: MemberId, has_leader: bool },
@@ -67,55 +67,58 @@ enum Decision {
 }
 
 /// Decides whether the member at `own_address` founds the group, given the states of all other configured members.
-fn decide(own: &str, may_found: bool, answers: &[(String, Answer)]) -> Decision {
-    let leader = answers.iter().find_map(|(_, answer)| match answer {
-        Answer::InGroup { founder, has_leader: true } => Some(*founder),
+fn decide(own_address: &str, may_found: bool, states: &[(String, PeerState)]) -> Decision {
+    let leader = states.iter().find_map(|(_, state)| match state {
+        PeerState::InGroup { founder, has_leader: true } => Some(*founder),
         _ => None,
     });
     if let Some(founder) = leader {
         return Decision::Join(founder);
     }
-    let obstacle = |(address, answer): &(String, Answer)| match answer {
-        Answer::InGroup { .. } => Some(format!("{address} belongs to a group that has no leader")),
-        Answer::Candidate(other) if !may_found || other.as_str() <= own => {
+    let blocker = |(address, state): &(String, PeerState)| match state {
+        PeerState::InGroup { .. } => Some(format!("{address} belongs to a group that has no leader")),
+        PeerState::Candidate(other) if !may_found || other.as_str() <= own_address => {
             Some(format!("{address} is expected to found the group"))
         }
-        Answer::Unreachable(failure) => Some(format!("{address} is unreachable ({failure})")),
-        Answer::Candidate(_) | Answer::Empty => None,
+        PeerState::Unreachable(failure) => Some(format!("{address} is unreachable ({failure})")),
+        PeerState::Candidate(_) | PeerState::Empty => None,
     };
-    let obstacles: Vec<String> = answers.iter().filter_map(obstacle).collect();
-    match (obstacles.is_empty(), may_found) {
+    let blockers: Vec<String> = states.iter().filter_map(blocker).collect();
+    match (blockers.is_empty(), may_found) {
         (true, true) => Decision::Found,
         (true, false) => Decision::Wait("no member was initialized with --init".to_owned()),
-        (false, _) => Decision::Wait(obstacles.join(", ")),
+        (false, _) => Decision::Wait(blockers.join(", ")),
     }
 }
 
 /// Probes all configured members concurrently. Fails if one of them rejects this member's credentials.
-async fn survey(me: &Me, seeds: &[String]) -> Result<Vec<(String, Answer)>> {
+async fn probe_all(local: &LocalMember, seeds: &[String]) -> Result<Vec<(String, PeerState)>> {
     let mut requests = Vec::new();
-    for seed in seeds.iter().filter(|seed| **seed != me.address) {
-        requests.push(ask(me, seed));
+    for seed in seeds.iter().filter(|seed| **seed != local.address) {
+        requests.push(probe(local, seed));
     }
     join_all(requests).await.into_iter().collect()
 }
 
-async fn ask(me: &Me, address: &str) -> Result<(String, Answer)> {
-    let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout"));
-    let answer = match tokio::time::timeout(ANSWER_TIMEOUT, join::describe(me, address)).await.unwrap_or_else(late) {
-        Ok(reply) => classify(me, &reply),
-        Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(address)),
-        Err(error) => Answer::Unreachable(error.message),
-    };
-    Ok((address.to_owned(), answer))
+async fn probe(local: &LocalMember, address: &str) -> Result<(String, PeerState)> {
+    let timed_out = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout"));
+    let state =
+        match tokio::time::timeout(RESPONSE_TIMEOUT, join::describe(local, address)).await.unwrap_or_else(timed_out) {
+            Ok(reply) => classify(local, &reply),
+            Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(address)),
+            Err(error) => PeerState::Unreachable(error.message),
+        };
+    Ok((address.to_owned(), state))
 }
 
-fn classify(me: &Me, reply: &Description) -> Answer {
-    let other = reply.answer.as_ref().filter(|answer| answer.member != me.member.as_bytes()[..]);
+fn classify(local: &LocalMember, reply: &Description) -> PeerState {
+    let other = reply.answer.as_ref().filter(|answer| answer.member != local.member.as_bytes()[..]);
     match (reply.unfounded, other) {
-        (None, _) => Answer::InGroup { founder: MemberId(reply.founder), has_leader: join::has_leader(me, reply) },
-        (Some(Unfounded { may_found: true }), Some(other)) => Answer::Candidate(other.address.clone()),
-        (Some(_), _) => Answer::Empty,
+        (None, _) => {
+            PeerState::InGroup { founder: MemberId(reply.founder), has_leader: join::has_leader(local, reply) }
+        }
+        (Some(Unfounded { may_found: true }), Some(other)) => PeerState::Candidate(other.address.clone()),
+        (Some(_), _) => PeerState::Empty,
     }
 }
 
@@ -125,24 +128,24 @@ fn classify(me: &Me, reply: &Description) -> Answer {
 /// A member that may found the group waits indefinitely. Any other member gives up after a minute in which no member
 /// may found it.
 pub(super) async fn negotiate(
-    me: &Me,
+    local: &LocalMember,
     config: &MemberConfig,
     may_found: bool,
     listener: Option<&TcpListener>,
 ) -> Result<Option<MemberId>> {
-    let (mut deadline, mut remind_at) = (Instant::now() + FIND_TIMEOUT, Instant::now() + ANSWER_TIMEOUT);
+    let (mut deadline, mut remind_at) = (Instant::now() + FIND_TIMEOUT, Instant::now() + RESPONSE_TIMEOUT);
     let (mut server, mut is_founding) = (None, may_found);
     let founder = loop {
         if let Some(listener) = listener.filter(|_| is_founding && server.is_none()) {
-            server = Some(TemporaryServer::start(me, may_found, listener)?);
+            server = Some(TemporaryServer::start(local, may_found, listener)?);
         }
-        let answers = survey(me, &config.members).await?;
-        let reason = match decide(&me.address, may_found, &answers) {
+        let states = probe_all(local, &config.members).await?;
+        let reason = match decide(&local.address, may_found, &states) {
             Decision::Wait(reason) => reason,
             Decision::Found => break None,
             Decision::Join(founder) => break Some(founder),
         };
-        is_founding = may_found || answers.iter().any(|(_, answer)| matches!(answer, Answer::Candidate(_)));
+        is_founding = may_found || states.iter().any(|(_, state)| matches!(state, PeerState::Candidate(_)));
         let name = config.name;
         let text = format!(
             "cannot found or join the {name} group: {reason}; start all members in `{name}.members`; if a majority \
@@ -151,14 +154,14 @@ pub(super) async fn negotiate(
         let now = Instant::now();
         if is_founding {
             deadline = now + FIND_TIMEOUT;
-        } else if now >= deadline || answers.is_empty() {
+        } else if now >= deadline || states.is_empty() {
             return Err(Error::new(ErrorCode::Unavailable, text));
         }
         if now >= remind_at {
             tracing::warn!("{text}");
             remind_at = now + REMINDER_INTERVAL;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     };
     if let Some(server) = server {
         server.stop().await;
@@ -168,7 +171,7 @@ pub(super) async fn negotiate(
 
 /// Whether `--init` may lead to a new group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Founding {
+pub enum FoundingPolicy {
     /// Another role of the cluster has a record of an existing group, so this member may only join it.
     Forbidden,
     /// A group may be founded if no configured member has one.
@@ -185,32 +188,37 @@ pub enum Founding {
 /// # Errors
 /// Fails if the directory belongs to another cluster or role, if founding is forbidden and no member has the group, if
 /// a member rejects the cluster secret, or if the disk fails.
-pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, founding: Founding) -> Result<String> {
-    let (folder, role) = (&config.folder, config.label());
-    if identity::load(env, folder, &role, secret.cluster)?.is_some() {
-        return Ok(format!("`{}` already belongs to an {role} and was not changed", folder.display()));
+pub async fn init(
+    config: &MemberConfig,
+    secret: &ClusterSecret,
+    env: &Env,
+    founding: FoundingPolicy,
+) -> Result<String> {
+    let (dir, role) = (&config.dir, config.label());
+    if identity::load(env, dir, &role, secret.cluster)?.is_some() {
+        return Ok(format!("`{}` already belongs to an {role} and was not changed", dir.display()));
     }
-    let answers = survey(&config.me(ClientId::random(&*env.rng), secret, env), &config.members).await?;
-    let existing = answers.iter().find(|(_, answer)| matches!(answer, Answer::InGroup { .. }));
-    if existing.is_none() && founding == Founding::Forbidden {
+    let states = probe_all(&config.local_member(ClientId::random(&*env.rng), secret, env), &config.members).await?;
+    let existing = states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. }));
+    if existing.is_none() && founding == FoundingPolicy::Forbidden {
         return Err(Error::invalid(format!(
             "this cluster already has an {role} group, and none of its members is reachable; `{}` was not changed. \
              Restore the {role}'s data directory, or start its other members and join them with --bootstrap. If all \
              of its data is lost, repeat with --force",
-            folder.display()
+            dir.display()
         )));
     }
-    if existing.is_none() && (founding == Founding::Forced || answers.is_empty()) {
-        identity::found(env, folder, &role, secret.cluster)?;
-        return Ok(format!("founded a new {role} group in `{}`", folder.display()));
+    if existing.is_none() && (founding == FoundingPolicy::Forced || states.is_empty()) {
+        identity::load_or_create(env, dir, &role, secret.cluster)?;
+        return Ok(format!("founded a new {role} group in `{}`", dir.display()));
     }
-    identity::permit_founding(env, folder, &role)?;
+    identity::permit_founding(env, dir, &role)?;
     Ok(match existing {
         Some((address, _)) => format!("{address} already has an {role} group; this member joins it when it starts"),
         None => format!(
             "initialized `{}`; start all members, the others with --bootstrap or after --init: they found the {role} \
              group once all are running, or join it if one of them has it",
-            folder.display()
+            dir.display()
         ),
     })
 }
@@ -220,17 +228,18 @@ pub async fn init(config: &MemberConfig, secret: &ClusterSecret, env: &Env, foun
 /// # Errors
 /// Fails if a configured member is running, the directory is empty or in use, or the log is corrupt.
 pub async fn recover(config: &MemberConfig, secret: &ClusterSecret, env: &Env) -> Result<String> {
-    let refuse = |why: String| Error::invalid(format!("cannot recover from `{}`: {why}", config.folder.display()));
-    let identity = identity::load(env, &config.folder, &config.label(), secret.cluster)?;
-    let identity = identity.ok_or_else(|| refuse("the directory is empty".to_owned()))?;
-    let answers = survey(&config.me(ClientId::random(&*env.rng), secret, env), &config.members).await?;
-    if let Some((address, _)) = answers.iter().find(|(_, answer)| matches!(answer, Answer::InGroup { .. })) {
-        return Err(refuse(format!("the member at {address} is running; stop all members of the group first")));
+    let recovery_error =
+        |reason: String| Error::invalid(format!("cannot recover from `{}`: {reason}", config.dir.display()));
+    let identity = identity::load(env, &config.dir, &config.label(), secret.cluster)?;
+    let identity = identity.ok_or_else(|| recovery_error("the directory is empty".to_owned()))?;
+    let states = probe_all(&config.local_member(ClientId::random(&*env.rng), secret, env), &config.members).await?;
+    if let Some((address, _)) = states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. })) {
+        return Err(recovery_error(format!("the member at {address} is running; stop all members of the group first")));
     }
-    let last = make_sole_voter(&config.group(secret.cluster, &identity), env)?;
+    let last = make_sole_voter(&config.group_config(secret.cluster, &identity), env)?;
     identity::save(
         env,
-        &config.folder,
+        &config.dir,
         &config.label(),
         secret.cluster,
         &identity::Identity { joining: false, ..identity },
@@ -248,12 +257,17 @@ struct TemporaryServer {
 }
 
 impl TemporaryServer {
-    fn start(me: &Me, may_found: bool, listener: &TcpListener) -> Result<Self> {
+    fn start(local: &LocalMember, may_found: bool, listener: &TcpListener) -> Result<Self> {
         use std::os::fd::AsFd;
         let shared = listener.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
-        let shared = shared.map_err(|error| Error::internal(format!("failed to listen on {}: {error}", me.address)))?;
-        let door = Arc::new(Doorkeeper::new(me.service, me.secret.clone(), false));
-        let router = channel::server().add_service(MembersServer::new(NoGroup { me: me.clone(), door, may_found }));
+        let shared =
+            shared.map_err(|error| Error::internal(format!("failed to listen on {}: {error}", local.address)))?;
+        let authenticator = Arc::new(PeerAuthenticator::new(local.service, local.secret.clone(), false));
+        let router = channel::server().add_service(MembersServer::new(NoGroupService {
+            local: local.clone(),
+            authenticator,
+            may_found,
+        }));
         let stop = CancellationToken::new();
         let task = AbortOnDropHandle::new(tokio::spawn(listener::serve(shared, router, stop.clone())));
         Ok(Self { stop: stop.drop_guard(), task })
@@ -262,26 +276,26 @@ impl TemporaryServer {
     /// Stops accepting connections, so that later ones wait for the role's own server.
     async fn stop(self) {
         drop(self.stop);
-        if let Ok(Ok(Err(error))) = tokio::time::timeout(ANSWER_TIMEOUT, self.task).await {
+        if let Ok(Ok(Err(error))) = tokio::time::timeout(RESPONSE_TIMEOUT, self.task).await {
             tracing::warn!(%error, "the temporary server of a member without a group failed");
         }
     }
 }
 
-struct NoGroup {
-    me: Me,
-    door: Arc<Doorkeeper>,
+struct NoGroupService {
+    local: LocalMember,
+    authenticator: Arc<PeerAuthenticator>,
     may_found: bool,
 }
 
-impl NoGroup {
+impl NoGroupService {
     fn reply(&self, greeting: &Greeting) -> Result<Description> {
-        let Me { role, member, secret, service, env, .. } = &self.me;
+        let LocalMember { role, member, secret, service, env, .. } = &self.local;
         let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
-        self.door.check(hello, false, env.clock.now_ms())?;
-        let answer = self.me.signed(answer(hello, *member, *role, secret, service, env));
+        self.authenticator.verify(hello, false, env.clock.now_ms())?;
+        let response = self.local.greeting_with(server_hello(hello, *member, *role, secret, service, env));
         let unfounded = Some(Unfounded { may_found: self.may_found });
-        Ok(Description { answer: Some(answer), unfounded, ..Description::default() })
+        Ok(Description { answer: Some(response), unfounded, ..Description::default() })
     }
 }
 
@@ -290,7 +304,7 @@ fn no_group<T>() -> Result<T, Status> {
 }
 
 #[tonic::async_trait]
-impl Members for NoGroup {
+impl Members for NoGroupService {
     type TalkStream = ReceiverStream<Result<Greeting, Status>>;
     type FetchSnapshotStream = ReceiverStream<Result<SnapshotPiece, Status>>;
 
@@ -319,21 +333,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_founded_only_by_the_lowest_candidate_and_only_if_all_members_have_none() {
-        let group = |has_leader| Answer::InGroup { founder: MemberId(7), has_leader };
-        let candidate = |address: &str| Answer::Candidate(address.to_owned());
+    fn only_lowest_candidate_founds_and_only_if_no_group_exists() {
+        let group = |has_leader| PeerState::InGroup { founder: MemberId(7), has_leader };
+        let candidate = |address: &str| PeerState::Candidate(address.to_owned());
         let kinds = [
             group(true),
             group(false),
             candidate("a"),
             candidate("c"),
-            Answer::Empty,
-            Answer::Unreachable("down".into()),
+            PeerState::Empty,
+            PeerState::Unreachable("down".into()),
         ];
         for may_found in [true, false] {
             for pair in kinds.iter().flat_map(|one| kinds.iter().map(move |other| [one.clone(), other.clone()])) {
-                let decision = decide("b", may_found, &pair.clone().map(|answer| ("x:1".to_owned(), answer)));
-                let yields = |answer: &Answer| [candidate("c"), Answer::Empty].contains(answer);
+                let decision = decide("b", may_found, &pair.clone().map(|state| ("x:1".to_owned(), state)));
+                let yields = |state: &PeerState| [candidate("c"), PeerState::Empty].contains(state);
                 assert_eq!(decision == Decision::Found, may_found && pair.iter().all(yields), "{pair:?}");
                 assert_eq!(decision == Decision::Join(MemberId(7)), pair.contains(&group(true)), "{pair:?}");
             }

@@ -12,33 +12,33 @@ use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_kvstore::{Table, TableOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
-use ozone_rpc::session::hello::Doorkeeper;
+use ozone_rpc::session::hello::PeerAuthenticator;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::book::Book;
+use super::address_book::AddressBook;
+use super::connections::ConnectedMembers;
 use super::init;
 use super::join;
 use super::monitor::Monitor;
-use super::peers::{Me, Peers};
-use super::present::Present;
+use super::peers::{GrpcTransport, LocalMember};
 use super::server::Service;
 use crate::core::MemberId;
 use crate::executor::Executor;
-use crate::group::marks::Marks;
-use crate::group::{Group, GroupConfig, Limits, OpenStore, StopReason, damage};
+use crate::group::marks::CommitMarks;
+use crate::group::{Group, GroupConfig, Limits, OpenStore, StopReason, corruption};
 use crate::identity::{self, Identity};
 
 /// What a member does if its directory is empty at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Beginning {
+pub enum StartMode {
     /// Founds a new group, unless the settings name other members. In that case the start fails, because a cluster must
     /// never have two groups, and the group must be created with [`crate::identity::load_or_create`].
     #[default]
-    Alone,
+    FoundIfAlone,
     /// Fails, because the directory may be empty only because its disk is not mounted.
-    Known,
+    RequireExisting,
     /// Joins the existing group as a new member.
     Join,
 }
@@ -69,13 +69,13 @@ pub struct MemberConfig {
     /// The role to which the member belongs.
     pub role: PeerRole,
     /// The member's data directory.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The address at which other members reach this one, as `host:port`.
     pub address: String,
     /// The addresses of the group's members, which may include this member's own.
     pub members: Vec<String>,
     /// What to do if the data directory is empty.
-    pub beginning: Beginning,
+    pub start_mode: StartMode,
     /// The role's tables.
     pub tables: Vec<(Table, TableOptions)>,
     /// See [`GroupConfig::layout`].
@@ -86,13 +86,13 @@ pub struct MemberConfig {
 
 impl MemberConfig {
     /// Returns the group configuration for the member with this identity.
-    pub fn group(&self, cluster: ClusterId, identity: &Identity) -> GroupConfig {
+    pub fn group_config(&self, cluster: ClusterId, identity: &Identity) -> GroupConfig {
         GroupConfig {
             name: self.name,
             group: *cluster.as_bytes(),
-            member: MemberId::of(identity.member),
+            member: MemberId::from_identity(identity.member),
             founder: identity.founder,
-            folder: self.folder.clone(),
+            dir: self.dir.clone(),
             tables: self.tables.clone(),
             layout: self.layout,
             reserve_bytes: self.reserve_bytes,
@@ -106,10 +106,10 @@ impl MemberConfig {
     }
 
     /// Returns the handshake identity of the member with this ID.
-    pub(super) fn me(&self, member: ClientId, secret: &ClusterSecret, env: &Env) -> Me {
+    pub(super) fn local_member(&self, member: ClientId, secret: &ClusterSecret, env: &Env) -> LocalMember {
         let Self { service, role, address, layout, .. } = self;
         let (secret, env) = (secret.clone(), env.clone());
-        Me { service, role: *role, member, address: address.clone(), layout: *layout, secret, env }
+        LocalMember { service, role: *role, member, address: address.clone(), layout: *layout, secret, env }
     }
 
     /// Returns whether the settings name any other member.
@@ -162,20 +162,20 @@ impl<E: Executor + Clone> Member<E> {
         stopped: CancellationToken,
     ) -> Result<Self> {
         let (label, on_hint) = (config.label(), Arc::new(on_hint));
-        let parts = Parts { config, secret, env: env.clone(), store, executor, on_hint, stopped };
-        let mut identity = parts.identify(listener).await?;
-        if let Some(found) = parts.damage().await? {
-            identity = parts.begin_anew(&found).await?;
+        let opener = Opener { config, secret, env: env.clone(), store, executor, on_hint, stopped };
+        let mut identity = opener.load_or_create_identity(listener).await?;
+        if let Some(detail) = opener.recorded_corruption().await? {
+            identity = opener.rejoin_as_new_member(&detail).await?;
         }
-        let opened = match parts.open(&identity).await? {
-            Err(reason) if reason.is_damage() && parts.config.has_others() => {
-                identity = parts.begin_anew(&reason.to_string()).await?;
-                parts.open(&identity).await?
+        let opened = match opener.open(&identity).await? {
+            Err(reason) if reason.is_corruption() && opener.config.has_others() => {
+                identity = opener.rejoin_as_new_member(&reason.to_string()).await?;
+                opener.open(&identity).await?
             }
             opened => opened,
         };
-        let (group, me, book) = opened.map_err(|reason| Error::from(reason).context(&label))?;
-        Ok(parts.serve(group, me, book, identity))
+        let (group, local, address_book) = opened.map_err(|reason| Error::from(reason).context(&label))?;
+        Ok(opener.serve(group, local, address_book, identity))
     }
 }
 
@@ -193,7 +193,7 @@ impl<E: Executor> Member<E> {
 }
 
 /// The inputs for opening a member. They are used a second time if the member's files are corrupt.
-struct Parts<E: Executor, H> {
+struct Opener<E: Executor, H> {
     config: MemberConfig,
     secret: ClusterSecret,
     env: Env,
@@ -203,132 +203,141 @@ struct Parts<E: Executor, H> {
     stopped: CancellationToken,
 }
 
-impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
+impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
     /// Runs `work` on the data directory, on a blocking thread.
-    async fn on_folder<T: Send + 'static>(
+    async fn with_dir<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Env, &Path, &str, ClusterId) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (env, folder, role) = (self.env.clone(), self.config.folder.clone(), self.config.label());
+        let (env, dir, role) = (self.env.clone(), self.config.dir.clone(), self.config.label());
         let cluster = self.secret.cluster;
-        run(move || work(&env, &folder, &role, cluster)).await
+        run_blocking(move || work(&env, &dir, &role, cluster)).await
     }
 
     /// Runs a file operation in the data directory on a blocking thread, and adds the directory to its error.
-    async fn on_damage<T: Send + 'static>(
+    async fn with_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.on_folder(move |env, folder, role, _| {
-            work(&*env.disk, folder)
-                .map_err(|error| Error::invalid(format!("{role} data directory `{}`: {error}", folder.display())))
+        self.with_dir(move |env, dir, role, _| {
+            work(&*env.disk, dir)
+                .map_err(|error| Error::invalid(format!("{role} data directory `{}`: {error}", dir.display())))
         })
         .await
     }
 
-    fn me(&self, member: ClientId) -> Me {
-        self.config.me(member, &self.secret, &self.env)
+    fn local_member(&self, member: ClientId) -> LocalMember {
+        self.config.local_member(member, &self.secret, &self.env)
     }
 
     /// Returns the identity in the data directory. If there is none, founds or joins a group as the configuration
     /// allows.
-    async fn identify(&self, listener: Option<&TcpListener>) -> Result<Identity> {
-        if let Some(identity) = self.on_folder(identity::load).await? {
+    async fn load_or_create_identity(&self, listener: Option<&TcpListener>) -> Result<Identity> {
+        if let Some(identity) = self.with_dir(identity::load).await? {
             return Ok(identity);
         }
-        let may_found = self.on_folder(|env, folder, _, _| Ok(identity::may_found(env, folder))).await?;
-        if may_found || self.config.beginning == Beginning::Join {
-            let me = self.me(ClientId::random(&*self.env.rng));
-            let negotiation = init::negotiate(&me, &self.config, may_found, listener);
+        let may_found = self.with_dir(|env, dir, _, _| Ok(identity::may_found(env, dir))).await?;
+        if may_found || self.config.start_mode == StartMode::Join {
+            let local = self.local_member(ClientId::random(&*self.env.rng));
+            let negotiation = init::negotiate(&local, &self.config, may_found, listener);
             let stopped = || Error::new(ErrorCode::ShuttingDown, "stopped while waiting for the other members");
             return match self.stopped.run_until_cancelled(negotiation).await.ok_or_else(stopped)?? {
-                None => self.on_folder(identity::found).await,
-                Some(founder) => self.new_member(founder).await,
+                None => self.with_dir(identity::load_or_create).await,
+                Some(founder) => self.create_joining_identity(founder).await,
             };
         }
-        if self.config.has_others() || self.config.beginning == Beginning::Known {
+        if self.config.has_others() || self.config.start_mode == StartMode::RequireExisting {
             return Err(Error::invalid(format!(
                 "{} data directory `{}` is empty: is its disk mounted? If this member lost its disk and other members \
                  remain, start it with --bootstrap. For a new cluster, prepare the members with --init",
                 self.config.label(),
-                self.config.folder.display()
+                self.config.dir.display()
             )));
         }
-        self.on_folder(identity::found).await
+        self.with_dir(identity::load_or_create).await
     }
 
     /// Writes the identity of a new member that has yet to join the group.
-    async fn new_member(&self, founder: MemberId) -> Result<Identity> {
+    async fn create_joining_identity(&self, founder: MemberId) -> Result<Identity> {
         let member = ClientId::random(&*self.env.rng);
         let identity = Identity { member, founder, joining: true };
         let saved = identity.clone();
-        self.on_folder(move |env, folder, role, cluster| identity::save(env, folder, role, cluster, &saved)).await?;
+        self.with_dir(move |env, dir, role, cluster| identity::save(env, dir, role, cluster, &saved)).await?;
         Ok(identity)
     }
 
     /// Returns the corruption that the last run recorded, if other members are configured from which to recover.
-    async fn damage(&self) -> Result<Option<String>> {
-        let found = self.on_damage(damage::noted).await?;
-        if let Some(found) = &found
+    async fn recorded_corruption(&self) -> Result<Option<String>> {
+        let detail = self.with_disk(corruption::read_marker).await?;
+        if let Some(detail) = &detail
             && !self.config.has_others()
         {
             tracing::error!(
-                error = found,
+                error = detail,
                 "the last run found corrupt files, and no other member is configured to recover from; continuing with \
                  the readable data"
             );
-            self.on_damage(damage::forget_note).await?;
+            self.with_disk(corruption::remove_marker).await?;
             return Ok(None);
         }
-        Ok(found)
+        Ok(detail)
     }
 
     /// Quarantines the corrupt files and creates a new identity. A member that may have lost its vote or acknowledged
     /// entries must not keep its ID.
-    async fn begin_anew(&self, found: &str) -> Result<Identity> {
+    async fn rejoin_as_new_member(&self, detail: &str) -> Result<Identity> {
         let label = self.config.label();
-        tracing::warn!(error = found, "the {label}'s files are corrupt; rejoining the group as a new member");
-        let found = found.to_owned();
-        let text = found.clone();
+        tracing::warn!(error = detail, "the {label}'s files are corrupt; rejoining the group as a new member");
+        let detail = detail.to_owned();
+        let text = detail.clone();
         // ORDER: write the marker first and remove it last, so that a start after a crash completes the remaining
         // steps.
-        self.on_damage(move |disk, folder| damage::note(disk, folder, &text)).await?;
-        let nobody = |error: Error| {
+        self.with_disk(move |disk, dir| corruption::write_marker(disk, dir, &text)).await?;
+        let rejoin_error = |error: Error| {
             let name = self.config.name;
-            let next = format!("start the other members, or run `ozone {name} --recover` on one with intact files");
-            Error::new(error.code, format!("{found}; cannot recover from the other members: {}; {next}", error.message))
+            let advice = format!("start the other members, or run `ozone {name} --recover` on one with intact files");
+            Error::new(
+                error.code,
+                format!("{detail}; cannot recover from the other members: {}; {advice}", error.message),
+            )
         };
         // Even corrupt files are kept if the other members have fewer entries.
-        let committed = self.on_damage(Marks::read).await?.highest();
-        let me = self.me(ClientId::random(&*self.env.rng));
-        let founder = join::founder(&me, &self.config.members, committed).await.map_err(nobody)?;
-        self.on_damage(damage::set_aside).await?;
-        let identity = self.new_member(founder).await?;
-        self.on_damage(damage::forget_note).await?;
+        let committed = self.with_disk(CommitMarks::read).await?.highest();
+        let local = self.local_member(ClientId::random(&*self.env.rng));
+        let founder = join::find_founder(&local, &self.config.members, committed).await.map_err(rejoin_error)?;
+        self.with_disk(corruption::quarantine).await?;
+        let identity = self.create_joining_identity(founder).await?;
+        self.with_disk(corruption::remove_marker).await?;
         Ok(identity)
     }
 
     /// Opens the group's files under this identity and starts the member's thread.
-    async fn open(&self, identity: &Identity) -> Result<Result<(Group<E>, Me, Arc<Book>), StopReason>> {
-        let me = self.me(identity.member);
-        let book = Arc::new(Book::open(self.env.disk.clone(), &self.config.folder)?);
-        let peers = Arc::new(Peers::new(me.clone(), book.clone(), self.config.members.clone()));
-        let group = self.config.group(self.secret.cluster, identity);
+    async fn open(&self, identity: &Identity) -> Result<Result<(Group<E>, LocalMember, Arc<AddressBook>), StopReason>> {
+        let local = self.local_member(identity.member);
+        let address_book = Arc::new(AddressBook::open(self.env.disk.clone(), &self.config.dir)?);
+        let transport = Arc::new(GrpcTransport::new(local.clone(), address_book.clone(), self.config.members.clone()));
+        let group = self.config.group_config(self.secret.cluster, identity);
         let (env, store, executor) = (self.env.clone(), self.store.clone(), self.executor.clone());
-        let (on_hint, ended) = (self.on_hint.clone(), self.stopped.clone());
-        let open = move || Ok(Group::open(group, &env, store, peers, executor, move |hint| on_hint(hint), ended));
-        Ok(run(open).await?.map(|group| (group, me, book)))
+        let (on_hint, stopped) = (self.on_hint.clone(), self.stopped.clone());
+        let open = move || Ok(Group::open(group, &env, store, transport, executor, move |hint| on_hint(hint), stopped));
+        Ok(run_blocking(open).await?.map(|group| (group, local, address_book)))
     }
 
     /// Creates the gRPC service, and starts the monitor task and, if the member is not yet a voter, the join task.
-    fn serve(self, group: Group<E>, me: Me, book: Arc<Book>, identity: Identity) -> Member<E> {
+    fn serve(
+        self,
+        group: Group<E>,
+        local: LocalMember,
+        address_book: Arc<AddressBook>,
+        identity: Identity,
+    ) -> Member<E> {
         let Self { config, secret, stopped, .. } = self;
-        let (door, tasks) = (Doorkeeper::new(config.service, secret, false), TaskTracker::new());
+        let (authenticator, tasks) = (PeerAuthenticator::new(config.service, secret, false), TaskTracker::new());
         let service = Service {
-            me: me.clone(),
-            door,
-            book,
-            present: Present::default(),
+            local: local.clone(),
+            authenticator,
+            address_book,
+            connected_members: ConnectedMembers::default(),
             group: group.clone(),
             tasks: tasks.clone(),
             shutdown: stopped.clone(),
@@ -336,40 +345,40 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Parts<E, H> {
         let service = MembersServer::new(service)
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX);
-        let (seeds, folder) = (config.members.clone(), config.folder.clone());
-        tasks.spawn(Monitor { me: me.clone(), group: group.clone(), seeds, folder }.run(stopped.clone()));
+        let (seeds, dir) = (config.members.clone(), config.dir.clone());
+        tasks.spawn(Monitor { local: local.clone(), group: group.clone(), seeds, dir }.run(stopped.clone()));
         if identity.joining {
-            let joining = Joining { me, seeds: config.members, folder: config.folder, identity };
+            let join_task = JoinTask { local, seeds: config.members, dir: config.dir, identity };
             // The join makes progress only once the role serves this member's service, which happens shortly.
-            tasks.spawn(stopped.run_until_cancelled_owned(joining.run()));
+            tasks.spawn(stopped.run_until_cancelled_owned(join_task.run()));
         }
         Member { group, service, tasks }
     }
 }
 
 /// The task that makes a new member a voter.
-struct Joining {
-    me: Me,
+struct JoinTask {
+    local: LocalMember,
     seeds: Vec<String>,
-    folder: PathBuf,
+    dir: PathBuf,
     identity: Identity,
 }
 
-impl Joining {
+impl JoinTask {
     /// Joins the group, then records that in the identity file.
     async fn run(self) {
-        let Self { me, seeds, folder, identity } = self;
-        join::join(&me, &seeds).await;
-        let (env, cluster) = (me.env.clone(), me.secret.cluster);
-        let label = format!("{:?}", me.role).to_ascii_uppercase();
+        let Self { local, seeds, dir, identity } = self;
+        join::join(&local, &seeds).await;
+        let (env, cluster) = (local.env.clone(), local.secret.cluster);
+        let label = format!("{:?}", local.role).to_ascii_uppercase();
         let joined = Identity { joining: false, ..identity };
-        let settle = move || {
-            identity::save(&env, &folder, &label, cluster, &joined)?;
+        let finish = move || {
+            identity::save(&env, &dir, &label, cluster, &joined)?;
             // The member has caught up, so the quarantined files are no longer needed.
-            damage::forget(&*env.disk, &folder)
+            corruption::remove_quarantined(&*env.disk, &dir)
                 .map_err(|error| Error::internal(format!("failed to remove the quarantined files: {error}")))
         };
-        if let Err(error) = run(settle).await {
+        if let Err(error) = run_blocking(finish).await {
             tracing::warn!(
                 %error,
                 "failed to record that this member has joined; the next start repeats the join request"
@@ -378,7 +387,7 @@ impl Joining {
     }
 }
 
-async fn run<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::internal(format!("a startup task was interrupted: {error}")))?
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|error| Error::internal(format!("a startup task was interrupted: {error}")))?
 }

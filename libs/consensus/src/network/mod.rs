@@ -8,20 +8,20 @@
 //! On every connection, both sides authenticate with a MAC that is keyed by the cluster secret and covers the member's
 //! ID.
 
+mod address_book;
 mod admin;
-mod book;
 mod codec;
+mod connections;
 mod init;
 mod join;
 mod member;
 mod monitor;
 mod peers;
-mod present;
 mod queue;
 mod server;
 mod snapshot;
 
 pub use admin::administer;
-pub use init::{Founding, init, recover};
-pub use member::{Beginning, Member, MemberConfig, check_address};
+pub use init::{FoundingPolicy, init, recover};
+pub use member::{Member, MemberConfig, StartMode, check_address};
 pub use server::Service;

@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
-use super::codec::entry_id;
-use super::peers::{Me, client};
+use super::codec::decode_entry_id;
+use super::peers::{LocalMember, connect};
 use crate::core::{EntryId, MemberId, REPORT_WAIT, Report, Term};
 use crate::executor::Executor;
-use crate::group::marks::Marks;
+use crate::group::marks::CommitMarks;
 use crate::group::{Group, GroupStatus};
 
 /// The delay between two rounds of requests.
@@ -32,25 +32,25 @@ type Connection = MembersClient<Channel>;
 
 /// The task that polls the other members and saves the commit marks.
 pub(super) struct Monitor<E: Executor> {
-    pub me: Me,
+    pub local: LocalMember,
     pub group: Group<E>,
     /// The members' addresses from the settings.
     pub seeds: Vec<String>,
-    pub folder: PathBuf,
+    pub dir: PathBuf,
 }
 
 impl<E: Executor> Monitor<E> {
     /// Runs until `stopped` is cancelled.
     pub async fn run(self, stopped: CancellationToken) {
         let (started, mut connections) = (Instant::now(), BTreeMap::new());
-        let (mut saved, mut all_answered) = (Marks::default(), false);
+        let (mut saved, mut all_responded) = (CommitMarks::default(), false);
         loop {
-            let is_starting = !all_answered && started.elapsed() < REPORT_WAIT;
+            let is_starting = !all_responded && started.elapsed() < REPORT_WAIT;
             match stopped.run_until_cancelled(self.group.status()).await {
                 Some(Ok(status)) => {
                     saved = self.save_marks(&status, saved).await;
-                    let round = self.poll(&status, &mut connections, !all_answered);
-                    all_answered = stopped.run_until_cancelled(round).await.unwrap_or(false);
+                    let round = self.poll(&status, &mut connections, !all_responded);
+                    all_responded = stopped.run_until_cancelled(round).await.unwrap_or(false);
                 }
                 Some(Err(error)) if error.code == ErrorCode::Overloaded => {}
                 // The member has stopped and has logged the reason.
@@ -64,17 +64,17 @@ impl<E: Executor> Monitor<E> {
     }
 
     /// Writes the marks if they have changed. Returns the marks that are on disk.
-    async fn save_marks(&self, status: &GroupStatus, saved: Marks) -> Marks {
-        let marks = Marks { applied: status.report.applied, others: status.floor };
+    async fn save_marks(&self, status: &GroupStatus, saved: CommitMarks) -> CommitMarks {
+        let marks = CommitMarks { applied: status.report.applied, others: status.floor };
         if marks == saved {
             return saved;
         }
-        let (disk, folder) = (self.me.env.disk.clone(), self.folder.clone());
-        let written = tokio::task::spawn_blocking(move || marks.write(&*disk, &folder)).await;
+        let (disk, dir) = (self.local.env.disk.clone(), self.dir.clone());
+        let written = tokio::task::spawn_blocking(move || marks.write(&*disk, &dir)).await;
         let Err(error) = written.unwrap_or_else(|error| Err(error.into())) else { return marks };
         static WARNINGS: RateLimit = RateLimit::every_ms(60_000);
-        if let Some(held_back) = WARNINGS.pass() {
-            tracing::warn!(%error, held_back, dir = %self.folder.display(), "failed to write the commit marks");
+        if let Some(suppressed) = WARNINGS.pass() {
+            tracing::warn!(%error, suppressed, dir = %self.dir.display(), "failed to write the commit marks");
         }
         saved
     }
@@ -83,21 +83,21 @@ impl<E: Executor> Monitor<E> {
     /// whether all members responded.
     async fn poll(&self, status: &GroupStatus, connections: &mut BTreeMap<String, Connection>, search: bool) -> bool {
         let others: Vec<_> = status.group.members.iter().filter(|member| member.id != status.id).collect();
-        let known = others.iter().filter_map(|member| member.address.as_ref());
-        let addresses: BTreeSet<&String> = known.chain(self.seeds.iter().filter(|_| search)).collect();
-        let mut before = std::mem::take(connections);
-        let requests = addresses.into_iter().filter(|address| **address != self.me.address).map(|address| {
-            let request = tokio::time::timeout(TIMEOUT, self.request(address, before.remove(address), status));
+        let known_addresses = others.iter().filter_map(|member| member.address.as_ref());
+        let addresses: BTreeSet<&String> = known_addresses.chain(self.seeds.iter().filter(|_| search)).collect();
+        let mut old_connections = std::mem::take(connections);
+        let requests = addresses.into_iter().filter(|address| **address != self.local.address).map(|address| {
+            let request = tokio::time::timeout(TIMEOUT, self.request(address, old_connections.remove(address), status));
             async move {
-                let late = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout after 1 s"));
-                (address, request.await.unwrap_or_else(late))
+                let timed_out = |_| Err(Error::new(ErrorCode::DeadlineExceeded, "request timeout after 1 s"));
+                (address, request.await.unwrap_or_else(timed_out))
             }
         });
-        let (mut answered, mut failures) = (BTreeSet::new(), BTreeMap::new());
+        let (mut responded, mut failures) = (BTreeSet::new(), BTreeMap::new());
         for (address, outcome) in join_all(requests).await {
             let failure = match outcome {
                 Ok((member, connection)) => {
-                    answered.insert(member);
+                    responded.insert(member);
                     connections.insert(address.clone(), connection);
                     format!("a different member, {:016x}, is running at its address", member.0)
                 }
@@ -105,12 +105,12 @@ impl<E: Executor> Monitor<E> {
             };
             failures.insert(address, failure);
         }
-        let silent: Vec<_> = others.iter().filter(|member| !answered.contains(&member.id)).collect();
-        for member in &silent {
+        let unresponsive: Vec<_> = others.iter().filter(|member| !responded.contains(&member.id)).collect();
+        for member in &unresponsive {
             let failure = member.address.as_ref().and_then(|address| failures.get(address));
             self.group.peer_failed(member.id, failure.map_or("its address is unknown", String::as_str));
         }
-        silent.is_empty()
+        unresponsive.is_empty()
     }
 
     /// Requests one report and passes it to the member's thread.
@@ -122,15 +122,15 @@ impl<E: Executor> Monitor<E> {
     ) -> Result<(MemberId, Connection)> {
         let mut connection = match connection {
             Some(connection) => connection,
-            None => client(address).await?,
+            None => connect(address).await?,
         };
-        let greeting = self.me.greeting();
+        let greeting = self.local.greeting();
         let reply = connection.describe(greeting.clone()).await.map_err(|status| from_status(&status))?.into_inner();
-        let member = self.me.check(&greeting, reply.answer.as_ref())?;
+        let member = self.local.verify_response(&greeting, reply.answer.as_ref())?;
         if reply.founder != status.group.founder.0 {
             return Err(Error::invalid("the process at its address does not belong to this group"));
         }
-        if status.group.members.iter().any(|known| known.id == member) {
+        if status.group.members.iter().any(|listed| listed.id == member) {
             self.group.peer_reported(member, report(&reply), reply.time.as_ref().map(|time| time.clock_ms));
         }
         Ok((member, connection))
@@ -141,7 +141,7 @@ impl<E: Executor> Monitor<E> {
 fn report(reply: &Description) -> Report {
     Report {
         term: Term(reply.term),
-        last: reply.last_id.map_or(EntryId::new(0, reply.last), entry_id),
-        applied: reply.applied_id.map_or(EntryId::new(0, reply.applied), entry_id),
+        last: reply.last_id.map_or(EntryId::new(0, reply.last), decode_entry_id),
+        applied: reply.applied_id.map_or(EntryId::new(0, reply.applied), decode_entry_id),
     }
 }

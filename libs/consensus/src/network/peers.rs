@@ -21,7 +21,7 @@ use ozone_proto::consensus::v1::{FetchSnapshotRequest, Greeting};
 use ozone_proto::convert::required;
 use ozone_rpc::channel;
 use ozone_rpc::session::Identity;
-use ozone_rpc::session::hello::{check_answer, greet};
+use ozone_rpc::session::hello::{client_hello, verify_server_hello};
 use ozone_rpc::status::from_status;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -29,22 +29,22 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::book::Book;
+use super::address_book::AddressBook;
 use super::codec;
-use super::queue::Queue;
+use super::queue::SendQueue;
 use super::snapshot;
 use crate::core::{Envelope, MemberId};
-use crate::transport::{Fetched, Transport};
+use crate::transport::{FetchCallback, Transport};
 
 /// The timeout for connecting and completing the handshake. It is shorter than an election timeout, so that one dead
 /// address delays at most one election.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The delay before reconnecting to a member after a failure.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The identity and credentials with which this member authenticates to the others.
 #[derive(Clone)]
-pub(super) struct Me {
+pub(super) struct LocalMember {
     /// The service name that handshake MACs cover, such as `om.Members`.
     pub service: &'static str,
     pub role: PeerRole,
@@ -57,205 +57,208 @@ pub(super) struct Me {
     pub env: Env,
 }
 
-impl Me {
+impl LocalMember {
     pub fn greeting(&self) -> Greeting {
         let identity = Identity::Role(self.role, self.secret.clone());
-        let hello = greet(&identity, self.member, self.service, &self.env);
-        self.signed(hello)
+        let hello = client_hello(&identity, self.member, self.service, &self.env);
+        self.greeting_with(hello)
     }
 
     /// Wraps a signed `hello` in a handshake message with this member's ID, address and layout version.
-    pub fn signed(&self, hello: ozone_proto::rpc::v1::Hello) -> Greeting {
+    pub fn greeting_with(&self, hello: ozone_proto::rpc::v1::Hello) -> Greeting {
         let member = bytes::Bytes::copy_from_slice(self.member.as_bytes());
         Greeting { hello: Some(hello), member, address: self.address.clone(), layout: self.layout }
     }
 
     /// Verifies the response to the handshake `sent`, and returns the ID of the member that responded.
-    pub fn check(&self, sent: &Greeting, answer: Option<&Greeting>) -> Result<MemberId> {
-        let answer = required(answer, "answer")?;
-        let member = ClientId::from_slice(&answer.member)?;
-        let (sent, hello) = (required(sent.hello.as_ref(), "hello")?, required(answer.hello.as_ref(), "answer.hello")?);
+    pub fn verify_response(&self, sent: &Greeting, response: Option<&Greeting>) -> Result<MemberId> {
+        let response = required(response, "answer")?;
+        let member = ClientId::from_slice(&response.member)?;
+        let (sent, hello) =
+            (required(sent.hello.as_ref(), "hello")?, required(response.hello.as_ref(), "answer.hello")?);
         let identity = Identity::Role(self.role, self.secret.clone());
-        check_answer(sent, hello, &identity, member, self.service, &self.env)?;
-        Ok(MemberId::of(member))
+        verify_server_hello(sent, hello, &identity, member, self.service, &self.env)?;
+        Ok(MemberId::from_identity(member))
     }
 }
 
 /// The [`Transport`] over gRPC. Requires a tokio runtime. The connections close when the last clone is dropped.
 #[derive(Clone)]
-pub(super) struct Peers {
+pub(super) struct GrpcTransport {
     shared: Arc<Shared>,
     _tasks: Arc<DropGuard>,
 }
 
 struct Shared {
-    me: Me,
-    book: Arc<Book>,
+    local: LocalMember,
+    address_book: Arc<AddressBook>,
     /// The members' addresses from the settings.
     seeds: Vec<String>,
-    links: Mutex<BTreeMap<MemberId, Arc<Queue>>>,
+    queues: Mutex<BTreeMap<MemberId, Arc<SendQueue>>>,
     runtime: Handle,
     stop: CancellationToken,
 }
 
-impl Peers {
-    pub fn new(me: Me, book: Arc<Book>, seeds: Vec<String>) -> Self {
+impl GrpcTransport {
+    pub fn new(local: LocalMember, address_book: Arc<AddressBook>, seeds: Vec<String>) -> Self {
         let stop = CancellationToken::new();
         let guard = Arc::new(stop.clone().drop_guard());
-        let shared = Shared { me, book, seeds, links: Mutex::default(), runtime: Handle::current(), stop };
+        let shared = Shared { local, address_book, seeds, queues: Mutex::default(), runtime: Handle::current(), stop };
         Self { shared: Arc::new(shared), _tasks: guard }
     }
 }
 
-impl Transport for Peers {
+impl Transport for GrpcTransport {
     fn send(&self, envelope: Envelope) {
         let shared = &self.shared;
-        let queue = shared.links.lock().entry(envelope.to).or_insert_with(|| shared.link(envelope.to)).clone();
+        let queue = shared.queues.lock().entry(envelope.to).or_insert_with(|| shared.spawn_sender(envelope.to)).clone();
         if !queue.push(codec::encode(envelope.message)) {
             metrics::counter!("ozone_consensus_messages_dropped_total").increment(1);
         }
     }
 
     fn address(&self, member: MemberId) -> Option<String> {
-        if member == MemberId::of(self.shared.me.member) {
-            return Some(self.shared.me.address.clone());
+        if member == MemberId::from_identity(self.shared.local.member) {
+            return Some(self.shared.local.address.clone());
         }
-        self.shared.book.get(member)
+        self.shared.address_book.get(member)
     }
 
     fn layout(&self, member: MemberId) -> Option<u32> {
-        self.shared.book.layout(member)
+        self.shared.address_book.layout(member)
     }
 
     fn delivers_reports(&self) -> bool {
         true
     }
 
-    fn fetch(&self, from: MemberId, folder: &Path, done: Fetched) {
-        let (shared, folder) = (self.shared.clone(), folder.to_path_buf());
+    fn fetch(&self, from: MemberId, dir: &Path, on_done: FetchCallback) {
+        let (shared, dir) = (self.shared.clone(), dir.to_path_buf());
         self.shared.runtime.spawn(async move {
             let fetched = tokio::select! {
                 () = shared.stop.cancelled() => Err(Error::new(ErrorCode::ShuttingDown, "the member is shutting down")),
-                fetched = shared.fetch(from, &folder) => fetched,
+                fetched = shared.fetch(from, &dir) => fetched,
             };
-            tokio::task::spawn_blocking(move || done(fetched));
+            tokio::task::spawn_blocking(move || on_done(fetched));
         });
     }
 }
 
 impl Shared {
     /// Creates the send queue for a member, and spawns the task that drains it.
-    fn link(self: &Arc<Self>, to: MemberId) -> Arc<Queue> {
-        let queue = Arc::new(Queue::default());
-        let (shared, waiting) = (self.clone(), queue.clone());
-        let talk = async move {
+    fn spawn_sender(self: &Arc<Self>, to: MemberId) -> Arc<SendQueue> {
+        let queue = Arc::new(SendQueue::default());
+        let (shared, task_queue) = (self.clone(), queue.clone());
+        let send_loop = async move {
             loop {
-                let work = waiting.work.notified();
-                if waiting.is_empty() {
-                    work.await;
+                let notified = task_queue.not_empty.notified();
+                if task_queue.is_empty() {
+                    notified.await;
                     continue;
                 }
-                if let Err(error) = shared.talk(to, &waiting).await {
+                if let Err(error) = shared.stream_messages(to, &task_queue).await {
                     tracing::debug!(member = %to, %error, "failed to send Raft messages to a member");
                 }
-                waiting.clear();
-                tokio::time::sleep(PAUSE).await;
+                task_queue.clear();
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        self.runtime.spawn(self.stop.clone().run_until_cancelled_owned(talk));
+        self.runtime.spawn(self.stop.clone().run_until_cancelled_owned(send_loop));
         queue
     }
 
     /// Connects to a member and sends it the messages from `queue` until the connection ends.
-    async fn talk(&self, to: MemberId, queue: &Arc<Queue>) -> Result<()> {
+    async fn stream_messages(&self, to: MemberId, queue: &Arc<SendQueue>) -> Result<()> {
         let requests = queue.clone();
         let call = move |mut client: MembersClient<Channel>, greeting| {
             let batches = requests.stream(greeting);
             async move {
-                let mut answers = client.talk(batches).await.map_err(|status| from_status(&status))?.into_inner();
-                let answer = answers.message().await.map_err(|status| from_status(&status))?;
-                Ok((answer, answers))
+                let mut responses = client.talk(batches).await.map_err(|status| from_status(&status))?.into_inner();
+                let response = responses.message().await.map_err(|status| from_status(&status))?;
+                Ok((response, responses))
             }
             .boxed()
         };
-        let mut answers = self.find(to, call).await?;
+        let mut responses = self.call_member(to, call).await?;
         queue.open();
-        wait_for_end(&mut answers).await
+        wait_for_end(&mut responses).await
     }
 
-    async fn fetch(&self, from: MemberId, folder: &Path) -> Result<()> {
-        let have = snapshot::complete_files(&self.me.env.disk, folder)?;
-        let there = have.clone();
+    async fn fetch(&self, from: MemberId, dir: &Path) -> Result<()> {
+        let local_files = snapshot::complete_files(&self.local.env.disk, dir)?;
+        let request_files = local_files.clone();
         let call = move |mut client: MembersClient<Channel>, greeting| {
-            let request = FetchSnapshotRequest { greeting: Some(greeting), have: there.clone() };
+            let request = FetchSnapshotRequest { greeting: Some(greeting), have: request_files.clone() };
             async move {
-                let pieces = client.fetch_snapshot(request).await.map_err(|status| from_status(&status))?;
-                let mut pieces = pieces.into_inner();
-                let first = pieces.message().await.map_err(|status| from_status(&status))?;
+                let chunks = client.fetch_snapshot(request).await.map_err(|status| from_status(&status))?;
+                let mut chunks = chunks.into_inner();
+                let first = chunks.message().await.map_err(|status| from_status(&status))?;
                 let first = first.ok_or_else(|| {
                     Error::new(ErrorCode::Unavailable, "the snapshot stream ended before the file listing")
                 })?;
-                Ok((first.answer, (first.listing, pieces)))
+                Ok((first.answer, (first.listing, chunks)))
             }
             .boxed()
         };
-        let (listing, pieces) = self.find(from, call).await?;
-        snapshot::receive(&self.me.env.disk, folder, &have, listing, pieces).await
+        let (listing, chunks) = self.call_member(from, call).await?;
+        snapshot::receive(&self.local.env.disk, dir, &local_files, listing, chunks).await
     }
 
     /// Runs `call` at each address where `member` may be, until that member is the one that responds. Returns the
     /// call's result.
-    async fn find<T>(
+    async fn call_member<T>(
         &self,
         member: MemberId,
         call: impl Fn(MembersClient<Channel>, Greeting) -> BoxFuture<'static, Result<(Option<Greeting>, T)>>,
     ) -> Result<T> {
-        let mut last = Error::new(ErrorCode::Unavailable, format!("the address of member {member} is unknown"));
-        let known = self.book.get(member);
-        for address in known.iter().chain(self.seeds.iter().filter(|seed| Some(*seed) != known.as_ref())) {
-            if *address == self.me.address {
+        let mut last_error = Error::new(ErrorCode::Unavailable, format!("the address of member {member} is unknown"));
+        let last_address = self.address_book.get(member);
+        for address in last_address.iter().chain(self.seeds.iter().filter(|seed| Some(*seed) != last_address.as_ref()))
+        {
+            if *address == self.local.address {
                 continue;
             }
-            let greeting = self.me.greeting();
-            let attempt = async { call(client(address).await?, greeting.clone()).await };
+            let greeting = self.local.greeting();
+            let attempt = async { call(connect(address).await?, greeting.clone()).await };
             let outcome = match tokio::time::timeout(CONNECT_TIMEOUT, attempt).await {
                 Ok(outcome) => outcome,
                 Err(_) => Err(Error::new(ErrorCode::Unavailable, "connection timeout")),
             };
-            let checked = outcome.and_then(|(answer, value)| Ok((self.me.check(&greeting, answer.as_ref())?, value)));
+            let checked = outcome
+                .and_then(|(response, value)| Ok((self.local.verify_response(&greeting, response.as_ref())?, value)));
             match checked {
-                Ok((found, value)) => {
-                    self.learn(found, address.clone());
-                    if found == member {
+                Ok((responder, value)) => {
+                    self.save_address(responder, address.clone());
+                    if responder == member {
                         return Ok(value);
                     }
-                    last = Error::new(
+                    last_error = Error::new(
                         ErrorCode::Unavailable,
-                        format!("expected member {member} at {address}, but found member {found}"),
+                        format!("expected member {member} at {address}, but found member {responder}"),
                     );
                 }
-                Err(error) => last = error.context(address),
+                Err(error) => last_error = error.context(address),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    fn learn(&self, member: MemberId, address: String) {
-        if self.book.get(member).as_ref() != Some(&address) {
-            let book = self.book.clone();
+    fn save_address(&self, member: MemberId, address: String) {
+        if self.address_book.get(member).as_ref() != Some(&address) {
+            let address_book = self.address_book.clone();
             // The write is not awaited, because only later connections need the address.
-            tokio::task::spawn_blocking(move || book.learn(member, &address));
+            tokio::task::spawn_blocking(move || address_book.set_address(member, &address));
         }
     }
 }
 
 /// Connects to the member service at `address`.
-pub(super) async fn client(address: &str) -> Result<MembersClient<Channel>> {
+pub(super) async fn connect(address: &str) -> Result<MembersClient<Channel>> {
     let client = MembersClient::new(channel::connect(address, CONNECT_TIMEOUT).await?);
     Ok(client.max_decoding_message_size(RPC_MESSAGE_MAX).max_encoding_message_size(RPC_MESSAGE_MAX))
 }
 
-async fn wait_for_end(answers: &mut Streaming<Greeting>) -> Result<()> {
-    while answers.message().await.map_err(|status| from_status(&status))?.is_some() {}
+async fn wait_for_end(responses: &mut Streaming<Greeting>) -> Result<()> {
+    while responses.message().await.map_err(|status| from_status(&status))?.is_some() {}
     Ok(())
 }

@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 /// The maximum size of a batch in bytes, unless it consists of a single message.
 const BATCH_BYTES: usize = RPC_MESSAGE_MAX / 4;
 /// LIMIT: the maximum number of bytes queued for one member. Further messages are dropped, and Raft resends them.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const QUEUED_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
-struct Waiting {
+struct QueueState {
     messages: VecDeque<(usize, Message)>,
     bytes: usize,
     /// The number of the only stream that may take messages.
@@ -31,63 +31,63 @@ struct Waiting {
 
 /// A bounded queue of messages for one member.
 #[derive(Default)]
-pub(super) struct Queue {
-    waiting: Mutex<Waiting>,
+pub(super) struct SendQueue {
+    state: Mutex<QueueState>,
     /// Notified when a message is queued while no stream is waiting for one.
-    pub work: Notify,
+    pub not_empty: Notify,
 }
 
-impl Queue {
+impl SendQueue {
     /// Queues a message. Returns `false` if the queue is full and the message was dropped.
     pub fn push(&self, message: Message) -> bool {
         let bytes = message.encoded_len();
         let waker = {
-            let mut waiting = self.waiting.lock();
-            if waiting.bytes > 0 && waiting.bytes + bytes > WAITING_BYTES_MAX {
+            let mut state = self.state.lock();
+            if state.bytes > 0 && state.bytes + bytes > QUEUED_BYTES_MAX {
                 return false;
             }
-            waiting.bytes += bytes;
-            waiting.messages.push_back((bytes, message));
-            waiting.waker.take()
+            state.bytes += bytes;
+            state.messages.push_back((bytes, message));
+            state.waker.take()
         };
         match waker {
             Some(waker) => waker.wake(),
-            None => self.work.notify_one(),
+            None => self.not_empty.notify_one(),
         }
         true
     }
 
     pub fn is_empty(&self) -> bool {
-        self.waiting.lock().messages.is_empty()
+        self.state.lock().messages.is_empty()
     }
 
     /// Drops the queued messages, which would be stale by the time a new connection is established, and ends all
     /// existing streams.
     pub fn clear(&self) {
-        let mut waiting = self.waiting.lock();
-        waiting.messages.clear();
-        waiting.bytes = 0;
-        waiting.stream += 1;
-        let waker = waiting.waker.take();
-        drop(waiting);
+        let mut state = self.state.lock();
+        state.messages.clear();
+        state.bytes = 0;
+        state.stream += 1;
+        let waker = state.waker.take();
+        drop(state);
         waker.into_iter().for_each(|waker| waker.wake());
     }
 
     /// Returns the request stream for a new connection. It yields the handshake first, and the queued messages only
     /// after [`SendQueue::open`], because a message for one member must never reach another.
     pub fn stream(self: &Arc<Self>, greeting: Greeting) -> Batches {
-        let mut waiting = self.waiting.lock();
-        waiting.stream += 1;
-        waiting.is_open = false;
-        Batches { queue: self.clone(), stream: waiting.stream, greeting: Some(greeting) }
+        let mut state = self.state.lock();
+        state.stream += 1;
+        state.is_open = false;
+        Batches { queue: self.clone(), stream: state.stream, greeting: Some(greeting) }
     }
 
     /// Lets the latest stream send messages, once the handshake has confirmed that it reaches the intended member.
     pub fn open(&self) {
         let waker = {
-            let mut waiting = self.waiting.lock();
-            waiting.is_open = true;
-            waiting.waker.take()
+            let mut state = self.state.lock();
+            state.is_open = true;
+            state.waker.take()
         };
         waker.into_iter().for_each(|waker| waker.wake());
     }
@@ -95,7 +95,7 @@ impl Queue {
 
 /// The request stream of one connection. See [`SendQueue::stream`].
 pub(super) struct Batches {
-    queue: Arc<Queue>,
+    queue: Arc<SendQueue>,
     stream: u64,
     greeting: Option<Greeting>,
 }
@@ -107,24 +107,24 @@ impl Stream for Batches {
         if let Some(greeting) = self.greeting.take() {
             return Poll::Ready(Some(MessageBatch { greeting: Some(greeting), messages: Vec::new() }));
         }
-        let mut waiting = self.queue.waiting.lock();
-        if waiting.stream != self.stream {
+        let mut state = self.queue.state.lock();
+        if state.stream != self.stream {
             return Poll::Ready(None);
         }
-        if !waiting.is_open {
-            waiting.waker = Some(cx.waker().clone());
+        if !state.is_open {
+            state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
         let (mut messages, mut batched) = (Vec::new(), 0);
         while let Some((bytes, message)) =
-            waiting.messages.pop_front_if(|(bytes, _)| batched == 0 || batched + *bytes <= BATCH_BYTES)
+            state.messages.pop_front_if(|(bytes, _)| batched == 0 || batched + *bytes <= BATCH_BYTES)
         {
-            waiting.bytes -= bytes;
+            state.bytes -= bytes;
             batched += bytes;
             messages.push(message);
         }
         if messages.is_empty() {
-            waiting.waker = Some(cx.waker().clone());
+            state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
         Poll::Ready(Some(MessageBatch { greeting: None, messages }))
@@ -138,8 +138,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_told_before_it_is_known_to_whom() {
-        let queue = Arc::new(Queue::default());
+    fn sends_no_messages_before_the_peer_is_verified() {
+        let queue = Arc::new(SendQueue::default());
         assert!(queue.push(Message { term: 7, ..Message::default() }));
         for _ in 0..2 {
             let mut stream = queue.stream(Greeting::default());

@@ -7,7 +7,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::consensus::v1::members_server::Members;
 use ozone_proto::consensus::v1::{FetchSnapshotRequest, Greeting, Group as GroupReply, MessageBatch, SnapshotPiece};
 use ozone_proto::convert::required;
-use ozone_rpc::session::hello::{Doorkeeper, answer};
+use ozone_rpc::session::hello::{PeerAuthenticator, server_hello};
 use ozone_rpc::status::{from_status, to_status};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -15,30 +15,30 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::address_book::AddressBook;
 use super::admin::describe;
-use super::book::Book;
 use super::codec;
-use super::peers::Me;
-use super::present::{Connected, Present};
-use super::snapshot::Opened;
+use super::connections::{ConnectedMembers, ConnectionGuard};
+use super::peers::LocalMember;
+use super::snapshot::OpenSnapshot;
 use crate::call::GroupMember;
 use crate::core::{Change, MemberId};
 use crate::executor::Executor;
 use crate::group::Group;
 
 /// How long a new connection may take to send its handshake.
-const GREET_TIMEOUT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// LIMIT: the maximum number of snapshot chunks that are read ahead of the network.
-const PIECES_AHEAD: usize = 4;
+const READ_AHEAD_CHUNKS: usize = 4;
 /// LIMIT: the maximum length of a member's address in bytes.
 const ADDRESS_MAX: usize = 300;
 
 /// Receives Raft messages, and serves snapshots, group descriptions and join requests.
 pub struct Service<E: Executor> {
-    pub(super) me: Me,
-    pub(super) door: Doorkeeper,
-    pub(super) book: Arc<Book>,
-    pub(super) present: Present,
+    pub(super) local: LocalMember,
+    pub(super) authenticator: PeerAuthenticator,
+    pub(super) address_book: Arc<AddressBook>,
+    pub(super) connected_members: ConnectedMembers,
     pub(super) group: Group<E>,
     pub(super) tasks: TaskTracker,
     pub(super) shutdown: CancellationToken,
@@ -47,11 +47,11 @@ pub struct Service<E: Executor> {
 impl<E: Executor> Service<E> {
     /// Authenticates the calling member and records its address. Returns its ID, this member's handshake response and a
     /// guard for the connection.
-    fn admit(&self, greeting: Option<&Greeting>) -> Result<(MemberId, Greeting, Connected)> {
+    fn authenticate(&self, greeting: Option<&Greeting>) -> Result<(MemberId, Greeting, ConnectionGuard)> {
         let greeting = required(greeting, "greeting")?;
         let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
-        let known = self.door.check(hello, false, self.me.env.clock.now_ms())?;
-        if known.role != self.me.role || greeting.member != known.client.as_bytes()[..] {
+        let peer = self.authenticator.verify(hello, false, self.local.env.clock.now_ms())?;
+        if peer.role != self.local.role || greeting.member != peer.client.as_bytes()[..] {
             return Err(Error::new(
                 ErrorCode::Unauthenticated,
                 "the caller is not authenticated as a member of this Raft group",
@@ -60,34 +60,37 @@ impl<E: Executor> Service<E> {
         if greeting.address.is_empty() || greeting.address.len() > ADDRESS_MAX || greeting.address.contains('\n') {
             return Err(Error::invalid("invalid member address: it is empty, too long or contains a newline"));
         }
-        let member = MemberId::of(known.client);
-        if member == MemberId::of(self.me.member) {
+        let member = MemberId::from_identity(peer.client);
+        if member == MemberId::from_identity(self.local.member) {
             return Err(Error::invalid(format!(
                 "the member at {} has the same ID as this member: was its data directory copied?",
                 greeting.address
             )));
         }
         // Record the address only if no other process is connected with the same member ID.
-        let connected = self.present.enter(member, &greeting.address)?;
-        self.book.learn_layout(member, greeting.layout);
-        if self.book.get(member).as_ref() != Some(&greeting.address) {
-            let (book, address) = (self.book.clone(), greeting.address.clone());
-            tokio::task::spawn_blocking(move || book.learn(member, &address));
+        let connected = self.connected_members.register(member, &greeting.address)?;
+        self.address_book.set_layout(member, greeting.layout);
+        if self.address_book.get(member).as_ref() != Some(&greeting.address) {
+            let (address_book, address) = (self.address_book.clone(), greeting.address.clone());
+            tokio::task::spawn_blocking(move || address_book.set_address(member, &address));
         }
-        let Me { role, member: own, secret, service, env, .. } = &self.me;
-        Ok((member, self.me.signed(answer(hello, *own, *role, secret, service, env)), connected))
+        let LocalMember { role, member: own_id, secret, service, env, .. } = &self.local;
+        Ok((member, self.local.greeting_with(server_hello(hello, *own_id, *role, secret, service, env)), connected))
     }
 
-    async fn listen(&self, request: Streaming<MessageBatch>) -> Result<ReceiverStream<Result<Greeting, Status>>> {
+    async fn receive_messages(
+        &self,
+        request: Streaming<MessageBatch>,
+    ) -> Result<ReceiverStream<Result<Greeting, Status>>> {
         let mut batches = request;
-        let first = tokio::time::timeout(GREET_TIMEOUT, batches.message()).await;
+        let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, batches.message()).await;
         let first = first
             .map_err(|_| Error::new(ErrorCode::DeadlineExceeded, "timeout while waiting for the member's handshake"))?;
         let first = first.map_err(|status| from_status(&status))?;
-        let (from, answer, connected) = self.admit(first.and_then(|batch| batch.greeting).as_ref())?;
-        let (answers, stream) = mpsc::channel(1);
+        let (from, response, connected) = self.authenticate(first.and_then(|batch| batch.greeting).as_ref())?;
+        let (responses, stream) = mpsc::channel(1);
         // The new channel has capacity for this first message.
-        let _sent = answers.try_send(Ok(answer));
+        let _sent = responses.try_send(Ok(response));
         let (group, shutdown) = (self.group.clone(), self.shutdown.clone());
         self.tasks.spawn(async move {
             let deliver = async {
@@ -107,24 +110,26 @@ impl<E: Executor> Service<E> {
                 () = shutdown.cancelled() => {}
                 () = deliver => {}
             }
-            drop((answers, connected));
+            drop((responses, connected));
         });
         Ok(ReceiverStream::new(stream))
     }
 
     /// Performs the next step of a join: adds the member as a learner, promotes it, or removes its predecessor.
-    async fn admit_member(&self, member: MemberId, address: &str) -> Result<()> {
+    async fn advance_join(&self, member: MemberId, address: &str) -> Result<()> {
         let group = self.group.members().await?;
-        let change = match group.members.iter().find(|known| known.id == member) {
+        let change = match group.members.iter().find(|listed| listed.id == member) {
             None => Change::AddLearner(member),
-            Some(known) if !known.voter => Change::Promote(member),
+            Some(listed) if !listed.voter => Change::Promote(member),
             Some(_) => {
                 // A previous member at the same address has lost its files and can never return.
-                let lost = |other: &&GroupMember| {
-                    other.id != member && other.address.as_deref() == Some(address) && !self.present.has(other.id)
+                let is_predecessor = |other: &&GroupMember| {
+                    other.id != member
+                        && other.address.as_deref() == Some(address)
+                        && !self.connected_members.contains(other.id)
                 };
-                match group.members.iter().find(lost) {
-                    Some(lost) => Change::Remove(lost.id),
+                match group.members.iter().find(is_predecessor) {
+                    Some(predecessor) => Change::Remove(predecessor.id),
                     None => return Ok(()),
                 }
             }
@@ -132,9 +137,9 @@ impl<E: Executor> Service<E> {
         self.group.change_members(change).await
     }
 
-    async fn reply(&self, answer: Greeting) -> Result<Response<GroupReply>, Status> {
+    async fn reply(&self, response: Greeting) -> Result<Response<GroupReply>, Status> {
         let group = describe(&self.group).await.map_err(to_status)?;
-        Ok(Response::new(GroupReply { answer: Some(answer), ..group }))
+        Ok(Response::new(GroupReply { answer: Some(response), ..group }))
     }
 }
 
@@ -144,7 +149,7 @@ impl<E: Executor> Members for Service<E> {
     type FetchSnapshotStream = ReceiverStream<Result<SnapshotPiece, Status>>;
 
     async fn talk(&self, request: Request<Streaming<MessageBatch>>) -> Result<Response<Self::TalkStream>, Status> {
-        self.listen(request.into_inner()).await.map(Response::new).map_err(to_status)
+        self.receive_messages(request.into_inner()).await.map(Response::new).map_err(to_status)
     }
 
     async fn fetch_snapshot(
@@ -152,18 +157,18 @@ impl<E: Executor> Members for Service<E> {
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let request = request.into_inner();
-        let (member, answer, connected) = self.admit(request.greeting.as_ref()).map_err(to_status)?;
-        let (pieces, stream) = mpsc::channel(PIECES_AHEAD);
-        let (group, disk) = (self.group.clone(), self.me.env.disk.clone());
+        let (member, response, connected) = self.authenticate(request.greeting.as_ref()).map_err(to_status)?;
+        let (chunks, stream) = mpsc::channel(READ_AHEAD_CHUNKS);
+        let (group, disk) = (self.group.clone(), self.local.env.disk.clone());
         self.tasks.spawn_blocking(move || {
             let _connected = connected;
-            let opened = group.latest_snapshot().and_then(|folder| Opened::new(&*disk, &folder));
-            match opened {
-                Ok(opened) => opened.send(answer, &request.have, &pieces),
+            let snapshot = group.latest_snapshot().and_then(|dir| OpenSnapshot::new(&*disk, &dir));
+            match snapshot {
+                Ok(snapshot) => snapshot.send(response, &request.have, &chunks),
                 Err(error) => {
                     tracing::info!(%member, %error, "cannot send a Raft snapshot to the member");
                     // The send fails only if the requesting member has disconnected.
-                    let _gone = pieces.blocking_send(Err(to_status(error)));
+                    let _ignored = chunks.blocking_send(Err(to_status(error)));
                 }
             }
         });
@@ -171,13 +176,13 @@ impl<E: Executor> Members for Service<E> {
     }
 
     async fn describe(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
-        let (_, answer, _connected) = self.admit(Some(request.get_ref())).map_err(to_status)?;
-        self.reply(answer).await
+        let (_, response, _connected) = self.authenticate(Some(request.get_ref())).map_err(to_status)?;
+        self.reply(response).await
     }
 
     async fn join(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
-        let (member, answer, _connected) = self.admit(Some(request.get_ref())).map_err(to_status)?;
-        self.admit_member(member, &request.get_ref().address).await.map_err(to_status)?;
-        self.reply(answer).await
+        let (member, response, _connected) = self.authenticate(Some(request.get_ref())).map_err(to_status)?;
+        self.advance_join(member, &request.get_ref().address).await.map_err(to_status)?;
+        self.reply(response).await
     }
 }

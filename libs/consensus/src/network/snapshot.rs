@@ -17,38 +17,38 @@ use ozone_rpc::status::{from_status, to_status};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use crate::group::is_unchanging;
+use crate::group::is_immutable_file;
 
-const PIECE_BYTES: usize = 1 << 20;
-const PART: &str = "part";
+const CHUNK_BYTES: usize = 1 << 20;
+const PARTIAL_SUFFIX: &str = "part";
 
-fn failed(attempted: &str, path: &Path, error: &io::Error) -> Error {
+fn io_error(attempted: &str, path: &Path, error: &io::Error) -> Error {
     Error::new(ErrorCode::Unavailable, format!("failed to {attempted} `{}`: {error}", path.display()))
 }
 
 /// Returns the complete, immutable files in `dir`, which need not be sent again.
-pub(super) fn complete_files(disk: &Arc<dyn Disk>, folder: &Path) -> Result<Vec<SnapshotFile>> {
-    let names = disk.list(folder).map_err(|error| failed("list", folder, &error))?;
-    names.into_iter().filter(|name| is_unchanging(name)).map(|name| describe(&**disk, folder, name)).collect()
+pub(super) fn complete_files(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Vec<SnapshotFile>> {
+    let names = disk.list(dir).map_err(|error| io_error("list", dir, &error))?;
+    names.into_iter().filter(|name| is_immutable_file(name)).map(|name| describe_file(&**disk, dir, name)).collect()
 }
 
-fn describe(disk: &dyn Disk, folder: &Path, name: String) -> Result<SnapshotFile> {
-    let path = folder.join(&name);
-    let size = disk.open(&path, false).and_then(|file| file.len()).map_err(|error| failed("open", &path, &error))?;
+fn describe_file(disk: &dyn Disk, dir: &Path, name: String) -> Result<SnapshotFile> {
+    let path = dir.join(&name);
+    let size = disk.open(&path, false).and_then(|file| file.len()).map_err(|error| io_error("open", &path, &error))?;
     Ok(SnapshotFile { name, size })
 }
 
 /// A snapshot whose files are all open, so that it can be sent even if its directory is deleted in the meantime.
-pub(super) struct Opened(Vec<(SnapshotFile, Arc<dyn DiskFile>)>);
+pub(super) struct OpenSnapshot(Vec<(SnapshotFile, Arc<dyn DiskFile>)>);
 
-impl Opened {
+impl OpenSnapshot {
     /// Opens all files in `dir`. This function blocks.
-    pub fn new(disk: &dyn Disk, folder: &Path) -> Result<Self> {
-        let names = disk.list(folder).map_err(|error| failed("list", folder, &error))?;
+    pub fn new(disk: &dyn Disk, dir: &Path) -> Result<Self> {
+        let names = disk.list(dir).map_err(|error| io_error("list", dir, &error))?;
         let open = |name: String| {
-            let path = folder.join(&name);
-            let file = disk.open(&path, false).map_err(|error| failed("open", &path, &error))?;
-            let size = file.len().map_err(|error| failed("open", &path, &error))?;
+            let path = dir.join(&name);
+            let file = disk.open(&path, false).map_err(|error| io_error("open", &path, &error))?;
+            let size = file.len().map_err(|error| io_error("open", &path, &error))?;
             Ok((SnapshotFile { name, size }, file))
         };
         Ok(Self(names.into_iter().map(open).collect::<Result<_>>()?))
@@ -58,36 +58,39 @@ impl Opened {
     /// function blocks.
     pub fn send(
         self,
-        answer: Greeting,
-        have: &[SnapshotFile],
-        to: &mpsc::Sender<std::result::Result<SnapshotPiece, Status>>,
+        response: Greeting,
+        existing: &[SnapshotFile],
+        sender: &mpsc::Sender<std::result::Result<SnapshotPiece, Status>>,
     ) {
         let listing = self.0.iter().map(|(file, _)| file.clone()).collect();
-        if to.blocking_send(Ok(SnapshotPiece { listing, answer: Some(answer), ..SnapshotPiece::default() })).is_err() {
+        if sender
+            .blocking_send(Ok(SnapshotPiece { listing, answer: Some(response), ..SnapshotPiece::default() }))
+            .is_err()
+        {
             return;
         }
-        for (described, file) in self.0 {
-            if have.contains(&described) && is_unchanging(&described.name) {
+        for (info, file) in self.0 {
+            if existing.contains(&info) && is_immutable_file(&info.name) {
                 continue;
             }
             let mut offset = 0;
             // An empty file is sent as one empty chunk.
             loop {
-                let mut data = vec![0; PIECE_BYTES.min((described.size - offset) as usize)];
-                let piece = file.read_exact_at(&mut data, offset).map(|()| SnapshotPiece {
-                    name: described.name.clone(),
+                let mut data = vec![0; CHUNK_BYTES.min((info.size - offset) as usize)];
+                let chunk = file.read_exact_at(&mut data, offset).map(|()| SnapshotPiece {
+                    name: info.name.clone(),
                     offset,
                     crc32c: crc32c(&data),
                     data: data.into(),
                     ..SnapshotPiece::default()
                 });
-                let piece = piece.map_err(|error| to_status(failed("read", Path::new(&described.name), &error)));
-                let (ended, sent) = (piece.is_err(), piece.as_ref().map_or(0, |piece| piece.data.len() as u64));
-                if to.blocking_send(piece).is_err() || ended {
+                let chunk = chunk.map_err(|error| to_status(io_error("read", Path::new(&info.name), &error)));
+                let (has_failed, sent) = (chunk.is_err(), chunk.as_ref().map_or(0, |chunk| chunk.data.len() as u64));
+                if sender.blocking_send(chunk).is_err() || has_failed {
                     return;
                 }
                 offset += sent;
-                if offset >= described.size {
+                if offset >= info.size {
                     break;
                 }
             }
@@ -98,90 +101,97 @@ impl Opened {
 /// Durably writes the files of `listing` that are not in `existing` to `dir`, and removes any other files there.
 pub(super) async fn receive(
     disk: &Arc<dyn Disk>,
-    folder: &Path,
-    have: &[SnapshotFile],
+    dir: &Path,
+    existing: &[SnapshotFile],
     listing: Vec<SnapshotFile>,
-    mut pieces: Streaming<SnapshotPiece>,
+    mut chunks: Streaming<SnapshotPiece>,
 ) -> Result<()> {
-    let mut receiver = Receiver::new(disk.clone(), folder, have, listing)?;
+    let mut receiver = SnapshotReceiver::new(disk.clone(), dir, existing, listing)?;
     loop {
-        let piece = pieces.message().await.map_err(|status| from_status(&status))?;
+        let chunk = chunks.message().await.map_err(|status| from_status(&status))?;
         // Writing blocks on the disk, so it runs on a blocking thread.
-        let step = move || match piece {
-            Some(piece) => receiver.take(&piece).map(|()| (receiver, false)),
+        let step = move || match chunk {
+            Some(chunk) => receiver.write_chunk(&chunk).map(|()| (receiver, false)),
             None => receiver.finish().map(|()| (receiver, true)),
         };
-        let (back, done) = tokio::task::spawn_blocking(step).await.map_err(|error| {
+        let (returned, done) = tokio::task::spawn_blocking(step).await.map_err(|error| {
             Error::internal(format!("the task that writes the snapshot was interrupted: {error}"))
         })??;
         if done {
             return Ok(());
         }
-        receiver = back;
+        receiver = returned;
     }
 }
 
-struct Receiver {
+struct SnapshotReceiver {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
     /// The files that are still to be received, in order.
     missing: std::collections::VecDeque<SnapshotFile>,
     file: Option<(Arc<dyn DiskFile>, u64)>,
 }
 
-impl Receiver {
-    fn new(disk: Arc<dyn Disk>, folder: &Path, have: &[SnapshotFile], listing: Vec<SnapshotFile>) -> Result<Self> {
+impl SnapshotReceiver {
+    fn new(disk: Arc<dyn Disk>, dir: &Path, existing: &[SnapshotFile], listing: Vec<SnapshotFile>) -> Result<Self> {
         let names: BTreeSet<&str> = listing.iter().map(|file| file.name.as_str()).collect();
-        if let Some(name) = names.iter().find(|name| !is_plain(name)) {
+        if let Some(name) = names.iter().find(|name| !is_safe_file_name(name)) {
             return Err(Error::invalid(format!("invalid file name `{name}` in the snapshot's listing")));
         }
-        let kept = |name: &str| is_unchanging(name) && names.contains(name);
-        for name in disk.list(folder).map_err(|error| failed("list", folder, &error))? {
-            if !kept(&name) {
-                let path = folder.join(name);
-                disk.remove_file(&path).map_err(|error| failed("remove", &path, &error))?;
+        let is_reusable = |name: &str| is_immutable_file(name) && names.contains(name);
+        for name in disk.list(dir).map_err(|error| io_error("list", dir, &error))? {
+            if !is_reusable(&name) {
+                let path = dir.join(name);
+                disk.remove_file(&path).map_err(|error| io_error("remove", &path, &error))?;
             }
         }
-        let missing =
-            listing.iter().filter(|file| !(is_unchanging(&file.name) && have.contains(file))).cloned().collect();
-        Ok(Self { disk, folder: folder.to_path_buf(), missing, file: None })
+        let missing = listing
+            .iter()
+            .filter(|file| !(is_immutable_file(&file.name) && existing.contains(file)))
+            .cloned()
+            .collect();
+        Ok(Self { disk, dir: dir.to_path_buf(), missing, file: None })
     }
 
-    fn take(&mut self, piece: &SnapshotPiece) -> Result<()> {
-        let Some(due) = self.missing.front() else {
+    fn write_chunk(&mut self, chunk: &SnapshotPiece) -> Result<()> {
+        let Some(expected) = self.missing.front() else {
             return Err(Error::invalid("received more snapshot data than the listing announced"));
         };
-        let at = self.file.as_ref().map_or(0, |(_, at)| *at);
-        let end = at + piece.data.len() as u64;
-        if piece.name != due.name || piece.offset != at || end > due.size {
+        let position = self.file.as_ref().map_or(0, |(_, position)| *position);
+        let end = position + chunk.data.len() as u64;
+        if chunk.name != expected.name || chunk.offset != position || end > expected.size {
             let text = format!(
-                "snapshot chunk out of order: received `{}` at offset {}, expected `{}` at offset {at}",
-                piece.name, piece.offset, due.name
+                "snapshot chunk out of order: received `{}` at offset {}, expected `{}` at offset {position}",
+                chunk.name, chunk.offset, expected.name
             );
             return Err(Error::new(ErrorCode::OutOfOrder, text));
         }
-        if crc32c(&piece.data) != piece.crc32c {
+        if crc32c(&chunk.data) != chunk.crc32c {
             return Err(Error::new(
                 ErrorCode::Corrupt,
-                format!("checksum mismatch: snapshot file `{}` was corrupted in transit at offset {at}", piece.name),
+                format!(
+                    "checksum mismatch: snapshot file `{}` was corrupted in transit at offset {position}",
+                    chunk.name
+                ),
             ));
         }
-        let (path, part) = (self.folder.join(&due.name), self.folder.join(format!("{}.{PART}", due.name)));
+        let (path, part) =
+            (self.dir.join(&expected.name), self.dir.join(format!("{}.{PARTIAL_SUFFIX}", expected.name)));
         let write = |file: Option<Arc<dyn DiskFile>>, data: &Bytes| -> io::Result<Arc<dyn DiskFile>> {
             let file = match file {
                 Some(file) => file,
                 None => self.disk.open(&part, true)?,
             };
-            file.write_all_at(&mut [IoSlice::new(data)], at)?;
-            if end == due.size {
+            file.write_all_at(&mut [IoSlice::new(data)], position)?;
+            if end == expected.size {
                 file.sync_data()?;
                 self.disk.rename(&part, &path)?;
             }
             Ok(file)
         };
-        let file = write(self.file.take().map(|(file, _)| file), &piece.data)
-            .map_err(|error| failed("write", &part, &error))?;
-        if end == due.size {
+        let file = write(self.file.take().map(|(file, _)| file), &chunk.data)
+            .map_err(|error| io_error("write", &part, &error))?;
+        if end == expected.size {
             self.missing.pop_front();
         } else {
             self.file = Some((file, end));
@@ -190,18 +200,18 @@ impl Receiver {
     }
 
     fn finish(&self) -> Result<()> {
-        if let Some(due) = self.missing.front() {
+        if let Some(expected) = self.missing.front() {
             return Err(Error::new(
                 ErrorCode::Unavailable,
-                format!("the snapshot transfer ended before `{}` was complete", due.name),
+                format!("the snapshot transfer ended before `{}` was complete", expected.name),
             ));
         }
-        self.disk.sync_dir(&self.folder).map_err(|error| failed("sync directory", &self.folder, &error))
+        self.disk.sync_dir(&self.dir).map_err(|error| io_error("sync directory", &self.dir, &error))
     }
 }
 
 /// Returns whether `name` is a plain file name that cannot refer to anything outside the directory.
-fn is_plain(name: &str) -> bool {
+fn is_safe_file_name(name: &str) -> bool {
     !name.is_empty()
         && !name.starts_with('.')
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
@@ -214,26 +224,26 @@ mod tests {
     use super::*;
 
     /// Transfers a directory's files to another disk through a channel, stopping after `chunks_max` chunks.
-    fn pass(from: &Arc<dyn Disk>, to: &Arc<dyn Disk>, cut: usize) -> (usize, Result<()>) {
+    fn transfer(from: &Arc<dyn Disk>, to: &Arc<dyn Disk>, chunks_max: usize) -> (usize, Result<()>) {
         let (source, target) = (Path::new("/from"), Path::new("/to"));
-        let have = complete_files(to, target).unwrap();
-        let (sender, mut pieces) = mpsc::channel(1000);
-        Opened::new(&**from, source).unwrap().send(Greeting::default(), &have, &sender);
+        let existing = complete_files(to, target).unwrap();
+        let (sender, mut chunks) = mpsc::channel(1000);
+        OpenSnapshot::new(&**from, source).unwrap().send(Greeting::default(), &existing, &sender);
         drop(sender);
-        let listing = pieces.blocking_recv().unwrap().unwrap().listing;
-        let mut receiver = Receiver::new(to.clone(), target, &have, listing).unwrap();
-        let mut taken = 0;
-        while let Some(piece) = pieces.blocking_recv()
-            && taken < cut
+        let listing = chunks.blocking_recv().unwrap().unwrap().listing;
+        let mut receiver = SnapshotReceiver::new(to.clone(), target, &existing, listing).unwrap();
+        let mut received = 0;
+        while let Some(chunk) = chunks.blocking_recv()
+            && received < chunks_max
         {
-            receiver.take(&piece.unwrap()).unwrap();
-            taken += 1;
+            receiver.write_chunk(&chunk.unwrap()).unwrap();
+            received += 1;
         }
-        (taken, receiver.finish())
+        (received, receiver.finish())
     }
 
     #[test]
-    fn a_snapshot_comes_whole_and_goes_on_where_it_was_interrupted() {
+    fn resumes_interrupted_snapshot_transfer() {
         let (from, to): (Arc<dyn Disk>, Arc<dyn Disk>) = (Arc::new(MemDisk::new()), Arc::new(MemDisk::new()));
         from.create_dir_all(Path::new("/from")).unwrap();
         to.create_dir_all(Path::new("/to")).unwrap();
@@ -244,10 +254,10 @@ mod tests {
             let bytes: Vec<u8> = (0..size as u32).map(|i| (i * 7 + i / 251) as u8).collect();
             from.write_atomic(&Path::new("/from").join(name), &bytes).unwrap();
         }
-        assert!(pass(&from, &to, 4).1.is_err());
-        let (taken, done) = pass(&from, &to, usize::MAX);
-        done.unwrap();
-        assert_eq!(taken, 4, "the SST and blob files are skipped; the other three take four chunks");
+        assert!(transfer(&from, &to, 4).1.is_err());
+        let (received, result) = transfer(&from, &to, usize::MAX);
+        result.unwrap();
+        assert_eq!(received, 4, "the SST and blob files are skipped; the other three take four chunks");
         assert_eq!(to.list(Path::new("/to")).unwrap(), from.list(Path::new("/from")).unwrap());
         for (name, _) in files {
             assert_eq!(
@@ -258,28 +268,28 @@ mod tests {
     }
 
     #[test]
-    fn lies_are_refused() {
+    fn rejects_invalid_file_names_and_chunks() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
         disk.create_dir_all(Path::new("/to")).unwrap();
         let file = |name: &str| SnapshotFile { name: name.into(), size: 4 };
         for name in ["../x", "/etc/x", "", ".hidden", "a/b", "a\0"] {
-            assert!(Receiver::new(disk.clone(), Path::new("/to"), &[], vec![file(name)]).is_err(), "{name:?}");
+            assert!(SnapshotReceiver::new(disk.clone(), Path::new("/to"), &[], vec![file(name)]).is_err(), "{name:?}");
         }
-        let piece = |name: &str, offset, data: &'static [u8]| SnapshotPiece {
+        let chunk = |name: &str, offset, data: &'static [u8]| SnapshotPiece {
             name: name.into(),
             offset,
             data: Bytes::from_static(data),
             crc32c: crc32c(data),
             ..SnapshotPiece::default()
         };
-        let receiver = || Receiver::new(disk.clone(), Path::new("/to"), &[], vec![file("a")]).unwrap();
-        assert!(receiver().take(&piece("b", 0, b"1234")).is_err());
-        assert!(receiver().take(&piece("a", 1, b"123")).is_err());
-        assert!(receiver().take(&piece("a", 0, b"12345")).is_err());
-        assert!(receiver().take(&SnapshotPiece { crc32c: 7, ..piece("a", 0, b"1234") }).is_err());
-        let mut whole = receiver();
-        whole.take(&piece("a", 0, b"1234")).unwrap();
-        assert!(whole.take(&piece("a", 4, b"5")).is_err());
-        whole.finish().unwrap();
+        let receiver = || SnapshotReceiver::new(disk.clone(), Path::new("/to"), &[], vec![file("a")]).unwrap();
+        assert!(receiver().write_chunk(&chunk("b", 0, b"1234")).is_err());
+        assert!(receiver().write_chunk(&chunk("a", 1, b"123")).is_err());
+        assert!(receiver().write_chunk(&chunk("a", 0, b"12345")).is_err());
+        assert!(receiver().write_chunk(&SnapshotPiece { crc32c: 7, ..chunk("a", 0, b"1234") }).is_err());
+        let mut complete = receiver();
+        complete.write_chunk(&chunk("a", 0, b"1234")).unwrap();
+        assert!(complete.write_chunk(&chunk("a", 4, b"5")).is_err());
+        complete.finish().unwrap();
     }
 }

@@ -12,7 +12,7 @@ use std::array::from_fn;
 
 use super::Strip;
 use crate::field::multiply;
-use crate::matrix::Factors;
+use crate::matrix::Coefficients;
 
 /// The products of one coefficient with all low nibbles, followed by those with all high nibbles. Each set is stored
 /// twice, because VPSHUFB performs separate lookups in each half of a register.
@@ -20,11 +20,11 @@ type Table = Strip;
 
 static TABLES: [Table; 256] = {
     let mut tables = [[0; 64]; 256];
-    let mut at = 0;
-    while at < 256 * 64 {
-        let (factor, high, bits) = (at / 64, at / 32 % 2, at % 16);
-        tables[factor][at % 64] = multiply(factor as u8, (bits << (4 * high)) as u8);
-        at += 1;
+    let mut index = 0;
+    while index < 256 * 64 {
+        let (coefficient, high, nibble) = (index / 64, index / 32 % 2, index % 16);
+        tables[coefficient][index % 64] = multiply(coefficient as u8, (nibble << (4 * high)) as u8);
+        index += 1;
     }
     tables
 };
@@ -33,21 +33,21 @@ static TABLES: [Table; 256] = {
 #[target_feature(enable = "avx2")]
 pub(super) fn combine<const N: usize>(
     mut outputs: [&mut [Strip]; N],
-    factors: &[Factors],
+    coefficients: &[Coefficients],
     inputs: &[&[Strip]],
-    add: bool,
+    accumulate: bool,
 ) {
     let tables: Vec<[Table; N]> =
-        factors.iter().map(|factors| from_fn(|output| TABLES[usize::from(factors[output])])).collect();
-    for at in 0..outputs[0].len() {
+        coefficients.iter().map(|coefficients| from_fn(|output| TABLES[usize::from(coefficients[output])])).collect();
+    for strip in 0..outputs[0].len() {
         let mut sums = [[_mm256_setzero_si256(); 2]; N];
-        if add {
+        if accumulate {
             for (sum, output) in sums.iter_mut().zip(&outputs) {
-                *sum = load(&output[at]);
+                *sum = load(&output[strip]);
             }
         }
         for (input, tables) in inputs.iter().zip(&tables) {
-            let [first, second] = load(&input[at]);
+            let [first, second] = load(&input[strip]);
             for (sum, table) in sums.iter_mut().zip(tables) {
                 let table = load(table);
                 sum[0] = _mm256_xor_si256(sum[0], products(table, first));
@@ -55,18 +55,18 @@ pub(super) fn combine<const N: usize>(
             }
         }
         for (output, sum) in outputs.iter_mut().zip(sums) {
-            store(&mut output[at], sum);
+            store(&mut output[strip], sum);
         }
     }
 }
 
 #[target_feature(enable = "avx2")]
 #[inline]
-fn products([of_low, of_high]: [__m256i; 2], bytes: __m256i) -> __m256i {
-    let four_bits = _mm256_set1_epi8(15);
-    let low = _mm256_and_si256(bytes, four_bits);
-    let high = _mm256_and_si256(_mm256_srli_epi64::<4>(bytes), four_bits);
-    _mm256_xor_si256(_mm256_shuffle_epi8(of_low, low), _mm256_shuffle_epi8(of_high, high))
+fn products([low_table, high_table]: [__m256i; 2], bytes: __m256i) -> __m256i {
+    let nibble_mask = _mm256_set1_epi8(15);
+    let low = _mm256_and_si256(bytes, nibble_mask);
+    let high = _mm256_and_si256(_mm256_srli_epi64::<4>(bytes), nibble_mask);
+    _mm256_xor_si256(_mm256_shuffle_epi8(low_table, low), _mm256_shuffle_epi8(high_table, high))
 }
 
 #[target_feature(enable = "avx2")]

@@ -12,18 +12,18 @@ use std::array::from_fn;
 
 use super::Strip;
 use crate::field::multiply;
-use crate::matrix::Factors;
+use crate::matrix::Coefficients;
 
 /// The bit matrix of each coefficient. The highest byte selects the input bits that form bit 0 of the product, and the
 /// lowest byte those that form bit 7.
 static MATRICES: [i64; 256] = {
     let mut matrices = [0; 256];
-    let mut at = 0;
-    while at < 256 * 64 {
-        let (factor, from, to) = (at / 64, at / 8 % 8, at % 8);
-        let bit = multiply(factor as u8, 1 << from) >> to & 1;
-        matrices[factor] |= (bit as i64) << (8 * (7 - to) + from);
-        at += 1;
+    let mut index = 0;
+    while index < 256 * 64 {
+        let (coefficient, input_bit, output_bit) = (index / 64, index / 8 % 8, index % 8);
+        let bit = multiply(coefficient as u8, 1 << input_bit) >> output_bit & 1;
+        matrices[coefficient] |= (bit as i64) << (8 * (7 - output_bit) + input_bit);
+        index += 1;
     }
     matrices
 };
@@ -32,28 +32,28 @@ static MATRICES: [i64; 256] = {
 #[target_feature(enable = "avx512f,gfni")]
 pub(super) fn combine<const N: usize>(
     mut outputs: [&mut [Strip]; N],
-    factors: &[Factors],
+    coefficients: &[Coefficients],
     inputs: &[&[Strip]],
-    add: bool,
+    accumulate: bool,
 ) {
     let matrices: Vec<[i64; N]> =
-        factors.iter().map(|factors| from_fn(|output| MATRICES[usize::from(factors[output])])).collect();
-    for at in 0..outputs[0].len() {
+        coefficients.iter().map(|coefficients| from_fn(|output| MATRICES[usize::from(coefficients[output])])).collect();
+    for strip in 0..outputs[0].len() {
         let mut sums = [_mm512_setzero_si512(); N];
-        if add {
+        if accumulate {
             for (sum, output) in sums.iter_mut().zip(&outputs) {
-                *sum = load(&output[at]);
+                *sum = load(&output[strip]);
             }
         }
         for (input, matrices) in inputs.iter().zip(&matrices) {
-            let bytes = load(&input[at]);
+            let bytes = load(&input[strip]);
             for (sum, matrix) in sums.iter_mut().zip(matrices) {
                 let product = _mm512_gf2p8affine_epi64_epi8::<0>(bytes, _mm512_set1_epi64(*matrix));
                 *sum = _mm512_xor_si512(*sum, product);
             }
         }
         for (output, sum) in outputs.iter_mut().zip(sums) {
-            store(&mut output[at], sum);
+            store(&mut output[strip], sum);
         }
     }
 }

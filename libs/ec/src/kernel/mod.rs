@@ -16,11 +16,11 @@ mod portable;
 use std::fmt;
 use std::slice::{from_mut, from_ref};
 
-use crate::matrix::Factors;
+use crate::matrix::Coefficients;
 
 /// Number of bytes of each shard that a kernel processes at a time.
-const STRIP: usize = 64;
-type Strip = [u8; STRIP];
+const STRIP_BYTES: usize = 64;
+type Strip = [u8; STRIP_BYTES];
 
 /// An implementation of the field arithmetic for one instruction set.
 ///
@@ -48,7 +48,7 @@ impl Kernel {
             (Instructions::Avx2, is_x86_feature_detected!("avx2")),
             (Instructions::Portable, true),
         ];
-        all.into_iter().filter(|(_, runs)| *runs).map(|(instructions, _)| Self(instructions))
+        all.into_iter().filter(|(_, is_supported)| *is_supported).map(|(instructions, _)| Self(instructions))
     }
 
     /// Returns the fastest supported kernel.
@@ -61,17 +61,23 @@ impl Kernel {
     ///
     /// All inputs and outputs must have the same length. There must be one set of coefficients per input, and at most
     /// four outputs.
-    pub(crate) fn combine(self, factors: &[Factors], inputs: &[&[u8]], outputs: &mut [&mut [u8]], add: bool) {
+    pub(crate) fn combine(
+        self,
+        coefficients: &[Coefficients],
+        inputs: &[&[u8]],
+        outputs: &mut [&mut [u8]],
+        accumulate: bool,
+    ) {
         let length = inputs[0].len();
-        assert_eq!(factors.len(), inputs.len(), "each input needs coefficients");
+        assert_eq!(coefficients.len(), inputs.len(), "each input needs coefficients");
         assert!(inputs.iter().all(|input| input.len() == length), "all inputs must have the same length");
         assert!(outputs.iter().all(|output| output.len() == length), "outputs must be as long as inputs");
         match outputs {
             [] => {}
-            [a] => self.combine_into([a], factors, inputs, add),
-            [a, b] => self.combine_into([a, b], factors, inputs, add),
-            [a, b, c] => self.combine_into([a, b, c], factors, inputs, add),
-            [a, b, c, d] => self.combine_into([a, b, c, d], factors, inputs, add),
+            [a] => self.combine_into([a], coefficients, inputs, accumulate),
+            [a, b] => self.combine_into([a, b], coefficients, inputs, accumulate),
+            [a, b, c] => self.combine_into([a, b, c], coefficients, inputs, accumulate),
+            [a, b, c, d] => self.combine_into([a, b, c, d], coefficients, inputs, accumulate),
             _ => unreachable!("no code has more than four parity shards"),
         }
     }
@@ -79,28 +85,33 @@ impl Kernel {
     fn combine_into<const N: usize>(
         self,
         mut outputs: [&mut [u8]; N],
-        factors: &[Factors],
+        coefficients: &[Coefficients],
         inputs: &[&[u8]],
-        add: bool,
+        accumulate: bool,
     ) {
         let strips: Vec<&[Strip]> = inputs.iter().map(|input| input.as_chunks().0).collect();
-        self.combine_strips(outputs.each_mut().map(|output| output.as_chunks_mut().0), factors, &strips, add);
+        self.combine_strips(
+            outputs.each_mut().map(|output| output.as_chunks_mut().0),
+            coefficients,
+            &strips,
+            accumulate,
+        );
 
-        let mut ends = outputs.map(|output| output.as_chunks_mut::<STRIP>().1);
-        if ends[0].is_empty() {
+        let mut tails = outputs.map(|output| output.as_chunks_mut::<STRIP_BYTES>().1);
+        if tails[0].is_empty() {
             return;
         }
-        let padded = |end: &[u8]| {
-            let mut strip = [0; STRIP];
-            strip[..end.len()].copy_from_slice(end);
+        let padded = |tail: &[u8]| {
+            let mut strip = [0; STRIP_BYTES];
+            strip[..tail.len()].copy_from_slice(tail);
             strip
         };
-        let inputs: Vec<Strip> = inputs.iter().map(|input| padded(input.as_chunks::<STRIP>().1)).collect();
+        let inputs: Vec<Strip> = inputs.iter().map(|input| padded(input.as_chunks::<STRIP_BYTES>().1)).collect();
         let inputs: Vec<&[Strip]> = inputs.iter().map(from_ref).collect();
-        let mut sums = ends.each_ref().map(|end| padded(end));
-        self.combine_strips(sums.each_mut().map(from_mut), factors, &inputs, add);
-        for (end, sum) in ends.iter_mut().zip(sums) {
-            end.copy_from_slice(&sum[..end.len()]);
+        let mut sums = tails.each_ref().map(|tail| padded(tail));
+        self.combine_strips(sums.each_mut().map(from_mut), coefficients, &inputs, accumulate);
+        for (tail, sum) in tails.iter_mut().zip(sums) {
+            tail.copy_from_slice(&sum[..tail.len()]);
         }
     }
 
@@ -108,19 +119,19 @@ impl Kernel {
     fn combine_strips<const N: usize>(
         self,
         outputs: [&mut [Strip]; N],
-        factors: &[Factors],
+        coefficients: &[Coefficients],
         inputs: &[&[Strip]],
-        add: bool,
+        accumulate: bool,
     ) {
         match self.0 {
             #[cfg(target_arch = "x86_64")]
             // SAFETY: The function requires only AVX-512F and GFNI. This `Kernel` exists only if the processor supports
             // both.
-            Instructions::Gfni => unsafe { gfni::combine(outputs, factors, inputs, add) },
+            Instructions::Gfni => unsafe { gfni::combine(outputs, coefficients, inputs, accumulate) },
             #[cfg(target_arch = "x86_64")]
             // SAFETY: The function requires only AVX2. This `Kernel` exists only if the processor supports it.
-            Instructions::Avx2 => unsafe { avx2::combine(outputs, factors, inputs, add) },
-            Instructions::Portable => portable::combine(outputs, factors, inputs, add),
+            Instructions::Avx2 => unsafe { avx2::combine(outputs, coefficients, inputs, accumulate) },
+            Instructions::Portable => portable::combine(outputs, coefficients, inputs, accumulate),
         }
     }
 }
@@ -144,45 +155,45 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::field::multiply_plainly;
+    use crate::field::multiply_reference;
 
     /// Number of guard bytes around each shard, which a kernel must not modify.
     const MARGIN: usize = 70;
 
     proptest! {
         #[test]
-        fn all_kernels_compute_the_sums_that_the_definition_gives(
+        fn all_kernels_match_the_reference(
             (inputs, outputs) in (1..=10_usize, 1..=4_usize),
             length in prop_oneof![3 => 0..=300_usize, 1 => 300..=5000_usize],
             add: bool,
             seed: u64,
         ) {
-            let mut random = StdRng::seed_from_u64(seed);
-            let factors: Vec<Factors> = (0..inputs).map(|_| random.random()).collect();
+            let mut rng = StdRng::seed_from_u64(seed);
+            let coefficients: Vec<Coefficients> = (0..inputs).map(|_| rng.random()).collect();
             // Each shard starts at a random offset, so most are unaligned.
             let mut shards = |count| -> Vec<(usize, Vec<u8>)> {
                 let mut shard = |_| {
                     let mut memory = vec![0; length + 2 * MARGIN];
-                    random.fill(&mut memory[..]);
-                    (random.random_range(0..=MARGIN), memory)
+                    rng.fill(&mut memory[..]);
+                    (rng.random_range(0..=MARGIN), memory)
                 };
                 (0..count).map(&mut shard).collect()
             };
-            let (from, before) = (shards(inputs), shards(outputs));
-            let from: Vec<&[u8]> = from.iter().map(|(at, memory)| &memory[*at..][..length]).collect();
+            let (sources, before) = (shards(inputs), shards(outputs));
+            let sources: Vec<&[u8]> = sources.iter().map(|(at, memory)| &memory[*at..][..length]).collect();
 
             let mut expected = before.clone();
             for (output, (at, memory)) in expected.iter_mut().enumerate() {
                 for (byte, sum) in memory[*at..][..length].iter_mut().enumerate() {
-                    let products = from.iter().zip(&factors).map(|(input, factors)| multiply_plainly(input[byte], factors[output]));
+                    let products = sources.iter().zip(&coefficients).map(|(input, coefficients)| multiply_reference(input[byte], coefficients[output]));
                     *sum = products.fold(if add { *sum } else { 0 }, |sum, product| sum ^ product);
                 }
             }
             for kernel in Kernel::available() {
-                let mut to = before.clone();
-                let mut sums: Vec<&mut [u8]> = to.iter_mut().map(|(at, memory)| &mut memory[*at..][..length]).collect();
-                kernel.combine(&factors, &from, &mut sums, add);
-                prop_assert!(to == expected, "{kernel}");
+                let mut actual = before.clone();
+                let mut sums: Vec<&mut [u8]> = actual.iter_mut().map(|(at, memory)| &mut memory[*at..][..length]).collect();
+                kernel.combine(&coefficients, &sources, &mut sums, add);
+                prop_assert!(actual == expected, "{kernel}");
             }
         }
     }

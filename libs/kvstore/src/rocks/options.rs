@@ -26,15 +26,15 @@ const WRITE_BUFFER_BYTES_MAX: usize = 128 << 20;
 
 /// A memory budget that several stores in one process can share. Clones share the same budget.
 #[derive(Clone)]
-pub struct Memory {
+pub struct MemoryBudget {
     pub(super) cache: Cache,
     pub(super) write_buffers: WriteBufferManager,
     write_buffer_bytes: usize,
 }
 
-impl Memory {
+impl MemoryBudget {
     /// Creates a budget of `total_bytes`, of which memtables may use a quarter, up to 128 MiB, before they are flushed.
-    pub fn of(total_bytes: usize) -> Self {
+    pub fn with_total(total_bytes: usize) -> Self {
         Self::new(total_bytes, (total_bytes / 4).min(WRITE_BUFFER_BYTES_MAX))
     }
 
@@ -57,10 +57,10 @@ impl Memory {
     }
 }
 
-impl Default for Memory {
+impl Default for MemoryBudget {
     /// Returns a budget of 128 MiB. Memory is allocated on demand.
     fn default() -> Self {
-        Self::of(128 << 20)
+        Self::with_total(128 << 20)
     }
 }
 
@@ -68,14 +68,14 @@ impl Default for Memory {
 #[derive(Clone)]
 pub struct RocksOptions {
     /// The memory budget, which other stores may share.
-    pub memory: Memory,
+    pub memory: MemoryBudget,
     /// Maximum number of table files that are kept open.
     pub max_open_files: i32,
 }
 
 impl Default for RocksOptions {
     fn default() -> Self {
-        Self { memory: Memory::default(), max_open_files: 512 }
+        Self { memory: MemoryBudget::default(), max_open_files: 512 }
     }
 }
 
@@ -105,7 +105,7 @@ pub(super) fn db_options(options: &RocksOptions) -> Options {
     db
 }
 
-pub(super) fn table_options(kind: TableOptions, memory: &Memory) -> Options {
+pub(super) fn table_options(kind: TableOptions, memory: &MemoryBudget) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_format_version(6);
     blocks.set_block_cache(&memory.cache);
@@ -139,7 +139,7 @@ pub(super) fn table_options(kind: TableOptions, memory: &Memory) -> Options {
         family.set_bottommost_compression_type(DBCompressionType::Lz4);
     }
     match kind {
-        TableOptions::Rows | TableOptions::Few => {}
+        TableOptions::Rows | TableOptions::Resident => {}
         // Promptly compact files that have a high density of deletes, so that scans do not have to skip them.
         TableOptions::Queue | TableOptions::Listing => family.add_compact_on_deletion_collector_factory(1024, 256, 0.5),
         TableOptions::Values => {

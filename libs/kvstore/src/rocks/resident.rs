@@ -13,21 +13,21 @@ type Rows = HashMap<Bytes, Bytes>;
 
 /// A complete copy of all [`TableOptions::Resident`] tables of a store.
 #[derive(Default)]
-pub(super) struct Resident(Vec<(Table, RwLock<Rows>)>);
+pub(super) struct ResidentTables(Vec<(Table, RwLock<Rows>)>);
 
-impl Resident {
+impl ResidentTables {
     /// Loads the resident tables from `store`.
     pub fn load(store: &RocksStore, tables: &[(Table, TableOptions)]) -> Result<Self> {
-        let few = tables.iter().filter(|(_, kind)| *kind == TableOptions::Few);
+        let resident = tables.iter().filter(|(_, kind)| *kind == TableOptions::Resident);
         let load = |(table, _): &(Table, TableOptions)| {
             let rows = store.scan(*table, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?;
             Ok((*table, RwLock::new(rows.collect::<Result<Rows>>()?)))
         };
-        Ok(Self(few.map(load).collect::<Result<_>>()?))
+        Ok(Self(resident.map(load).collect::<Result<_>>()?))
     }
 
     fn rows(&self, table: Table) -> Option<&RwLock<Rows>> {
-        self.0.iter().find(|(known, _)| *known == table).map(|(_, rows)| rows)
+        self.0.iter().find(|(candidate, _)| *candidate == table).map(|(_, rows)| rows)
     }
 
     /// Returns the value of `key`. The outer `None` means that the table is not resident.
@@ -37,7 +37,7 @@ impl Resident {
 
     /// Calls `write` to store `batch` and, if that succeeds, applies the batch to the in-memory copy. Readers see the
     /// rows either before or after the whole batch.
-    pub fn follow(&self, batch: &Batch, write: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub fn write_through(&self, batch: &Batch, write: impl FnOnce() -> Result<()>) -> Result<()> {
         let touched = |rows: &&(Table, RwLock<Rows>)| batch.ops.iter().any(|op| op.table() == rows.0);
         let mut locked: Vec<(Table, RwLockWriteGuard<'_, Rows>)> =
             self.0.iter().filter(touched).map(|(table, rows)| (*table, rows.write())).collect();

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 
-use super::options::{Memory, table_options};
-use super::{RocksStore, convert};
+use super::options::{MemoryBudget, table_options};
+use super::{RocksStore, convert_error};
 use crate::{Error, Result, Table, TableOptions};
 
 /// Writes rows to a file that [`RocksStore::ingest`] can add to a table.
@@ -20,7 +20,7 @@ impl SortedWriter {
     /// Creates a writer of the file `path`, for a table with the options `kind`.
     pub fn new(path: &Path, kind: TableOptions) -> Self {
         // The table options require a cache, but writing does not use it.
-        Self { options: table_options(kind, &Memory::of(1 << 20)), path: path.to_path_buf() }
+        Self { options: table_options(kind, &MemoryBudget::with_total(1 << 20)), path: path.to_path_buf() }
     }
 
     /// Writes the file and returns its size in bytes. The keys must be strictly ascending.
@@ -28,7 +28,7 @@ impl SortedWriter {
     /// # Errors
     /// Fails if the disk fails or a key is out of order.
     pub fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&self, rows: impl IntoIterator<Item = (K, V)>) -> Result<u64> {
-        let failed = |e: rocksdb::Error| convert(format!("write rows to `{}`", self.path.display()), &e);
+        let failed = |e: rocksdb::Error| convert_error(format!("write rows to `{}`", self.path.display()), &e);
         let mut file = SstFileWriter::create(&self.options);
         file.open(&self.path).map_err(failed)?;
         for (key, value) in rows {
@@ -47,15 +47,15 @@ impl RocksStore {
     ///
     /// # Errors
     /// Fails if a file is corrupt or was not written by a [`SortedWriter`], or if the disk fails.
-    pub fn take_over(&self, table: Table, files: &[PathBuf]) -> Result<()> {
+    pub fn ingest(&self, table: Table, files: &[PathBuf]) -> Result<()> {
         if files.is_empty() {
             return Ok(());
         }
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         let family = self.family(table, "ingest files")?;
-        let taken = self.db.ingest_external_file_cf_opts(family, &options, files.to_vec());
-        taken.map_err(|error| self.error("ingest files", &error))
+        let result = self.db.ingest_external_file_cf_opts(family, &options, files.to_vec());
+        result.map_err(|error| self.error("ingest files", &error))
     }
 
     /// Returns the total size of a table's SST files, in bytes.
@@ -76,19 +76,19 @@ mod tests {
     const TABLE: Table = Table("rows");
 
     #[test]
-    fn rows_written_aside_are_in_the_table_and_stay() {
-        let folder = tempfile::tempdir().unwrap();
+    fn ingested_rows_are_readable_and_durable() {
+        let directory = tempfile::tempdir().unwrap();
         let tables = [(TABLE, TableOptions::Listing)];
-        let open = || RocksStore::open(&folder.path().join("store"), &tables, &RocksOptions::default()).unwrap();
+        let open = || RocksStore::open(&directory.path().join("store"), &tables, &RocksOptions::default()).unwrap();
         let store = open();
         let mut batch = Batch::new();
         batch.put(TABLE, "b", "old");
         batch.put(TABLE, "x", "stays");
         store.write(&batch).unwrap();
-        let files: Vec<PathBuf> = ["one", "two"].iter().map(|name| folder.path().join(name)).collect();
+        let files: Vec<PathBuf> = ["one", "two"].iter().map(|name| directory.path().join(name)).collect();
         assert!(SortedWriter::new(&files[0], TableOptions::Listing).write([("a", "1"), ("b", "2")]).unwrap() > 0);
         SortedWriter::new(&files[1], TableOptions::Listing).write([("c", "3")]).unwrap();
-        store.take_over(TABLE, &files).unwrap();
+        store.ingest(TABLE, &files).unwrap();
         assert!(files.iter().all(|file| !file.exists()), "the files should be moved into the store");
         store.flush().unwrap();
         drop(store);

@@ -9,24 +9,24 @@ use parking_lot::Mutex;
 static STORES: Mutex<(i32, i32)> = Mutex::new((0, 0));
 
 /// One store's reservation of a flush thread and a compaction thread.
-pub(super) struct Threads(());
+pub(super) struct ThreadReservation(());
 
-impl Threads {
+impl ThreadReservation {
     pub(super) fn reserve() -> Result<Self, rocksdb::Error> {
         // Every `Env` is a handle to the same process-wide environment.
         let mut env = rocksdb::Env::new()?;
-        let (open, most) = &mut *STORES.lock();
+        let (open, peak) = &mut *STORES.lock();
         *open += 1;
-        if open > most {
-            *most = *open;
-            env.set_high_priority_background_threads(*most);
-            env.set_low_priority_background_threads(*most);
+        if open > peak {
+            *peak = *open;
+            env.set_high_priority_background_threads(*peak);
+            env.set_low_priority_background_threads(*peak);
         }
         Ok(Self(()))
     }
 }
 
-impl Drop for Threads {
+impl Drop for ThreadReservation {
     fn drop(&mut self) {
         STORES.lock().0 -= 1;
     }

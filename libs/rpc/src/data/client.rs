@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
-use super::io::{Io, IoError, Outbox, decode_hello};
+use super::io::{FramedSocket, IoError, Outbox, decode_hello};
 use super::local;
 use super::payload::Payload;
 use crate::VERSION;
@@ -46,7 +46,7 @@ impl std::fmt::Display for Target {
 
 /// Selects one of the connections to a datanode, so that small calls do not wait behind large transfers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Lane {
+pub enum ConnectionClass {
     /// For frames of up to a few tens of KiB.
     Small,
     /// For the chunks of large blocks.
@@ -87,7 +87,7 @@ struct Pool {
     cluster: Option<ClusterId>,
     client: ClientId,
     options: DataOptions,
-    slots: Mutex<HashMap<(Target, Lane), Slot>>,
+    slots: Mutex<HashMap<(Target, ConnectionClass), Slot>>,
 }
 
 impl DataClient {
@@ -101,10 +101,15 @@ impl DataClient {
     /// # Errors
     /// `Unavailable` if the connection fails or is not established by `deadline` or within the connect timeout. No
     /// request was sent in that case.
-    pub async fn connection(&self, target: &Target, lane: Lane, deadline: Instant) -> Result<Arc<Connection>, Error> {
+    pub async fn connection(
+        &self,
+        target: &Target,
+        class: ConnectionClass,
+        deadline: Instant,
+    ) -> Result<Arc<Connection>, Error> {
         let connecting = {
             let mut slots = self.inner.slots.lock();
-            let key = (target.clone(), lane);
+            let key = (target.clone(), class);
             match slots.get(&key) {
                 Some(Slot::Connected(connection)) if !connection.is_closed() => return Ok(connection.clone()),
                 Some(Slot::Connecting(connecting)) => connecting.clone(),
@@ -112,7 +117,7 @@ impl DataClient {
                     // Connect in a separate task, so that the attempt continues if the caller that started it is
                     // cancelled.
                     let target = target.clone();
-                    let connecting = tokio::spawn(connect(self.inner.clone(), target.clone(), lane))
+                    let connecting = tokio::spawn(connect(self.inner.clone(), target.clone(), class))
                         .map(move |joined| {
                             joined.unwrap_or_else(|error| {
                                 Err(Error::internal(format!("{target}: the connect task failed: {error}")))
@@ -139,12 +144,12 @@ impl DataClient {
     pub async fn call(
         &self,
         target: &Target,
-        lane: Lane,
+        class: ConnectionClass,
         request: &Request,
         payload: impl Into<Payload>,
         deadline: Instant,
     ) -> Result<(Response, Bytes), Error> {
-        let connection = self.connection(target, lane, deadline).await?;
+        let connection = self.connection(target, class, deadline).await?;
         connection.call(request, payload, deadline).await
     }
 
@@ -171,17 +176,17 @@ impl Drop for Pool {
 }
 
 /// Connects to `target` and records the outcome in the pool.
-async fn connect(pool: Arc<Pool>, target: Target, lane: Lane) -> Result<Arc<Connection>, Error> {
-    let unreachable = |why: String| {
-        Error::new(ErrorCode::Unavailable, format!("{target}: {why}")).with_retry(RetryClass::OtherReplica)
+async fn connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Result<Arc<Connection>, Error> {
+    let unreachable = |reason: String| {
+        Error::new(ErrorCode::Unavailable, format!("{target}: {reason}")).with_retry(RetryClass::OtherReplica)
     };
-    let outcome = match tokio::time::timeout(pool.options.connect_timeout, open(&pool, &target, lane)).await {
+    let outcome = match tokio::time::timeout(pool.options.connect_timeout, open(&pool, &target, class)).await {
         Ok(Ok(connection)) => Ok(connection),
         Ok(Err(error)) => Err(unreachable(error.to_string())),
         Err(_) => Err(unreachable("connection timeout".to_owned())),
     };
     let mut slots = pool.slots.lock();
-    if let Entry::Occupied(mut slot) = slots.entry((target, lane)) {
+    if let Entry::Occupied(mut slot) = slots.entry((target, class)) {
         match &outcome {
             Ok(connection) => {
                 slot.insert(Slot::Connected(connection.clone()));
@@ -194,15 +199,15 @@ async fn connect(pool: Arc<Pool>, target: Target, lane: Lane) -> Result<Arc<Conn
     outcome
 }
 
-async fn open(pool: &Pool, target: &Target, lane: Lane) -> Result<Arc<Connection>, IoError> {
+async fn open(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Arc<Connection>, IoError> {
     let socket = TcpStream::connect((&*target.host, target.port)).await?;
     crate::socket::tune(&socket)?;
     crate::socket::keep_alive(&socket)?;
-    let mut io = Io::new(socket);
-    let local = greet(pool, target, &mut io).await?.local.filter(|_| pool.options.local);
+    let mut io = FramedSocket::new(socket);
+    let local = handshake(pool, target, &mut io).await?.local.filter(|_| pool.options.local);
     if let Some(local) = local {
-        let patience = pool.options.connect_timeout / 4;
-        let opened = tokio::time::timeout(patience, open_local(pool, target, &local, lane)).await;
+        let timeout = pool.options.connect_timeout / 4;
+        let opened = tokio::time::timeout(timeout, open_local(pool, target, &local, class)).await;
         match opened.unwrap_or_else(|_| Err(IoError::Protocol("handshake timeout".to_owned()))) {
             Ok(connection) => return Ok(connection),
             // This happens, for example, if the client runs in a container with its own network namespace.
@@ -212,19 +217,24 @@ async fn open(pool: &Pool, target: &Target, lane: Lane) -> Result<Arc<Connection
     Ok(Connection::start(io, target, pool.options.credit_bytes, None))
 }
 
-async fn open_local(pool: &Pool, target: &Target, local: &LocalSocket, lane: Lane) -> Result<Arc<Connection>, IoError> {
-    let (socket, memory) = local::connect(local, lane == Lane::Bulk).await?;
-    let mut io = Io::new(socket);
-    greet(pool, target, &mut io).await?;
+async fn open_local(
+    pool: &Pool,
+    target: &Target,
+    local: &LocalSocket,
+    class: ConnectionClass,
+) -> Result<Arc<Connection>, IoError> {
+    let (socket, memory) = local::connect(local, class == ConnectionClass::Bulk).await?;
+    let mut io = FramedSocket::new(socket);
+    handshake(pool, target, &mut io).await?;
     metrics::counter!("ozone_rpc_data_local_connections_total").increment(1);
     Ok(Connection::start(io, target, pool.options.credit_bytes, memory))
 }
 
 /// Performs the handshake and returns the datanode's `Hello`.
-async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     pool: &Pool,
     target: &Target,
-    io: &mut Io<S>,
+    io: &mut FramedSocket<S>,
 ) -> Result<Hello, IoError> {
     let outbox = Outbox::new(usize::MAX);
     let hello = Hello {
@@ -232,28 +242,28 @@ async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
         client: Bytes::copy_from_slice(pool.client.as_bytes()),
         datanode: Bytes::copy_from_slice(target.datanode.as_bytes()),
         version: VERSION.to_owned(),
-        host: if pool.options.local { local::host() } else { Bytes::new() },
+        host: if pool.options.local { local::host_id() } else { Bytes::new() },
         local: None,
     };
     outbox.push(encode_head(Kind::Hello, true, 0, &hello, 0)?, Bytes::new(), |_| {});
     io.flush(&outbox).await?;
-    check_answer(pool, target, &io.read_frame().await?)
+    verify_server_hello(pool, target, &io.read_frame().await?)
 }
 
-fn check_answer(pool: &Pool, target: &Target, frame: &Frame) -> Result<Hello, IoError> {
+fn verify_server_hello(pool: &Pool, target: &Target, frame: &Frame) -> Result<Hello, IoError> {
     if frame.kind == Kind::Response
         && let Ok(Response { error: Some(error), .. }) = Response::decode(frame.header.clone())
     {
         return Err(IoError::Protocol(format!("the datanode rejected the handshake: {}", Error::from(error))));
     }
-    let answer = decode_hello(frame)?;
-    if answer.datanode != target.datanode.as_bytes()[..] {
+    let server_hello = decode_hello(frame)?;
+    if server_hello.datanode != target.datanode.as_bytes()[..] {
         return Err(IoError::Protocol("a different datanode is listening at this address".to_owned()));
     }
     match pool.cluster {
-        Some(cluster) if answer.cluster != cluster.as_bytes()[..] => {
+        Some(cluster) if server_hello.cluster != cluster.as_bytes()[..] => {
             Err(IoError::Protocol("the datanode at this address belongs to a different cluster".to_owned()))
         }
-        _ => Ok(answer),
+        _ => Ok(server_hello),
     }
 }

@@ -18,8 +18,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::client::Target;
-use super::io::{Io, IoError, Outbox};
-use super::memory::{Memory, SLOT_BYTES, Slot, decode_place};
+use super::io::{FramedSocket, IoError, Outbox};
+use super::memory::{SLOT_BYTES, SharedMemory, Slot, decode_slot_ref};
 use super::payload::Payload;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 
@@ -27,36 +27,36 @@ use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 const CALL_COST: usize = 512;
 /// The number of response bytes for which no shared memory slot is lent. This covers a small read, and the one or two
 /// extra checksum windows that a read of whole slots requests.
-const UNLENT_MAX: usize = 128 << 10;
+const SOCKET_BYTES_MAX: usize = 128 << 10;
 /// The maximum number of responses that are read before queued requests are written.
-const FRAMES_IN_A_ROW: usize = 64;
+const FRAMES_PER_POLL_MAX: usize = 64;
 
 /// One response of a stream with its payload, and whether it is the last.
-type Piece = Result<(Response, Bytes, bool), Error>;
+type StreamItem = Result<(Response, Bytes, bool), Error>;
 
 enum Waiter {
-    One(oneshot::Sender<Result<(Response, Bytes), Error>>),
+    Single(oneshot::Sender<Result<(Response, Bytes), Error>>),
     /// The channel is unbounded, but its contents are limited by the requested bytes, for which the call holds credit.
-    Many {
-        answers: mpsc::UnboundedSender<Piece>,
+    Stream {
+        responses: mpsc::UnboundedSender<StreamItem>,
         bytes_left: usize,
     },
 }
 
 /// The minimum time without any received frame before a timeout closes the connection. A shorter time proves nothing,
 /// because a call may start just before its deadline.
-const SILENCE_MIN: Duration = Duration::from_millis(500);
+const UNRESPONSIVE_MIN: Duration = Duration::from_millis(500);
 
 /// A call that has not received its last response.
-struct Open {
+struct OpenCall {
     waiter: Waiter,
     /// The credit that the call holds. It is released when the last response arrives, not when the caller reads it.
     cost: usize,
 }
 
 struct Calls {
-    next: u64,
-    open: HashMap<u64, Open>,
+    next_id: u64,
+    open: HashMap<u64, OpenCall>,
     /// The shared memory slots of each call. The datanode may write to them until the call's last response, even if the
     /// caller has stopped waiting.
     lent: HashMap<u64, Vec<Slot>>,
@@ -74,18 +74,18 @@ pub struct Connection {
     /// dead.
     received: AtomicU64,
     /// The memory shared with the datanode, if it is on this host.
-    memory: Option<Arc<Memory>>,
+    memory: Option<Arc<SharedMemory>>,
 }
 
 /// Removes a call from the table and releases its credit if the caller is dropped before the last response.
-struct Held {
+struct CallGuard {
     connection: Arc<Connection>,
     call: u64,
-    since: Instant,
+    started_at: Instant,
     received_before: u64,
 }
 
-impl Drop for Held {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         let open = self.connection.calls.lock().open.remove(&self.call);
         self.connection.credit.add_permits(open.map_or(0, |open| open.cost));
@@ -95,16 +95,16 @@ impl Drop for Held {
 impl Connection {
     /// Starts the connection's task on a socket that has completed the handshake.
     pub(super) fn start<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
-        io: Io<S>,
+        io: FramedSocket<S>,
         target: &Target,
         credit_bytes: usize,
-        memory: Option<Arc<Memory>>,
+        memory: Option<Arc<SharedMemory>>,
     ) -> Arc<Self> {
         let outbox = Arc::new(Outbox::new(usize::MAX));
         let connection = Arc::new(Self {
             target: target.clone(),
             outbox: outbox.clone(),
-            calls: Mutex::new(Calls { next: 1, open: HashMap::new(), lent: HashMap::new(), failure: None }),
+            calls: Mutex::new(Calls { next_id: 1, open: HashMap::new(), lent: HashMap::new(), failure: None }),
             credit: Semaphore::new(credit_bytes),
             credit_total: credit_bytes,
             received: AtomicU64::new(0),
@@ -158,10 +158,10 @@ impl Connection {
         request: &Request,
         payload: impl Into<Payload>,
         deadline: Instant,
-    ) -> Result<PendingAnswer, Error> {
-        let (sender, answer) = oneshot::channel();
-        let held = self.begin(request, payload.into(), 0, Waiter::One(sender), deadline).await?;
-        Ok(PendingAnswer { held, answer })
+    ) -> Result<PendingResponse, Error> {
+        let (sender, receiver) = oneshot::channel();
+        let guard = self.start_call(request, payload.into(), 0, Waiter::Single(sender), deadline).await?;
+        Ok(PendingResponse { guard, receiver })
     }
 
     /// Sends a request that has a stream of responses, with at most `response_bytes` of payload in total.
@@ -174,13 +174,13 @@ impl Connection {
         self: &Arc<Self>,
         request: &Request,
         payload: impl Into<Payload>,
-        answer_bytes: usize,
+        response_bytes: usize,
         deadline: Instant,
     ) -> Result<ResponseStream, Error> {
-        let (sender, answers) = mpsc::unbounded_channel();
-        let waiter = Waiter::Many { answers: sender, bytes_left: answer_bytes };
-        let held = self.begin(request, payload.into(), answer_bytes, waiter, deadline).await?;
-        Ok(ResponseStream { held, answers, deadline, ended: false })
+        let (sender, responses) = mpsc::unbounded_channel();
+        let waiter = Waiter::Stream { responses: sender, bytes_left: response_bytes };
+        let guard = self.start_call(request, payload.into(), response_bytes, waiter, deadline).await?;
+        Ok(ResponseStream { guard, responses, deadline, ended: false })
     }
 
     /// Sends a request without using credit or waiting for a response. This is meant for small cleanup requests. Does
@@ -188,8 +188,8 @@ impl Connection {
     pub fn notify(&self, request: &Request) {
         let call = {
             let mut calls = self.calls.lock();
-            let call = calls.next;
-            calls.next += 1;
+            let call = calls.next_id;
+            calls.next_id += 1;
             call
         };
         match encode_head(Kind::Request, true, call, request, 0) {
@@ -199,15 +199,15 @@ impl Connection {
         }
     }
 
-    async fn begin(
+    async fn start_call(
         self: &Arc<Self>,
         request: &Request,
         payload: Payload,
-        answer_bytes: usize,
+        response_bytes: usize,
         waiter: Waiter,
         deadline: Instant,
-    ) -> Result<Held, Error> {
-        let cost = (payload.len() + answer_bytes + CALL_COST).min(self.credit_total);
+    ) -> Result<CallGuard, Error> {
+        let cost = (payload.len() + response_bytes + CALL_COST).min(self.credit_total);
         let permits = u32::try_from(cost).unwrap_or(u32::MAX);
         let permit = match self.credit.try_acquire_many(permits) {
             Ok(permit) => permit,
@@ -229,35 +229,36 @@ impl Connection {
                 // The connection has failed, so no response would ever arrive.
                 return Err(failure.clone());
             }
-            let call = calls.next;
-            calls.next += 1;
-            calls.open.insert(call, Open { waiter, cost: permits as usize });
+            let call = calls.next_id;
+            calls.next_id += 1;
+            calls.open.insert(call, OpenCall { waiter, cost: permits as usize });
             call
         };
-        let held = Held { connection: self.clone(), call, since: Instant::now(), received_before };
-        let slots = if payload.is_empty() { self.slots(answer_bytes) } else { Vec::new() };
-        let lends = !slots.is_empty();
-        let payload = if lends { slots.iter().map(Slot::number).collect::<Bytes>().into() } else { payload };
-        let encode = if lends { encode_shared_head } else { encode_head };
+        let guard = CallGuard { connection: self.clone(), call, started_at: Instant::now(), received_before };
+        let slots = if payload.is_empty() { self.take_slots(response_bytes) } else { Vec::new() };
+        let uses_shared_memory = !slots.is_empty();
+        let payload =
+            if uses_shared_memory { slots.iter().map(Slot::number).collect::<Bytes>().into() } else { payload };
+        let encode = if uses_shared_memory { encode_shared_head } else { encode_head };
         let head = encode(Kind::Request, true, call, request, payload.len())
             .map_err(|error| Error::new(ErrorCode::TooLarge, error.to_string()).context(&self.target))?;
-        if lends {
+        if uses_shared_memory {
             self.calls.lock().lent.insert(call, slots);
         }
-        if self.outbox.push(head, payload, |_| {}) { Ok(held) } else { Err(self.failure()) }
+        if self.outbox.push(head, payload, |_| {}) { Ok(guard) } else { Err(self.failure()) }
     }
 
     /// Takes as many shared memory slots as a large response needs, if they are available. Data that does not fit
     /// arrives over the socket.
-    fn slots(&self, answer_bytes: usize) -> Vec<Slot> {
+    fn take_slots(&self, response_bytes: usize) -> Vec<Slot> {
         let Some(memory) = &self.memory else { return Vec::new() };
-        let count = answer_bytes.saturating_sub(UNLENT_MAX).div_ceil(SLOT_BYTES);
+        let count = response_bytes.saturating_sub(SOCKET_BYTES_MAX).div_ceil(SLOT_BYTES);
         std::iter::from_fn(|| memory.take_any()).take(count).collect()
     }
 
     /// Replaces a response's slot reference with the data in that slot. On the last response, releases the call's
     /// remaining slots.
-    fn claim(&self, frame: &mut Frame) -> Result<(), IoError> {
+    fn resolve_shared_payload(&self, frame: &mut Frame) -> Result<(), IoError> {
         let mut calls = self.calls.lock();
         let mut lent = match calls.lent.entry(frame.call) {
             Entry::Occupied(lent) => lent,
@@ -267,9 +268,9 @@ impl Connection {
             Entry::Vacant(_) => return Ok(()),
         };
         if frame.shared {
-            let payload = decode_place(&frame.payload).and_then(|(number, length)| {
-                let at = lent.get().iter().position(|slot| slot.number() == number)?;
-                lent.get_mut().swap_remove(at).freeze(length)
+            let payload = decode_slot_ref(&frame.payload).and_then(|(number, length)| {
+                let index = lent.get().iter().position(|slot| slot.number() == number)?;
+                lent.get_mut().swap_remove(index).freeze(length)
             });
             frame.payload = payload.ok_or_else(|| {
                 IoError::Protocol("the response refers to a slot that was not lent to its call".to_owned())
@@ -282,16 +283,16 @@ impl Connection {
     }
 
     fn failure(&self) -> Error {
-        self.calls.lock().failure.clone().unwrap_or_else(|| self.broken("the connection was lost"))
+        self.calls.lock().failure.clone().unwrap_or_else(|| self.unavailable("the connection was lost"))
     }
 
-    fn broken(&self, why: &str) -> Error {
-        Error::new(ErrorCode::Unavailable, format!("{}: {why}", self.target))
+    fn unavailable(&self, reason: &str) -> Error {
+        Error::new(ErrorCode::Unavailable, format!("{}: {reason}", self.target))
     }
 
     /// Closes the connection and fails all its calls.
-    fn fail(&self, why: String) {
-        let error = self.broken(&why);
+    fn fail(&self, reason: String) {
+        let error = self.unavailable(&reason);
         let open = {
             let mut calls = self.calls.lock();
             calls.failure.get_or_insert_with(|| error.clone());
@@ -302,22 +303,22 @@ impl Connection {
         for open in open.into_values() {
             // A send fails only if the caller has stopped waiting.
             match open.waiter {
-                Waiter::One(sender) => drop(sender.send(Err(error.clone()))),
-                Waiter::Many { answers, .. } => drop(answers.send(Err(error.clone()))),
+                Waiter::Single(sender) => drop(sender.send(Err(error.clone()))),
+                Waiter::Stream { responses, .. } => drop(responses.send(Err(error.clone()))),
             }
         }
     }
 
     /// Delivers a response to its caller.
     fn dispatch(&self, mut frame: Frame) -> Result<(), IoError> {
-        self.claim(&mut frame)?;
+        self.resolve_shared_payload(&mut frame)?;
         self.received.fetch_add(1, Ordering::Relaxed);
         if frame.kind != Kind::Response {
             return Err(IoError::Protocol(format!("expected a response, but got a frame of kind {:?}", frame.kind)));
         }
         let waiter = {
             let mut calls = self.calls.lock();
-            if frame.call == 0 || frame.call >= calls.next {
+            if frame.call == 0 || frame.call >= calls.next_id {
                 return Err(IoError::Protocol(format!("received a response to unknown call {}", frame.call)));
             }
             match calls.open.entry(frame.call) {
@@ -325,20 +326,20 @@ impl Connection {
                 Entry::Vacant(_) => return Ok(()),
                 // On a protocol violation, the call stays in the table, so that its caller gets the connection's error.
                 Entry::Occupied(mut open) => match &mut open.get_mut().waiter {
-                    Waiter::One(_) if !frame.last => {
+                    Waiter::Single(_) if !frame.last => {
                         return Err(IoError::Protocol(
                             "received several responses to a single-response call".to_owned(),
                         ));
                     }
-                    Waiter::Many { bytes_left, .. } if *bytes_left < frame.payload.len() => {
+                    Waiter::Stream { bytes_left, .. } if *bytes_left < frame.payload.len() => {
                         return Err(IoError::Protocol("received more bytes than were requested".to_owned()));
                     }
-                    Waiter::Many { answers, bytes_left } if !frame.last => {
+                    Waiter::Stream { responses, bytes_left } if !frame.last => {
                         *bytes_left -= frame.payload.len();
-                        Waiter::Many { answers: answers.clone(), bytes_left: *bytes_left }
+                        Waiter::Stream { responses: responses.clone(), bytes_left: *bytes_left }
                     }
                     _ => {
-                        let Open { waiter, cost } = open.remove();
+                        let OpenCall { waiter, cost } = open.remove();
                         self.credit.add_permits(cost);
                         waiter
                     }
@@ -353,21 +354,21 @@ impl Connection {
         };
         match waiter {
             // A send fails only if the caller has stopped waiting.
-            Waiter::One(sender) => drop(sender.send(outcome)),
-            Waiter::Many { answers, .. } => {
-                drop(answers.send(outcome.map(|(response, payload)| (response, payload, frame.last))));
+            Waiter::Single(sender) => drop(sender.send(outcome)),
+            Waiter::Stream { responses, .. } => {
+                drop(responses.send(outcome.map(|(response, payload)| (response, payload, frame.last))));
             }
         }
         Ok(())
     }
 }
 
-impl Held {
+impl CallGuard {
     /// Returns the timeout error for this call. Also closes the connection if the datanode has sent nothing at all.
-    fn late(&self) -> Error {
+    fn on_timeout(&self) -> Error {
         let connection = &self.connection;
-        let is_silent = connection.received.load(Ordering::Relaxed) == self.received_before;
-        if is_silent && self.since.elapsed() >= SILENCE_MIN {
+        let is_unresponsive = connection.received.load(Ordering::Relaxed) == self.received_before;
+        if is_unresponsive && self.started_at.elapsed() >= UNRESPONSIVE_MIN {
             connection.fail("closed the connection: the datanode sent nothing before a call's timeout".to_owned());
         }
         Error::new(ErrorCode::DeadlineExceeded, format!("{}: request timeout", connection.target))
@@ -375,29 +376,29 @@ impl Held {
 }
 
 /// A request in flight. Dropping it discards the response.
-pub struct PendingAnswer {
-    held: Held,
-    answer: oneshot::Receiver<Result<(Response, Bytes), Error>>,
+pub struct PendingResponse {
+    guard: CallGuard,
+    receiver: oneshot::Receiver<Result<(Response, Bytes), Error>>,
 }
 
-impl PendingAnswer {
+impl PendingResponse {
     /// Waits for the response. cancel-safe.
     ///
     /// # Errors
     /// See [`Connection::call`].
     pub async fn wait(&mut self, deadline: Instant) -> Result<(Response, Bytes), Error> {
-        match timeout_at(deadline, &mut self.answer).await {
+        match timeout_at(deadline, &mut self.receiver).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(self.held.connection.failure()),
-            Err(_) => Err(self.held.late()),
+            Ok(Err(_)) => Err(self.guard.connection.failure()),
+            Err(_) => Err(self.guard.on_timeout()),
         }
     }
 }
 
 /// The stream of responses to one call.
 pub struct ResponseStream {
-    held: Held,
-    answers: mpsc::UnboundedReceiver<Piece>,
+    guard: CallGuard,
+    responses: mpsc::UnboundedReceiver<StreamItem>,
     deadline: Instant,
     ended: bool,
 }
@@ -411,7 +412,7 @@ impl ResponseStream {
         let deadline = self.deadline;
         match timeout_at(deadline, std::future::poll_fn(|cx| self.poll_next(cx))).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(self.give_up()),
+            Err(_) => Err(self.time_out()),
         }
     }
 
@@ -423,10 +424,10 @@ impl ResponseStream {
         if self.ended {
             return Poll::Ready(Ok(None));
         }
-        let outcome = match self.answers.poll_recv(cx) {
+        let outcome = match self.responses.poll_recv(cx) {
             Poll::Ready(Some(outcome)) => outcome,
             // A stream ends successfully only with a response that is marked as the last.
-            Poll::Ready(None) => Err(self.held.connection.failure()),
+            Poll::Ready(None) => Err(self.guard.connection.failure()),
             Poll::Pending => return Poll::Pending,
         };
         self.ended = outcome.as_ref().map_or(true, |(_, _, last)| *last);
@@ -434,17 +435,21 @@ impl ResponseStream {
     }
 
     /// Ends the stream because its deadline has passed, and returns the timeout error.
-    pub fn give_up(&mut self) -> Error {
+    pub fn time_out(&mut self) -> Error {
         self.ended = true;
-        self.held.late()
+        self.guard.on_timeout()
     }
 }
 
 /// Reads responses and writes requests until the connection fails or is closed.
-async fn run<S: AsyncRead + AsyncWrite + Unpin>(mut io: Io<S>, outbox: Arc<Outbox>, connection: Arc<Connection>) {
-    let ended = std::future::poll_fn(|cx| -> Poll<IoError> {
-        for taken in 0.. {
-            if taken == FRAMES_IN_A_ROW {
+async fn run<S: AsyncRead + AsyncWrite + Unpin>(
+    mut io: FramedSocket<S>,
+    outbox: Arc<Outbox>,
+    connection: Arc<Connection>,
+) {
+    let close_reason = std::future::poll_fn(|cx| -> Poll<IoError> {
+        for frames_read in 0.. {
+            if frames_read == FRAMES_PER_POLL_MAX {
                 cx.waker().wake_by_ref();
                 break;
             }
@@ -464,8 +469,8 @@ async fn run<S: AsyncRead + AsyncWrite + Unpin>(mut io: Io<S>, outbox: Arc<Outbo
         }
     })
     .await;
-    tracing::debug!(target = %connection.target, error = %ended, "connection ended");
-    connection.fail(ended.to_string());
+    tracing::debug!(target = %connection.target, error = %close_reason, "connection ended");
+    connection.fail(close_reason.to_string());
 }
 
 const _: () = assert!(FRAME_PAYLOAD_MAX + CALL_COST < u32::MAX as usize);

@@ -31,8 +31,8 @@ const SLICES_MAX: usize = 64;
 pub(crate) struct Outbox {
     state: Mutex<OutboxState>,
     /// Notified when the queued bytes fall to `queued_max` or below.
-    room: Notify,
-    room_at: usize,
+    capacity_available: Notify,
+    queued_max: usize,
 }
 
 #[derive(Default)]
@@ -42,36 +42,36 @@ pub(crate) struct OutboxState {
     queued: usize,
     /// The number of requests being handled, and their cost in bytes. Only servers use these counters.
     pub outstanding: usize,
-    pub handling: usize,
+    pub handling_bytes: usize,
     waker: Option<Waker>,
     closed: bool,
-    waiting_for_room: bool,
+    has_capacity_waiter: bool,
 }
 
 impl Outbox {
-    pub(crate) fn new(room_at: usize) -> Self {
-        Self { state: Mutex::default(), room: Notify::new(), room_at }
+    pub(crate) fn new(queued_max: usize) -> Self {
+        Self { state: Mutex::default(), capacity_available: Notify::new(), queued_max }
     }
 
     /// Queues a frame and runs `update` on the flow-control counters under the same lock. Returns `false` if the
     /// connection is closed.
-    pub(crate) fn push(&self, head: Bytes, payload: impl Into<Payload>, change: impl FnOnce(&mut OutboxState)) -> bool {
+    pub(crate) fn push(&self, head: Bytes, payload: impl Into<Payload>, update: impl FnOnce(&mut OutboxState)) -> bool {
         let payload = payload.into();
         let waker = {
             let mut state = self.state.lock();
-            change(&mut state);
+            update(&mut state);
             if state.closed {
                 return false;
             }
             state.queued += head.len() + payload.len();
             if payload.is_empty() || payload.len() > COPY_MAX {
                 state.segments.push_back(head);
-                state.segments.extend(payload.into_pieces());
+                state.segments.extend(payload.into_buffers());
             } else {
-                let mut both = BytesMut::with_capacity(head.len() + payload.len());
-                both.put(head);
-                payload.slices().for_each(|slice| both.put(slice));
-                state.segments.push_back(both.freeze());
+                let mut combined = BytesMut::with_capacity(head.len() + payload.len());
+                combined.put(head);
+                payload.slices().for_each(|slice| combined.put(slice));
+                state.segments.push_back(combined.freeze());
             }
             state.waker.take()
         };
@@ -83,8 +83,8 @@ impl Outbox {
     }
 
     /// Runs `update` on the flow-control counters without queuing a frame.
-    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut OutboxState) -> T) -> T {
-        change(&mut self.state.lock())
+    pub(crate) fn update<T>(&self, update: impl FnOnce(&mut OutboxState) -> T) -> T {
+        update(&mut self.state.lock())
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -102,42 +102,42 @@ impl Outbox {
         if let Some(waker) = waker {
             waker.wake();
         }
-        self.room.notify_waiters();
+        self.capacity_available.notify_waiters();
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let state = self.state.lock();
-        state.closed || state.queued <= self.room_at
+        state.closed || state.queued <= self.queued_max
     }
 
     /// Waits until at most `queued_max` bytes are queued or the connection is closed. cancel-safe.
-    pub(crate) async fn wait_for_room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         loop {
-            let room = self.room.notified();
+            let capacity_available = self.capacity_available.notified();
             {
                 let mut state = self.state.lock();
-                if state.closed || state.queued <= self.room_at {
+                if state.closed || state.queued <= self.queued_max {
                     return;
                 }
-                state.waiting_for_room = true;
+                state.has_capacity_waiter = true;
             }
-            room.await;
+            capacity_available.await;
         }
     }
 
-    fn written(&self, bytes: usize) {
+    fn on_written(&self, bytes: usize) {
         let notify = {
             let mut state = self.state.lock();
             state.queued -= bytes.min(state.queued);
-            state.queued <= self.room_at && std::mem::take(&mut state.waiting_for_room)
+            state.queued <= self.queued_max && std::mem::take(&mut state.has_capacity_waiter)
         };
         if notify {
-            self.room.notify_waiters();
+            self.capacity_available.notify_waiters();
         }
     }
 }
 
-enum Reading {
+enum ReadState {
     Head,
     /// A large payload is being read, of which `filled` bytes have arrived.
     Payload {
@@ -149,10 +149,10 @@ enum Reading {
 }
 
 /// A socket with its read and write buffers.
-pub(crate) struct Io<S> {
+pub(crate) struct FramedSocket<S> {
     socket: S,
     buffer: BytesMut,
-    reading: Reading,
+    read_state: ReadState,
     after_large: bool,
     writing: VecDeque<Bytes>,
 }
@@ -163,7 +163,7 @@ pub(crate) enum IoError {
     #[error("the peer closed the connection")]
     Closed,
     #[error("the peer closed the connection in the middle of a frame")]
-    Torn,
+    Truncated,
     #[error("{0}")]
     Socket(#[from] io::Error),
     #[error("{0}")]
@@ -172,9 +172,15 @@ pub(crate) enum IoError {
     Protocol(String),
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
     pub(crate) fn new(socket: S) -> Self {
-        Self { socket, buffer: BytesMut::new(), reading: Reading::Head, after_large: false, writing: VecDeque::new() }
+        Self {
+            socket,
+            buffer: BytesMut::new(),
+            read_state: ReadState::Head,
+            after_large: false,
+            writing: VecDeque::new(),
+        }
     }
 
     /// Polls for the next complete frame.
@@ -183,27 +189,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
             if let Some(frame) = self.parse()? {
                 return Poll::Ready(Ok(frame));
             }
-            let read = match &mut self.reading {
-                Reading::Payload { payload, filled, .. } => {
+            let read = match &mut self.read_state {
+                ReadState::Payload { payload, filled, .. } => {
                     let mut missing = ReadBuf::new(&mut payload[*filled..]);
                     Pin::new(&mut self.socket).poll_read(cx, &mut missing).map_ok(|()| {
                         *filled += missing.filled().len();
                         missing.filled().len()
                     })
                 }
-                Reading::Head => {
-                    let most = if self.after_large && self.buffer.is_empty() { READ_AFTER_LARGE } else { READ_BUFFER };
+                ReadState::Head => {
+                    let read_max =
+                        if self.after_large && self.buffer.is_empty() { READ_AFTER_LARGE } else { READ_BUFFER };
                     if self.buffer.capacity() - self.buffer.len() < READ_AFTER_LARGE {
                         self.buffer.reserve(READ_BUFFER);
                     }
-                    pin!(self.socket.read_buf(&mut (&mut self.buffer).limit(most))).poll(cx)
+                    pin!(self.socket.read_buf(&mut (&mut self.buffer).limit(read_max))).poll(cx)
                 }
             };
             match read {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Ok(0)) => {
-                    let between = self.buffer.is_empty() && matches!(self.reading, Reading::Head);
-                    return Poll::Ready(Err(if between { IoError::Closed } else { IoError::Torn }));
+                    let at_frame_boundary = self.buffer.is_empty() && matches!(self.read_state, ReadState::Head);
+                    return Poll::Ready(Err(if at_frame_boundary { IoError::Closed } else { IoError::Truncated }));
                 }
                 Poll::Ready(Ok(_)) => {}
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
@@ -213,17 +220,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
 
     /// Returns the next frame from the buffered bytes, if it is complete.
     fn parse(&mut self) -> Result<Option<Frame>, IoError> {
-        if let Reading::Payload { payload, filled, .. } = &self.reading
+        if let ReadState::Payload { payload, filled, .. } = &self.read_state
             && *filled < payload.len()
         {
             return Ok(None);
         }
-        match std::mem::replace(&mut self.reading, Reading::Head) {
-            Reading::Payload { prefix, header, payload, .. } => {
+        match std::mem::replace(&mut self.read_state, ReadState::Head) {
+            ReadState::Payload { prefix, header, payload, .. } => {
                 self.after_large = true;
                 Ok(Some(frame(prefix, header, payload.freeze())))
             }
-            Reading::Head => self.parse_head(),
+            ReadState::Head => self.parse_head(),
         }
     }
 
@@ -235,13 +242,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
             self.buffer.reserve(head_length - self.buffer.len());
             return Ok(None);
         };
-        let whole = head_length + prefix.payload_length;
+        let frame_length = head_length + prefix.payload_length;
         let large = prefix.payload_length > OWN_BUFFER_MIN;
-        if self.buffer.len() < whole && !large {
-            self.buffer.reserve(whole - self.buffer.len());
+        if self.buffer.len() < frame_length && !large {
+            self.buffer.reserve(frame_length - self.buffer.len());
             return Ok(None);
         }
-        Prefix::check(bytes, header)?;
+        Prefix::verify_checksum(bytes, header)?;
         self.buffer.advance(PREFIX_LENGTH);
         let header = self.buffer.split_to(prefix.header_length).freeze();
         if self.buffer.len() >= prefix.payload_length {
@@ -254,7 +261,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
         let mut payload = PAYLOADS.take(prefix.payload_length);
         let filled = self.buffer.len();
         payload[..filled].copy_from_slice(&self.buffer.split());
-        self.reading = Reading::Payload { prefix, header, payload, filled };
+        self.read_state = ReadState::Payload { prefix, header, payload, filled };
         Ok(None)
     }
 
@@ -285,7 +292,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Io<S> {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::Error::from(io::ErrorKind::WriteZero).into())),
                 Poll::Ready(Ok(written)) => {
                     self.advance(written);
-                    outbox.written(written);
+                    outbox.on_written(written);
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
                 Poll::Pending => {
@@ -357,8 +364,8 @@ mod tests {
             runtime.block_on(async {
                 // A tiny pipe would make the test too slow for large frames.
                 let pipe = if pipe < 50 && sizes.iter().sum::<usize>() > 100_000 { pipe * 1000 } else { pipe };
-                let (near, far) = tokio::io::duplex(pipe);
-                let (mut near, mut far) = (Io::new(near), Io::new(far));
+                let (sender, receiver) = tokio::io::duplex(pipe);
+                let (mut sender, mut receiver) = (FramedSocket::new(sender), FramedSocket::new(receiver));
                 let outbox = Outbox::new(0);
                 let payloads: Vec<Bytes> = sizes.iter().enumerate()
                     .map(|(i, size)| (0..*size).map(|j| (i * 31 + j) as u8).collect::<Vec<_>>().into()).collect();
@@ -367,11 +374,11 @@ mod tests {
                     let head = encode_head(Kind::Request, i % 2 == 0, i as u64, &header, payload.len()).unwrap();
                     assert!(outbox.push(head, payload.clone(), |_| {}));
                 }
-                let write = async { near.flush(&outbox).await.unwrap() };
+                let write = async { sender.flush(&outbox).await.unwrap() };
                 let read = async {
                     let mut frames = Vec::new();
                     while frames.len() < payloads.len() {
-                        frames.push(far.read_frame().await.unwrap());
+                        frames.push(receiver.read_frame().await.unwrap());
                     }
                     frames
                 };
@@ -380,23 +387,23 @@ mod tests {
                     assert_eq!((frame.call, frame.last), (i as u64, i % 2 == 0));
                     assert_eq!(&frame.payload, payload);
                 }
-                assert!(outbox.has_room(), "everything was written");
+                assert!(outbox.has_capacity(), "everything was written");
             });
         }
 
         #[test]
-        fn junk_ends_the_connection(junk in prop::collection::vec(any::<u8>(), 1..200), good_start in 0..6_usize) {
+        fn invalid_input_ends_the_connection(junk in prop::collection::vec(any::<u8>(), 1..200), good_start in 0..6_usize) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             runtime.block_on(async {
-                let (mut near, far) = tokio::io::duplex(4096);
+                let (mut sender, receiver) = tokio::io::duplex(4096);
                 let mut junk = junk;
                 let start = [b'O', b'3', b'D', b'F', 1, 2];
                 for (to, from) in junk.iter_mut().zip(&start[..good_start]) {
                     *to = *from;
                 }
-                near.write_all(&junk).await.unwrap();
-                drop(near);
-                assert!(Io::new(far).read_frame().await.is_err());
+                sender.write_all(&junk).await.unwrap();
+                drop(sender);
+                assert!(FramedSocket::new(receiver).read_frame().await.is_err());
             });
         }
     }

@@ -28,7 +28,7 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::{UnixListener, UnixStream};
 
-use super::memory::Memory;
+use super::memory::SharedMemory;
 
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
@@ -38,7 +38,7 @@ const FLAGS: SocketFlags = SocketFlags::CLOEXEC.union(SocketFlags::NONBLOCK);
 
 /// Returns the host's boot ID, which is the same in all its containers. Returns an empty value if the ID is
 /// unavailable.
-pub(super) fn host() -> Bytes {
+pub(super) fn host_id() -> Bytes {
     static HOST: OnceLock<Bytes> = OnceLock::new();
     HOST.get_or_init(|| std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default().into()).clone()
 }
@@ -81,14 +81,17 @@ pub(super) fn dial(local: &LocalSocket) -> io::Result<UnixStream> {
 ///
 /// # Errors
 /// See [`dial`].
-pub(super) async fn connect(local: &LocalSocket, with_memory: bool) -> io::Result<(UnixStream, Option<Arc<Memory>>)> {
+pub(super) async fn connect(
+    local: &LocalSocket,
+    with_memory: bool,
+) -> io::Result<(UnixStream, Option<Arc<SharedMemory>>)> {
     let socket = dial(local)?;
-    let made = with_memory.then(Memory::create).transpose().unwrap_or_else(|error| {
+    let created = with_memory.then(SharedMemory::create).transpose().unwrap_or_else(|error| {
         tracing::debug!(%error, "failed to create shared memory; reading over the socket instead");
         None
     });
-    let (memory, file) = made.unzip();
-    hand_over(&socket, file.as_ref()).await?;
+    let (memory, file) = created.unzip();
+    send_preamble(&socket, file.as_ref()).await?;
     Ok((socket, memory))
 }
 
@@ -96,7 +99,7 @@ pub(super) async fn connect(local: &LocalSocket, with_memory: bool) -> io::Resul
 ///
 /// # Errors
 /// Fails if a system call fails.
-pub(super) async fn hand_over(socket: &UnixStream, file: Option<&OwnedFd>) -> io::Result<()> {
+pub(super) async fn send_preamble(socket: &UnixStream, file: Option<&OwnedFd>) -> io::Result<()> {
     let files = file.map(AsFd::as_fd);
     let sent = socket.async_io(Interest::WRITABLE, || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -114,7 +117,7 @@ pub(super) async fn hand_over(socket: &UnixStream, file: Option<&OwnedFd>) -> io
 /// # Errors
 /// `InvalidData` if the client uses another version, `InvalidInput` if its file descriptor is not valid shared memory,
 /// or the error of a failed system call.
-pub(super) async fn accept(socket: &UnixStream) -> io::Result<Option<Arc<Memory>>> {
+pub(super) async fn accept(socket: &UnixStream) -> io::Result<Option<Arc<SharedMemory>>> {
     let received = socket.async_io(Interest::READABLE, || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -129,7 +132,7 @@ pub(super) async fn accept(socket: &UnixStream) -> io::Result<Option<Arc<Memory>
         if bytes == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok((version, files)) }
     });
     match received.await? {
-        ([VERSION], file) => file.map(|file| Memory::attach(&file)).transpose(),
+        ([VERSION], file) => file.map(|file| SharedMemory::attach(&file)).transpose(),
         ([other], _) => Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("unsupported version {other} of the local transport"),

@@ -45,14 +45,14 @@ pub(crate) const SLOT_BYTES: usize = 1 << 20;
 const SLOTS: usize = u64::BITS as usize;
 const MEMORY_BYTES: usize = SLOTS * SLOT_BYTES;
 /// The size of a transparent huge page on a system with 4 KiB base pages.
-const HUGE_BYTES: usize = 2 << 20;
+const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// The madvise(2) advice that converts a range to huge pages immediately. Available since Linux 6.1.
 const MADV_COLLAPSE: i32 = 25;
 /// The statfs(2) file system type of ordinary memfds.
 const TMPFS_MAGIC: u64 = 0x0102_1994;
 
 /// A mapping of one connection's shared memory, in either the client or the datanode.
-pub(crate) struct Memory {
+pub(crate) struct SharedMemory {
     start: NonNull<u8>,
     /// A bitmap of the slots that have an owner in this process.
     taken: AtomicU64,
@@ -64,40 +64,40 @@ pub(crate) struct Memory {
 struct Populated {
     bytes: usize,
     /// Whether the kernel has refused a huge page. The request is not repeated, because it can take long to fail.
-    stays_small: bool,
+    huge_pages_failed: bool,
 }
 
 // SAFETY: the mapping is not tied to a thread, and atomic operations on `taken` give each slot a single owner.
-unsafe impl Send for Memory {}
+unsafe impl Send for SharedMemory {}
 // SAFETY: as above.
-unsafe impl Sync for Memory {}
+unsafe impl Sync for SharedMemory {}
 
 /// A slot that this process owns. Dropping it frees the slot.
 pub(crate) struct Slot {
-    memory: Arc<Memory>,
+    memory: Arc<SharedMemory>,
     number: u8,
 }
 
 /// The first `length` bytes of a slot to which the datanode has finished writing.
-struct Filled {
+struct FilledSlot {
     slot: Slot,
     length: usize,
 }
 
 /// Encodes the reference that replaces a response's payload: the slot number, then the big-endian length of the data at
 /// the start of that slot.
-pub(crate) fn encode_place(number: u8, length: usize) -> Bytes {
+pub(crate) fn encode_slot_ref(number: u8, length: usize) -> Bytes {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     Bytes::copy_from_slice(&[number, a, b, c, d])
 }
 
 /// Decodes the slot number and length that [`encode_slot_ref`] wrote.
-pub(crate) fn decode_place(bytes: &[u8]) -> Option<(u8, usize)> {
+pub(crate) fn decode_slot_ref(bytes: &[u8]) -> Option<(u8, usize)> {
     let [number, a, b, c, d] = *bytes else { return None };
     Some((number, u32::from_be_bytes([a, b, c, d]) as usize))
 }
 
-impl Memory {
+impl SharedMemory {
     /// Creates the memory and a file descriptor with which another process can map it. Pages are allocated only as
     /// slots are used.
     ///
@@ -108,7 +108,7 @@ impl Memory {
         let file = match rustix::fs::memfd_create("ozone-reads", flags | MemfdFlags::NOEXEC_SEAL) {
             // Linux before 6.3 does not support `NOEXEC_SEAL`.
             Err(Errno::INVAL) => rustix::fs::memfd_create("ozone-reads", flags)?,
-            made => made?,
+            result => result?,
         };
         rustix::fs::ftruncate(&file, MEMORY_BYTES as u64)?;
         rustix::fs::fcntl_add_seals(&file, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
@@ -134,9 +134,9 @@ impl Memory {
     }
 
     fn map(file: &impl AsFd) -> io::Result<Self> {
-        let (wished, protection) = (free_huge_pages()?, ProtFlags::READ | ProtFlags::WRITE);
+        let (address_hint, protection) = (find_aligned_address()?, ProtFlags::READ | ProtFlags::WRITE);
         // SAFETY: without `MAP_FIXED`, the kernel chooses a free range, so no existing mapping is affected.
-        let start = unsafe { rustix::mm::mmap(wished, MEMORY_BYTES, protection, MapFlags::SHARED, file, 0)? };
+        let start = unsafe { rustix::mm::mmap(address_hint, MEMORY_BYTES, protection, MapFlags::SHARED, file, 0)? };
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("memory mapped at address 0"))?;
         Ok(Self { start, taken: AtomicU64::new(0), populated: Mutex::default() })
     }
@@ -144,8 +144,8 @@ impl Memory {
     /// Takes a free slot for the client to lend. The lowest slot is chosen, so that pages are allocated only for as
     /// many slots as are in use at once.
     pub fn take_any(self: &Arc<Self>) -> Option<Slot> {
-        let first_free = |taken: u64| (taken != u64::MAX).then(|| taken | (taken + 1));
-        let before = self.taken.fetch_update(Ordering::Acquire, Ordering::Relaxed, first_free).ok()?;
+        let take_first_free = |taken: u64| (taken != u64::MAX).then(|| taken | (taken + 1));
+        let before = self.taken.fetch_update(Ordering::Acquire, Ordering::Relaxed, take_first_free).ok()?;
         let slot = Slot { memory: self.clone(), number: before.trailing_ones() as u8 };
         self.populate((usize::from(slot.number) + 1) * SLOT_BYTES).then_some(slot)
     }
@@ -157,18 +157,18 @@ impl Memory {
         while populated.bytes < bytes.min(MEMORY_BYTES) {
             // SAFETY: `populated.bytes` is below `MEMORY_BYTES` and both are multiples of `HUGE_PAGE_BYTES`, so a whole
             // huge page from this offset is within the mapping.
-            let at = unsafe { self.start.add(populated.bytes) }.as_ptr().cast();
+            let page = unsafe { self.start.add(populated.bytes) }.as_ptr().cast();
             // SAFETY: the range is mapped, and the advice does not change its contents.
-            let advised = unsafe { rustix::mm::madvise(at, HUGE_BYTES, Advice::LinuxPopulateWrite) };
+            let advised = unsafe { rustix::mm::madvise(page, HUGE_PAGE_BYTES, Advice::LinuxPopulateWrite) };
             // Linux before 5.14 does not support this advice. Pages are then allocated on first use.
             if !matches!(advised, Ok(()) | Err(Errno::INVAL)) {
                 return false;
             }
-            if !populated.stays_small {
+            if !populated.huge_pages_failed {
                 // SAFETY: as above.
-                populated.stays_small = unsafe { libc::madvise(at, HUGE_BYTES, MADV_COLLAPSE) } != 0;
+                populated.huge_pages_failed = unsafe { libc::madvise(page, HUGE_PAGE_BYTES, MADV_COLLAPSE) } != 0;
             }
-            populated.bytes += HUGE_BYTES;
+            populated.bytes += HUGE_PAGE_BYTES;
         }
         true
     }
@@ -184,16 +184,16 @@ impl Memory {
 
 /// Returns a free address range for the memory that is aligned to a huge page. If another thread maps the range first,
 /// the memory is placed elsewhere and uses small pages.
-fn free_huge_pages() -> io::Result<*mut c_void> {
-    let (anywhere, bytes) = (std::ptr::null_mut(), MEMORY_BYTES + HUGE_BYTES);
+fn find_aligned_address() -> io::Result<*mut c_void> {
+    let (anywhere, bytes) = (std::ptr::null_mut(), MEMORY_BYTES + HUGE_PAGE_BYTES);
     // SAFETY: without `MAP_FIXED`, the kernel chooses a free range, so no existing mapping is affected.
     let free = unsafe { rustix::mm::mmap_anonymous(anywhere, bytes, ProtFlags::empty(), MapFlags::PRIVATE)? };
     // SAFETY: the mapping was just created, and nothing refers to it.
     unsafe { rustix::mm::munmap(free, bytes)? };
-    Ok(free.map_addr(|address| address.next_multiple_of(HUGE_BYTES)))
+    Ok(free.map_addr(|address| address.next_multiple_of(HUGE_PAGE_BYTES)))
 }
 
-impl Drop for Memory {
+impl Drop for SharedMemory {
     fn drop(&mut self) {
         // SAFETY: `map` created the mapping, and no slot remains, because each slot holds an `Arc` of the memory.
         if let Err(error) = unsafe { rustix::mm::munmap(self.start.as_ptr().cast::<c_void>(), MEMORY_BYTES) } {
@@ -223,7 +223,7 @@ impl Slot {
     /// Returns the first `length` bytes to the client. Call this only after the datanode has reported that it wrote
     /// them. Returns `None` if `length` exceeds the slot size.
     pub fn freeze(self, length: usize) -> Option<Bytes> {
-        (length <= SLOT_BYTES).then(|| Bytes::from_owner(Filled { slot: self, length }))
+        (length <= SLOT_BYTES).then(|| Bytes::from_owner(FilledSlot { slot: self, length }))
     }
 }
 
@@ -233,7 +233,7 @@ impl Drop for Slot {
     }
 }
 
-impl AsRef<[u8]> for Filled {
+impl AsRef<[u8]> for FilledSlot {
     fn as_ref(&self) -> &[u8] {
         // SAFETY: `length` is at most `SLOT_BYTES`, which stay mapped while the slot lives. No mutable reference
         // exists, because `self` owns the slot.
@@ -248,34 +248,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_side_writes_the_other_reads_and_slots_come_back() {
-        let (client, file) = Memory::create().unwrap();
-        let datanode = Memory::attach(&file).unwrap();
+    fn shares_data_between_mappings_and_frees_slots() {
+        let (client, file) = SharedMemory::create().unwrap();
+        let datanode = SharedMemory::attach(&file).unwrap();
         drop(file);
         let slots: Vec<Slot> = std::iter::from_fn(|| client.take_any()).collect();
         assert_eq!(slots.len(), SLOTS);
-        let mut kept = Vec::new();
+        let mut retained = Vec::new();
         for slot in slots {
             let number = slot.number();
             let mut lent = datanode.take(number).unwrap();
             assert!(datanode.take(number).is_none(), "the slot is in use");
             lent.as_mut()[..5].copy_from_slice(&[number; 5]);
             drop(lent);
-            kept.push(slot.freeze(5).unwrap());
+            retained.push(slot.freeze(5).unwrap());
         }
-        assert!(kept.iter().enumerate().all(|(number, bytes)| bytes[..] == [number as u8; 5]));
+        assert!(retained.iter().enumerate().all(|(number, bytes)| bytes[..] == [number as u8; 5]));
         assert!(client.take_any().is_none() && datanode.take(SLOTS as u8).is_none());
-        let part = kept.remove(7).slice(1..2);
+        let part = retained.remove(7).slice(1..2);
         assert!(client.take_any().is_none(), "a slice of the slot is still alive");
         drop(part);
         assert_eq!(client.take_any().unwrap().number(), 7);
         assert!(client.take_any().unwrap().freeze(SLOT_BYTES + 1).is_none());
         drop((client, datanode));
-        assert_eq!(kept[0][..], [0; 5], "bytes outlive the connection");
+        assert_eq!(retained[0][..], [0; 5], "bytes outlive the connection");
     }
 
     #[test]
-    fn only_memory_that_cannot_shrink_is_mapped() {
+    fn maps_only_memory_that_cannot_shrink() {
         let make = |flags, length: usize, seals| {
             let file = memfd_create("test", MemfdFlags::CLOEXEC | flags).unwrap();
             ftruncate(&file, length as u64).unwrap();
@@ -285,7 +285,7 @@ mod tests {
             file
         };
         let sealing = MemfdFlags::ALLOW_SEALING;
-        Memory::attach(&make(sealing, MEMORY_BYTES, SealFlags::SHRINK)).unwrap();
+        SharedMemory::attach(&make(sealing, MEMORY_BYTES, SealFlags::SHRINK)).unwrap();
         for file in [
             make(sealing, MEMORY_BYTES, SealFlags::GROW),
             make(MemfdFlags::empty(), MEMORY_BYTES, SealFlags::empty()),
@@ -296,10 +296,10 @@ mod tests {
             std::fs::File::open("/dev/null").unwrap().into(),
             std::os::unix::net::UnixStream::pair().unwrap().0.into(),
         ] {
-            assert!(Memory::attach(&file).is_err(), "{file:?}");
+            assert!(SharedMemory::attach(&file).is_err(), "{file:?}");
         }
         // A file that is also sealed against writes cannot be mapped. That must be an error now rather than a crash
         // later.
-        assert!(Memory::attach(&make(sealing, MEMORY_BYTES, SealFlags::SHRINK | SealFlags::WRITE)).is_err());
+        assert!(SharedMemory::attach(&make(sealing, MEMORY_BYTES, SealFlags::SHRINK | SealFlags::WRITE)).is_err());
     }
 }

@@ -4,12 +4,12 @@ use bytes::{Bytes, BytesMut};
 
 /// Buffers smaller than this are merged with their neighbors, because an extra slice costs the kernel as much as
 /// copying a few KiB.
-const UNCOPIED_MIN: usize = 32 << 10;
+const ZERO_COPY_MIN: usize = 32 << 10;
 
 /// A sequence of buffers that are sent one after another. Large buffers are never copied.
 #[derive(Clone, Default, Debug)]
 pub struct Payload {
-    pieces: Vec<Bytes>,
+    buffers: Vec<Bytes>,
     /// The merged small buffers that follow `buffers`.
     small: BytesMut,
     length: usize,
@@ -19,16 +19,16 @@ impl Payload {
     /// Appends bytes to the payload.
     pub fn push(&mut self, bytes: Bytes) {
         self.length += bytes.len();
-        if bytes.len() < UNCOPIED_MIN {
+        if bytes.len() < ZERO_COPY_MIN {
             return self.small.extend_from_slice(&bytes);
         }
-        self.close_small();
-        self.pieces.push(bytes);
+        self.flush_small();
+        self.buffers.push(bytes);
     }
 
-    fn close_small(&mut self) {
+    fn flush_small(&mut self) {
         if !self.small.is_empty() {
-            self.pieces.push(self.small.split().freeze());
+            self.buffers.push(self.small.split().freeze());
         }
     }
 
@@ -44,25 +44,25 @@ impl Payload {
 
     /// Returns the payload's slices in order.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
-        self.pieces.iter().map(|piece| &piece[..]).chain((!self.small.is_empty()).then_some(&self.small[..]))
+        self.buffers.iter().map(|buffer| &buffer[..]).chain((!self.small.is_empty()).then_some(&self.small[..]))
     }
 
     /// Returns the buffers in order. None of them is empty.
-    pub fn into_pieces(mut self) -> Vec<Bytes> {
-        self.close_small();
-        self.pieces
+    pub fn into_buffers(mut self) -> Vec<Bytes> {
+        self.flush_small();
+        self.buffers
     }
 
     /// Returns the payload as one buffer, which requires a copy if it consists of several.
     pub fn into_bytes(self) -> Bytes {
         let length = self.length;
-        let mut pieces = self.into_pieces();
-        if pieces.len() == 1 {
-            return pieces.pop().unwrap_or_default();
+        let mut buffers = self.into_buffers();
+        if buffers.len() == 1 {
+            return buffers.pop().unwrap_or_default();
         }
-        let mut whole = BytesMut::with_capacity(length);
-        pieces.iter().for_each(|piece| whole.extend_from_slice(piece));
-        whole.freeze()
+        let mut combined = BytesMut::with_capacity(length);
+        buffers.iter().for_each(|buffer| combined.extend_from_slice(buffer));
+        combined.freeze()
     }
 }
 
@@ -70,7 +70,7 @@ impl From<Bytes> for Payload {
     /// Wraps a single buffer without copying it.
     fn from(bytes: Bytes) -> Self {
         let length = bytes.len();
-        Self { pieces: if length == 0 { Vec::new() } else { vec![bytes] }, small: BytesMut::new(), length }
+        Self { buffers: if length == 0 { Vec::new() } else { vec![bytes] }, small: BytesMut::new(), length }
     }
 }
 
@@ -83,21 +83,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_stay_in_order_and_pieces_are_few(sizes in vec(prop_oneof![0..3000_usize, 30_000..70_000_usize], 0..40)) {
+        fn preserves_order_and_merges_small_buffers(sizes in vec(prop_oneof![0..3000_usize, 30_000..70_000_usize], 0..40)) {
             let mut payload = Payload::default();
-            let mut whole = Vec::new();
+            let mut expected = Vec::new();
             for (number, size) in sizes.iter().enumerate() {
-                let piece = vec![number as u8; *size];
-                whole.extend_from_slice(&piece);
-                payload.push(piece.into());
+                let buffer = vec![number as u8; *size];
+                expected.extend_from_slice(&buffer);
+                payload.push(buffer.into());
             }
-            prop_assert_eq!(payload.len(), whole.len());
-            prop_assert_eq!(payload.slices().collect::<Vec<_>>().concat(), &whole[..]);
-            let pieces = payload.clone().into_pieces();
-            prop_assert!(pieces.len() <= 2 * (whole.len() / UNCOPIED_MIN) + 1);
-            prop_assert!(pieces.iter().all(|piece| !piece.is_empty()));
-            prop_assert_eq!(pieces.concat(), &whole[..]);
-            prop_assert_eq!(payload.into_bytes(), whole);
+            prop_assert_eq!(payload.len(), expected.len());
+            prop_assert_eq!(payload.slices().collect::<Vec<_>>().concat(), &expected[..]);
+            let buffers = payload.clone().into_buffers();
+            prop_assert!(buffers.len() <= 2 * (expected.len() / ZERO_COPY_MIN) + 1);
+            prop_assert!(buffers.iter().all(|buffer| !buffer.is_empty()));
+            prop_assert_eq!(buffers.concat(), &expected[..]);
+            prop_assert_eq!(payload.into_bytes(), expected);
         }
     }
 }

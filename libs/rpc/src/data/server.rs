@@ -20,20 +20,20 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::io::{Io, IoError, Outbox, decode_hello};
+use super::io::{FramedSocket, IoError, Outbox, decode_hello};
 use super::local;
-use super::memory::{Memory, Slot, encode_place};
+use super::memory::{SharedMemory, Slot, encode_slot_ref};
 use crate::VERSION;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 
 /// How long a new connection may take to complete its handshake.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long requests in progress may continue after a shutdown was requested.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cost of each request in addition to its payload, in bytes.
 const REQUEST_COST: usize = 1024;
 /// The maximum number of requests that are read before queued responses are written.
-const FRAMES_IN_A_ROW: usize = 64;
+const FRAMES_PER_POLL_MAX: usize = 64;
 
 /// The configuration of the block transport's server.
 #[derive(Clone, Debug)]
@@ -132,15 +132,15 @@ pub struct Responder {
     cost: usize,
     finished: bool,
     /// The shared memory slots that the client lent, in reverse order.
-    lent: Vec<Slot>,
+    lent_slots: Vec<Slot>,
 }
 
 impl Responder {
     /// Returns a page-aligned 1 MiB buffer of the client's shared memory for the next response's payload, which then
     /// need not be sent over the socket. Returns `None` if no lent slot remains. The client can see everything that is
     /// written to the buffer.
-    pub fn lent(&mut self) -> Option<&mut [u8]> {
-        self.lent.last_mut().map(Slot::as_mut)
+    pub fn shared_buffer(&mut self) -> Option<&mut [u8]> {
+        self.lent_slots.last_mut().map(Slot::as_mut)
     }
 
     /// Sends a response that is not the last. Its payload may be in the buffer from [`Responder::shared_buffer`].
@@ -159,7 +159,7 @@ impl Responder {
     }
 
     /// Sends a result as the last response, without a payload.
-    pub fn answer(self, outcome: Result<Response, Error>) {
+    pub fn finish_with(self, outcome: Result<Response, Error>) {
         match outcome {
             Ok(response) => self.finish(&response, Bytes::new()),
             Err(error) => self.fail(error),
@@ -170,20 +170,20 @@ impl Responder {
         let (payload, shared) = match payload {
             Placed::Own(bytes) => (bytes, false),
             Placed::Given(length) => {
-                let slot = self.lent.pop().expect("a payload in shared memory requires a lent slot");
-                (encode_place(slot.number(), length), true)
+                let slot = self.lent_slots.pop().expect("a payload in shared memory requires a lent slot");
+                (encode_slot_ref(slot.number(), length), true)
             }
         };
         if last {
             // ORDER: release the slots first, because the client may lend them again as soon as it has this response.
-            self.lent.clear();
+            self.lent_slots.clear();
         }
         let encode = if shared { encode_shared_head } else { encode_head };
         let (head, payload, last) = match encode(Kind::Response, last, self.call, response, payload.len()) {
             Ok(head) => (head, payload, last),
             Err(error) => {
-                let refusal = Response { error: Some(Error::internal(error.to_string()).into()), op: None };
-                let head = encode_head(Kind::Response, true, self.call, &refusal, 0)
+                let error_response = Response { error: Some(Error::internal(error.to_string()).into()), op: None };
+                let head = encode_head(Kind::Response, true, self.call, &error_response, 0)
                     .expect("a one-line error fits in a frame");
                 (head, Bytes::new(), true)
             }
@@ -197,20 +197,20 @@ impl Responder {
         let _sent = self.outbox.push(head, payload, |state| {
             if last {
                 state.outstanding -= 1;
-                state.handling -= cost;
+                state.handling_bytes -= cost;
             }
         });
     }
 
     /// Returns whether the connection's write queue is within its limit.
-    pub fn has_room(&self) -> bool {
-        self.outbox.has_room()
+    pub fn has_capacity(&self) -> bool {
+        self.outbox.has_capacity()
     }
 
     /// Waits until [`Responder::has_capacity`] is true or the connection is closed. Call this between the chunks of a
     /// long response.
-    pub async fn room(&self) {
-        self.outbox.wait_for_room().await;
+    pub async fn wait_for_capacity(&self) {
+        self.outbox.wait_for_capacity().await;
     }
 
     /// Returns whether the connection is closed, in which case work on the response can stop.
@@ -232,7 +232,7 @@ impl Drop for Responder {
 struct Session<C> {
     peer: PeerInfo,
     /// The memory shared with the client, if it is on this host.
-    memory: Option<Arc<Memory>>,
+    memory: Option<Arc<SharedMemory>>,
     /// The handler's state, which is created on the first request. Many local clients connect over TCP only to learn
     /// the Unix socket's name, and never send a request.
     state: Option<C>,
@@ -244,11 +244,11 @@ struct Server<H> {
     /// The Unix socket that is advertised to clients on this host, if there is one.
     local: Option<LocalSocket>,
     shutdown: CancellationToken,
-    next: AtomicU64,
-    open: Gauge,
+    next_connection_id: AtomicU64,
+    open_connections: Gauge,
     requests: Counter,
     refused: Counter,
-    refusal_lines: RateLimit,
+    rejection_warnings: RateLimit,
 }
 
 /// Serves connections until `shutdown` is cancelled, then lets the requests in progress finish and returns when all
@@ -259,7 +259,7 @@ pub async fn serve<H: DataHandler>(
     handler: Arc<H>,
     shutdown: CancellationToken,
 ) {
-    let (doorstep, local) = match config.local.then(local::listen).transpose() {
+    let (unix_listener, local) = match config.local.then(local::listen).transpose() {
         Ok(listening) => listening.unzip(),
         Err(error) => {
             tracing::warn!(%error, "failed to listen on a Unix socket; clients on this host will use TCP");
@@ -271,31 +271,31 @@ pub async fn serve<H: DataHandler>(
         handler,
         local,
         shutdown: shutdown.clone(),
-        next: AtomicU64::new(1),
-        open: metrics::gauge!("ozone_rpc_data_connections_open"),
+        next_connection_id: AtomicU64::new(1),
+        open_connections: metrics::gauge!("ozone_rpc_data_connections_open"),
         requests: metrics::counter!("ozone_rpc_data_requests_total"),
         refused: metrics::counter!("ozone_rpc_data_connections_refused_total"),
-        refusal_lines: RateLimit::every_ms(10_000),
+        rejection_warnings: RateLimit::every_ms(10_000),
     });
     let connections = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
-            accepted = accept(&listener, doorstep.as_ref()) => accepted,
+            accepted = accept(&listener, unix_listener.as_ref()) => accepted,
             () = shutdown.cancelled() => break,
         };
         match accepted {
             Ok(socket) if connections.len() < server.config.connections_max => {
                 let server = server.clone();
                 match socket {
-                    Accepted::Network(socket, address) => connections.spawn(server.from_network(socket, address)),
-                    Accepted::Local(socket) => connections.spawn(server.from_host(socket)),
+                    Accepted::Network(socket, address) => connections.spawn(server.serve_tcp(socket, address)),
+                    Accepted::Local(socket) => connections.spawn(server.serve_local(socket)),
                 };
             }
             Ok(_) => {
                 server.refused.increment(1);
-                if let Some(held_back) = server.refusal_lines.pass() {
+                if let Some(suppressed) = server.rejection_warnings.pass() {
                     let limit = server.config.connections_max;
-                    tracing::warn!(limit, held_back, "closed a new data connection: too many are open");
+                    tracing::warn!(limit, suppressed, "closed a new data connection: too many are open");
                 }
             }
             Err(error) => {
@@ -305,7 +305,7 @@ pub async fn serve<H: DataHandler>(
             }
         }
     }
-    drop((listener, doorstep));
+    drop((listener, unix_listener));
     connections.close();
     connections.wait().await;
 }
@@ -317,7 +317,7 @@ enum Accepted {
 
 /// Accepts the next TCP or Unix socket connection. cancel-safe.
 async fn accept(network: &TcpListener, local: Option<&UnixListener>) -> std::io::Result<Accepted> {
-    let from_host = async {
+    let accept_local = async {
         match local {
             Some(listener) => listener.accept().await,
             None => std::future::pending().await,
@@ -325,91 +325,91 @@ async fn accept(network: &TcpListener, local: Option<&UnixListener>) -> std::io:
     };
     tokio::select! {
         accepted = network.accept() => accepted.map(|(socket, address)| Accepted::Network(socket, address)),
-        accepted = from_host => accepted.map(|(socket, _)| Accepted::Local(socket)),
+        accepted = accept_local => accepted.map(|(socket, _)| Accepted::Local(socket)),
     }
 }
 
 impl<H: DataHandler> Server<H> {
-    async fn from_network(self: Arc<Self>, socket: TcpStream, address: SocketAddr) {
+    async fn serve_tcp(self: Arc<Self>, socket: TcpStream, address: SocketAddr) {
         if let Err(error) = crate::socket::tune(&socket) {
             tracing::debug!(peer = %address, error = %error, "failed to set the socket options");
         }
-        self.connection(socket, Origin::Network(address), None).await;
+        self.serve_connection(socket, Origin::Network(address), None).await;
     }
 
-    async fn from_host(self: Arc<Self>, socket: UnixStream) {
+    async fn serve_local(self: Arc<Self>, socket: UnixStream) {
         // If the peer's user is unknown, use an ID that belongs to no user.
         let origin = Origin::Local { uid: socket.peer_cred().map_or(u32::MAX, |peer| peer.uid()) };
-        let handed_over = async { local::accept(&socket).await.map_err(IoError::from) };
-        if let Some(memory) = self.first(origin, handed_over).await {
-            self.connection(socket, origin, memory).await;
+        let preamble = async { local::accept(&socket).await.map_err(IoError::from) };
+        if let Some(memory) = self.handshake_step(origin, preamble).await {
+            self.serve_connection(socket, origin, memory).await;
         }
     }
 
     /// Runs one step of the handshake with a timeout. Returns `None` if the step fails or the server shuts down, in
     /// which case the connection must be closed.
-    async fn first<T>(&self, origin: Origin, begin: impl Future<Output = Result<T, IoError>>) -> Option<T> {
+    async fn handshake_step<T>(&self, origin: Origin, step: impl Future<Output = Result<T, IoError>>) -> Option<T> {
         let error = tokio::select! {
-            begun = tokio::time::timeout(HELLO_TIMEOUT, begin) => match begun {
-                Ok(Ok(begun)) => return Some(begun),
+            result = tokio::time::timeout(HANDSHAKE_TIMEOUT, step) => match result {
+                Ok(Ok(value)) => return Some(value),
                 Ok(Err(error)) => error,
                 Err(_) => IoError::Protocol("handshake timeout".to_owned()),
             },
             () = self.shutdown.cancelled() => return None,
         };
         self.refused.increment(1);
-        if let Some(held_back) = self.refusal_lines.pass() {
-            tracing::warn!(peer = %origin, %error, held_back, "connection refused: the handshake failed");
+        if let Some(suppressed) = self.rejection_warnings.pass() {
+            tracing::warn!(peer = %origin, %error, suppressed, "connection refused: the handshake failed");
         }
         None
     }
 
-    async fn connection<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn serve_connection<S: AsyncRead + AsyncWrite + Unpin>(
         self: Arc<Self>,
         socket: S,
         origin: Origin,
-        memory: Option<Arc<Memory>>,
+        memory: Option<Arc<SharedMemory>>,
     ) {
-        let mut io = Io::new(socket);
+        let mut io = FramedSocket::new(socket);
         let outbox = Arc::new(Outbox::new(self.config.queued_bytes_max));
-        let Some(client) = self.first(origin, self.greet(&mut io, &outbox)).await else { return };
-        let peer = PeerInfo { connection: self.next.fetch_add(1, Ordering::Relaxed), client, origin };
-        self.open.increment(1.0);
+        let Some(client) = self.handshake_step(origin, self.handshake(&mut io, &outbox)).await else { return };
+        let peer = PeerInfo { connection: self.next_connection_id.fetch_add(1, Ordering::Relaxed), client, origin };
+        self.open_connections.increment(1.0);
         let mut session = Session { peer, memory, state: None };
-        let ended = self.run(&mut io, &outbox, &mut session).await;
+        let result = self.run(&mut io, &outbox, &mut session).await;
         outbox.close();
         if let Some(state) = session.state {
             self.handler.close(state);
         }
-        self.open.decrement(1.0);
-        if let Err(error) = ended {
+        self.open_connections.decrement(1.0);
+        if let Err(error) = result {
             tracing::debug!(peer = %origin, client = %client, error = %error, "connection ended");
         }
     }
 
     /// Verifies the client's `Hello` and responds to it. A rejected client is sent the error before this returns it.
-    async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+    async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        io: &mut Io<S>,
+        io: &mut FramedSocket<S>,
         outbox: &Outbox,
     ) -> Result<ClientId, IoError> {
         let hello = decode_hello(&io.read_frame().await?)?;
-        let checked = self.check(&hello);
+        let checked = self.verify_client_hello(&hello);
         let head = match &checked {
             Ok(_) => {
-                let answer = Hello {
+                let server_hello = Hello {
                     cluster: Bytes::copy_from_slice(self.config.cluster.as_bytes()),
                     client: hello.client.clone(),
                     datanode: Bytes::copy_from_slice(self.config.datanode.as_bytes()),
                     version: VERSION.to_owned(),
                     host: Bytes::new(),
-                    local: self.local.clone().filter(|_| !hello.host.is_empty() && hello.host == local::host()),
+                    local: self.local.clone().filter(|_| !hello.host.is_empty() && hello.host == local::host_id()),
                 };
-                encode_head(Kind::Hello, true, 0, &answer, 0)?
+                encode_head(Kind::Hello, true, 0, &server_hello, 0)?
             }
             Err(error) => {
-                let refusal = Response { error: Some(error.clone().into()), op: None };
-                encode_head(Kind::Response, true, 0, &refusal, 0)?
+                let error_response = Response { error: Some(error.clone().into()), op: None };
+                encode_head(Kind::Response, true, 0, &error_response, 0)?
             }
         };
         outbox.push(head, Bytes::new(), |_| {});
@@ -417,7 +417,7 @@ impl<H: DataHandler> Server<H> {
         checked.map_err(|error| IoError::Protocol(error.to_string()))
     }
 
-    fn check(&self, hello: &Hello) -> Result<ClientId, Error> {
+    fn verify_client_hello(&self, hello: &Hello) -> Result<ClientId, Error> {
         let cluster = ozone_proto::convert::cluster_id(&hello.cluster)?;
         if let Some(theirs) = cluster
             && theirs != self.config.cluster
@@ -430,11 +430,11 @@ impl<H: DataHandler> Server<H> {
                 ),
             ));
         }
-        let meant = DatanodeId::from_slice(&hello.datanode)?;
-        if meant != self.config.datanode {
+        let expected = DatanodeId::from_slice(&hello.datanode)?;
+        if expected != self.config.datanode {
             return Err(Error::new(
                 ErrorCode::Unavailable,
-                format!("this is datanode {}, but the client expects datanode {meant}", self.config.datanode),
+                format!("this is datanode {}, but the client expects datanode {expected}", self.config.datanode),
             ));
         }
         ClientId::from_slice(&hello.client)
@@ -442,7 +442,7 @@ impl<H: DataHandler> Server<H> {
 
     async fn run<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        io: &mut Io<S>,
+        io: &mut FramedSocket<S>,
         outbox: &Arc<Outbox>,
         session: &mut Session<H::Connection>,
     ) -> Result<(), IoError> {
@@ -454,17 +454,17 @@ impl<H: DataHandler> Server<H> {
             if drain.is_none() && stopping.as_mut().poll(cx).is_ready() {
                 drain = Some(Box::pin(tokio::time::sleep(DRAIN_TIMEOUT)));
             }
-            let mut reads = if drain.is_some() { Reads::Stopped } else { Reads::Go };
-            let mut taken = 0;
-            while reads == Reads::Go {
-                if taken == FRAMES_IN_A_ROW {
+            let mut read_state = if drain.is_some() { ReadState::Stopped } else { ReadState::Active };
+            let mut frames_read = 0;
+            while read_state == ReadState::Active {
+                if frames_read == FRAMES_PER_POLL_MAX {
                     cx.waker().wake_by_ref();
                     break;
                 }
-                taken += 1;
-                if outbox.change(|state| state.handling) >= self.config.handling_bytes_max {
+                frames_read += 1;
+                if outbox.update(|state| state.handling_bytes) >= self.config.handling_bytes_max {
                     // A response wakes this task, which then checks the limit again.
-                    reads = Reads::Full;
+                    read_state = ReadState::Paused;
                     break;
                 }
                 if session.state.as_ref().is_some_and(|state| self.handler.poll_ready(state, cx).is_pending()) {
@@ -474,7 +474,7 @@ impl<H: DataHandler> Server<H> {
                 match io.poll_frame(cx) {
                     Poll::Ready(Ok(frame)) => {
                         was_used = true;
-                        self.take(frame, outbox, session)?;
+                        self.dispatch(frame, outbox, session)?;
                     }
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                     Poll::Pending => break,
@@ -485,7 +485,9 @@ impl<H: DataHandler> Server<H> {
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => false,
             };
-            if reads == Reads::Full && outbox.change(|state| state.handling) < self.config.handling_bytes_max {
+            if read_state == ReadState::Paused
+                && outbox.update(|state| state.handling_bytes) < self.config.handling_bytes_max
+            {
                 // A response was sent between the two checks, before the waker was registered.
                 cx.waker().wake_by_ref();
             }
@@ -497,7 +499,7 @@ impl<H: DataHandler> Server<H> {
                 idle_check.as_mut().reset(tokio::time::Instant::now() + self.config.idle_timeout);
             }
             if let Some(drain) = &mut drain {
-                let idle = flushed && outbox.change(|state| state.outstanding) == 0;
+                let idle = flushed && outbox.update(|state| state.outstanding) == 0;
                 if idle || drain.as_mut().poll(cx).is_ready() {
                     return Poll::Ready(Ok(()));
                 }
@@ -507,7 +509,7 @@ impl<H: DataHandler> Server<H> {
         .await
     }
 
-    fn take(
+    fn dispatch(
         &self,
         mut frame: Frame,
         outbox: &Arc<Outbox>,
@@ -519,17 +521,17 @@ impl<H: DataHandler> Server<H> {
         self.requests.increment(1);
         let request = Request::decode(frame.header)
             .map_err(|error| IoError::Protocol(format!("failed to decode a request: {error}")))?;
-        let lent = if frame.shared {
-            borrow(session.memory.as_ref(), &std::mem::take(&mut frame.payload))?
+        let lent_slots = if frame.shared {
+            take_lent_slots(session.memory.as_ref(), &std::mem::take(&mut frame.payload))?
         } else {
             Vec::new()
         };
         let cost = frame.payload.len() + REQUEST_COST;
-        outbox.change(|state| {
+        outbox.update(|state| {
             state.outstanding += 1;
-            state.handling += cost;
+            state.handling_bytes += cost;
         });
-        let reply = Responder { outbox: outbox.clone(), call: frame.call, cost, finished: false, lent };
+        let reply = Responder { outbox: outbox.clone(), call: frame.call, cost, finished: false, lent_slots };
         let state = session.state.get_or_insert_with(|| self.handler.open(session.peer.clone()));
         self.handler.handle(state, request, frame.payload, reply);
         Ok(())
@@ -537,16 +539,16 @@ impl<H: DataHandler> Server<H> {
 }
 
 /// Takes the slots that a request lends, in reverse order.
-fn borrow(memory: Option<&Arc<Memory>>, numbers: &[u8]) -> Result<Vec<Slot>, IoError> {
+fn take_lent_slots(memory: Option<&Arc<SharedMemory>>, numbers: &[u8]) -> Result<Vec<Slot>, IoError> {
     let slots = memory.and_then(|memory| numbers.iter().rev().map(|number| memory.take(*number)).collect());
     slots.ok_or_else(|| IoError::Protocol(format!("the shared memory slots {numbers:?} are invalid or in use")))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Reads {
-    Go,
+enum ReadState {
+    Active,
     /// Reading is paused because too many bytes are being handled.
-    Full,
+    Paused,
     /// Reading has stopped because the server is shutting down.
     Stopped,
 }

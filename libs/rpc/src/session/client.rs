@@ -29,12 +29,12 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 use super::CALL_BYTES_MAX;
-use super::client_state::{Pending, State};
-use super::hello::{Identity, check_answer, greet};
+use super::client_state::{PendingCall, State};
+use super::hello::{Identity, client_hello, verify_server_hello};
 use crate::{channel, status};
 
 /// The maximum number of consecutive leader hints that are followed without a backoff.
-const HOPS_MAX: usize = 3;
+const REDIRECTS_MAX: usize = 3;
 /// How long the calls of an expired session may wait for their replies before they fail.
 const EXPIRY_GRACE: Duration = Duration::from_secs(1);
 
@@ -92,13 +92,13 @@ struct Shared {
     state: Mutex<State>,
     permits: Semaphore,
     /// Notified when a call is queued while no stream is open.
-    work: Notify,
+    call_queued: Notify,
     /// Notified when the span of outstanding sequence numbers shrinks below its limit.
-    room: Notify,
+    span_available: Notify,
 }
 
 /// The reason why a stream ended. `progress` is set if the server replied to any call before that.
-enum Ended {
+enum StreamEnd {
     /// The member is not the leader. `leader` is the leader's address if the member knows it.
     Redirect { leader: Option<String>, progress: bool },
     /// The stream could not be opened, or failed later.
@@ -109,7 +109,7 @@ enum Ended {
     Expired,
 }
 
-impl Ended {
+impl StreamEnd {
     const fn made_progress(&self) -> bool {
         matches!(
             self,
@@ -147,8 +147,8 @@ impl SessionClient {
             env,
             state: Mutex::new(State::new(client)),
             permits: Semaphore::new(options.calls_max),
-            work: Notify::new(),
-            room: Notify::new(),
+            call_queued: Notify::new(),
+            span_available: Notify::new(),
             options,
         });
         let token = CancellationToken::new();
@@ -201,12 +201,12 @@ impl SessionClient {
 }
 
 /// Removes a call from the state when its caller stops waiting.
-struct Waiting<'a> {
+struct CallGuard<'a> {
     shared: &'a Shared,
     sequence: u64,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.shared.remove(self.sequence);
     }
@@ -230,48 +230,48 @@ impl Shared {
                 }
             },
         };
-        let (sender, mut answer) = oneshot::channel();
-        let mut pending = Pending {
+        let (sender, mut receiver) = oneshot::channel();
+        let mut pending = PendingCall {
             request,
             request_id: options.request_id.clone(),
             user: options.user.clone(),
             deadline: options.deadline,
-            answer: sender,
-            sends: 0,
+            reply_tx: sender,
+            send_count: 0,
         };
-        let waiting = loop {
-            let room = self.room.notified();
-            match self.enter(pending) {
-                Ok(sequence) => break Waiting { shared: self, sequence },
-                Err(back) => pending = back,
+        let guard = loop {
+            let span_available = self.span_available.notified();
+            match self.enqueue(pending) {
+                Ok(sequence) => break CallGuard { shared: self, sequence },
+                Err(returned) => pending = returned,
             }
-            if timeout_at(options.deadline, room).await.is_err() {
+            if timeout_at(options.deadline, span_available).await.is_err() {
                 return Err(Error::new(
                     ErrorCode::Overloaded,
                     format!("{}: too many calls were started since the oldest outstanding call", self.service),
                 ));
             }
         };
-        match timeout_at(options.deadline, &mut answer).await {
+        match timeout_at(options.deadline, &mut receiver).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(Error::new(ErrorCode::ShuttingDown, format!("{}: the session was closed", self.service))),
-            Err(_) => Err(self.late(waiting.sequence, started)),
+            Err(_) => Err(self.on_timeout(guard.sequence, started)),
         }
     }
 
     /// Queues a call, or returns it if the span of outstanding sequence numbers is at its limit.
-    fn enter(&self, pending: Pending) -> Result<u64, Pending> {
-        let (sequence, writer) = {
+    fn enqueue(&self, pending: PendingCall) -> Result<u64, PendingCall> {
+        let (sequence, stream_waker) = {
             let mut state = self.state.lock();
             if state.span() >= self.span_max() {
                 return Err(pending);
             }
             let sequence = state.push(pending);
-            (sequence, if state.open { Some(state.writer.take()) } else { None })
+            (sequence, if state.open { Some(state.stream_waker.take()) } else { None })
         };
-        match writer {
-            Some(writer) => writer.into_iter().for_each(|waker| waker.wake()),
-            None => self.work.notify_one(),
+        match stream_waker {
+            Some(stream_waker) => stream_waker.into_iter().for_each(|waker| waker.wake()),
+            None => self.call_queued.notify_one(),
         }
         Ok(sequence)
     }
@@ -282,24 +282,24 @@ impl Shared {
         (self.options.calls_max * 4).min(SESSION_SPAN_MAX)
     }
 
-    fn remove(&self, sequence: u64) -> Option<Pending> {
+    fn remove(&self, sequence: u64) -> Option<PendingCall> {
         let mut state = self.state.lock();
-        let before = state.span();
+        let span_before = state.span();
         let pending = state.remove(sequence);
-        let freed = before >= self.span_max() && state.span() < before;
+        let freed = span_before >= self.span_max() && state.span() < span_before;
         drop(state);
         if freed {
-            self.room.notify_waiters();
+            self.span_available.notify_waiters();
         }
         pending
     }
 
-    fn late(&self, sequence: u64, started: Instant) -> Error {
-        let sent = self.remove(sequence).is_none_or(|pending| pending.sends > 0);
-        let last =
+    fn on_timeout(&self, sequence: u64, started: Instant) -> Error {
+        let sent = self.remove(sequence).is_none_or(|pending| pending.send_count > 0);
+        let last_failure =
             self.state.lock().last_error.as_ref().map(|error| format!("; last failure: {error}")).unwrap_or_default();
         let message = format!(
-            "{} at {}: timeout after {:.1} s{last}",
+            "{} at {}: timeout after {:.1} s{last_failure}",
             self.service,
             self.addresses.join(", "),
             started.elapsed().as_secs_f64(),
@@ -315,44 +315,44 @@ impl Shared {
     async fn drive(self: Arc<Self>) {
         // The index of the address to try if there is no leader hint. Hints do not advance it, so every member is tried
         // eventually even if the hints are wrong.
-        let mut next = 0;
+        let mut next_index = 0;
         let mut hint: Option<String> = None;
-        let (mut hops, mut failures, mut refusals) = (0, 0_usize, 0_usize);
+        let (mut redirects, mut failures, mut rejections) = (0, 0_usize, 0_usize);
         // The members that were unreachable in the current round.
-        let mut gone: Vec<String> = Vec::new();
+        let mut unreachable: Vec<String> = Vec::new();
         // When the current outage began.
-        let mut outage: Option<Instant> = None;
+        let mut outage_start: Option<Instant> = None;
         loop {
             self.wait_for_work().await;
-            let address = hint.take().unwrap_or_else(|| self.addresses[next % self.addresses.len()].clone());
-            let ended = self.run_stream(&address, failures / self.addresses.len()).await;
+            let address = hint.take().unwrap_or_else(|| self.addresses[next_index % self.addresses.len()].clone());
+            let stream_end = self.run_stream(&address, failures / self.addresses.len()).await;
             self.end_stream();
-            if ended.made_progress() {
-                (hops, failures, outage) = (0, 0, None);
-                gone.clear();
-                next = self.addresses.iter().position(|known| *known == address).unwrap_or(next);
+            if stream_end.made_progress() {
+                (redirects, failures, outage_start) = (0, 0, None);
+                unreachable.clear();
+                next_index = self.addresses.iter().position(|configured| *configured == address).unwrap_or(next_index);
             }
-            match ended {
-                Ended::Redirect { leader: Some(leader), .. }
-                    if leader != address && hops < HOPS_MAX && !gone.contains(&leader) =>
+            match stream_end {
+                StreamEnd::Redirect { leader: Some(leader), .. }
+                    if leader != address && redirects < REDIRECTS_MAX && !unreachable.contains(&leader) =>
                 {
                     tracing::debug!(service = self.service, from = address, leader, "following the leader");
                     hint = Some(leader);
-                    hops += 1;
+                    redirects += 1;
                     continue;
                 }
-                Ended::Redirect { .. } => {
+                StreamEnd::Redirect { .. } => {
                     let error = Error::new(ErrorCode::NotLeader, format!("{address} is not the leader"));
                     self.state.lock().last_error = Some(error);
-                    refusals = 0;
+                    rejections = 0;
                 }
-                Ended::Failed { error, progress } => {
+                StreamEnd::Failed { error, progress } => {
                     tracing::debug!(service = self.service, address, error = %error, "session stream failed");
-                    refusals = if error.retry == RetryClass::Never { refusals + 1 } else { 0 };
-                    if refusals >= self.addresses.len() {
+                    rejections = if error.retry == RetryClass::Never { rejections + 1 } else { 0 };
+                    if rejections >= self.addresses.len() {
                         // Every member has rejected this client permanently, so fail the calls without waiting for
                         // their deadlines.
-                        refusals = 0;
+                        rejections = 0;
                         self.fail_all(&error);
                     }
                     self.state.lock().last_error = Some(error);
@@ -361,36 +361,36 @@ impl Shared {
                     }
                     // Try the other members first, because a stream to the leader usually fails because the leader has
                     // died.
-                    gone.push(address);
+                    unreachable.push(address);
                 }
-                Ended::Closed { .. } => {
+                StreamEnd::Closed { .. } => {
                     let error = Error::new(ErrorCode::Unavailable, format!("{address} closed the session"));
                     self.state.lock().last_error = Some(error);
-                    refusals = 0;
-                    gone.push(address);
+                    rejections = 0;
+                    unreachable.push(address);
                 }
-                Ended::Expired => {
-                    (hops, failures, refusals) = (0, 0, 0);
+                StreamEnd::Expired => {
+                    (redirects, failures, rejections) = (0, 0, 0);
                     self.renew();
                     // Back off, to avoid a tight loop with a server that rejects new sessions too.
-                    tokio::time::sleep(self.pause(Duration::ZERO)).await;
+                    tokio::time::sleep(self.backoff(Duration::ZERO)).await;
                     continue;
                 }
             }
-            hops = 0;
-            next += 1;
+            redirects = 0;
+            next_index += 1;
             failures += 1;
-            let outage = *outage.get_or_insert_with(Instant::now);
+            let outage_start = *outage_start.get_or_insert_with(Instant::now);
             if failures % self.addresses.len() == 0 {
-                gone.clear();
-                tokio::time::sleep(self.pause(outage.elapsed())).await;
+                unreachable.clear();
+                tokio::time::sleep(self.backoff(outage_start.elapsed())).await;
             }
         }
     }
 
     async fn wait_for_work(&self) {
         loop {
-            let work = self.work.notified();
+            let work = self.call_queued.notified();
             if !self.state.lock().is_idle() {
                 return;
             }
@@ -401,50 +401,50 @@ impl Shared {
     /// Returns the backoff after all members have been failing for `outage`. It is proportional to the outage, so that
     /// a recovery is noticed quickly relative to the downtime without many clients overloading the service. Half of the
     /// backoff is random jitter.
-    fn pause(&self, outage: Duration) -> Duration {
-        let pause = (outage / 3).min(self.options.backoff_max).max(self.options.backoff_min);
-        let half = pause / 2;
+    fn backoff(&self, outage: Duration) -> Duration {
+        let backoff = (outage / 3).min(self.options.backoff_max).max(self.options.backoff_min);
+        let half = backoff / 2;
         half + Duration::from_micros(self.env.rng.below(half.as_micros() as u64 + 1))
     }
 
     /// Returns the connect timeout after `rounds` rounds in which all members failed.
-    fn patience(&self, rounds: usize) -> Duration {
+    fn connect_timeout(&self, rounds: usize) -> Duration {
         match self.addresses.len() {
             1 => self.options.connect_timeout,
             _ => self.options.connect_timeout / (4 >> rounds.min(2)),
         }
     }
 
-    async fn run_stream(self: &Arc<Self>, address: &str, rounds: usize) -> Ended {
-        let failed = |error: Error| Ended::Failed { error, progress: false };
-        let patience = self.patience(rounds);
+    async fn run_stream(self: &Arc<Self>, address: &str, rounds: usize) -> StreamEnd {
+        let failed = |error: Error| StreamEnd::Failed { error, progress: false };
+        let timeout = self.connect_timeout(rounds);
         let with_server = |error: Error| error.context(format_args!("{} at {address}", self.service));
         let opening = async {
             // Errors of the connection attempt already name the address.
             let channel = match self.addresses.len() {
-                1 => channel::connect(address, patience).await?,
-                _ => channel::connect_member(address, patience).await?,
+                1 => channel::connect(address, timeout).await?,
+                _ => channel::connect_member(address, timeout).await?,
             };
             self.open(channel).await.map_err(with_server)
         };
-        let connected = match tokio::time::timeout(patience, opening).await {
+        let connected = match tokio::time::timeout(timeout, opening).await {
             Ok(connected) => connected,
             Err(_) => Err(with_server(Error::new(ErrorCode::Unavailable, "connection or handshake timeout"))),
         };
         let mut inbound = match connected {
             Ok(inbound) => inbound,
             Err(error) if error.code == ErrorCode::NotLeader => {
-                return Ended::Redirect { leader: error.leader, progress: false };
+                return StreamEnd::Redirect { leader: error.leader, progress: false };
             }
             Err(error) => return failed(error),
         };
-        let writer = {
+        let stream_waker = {
             let mut state = self.state.lock();
             state.requeue_all();
             state.open = true;
-            state.writer.take()
+            state.stream_waker.take()
         };
-        writer.into_iter().for_each(|waker| waker.wake());
+        stream_waker.into_iter().for_each(|waker| waker.wake());
         self.read_replies(&mut inbound, address).await
     }
 
@@ -454,7 +454,7 @@ impl Shared {
             state.stream += 1;
             (state.client, state.stream)
         };
-        let hello = greet(&self.identity, client, self.service, &self.env);
+        let hello = client_hello(&self.identity, client, self.service, &self.env);
         let calls = CallStream { shared: self.clone(), number, hello: Some(hello.clone()) };
         let mut inbound = SessionsClient::new(channel)
             .max_decoding_message_size(RPC_MESSAGE_MAX)
@@ -465,15 +465,15 @@ impl Shared {
             .into_inner();
         let first = inbound.message().await.map_err(|status| status::from_status(&status))?;
         match first {
-            Some(ReplyBatch { hello: Some(answer), .. }) => {
-                check_answer(&hello, &answer, &self.identity, client, self.service, &self.env)?;
+            Some(ReplyBatch { hello: Some(server_hello), .. }) => {
+                verify_server_hello(&hello, &server_hello, &self.identity, client, self.service, &self.env)?;
                 Ok(inbound)
             }
             _ => Err(Error::new(ErrorCode::Unavailable, "the server sent no handshake response")),
         }
     }
 
-    async fn read_replies(self: &Arc<Self>, inbound: &mut Streaming<ReplyBatch>, address: &str) -> Ended {
+    async fn read_replies(self: &Arc<Self>, inbound: &mut Streaming<ReplyBatch>, address: &str) -> StreamEnd {
         let mut progress = false;
         let mut expired_until: Option<Instant> = None;
         loop {
@@ -481,40 +481,40 @@ impl Shared {
                 None => inbound.message().await,
                 Some(until) => match timeout_at(until, inbound.message()).await {
                     Ok(message) => message,
-                    Err(_) => return Ended::Expired,
+                    Err(_) => return StreamEnd::Expired,
                 },
             };
             let batch = match message {
                 Ok(Some(batch)) => batch,
-                Ok(None) => return Ended::Closed { progress },
+                Ok(None) => return StreamEnd::Closed { progress },
                 Err(status) => {
                     let error = status::from_status(&status).context(format_args!("{} at {address}", self.service));
-                    return Ended::Failed { error, progress };
+                    return StreamEnd::Failed { error, progress };
                 }
             };
             match self.dispatch(batch, &mut progress) {
-                Dispatched::All => {}
-                Dispatched::Redirect(leader) => return Ended::Redirect { leader, progress },
-                Dispatched::Stopping => return Ended::Closed { progress },
-                Dispatched::Expired => {
+                DispatchOutcome::Continue => {}
+                DispatchOutcome::Redirect(leader) => return StreamEnd::Redirect { leader, progress },
+                DispatchOutcome::Stopping => return StreamEnd::Closed { progress },
+                DispatchOutcome::Expired => {
                     self.state.lock().open = false;
                     expired_until = expired_until.or_else(|| Some(Instant::now() + EXPIRY_GRACE));
                 }
             }
             if expired_until.is_some() && !self.state.lock().any_sent() {
-                return Ended::Expired;
+                return StreamEnd::Expired;
             }
         }
     }
 
     /// Delivers replies to their callers. A call stays outstanding if it must be sent to another member or retried.
-    fn dispatch(self: &Arc<Self>, batch: ReplyBatch, progress: &mut bool) -> Dispatched {
-        let mut answered = Vec::with_capacity(batch.replies.len());
-        let mut again = Vec::new();
-        let mut result = Dispatched::All;
+    fn dispatch(self: &Arc<Self>, batch: ReplyBatch, progress: &mut bool) -> DispatchOutcome {
+        let mut completed = Vec::with_capacity(batch.replies.len());
+        let mut retries = Vec::new();
+        let mut result = DispatchOutcome::Continue;
         let freed = {
             let mut state = self.state.lock();
-            let before = state.span();
+            let span_before = state.span();
             for reply in batch.replies {
                 let outcome = match reply.outcome {
                     Some(reply::Outcome::Response(response)) => Ok(response),
@@ -522,28 +522,30 @@ impl Shared {
                     None => Err(Error::internal(format!("{}: received a reply without an outcome", self.service))),
                 };
                 match outcome {
-                    Err(error) if error.code == ErrorCode::NotLeader => result = Dispatched::Redirect(error.leader),
+                    Err(error) if error.code == ErrorCode::NotLeader => {
+                        result = DispatchOutcome::Redirect(error.leader)
+                    }
                     Err(error) if error.code == ErrorCode::ShuttingDown => {
-                        if matches!(result, Dispatched::All) {
-                            result = Dispatched::Stopping;
+                        if matches!(result, DispatchOutcome::Continue) {
+                            result = DispatchOutcome::Stopping;
                         }
                     }
                     Err(error) if error.code == ErrorCode::SessionExpired || self.is_misdated(state.client, &error) => {
                         if let Some(pending) = state.remove(reply.sequence) {
-                            answered.push((Err(expired(error, &pending)), pending));
+                            completed.push((Err(expiry_error(error, &pending)), pending));
                         }
-                        result = Dispatched::Expired;
+                        result = DispatchOutcome::Expired;
                     }
                     // This attempt had no effect, but an earlier one whose reply was lost may have. Only a retry with
                     // the same sequence number can find out.
-                    Err(error) if error.retry == RetryClass::Same && state.sends(reply.sequence) > 1 => {
+                    Err(error) if error.retry == RetryClass::Same && state.send_count(reply.sequence) > 1 => {
                         *progress = true;
-                        again.push((reply.sequence, state.sends(reply.sequence)));
+                        retries.push((reply.sequence, state.send_count(reply.sequence)));
                     }
                     outcome => {
                         *progress = true;
                         if let Some(pending) = state.remove(reply.sequence) {
-                            answered.push((outcome, pending));
+                            completed.push((outcome, pending));
                         }
                     }
                 }
@@ -551,22 +553,22 @@ impl Shared {
             if *progress {
                 state.last_error = None;
             }
-            before >= self.span_max() && state.span() < before
+            span_before >= self.span_max() && state.span() < span_before
         };
-        for (outcome, pending) in answered {
+        for (outcome, pending) in completed {
             // A send fails only if the caller has stopped waiting.
-            let _gone = pending.answer.send(outcome);
+            let _ignored = pending.reply_tx.send(outcome);
         }
-        for (sequence, sends) in again {
-            let (shared, pause) = (self.clone(), self.pause(self.options.backoff_min * 3 * sends));
+        for (sequence, send_count) in retries {
+            let (shared, backoff) = (self.clone(), self.backoff(self.options.backoff_min * 3 * send_count));
             tokio::spawn(async move {
-                tokio::time::sleep(pause).await;
-                let writer = shared.state.lock().send_again(sequence);
-                writer.into_iter().for_each(|waker| waker.wake());
+                tokio::time::sleep(backoff).await;
+                let stream_waker = shared.state.lock().requeue(sequence);
+                stream_waker.into_iter().for_each(|waker| waker.wake());
             });
         }
         if freed {
-            self.room.notify_waiters();
+            self.span_available.notify_waiters();
         }
         result
     }
@@ -579,43 +581,43 @@ impl Shared {
 
     /// Ends the current stream. Calls queued from now on wait for the next stream.
     fn end_stream(&self) {
-        let writer = {
+        let stream_waker = {
             let mut state = self.state.lock();
             state.open = false;
             state.stream += 1;
-            state.writer.take()
+            state.stream_waker.take()
         };
-        writer.into_iter().for_each(|waker| waker.wake());
+        stream_waker.into_iter().for_each(|waker| waker.wake());
     }
 
     fn renew(&self) {
         let client = ClientId::fresh(self.env.clock.now_ms(), &*self.env.rng);
-        let given_up = self.state.lock().renew(client);
+        let abandoned = self.state.lock().renew(client);
         tracing::info!(service = self.service, %client, "the RPC session expired; starting a new one");
-        for pending in given_up {
-            let error = expired(Error::new(ErrorCode::SessionExpired, "the session expired"), &pending);
-            let error = if pending.sends > 0 { error.with_retry(RetryClass::Unknown) } else { error };
-            let _gone = pending.answer.send(Err(error));
+        for pending in abandoned {
+            let error = expiry_error(Error::new(ErrorCode::SessionExpired, "the session expired"), &pending);
+            let error = if pending.send_count > 0 { error.with_retry(RetryClass::Unknown) } else { error };
+            let _ignored = pending.reply_tx.send(Err(error));
         }
-        self.room.notify_waiters();
+        self.span_available.notify_waiters();
     }
 
     fn fail_all(&self, error: &Error) {
-        let given_up = self.state.lock().drain();
-        for pending in given_up {
-            let _gone = pending.answer.send(Err(error.clone()));
+        let abandoned = self.state.lock().drain();
+        for pending in abandoned {
+            let _ignored = pending.reply_tx.send(Err(error.clone()));
         }
-        self.room.notify_waiters();
+        self.span_available.notify_waiters();
     }
 }
 
 /// Sets the retry class of a session expiry error. The rejected attempt had no effect, but an earlier one may have.
-fn expired(error: Error, pending: &Pending) -> Error {
-    error.with_retry(if pending.sends <= 1 { RetryClass::Same } else { RetryClass::Unknown })
+fn expiry_error(error: Error, pending: &PendingCall) -> Error {
+    error.with_retry(if pending.send_count <= 1 { RetryClass::Same } else { RetryClass::Unknown })
 }
 
-enum Dispatched {
-    All,
+enum DispatchOutcome {
+    Continue,
     Redirect(Option<String>),
     Stopping,
     Expired,
@@ -646,7 +648,7 @@ impl Stream for CallStream {
         {
             return Poll::Ready(Some(batch));
         }
-        state.writer = Some(cx.waker().clone());
+        state.stream_waker = Some(cx.waker().clone());
         Poll::Pending
     }
 }

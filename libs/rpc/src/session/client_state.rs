@@ -17,23 +17,23 @@ use tokio::time::Instant;
 
 use super::BATCH_BYTES;
 
-pub(crate) type Answer = oneshot::Sender<Result<Bytes, Error>>;
+pub(crate) type ReplySender = oneshot::Sender<Result<Bytes, Error>>;
 
 /// A call that has not received its reply.
-pub(crate) struct Pending {
+pub(crate) struct PendingCall {
     pub request: Bytes,
     pub request_id: Arc<str>,
     pub user: Option<Arc<str>>,
     pub deadline: Instant,
-    pub answer: Answer,
+    pub reply_tx: ReplySender,
     /// How many times the call was sent. Once it has been sent, it may have taken effect.
-    pub sends: u32,
+    pub send_count: u32,
 }
 
 pub(crate) struct State {
     pub client: ClientId,
     base: u64,
-    slots: VecDeque<Option<Pending>>,
+    slots: VecDeque<Option<PendingCall>>,
     unsent: VecDeque<u64>,
     count: usize,
     /// The number of the current stream. Older streams end when they are polled.
@@ -41,7 +41,7 @@ pub(crate) struct State {
     /// Whether the stream may carry calls, which requires that both ends have authenticated and the session has not
     /// expired.
     pub open: bool,
-    pub writer: Option<Waker>,
+    pub stream_waker: Option<Waker>,
     pub last_error: Option<Error>,
 }
 
@@ -55,7 +55,7 @@ impl State {
             count: 0,
             stream: 0,
             open: false,
-            writer: None,
+            stream_waker: None,
             last_error: None,
         }
     }
@@ -70,7 +70,7 @@ impl State {
     }
 
     /// Adds a call and returns its sequence number.
-    pub(crate) fn push(&mut self, pending: Pending) -> u64 {
+    pub(crate) fn push(&mut self, pending: PendingCall) -> u64 {
         let sequence = self.base + self.slots.len() as u64;
         self.slots.push_back(Some(pending));
         self.unsent.push_back(sequence);
@@ -78,13 +78,13 @@ impl State {
         sequence
     }
 
-    fn slot(&mut self, sequence: u64) -> Option<&mut Option<Pending>> {
+    fn slot(&mut self, sequence: u64) -> Option<&mut Option<PendingCall>> {
         let index = usize::try_from(sequence.checked_sub(self.base)?).ok()?;
         self.slots.get_mut(index)
     }
 
     /// Removes a call that has received its reply or was abandoned.
-    pub(crate) fn remove(&mut self, sequence: u64) -> Option<Pending> {
+    pub(crate) fn remove(&mut self, sequence: u64) -> Option<PendingCall> {
         let pending = self.slot(sequence)?.take()?;
         self.count -= 1;
         while let Some(None) = self.slots.front() {
@@ -95,18 +95,18 @@ impl State {
     }
 
     /// Returns how many times a call was sent, or 0 if it is no longer outstanding.
-    pub(crate) fn sends(&mut self, sequence: u64) -> u32 {
-        self.slot(sequence).and_then(|slot| slot.as_ref()).map_or(0, |pending| pending.sends)
+    pub(crate) fn send_count(&mut self, sequence: u64) -> u32 {
+        self.slot(sequence).and_then(|slot| slot.as_ref()).map_or(0, |pending| pending.send_count)
     }
 
     /// Queues a call for resending on the current stream, unless it has completed or is already queued. The caller must
     /// wake the returned waker.
-    pub(crate) fn send_again(&mut self, sequence: u64) -> Option<Waker> {
-        if self.sends(sequence) == 0 || self.unsent.contains(&sequence) {
+    pub(crate) fn requeue(&mut self, sequence: u64) -> Option<Waker> {
+        if self.send_count(sequence) == 0 || self.unsent.contains(&sequence) {
             return None;
         }
         self.unsent.push_back(sequence);
-        self.writer.take()
+        self.stream_waker.take()
     }
 
     /// Queues all outstanding calls for resending on a new stream.
@@ -117,7 +117,7 @@ impl State {
     }
 
     /// Removes and returns all outstanding calls.
-    pub(crate) fn drain(&mut self) -> Vec<Pending> {
+    pub(crate) fn drain(&mut self) -> Vec<PendingCall> {
         self.unsent.clear();
         self.count = 0;
         self.base += self.slots.len() as u64;
@@ -126,14 +126,14 @@ impl State {
 
     /// Switches to a new client ID, and removes and returns the outstanding calls. Sequence numbers are not reset, so
     /// that an old caller's guard can never remove a later call.
-    pub(crate) fn renew(&mut self, client: ClientId) -> Vec<Pending> {
+    pub(crate) fn renew(&mut self, client: ClientId) -> Vec<PendingCall> {
         self.client = client;
         self.drain()
     }
 
     /// Returns whether any outstanding call has been sent.
     pub(crate) fn any_sent(&self) -> bool {
-        self.slots.iter().flatten().any(|pending| pending.sends > 0)
+        self.slots.iter().flatten().any(|pending| pending.send_count > 0)
     }
 
     /// Returns the next batch to send, if any call is unsent. The batch exceeds [`BATCH_BYTES`] by at most one call.
@@ -144,12 +144,12 @@ impl State {
             && let Some(sequence) = self.unsent.pop_front()
         {
             let Some(Some(pending)) = self.slot(sequence) else { continue };
-            pending.sends = pending.sends.saturating_add(1);
-            let left = pending.deadline.saturating_duration_since(now).max(Duration::from_millis(1));
+            pending.send_count = pending.send_count.saturating_add(1);
+            let remaining = pending.deadline.saturating_duration_since(now).max(Duration::from_millis(1));
             bytes += pending.request.len() + pending.request_id.len() + 32;
             calls.push(Call {
                 sequence,
-                deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
+                deadline_ms: u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX),
                 request_id: pending.request_id.as_ref().to_owned(),
                 user: pending.user.as_deref().unwrap_or_default().to_owned(),
                 request: pending.request.clone(),
@@ -167,14 +167,14 @@ mod tests {
 
     use super::*;
 
-    fn pending() -> Pending {
-        Pending {
+    fn pending() -> PendingCall {
+        PendingCall {
             request: Bytes::from_static(b"r"),
             request_id: "id".into(),
             user: None,
             deadline: Instant::now() + Duration::from_secs(1),
-            answer: oneshot::channel().0,
-            sends: 0,
+            reply_tx: oneshot::channel().0,
+            send_count: 0,
         }
     }
 
@@ -191,7 +191,7 @@ mod tests {
         /// Compares the state with a set of sequence numbers: no call is lost or sent twice on one stream, and
         /// `lowest_unanswered` is correct.
         #[test]
-        fn behaves_as_a_set_of_sequences(steps in prop::collection::vec(prop_oneof![
+        fn matches_reference_model(steps in prop::collection::vec(prop_oneof![
             4 => Just(Step::Push), 3 => (1..40_u64).prop_map(Step::Remove), 2 => Just(Step::Send), 1 => Just(Step::Reconnect),
         ], 1..80)) {
             let mut state = State::new(ClientId::from_bytes([1; 16]));

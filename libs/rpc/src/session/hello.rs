@@ -41,7 +41,7 @@ impl Identity {
 }
 
 /// Returns the handshake message of `client`, with a fresh nonce.
-pub fn greet(identity: &Identity, client: ClientId, service: &str, env: &Env) -> Hello {
+pub fn client_hello(identity: &Identity, client: ClientId, service: &str, env: &Env) -> Hello {
     let mut nonce = [0; NONCE_LENGTH];
     env.rng.fill(&mut nonce);
     let time_ms = env.clock.now_ms();
@@ -74,7 +74,7 @@ pub fn greet(identity: &Identity, client: ClientId, service: &str, env: &Env) ->
 
 /// Returns the server's response to an accepted handshake. `client` is the ID that the MAC covers, which is the
 /// caller's unless the service defines otherwise.
-pub fn answer(
+pub fn server_hello(
     hello: &Hello,
     client: ClientId,
     role: PeerRole,
@@ -83,7 +83,7 @@ pub fn answer(
     env: &Env,
 ) -> Hello {
     let time_ms = env.clock.now_ms();
-    let context = answer_context(service);
+    let context = response_context(service);
     let claims = ProofClaims {
         cluster: secret.cluster,
         peer: client.as_bytes(),
@@ -109,32 +109,32 @@ pub fn answer(
 ///
 /// # Errors
 /// `Unauthenticated` if the server belongs to another cluster or its MAC is invalid.
-pub fn check_answer(
+pub fn verify_server_hello(
     sent: &Hello,
-    answer: &Hello,
+    response: &Hello,
     identity: &Identity,
     client: ClientId,
     service: &str,
     env: &Env,
 ) -> Result<(), Error> {
     let Identity::Role(_, secret) = identity else { return Ok(()) };
-    check_cluster(answer, secret.cluster)?;
-    let context = answer_context(service);
+    check_cluster(response, secret.cluster)?;
+    let context = response_context(service);
     let claims = ProofClaims {
         cluster: secret.cluster,
         peer: client.as_bytes(),
-        role: PeerRole::from_number(answer.role)?,
-        time_ms: answer.time_ms,
+        role: PeerRole::from_number(response.role)?,
+        time_ms: response.time_ms,
         nonce: &sent.nonce,
         context: &context,
     };
     secret
         .peer_key()
-        .check(&claims, &answer.mac, env.clock.now_ms())
+        .check(&claims, &response.mac, env.clock.now_ms())
         .map_err(|error| error.context("failed to authenticate the server"))
 }
 
-fn answer_context(service: &str) -> String {
+fn response_context(service: &str) -> String {
     format!("{service}/answer")
 }
 
@@ -151,7 +151,7 @@ fn check_cluster(hello: &Hello, ours: ClusterId) -> Result<(), Error> {
 
 /// The identity of a peer whose handshake was accepted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Greeting {
+pub struct AcceptedPeer {
     /// The peer's role.
     pub role: PeerRole,
     /// The ID of the peer's process, or the peer's persistent ID.
@@ -159,18 +159,18 @@ pub struct Greeting {
     /// The user name that the peer claims.
     pub user: String,
     /// Whether the peer proved that it holds the cluster secret.
-    pub proven: bool,
+    pub authenticated: bool,
 }
 
 /// Verifies the handshakes that a server receives.
-pub struct Doorkeeper {
+pub struct PeerAuthenticator {
     service: &'static str,
     secret: ClusterSecret,
     allow_clients: bool,
     seen: Mutex<SeenNonces>,
 }
 
-impl Doorkeeper {
+impl PeerAuthenticator {
     /// Creates an authenticator for one service. If `allow_clients` is set, clients without credentials are accepted
     /// over loopback.
     pub fn new(service: &'static str, secret: ClusterSecret, allow_clients: bool) -> Self {
@@ -182,7 +182,7 @@ impl Doorkeeper {
     /// # Errors
     /// - `Unauthenticated` if the peer belongs to another cluster, or its MAC is invalid, expired or replayed.
     /// - `InvalidArgument` if a field is malformed.
-    pub fn check(&self, hello: &Hello, from_loopback: bool, now_ms: u64) -> Result<Greeting, Error> {
+    pub fn verify(&self, hello: &Hello, from_loopback: bool, now_ms: u64) -> Result<AcceptedPeer, Error> {
         let role = PeerRole::from_number(hello.role)?;
         let client = ClientId::from_slice(&hello.client)?;
         if hello.user.len() > USER_LENGTH_MAX {
@@ -201,7 +201,7 @@ impl Doorkeeper {
             if !hello.cluster.is_empty() {
                 check_cluster(hello, self.secret.cluster)?;
             }
-            return Ok(Greeting { role, client, user: hello.user.clone(), proven: false });
+            return Ok(AcceptedPeer { role, client, user: hello.user.clone(), authenticated: false });
         }
         check_cluster(hello, self.secret.cluster)?;
         let claims = ProofClaims {
@@ -217,7 +217,7 @@ impl Doorkeeper {
             Error::invalid(format!("invalid nonce of {} bytes; expected {NONCE_LENGTH} bytes", hello.nonce.len()))
         })?;
         self.seen.lock().insert(nonce, now_ms)?;
-        Ok(Greeting { role, client, user: hello.user.clone(), proven: true })
+        Ok(AcceptedPeer { role, client, user: hello.user.clone(), authenticated: true })
     }
 }
 
@@ -258,61 +258,71 @@ mod tests {
     }
 
     #[test]
-    fn greetings_are_checked_both_ways() {
+    fn authenticates_both_ends() {
         let env = Env::system();
         let client = ClientId::from_bytes([5; 16]);
         let identity = Identity::Role(PeerRole::Gateway, secret(1));
-        let door = Doorkeeper::new("om.Sessions", secret(1), false);
+        let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), false);
         let now = env.clock.now_ms();
-        let hello = greet(&identity, client, "om.Sessions", &env);
-        let greeting = door.check(&hello, false, now).unwrap();
-        assert_eq!((greeting.role, greeting.client, greeting.proven), (PeerRole::Gateway, client, true));
-        assert_eq!(door.check(&hello, false, now).unwrap_err().code, ErrorCode::Unauthenticated, "replayed");
+        let hello = client_hello(&identity, client, "om.Sessions", &env);
+        let peer = authenticator.verify(&hello, false, now).unwrap();
+        assert_eq!((peer.role, peer.client, peer.authenticated), (PeerRole::Gateway, client, true));
+        assert_eq!(authenticator.verify(&hello, false, now).unwrap_err().code, ErrorCode::Unauthenticated, "replayed");
 
-        let back = answer(&hello, client, PeerRole::Om, &secret(1), "om.Sessions", &env);
-        check_answer(&hello, &back, &identity, client, "om.Sessions", &env).unwrap();
-        let forged =
-            answer(&hello, client, PeerRole::Om, &ClusterSecret::new(secret(1).cluster, [9; 32]), "om.Sessions", &env);
-        assert!(check_answer(&hello, &forged, &identity, client, "om.Sessions", &env).is_err());
-        let reflected = Hello { mac: hello.mac.clone(), ..back };
-        assert!(check_answer(&hello, &reflected, &identity, client, "om.Sessions", &env).is_err());
+        let response = server_hello(&hello, client, PeerRole::Om, &secret(1), "om.Sessions", &env);
+        verify_server_hello(&hello, &response, &identity, client, "om.Sessions", &env).unwrap();
+        let forged = server_hello(
+            &hello,
+            client,
+            PeerRole::Om,
+            &ClusterSecret::new(secret(1).cluster, [9; 32]),
+            "om.Sessions",
+            &env,
+        );
+        assert!(verify_server_hello(&hello, &forged, &identity, client, "om.Sessions", &env).is_err());
+        let reflected = Hello { mac: hello.mac.clone(), ..response };
+        assert!(verify_server_hello(&hello, &reflected, &identity, client, "om.Sessions", &env).is_err());
 
-        for (what, bad) in [
-            ("role", Hello { role: PeerRole::Om as u32, ..greet(&identity, client, "om.Sessions", &env) }),
-            ("no MAC", Hello { mac: Bytes::new(), ..greet(&identity, client, "om.Sessions", &env) }),
-            ("service", greet(&identity, client, "scm.Sessions", &env)),
-            ("cluster", greet(&Identity::Role(PeerRole::Gateway, secret(2)), client, "om.Sessions", &env)),
-            ("unknown role", Hello { role: 77, ..greet(&identity, client, "om.Sessions", &env) }),
-            ("short id", Hello { client: Bytes::from_static(b"x"), ..greet(&identity, client, "om.Sessions", &env) }),
+        for (case, bad) in [
+            ("role", Hello { role: PeerRole::Om as u32, ..client_hello(&identity, client, "om.Sessions", &env) }),
+            ("no MAC", Hello { mac: Bytes::new(), ..client_hello(&identity, client, "om.Sessions", &env) }),
+            ("service", client_hello(&identity, client, "scm.Sessions", &env)),
+            ("cluster", client_hello(&Identity::Role(PeerRole::Gateway, secret(2)), client, "om.Sessions", &env)),
+            ("unknown role", Hello { role: 77, ..client_hello(&identity, client, "om.Sessions", &env) }),
+            (
+                "short id",
+                Hello { client: Bytes::from_static(b"x"), ..client_hello(&identity, client, "om.Sessions", &env) },
+            ),
         ] {
-            assert!(door.check(&bad, true, now).is_err(), "{what}");
+            assert!(authenticator.verify(&bad, true, now).is_err(), "{case}");
         }
     }
 
     #[test]
-    fn unproven_clients_only_on_loopback_in_insecure_mode() {
+    fn accepts_unauthenticated_clients_only_on_loopback_in_insecure_mode() {
         let env = Env::system();
-        let hello = greet(&Identity::User("ann".into()), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
+        let hello = client_hello(&Identity::User("ann".into()), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
         for (allow, loopback) in [(true, true), (true, false), (false, true), (false, false)] {
-            let door = Doorkeeper::new("om.Sessions", secret(1), allow);
-            let got = door.check(&hello, loopback, env.clock.now_ms());
-            assert_eq!(got.is_ok(), allow && loopback);
-            assert!(got.is_ok_and(|g| g.user == "ann" && !g.proven) == (allow && loopback));
+            let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), allow);
+            let result = authenticator.verify(&hello, loopback, env.clock.now_ms());
+            assert_eq!(result.is_ok(), allow && loopback);
+            assert!(result.is_ok_and(|peer| peer.user == "ann" && !peer.authenticated) == (allow && loopback));
         }
     }
 
     #[test]
-    fn the_handshake_accepts_user_names_up_to_the_limit() {
+    fn accepts_user_names_up_to_the_limit() {
         let env = Env::system();
-        let server = Doorkeeper::new("om.Sessions", secret(1), true);
+        let server = PeerAuthenticator::new("om.Sessions", secret(1), true);
         for (length, is_accepted) in [(USER_LENGTH_MAX, true), (USER_LENGTH_MAX + 1, false)] {
-            let hello = greet(&Identity::User("u".repeat(length)), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
-            assert_eq!(server.check(&hello, true, env.clock.now_ms()).is_ok(), is_accepted, "{length}");
+            let hello =
+                client_hello(&Identity::User("u".repeat(length)), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
+            assert_eq!(server.verify(&hello, true, env.clock.now_ms()).is_ok(), is_accepted, "{length}");
         }
     }
 
     #[test]
-    fn old_nonces_are_forgotten() {
+    fn evicts_expired_nonces() {
         let mut seen = SeenNonces::default();
         seen.insert([1; 16], 0).unwrap();
         assert!(seen.insert([1; 16], 2 * PROOF_SKEW_MAX_MS).is_err());

@@ -28,7 +28,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::hello::{Doorkeeper, answer};
+use super::hello::{PeerAuthenticator, server_hello};
 use super::{BATCH_BYTES, CALL_BYTES_MAX};
 use crate::status::to_status;
 
@@ -36,7 +36,7 @@ use crate::status::to_status;
 /// stream (back pressure).
 const SESSION_BYTES_MAX: usize = 64 << 20;
 /// How long a new stream may take to send its handshake.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long calls in progress may continue after a shutdown was requested.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum length of a request ID in bytes. A longer ID is truncated.
@@ -50,7 +50,7 @@ pub struct Peer {
     /// The ID of the peer's process, which changes at every restart.
     pub client: ClientId,
     /// Whether the peer proved that it holds the cluster secret.
-    pub proven: bool,
+    pub authenticated: bool,
     /// The user name that the peer claims. Empty for the cluster's roles.
     pub user: String,
     /// The peer's IP address, if the transport provides it.
@@ -124,12 +124,12 @@ impl SessionConfig {
 /// Creates the gRPC service, for use as `channel::server().add_service(service(config, handler))`.
 pub fn service(config: SessionConfig, handler: Arc<dyn CallHandler>) -> SessionsServer<SessionService> {
     let service = SessionService(Arc::new(Shared {
-        door: Doorkeeper::new(config.service, config.secret.clone(), config.allow_clients),
+        authenticator: PeerAuthenticator::new(config.service, config.secret.clone(), config.allow_clients),
         sessions: metrics::gauge!("ozone_rpc_sessions_open", "service" => config.service),
         calls: metrics::counter!("ozone_rpc_session_calls_total", "service" => config.service),
         batches: metrics::counter!("ozone_rpc_session_call_batches_total", "service" => config.service),
         refused: metrics::counter!("ozone_rpc_session_calls_refused_total", "service" => config.service),
-        late: metrics::counter!("ozone_rpc_session_calls_late_total", "service" => config.service),
+        timed_out: metrics::counter!("ozone_rpc_session_calls_late_total", "service" => config.service),
         config,
         handler,
     }));
@@ -139,12 +139,12 @@ pub fn service(config: SessionConfig, handler: Arc<dyn CallHandler>) -> Sessions
 struct Shared {
     config: SessionConfig,
     handler: Arc<dyn CallHandler>,
-    door: Doorkeeper,
+    authenticator: PeerAuthenticator,
     sessions: Gauge,
     calls: Counter,
     batches: Counter,
     refused: Counter,
-    late: Counter,
+    timed_out: Counter,
 }
 
 /// The gRPC service that [`service`] creates.
@@ -158,7 +158,7 @@ impl Sessions for SessionService {
         let address = request.extensions().get::<TcpConnectInfo>().and_then(|info| info.remote_addr()).map(|a| a.ip());
         let mut inbound = request.into_inner();
         let first = tokio::select! {
-            first = tokio::time::timeout(HELLO_TIMEOUT, inbound.message()) => first,
+            first = tokio::time::timeout(HANDSHAKE_TIMEOUT, inbound.message()) => first,
             () = self.0.config.shutdown.cancelled() => {
                 return Err(to_status(Error::new(ErrorCode::ShuttingDown, "the server is shutting down")));
             }
@@ -171,31 +171,31 @@ impl Sessions for SessionService {
         };
         let config = &self.0.config;
         let loopback = address.is_some_and(|address| address.is_loopback());
-        let greeting = self.0.door.check(&hello, loopback, config.env.clock.now_ms()).map_err(|error| {
+        let accepted = self.0.authenticator.verify(&hello, loopback, config.env.clock.now_ms()).map_err(|error| {
             tracing::warn!(service = config.service, peer = ?address, error = %error, "session handshake failed");
             to_status(error)
         })?;
         tracing::debug!(
-            service = config.service, peer = ?address, role = ?greeting.role, client = %greeting.client,
+            service = config.service, peer = ?address, role = ?accepted.role, client = %accepted.client,
             version = hello.version, "session opened"
         );
-        let back = answer(&hello, greeting.client, config.role, &config.secret, config.service, &config.env);
+        let response = server_hello(&hello, accepted.client, config.role, &config.secret, config.service, &config.env);
         let peer = Peer {
-            role: greeting.role,
-            client: greeting.client,
-            proven: greeting.proven,
-            user: greeting.user,
+            role: accepted.role,
+            client: accepted.client,
+            authenticated: accepted.authenticated,
+            user: accepted.user,
             address,
         };
-        Ok(Response::new(SessionStream::new(self.0.clone(), inbound, Arc::new(peer), back)))
+        Ok(Response::new(SessionStream::new(self.0.clone(), inbound, Arc::new(peer), response)))
     }
 }
 
-struct Finished {
+struct FinishedCall {
     sequence: u64,
     request_bytes: usize,
     outcome: Result<Bytes, Error>,
-    late: bool,
+    timed_out: bool,
 }
 
 /// The reply stream of one session. Polling it runs the session's calls.
@@ -206,12 +206,12 @@ pub struct SessionStream {
     peer: Arc<Peer>,
     hello: Option<Hello>,
     lowest_unanswered: u64,
-    running: FuturesUnordered<BoxFuture<'static, Finished>>,
+    running: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
     running_bytes: usize,
     ready: VecDeque<Reply>,
     ready_bytes: usize,
     /// Whether the stream has already yielded once for the current batch, so that more replies can join it.
-    lingered: bool,
+    has_yielded: bool,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
     drain: Option<Pin<Box<tokio::time::Sleep>>>,
 }
@@ -231,7 +231,7 @@ impl SessionStream {
             running_bytes: 0,
             ready: VecDeque::new(),
             ready_bytes: 0,
-            lingered: false,
+            has_yielded: false,
             stopping,
             drain: None,
         }
@@ -241,7 +241,7 @@ impl SessionStream {
     fn poll_inbound(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         while !self.inbound_ended && self.running_bytes < SESSION_BYTES_MAX && self.ready_bytes < BATCH_BYTES {
             match self.inbound.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(batch))) => self.take_batch(batch),
+                Poll::Ready(Some(Ok(batch))) => self.start_batch(batch),
                 Poll::Ready(Some(Err(status))) => {
                     self.inbound_ended = true;
                     return Err(status);
@@ -253,21 +253,21 @@ impl SessionStream {
         Ok(())
     }
 
-    fn take_batch(&mut self, batch: CallBatch) {
+    fn start_batch(&mut self, batch: CallBatch) {
         self.lowest_unanswered = self.lowest_unanswered.max(batch.lowest_unanswered);
         self.shared.batches.increment(1);
         self.shared.calls.increment(batch.calls.len() as u64);
         let now = Instant::now();
         for call in batch.calls {
             let sequence = call.sequence;
-            if let Err(error) = self.start(call, now) {
+            if let Err(error) = self.start_call(call, now) {
                 self.shared.refused.increment(1);
                 self.push_reply(sequence, Err(error));
             }
         }
     }
 
-    fn start(&mut self, call: Call, now: Instant) -> Result<(), Error> {
+    fn start_call(&mut self, call: Call, now: Instant) -> Result<(), Error> {
         if self.drain.is_some() {
             return Err(Error::new(
                 ErrorCode::ShuttingDown,
@@ -281,7 +281,7 @@ impl SessionStream {
                 format!("too many calls in flight: this session already has {}", self.running.len()),
             ));
         }
-        let user = self.user_of(call.user)?;
+        let user = self.effective_user(call.user)?;
         let mut request_id = call.request_id;
         if request_id.len() > REQUEST_ID_MAX {
             request_id = request_id.chars().take(REQUEST_ID_MAX / 4).collect();
@@ -301,23 +301,23 @@ impl SessionStream {
         let sequence = incoming.sequence;
         self.running_bytes += request_bytes;
         self.running.push(Box::pin(async move {
-            let (outcome, late) = match tokio::time::timeout_at(deadline, handler.call(incoming)).await {
+            let (outcome, timed_out) = match tokio::time::timeout_at(deadline, handler.call(incoming)).await {
                 Ok(outcome) => (outcome, false),
                 Err(_) => {
                     (Err(Error::new(ErrorCode::DeadlineExceeded, "the call's deadline expired on the server")), true)
                 }
             };
-            Finished { sequence, request_bytes, outcome, late }
+            FinishedCall { sequence, request_bytes, outcome, timed_out }
         }));
         Ok(())
     }
 
     /// Returns the user on whose behalf a call runs. Only an authenticated role may act for another user.
-    fn user_of(&self, asserted: String) -> Result<String, Error> {
+    fn effective_user(&self, asserted: String) -> Result<String, Error> {
         if asserted.is_empty() || asserted == self.peer.user {
             return Ok(self.peer.user.clone());
         }
-        if !self.peer.proven {
+        if !self.peer.authenticated {
             return Err(Error::new(
                 ErrorCode::PermissionDenied,
                 "an unauthenticated client cannot act on behalf of another user",
@@ -356,12 +356,12 @@ impl SessionStream {
     fn poll_running(&mut self, cx: &mut Context<'_>) {
         while self.ready_bytes < BATCH_BYTES {
             match self.running.poll_next_unpin(cx) {
-                Poll::Ready(Some(done)) => {
-                    self.running_bytes -= done.request_bytes;
-                    if done.late {
-                        self.shared.late.increment(1);
+                Poll::Ready(Some(finished)) => {
+                    self.running_bytes -= finished.request_bytes;
+                    if finished.timed_out {
+                        self.shared.timed_out.increment(1);
                     }
-                    self.push_reply(done.sequence, done.outcome);
+                    self.push_reply(finished.sequence, finished.outcome);
                 }
                 Poll::Ready(None) | Poll::Pending => return,
             }
@@ -382,7 +382,7 @@ impl SessionStream {
     }
 
     fn take_ready(&mut self) -> ReplyBatch {
-        self.lingered = false;
+        self.has_yielded = false;
         self.ready_bytes = 0;
         ReplyBatch { hello: None, replies: std::mem::take(&mut self.ready).into() }
     }
@@ -396,7 +396,7 @@ impl Stream for SessionStream {
         if let Some(hello) = this.hello.take() {
             return Poll::Ready(Some(Ok(ReplyBatch { hello: Some(hello), replies: Vec::new() })));
         }
-        let over = this.poll_shutdown(cx);
+        let is_drained = this.poll_shutdown(cx);
         loop {
             if let Err(status) = this.poll_inbound(cx) {
                 // The connection has failed, so no reply can be delivered. Dropping the stream drops its calls.
@@ -416,14 +416,14 @@ impl Stream for SessionStream {
         }
         if !this.ready.is_empty() {
             // A group commit completes many calls in quick succession. Yielding once lets the rest join this batch.
-            if !this.lingered && !this.running.is_empty() && this.ready_bytes < BATCH_BYTES {
-                this.lingered = true;
+            if !this.has_yielded && !this.running.is_empty() && this.ready_bytes < BATCH_BYTES {
+                this.has_yielded = true;
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             return Poll::Ready(Some(Ok(this.take_ready())));
         }
-        if over || (this.inbound_ended && this.running.is_empty()) {
+        if is_drained || (this.inbound_ended && this.running.is_empty()) {
             return Poll::Ready(None);
         }
         Poll::Pending

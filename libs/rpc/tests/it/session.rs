@@ -31,8 +31,8 @@ fn secret() -> ClusterSecret {
 
 /// A fake replicated service, in which a retried call gets its original reply.
 #[derive(Default)]
-struct Fake {
-    answers: Mutex<BTreeMap<(ClientId, u64), Bytes>>,
+struct FakeService {
+    replies: Mutex<BTreeMap<(ClientId, u64), Bytes>>,
     executed: AtomicUsize,
     repeated: AtomicUsize,
     delay_ms: AtomicUsize,
@@ -44,7 +44,7 @@ struct Fake {
     lowest: Mutex<u64>,
 }
 
-impl CallHandler for Fake {
+impl CallHandler for FakeService {
     fn call(&self, call: IncomingCall) -> BoxFuture<'_, Result<Bytes, Error>> {
         Box::pin(async move {
             if let Some(leader) = self.leader.lock().clone() {
@@ -65,16 +65,16 @@ impl CallHandler for Fake {
                 *lowest = call.lowest_unanswered.max(*lowest);
             }
             assert!(call.sequence >= call.lowest_unanswered);
-            let answer = {
-                let mut answers = self.answers.lock();
+            let reply = {
+                let mut replies = self.replies.lock();
                 let key = (call.peer.client, call.sequence);
-                if let Some(answer) = answers.get(&key) {
+                if let Some(reply) = replies.get(&key) {
                     self.repeated.fetch_add(1, Ordering::SeqCst);
-                    answer.clone()
+                    reply.clone()
                 } else {
                     self.executed.fetch_add(1, Ordering::SeqCst);
                     let text = format!("{}|{}|{}", call.user, call.request_id, String::from_utf8_lossy(&call.request));
-                    answers.insert(key, text.clone().into());
+                    replies.insert(key, text.clone().into());
                     text.into()
                 }
             };
@@ -85,23 +85,23 @@ impl CallHandler for Fake {
                 0 => {}
                 ms => tokio::time::sleep(Duration::from_millis(ms as u64)).await,
             }
-            Ok(answer)
+            Ok(reply)
         })
     }
 }
 
 struct Server {
     address: String,
-    fake: Arc<Fake>,
+    fake: Arc<FakeService>,
     shutdown: CancellationToken,
     task: JoinHandle<Result<(), Error>>,
 }
 
-async fn serve(change: impl FnOnce(&mut SessionConfig)) -> Server {
+async fn serve(configure: impl FnOnce(&mut SessionConfig)) -> Server {
     let shutdown = CancellationToken::new();
     let mut config = SessionConfig::new(SERVICE, PeerRole::Om, secret(), Env::system(), shutdown.clone());
-    change(&mut config);
-    let fake = Arc::new(Fake::default());
+    configure(&mut config);
+    let fake = Arc::new(FakeService::default());
     let socket = listener::bind("127.0.0.1:0", false).await.unwrap();
     let address = listener::local_address(&socket).unwrap().to_string();
     let router = channel::server().add_service(service(config, fake.clone()));
@@ -123,7 +123,7 @@ fn options(ms: u64) -> CallOptions {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_calls_at_once_get_their_own_answers() {
+async fn concurrent_calls_get_their_own_replies() {
     let server = serve(|_| {}).await;
     let session = client(&[&server.address], gateway());
     let calls = (0..2000).map(|i| {
@@ -131,8 +131,8 @@ async fn many_calls_at_once_get_their_own_answers() {
         async move {
             let mut options = options(10_000);
             options.user = Some("ann".into());
-            let answer = session.call(format!("n{i}").into(), &options).await.unwrap();
-            assert_eq!(answer, format!("ann|req|n{i}"));
+            let reply = session.call(format!("n{i}").into(), &options).await.unwrap();
+            assert_eq!(reply, format!("ann|req|n{i}"));
         }
     });
     futures::future::join_all(calls).await;
@@ -140,8 +140,8 @@ async fn many_calls_at_once_get_their_own_answers() {
     assert_eq!(server.fake.executed.load(Ordering::SeqCst), 2001);
     assert_eq!(*server.fake.lowest.lock(), 2001, "all earlier calls have completed");
     let big = Bytes::from(vec![b'x'; 3 << 20]);
-    let answer = session.call(big.clone(), &options(10_000)).await.unwrap();
-    assert_eq!(answer.len(), big.len() + "|req|".len());
+    let reply = session.call(big.clone(), &options(10_000)).await.unwrap();
+    assert_eq!(reply.len(), big.len() + "|req|".len());
     assert_eq!(session.call(vec![0; 16 << 20].into(), &options(10_000)).await.unwrap_err().code, ErrorCode::TooLarge);
 }
 
@@ -153,12 +153,12 @@ async fn proxy(target: String) -> (String, Arc<tokio::sync::Notify>) {
     let stop = cut.clone();
     tokio::spawn(async move {
         loop {
-            let (mut inward, _) = listener.accept().await.unwrap();
+            let (mut downstream, _) = listener.accept().await.unwrap();
             let (target, stop) = (target.clone(), stop.clone());
             tokio::spawn(async move {
-                let mut outward = TcpStream::connect(target).await.unwrap();
+                let mut upstream = TcpStream::connect(target).await.unwrap();
                 tokio::select! {
-                    _ = tokio::io::copy_bidirectional(&mut inward, &mut outward) => {}
+                    _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
                     () = stop.notified() => {}
                 }
             });
@@ -168,7 +168,7 @@ async fn proxy(target: String) -> (String, Arc<tokio::sync::Notify>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broken_connections_repeat_calls_under_their_numbers() {
+async fn resends_calls_with_same_sequence_after_disconnect() {
     let server = serve(|_| {}).await;
     server.fake.delay_ms.store(30, Ordering::SeqCst);
     let (address, cut) = proxy(server.address.clone()).await;
@@ -179,18 +179,18 @@ async fn broken_connections_repeat_calls_under_their_numbers() {
             let session = session.clone();
             async move { session.call(format!("{round}.{i}").into(), &options(10_000)).await.unwrap() }
         }));
-        let (answers, ()) = tokio::join!(calls, async {
+        let (replies, ()) = tokio::join!(calls, async {
             tokio::time::sleep(Duration::from_millis(10)).await;
             cut.notify_waiters();
         });
-        assert_eq!(answers.len(), 20);
+        assert_eq!(replies.len(), 20);
     }
     assert_eq!(server.fake.executed.load(Ordering::SeqCst), 101, "each call took effect once");
     assert!(server.fake.repeated.load(Ordering::SeqCst) > 0, "connections were cut while calls were in flight");
 }
 
 #[tokio::test]
-async fn a_repeated_call_that_is_refused_for_now_keeps_its_number() {
+async fn resent_call_keeps_its_sequence_when_server_is_overloaded() {
     let server = serve(|_| {}).await;
     let (address, cut) = proxy(server.address.clone()).await;
     let session = client(&[&address], gateway());
@@ -213,7 +213,7 @@ async fn a_repeated_call_that_is_refused_for_now_keeps_its_number() {
 }
 
 #[tokio::test]
-async fn leaders_are_followed_and_dead_addresses_passed_by() {
+async fn follows_leader_hints_and_skips_dead_addresses() {
     let (follower, leader) = (serve(|_| {}).await, serve(|_| {}).await);
     *follower.fake.leader.lock() = Some(leader.address.clone());
     let session = client(&["127.0.0.1:1", &follower.address], gateway());
@@ -227,7 +227,7 @@ async fn leaders_are_followed_and_dead_addresses_passed_by() {
 }
 
 #[tokio::test]
-async fn whoever_leads_is_found_while_others_still_name_the_one_that_died() {
+async fn finds_leader_despite_hints_to_dead_leader() {
     let (dead, lagging, leader) = (serve(|_| {}).await, serve(|_| {}).await, serve(|_| {}).await);
     let session = client(&[&dead.address, &lagging.address, &leader.address], gateway());
     session.call("x".into(), &options(10_000)).await.unwrap();
@@ -242,9 +242,9 @@ async fn whoever_leads_is_found_while_others_still_name_the_one_that_died() {
 }
 
 #[tokio::test]
-async fn a_member_that_falls_silent_is_left_for_another() {
-    let (silent, leader) = (serve(|_| {}).await, serve(|_| {}).await);
-    let (address, stop) = stoppable(silent.address.clone()).await;
+async fn fails_over_from_unresponsive_member() {
+    let (frozen, leader) = (serve(|_| {}).await, serve(|_| {}).await);
+    let (address, stop) = freezable_proxy(frozen.address.clone()).await;
     let session = client(&[&address, &leader.address], gateway());
     session.call("x".into(), &options(10_000)).await.unwrap();
     // As with a suspended process, the sockets stay open and new connections are accepted.
@@ -256,25 +256,26 @@ async fn a_member_that_falls_silent_is_left_for_another() {
 }
 
 /// Starts a proxy to `target`, which stops forwarding bytes once the returned flag is set.
-async fn stoppable(target: String) -> (String, Arc<AtomicBool>) {
+async fn freezable_proxy(target: String) -> (String, Arc<AtomicBool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let stopped = Arc::new(AtomicBool::new(false));
     let stop = stopped.clone();
     tokio::spawn(async move {
         loop {
-            let (inward, _) = listener.accept().await.unwrap();
-            let outward = TcpStream::connect(&target).await.unwrap();
-            let ((from, to), (back, there)) = (inward.into_split(), outward.into_split());
-            for (from, to) in [(from, there), (back, to)] {
-                tokio::spawn(pass(from, to, stop.clone()));
+            let (downstream, _) = listener.accept().await.unwrap();
+            let upstream = TcpStream::connect(&target).await.unwrap();
+            let ((client_read, client_write), (server_read, server_write)) =
+                (downstream.into_split(), upstream.into_split());
+            for (from, to) in [(client_read, server_write), (server_read, client_write)] {
+                tokio::spawn(forward(from, to, stop.clone()));
             }
         }
     });
     (address, stopped)
 }
 
-async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, stopped: Arc<AtomicBool>) {
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, stopped: Arc<AtomicBool>) {
     let mut buffer = vec![0; 4096];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         if stopped.load(Ordering::SeqCst) {
@@ -287,7 +288,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, stopped: Arc<Atom
 }
 
 #[tokio::test]
-async fn deadlines_name_the_addresses() {
+async fn timeout_error_names_the_addresses() {
     let session = client(&["127.0.0.1:1", "127.0.0.1:2"], gateway());
     let started = Instant::now();
     let error = session.call("x".into(), &options(200)).await.unwrap_err();
@@ -306,7 +307,7 @@ async fn deadlines_name_the_addresses() {
 }
 
 #[tokio::test]
-async fn calls_beyond_the_servers_bound_are_refused() {
+async fn rejects_calls_beyond_the_server_limit() {
     let server = serve(|config| config.calls_max = 4).await;
     server.fake.hang.store(true, Ordering::SeqCst);
     let session = client(&[&server.address], gateway());
@@ -317,7 +318,7 @@ async fn calls_beyond_the_servers_bound_are_refused() {
     .await;
     assert_eq!(outcomes.iter().filter(|code| **code == ErrorCode::Overloaded).count(), 2, "{outcomes:?}");
     // The hung calls free their capacity when their deadlines expire on the server.
-    let answer = tokio::time::timeout(Duration::from_secs(5), async {
+    let reply = tokio::time::timeout(Duration::from_secs(5), async {
         loop {
             match session.call("x".into(), &options(5_000)).await {
                 Err(error) if error.code == ErrorCode::Overloaded => tokio::time::sleep(Duration::from_millis(1)).await,
@@ -325,16 +326,16 @@ async fn calls_beyond_the_servers_bound_are_refused() {
             }
         }
     });
-    assert_eq!(answer.await.expect("capacity becomes available"), "|req|x");
+    assert_eq!(reply.await.expect("capacity becomes available"), "|req|x");
 }
 
 #[tokio::test]
-async fn an_unanswered_call_bounds_the_span_of_sequences() {
+async fn outstanding_call_limits_the_sequence_span() {
     let server = serve(|_| {}).await;
     server.fake.hang.store(true, Ordering::SeqCst);
-    let options_few = SessionOptions { calls_max: 2, ..SessionOptions::default() };
+    let low_limit = SessionOptions { calls_max: 2, ..SessionOptions::default() };
     let session =
-        SessionClient::connect(SERVICE, vec![server.address.clone()], gateway(), Env::system(), options_few).unwrap();
+        SessionClient::connect(SERVICE, vec![server.address.clone()], gateway(), Env::system(), low_limit).unwrap();
     let hung = tokio::spawn({
         let session = session.clone();
         async move { session.call("hang".into(), &options(1_500)).await }
@@ -351,7 +352,7 @@ async fn an_unanswered_call_bounds_the_span_of_sequences() {
 }
 
 #[tokio::test]
-async fn strangers_are_refused_at_once() {
+async fn rejects_invalid_credentials_immediately() {
     let server = serve(|_| {}).await;
     let wrong = ClusterSecret::new(secret().cluster, [8; 32]);
     let other = ClusterSecret::new(ClusterId::from_bytes([2; 16]), [7; 32]);
@@ -375,7 +376,7 @@ async fn strangers_are_refused_at_once() {
 }
 
 #[tokio::test]
-async fn an_expired_session_is_begun_anew() {
+async fn renews_expired_session() {
     let server = serve(|_| {}).await;
     let session = client(&[&server.address], gateway());
     session.call("x".into(), &options(5_000)).await.unwrap();

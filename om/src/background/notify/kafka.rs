@@ -36,74 +36,79 @@ pub struct Record {
 /// # Errors
 /// `InvalidArgument` if the address does not have the form `host:port[,host:port…]/topic`.
 pub fn parse(address: &str) -> Result<(Vec<String>, &str), Error> {
-    let refuse =
+    let invalid =
         || Error::invalid(format!("invalid Kafka address `{address}`: expected host:port[,host:port...]/topic"));
-    let (brokers, topic) = address.split_once('/').ok_or_else(refuse)?;
+    let (brokers, topic) = address.split_once('/').ok_or_else(invalid)?;
     let is_broker = |broker: &str| {
         let parts = broker.rsplit_once(':');
         parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
     };
     // These are Kafka's rules for topic names (org.apache.kafka.common.internals.Topic).
-    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let is_topic = (1..=249).contains(&topic.len()) && topic.bytes().all(is_name) && topic != "." && topic != "..";
+    let is_name_char = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_topic = (1..=249).contains(&topic.len()) && topic.bytes().all(is_name_char) && topic != "." && topic != "..";
     if !is_topic || !brokers.split(',').all(is_broker) {
-        return Err(refuse());
+        return Err(invalid());
     }
     Ok((brokers.split(',').map(str::to_owned).collect(), topic))
 }
 
 /// A Kafka producer, which caches the partition clients of each topic by the topic's address.
 #[derive(Default)]
-pub struct Topics(Mutex<BTreeMap<String, Arc<Vec<PartitionClient>>>>);
+pub struct Producer(Mutex<BTreeMap<String, Arc<Vec<PartitionClient>>>>);
 
-fn failed(address: &str, why: impl Display) -> Error {
-    Error::new(ErrorCode::Unavailable, format!("failed to produce to Kafka topic {address}: {why}"))
+fn produce_error(address: &str, cause: impl Display) -> Error {
+    Error::new(ErrorCode::Unavailable, format!("failed to produce to Kafka topic {address}: {cause}"))
 }
 
-impl Topics {
+impl Producer {
     /// Writes each record to a topic at least once, and returns when all in-sync replicas have the records.
     ///
     /// # Errors
     /// `Unavailable` if the brokers do not acknowledge all records within `timeout`.
-    pub async fn put(&self, address: &str, records: Vec<Record>, patience: Duration) -> Result<(), Error> {
-        let put = async {
-            let known = self.0.lock().get(address).cloned();
-            let partitions = match known {
-                Some(known) => known,
-                None => self.open(address, patience).await?,
+    pub async fn produce(&self, address: &str, records: Vec<Record>, timeout: Duration) -> Result<(), Error> {
+        let send = async {
+            let cached = self.0.lock().get(address).cloned();
+            let partitions = match cached {
+                Some(cached) => cached,
+                None => self.connect(address, timeout).await?,
             };
-            let mut parts = vec![Vec::new(); partitions.len()];
+            let mut batches = vec![Vec::new(); partitions.len()];
             for Record { key, value, time_ms } in records {
-                let part = &mut parts[crc32c(&key) as usize % partitions.len()];
-                part.push(rskafka::record::Record {
+                let batch = &mut batches[crc32c(&key) as usize % partitions.len()];
+                batch.push(rskafka::record::Record {
                     key: Some(key.into()),
                     value: Some(value.into()),
                     headers: BTreeMap::new(),
                     timestamp: DateTime::from_timestamp_millis(time_ms as i64).unwrap_or_default(),
                 });
             }
-            let puts = partitions.iter().zip(parts).map(|(to, part)| to.produce(part, Compression::NoCompression));
-            try_join_all(puts).await.map_err(|error| failed(address, error))?;
+            let requests = partitions
+                .iter()
+                .zip(batches)
+                .map(|(partition, batch)| partition.produce(batch, Compression::NoCompression));
+            try_join_all(requests).await.map_err(|error| produce_error(address, error))?;
             Ok(())
         };
-        let outcome = tokio::time::timeout(patience, put).await;
-        let outcome = outcome.unwrap_or_else(|_| Err(failed(address, format_args!("timeout after {patience:?}"))));
+        let outcome = tokio::time::timeout(timeout, send).await;
+        let outcome =
+            outcome.unwrap_or_else(|_| Err(produce_error(address, format_args!("timeout after {timeout:?}"))));
         if outcome.is_err() {
             self.0.lock().remove(address);
         }
         outcome
     }
 
-    async fn open(&self, address: &str, patience: Duration) -> Result<Arc<Vec<PartitionClient>>, Error> {
+    async fn connect(&self, address: &str, timeout: Duration) -> Result<Arc<Vec<PartitionClient>>, Error> {
         let (brokers, name) = parse(address)?;
-        let retries = BackoffConfig { deadline: Some(patience), ..BackoffConfig::default() };
+        let retries = BackoffConfig { deadline: Some(timeout), ..BackoffConfig::default() };
         let client = ClientBuilder::new(brokers).client_id("ozone").backoff_config(retries).build().await;
-        let client = client.map_err(|error| failed(address, error))?;
-        let topics = client.list_topics().await.map_err(|error| failed(address, error))?;
+        let client = client.map_err(|error| produce_error(address, error))?;
+        let topics = client.list_topics().await.map_err(|error| produce_error(address, error))?;
         let topic = topics.into_iter().find(|topic| topic.name == name).filter(|topic| !topic.partitions.is_empty());
-        let topic = topic.ok_or_else(|| failed(address, "topic not found"))?;
-        let open = topic.partitions.iter().map(|at| client.partition_client(name, *at, UnknownTopicHandling::Error));
-        let partitions = Arc::new(try_join_all(open).await.map_err(|error| failed(address, error))?);
+        let topic = topic.ok_or_else(|| produce_error(address, "topic not found"))?;
+        let clients =
+            topic.partitions.iter().map(|index| client.partition_client(name, *index, UnknownTopicHandling::Error));
+        let partitions = Arc::new(try_join_all(clients).await.map_err(|error| produce_error(address, error))?);
         self.0.lock().insert(address.to_owned(), partitions.clone());
         Ok(partitions)
     }
@@ -118,12 +123,12 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
     const PARTITIONS: i32 = 3;
 
     /// Returns the response of a fake broker that is the only host of the topic `events`. The broker supports
     /// ApiVersions v0, Metadata v1 and Produce v3 (kafka.apache.org/protocol).
-    fn answer(api: i16, body: &[u8], at: SocketAddr, refuses: bool) -> Vec<u8> {
+    fn broker_response(api: i16, body: &[u8], address: SocketAddr, rejects: bool) -> Vec<u8> {
         let text = |text: &str| [&(text.len() as i16).to_be_bytes()[..], text.as_bytes()].concat();
         let number = |number: i32| number.to_be_bytes().to_vec();
         match api {
@@ -138,7 +143,7 @@ mod tests {
                     let one = [number(1), number(7)].concat();
                     [vec![0, 0], number(index), number(7), one.clone(), one].concat()
                 };
-                let broker = [number(7), text("127.0.0.1"), number(at.port().into()), vec![0xff, 0xff]].concat();
+                let broker = [number(7), text("127.0.0.1"), number(address.port().into()), vec![0xff, 0xff]].concat();
                 let topic = [vec![0, 0], text("events"), vec![0], number(PARTITIONS)].concat();
                 let partitions = (0..PARTITIONS).flat_map(partition).collect();
                 [number(1), broker, number(7), number(1), topic, partitions].concat()
@@ -146,7 +151,7 @@ mod tests {
             _ => {
                 // Skip the null transactional ID, acks, timeout, topic count, topic name and partition count.
                 let partition = body[2 + 2 + 4 + 4 + 8 + 4..][..4].to_vec();
-                let code = if refuses { vec![0, 3] } else { vec![0, 0] };
+                let code = if rejects { vec![0, 3] } else { vec![0, 0] };
                 let outcome = [partition, code, vec![0; 8], vec![0xff; 8]].concat();
                 [number(1), text("events"), number(1), outcome, number(0)].concat()
             }
@@ -154,7 +159,7 @@ mod tests {
     }
 
     /// Serves one connection, and returns the bodies of its Produce requests.
-    async fn serve(mut stream: TcpStream, at: SocketAddr, refuses: bool) -> Vec<Vec<u8>> {
+    async fn serve(mut stream: TcpStream, address: SocketAddr, rejects: bool) -> Vec<Vec<u8>> {
         let mut produced = Vec::new();
         while let Ok(length) = stream.read_u32().await {
             let mut request = vec![0; length as usize];
@@ -163,22 +168,22 @@ mod tests {
             let client = usize::from(u16::from_be_bytes([request[8], request[9]]));
             let body = &request[10 + client..];
             // Reject newer versions of ApiVersions, so that the client falls back to version 0.
-            let told = match (api, version) {
+            let response = match (api, version) {
                 (18, 1..) => vec![0, 35, 0, 0, 0, 0],
-                _ => answer(api, body, at, refuses),
+                _ => broker_response(api, body, address, rejects),
             };
             if api == 0 {
                 produced.push(body.to_vec());
             }
-            let told = [&request[4..8], &told].concat();
-            stream.write_u32(told.len() as u32).await.unwrap();
-            stream.write_all(&told).await.unwrap();
+            let response = [&request[4..8], &response].concat();
+            stream.write_u32(response.len() as u32).await.unwrap();
+            stream.write_all(&response).await.unwrap();
         }
         produced
     }
 
     #[test]
-    fn addresses_name_brokers_and_a_topic() {
+    fn parses_brokers_and_topic() {
         assert_eq!(parse("a:1,[::1]:2/t.x").unwrap(), (vec!["a:1".to_owned(), "[::1]:2".to_owned()], "t.x"));
         for bad in ["", "a:1", "a:1/", "a/t", "a:1,/t", ":1/t", "a:x/t", "a:1/t/u", "a:1/..", "http://a:1/t"] {
             assert!(parse(bad).is_err(), "{bad}");
@@ -186,34 +191,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn records_of_a_key_are_in_one_partition_once_a_broker_took_them() {
-        for refuses in [false, true] {
+    async fn produces_records_with_same_key_to_one_partition() {
+        for rejects in [false, true] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let at = listener.local_addr().unwrap();
+            let address = listener.local_addr().unwrap();
             let broker = tokio::spawn(async move {
                 let mut connections = tokio::task::JoinSet::new();
                 // Accept connections until none has arrived for a second.
                 while let Ok(Ok((stream, _))) = tokio::time::timeout(Duration::from_secs(1), listener.accept()).await {
-                    connections.spawn(serve(stream, at, refuses));
+                    connections.spawn(serve(stream, address, rejects));
                 }
                 connections.join_all().await.concat()
             });
-            let topics = Topics::default();
+            let producer = Producer::default();
             let record = |n: u8| Record { key: vec![n % 10].into(), value: vec![b'a' + n; 20].into(), time_ms: 5 };
-            let put = topics.put(&format!("{at}/events"), (0..20).map(record).collect(), PATIENCE).await;
-            assert_eq!(put.is_err(), refuses, "{put:?}");
-            let other = topics.put(&format!("{at}/others"), vec![record(1)], PATIENCE).await;
+            let result = producer.produce(&format!("{address}/events"), (0..20).map(record).collect(), TIMEOUT).await;
+            assert_eq!(result.is_err(), rejects, "{result:?}");
+            let other = producer.produce(&format!("{address}/others"), vec![record(1)], TIMEOUT).await;
             assert!(other.unwrap_err().message.contains("topic not found"));
-            drop(topics);
+            drop(producer);
             let produced = broker.await.unwrap();
-            let holds = |batch: &Vec<u8>, n: u8| batch.windows(20).any(|bytes| bytes == [b'a' + n; 20]);
+            let contains = |batch: &Vec<u8>, n: u8| batch.windows(20).any(|bytes| bytes == [b'a' + n; 20]);
             for n in 0..10 {
-                let of_key = |batch: &&Vec<u8>| holds(batch, n) || holds(batch, n + 10);
-                assert!(produced.iter().filter(of_key).all(|batch| holds(batch, n) && holds(batch, n + 10)));
-                assert!(produced.iter().any(|batch| holds(batch, n)));
+                let has_key = |batch: &&Vec<u8>| contains(batch, n) || contains(batch, n + 10);
+                assert!(produced.iter().filter(has_key).all(|batch| contains(batch, n) && contains(batch, n + 10)));
+                assert!(produced.iter().any(|batch| contains(batch, n)));
             }
         }
-        let nobody = Topics::default().put("127.0.0.1:1/events", Vec::new(), Duration::from_millis(300)).await;
-        assert_eq!(nobody.unwrap_err().code, ErrorCode::Unavailable);
+        let unreachable =
+            Producer::default().produce("127.0.0.1:1/events", Vec::new(), Duration::from_millis(300)).await;
+        assert_eq!(unreachable.unwrap_err().code, ErrorCode::Unavailable);
     }
 }

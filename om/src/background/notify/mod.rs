@@ -31,12 +31,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
 use crate::config::Config;
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::core::command::Command;
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::bucket::{self, BucketRow};
-use crate::tables::event::{self, EventRow, What};
+use crate::tables::event::{self, EventRow, EventType};
 use crate::tables::{self, decode, setting};
 
 /// LIMIT: maximum number of events of one bucket in a batch.
@@ -44,19 +44,19 @@ const EVENTS_MAX: usize = 100;
 /// LIMIT: maximum number of buckets whose events are delivered concurrently.
 const BUCKETS_MAX: usize = 16;
 /// Timeout for delivering a batch to one destination.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the first retry of a failed delivery. The delay doubles with each further failure.
-const PAUSE_MIN_MS: u64 = 1000;
+const BACKOFF_MIN_MS: u64 = 1000;
 /// Maximum delay between retries.
-const PAUSE_MAX_MS: u64 = 5 * 60 * 1000;
+const BACKOFF_MAX_MS: u64 = 5 * 60 * 1000;
 /// LIMIT: age at which an event that cannot be delivered is dropped.
-const LIFE_MS: u64 = 24 * 60 * 60 * 1000;
+const EVENT_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The time of the next retry and the current delay, in milliseconds, of each bucket whose last delivery failed.
-type Pauses = BTreeMap<BucketId, (u64, u64)>;
+type Backoffs = BTreeMap<BucketId, (u64, u64)>;
 
 /// Returns the last part of a destination's ARN, which is its name in `om.webhooks` or `om.kafka_topics`.
-fn name_of(target: &str) -> &str {
+fn destination_name(target: &str) -> &str {
     target.rsplit(':').next().unwrap_or_default()
 }
 
@@ -64,22 +64,22 @@ fn name_of(target: &str) -> &str {
 ///
 /// # Errors
 /// `InvalidArgument` if the configuration is malformed, or names an unknown destination or event type.
-pub(crate) fn check(config: &Config, document: Bytes) -> Result<(), Error> {
+pub(crate) fn validate(config: &Config, document: Bytes) -> Result<(), Error> {
     let notification = Notification::decode(document)
         .map_err(|error| Error::invalid(format!("malformed notification configuration: {error}")))?;
     for Rule { target, events, .. } in &notification.rules {
-        let name = name_of(target);
-        let is_known = config.webhooks.contains_key(name) || config.kafka_topics.contains_key(name);
-        if !target.starts_with("arn:") || !is_known {
+        let name = destination_name(target);
+        let is_configured = config.webhooks.contains_key(name) || config.kafka_topics.contains_key(name);
+        if !target.starts_with("arn:") || !is_configured {
             let text = format!(
                 "unable to validate the destination `{target}`: expected an ARN that ends with a name from \
                  om.webhooks or om.kafka_topics"
             );
             return Err(Error::invalid(text));
         }
-        for wanted in events {
-            if !What::ALL.iter().any(|what| is_meant(wanted, what.name())) {
-                return Err(Error::invalid(format!("event type `{wanted}` is not supported")));
+        for pattern in events {
+            if !EventType::ALL.iter().any(|kind| matches_event_type(pattern, kind.name())) {
+                return Err(Error::invalid(format!("event type `{pattern}` is not supported")));
             }
         }
     }
@@ -87,21 +87,21 @@ pub(crate) fn check(config: &Config, document: Bytes) -> Result<(), Error> {
 }
 
 /// Returns whether a pattern such as `s3:ObjectCreated:*` matches the event type `name`.
-fn is_meant(wanted: &str, name: &str) -> bool {
-    let Some(wanted) = wanted.strip_prefix("s3:") else { return false };
-    wanted.strip_suffix('*').map_or(wanted == name, |group| group.ends_with(':') && name.starts_with(group))
+fn matches_event_type(pattern: &str, name: &str) -> bool {
+    let Some(pattern) = pattern.strip_prefix("s3:") else { return false };
+    pattern.strip_suffix('*').map_or(pattern == name, |group| group.ends_with(':') && name.starts_with(group))
 }
 
-fn covers(rule: &Rule, event: &EventRow) -> bool {
-    let what = What::from_number(event.what);
-    let meant = |name: &str| rule.events.iter().any(|wanted| is_meant(wanted, name));
-    what.is_some_and(|what| meant(what.name()))
+fn rule_matches(rule: &Rule, event: &EventRow) -> bool {
+    let kind = EventType::from_number(event.event_type);
+    let is_selected = |name: &str| rule.events.iter().any(|pattern| matches_event_type(pattern, name));
+    kind.is_some_and(|kind| is_selected(kind.name()))
         && event.key.starts_with(rule.prefix.as_bytes())
         && event.key.ends_with(rule.suffix.as_bytes())
 }
 
 /// Encodes a key as `application/x-www-form-urlencoded`, as S3 does in event messages.
-fn form_encoded(key: &[u8]) -> String {
+fn form_encode(key: &[u8]) -> String {
     let mut text = String::with_capacity(key.len());
     for &byte in key {
         match byte {
@@ -114,20 +114,20 @@ fn form_encoded(key: &[u8]) -> String {
 }
 
 /// Builds an event message in S3's JSON format, version 2.1.
-fn document<'e>(
-    name: &str,
+fn event_message<'e>(
+    bucket_name: &str,
     owner: &str,
     rule: &Rule,
     events: impl IntoIterator<Item = &'e (Bytes, EventRow)>,
 ) -> Bytes {
     let record = |(row_key, event): &(Bytes, EventRow)| {
-        let what = What::from_number(event.what);
+        let kind = EventType::from_number(event.event_type);
         let mut object = json!({
-            "key": form_encoded(&event.key),
+            "key": form_encode(&event.key),
             // Of two events for the same key, the later event has the greater sequencer.
             "sequencer": row_key.iter().skip(8).map(|byte| format!("{byte:02X}")).collect::<String>(),
         });
-        if what.is_some_and(What::is_made) {
+        if kind.is_some_and(EventType::is_creation) {
             let md5: String = event.etag_md5.iter().map(|byte| format!("{byte:02x}")).collect();
             let parts = if event.etag_parts == 0 { String::new() } else { format!("-{}", event.etag_parts) };
             object["size"] = event.length.into();
@@ -141,15 +141,15 @@ fn document<'e>(
             "eventSource": "aws:s3",
             "awsRegion": rule.target.split(':').nth(3).unwrap_or_default(),
             "eventTime": Utc::from_ms(event.time_ms).to_string(),
-            "eventName": what.map_or("", What::name),
+            "eventName": kind.map_or("", EventType::name),
             "userIdentity": { "principalId": event.user },
             "s3": {
                 "s3SchemaVersion": "1.0",
                 "configurationId": rule.id,
                 "bucket": {
-                    "name": name,
+                    "name": bucket_name,
                     "ownerIdentity": { "principalId": owner },
-                    "arn": format!("arn:aws:s3:::{name}"),
+                    "arn": format!("arn:aws:s3:::{bucket_name}"),
                 },
                 "object": object,
             },
@@ -160,100 +160,108 @@ fn document<'e>(
 }
 
 /// The next events of one bucket, and the messages that deliver them.
-struct Letters {
+struct EventBatch {
     bucket: BucketId,
     /// Row key of the last event in the batch.
     through: Bytes,
     /// Row key of the last event that is older than [`EVENT_TTL_MS`], if there is one.
-    late_through: Option<Bytes>,
-    to: Vec<Letter>,
+    expired_through: Option<Bytes>,
+    deliveries: Vec<Delivery>,
 }
 
-enum Letter {
+enum Delivery {
     /// One HTTP request that contains all the events.
-    Post { url: String, document: Bytes },
+    Webhook { url: String, document: Bytes },
     /// One Kafka record per event.
-    Records { topic: String, records: Vec<kafka::Record> },
+    Kafka { topic: String, records: Vec<kafka::Record> },
 }
 
 /// Builds the delivery of `events` to the destination of `rule`. Returns `None` if the destination is no longer
 /// configured.
-fn letter(config: &Config, name: &str, owner: &str, rule: &Rule, events: &[&(Bytes, EventRow)]) -> Option<Letter> {
-    let to = name_of(&rule.target);
-    if let Some(url) = config.webhooks.get(to) {
-        let document = document(name, owner, rule, events.iter().copied());
-        return Some(Letter::Post { url: url.clone(), document });
+fn build_delivery(
+    config: &Config,
+    bucket_name: &str,
+    owner: &str,
+    rule: &Rule,
+    events: &[&(Bytes, EventRow)],
+) -> Option<Delivery> {
+    let destination = destination_name(&rule.target);
+    if let Some(url) = config.webhooks.get(destination) {
+        let document = event_message(bucket_name, owner, rule, events.iter().copied());
+        return Some(Delivery::Webhook { url: url.clone(), document });
     }
-    let topic = config.kafka_topics.get(to)?.clone();
+    let topic = config.kafka_topics.get(destination)?.clone();
     let record = |event: &&(Bytes, EventRow)| kafka::Record {
-        key: [name.as_bytes(), b"/", &event.1.key].concat().into(),
-        value: document(name, owner, rule, [*event]),
+        key: [bucket_name.as_bytes(), b"/", &event.1.key].concat().into(),
+        value: event_message(bucket_name, owner, rule, [*event]),
         time_ms: event.1.time_ms,
     };
-    Some(Letter::Records { topic, records: events.iter().map(record).collect() })
+    Some(Delivery::Kafka { topic, records: events.iter().map(record).collect() })
 }
 
-fn letters(view: &dyn Read, config: &Config, id: BucketId, now_ms: u64) -> Result<Option<Letters>, Stop> {
+fn next_batch(view: &dyn Read, config: &Config, id: BucketId, now_ms: u64) -> Result<Option<EventBatch>, CoreError> {
     let mut events = Vec::new();
     for entry in view.scan_prefix(event::TABLE, &id.get().to_be_bytes(), Bound::Unbounded)?.take(EVENTS_MAX) {
         let (row_key, value) = entry?;
         events.push((row_key, decode::<EventRow>(event::TABLE, value)?));
     }
     let Some((through, _)) = events.last().cloned() else { return Ok(None) };
-    let late = events.iter().take_while(|(_, event)| event.time_ms.saturating_add(LIFE_MS) <= now_ms);
-    let late_through = late.last().map(|(row_key, _)| row_key.clone());
-    let mut to = Vec::new();
+    let expired = events.iter().take_while(|(_, event)| event.time_ms.saturating_add(EVENT_TTL_MS) <= now_ms);
+    let expired_through = expired.last().map(|(row_key, _)| row_key.clone());
+    let mut deliveries = Vec::new();
     if let Some(name) = view.get(bucket::NAMES, &bucket::name_key(id))?
         && let Some(row) = tables::get::<BucketRow>(view, bucket::TABLE, &name)?
         && let Some(document) = setting::get(view, id, SettingKind::Notification)?
     {
         let (_, name) = bucket::split(&name)?;
         for rule in decode::<Notification>(setting::TABLE, document)?.rules {
-            let meant: Vec<_> = events.iter().filter(|(_, event)| covers(&rule, event)).collect();
-            if !meant.is_empty() {
-                to.extend(letter(config, name, &row.owner, &rule, &meant));
+            let matching: Vec<_> = events.iter().filter(|(_, event)| rule_matches(&rule, event)).collect();
+            if !matching.is_empty() {
+                deliveries.extend(build_delivery(config, name, &row.owner, &rule, &matching));
             }
         }
     }
-    Ok(Some(Letters { bucket: id, through, late_through, to }))
+    Ok(Some(EventBatch { bucket: id, through, expired_through, deliveries }))
 }
 
 /// Returns the next batch of each of the first buckets that have events and are not backing off.
-fn plan(view: &dyn Read, config: &Config, pauses: &Pauses, now_ms: u64) -> Result<Vec<Letters>, Stop> {
-    let (mut found, mut from) = (Vec::new(), Vec::new());
-    while found.len() < BUCKETS_MAX {
+fn plan(view: &dyn Read, config: &Config, backoffs: &Backoffs, now_ms: u64) -> Result<Vec<EventBatch>, CoreError> {
+    let (mut batches, mut from) = (Vec::new(), Vec::new());
+    while batches.len() < BUCKETS_MAX {
         let mut rows = view.scan(event::TABLE, Bound::Included(&from), Bound::Unbounded, Direction::Forward)?;
         let Some(entry) = rows.next() else { break };
         let id = event::split(&entry?.0)?.0;
-        if pauses.get(&id).is_none_or(|(until_ms, _)| *until_ms <= now_ms) {
-            found.extend(letters(view, config, id, now_ms)?);
+        if backoffs.get(&id).is_none_or(|(until_ms, _)| *until_ms <= now_ms) {
+            batches.extend(next_batch(view, config, id, now_ms)?);
         }
         from = event::key(BucketId(id.get() + 1), 0, 0);
     }
-    Ok(found)
+    Ok(batches)
 }
 
 /// Runs the event notification loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
-    let teller = Mutex::new(Teller::default());
-    run("event notification", &wakers.events, shutdown, || async { teller.lock().await.step(&om).await }).await;
+    let notifier = Mutex::new(Notifier::default());
+    run("event notification", &wakers.events, shutdown, || async { notifier.lock().await.step(&om).await }).await;
 }
 
 /// Delivers events, and keeps the backoff of each bucket and the connections to Kafka between steps.
 #[derive(Default)]
-pub(crate) struct Teller {
-    pauses: Pauses,
-    topics: kafka::Topics,
+pub(crate) struct Notifier {
+    backoffs: Backoffs,
+    topics: kafka::Producer,
 }
 
-impl Teller {
-    async fn deliver(&self, letters: &Letters) -> Result<(), Error> {
-        for letter in &letters.to {
-            match letter {
-                Letter::Post { url, document } => {
-                    webhook::post(&webhook::parse(url)?, document.clone(), PATIENCE).await?;
+impl Notifier {
+    async fn deliver(&self, batch: &EventBatch) -> Result<(), Error> {
+        for delivery in &batch.deliveries {
+            match delivery {
+                Delivery::Webhook { url, document } => {
+                    webhook::post(&webhook::parse(url)?, document.clone(), DELIVERY_TIMEOUT).await?;
                 }
-                Letter::Records { topic, records } => self.topics.put(topic, records.clone(), PATIENCE).await?,
+                Delivery::Kafka { topic, records } => {
+                    self.topics.produce(topic, records.clone(), DELIVERY_TIMEOUT).await?
+                }
             }
         }
         Ok(())
@@ -261,40 +269,42 @@ impl Teller {
 
     /// Delivers the next batch of events for up to [`BUCKETS_MAX`] buckets.
     pub(crate) async fn step<L: Log>(&mut self, om: &Om<L>) -> Result<Step, Error> {
-        if !om.may_work().await {
-            self.pauses.clear();
+        if !om.can_run_background_work().await {
+            self.backoffs.clear();
             return Ok(Step::Idle);
         }
         let (store, now_ms) = (om.log.store(), om.time().expiry_ms);
-        let (config, paused) = (om.config.clone(), self.pauses.clone());
-        let found = tokio::task::spawn_blocking(move || plan(&*store, &config, &paused, now_ms))
+        let (config, backoffs) = (om.config.clone(), self.backoffs.clone());
+        let batches = tokio::task::spawn_blocking(move || plan(&*store, &config, &backoffs, now_ms))
             .await
             .map_err(|error| Error::internal(format!("the scan for queued events was interrupted: {error}")))??;
-        if found.is_empty() {
-            let next_ms = self.pauses.values().map(|(until_ms, _)| until_ms.saturating_sub(now_ms)).min();
-            self.pauses.retain(|_, (until_ms, _)| *until_ms > now_ms);
+        if batches.is_empty() {
+            let next_ms = self.backoffs.values().map(|(until_ms, _)| until_ms.saturating_sub(now_ms)).min();
+            self.backoffs.retain(|_, (until_ms, _)| *until_ms > now_ms);
             return Ok(next_ms.map_or(Step::Idle, |ms| Step::After(ms.max(1))));
         }
-        let outcomes = join_all(found.iter().map(|letters| self.deliver(letters))).await;
-        for (letters, outcome) in found.into_iter().zip(outcomes) {
-            let Letters { bucket, mut through, late_through, .. } = letters;
+        let outcomes = join_all(batches.iter().map(|batch| self.deliver(batch))).await;
+        for (batch, outcome) in batches.into_iter().zip(outcomes) {
+            let EventBatch { bucket, mut through, expired_through: late_through, .. } = batch;
             if let Err(error) = outcome {
-                let pause_ms =
-                    self.pauses.get(&bucket).map_or(PAUSE_MIN_MS, |(_, pause_ms)| (pause_ms * 2).min(PAUSE_MAX_MS));
-                self.pauses.insert(bucket, (now_ms + pause_ms, pause_ms));
+                let retry_ms = self
+                    .backoffs
+                    .get(&bucket)
+                    .map_or(BACKOFF_MIN_MS, |(_, previous_ms)| (previous_ms * 2).min(BACKOFF_MAX_MS));
+                self.backoffs.insert(bucket, (now_ms + retry_ms, retry_ms));
                 tracing::warn!(
                     %error,
                     %bucket,
-                    pause_ms,
+                    retry_ms,
                     dropped_expired = late_through.is_some(),
                     "failed to deliver a bucket's event notifications; retrying"
                 );
-                let Some(late) = late_through else { continue };
-                through = late;
+                let Some(last_expired) = late_through else { continue };
+                through = last_expired;
             } else {
-                self.pauses.remove(&bucket);
+                self.backoffs.remove(&bucket);
             }
-            om.log.propose_internal(Command::EventsTold { bucket, through }).await?;
+            om.log.propose_internal(Command::EventsDelivered { bucket, through }).await?;
         }
         Ok(Step::Again)
     }
@@ -305,8 +315,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_of_events_and_names_of_keys() {
-        for (wanted, name, expected) in [
+    fn matches_event_patterns_and_encodes_keys() {
+        for (pattern, name, expected) in [
             ("s3:ObjectCreated:*", "ObjectCreated:Put", true),
             ("s3:ObjectCreated:Put", "ObjectCreated:Put", true),
             ("s3:ObjectCreated:Put", "ObjectCreated:CompleteMultipartUpload", false),
@@ -314,8 +324,8 @@ mod tests {
             ("s3:Object*", "ObjectCreated:Put", false),
             ("ObjectCreated:*", "ObjectCreated:Put", false),
         ] {
-            assert_eq!(is_meant(wanted, name), expected, "{wanted}");
+            assert_eq!(matches_event_type(pattern, name), expected, "{pattern}");
         }
-        assert_eq!(form_encoded("a b/é+".as_bytes()), "a+b/%C3%A9%2B");
+        assert_eq!(form_encode("a b/é+".as_bytes()), "a+b/%C3%A9%2B");
     }
 }

@@ -26,12 +26,13 @@ pub fn parse(url: &str) -> Result<Uri, Error> {
 ///
 /// # Errors
 /// `Unavailable` if the server is unreachable or does not respond with a success status within `timeout`.
-pub async fn post(uri: &Uri, document: Bytes, patience: Duration) -> Result<(), Error> {
-    let failed = |why: String| Error::new(ErrorCode::Unavailable, format!("failed to post to webhook {uri}: {why}"));
+pub async fn post(uri: &Uri, document: Bytes, timeout: Duration) -> Result<(), Error> {
+    let failed =
+        |cause: String| Error::new(ErrorCode::Unavailable, format!("failed to post to webhook {uri}: {cause}"));
     let request = Request::post(uri).header(header::CONTENT_TYPE, JSON).body(document);
     let request = request.map_err(|error| failed(error.to_string()))?;
     // Only the status matters, so the client does not wait for the response body.
-    let response = Client::new(patience, BodyLimit::Truncate(0)).send(request).await;
+    let response = Client::new(timeout, BodyLimit::Truncate(0)).send(request).await;
     let status = response.map_err(|error| failed(error.to_string()))?.status();
     if status.is_success() { Ok(()) } else { Err(failed(format!("the server responded with {status}"))) }
 }
@@ -44,13 +45,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_post_succeeds_by_its_answer() {
+    async fn post_succeeds_only_on_success_status() {
         for bad in ["", "localhost", "https://host/", "ftp://host/", "/path"] {
             assert!(parse(bad).is_err(), "{bad}");
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = parse(&format!("http://{}/hook?a=b", listener.local_addr().unwrap())).unwrap();
-        for (answer, expected) in [
+        for (response, expected) in [
             ("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok", true),
             ("HTTP/1.1 204 No Content\r\n\r\n", true),
             ("HTTP/1.1 500 Oops\r\ncontent-length: 0\r\n\r\n", false),
@@ -63,11 +64,11 @@ mod tests {
                 while !request[..length].ends_with(b"{}") {
                     length += stream.read(&mut request[length..]).await.unwrap();
                 }
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
                 String::from_utf8_lossy(&request[..length]).into_owned()
             };
             let (sent, request) = tokio::join!(post(&uri, "{}".into(), Duration::from_secs(5)), server);
-            assert_eq!(sent.is_ok(), expected, "{answer}: {sent:?}");
+            assert_eq!(sent.is_ok(), expected, "{response}: {sent:?}");
             assert!(request.starts_with("POST /hook?a=b HTTP/1.1\r\n"), "{request}");
         }
         drop(listener);

@@ -10,30 +10,30 @@ use super::{quota, volume};
 use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy};
 use crate::core::identity::acl;
 use crate::core::queries::read;
-use crate::core::transaction::{Tx, empty, find_own_bucket, no_volume};
+use crate::core::transaction::{Tx, empty_response, find_bucket_or_link, volume_not_found};
 use crate::core::versions::{object_lock, version};
-use crate::core::{ShardMap, Stop};
+use crate::core::{CoreError, ShardMap};
 use crate::tables::bucket::{self, BucketRow, Layout, LinkRow, Versioning};
-use crate::tables::meta::{self, Fact};
+use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::usage::UsageRow;
 use crate::tables::{self, encode, event, key, lifecycle, setting};
 
 /// Creates a bucket, and also its volume if that is missing and `create_volume` is set.
-pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop> {
+pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreError> {
     let Address { volume: volume_name, bucket: bucket_name } = &create.address;
     let existing = crate::tables::volume::get(tx.view, volume_name.as_str())?;
     let mut volume_row = match existing {
         Some(row) => row,
         // The S3 volume has no owner, because its owner would control the buckets of all users.
-        None if volume_name.as_str() == S3_VOLUME && create.create_volume => volume::new(tx, volume_name, ""),
-        None if create.create_volume => volume::new(tx, volume_name, &create.owner),
-        None => return Err(no_volume(volume_name.as_str()).into()),
+        None if volume_name.as_str() == S3_VOLUME && create.create_volume => volume::new_row(tx, volume_name, ""),
+        None if create.create_volume => volume::new_row(tx, volume_name, &create.owner),
+        None => return Err(volume_not_found(volume_name.as_str()).into()),
     };
     if bucket::get(tx.view, volume_name.as_str(), bucket_name.as_str())?.is_some() {
         let message = format!("bucket `{}` already exists", create.address);
         return Err(Error::new(ErrorCode::BucketAlreadyExists, message).into());
     }
-    let count = meta::get(tx.view, Fact::Buckets)?;
+    let count = meta::get(tx.view, GlobalCounter::Buckets)?;
     if count >= BUCKET_COUNT_MAX {
         // LIMIT: the same maximum as in Apache Ozone. It bounds bucket listings and bucket caches.
         let message = format!("cannot create bucket: {count} buckets exist, and the maximum is {BUCKET_COUNT_MAX}");
@@ -48,7 +48,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop>
         return Err(Error::new(ErrorCode::NotSupported, text).into());
     }
     let row = BucketRow {
-        id: ShardMap::read(tx.view)?.new_bucket(tx.stamp.sequence).get(),
+        id: ShardMap::read(tx.view)?.new_bucket_id(tx.stamp.sequence).get(),
         owner: create.owner.clone(),
         created_ms: tx.stamp.now_ms,
         modified_after_ms: 0,
@@ -65,12 +65,12 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop>
         tags: create.tags.clone(),
         quota_bytes: create.quota.bytes,
         quota_names: create.quota.names,
-        acl: acl::of_new_bucket(&volume_row, create.source.is_some()),
+        acl: acl::for_new_bucket(&volume_row, create.source.is_some()),
         link: create
             .source
             .as_ref()
             .map(|source| LinkRow { volume: source.volume.to_string(), bucket: source.bucket.to_string() }),
-        settings: if create.settings.is_empty() { 0 } else { tx.stamp.sequence },
+        settings_revision: if create.settings.is_empty() { 0 } else { tx.stamp.sequence },
         ..BucketRow::default()
     };
     for (kind, document) in &create.settings {
@@ -79,7 +79,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop>
     let name = bucket::key(volume_name.as_str(), bucket_name.as_str());
     tx.batch.put(bucket::TABLE, name.clone(), encode(&row));
     tx.batch.put(bucket::NAMES, bucket::name_key(BucketId(row.id)).to_vec(), name);
-    meta::put(&mut tx.batch, Fact::Buckets, count + 1);
+    meta::put(&mut tx.batch, GlobalCounter::Buckets, count + 1);
     volume_row.bucket_count += 1;
     volume_row.modified_ms = tx.stamp.now_ms;
     volume::put(tx, volume_name, &volume_row);
@@ -94,9 +94,14 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, Stop>
 }
 
 /// Updates a bucket's properties. For a link, only the owner can be changed.
-pub(crate) fn update(tx: &mut Tx<'_>, address: &Address, by: &Caller, change: BucketChange) -> Result<Op, Stop> {
-    let mut row = find_own_bucket(tx.view, address)?;
-    by.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
+pub(crate) fn update(
+    tx: &mut Tx<'_>,
+    address: &Address,
+    caller: &Caller,
+    change: BucketChange,
+) -> Result<Op, CoreError> {
+    let mut row = find_bucket_or_link(tx.view, address)?;
+    caller.require_owner(&row.owner, format_args!("bucket `{address}`"))?;
     let only_owner = BucketChange { owner: change.owner.clone(), ..BucketChange::default() };
     if row.link.is_some() && change != only_owner {
         let text = format!("bucket `{address}` is a link: update its source bucket instead");
@@ -106,7 +111,7 @@ pub(crate) fn update(tx: &mut Tx<'_>, address: &Address, by: &Caller, change: Bu
     row.quota_bytes = change.quota_bytes.unwrap_or(row.quota_bytes);
     row.quota_names = change.quota_names.unwrap_or(row.quota_names);
     if change.quota_bytes.is_some() || change.quota_names.is_some() {
-        quota::check_new(&row, &used)?;
+        quota::check_new_quota(&row, &used)?;
     }
     if let Some(versioning) = change.versioning {
         version::check_change(tx.view, &row, versioning)?;
@@ -127,46 +132,46 @@ pub(crate) fn update(tx: &mut Tx<'_>, address: &Address, by: &Caller, change: Bu
 }
 
 /// Deletes an empty bucket, together with its prefix ACLs, settings and queued events.
-pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, Stop> {
-    let row = find_own_bucket(tx.view, address)?;
+pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError> {
+    let row = find_bucket_or_link(tx.view, address)?;
     let id = BucketId(row.id);
     if row.last_snapshot != 0 {
         let message = format!("bucket `{address}` still has snapshots");
         return Err(Error::new(ErrorCode::ContainsSnapshot, message).into());
     }
     let usage = *tx.usage(id, DirectoryId::ROOT)?;
-    let left = [
+    let remaining = [
         (usage.keys, "keys"),
         (usage.directories, "directories"),
         (usage.uploads, "multipart uploads"),
         (usage.versions, "noncurrent versions and delete markers"),
     ];
-    if let Some((count, what)) = left.into_iter().find(|(count, _)| *count != 0) {
-        let message = format!("bucket `{address}` still has {count} {what}");
+    if let Some((count, kind)) = remaining.into_iter().find(|(count, _)| *count != 0) {
+        let message = format!("bucket `{address}` still has {count} {kind}");
         return Err(Error::new(ErrorCode::BucketNotEmpty, message).into());
     }
     tx.batch.delete(bucket::TABLE, bucket::key(address.volume.as_str(), address.bucket.as_str()));
     tx.batch.delete(bucket::NAMES, bucket::name_key(id).to_vec());
-    tx.forget_usage(id, DirectoryId::ROOT);
-    if row.prefixes != 0 {
+    tx.delete_usage(id, DirectoryId::ROOT);
+    if row.prefix_acl_count != 0 {
         tx.batch.delete_range(
             tables::acl::TABLE,
             tables::acl::key(id, b""),
             tables::acl::key(BucketId(row.id + 1), b""),
         );
     }
-    if row.settings != 0 {
-        let (first, behind) = (setting::first_key(id), setting::first_key(BucketId(row.id + 1)));
-        tx.batch.delete_range(setting::TABLE, first.to_vec(), behind.to_vec());
+    if row.settings_revision != 0 {
+        let (start, end) = (setting::first_key(id), setting::first_key(BucketId(row.id + 1)));
+        tx.batch.delete_range(setting::TABLE, start.to_vec(), end.to_vec());
         tx.batch.delete(lifecycle::TABLE, lifecycle::key(id).to_vec());
         tx.batch.delete_range(event::TABLE, event::key(id, 0, 0), event::key(BucketId(row.id + 1), 0, 0));
     }
-    let count = meta::get(tx.view, Fact::Buckets)?;
-    meta::put(&mut tx.batch, Fact::Buckets, count.saturating_sub(1));
+    let count = meta::get(tx.view, GlobalCounter::Buckets)?;
+    meta::put(&mut tx.batch, GlobalCounter::Buckets, count.saturating_sub(1));
     if let Some(mut volume_row) = crate::tables::volume::get(tx.view, address.volume.as_str())? {
         volume_row.bucket_count = volume_row.bucket_count.saturating_sub(1);
         volume_row.modified_ms = tx.stamp.now_ms;
         volume::put(tx, &address.volume, &volume_row);
     }
-    Ok(empty())
+    Ok(empty_response())
 }

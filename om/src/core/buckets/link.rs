@@ -7,9 +7,9 @@ use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::core::command::Address;
-use crate::core::transaction::find_own_bucket;
+use crate::core::transaction::find_bucket_or_link;
 use crate::tables::bucket::BucketRow;
 use crate::tables::{bucket, corrupt};
 
@@ -17,7 +17,7 @@ use crate::tables::{bucket, corrupt};
 const CHAIN_MAX: usize = 16;
 
 /// Returns the address that a link points to, or `None` if `row` is not a link.
-pub(crate) fn target(row: &BucketRow) -> Result<Option<Address>, Stop> {
+pub(crate) fn target(row: &BucketRow) -> Result<Option<Address>, CoreError> {
     let Some(link) = &row.link else { return Ok(None) };
     let invalid = |error: Error| corrupt(bucket::TABLE, error);
     Ok(Some(Address {
@@ -31,12 +31,12 @@ pub(crate) fn target(row: &BucketRow) -> Result<Option<Address>, Stop> {
 /// # Errors
 /// - `BucketNotFound` or `VolumeNotFound` if a bucket or volume in the chain does not exist.
 /// - `LinkLoop` if the links form a loop or the chain is too long.
-pub(crate) fn follow(view: &dyn Read, address: &Address) -> Result<(Option<Address>, BucketRow), Stop> {
-    let (mut row, mut at) = (find_own_bucket(view, address)?, None);
+pub(crate) fn follow(view: &dyn Read, address: &Address) -> Result<(Option<Address>, BucketRow), CoreError> {
+    let (mut row, mut resolved) = (find_bucket_or_link(view, address)?, None);
     for _ in 0..=CHAIN_MAX {
-        let Some(next) = target(&row)? else { return Ok((at, row)) };
-        row = find_own_bucket(view, &next)?;
-        at = Some(next);
+        let Some(next) = target(&row)? else { return Ok((resolved, row)) };
+        row = find_bucket_or_link(view, &next)?;
+        resolved = Some(next);
     }
     let text = format!("bucket link `{address}` forms a loop or a chain of more than {CHAIN_MAX} links");
     Err(Error::new(ErrorCode::LinkLoop, text).into())
@@ -50,72 +50,75 @@ mod tests {
     use crate::core::command::*;
     use crate::core::invariants;
     use crate::core::queries::{list, read};
-    use crate::core::test_support::{World, address, bucket, delete, put};
+    use crate::core::test_support::{CoreFixture, address, bucket, delete, put};
 
-    fn at(volume: &str, bucket: &str) -> Address {
+    fn address_of(volume: &str, bucket: &str) -> Address {
         address(&(volume.to_owned(), bucket.to_owned()))
     }
 
-    fn create(world: &mut World, address: Address, source: Option<Address>) -> Result<(), ErrorCode> {
+    fn create(fixture: &mut CoreFixture, address: Address, source: Option<Address>) -> Result<(), ErrorCode> {
         let create = CreateBucket { source, ..bucket(address, "alice", Layout::ObjectStore) };
-        world.run(Command::CreateBucket(create)).map(drop)
+        fixture.run(Command::CreateBucket(create)).map(drop)
     }
 
-    fn make(world: &mut World, address: &Address, key: &[u8]) -> Result<(), ErrorCode> {
-        world.run(Command::CommitKey(put(address.clone(), key, "alice", "x"))).map(drop)
+    fn put_key(fixture: &mut CoreFixture, address: &Address, key: &[u8]) -> Result<(), ErrorCode> {
+        fixture.run(Command::CommitKey(put(address.clone(), key, "alice", "x"))).map(drop)
     }
 
     #[test]
-    fn links_lead_to_a_bucket_or_are_refused() {
-        let mut world = World::new(1);
-        let (real, link, chain) = (at("one", "real"), at("two", "link"), at("three", "chain"));
-        let by = Caller { user: "alice".into(), ..Caller::default() };
-        create(&mut world, real.clone(), None).unwrap();
+    fn resolves_links_and_rejects_dangling_links_and_loops() {
+        let mut fixture = CoreFixture::new(1);
+        let (real, link, chain) = (address_of("one", "real"), address_of("two", "link"), address_of("three", "chain"));
+        let caller = Caller { user: "alice".into(), ..Caller::default() };
+        create(&mut fixture, real.clone(), None).unwrap();
         // A link can be created before its source bucket.
-        create(&mut world, chain.clone(), Some(link.clone())).unwrap();
-        assert_eq!(make(&mut world, &chain, b"k"), Err(ErrorCode::VolumeNotFound));
-        create(&mut world, link.clone(), Some(real.clone())).unwrap();
-        make(&mut world, &chain, b"k").unwrap();
+        create(&mut fixture, chain.clone(), Some(link.clone())).unwrap();
+        assert_eq!(put_key(&mut fixture, &chain, b"k"), Err(ErrorCode::VolumeNotFound));
+        create(&mut fixture, link.clone(), Some(real.clone())).unwrap();
+        put_key(&mut fixture, &chain, b"k").unwrap();
         let limit = |quota_names| BucketChange { quota_names, ..BucketChange::default() };
-        let update =
-            |address: &Address, change| Command::UpdateBucket { address: address.clone(), by: by.clone(), change };
-        assert_eq!(world.run(update(&link, limit(Some(1)))).err(), Some(ErrorCode::NotSupported));
-        world.run(update(&real, limit(Some(1)))).unwrap();
+        let update = |address: &Address, change| Command::UpdateBucket {
+            address: address.clone(),
+            caller: caller.clone(),
+            change,
+        };
+        assert_eq!(fixture.run(update(&link, limit(Some(1)))).err(), Some(ErrorCode::NotSupported));
+        fixture.run(update(&real, limit(Some(1)))).unwrap();
         assert_eq!(
-            make(&mut world, &chain, b"l"),
+            put_key(&mut fixture, &chain, b"l"),
             Err(ErrorCode::QuotaExceeded),
             "the source bucket's quota must apply through links"
         );
         let snapshot = "monday".to_owned();
-        let snapshot = Command::CreateSnapshot { address: chain.clone(), by: by.clone(), name: snapshot };
-        world.run(snapshot).unwrap();
-        world.apply(0);
+        let snapshot = Command::CreateSnapshot { address: chain.clone(), caller: caller.clone(), name: snapshot };
+        fixture.run(snapshot).unwrap();
+        fixture.apply(0);
         for address in [&real, &link, &chain] {
-            let keys = list::keys(&world.view(), address, &om::ListKeys::default()).unwrap().keys;
+            let keys = list::keys(&fixture.view(), address, &om::ListKeys::default()).unwrap().keys;
             assert_eq!(keys.len(), 1, "{address}");
-            let info = read::info_bucket(&world.store, address, 0, 1).unwrap();
+            let info = read::info_bucket(&fixture.store, address, 0, 1).unwrap();
             assert_eq!((info.key_count, info.source.is_some()), (1, address != &real));
             assert_eq!(info.address.unwrap().bucket, address.bucket.as_str(), "must report the requested name");
         }
-        world.run(delete(link.clone(), b"k")).unwrap();
-        assert!(world.run(delete(real.clone(), b"k")).is_err(), "the delete through the link removed this key");
-        assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
+        fixture.run(delete(link.clone(), b"k")).unwrap();
+        assert!(fixture.run(delete(real.clone(), b"k")).is_err(), "the delete through the link removed this key");
+        assert_eq!(invariants::check(&fixture.store).unwrap(), Vec::<String>::new());
 
         // Deleting a link does not affect its source bucket, but links that point to the deleted link now dangle.
-        make(&mut world, &real, b"m").unwrap();
-        world.run(Command::DeleteBucket { address: link.clone() }).unwrap();
-        assert_eq!(make(&mut world, &chain, b"m"), Err(ErrorCode::BucketNotFound));
-        create(&mut world, link.clone(), Some(chain.clone())).unwrap();
-        assert_eq!(make(&mut world, &chain, b"m"), Err(ErrorCode::LinkLoop));
-        world.apply(0);
+        put_key(&mut fixture, &real, b"m").unwrap();
+        fixture.run(Command::DeleteBucket { address: link.clone() }).unwrap();
+        assert_eq!(put_key(&mut fixture, &chain, b"m"), Err(ErrorCode::BucketNotFound));
+        create(&mut fixture, link.clone(), Some(chain.clone())).unwrap();
+        assert_eq!(put_key(&mut fixture, &chain, b"m"), Err(ErrorCode::LinkLoop));
+        fixture.apply(0);
         assert!(
-            read::info_bucket(&world.store, &chain, 0, 1).unwrap().source.is_some(),
+            read::info_bucket(&fixture.store, &chain, 0, 1).unwrap().source.is_some(),
             "a link in a loop can still be described"
         );
         for address in [link, chain] {
-            world.run(Command::DeleteBucket { address }).unwrap();
+            fixture.run(Command::DeleteBucket { address }).unwrap();
         }
-        world.apply(0);
-        assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
+        fixture.apply(0);
+        assert_eq!(invariants::check(&fixture.store).unwrap(), Vec::<String>::new());
     }
 }

@@ -18,7 +18,7 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::core::snapshots::history::directory_path;
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::usage::UsageRow;
@@ -26,48 +26,54 @@ use crate::tables::volume::{self, VolumeUsageRow};
 use crate::tables::{decode, key, usage};
 
 /// A bucket's quotas, with the volume name and replication that are needed to check them.
-pub(crate) struct Limits {
+pub(crate) struct BucketQuota {
     volume: String,
     replication: Replication,
     bytes: u64,
     names: u64,
 }
 
-fn exceeded(what: String) -> Stop {
-    Error::new(ErrorCode::QuotaExceeded, what).into()
+fn quota_exceeded(message: String) -> CoreError {
+    Error::new(ErrorCode::QuotaExceeded, message).into()
 }
 
 /// Returns the bytes after replication that count toward a bucket's quota: current keys, data retained by snapshots,
 /// noncurrent versions and parts of uploads in progress.
-fn space(row: &UsageRow, replication: Replication) -> u64 {
-    let parts = replication.stored(row.part_bytes).saturating_add(row.other_part_bytes);
-    row.replicated_bytes.saturating_add(row.kept_bytes).saturating_add(row.version_bytes).saturating_add(parts)
+fn replicated_usage(row: &UsageRow, replication: Replication) -> u64 {
+    let parts = replication.stored(row.part_bytes).saturating_add(row.replicated_part_bytes);
+    row.replicated_bytes.saturating_add(row.retained_bytes).saturating_add(row.version_bytes).saturating_add(parts)
 }
 
 /// Returns [`replicated_usage`] for the bucket's own replication.
-pub(crate) fn taken(row: &BucketRow, used: &UsageRow) -> u64 {
-    space(used, key::replication_of(row.replication))
+pub(crate) fn bucket_used_bytes(row: &BucketRow, used: &UsageRow) -> u64 {
+    replicated_usage(used, key::replication_of(row.replication))
 }
 
-impl Limits {
+impl BucketQuota {
     /// Loads the quotas of a bucket by its ID. Returns `None` if the bucket was deleted.
-    pub fn of_bucket(view: &dyn Read, bucket: BucketId) -> Result<Option<Self>, Stop> {
+    pub fn load(view: &dyn Read, bucket: BucketId) -> Result<Option<Self>, CoreError> {
         let Some(name) = view.get(bucket::NAMES, &bucket::name_key(bucket))? else { return Ok(None) };
         let row = bucket::by_id(view, bucket)?;
-        row.map(|row| Ok(Self::of(bucket::split(&name)?.0, &row))).transpose()
+        row.map(|row| Ok(Self::new(bucket::split(&name)?.0, &row))).transpose()
     }
 
-    pub fn of(volume: &str, row: &BucketRow) -> Self {
+    pub fn new(volume: &str, row: &BucketRow) -> Self {
         let replication = key::replication_of(row.replication);
         Self { volume: volume.to_owned(), replication, bytes: row.quota_bytes, names: row.quota_names }
     }
 
     /// Returns the volume's usage after a change of the bucket's usage, without enforcing any quota. Returns `None` if
     /// the volume's usage is untracked or unchanged.
-    pub fn follow(&self, view: &dyn Read, before: &UsageRow, after: &UsageRow) -> Result<Option<VolumeUsageRow>, Stop> {
+    pub fn updated_volume_usage(
+        &self,
+        view: &dyn Read,
+        before: &UsageRow,
+        after: &UsageRow,
+    ) -> Result<Option<VolumeUsageRow>, CoreError> {
         let Some(volume) = volume::usage(view, &self.volume)? else { return Ok(None) };
-        let (had, has) = (space(before, self.replication), space(after, self.replication));
-        let used = volume.used.saturating_sub(had).saturating_add(has);
+        let (old_bytes, new_bytes) =
+            (replicated_usage(before, self.replication), replicated_usage(after, self.replication));
+        let used = volume.used.saturating_sub(old_bytes).saturating_add(new_bytes);
         Ok((used != volume.used).then_some(VolumeUsageRow { used, ..volume }))
     }
 
@@ -83,32 +89,33 @@ impl Limits {
         view: &dyn Read,
         before: &UsageRow,
         after: &UsageRow,
-    ) -> Result<Option<(&str, VolumeUsageRow)>, Stop> {
-        let (had, has) = (space(before, self.replication), space(after, self.replication));
-        if self.bytes != 0 && has > had && has > self.bytes {
-            return Err(exceeded(format!(
-                "the bucket would use {has} bytes after replication, which exceeds its quota of {}",
+    ) -> Result<Option<(&str, VolumeUsageRow)>, CoreError> {
+        let (old_bytes, new_bytes) =
+            (replicated_usage(before, self.replication), replicated_usage(after, self.replication));
+        if self.bytes != 0 && new_bytes > old_bytes && new_bytes > self.bytes {
+            return Err(quota_exceeded(format!(
+                "the bucket would use {new_bytes} bytes after replication, which exceeds its quota of {}",
                 self.bytes
             )));
         }
-        let (had_names, names) = (before.keys + before.directories, after.keys + after.directories);
-        if self.names != 0 && names > had_names && names > self.names {
-            return Err(exceeded(format!(
-                "the bucket would have {names} keys and directories, which exceeds its quota of {}",
+        let (old_names, new_names) = (before.keys + before.directories, after.keys + after.directories);
+        if self.names != 0 && new_names > old_names && new_names > self.names {
+            return Err(quota_exceeded(format!(
+                "the bucket would have {new_names} keys and directories, which exceeds its quota of {}",
                 self.names
             )));
         }
-        if had == has {
+        if old_bytes == new_bytes {
             return Ok(None);
         }
         let Some(volume) = volume::usage(view, &self.volume)? else { return Ok(None) };
-        let used = volume.used.saturating_sub(had).saturating_add(has);
-        if has > had && used > volume.quota {
+        let used = volume.used.saturating_sub(old_bytes).saturating_add(new_bytes);
+        if new_bytes > old_bytes && used > volume.quota {
             let text = format!(
                 "volume `{}` would use {used} bytes after replication, which exceeds its quota of {}",
                 self.volume, volume.quota
             );
-            return Err(exceeded(text));
+            return Err(quota_exceeded(text));
         }
         Ok(Some((&self.volume, VolumeUsageRow { used, ..volume })))
     }
@@ -120,17 +127,17 @@ pub(crate) fn check_directory(
     (bucket, directory): (BucketId, DirectoryId),
     before: &UsageRow,
     after: &UsageRow,
-) -> Result<(), Stop> {
+) -> Result<(), CoreError> {
     let names = |row: &UsageRow| row.keys + row.directories + 1;
-    let (had_bytes, bytes) = (before.replicated_bytes, after.replicated_bytes);
-    for (code, unit, quota, had, has) in [
+    let (old_bytes, new_bytes) = (before.replicated_bytes, after.replicated_bytes);
+    for (code, unit, quota, old, new) in [
         (ErrorCode::NameQuotaExceeded, "names", after.quota_names, names(before), names(after)),
-        (ErrorCode::QuotaExceeded, "bytes after replication", after.quota_bytes, had_bytes, bytes),
+        (ErrorCode::QuotaExceeded, "bytes after replication", after.quota_bytes, old_bytes, new_bytes),
     ] {
-        if quota != 0 && has > had && has > quota {
+        if quota != 0 && new > old && new > quota {
             let path = directory_path(view, bucket, directory, u64::MAX)?.unwrap_or_default();
             let path = String::from_utf8_lossy(&path);
-            let text = format!("directory `{path}` would use {has} {unit}, which exceeds its quota of {quota}");
+            let text = format!("directory `{path}` would use {new} {unit}, which exceeds its quota of {quota}");
             return Err(Error::new(code, text).into());
         }
     }
@@ -138,16 +145,16 @@ pub(crate) fn check_directory(
 }
 
 /// Rejects new bucket quotas that the current usage already exceeds.
-pub(crate) fn check_new(row: &BucketRow, used: &UsageRow) -> Result<(), Stop> {
-    let (space, names) = (taken(row, used), used.keys + used.directories);
-    if row.quota_bytes != 0 && space > row.quota_bytes {
-        return Err(exceeded(format!(
-            "the bucket already uses {space} bytes after replication; a quota of {} is too small",
+pub(crate) fn check_new_quota(row: &BucketRow, used: &UsageRow) -> Result<(), CoreError> {
+    let (bytes, names) = (bucket_used_bytes(row, used), used.keys + used.directories);
+    if row.quota_bytes != 0 && bytes > row.quota_bytes {
+        return Err(quota_exceeded(format!(
+            "the bucket already uses {bytes} bytes after replication; a quota of {} is too small",
             row.quota_bytes
         )));
     }
     if row.quota_names != 0 && names > row.quota_names {
-        return Err(exceeded(format!(
+        return Err(quota_exceeded(format!(
             "the bucket already has {names} keys and directories; a quota of {} is too small",
             row.quota_names
         )));
@@ -156,20 +163,20 @@ pub(crate) fn check_new(row: &BucketRow, used: &UsageRow) -> Result<(), Stop> {
 }
 
 /// Returns a volume's space quota and usage. Computes the usage from the buckets if the volume has no quota.
-pub(crate) fn of_volume(view: &dyn Read, name: &str) -> Result<VolumeUsageRow, Stop> {
+pub(crate) fn volume_usage(view: &dyn Read, name: &str) -> Result<VolumeUsageRow, CoreError> {
     match volume::usage(view, name)? {
-        Some(limited) => Ok(limited),
-        None => Ok(VolumeUsageRow { used: count_volume(view, name)?, quota: 0 }),
+        Some(tracked) => Ok(tracked),
+        None => Ok(VolumeUsageRow { used: compute_volume_bytes(view, name)?, quota: 0 }),
     }
 }
 
 /// Computes a volume's bytes after replication by summing the usage of all its buckets.
-pub(crate) fn count_volume(view: &dyn Read, volume: &str) -> Result<u64, Stop> {
+pub(crate) fn compute_volume_bytes(view: &dyn Read, volume: &str) -> Result<u64, CoreError> {
     let mut sum = 0u64;
     for entry in view.scan_prefix(bucket::TABLE, &bucket::prefix(volume), Bound::Unbounded)? {
         let row: BucketRow = decode(bucket::TABLE, entry?.1)?;
         let used = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
-        sum = sum.saturating_add(taken(&row, &used));
+        sum = sum.saturating_add(bucket_used_bytes(&row, &used));
     }
     Ok(sum)
 }

@@ -9,9 +9,9 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::core::transaction::Tx;
-use crate::tables::meta::{self, Fact};
+use crate::tables::meta::{self, GlobalCounter};
 
 /// LIMIT: maximum number of shards, which is the number that a bucket ID can encode.
 const SHARDS_MAX: u64 = 1 << 16;
@@ -28,7 +28,7 @@ impl ShardMap {
     /// # Errors
     /// Fails if the row cannot be read.
     pub fn read(view: &dyn Read) -> ozone_kvstore::Result<Self> {
-        Ok(Self { shards: meta::get(view, Fact::Shards)?.max(1) })
+        Ok(Self { shards: meta::get(view, GlobalCounter::Shards)?.max(1) })
     }
 
     /// Returns the map's version, which is never 0. The shard count serves as the version, because shards are never
@@ -39,18 +39,18 @@ impl ShardMap {
 
     /// Returns the ID for a bucket created by the command `sequence`. The sequence number selects the shard
     /// round-robin.
-    pub const fn new_bucket(self, sequence: u64) -> BucketId {
+    pub const fn new_bucket_id(self, sequence: u64) -> BucketId {
         BucketId::in_shard((sequence % self.shards) as u16, sequence)
     }
 
     /// Returns the map as a response for clients.
-    pub fn describe(self) -> Op {
+    pub fn to_response(self) -> Op {
         Op::ShardMap(om::ShardMap { version: self.version(), shards: self.shards as u32 })
     }
 }
 
 /// Adds a shard to the set in which new buckets are created.
-pub(crate) fn add(tx: &mut Tx<'_>) -> Result<Op, Stop> {
+pub(crate) fn add(tx: &mut Tx<'_>) -> Result<Op, CoreError> {
     let ShardMap { shards } = ShardMap::read(tx.view)?;
     if shards >= SHARDS_MAX {
         return Err(
@@ -58,6 +58,6 @@ pub(crate) fn add(tx: &mut Tx<'_>) -> Result<Op, Stop> {
         );
     }
     let map = ShardMap { shards: shards + 1 };
-    meta::put(&mut tx.batch, Fact::Shards, map.shards);
-    Ok(map.describe())
+    meta::put(&mut tx.batch, GlobalCounter::Shards, map.shards);
+    Ok(map.to_response())
 }

@@ -6,24 +6,30 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
 use super::quota;
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::core::command::{Caller, Quota, VolumeChange};
 use crate::core::identity::tenant;
 use crate::core::queries::read;
-use crate::core::transaction::{Tx, empty, no_volume};
+use crate::core::transaction::{Tx, empty_response, volume_not_found};
 use crate::tables::acl::AclRow;
 use crate::tables::encode;
 use crate::tables::volume::{self, VolumeRow, VolumeUsageRow};
 
 /// Creates a volume.
-pub(crate) fn create(tx: &mut Tx<'_>, name: &VolumeName, owner: &str, quota: Quota, tenant: bool) -> Result<Op, Stop> {
+pub(crate) fn create(
+    tx: &mut Tx<'_>,
+    name: &VolumeName,
+    owner: &str,
+    quota: Quota,
+    tenant: bool,
+) -> Result<Op, CoreError> {
     if tenant {
-        require_tenants(&tx.by, name)?;
+        check_tenant_change(&tx.caller, name)?;
     }
     if volume::get(tx.view, name.as_str())?.is_some() {
         return Err(Error::new(ErrorCode::VolumeAlreadyExists, format!("volume `{name}` already exists")).into());
     }
-    let row = VolumeRow { quota_buckets: quota.names, tenant, ..new(tx, name, owner) };
+    let row = VolumeRow { quota_buckets: quota.names, tenant, ..new_row(tx, name, owner) };
     put(tx, name, &row);
     let usage = VolumeUsageRow { used: 0, quota: quota.bytes };
     if usage.quota != 0 {
@@ -33,11 +39,11 @@ pub(crate) fn create(tx: &mut Tx<'_>, name: &VolumeName, owner: &str, quota: Quo
 }
 
 /// Checks that the caller is an admin and that the volume is not the S3 volume, as required to change a tenant.
-fn require_tenants(by: &Caller, name: &VolumeName) -> Result<(), Error> {
-    match (by.admin, name.as_str()) {
+fn check_tenant_change(caller: &Caller, name: &VolumeName) -> Result<(), Error> {
+    match (caller.admin, name.as_str()) {
         (_, S3_VOLUME) => Err(Error::invalid(format!("volume `{S3_VOLUME}` is reserved for users without a tenant"))),
         (false, _) => {
-            let text = format!("user `{}` may not change tenants: admin privileges are required", by.user);
+            let text = format!("user `{}` may not change tenants: admin privileges are required", caller.user);
             Err(Error::new(ErrorCode::PermissionDenied, text))
         }
         (true, _) => Ok(()),
@@ -45,14 +51,14 @@ fn require_tenants(by: &Caller, name: &VolumeName) -> Result<(), Error> {
 }
 
 /// Returns the row of a new, empty volume. The ACL of the S3 volume allows every user to create buckets.
-pub(crate) fn new(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow {
+pub(crate) fn new_row(tx: &Tx<'_>, name: &VolumeName, owner: &str) -> VolumeRow {
     let now_ms = tx.stamp.now_ms;
-    let everybody = Entry {
+    let world_entry = Entry {
         subject: Subject::World,
         rights: [Right::Read, Right::Write, Right::List].into_iter().collect(),
         scope: Scope::Access,
     };
-    let acl = if name.as_str() == S3_VOLUME { vec![AclRow::from(&everybody)] } else { Vec::new() };
+    let acl = if name.as_str() == S3_VOLUME { vec![AclRow::from(&world_entry)] } else { Vec::new() };
     VolumeRow { owner: owner.to_owned(), created_ms: now_ms, modified_ms: now_ms, acl, ..VolumeRow::default() }
 }
 
@@ -62,19 +68,26 @@ pub(crate) fn put(tx: &mut Tx<'_>, name: &VolumeName, row: &VolumeRow) {
 }
 
 /// Updates a volume's properties. The response includes the volume's usage only if the volume has a space quota.
-pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: VolumeChange) -> Result<Op, Stop> {
-    let mut row = volume::get(tx.view, name.as_str())?.ok_or_else(|| no_volume(name.as_str()))?;
-    by.require_owner(&row.owner, format_args!("volume `{name}`"))?;
-    if let Some(most) = change.quota_buckets {
-        if most != 0 && most < row.bucket_count {
-            let text =
-                format!("volume `{name}` already has {} buckets; a quota of {most} is too small", row.bucket_count);
+pub(crate) fn update(
+    tx: &mut Tx<'_>,
+    name: &VolumeName,
+    caller: &Caller,
+    change: VolumeChange,
+) -> Result<Op, CoreError> {
+    let mut row = volume::get(tx.view, name.as_str())?.ok_or_else(|| volume_not_found(name.as_str()))?;
+    caller.require_owner(&row.owner, format_args!("volume `{name}`"))?;
+    if let Some(bucket_quota) = change.quota_buckets {
+        if bucket_quota != 0 && bucket_quota < row.bucket_count {
+            let text = format!(
+                "volume `{name}` already has {} buckets; a quota of {bucket_quota} is too small",
+                row.bucket_count
+            );
             return Err(Error::new(ErrorCode::QuotaExceeded, text).into());
         }
-        row.quota_buckets = most;
+        row.quota_buckets = bucket_quota;
     }
     if let Some(is_tenant) = change.tenant {
-        require_tenants(by, name)?;
+        check_tenant_change(caller, name)?;
         if !is_tenant && tenant::has_users(tx.view, name.as_str())? {
             let text = format!("tenant `{name}` still has users: revoke them first");
             return Err(Error::new(ErrorCode::TenantNotEmpty, text).into());
@@ -83,8 +96,8 @@ pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: Vo
     }
     // Sum the buckets' usage only when a quota is first set, because that is slow and blocks all other commands.
     let mut usage = match (volume::usage(tx.view, name.as_str())?, change.quota_bytes) {
-        (None, Some(1..)) => quota::of_volume(tx.view, name.as_str())?,
-        (limited, _) => limited.unwrap_or_default(),
+        (None, Some(1..)) => quota::volume_usage(tx.view, name.as_str())?,
+        (tracked, _) => tracked.unwrap_or_default(),
     };
     match change.quota_bytes {
         None => {}
@@ -112,8 +125,8 @@ pub(crate) fn update(tx: &mut Tx<'_>, name: &VolumeName, by: &Caller, change: Vo
 }
 
 /// Deletes an empty volume.
-pub(crate) fn delete(tx: &mut Tx<'_>, name: &VolumeName) -> Result<Op, Stop> {
-    let row = volume::get(tx.view, name.as_str())?.ok_or_else(|| no_volume(name.as_str()))?;
+pub(crate) fn delete(tx: &mut Tx<'_>, name: &VolumeName) -> Result<Op, CoreError> {
+    let row = volume::get(tx.view, name.as_str())?.ok_or_else(|| volume_not_found(name.as_str()))?;
     if row.bucket_count != 0 {
         return Err(Error::new(
             ErrorCode::VolumeNotEmpty,
@@ -127,5 +140,5 @@ pub(crate) fn delete(tx: &mut Tx<'_>, name: &VolumeName) -> Result<Op, Stop> {
     }
     tx.batch.delete(volume::TABLE, volume::key(name.as_str()));
     tx.batch.delete(volume::USAGE, volume::key(name.as_str()));
-    Ok(empty())
+    Ok(empty_response())
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ozone_common::id::ClientId;
 use ozone_common::name::KeyName;
 
-use super::{Address, Conditions, Data, Facts};
+use super::{Address, Conditions, Data, ObjectMetadata};
 
 /// Arguments of [`Command::Rename`](super::Command::Rename).
 #[derive(Clone, Debug)]
@@ -24,14 +24,14 @@ pub struct Rename {
     /// Preconditions on the destination, checked when the command executes.
     pub if_to: Conditions,
     /// An ID that identifies retries of this rename across RPC sessions, or 0 for none.
-    pub call: u64,
+    pub call_id: u64,
 }
 
 impl Rename {
     /// Creates a rename without preconditions or a call ID.
-    pub fn plain(address: Address, from: KeyName, to: KeyName, replace: bool) -> Self {
+    pub fn unconditional(address: Address, from: KeyName, to: KeyName, replace: bool) -> Self {
         let (if_from, if_to) = Default::default();
-        Self { address, from, to, replace, key_only: false, if_from, if_to, call: 0 }
+        Self { address, from, to, replace, key_only: false, if_from, if_to, call_id: 0 }
     }
 }
 
@@ -81,11 +81,11 @@ pub struct OpenFile {
     /// Whether to create, overwrite or append.
     pub mode: OpenMode,
     /// The metadata of a new file, without an ETag.
-    pub facts: Facts,
+    pub metadata: ObjectMetadata,
     /// Whether the parent directory of a new file must already exist.
-    pub only_last: bool,
+    pub require_parent: bool,
     /// An ID that identifies retries of this call across RPC sessions, or 0 for none.
-    pub call: u64,
+    pub call_id: u64,
 }
 
 /// Arguments of [`Command::SyncFile`](super::Command::SyncFile).
@@ -106,13 +106,13 @@ pub struct SyncFile {
     /// Whether to close the file and end its lease.
     pub close: bool,
     /// Whether the data replaces the file's entire content.
-    pub anew: bool,
+    pub replace_content: bool,
     /// The number of blocks at the end of the file that the data replaces.
-    pub replaces: usize,
+    pub replaced_blocks: usize,
     /// The writer's epoch. The sync is rejected if the file was resumed with a higher epoch. 0 skips this check.
     pub epoch: u64,
     /// The ID of the concat that ends with this close, or 0 for none. A retry with the same ID is rejected.
-    pub concat: u64,
+    pub concat_id: u64,
     /// The current number of members in the OM group.
     pub members: u32,
 }

@@ -17,7 +17,7 @@ pub struct AcquireGrant {
     /// Ranges of block IDs that have never been granted before.
     pub ranges: Vec<GrantRange>,
     /// The grant's TTL in milliseconds, measured from this command.
-    pub life_ms: u64,
+    pub ttl_ms: u64,
     /// Minimum number of replicas with which a block may be committed.
     pub min_replicas: u32,
 }

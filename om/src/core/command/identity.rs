@@ -12,7 +12,7 @@ pub struct Caller {
     /// Whether the user is an admin.
     pub admin: bool,
     /// Whether a gateway has already authorized the request under S3's access rules.
-    pub judged: bool,
+    pub gateway_authorized: bool,
 }
 
 impl Caller {
@@ -20,11 +20,11 @@ impl Caller {
     ///
     /// # Errors
     /// `PermissionDenied` otherwise. The message names `resource`.
-    pub fn require_owner(&self, owner: &str, what: impl std::fmt::Display) -> Result<(), Error> {
-        if self.admin || self.judged || !self.user.is_empty() && self.user == owner {
+    pub fn require_owner(&self, owner: &str, resource: impl std::fmt::Display) -> Result<(), Error> {
+        if self.admin || self.gateway_authorized || !self.user.is_empty() && self.user == owner {
             return Ok(());
         }
-        let text = format!("user `{}` may not change {what}: it is owned by `{owner}`", self.user);
+        let text = format!("user `{}` may not change {resource}: it is owned by `{owner}`", self.user);
         Err(Error::new(ErrorCode::PermissionDenied, text))
     }
 }

@@ -8,7 +8,7 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::S3Acl;
 
 use super::Address;
-use crate::tables::event::What;
+use crate::tables::event::EventType;
 use crate::tables::key::{AttributesRow, ChecksumRow, MetaRow, Pair};
 use crate::tables::version::VersionId;
 
@@ -22,14 +22,14 @@ pub struct Conditions {
     /// The key must have this ETag, given as MD5 and part count.
     pub if_match: Option<(Bytes, u32)>,
     /// The key must either not exist or have an ETag other than this one.
-    pub unless: Option<(Bytes, u32)>,
+    pub if_none_match: Option<(Bytes, u32)>,
     /// The key must have this generation. 0 skips this check.
     pub if_generation: u64,
 }
 
 /// An object's metadata, in the form in which rows store it.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Facts {
+pub struct ObjectMetadata {
     /// The MD5 of the ETag, or empty if the object has no ETag.
     pub etag_md5: Bytes,
     /// The part count in the ETag's `-N` suffix, or 0 for no suffix.
@@ -76,13 +76,13 @@ pub struct CommitKey {
     /// The length of the data in bytes.
     pub length: u64,
     /// The object's metadata.
-    pub facts: Facts,
+    pub metadata: ObjectMetadata,
     /// The object's blocks or inline value.
     pub data: Data,
     /// Whether to append the data to the existing key instead of replacing the key.
     pub append: bool,
     /// The event type to report in bucket notifications.
-    pub event: What,
+    pub event: EventType,
     /// Preconditions, checked when the command executes.
     pub conditions: Conditions,
     /// The current number of members in the OM group.
@@ -90,7 +90,7 @@ pub struct CommitKey {
 }
 
 /// A key name with an optional version ID.
-pub type Named = (KeyName, Option<VersionId>);
+pub type KeyAndVersion = (KeyName, Option<VersionId>);
 
 /// Arguments of [`Command::DeleteKey`](super::Command::DeleteKey).
 #[derive(Clone, Debug)]
@@ -141,7 +141,7 @@ pub struct LockChange {
     /// The retention mode, and the end of the retention in milliseconds since the Unix epoch.
     pub retention: Option<(u32, u64)>,
     /// Whether a legal hold is in place.
-    pub held: Option<bool>,
+    pub legal_hold: Option<bool>,
     /// Whether to bypass governance-mode retention.
     pub bypass: bool,
 }

@@ -21,14 +21,16 @@ pub use self::bucket::{Address, BucketChange, CreateBucket, InlinePolicy, Quota,
 pub use self::file::{OpenFile, OpenMode, Rename, SetAttributes, SyncFile};
 pub use self::grant::AcquireGrant;
 pub use self::identity::{Caller, IdentityChange, TenantChange};
-pub use self::key::{CommitKey, Conditions, Data, DeleteKey, Facts, LockChange, MetaChange, Named, SetMeta};
+pub use self::key::{
+    CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, LockChange, MetaChange, ObjectMetadata, SetMeta,
+};
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub use super::directories::tree::UpdateDirectory;
-pub use super::identity::acl::{AclChange, Need, Object};
+pub use super::identity::acl::{AclChange, AclTarget, RequiredAccess};
 pub use super::identity::delegation::TokenChange;
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
-pub use crate::tables::event::What;
-pub use crate::tables::identity::Kind;
+pub use crate::tables::event::EventType;
+pub use crate::tables::identity::IdentityKind;
 use crate::tables::key::AttributesRow;
 use crate::tables::lifecycle::PassRow;
 use crate::tables::upload::UploadId;
@@ -60,7 +62,7 @@ pub enum Command {
         /// The volume's name.
         volume: VolumeName,
         /// The user who requests the update.
-        by: Caller,
+        caller: Caller,
         /// The properties to update.
         change: VolumeChange,
     },
@@ -71,7 +73,7 @@ pub enum Command {
         /// The bucket to update.
         address: Address,
         /// The user who requests the update.
-        by: Caller,
+        caller: Caller,
         /// The properties to update.
         change: BucketChange,
     },
@@ -85,7 +87,7 @@ pub enum Command {
         /// The bucket to update.
         address: Address,
         /// The user who requests the update.
-        by: Caller,
+        caller: Caller,
         /// The kind of setting.
         kind: SettingKind,
         /// The new document, or `None` to delete the setting.
@@ -100,7 +102,7 @@ pub enum Command {
         /// The grant to renew.
         grant: GrantId,
         /// The new TTL in milliseconds, measured from this command.
-        life_ms: u64,
+        ttl_ms: u64,
     },
     /// Ends a grant and frees its uncommitted block IDs.
     ReleaseGrant {
@@ -134,7 +136,7 @@ pub enum Command {
         /// The bucket that contains the keys.
         address: Address,
         /// The keys to delete. An invalid key is represented by its validation error.
-        keys: Vec<Result<Named, Error>>,
+        keys: Vec<Result<KeyAndVersion, Error>>,
         /// Whether to bypass governance-mode retention.
         bypass: bool,
     },
@@ -160,7 +162,7 @@ pub enum Command {
         /// Whether to create a secret if the user has none.
         create: bool,
         /// The random secret to store if one is created.
-        fresh: String,
+        new_secret: String,
     },
     /// Creates an additional access key for a user.
     CreateAccessKey {
@@ -169,7 +171,7 @@ pub enum Command {
         /// The new access key.
         access_key: String,
         /// The random secret for the new access key.
-        fresh: String,
+        new_secret: String,
     },
     /// Revokes one or all of a user's secrets.
     RevokeSecret {
@@ -190,7 +192,7 @@ pub enum Command {
     /// Changes the policies of a user or group, or the members of a group.
     ChangeIdentity {
         /// Whether `name` is a user or a group.
-        kind: Kind,
+        kind: IdentityKind,
         /// The name of the user or group.
         name: String,
         /// The change to apply.
@@ -205,7 +207,7 @@ pub enum Command {
         /// The change to apply.
         change: TenantChange,
         /// The random secret to store if the change creates one.
-        fresh: String,
+        new_secret: String,
     },
     /// Removes a range of rows from `deleted` after the SCM has accepted their blocks for deletion.
     Purged {
@@ -236,7 +238,7 @@ pub enum Command {
         pass: PassRow,
     },
     /// Removes delivered events from a bucket's event queue.
-    EventsTold {
+    EventsDelivered {
         /// The bucket whose events were delivered.
         bucket: BucketId,
         /// The row key of the last delivered event.
@@ -261,7 +263,7 @@ pub enum Command {
     /// Changes a native ACL.
     ChangeAcl {
         /// The volume, bucket, prefix or key whose ACL changes.
-        object: Object,
+        object: AclTarget,
         /// The change to apply.
         change: AclChange,
     },
@@ -274,7 +276,7 @@ pub enum Command {
         /// The filesystem attributes of the new directory.
         attributes: Option<AttributesRow>,
         /// Whether the parent directory must already exist.
-        only_last: bool,
+        require_parent: bool,
     },
     /// Updates a directory's properties.
     UpdateDirectory(UpdateDirectory),
@@ -327,14 +329,14 @@ pub enum Command {
         /// The bucket and lease ID of each candidate. A file whose lease was renewed in the meantime stays open.
         files: Vec<(BucketId, u64)>,
         /// How long a writer must have been idle, in milliseconds.
-        silent_ms: u64,
+        idle_ms: u64,
     },
     /// Creates a snapshot of a bucket or directory. In all snapshot commands, a directory snapshot is named `DIR/NAME`.
     CreateSnapshot {
         /// The bucket to snapshot, or the bucket that contains the directory.
         address: Address,
         /// The user who requests the snapshot.
-        by: Caller,
+        caller: Caller,
         /// The snapshot's name.
         name: String,
     },
@@ -343,7 +345,7 @@ pub enum Command {
         /// The snapshot's bucket.
         address: Address,
         /// The user who requests the delete.
-        by: Caller,
+        caller: Caller,
         /// The snapshot's name.
         name: String,
     },
@@ -352,7 +354,7 @@ pub enum Command {
         /// The snapshot's bucket.
         address: Address,
         /// The user who requests the rename.
-        by: Caller,
+        caller: Caller,
         /// The snapshot's current name.
         name: String,
         /// The new name, without the directory.
@@ -372,18 +374,18 @@ pub enum Command {
 
 /// A command together with its caller and the permissions that it requires.
 #[derive(Clone, Debug)]
-pub struct Change {
+pub struct CommandRequest {
     /// The user on whose behalf the command runs.
-    pub by: Caller,
+    pub caller: Caller,
     /// The permissions to check when the command executes. Empty if native ACLs are disabled.
-    pub needs: Vec<Need>,
+    pub acl_checks: Vec<RequiredAccess>,
     /// The command to execute.
     pub command: Command,
 }
 
 /// Wraps a command that the OM issues itself, which runs with admin privileges.
-impl From<Command> for Change {
+impl From<Command> for CommandRequest {
     fn from(command: Command) -> Self {
-        Self { by: Caller { admin: true, ..Caller::default() }, needs: Vec::new(), command }
+        Self { caller: Caller { admin: true, ..Caller::default() }, acl_checks: Vec::new(), command }
     }
 }

@@ -6,7 +6,7 @@ use ozone_common::name::KeyName;
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::CompletedPart;
 
-use super::{Address, Conditions, Facts};
+use super::{Address, Conditions, ObjectMetadata};
 use crate::tables::key::ChecksumRow;
 use crate::tables::upload::UploadId;
 
@@ -20,7 +20,7 @@ pub struct InitiateUpload {
     /// The user who will own the key.
     pub owner: String,
     /// The key's metadata, without an ETag.
-    pub facts: Facts,
+    pub metadata: ObjectMetadata,
     /// Random bits that make the upload ID unguessable.
     pub random: u64,
 }

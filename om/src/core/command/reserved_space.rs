@@ -5,7 +5,7 @@ use super::{Command, TokenChange};
 impl Command {
     /// Returns whether this command may use the reserved disk space, because it shrinks the namespace or because
     /// commands that shrink the namespace depend on it.
-    pub const fn frees(&self) -> bool {
+    pub const fn may_use_reserved_space(&self) -> bool {
         match self {
             Self::DeleteVolume { .. }
             | Self::DeleteBucket { .. }
@@ -23,7 +23,7 @@ impl Command {
             | Self::AcceptRollback { .. }
             | Self::DeferDeletes { .. }
             | Self::Expire { .. }
-            | Self::EventsTold { .. }
+            | Self::EventsDelivered { .. }
             | Self::RepairTimes(_)
             | Self::DeletePath { .. }
             | Self::RecoverLease { .. }

@@ -24,7 +24,7 @@ use crate::tables::key;
 const ENTRIES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
-struct Known {
+struct CacheState {
     term: u64,
     /// The sequence number of the last command that used the cache.
     sequence: u64,
@@ -34,15 +34,15 @@ struct Known {
 
 /// The directory cache. It also holds the cache of snapshot gaps, because the same views use both.
 #[derive(Default)]
-pub struct Directories(Mutex<Known>, Gaps);
+pub struct DirectoryCache(Mutex<CacheState>, Gaps);
 
-impl std::fmt::Debug for Directories {
+impl std::fmt::Debug for DirectoryCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} directories", self.0.lock().directories.len())
     }
 }
 
-impl Directories {
+impl DirectoryCache {
     pub(crate) fn gaps(&self) -> &Gaps {
         &self.1
     }
@@ -51,39 +51,44 @@ impl Directories {
     ///
     /// Clears the cache if earlier commands may have been discarded: if the term has changed, or if a sequence number
     /// is being reused, as happens after a failed leadership transfer.
-    pub(crate) fn begin(&self, Stamp { term, sequence, .. }: Stamp) {
-        let mut known = self.0.lock();
-        if known.term != term || sequence <= known.sequence {
-            known.directories.clear();
+    pub(crate) fn begin_command(&self, Stamp { term, sequence, .. }: Stamp) {
+        let mut state = self.0.lock();
+        if state.term != term || sequence <= state.sequence {
+            state.directories.clear();
         }
-        (known.term, known.sequence) = (term, sequence);
+        (state.term, state.sequence) = (term, sequence);
     }
 
     /// Returns the leading directories of a path, as far as they are cached under the bucket's `directories_changed`.
-    pub(crate) fn follow(&self, bucket: BucketId, parts: &[&[u8]], changed: u64) -> Vec<Arc<Directory>> {
-        let known = self.0.lock();
-        let (mut above, mut row_key) = (Vec::with_capacity(parts.len()), Vec::with_capacity(64));
+    pub(crate) fn resolve_prefix(
+        &self,
+        bucket: BucketId,
+        parts: &[&[u8]],
+        directories_changed: u64,
+    ) -> Vec<Arc<Directory>> {
+        let state = self.0.lock();
+        let (mut ancestors, mut row_key) = (Vec::with_capacity(parts.len()), Vec::with_capacity(64));
         for part in parts {
             row_key.clear();
             row_key.extend_from_slice(&bucket.get().to_be_bytes());
-            row_key.extend_from_slice(&innermost(&above).get().to_be_bytes());
+            row_key.extend_from_slice(&innermost(&ancestors).get().to_be_bytes());
             row_key.extend_from_slice(part);
             row_key.push(b'/');
-            match known.directories.get(&row_key[..]) {
-                Some((at, directory)) if *at == changed => above.push(directory.clone()),
+            match state.directories.get(&row_key[..]) {
+                Some((cached_at, directory)) if *cached_at == directories_changed => ancestors.push(directory.clone()),
                 _ => break,
             }
         }
-        above
+        ancestors
     }
 
     /// Adds a directory to the cache.
-    pub(crate) fn put(&self, bucket: BucketId, changed: u64, directory: Arc<Directory>) {
+    pub(crate) fn put(&self, bucket: BucketId, directories_changed: u64, directory: Arc<Directory>) {
         let directories = &mut self.0.lock().directories;
         if directories.len() >= ENTRIES_MAX {
             // Evict an arbitrary eighth. Directories that are still in use are cached again by their next lookup.
             (0..ENTRIES_MAX / 8).for_each(|_| drop(directories.pop_first()));
         }
-        directories.insert(key::key(bucket, &directory.name), (changed, directory));
+        directories.insert(key::key(bucket, &directory.name), (directories_changed, directory));
     }
 }

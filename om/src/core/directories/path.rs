@@ -16,10 +16,10 @@ use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 
 use crate::core::identity::acl;
-use crate::core::snapshots::history::{Moment, row_at};
+use crate::core::snapshots::history::{AsOf, row_at};
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::Tx;
-use crate::core::{NamespaceView, Stop};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
 
@@ -34,22 +34,22 @@ pub(crate) struct Directory {
 
 /// The location of an entry in its bucket: its row key and its ancestor directories.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct EntryLocation {
     /// The key of the entry's row, without the bucket ID.
     pub name: Vec<u8>,
     /// The ancestor directories, outermost first, excluding the bucket's root.
-    pub above: Vec<Arc<Directory>>,
+    pub ancestors: Vec<Arc<Directory>>,
 }
 
 /// An existing key or directory, with its location and row.
 pub(crate) struct Entry {
-    pub place: Place,
+    pub location: EntryLocation,
     pub row: KeyRow,
 }
 
 /// A parsed path in an FSO bucket.
 pub(crate) struct Path<'a> {
-    pub above: Vec<&'a [u8]>,
+    pub ancestors: Vec<&'a [u8]>,
     pub last: &'a [u8],
     /// Whether the path ends in `/`.
     pub is_directory: bool,
@@ -61,21 +61,21 @@ impl<'a> Path<'a> {
     /// # Errors
     /// `InvalidPath` if a component is empty, `.`, `..` or too long.
     pub fn parse(key: &'a [u8]) -> Result<Self, Error> {
-        let refuse = |why: &str| {
-            let text = format!("invalid path `{}`: {why}", String::from_utf8_lossy(key));
+        let invalid = |reason: &str| {
+            let text = format!("invalid path `{}`: {reason}", String::from_utf8_lossy(key));
             Err(Error::new(ErrorCode::InvalidPath, text))
         };
         let (path, is_directory) = match key.strip_suffix(b"/") {
             Some(path) => (path, true),
             None => (key, false),
         };
-        let mut above: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
-        for part in &above {
+        let mut ancestors: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
+        for part in &ancestors {
             match *part {
-                b"" => return refuse("a path component is empty"),
-                b"." | b".." => return refuse("`.` and `..` are not allowed as path components"),
+                b"" => return invalid("a path component is empty"),
+                b"." | b".." => return invalid("`.` and `..` are not allowed as path components"),
                 part if part.len() > PATH_PART_LENGTH_MAX => {
-                    return refuse(&format!(
+                    return invalid(&format!(
                         "a component of {} bytes exceeds the maximum of {PATH_PART_LENGTH_MAX}",
                         part.len()
                     ));
@@ -83,13 +83,13 @@ impl<'a> Path<'a> {
                 _ => {}
             }
         }
-        let last = above.pop().unwrap_or_default();
-        Ok(Self { above, last, is_directory })
+        let last = ancestors.pop().unwrap_or_default();
+        Ok(Self { ancestors, last, is_directory })
     }
 }
 
 /// Returns the row key, without the bucket ID, of the entry named `part` in `directory`.
-pub(crate) fn child(directory: DirectoryId, part: &[u8], is_directory: bool) -> Vec<u8> {
+pub(crate) fn child_row_name(directory: DirectoryId, part: &[u8], is_directory: bool) -> Vec<u8> {
     let mut name = Vec::with_capacity(8 + part.len() + 1);
     name.extend_from_slice(&directory.get().to_be_bytes());
     name.extend_from_slice(part);
@@ -100,31 +100,31 @@ pub(crate) fn child(directory: DirectoryId, part: &[u8], is_directory: bool) -> 
 }
 
 /// Returns the ID of the innermost directory in `ancestors`, or the bucket's root if there is none.
-pub(crate) fn innermost(above: &[Arc<Directory>]) -> DirectoryId {
-    above.last().map_or(DirectoryId::ROOT, |directory| directory.id)
+pub(crate) fn innermost(ancestors: &[Arc<Directory>]) -> DirectoryId {
+    ancestors.last().map_or(DirectoryId::ROOT, |directory| directory.id)
 }
 
 /// Resolves the directories named by `parts`, in the current state or in a snapshot. Stops at the first directory that
 /// does not exist.
-pub(crate) fn descend(
+pub(crate) fn resolve_directories(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     parts: &[&[u8]],
-    moment: Moment,
-) -> Result<Vec<Arc<Directory>>, Stop> {
+    as_of: AsOf,
+) -> Result<Vec<Arc<Directory>>, CoreError> {
     let (id, changed) = (BucketId(bucket.id), bucket.directories_changed);
-    let known = view.cache().filter(|_| moment.is_none());
-    let mut above = known.map_or_else(Vec::new, |known| known.follow(id, parts, changed));
-    for part in parts.iter().skip(above.len()) {
-        let name = child(innermost(&above), part, true);
-        let Some(row) = row_at(view, id, &name, moment)? else { break };
+    let cache = view.cache().filter(|_| as_of.is_none());
+    let mut ancestors = cache.map_or_else(Vec::new, |cache| cache.resolve_prefix(id, parts, changed));
+    for part in parts.iter().skip(ancestors.len()) {
+        let name = child_row_name(innermost(&ancestors), part, true);
+        let Some(row) = row_at(view, id, &name, as_of)? else { break };
         let directory = Arc::new(Directory { id: DirectoryId(row.directory), name, row });
-        if let Some(known) = known {
-            known.put(id, changed, directory.clone());
+        if let Some(cache) = cache {
+            cache.put(id, changed, directory.clone());
         }
-        above.push(directory);
+        ancestors.push(directory);
     }
-    Ok(above)
+    Ok(ancestors)
 }
 
 /// Returns the ancestor directories of a new entry, which must all exist. The result is empty for an OBS bucket.
@@ -133,18 +133,18 @@ pub(crate) fn descend(
 /// - `DirectoryNotFound` if an ancestor does not exist.
 /// - `NotADirectory` if an ancestor is a file.
 /// - `InvalidPath` if the path is malformed.
-pub(crate) fn require_directory(
+pub(crate) fn require_ancestors(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     path: &KeyName,
-) -> Result<Vec<Arc<Directory>>, Stop> {
+) -> Result<Vec<Arc<Directory>>, CoreError> {
     if bucket.layout() == Layout::ObjectStore {
         return Ok(Vec::new());
     }
     let parts = Path::parse(path.as_bytes())?;
-    let above = descend(view, bucket, &parts.above, None)?;
-    let Some(missing) = parts.above.get(above.len()) else { return Ok(above) };
-    if key::get(view, BucketId(bucket.id), &child(innermost(&above), missing, false))?.is_some() {
+    let ancestors = resolve_directories(view, bucket, &parts.ancestors, None)?;
+    let Some(missing) = parts.ancestors.get(ancestors.len()) else { return Ok(ancestors) };
+    if key::get(view, BucketId(bucket.id), &child_row_name(innermost(&ancestors), missing, false))?.is_some() {
         return Err(not_a_directory(path, missing));
     }
     Err(Error::new(ErrorCode::DirectoryNotFound, format!("the parent directory of `{path}` does not exist")).into())
@@ -158,21 +158,21 @@ pub(crate) fn find(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     key: &[u8],
-    moment: Moment,
-) -> Result<Option<Entry>, Stop> {
+    as_of: AsOf,
+) -> Result<Option<Entry>, CoreError> {
     let id = BucketId(bucket.id);
-    let place = match bucket.layout() {
-        Layout::ObjectStore => Place { name: key.to_vec(), above: Vec::new() },
+    let location = match bucket.layout() {
+        Layout::ObjectStore => EntryLocation { name: key.to_vec(), ancestors: Vec::new() },
         Layout::FileSystemOptimized => {
             let path = Path::parse(key)?;
-            let above = descend(view, bucket, &path.above, moment)?;
-            if above.len() < path.above.len() {
+            let ancestors = resolve_directories(view, bucket, &path.ancestors, as_of)?;
+            if ancestors.len() < path.ancestors.len() {
                 return Ok(None);
             }
-            Place { name: child(innermost(&above), path.last, path.is_directory), above }
+            EntryLocation { name: child_row_name(innermost(&ancestors), path.last, path.is_directory), ancestors }
         }
     };
-    Ok(row_at(view, id, &place.name, moment)?.map(|row| Entry { place, row }))
+    Ok(row_at(view, id, &location.name, as_of)?.map(|row| Entry { location, row }))
 }
 
 /// Like [`find`], but ignores implicit directories, which are invisible to S3.
@@ -180,12 +180,12 @@ pub(crate) fn find_object(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     key: &[u8],
-    moment: Moment,
-) -> Result<Option<Entry>, Stop> {
-    Ok(find(view, bucket, key, moment)?.filter(|entry| !entry.row.implicit))
+    as_of: AsOf,
+) -> Result<Option<Entry>, CoreError> {
+    Ok(find(view, bucket, key, as_of)?.filter(|entry| !entry.row.implicit))
 }
 
-fn not_a_directory(key: &KeyName, part: &[u8]) -> Stop {
+fn not_a_directory(key: &KeyName, part: &[u8]) -> CoreError {
     let text = format!("path `{key}`: `{}` is a file, not a directory", String::from_utf8_lossy(part));
     Error::new(ErrorCode::NotADirectory, text).into()
 }
@@ -198,59 +198,59 @@ impl Tx<'_> {
     /// - `InvalidPath` if the path is malformed.
     /// - `NotADirectory` if a file exists where a directory is needed.
     /// - `NotAFile` if a directory exists where a file is needed.
-    pub fn make_place(
+    pub fn prepare_location(
         &mut self,
         bucket: &BucketRow,
         key: &KeyName,
         implicit: bool,
-    ) -> Result<(Place, Option<KeyRow>), Stop> {
+    ) -> Result<(EntryLocation, Option<KeyRow>), CoreError> {
         let id = BucketId(bucket.id);
         check_name(bucket, key.as_bytes())?;
         if bucket.layout() == Layout::ObjectStore {
             let name = key.as_bytes().to_vec();
-            let there = key::get(self.view, id, &name)?;
-            return Ok((Place { name, above: Vec::new() }, there));
+            let existing = key::get(self.view, id, &name)?;
+            return Ok((EntryLocation { name, ancestors: Vec::new() }, existing));
         }
         let path = Path::parse(key.as_bytes())?;
-        let mut above = descend(self.view, bucket, &path.above, None)?;
-        let there = above.len();
-        for (at, part) in path.above.iter().enumerate().skip(there) {
-            let parent = innermost(&above);
+        let mut ancestors = resolve_directories(self.view, bucket, &path.ancestors, None)?;
+        let existing_depth = ancestors.len();
+        for (depth, part) in path.ancestors.iter().enumerate().skip(existing_depth) {
+            let parent = innermost(&ancestors);
             // Only the first missing directory can conflict with a file, because the others have a new, empty parent.
-            if at == there && key::get(self.view, id, &child(parent, part, false))?.is_some() {
+            if depth == existing_depth && key::get(self.view, id, &child_row_name(parent, part, false))?.is_some() {
                 return Err(not_a_directory(key, part));
             }
-            let name = child(parent, part, true);
-            let row = self.new_directory(bucket, &above, implicit);
-            let place = Place { name, above };
-            self.put_entry(id, &place, &row)?;
-            above = place.above;
-            above.push(Arc::new(Directory { id: DirectoryId(row.directory), name: place.name, row }));
+            let name = child_row_name(parent, part, true);
+            let row = self.new_directory(bucket, &ancestors, implicit);
+            let location = EntryLocation { name, ancestors };
+            self.put_entry(id, &location, &row)?;
+            ancestors = location.ancestors;
+            ancestors.push(Arc::new(Directory { id: DirectoryId(row.directory), name: location.name, row }));
         }
-        let parent = innermost(&above);
-        let name = child(parent, path.last, path.is_directory);
-        if above.len() > there {
-            return Ok((Place { name, above }, None));
+        let parent = innermost(&ancestors);
+        let name = child_row_name(parent, path.last, path.is_directory);
+        if ancestors.len() > existing_depth {
+            return Ok((EntryLocation { name, ancestors }, None));
         }
-        if key::get(self.view, id, &child(parent, path.last, !path.is_directory))?.is_some() {
+        if key::get(self.view, id, &child_row_name(parent, path.last, !path.is_directory))?.is_some() {
             return Err(match path.is_directory {
                 true => not_a_directory(key, path.last),
                 false => Error::new(ErrorCode::NotAFile, format!("path `{key}` is a directory")).into(),
             });
         }
-        let there = key::get(self.view, id, &name)?;
-        Ok((Place { name, above }, there))
+        let existing = key::get(self.view, id, &name)?;
+        Ok((EntryLocation { name, ancestors }, existing))
     }
 
     /// Returns the row for a new directory, with a newly allocated ID.
-    pub fn new_directory(&mut self, bucket: &BucketRow, above: &[Arc<Directory>], implicit: bool) -> KeyRow {
+    pub fn new_directory(&mut self, bucket: &BucketRow, ancestors: &[Arc<Directory>], implicit: bool) -> KeyRow {
         KeyRow {
             generation: self.stamp.sequence,
             modified_ms: self.stamp.now_ms,
-            directory: self.directory_id().get(),
+            directory: self.next_directory_id().get(),
             implicit,
-            owner: self.own(bucket),
-            acl: acl::of_new_directory(bucket, above),
+            owner: self.owner_for_new_row(bucket),
+            acl: acl::for_new_directory(bucket, ancestors),
             ..KeyRow::default()
         }
     }
@@ -261,12 +261,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_taken_apart_or_refused() {
+    fn parses_valid_paths_and_rejects_invalid_ones() {
         let parse = |path: &str| {
             let path = Path::parse(path.as_bytes())?;
             let text = |part: &[u8]| String::from_utf8_lossy(part).into_owned();
             Ok::<_, Error>((
-                path.above.iter().map(|part| text(part)).collect::<Vec<_>>(),
+                path.ancestors.iter().map(|part| text(part)).collect::<Vec<_>>(),
                 text(path.last),
                 path.is_directory,
             ))

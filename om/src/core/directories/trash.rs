@@ -19,11 +19,11 @@ use ozone_kvstore::{Direction, Read};
 
 use super::path::Entry;
 use super::stat;
-use super::tree::find_either;
+use super::tree::find_file_or_directory;
 use crate::core::command::{Address, Command, Rename};
 use crate::core::maintenance::time_repair::SLACK_MS;
 use crate::core::transaction::Tx;
-use crate::core::{NamespaceView, Stop};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::decode;
 
@@ -31,7 +31,7 @@ const TRASH: &str = ".Trash";
 const CURRENT: &str = "Current";
 
 /// Returns whether `path` is the trash directory or is inside it. Deletes of such paths are permanent.
-pub(crate) fn has(path: &[u8]) -> bool {
+pub(crate) fn contains(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
 }
 
@@ -46,25 +46,30 @@ pub(crate) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
     }
     let mut parts = path.splitn(4, |byte| *byte == b'/');
     let (home, old) = (parts.nth(1)?, parts.nth(1)?);
-    has(path).then_some((home, old))
+    contains(path).then_some((home, old))
 }
 
 /// Moves a file or directory to the caller's trash and returns its new path.
-pub(crate) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: &Entry) -> Result<KeyName, Stop> {
-    let user = trash_home(&tx.by.user);
+pub(crate) fn move_to_trash(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    path: &KeyName,
+    source: &Entry,
+) -> Result<KeyName, CoreError> {
+    let user = trash_home(&tx.caller.user);
     let current = format!("{TRASH}/{user}/{CURRENT}/").into_bytes();
     let path = path.as_bytes().strip_suffix(b"/").unwrap_or(path.as_bytes());
     let mut target = current.clone();
     let mut parts = path.split(|byte| *byte == b'/').peekable();
-    let mut free = false;
+    let mut is_unique = false;
     while let Some(part) = parts.next() {
         target.extend_from_slice(part);
         // Append this command's sequence number to the first component that conflicts: either the last component
         // already exists, or an earlier one is a file.
-        if !free {
-            let there = find_either(tx.view, bucket, &target, None)?;
-            free = match there {
-                Some(there) if parts.peek().is_some() && there.row.directory != 0 => false,
+        if !is_unique {
+            let existing = find_file_or_directory(tx.view, bucket, &target, None)?;
+            is_unique = match existing {
+                Some(existing) if parts.peek().is_some() && existing.row.directory != 0 => false,
                 Some(_) => {
                     target.extend_from_slice(tx.stamp.sequence.to_string().as_bytes());
                     true
@@ -82,12 +87,12 @@ pub(crate) fn take(tx: &mut Tx<'_>, bucket: &BucketRow, path: &KeyName, source: 
     }
     let target = KeyName::new(target)?;
     // The move can create directories in the trash, but a quota must never prevent a delete.
-    tx.is_judged = false;
-    let (place, there) = tx.make_place(bucket, &target, false)?;
-    if there.is_some() {
+    tx.enforces_quotas = false;
+    let (location, existing) = tx.prepare_location(bucket, &target, false)?;
+    if existing.is_some() {
         return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` already exists in the trash")).into());
     }
-    tx.move_entry(BucketId(bucket.id), source, place, 0)?;
+    tx.move_entry(BucketId(bucket.id), source, location, 0)?;
     Ok(target)
 }
 
@@ -98,7 +103,7 @@ pub(crate) fn plan(
     time: GroupTime,
     interval_ms: u64,
     limit: usize,
-) -> Result<Vec<Command>, Stop> {
+) -> Result<Vec<Command>, CoreError> {
     let mut commands = Vec::new();
     for entry in view.scan(bucket::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
         let (row_key, value) = entry?;
@@ -109,8 +114,8 @@ pub(crate) fn plan(
         let (volume, name) = bucket::split(&row_key)?;
         let address = Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? };
         let trash = KeyName::new(TRASH)?;
-        if find_either(view, &row, trash.as_bytes(), None)?.is_some_and(|entry| entry.row.directory != 0) {
-            empty(view, &address, &trash, (time, interval_ms), limit, &mut commands)?;
+        if find_file_or_directory(view, &row, trash.as_bytes(), None)?.is_some_and(|entry| entry.row.directory != 0) {
+            plan_bucket(view, &address, &trash, (time, interval_ms), limit, &mut commands)?;
         }
         if commands.len() >= limit {
             break;
@@ -120,27 +125,29 @@ pub(crate) fn plan(
 }
 
 /// Adds the checkpoint and delete commands for one bucket's trash to `commands`.
-fn empty(
+fn plan_bucket(
     view: &NamespaceView<'_>,
     address: &Address,
     trash: &KeyName,
     (GroupTime { now_ms, expiry_ms, .. }, interval_ms): (GroupTime, u64),
     limit: usize,
     commands: &mut Vec<Command>,
-) -> Result<(), Stop> {
-    for user in directories(view, address, trash)? {
+) -> Result<(), CoreError> {
+    for user in subdirectories(view, address, trash)? {
         let home = KeyName::new([trash.as_bytes(), b"/", &user.0].concat())?;
-        for (name, made_ms) in directories(view, address, &home)? {
+        for (name, created_ms) in subdirectories(view, address, &home)? {
             let path = KeyName::new([home.as_bytes(), b"/", &name].concat())?;
             let is_current = name == CURRENT.as_bytes();
             // If a wrong clock dated a directory in the future, restart its interval now.
-            let is_future = if is_current { Some(made_ms) } else { moment(&name) } > Some(now_ms + SLACK_MS);
+            let is_future =
+                if is_current { Some(created_ms) } else { parse_checkpoint_name(&name) } > Some(now_ms + SLACK_MS);
             let command = if is_current || is_future {
-                let to = KeyName::new([home.as_bytes(), b"/", checkpoint(now_ms).as_bytes()].concat())?;
-                let rename = Rename::plain(address.clone(), path, to, false);
-                (is_future || made_ms.saturating_add(interval_ms) <= now_ms).then_some(Command::Rename(rename))
+                let to = KeyName::new([home.as_bytes(), b"/", checkpoint_name(now_ms).as_bytes()].concat())?;
+                let rename = Rename::unconditional(address.clone(), path, to, false);
+                (is_future || created_ms.saturating_add(interval_ms) <= now_ms).then_some(Command::Rename(rename))
             } else {
-                let is_old = moment(&name).is_some_and(|since| since.saturating_add(interval_ms) <= expiry_ms);
+                let is_old =
+                    parse_checkpoint_name(&name).is_some_and(|since| since.saturating_add(interval_ms) <= expiry_ms);
                 let delete = Command::DeletePath {
                     address: address.clone(),
                     path,
@@ -160,7 +167,11 @@ fn empty(
 }
 
 /// Returns the name, without trailing slash, and the creation time of each subdirectory of `path`.
-fn directories(view: &NamespaceView<'_>, address: &Address, path: &KeyName) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
+fn subdirectories(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    path: &KeyName,
+) -> Result<Vec<(Vec<u8>, u64)>, CoreError> {
     let (mut found, mut after) = (Vec::new(), bytes::Bytes::new());
     loop {
         let page = stat::list(view, address, Some(path), &after, 0)?;
@@ -176,17 +187,17 @@ fn directories(view: &NamespaceView<'_>, address: &Address, path: &KeyName) -> R
 }
 
 /// Formats a time as the name of a Hadoop trash checkpoint: `yyMMddHHmmss`.
-fn checkpoint(ms: u64) -> String {
+fn checkpoint_name(ms: u64) -> String {
     let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(ms);
     format!("{:02}{month:02}{day:02}{hour:02}{minute:02}{second:02}", year % 100)
 }
 
 /// Parses the name of a checkpoint into milliseconds since the Unix epoch.
-fn moment(name: &[u8]) -> Option<u64> {
+fn parse_checkpoint_name(name: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(name)
         .ok()
         .filter(|text| text.len() == 12 && text.bytes().all(|byte| byte.is_ascii_digit()))?;
-    let part = |at: usize| text.get(2 * at..2 * at + 2)?.parse::<u8>().ok();
+    let part = |index: usize| text.get(2 * index..2 * index + 2)?.parse::<u8>().ok();
     let year = 2000 + u64::from(part(0)?);
     Utc { year, month: part(1)?, day: part(2)?, hour: part(3)?, minute: part(4)?, second: part(5)?, millisecond: 0 }
         .to_ms()
@@ -198,87 +209,87 @@ mod tests {
 
     use super::*;
     use crate::core::queries::list;
-    use crate::core::test_support::{World, address, bucket, name, put};
+    use crate::core::test_support::{CoreFixture, address, bucket, name, put};
 
     #[test]
-    fn what_is_deleted_stays_for_an_interval() {
+    fn keeps_deleted_entries_for_an_interval() {
         const INTERVAL_MS: u64 = 3_600_000;
-        let mut world = World::new(1);
-        world.now_ms = 1_797_510_645_123;
-        let at = address(&("vol".into(), "buc".into()));
-        world.run(Command::CreateBucket(bucket(at.clone(), "o", Layout::FileSystemOptimized))).unwrap();
+        let mut fixture = CoreFixture::new(1);
+        fixture.now_ms = 1_797_510_645_123;
+        let bucket_address = address(&("vol".into(), "buc".into()));
+        fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "o", Layout::FileSystemOptimized))).unwrap();
         let delete = |path: &str, recursive| Command::DeletePath {
-            address: at.clone(),
+            address: bucket_address.clone(),
             path: name(path.as_bytes()),
             recursive,
             to_trash: true,
             if_closed_at: 0,
         };
-        let put = |path: &str| Command::CommitKey(put(at.clone(), path.as_bytes(), "o", path.to_owned()));
-        let files = |world: &mut World| -> Vec<String> {
-            world.apply(0);
-            let page = list::keys(&world.view(), &at, &om::ListKeys::default()).unwrap();
+        let put = |path: &str| Command::CommitKey(put(bucket_address.clone(), path.as_bytes(), "o", path.to_owned()));
+        let files = |fixture: &mut CoreFixture| -> Vec<String> {
+            fixture.apply(0);
+            let page = list::keys(&fixture.view(), &bucket_address, &om::ListKeys::default()).unwrap();
             let names = page.keys.iter().map(|info| String::from_utf8(info.key.to_vec()).unwrap());
             names.filter(|name| !name.ends_with('/')).collect()
         };
         for path in ["a", "d/x", "d/y"] {
-            world.run(put(path)).unwrap();
+            fixture.run(put(path)).unwrap();
         }
-        assert_eq!(world.run(delete("d", false)).unwrap_err(), ErrorCode::DirectoryNotEmpty);
+        assert_eq!(fixture.run(delete("d", false)).unwrap_err(), ErrorCode::DirectoryNotEmpty);
         // Also delete a path a second time, and a path below one that is a file in the trash.
         for path in ["a", "d", "a/b"] {
-            world.run(delete(path, true)).unwrap_or_else(|code| panic!("{path}: {code:?}"));
+            fixture.run(delete(path, true)).unwrap_or_else(|code| panic!("{path}: {code:?}"));
             if path == "d" {
-                world.run(put("d")).unwrap();
-                world.run(delete("d", false)).unwrap();
-                world.run(put("a/b")).unwrap();
+                fixture.run(put("d")).unwrap();
+                fixture.run(delete("d", false)).unwrap();
+                fixture.run(put("a/b")).unwrap();
             }
         }
         let trash = ".Trash/anonymous/Current";
-        let numbered = files(&mut world).into_iter().map(|path| {
+        let numbered = files(&mut fixture).into_iter().map(|path| {
             let path = path.strip_prefix(trash).expect("every file should be in the trash").to_owned();
             path.replace(|c: char| c.is_ascii_digit(), "")
         });
         assert_eq!(numbered.collect::<Vec<_>>(), ["/a", "/a/b", "/d/x", "/d/y", "/d"]);
 
-        let empty = |world: &mut World| {
-            world.apply(0);
-            let commands = plan(&world.view(), GroupTime::at(world.now_ms), INTERVAL_MS, 10).unwrap();
+        let run_emptier = |fixture: &mut CoreFixture| {
+            fixture.apply(0);
+            let commands = plan(&fixture.view(), GroupTime::at(fixture.now_ms), INTERVAL_MS, 10).unwrap();
             let count = commands.len();
-            commands.into_iter().for_each(|command| drop(world.run(command).unwrap()));
+            commands.into_iter().for_each(|command| drop(fixture.run(command).unwrap()));
             count
         };
-        world.now_ms += INTERVAL_MS - 1;
-        assert_eq!(empty(&mut world), 0);
-        world.now_ms += 1;
-        assert_eq!(empty(&mut world), 1);
-        assert!(files(&mut world)[0].starts_with(".Trash/anonymous/261217133045/"));
-        assert_eq!(empty(&mut world), 0);
-        let unconfirmed = GroupTime { expiry_ms: world.now_ms, ..GroupTime::at(world.now_ms + 9 * INTERVAL_MS) };
-        assert!(plan(&world.view(), unconfirmed, INTERVAL_MS, 10).unwrap().is_empty());
+        fixture.now_ms += INTERVAL_MS - 1;
+        assert_eq!(run_emptier(&mut fixture), 0);
+        fixture.now_ms += 1;
+        assert_eq!(run_emptier(&mut fixture), 1);
+        assert!(files(&mut fixture)[0].starts_with(".Trash/anonymous/261217133045/"));
+        assert_eq!(run_emptier(&mut fixture), 0);
+        let unconfirmed = GroupTime { expiry_ms: fixture.now_ms, ..GroupTime::at(fixture.now_ms + 9 * INTERVAL_MS) };
+        assert!(plan(&fixture.view(), unconfirmed, INTERVAL_MS, 10).unwrap().is_empty());
         // The clock that named the checkpoint is corrected.
-        world.now_ms -= 9 * INTERVAL_MS;
-        assert_eq!(empty(&mut world), 1);
-        assert!(files(&mut world)[0].starts_with(".Trash/anonymous/261217043045/"));
-        world.now_ms += INTERVAL_MS;
-        assert_eq!(empty(&mut world), 1);
-        assert!(files(&mut world).is_empty());
-        world.run(put(".Trash/anonymous/x")).unwrap();
-        world.run(delete(".Trash/anonymous/x", false)).unwrap();
-        assert!(files(&mut world).is_empty(), "a delete inside the trash must be permanent");
+        fixture.now_ms -= 9 * INTERVAL_MS;
+        assert_eq!(run_emptier(&mut fixture), 1);
+        assert!(files(&mut fixture)[0].starts_with(".Trash/anonymous/261217043045/"));
+        fixture.now_ms += INTERVAL_MS;
+        assert_eq!(run_emptier(&mut fixture), 1);
+        assert!(files(&mut fixture).is_empty());
+        fixture.run(put(".Trash/anonymous/x")).unwrap();
+        fixture.run(delete(".Trash/anonymous/x", false)).unwrap();
+        assert!(files(&mut fixture).is_empty(), "a delete inside the trash must be permanent");
     }
 
     #[test]
-    fn moments_are_named_as_hadoop_does() {
-        assert_eq!(checkpoint(1_797_510_645_123), "261217123045");
-        assert_eq!(moment(b"261217123045"), Some(1_797_510_645_000));
+    fn checkpoint_names_match_hadoop() {
+        assert_eq!(checkpoint_name(1_797_510_645_123), "261217123045");
+        assert_eq!(parse_checkpoint_name(b"261217123045"), Some(1_797_510_645_000));
         for other in [&b"Current"[..], b"261217", b"261399111045", b"26121711104x"] {
-            assert_eq!(moment(other), None);
+            assert_eq!(parse_checkpoint_name(other), None);
         }
     }
 
     #[test]
-    fn a_path_in_either_trash_tells_its_user_and_its_old_path() {
+    fn splits_both_trash_layouts_into_user_and_original_path() {
         for (path, old) in [
             (".Trash/al/Current/a/b", Some("a/b")),
             ("user/al/.Trash/Current/a/b", Some("a/b")),

@@ -8,16 +8,18 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::path::{Entry, Path, Place, child, descend, find, innermost, require_directory};
+use super::path::{
+    Entry, EntryLocation, Path, child_row_name, find, innermost, require_ancestors, resolve_directories,
+};
 use super::trash;
 use crate::core::command::{Address, Rename};
-use crate::core::keys::condition::no_key;
+use crate::core::keys::condition::key_not_found;
 use crate::core::maintenance::purge::next_rows;
-use crate::core::snapshots::history::{Leaving, Moment, row_at};
-use crate::core::snapshots::snapshot::{check_changeable, check_name};
-use crate::core::transaction::{Emptied, Tx, empty};
+use crate::core::snapshots::history::{AsOf, Removal, row_at};
+use crate::core::snapshots::snapshot::{check_name, check_writable};
+use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
 use crate::core::versions::version;
-use crate::core::{Hint, NamespaceView, Stop};
+use crate::core::{CoreError, Hint, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::deleted::{self, DeletedDirectoryRow};
 use crate::tables::key::{self, AttributesRow, KeyRow};
@@ -26,32 +28,32 @@ use crate::tables::usage::UsageRow;
 use crate::tables::{decode, encode, usage};
 
 /// Looks up a path that can be either a file or a directory.
-pub(crate) fn find_either(
+pub(crate) fn find_file_or_directory(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     path: &[u8],
-    moment: Moment,
-) -> Result<Option<Entry>, Stop> {
+    as_of: AsOf,
+) -> Result<Option<Entry>, CoreError> {
     if bucket.layout() == Layout::ObjectStore {
-        return find(view, bucket, path, moment);
+        return find(view, bucket, path, as_of);
     }
     let id = BucketId(bucket.id);
     let parts = Path::parse(path)?;
-    let above = descend(view, bucket, &parts.above, moment)?;
-    if above.len() < parts.above.len() {
+    let ancestors = resolve_directories(view, bucket, &parts.ancestors, as_of)?;
+    if ancestors.len() < parts.ancestors.len() {
         return Ok(None);
     }
     for is_directory in [true, false] {
-        let name = child(innermost(&above), parts.last, is_directory);
-        if let Some(row) = row_at(view, id, &name, moment)? {
-            return Ok(Some(Entry { place: Place { name, above }, row }));
+        let name = child_row_name(innermost(&ancestors), parts.last, is_directory);
+        if let Some(row) = row_at(view, id, &name, as_of)? {
+            return Ok(Some(Entry { location: EntryLocation { name, ancestors }, row }));
         }
     }
     Ok(None)
 }
 
 /// Checks that the bucket has the FSO layout, because only FSO buckets have directories.
-pub(crate) fn require_directories(bucket: &BucketRow, address: &Address) -> Result<(), Error> {
+pub(crate) fn require_fso_layout(bucket: &BucketRow, address: &Address) -> Result<(), Error> {
     match bucket.layout() {
         Layout::FileSystemOptimized => Ok(()),
         Layout::ObjectStore => Err(Error::new(
@@ -62,35 +64,35 @@ pub(crate) fn require_directories(bucket: &BucketRow, address: &Address) -> Resu
 }
 
 /// Creates a directory and its missing ancestors. Directories that already exist are kept and become explicit.
-pub(crate) fn make_directory(
+pub(crate) fn create_directory(
     tx: &mut Tx<'_>,
     address: &Address,
     path: &KeyName,
     attributes: Option<AttributesRow>,
-    only_last: bool,
-) -> Result<Op, Stop> {
+    require_parent: bool,
+) -> Result<Op, CoreError> {
     let bucket = tx.bucket(address)?;
-    require_directories(&bucket, address)?;
-    if only_last {
-        require_directory(tx.view, &bucket, path)?;
+    require_fso_layout(&bucket, address)?;
+    if require_parent {
+        require_ancestors(tx.view, &bucket, path)?;
     }
     let id = BucketId(bucket.id);
     let mut name = path.as_bytes().to_vec();
     if !name.ends_with(b"/") {
         name.push(b'/');
     }
-    let (place, there) = tx.make_place(&bucket, &KeyName::new(name)?, false)?;
-    match there {
+    let (location, existing) = tx.prepare_location(&bucket, &KeyName::new(name)?, false)?;
+    match existing {
         None => {
-            let row = KeyRow { attributes, ..tx.new_directory(&bucket, &place.above, false) };
-            tx.put_entry(id, &place, &row)?;
+            let row = KeyRow { attributes, ..tx.new_directory(&bucket, &location.ancestors, false) };
+            tx.put_entry(id, &location, &row)?;
         }
-        Some(row) => tx.make_explicit(id, &place.name, &row)?,
+        Some(row) => tx.make_explicit(id, &location.name, &row)?,
     }
-    for directory in &place.above {
+    for directory in &location.ancestors {
         tx.make_explicit(id, &directory.name, &directory.row)?;
     }
-    Ok(empty())
+    Ok(empty_response())
 }
 
 /// An update of a directory's properties. Fields that are `None` are left unchanged.
@@ -110,13 +112,14 @@ pub struct UpdateDirectory {
 
 /// Updates a directory's quotas and whether it is snapshottable. The caller must own the bucket. As in HDFS, a new
 /// quota may be below the current usage.
-pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Result<Op, Stop> {
+pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Result<Op, CoreError> {
     let UpdateDirectory { address, path, .. } = update;
     let bucket = tx.bucket(address)?;
-    tx.by.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
-    require_directories(&bucket, address)?;
-    check_changeable(&bucket, path.as_bytes())?;
-    let Entry { place, row } = find_either(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| no_key(path))?;
+    tx.caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
+    require_fso_layout(&bucket, address)?;
+    check_writable(&bucket, path.as_bytes())?;
+    let Entry { location, row } =
+        find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| key_not_found(path))?;
     if row.directory == 0 {
         return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
     }
@@ -125,83 +128,100 @@ pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Res
         tx.set_snapshottable(Scope { bucket: id, directory }, path, is_allowed)?;
     }
     // An implicit directory would be removed with its last key and lose these properties.
-    tx.make_explicit(id, &place.name, &row)?;
+    tx.make_explicit(id, &location.name, &row)?;
     let usage = tx.usage(id, directory)?;
     usage.quota_bytes = update.quota_bytes.unwrap_or(usage.quota_bytes);
     usage.quota_names = update.quota_names.unwrap_or(usage.quota_names);
-    Ok(empty())
+    Ok(empty_response())
 }
 
 /// Moves an entry to another path in its bucket. Moving a directory with all its contents changes only one key row.
-pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, Stop> {
-    let Rename { address, from, to, replace, key_only, if_from, if_to, call } = rename;
+pub(crate) fn rename(tx: &mut Tx<'_>, rename: &Rename) -> Result<Op, CoreError> {
+    let Rename { address, from, to, replace, key_only, if_from, if_to, call_id } = rename;
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
-    version::require_none(&bucket, "a rename", "copy the key, and delete the old one")?;
+    version::require_unversioned(&bucket, "a rename", "copy the key, and delete the old one")?;
     check_name(&bucket, to.as_bytes())?;
-    let there = find_either(tx.view, &bucket, to.as_bytes(), None)?;
-    if *call != 0 && there.as_ref().is_some_and(|entry| entry.row.renamed_by == *call) {
-        return Ok(empty());
+    let existing = find_file_or_directory(tx.view, &bucket, to.as_bytes(), None)?;
+    if *call_id != 0 && existing.as_ref().is_some_and(|entry| entry.row.renamed_by == *call_id) {
+        return Ok(empty_response());
     }
-    let Some(source) = find_either(tx.view, &bucket, from.as_bytes(), None)? else { return Err(no_key(from).into()) };
+    let Some(source) = find_file_or_directory(tx.view, &bucket, from.as_bytes(), None)? else {
+        return Err(key_not_found(from).into());
+    };
     let is_directory = source.row.directory != 0;
     if is_directory && *key_only {
-        return Err(no_key(from).into());
+        return Err(key_not_found(from).into());
     }
     if_from.check(from, Some(&source.row))?;
-    let (above, part) = match bucket.layout() {
+    let (ancestors, part) = match bucket.layout() {
         Layout::ObjectStore => (Vec::new(), None),
         Layout::FileSystemOptimized => {
-            (require_directory(tx.view, &bucket, to)?, Some(Path::parse(to.as_bytes())?.last))
+            (require_ancestors(tx.view, &bucket, to)?, Some(Path::parse(to.as_bytes())?.last))
         }
     };
-    if is_directory && above.iter().any(|directory| directory.id.get() == source.row.directory) {
+    if is_directory && ancestors.iter().any(|directory| directory.id.get() == source.row.directory) {
         return Err(Error::invalid(format!("directory `{from}` cannot be moved into itself, to `{to}`")).into());
     }
     let target = match part {
         None => to.as_bytes().to_vec(),
-        Some(part) => child(innermost(&above), part, is_directory),
+        Some(part) => child_row_name(innermost(&ancestors), part, is_directory),
     };
-    if_to.check(to, there.as_ref().map(|entry| &entry.row))?;
-    if target == source.place.name {
-        return Ok(empty());
+    if_to.check(to, existing.as_ref().map(|entry| &entry.row))?;
+    if target == source.location.name {
+        return Ok(empty_response());
     }
-    if let Some(there) = there {
+    if let Some(existing) = existing {
         if !replace {
             return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{to}` already exists")).into());
         }
-        make_way(tx, id, to, &there, is_directory)?;
+        remove_rename_target(tx, id, to, &existing, is_directory)?;
     }
-    if trash::has(to.as_bytes()) {
+    if trash::contains(to.as_bytes()) {
         tx.require_no_snapshots(id, &source.row)?;
     }
-    tx.move_entry(id, &source, Place { name: target, above }, *call)?;
-    Ok(empty())
+    tx.move_entry(id, &source, EntryLocation { name: target, ancestors }, *call_id)?;
+    Ok(empty_response())
 }
 
 impl Tx<'_> {
     /// Moves an entry and all its contents to a vacant location.
-    pub fn move_entry(&mut self, id: BucketId, source: &Entry, to: Place, renamed_by: u64) -> Result<(), Stop> {
+    pub fn move_entry(
+        &mut self,
+        id: BucketId,
+        source: &Entry,
+        to: EntryLocation,
+        renamed_by: u64,
+    ) -> Result<(), CoreError> {
         let is_directory = source.row.directory != 0;
         let mut moved = UsageRow::of(&source.row);
         if is_directory {
             moved.add(self.usage(id, DirectoryId(source.row.directory))?);
         }
-        let row =
-            KeyRow { since: self.stamp.sequence, renamed_by, ..self.supersede(id, &source.place.name, &source.row)? };
-        self.batch.delete(key::TABLE, key::key(id, &source.place.name));
-        self.count(id, &source.place.above, |usage| usage.subtract(&moved))?;
+        let row = KeyRow {
+            since: self.stamp.sequence,
+            renamed_by,
+            ..self.supersede(id, &source.location.name, &source.row)?
+        };
+        self.batch.delete(key::TABLE, key::key(id, &source.location.name));
+        self.update_usage(id, &source.location.ancestors, |usage| usage.subtract(&moved))?;
         self.put_row(id, &to.name, &row)?;
         self.move_lease(id, row.lease, &to.name)?;
-        self.count(id, &to.above, |usage| usage.add(&moved))?;
-        self.settle(id, &source.place.above, Emptied::Stays)
+        self.update_usage(id, &to.ancestors, |usage| usage.add(&moved))?;
+        self.handle_empty_ancestors(id, &source.location.ancestors, EmptyDirectoryPolicy::Keep)
     }
 }
 
 /// Removes the existing destination of a rename. A file can replace only a file, and a directory can replace only an
 /// empty directory.
-fn make_way(tx: &mut Tx<'_>, bucket: BucketId, path: &KeyName, there: &Entry, for_directory: bool) -> Result<(), Stop> {
-    match (there.row.directory, for_directory) {
+fn remove_rename_target(
+    tx: &mut Tx<'_>,
+    bucket: BucketId,
+    path: &KeyName,
+    existing: &Entry,
+    for_directory: bool,
+) -> Result<(), CoreError> {
+    match (existing.row.directory, for_directory) {
         (0, false) => {}
         (0, true) => {
             return Err(Error::new(ErrorCode::NotADirectory, format!("`{path}` is a file, not a directory")).into());
@@ -210,10 +230,10 @@ fn make_way(tx: &mut Tx<'_>, bucket: BucketId, path: &KeyName, there: &Entry, fo
         (directory, true) if !tx.usage(bucket, DirectoryId(directory))?.is_empty() => return Err(not_empty(path)),
         _ => {}
     }
-    tx.remove_entry(bucket, there)
+    tx.remove_entry(bucket, existing)
 }
 
-fn not_empty(path: &KeyName) -> Stop {
+fn not_empty(path: &KeyName) -> CoreError {
     Error::new(ErrorCode::DirectoryNotEmpty, format!("directory `{path}` is not empty")).into()
 }
 
@@ -226,117 +246,119 @@ pub(crate) fn delete(
     recursive: bool,
     to_trash: bool,
     if_closed_at: u64,
-) -> Result<Op, Stop> {
+) -> Result<Op, CoreError> {
     let bucket = tx.bucket(address)?;
     if recursive {
-        require_directories(&bucket, address)?;
+        require_fso_layout(&bucket, address)?;
     }
     let id = BucketId(bucket.id);
-    let Some(entry) = find_either(tx.view, &bucket, path.as_bytes(), None)? else {
-        check_changeable(&bucket, path.as_bytes())?;
-        return Err(no_key(path).into());
+    let Some(entry) = find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)? else {
+        check_writable(&bucket, path.as_bytes())?;
+        return Err(key_not_found(path).into());
     };
-    if if_closed_at != 0 && (entry.row.written() != if_closed_at || entry.row.lease != 0 || entry.row.directory != 0) {
+    if if_closed_at != 0
+        && (entry.row.client_generation() != if_closed_at || entry.row.lease != 0 || entry.row.directory != 0)
+    {
         return Err(
             Error::new(ErrorCode::KeyChanged, format!("`{path}` was not deleted: it was modified or opened")).into()
         );
     }
-    let gone = Op::PathDeleted(om::PathDeleted::default());
+    let response = Op::PathDeleted(om::PathDeleted::default());
     if bucket.versioning() != Versioning::Off {
-        tx.delete_key(&bucket, &entry.place, Some(&entry.row))?;
-        return Ok(gone);
+        tx.delete_key(&bucket, &entry.location, Some(&entry.row))?;
+        return Ok(response);
     }
-    let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::has(path.as_bytes());
+    let to_trash = to_trash && bucket.layout() == Layout::FileSystemOptimized && !trash::contains(path.as_bytes());
     tx.require_no_snapshots(id, &entry.row)?;
     if entry.row.directory != 0 {
         let directory = DirectoryId(entry.row.directory);
-        let inside = *tx.usage(id, directory)?;
-        if !inside.is_empty() {
+        let contents = *tx.usage(id, directory)?;
+        if !contents.is_empty() {
             if !recursive {
                 return Err(not_empty(path));
             }
             if !to_trash {
-                tx.count(id, &entry.place.above, |usage| usage.subtract(&inside))?;
+                tx.update_usage(id, &entry.location.ancestors, |usage| usage.subtract(&contents))?;
                 tx.free_directory(id, directory);
             }
         }
     }
     if to_trash {
-        let trash = trash::take(tx, &bucket, path, &entry)?.to_shared();
+        let trash = trash::move_to_trash(tx, &bucket, path, &entry)?.to_shared();
         return Ok(Op::PathDeleted(om::PathDeleted { trash }));
     }
     tx.remove_entry(id, &entry)?;
-    tx.settle(id, &entry.place.above, Emptied::Stays)?;
-    Ok(gone)
+    tx.handle_empty_ancestors(id, &entry.location.ancestors, EmptyDirectoryPolicy::Keep)?;
+    Ok(response)
 }
 
 /// Writes an S3 directory marker, which is an empty key whose name ends in `/`.
-pub(crate) fn put_marker(
+pub(crate) fn put_directory_marker(
     tx: &mut Tx<'_>,
     bucket: &BucketRow,
-    place: &Place,
-    there: Option<KeyRow>,
+    location: &EntryLocation,
+    existing: Option<KeyRow>,
     marker: KeyRow,
-) -> Result<Op, Stop> {
-    let KeyRow { directory, owner, acl, attributes, .. } = match &there {
-        None => tx.new_directory(bucket, &place.above, false),
+) -> Result<Op, CoreError> {
+    let KeyRow { directory, owner, acl, attributes, .. } = match &existing {
+        None => tx.new_directory(bucket, &location.ancestors, false),
         Some(row) => row.clone(),
     };
     let (id, row) = (BucketId(bucket.id), KeyRow { directory, owner, acl, attributes, ..marker });
-    match &there {
-        None => tx.put_entry(id, place, &row)?,
+    match &existing {
+        None => tx.put_entry(id, location, &row)?,
         Some(before) => {
-            let KeyRow { since, .. } = tx.supersede(id, &place.name, before)?;
-            tx.put_row(id, &place.name, &KeyRow { since, ..row.clone() })?;
+            let KeyRow { since, .. } = tx.supersede(id, &location.name, before)?;
+            tx.put_row(id, &location.name, &KeyRow { since, ..row.clone() })?;
         }
     }
-    let replaced = there.is_some_and(|row| !row.implicit);
+    let replaced = existing.is_some_and(|row| !row.implicit);
     let KeyRow { generation, modified_ms, .. } = row;
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced, ..Default::default() }))
 }
 
 /// Deletes an S3 directory marker. If the directory is not empty, it keeps its contents and becomes implicit.
-pub(crate) fn delete_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) -> Result<(), Stop> {
+pub(crate) fn delete_directory_marker(tx: &mut Tx<'_>, bucket: BucketId, entry: &Entry) -> Result<(), CoreError> {
     if tx.usage(bucket, DirectoryId(entry.row.directory))?.is_empty() {
         tx.remove_entry(bucket, entry)?;
-        return tx.settle(bucket, &entry.place.above, Emptied::Goes);
+        return tx.handle_empty_ancestors(bucket, &entry.location.ancestors, EmptyDirectoryPolicy::Remove);
     }
-    let row = KeyRow { implicit: true, ..tx.supersede(bucket, &entry.place.name, &entry.row)? };
-    tx.put_row(bucket, &entry.place.name, &row)
+    let row = KeyRow { implicit: true, ..tx.supersede(bucket, &entry.location.name, &entry.row)? };
+    tx.put_row(bucket, &entry.location.name, &row)
 }
 
 /// Frees at most `limit` entries of the first directory in the delete queue, and adds its subdirectories to the queue.
-pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
+pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
     let table = deleted::DIRECTORIES;
     let Some(first) = tx.view.scan(table, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?.next() else {
-        return Ok(empty());
+        return Ok(empty_response());
     };
     let (queue_key, value) = first?;
     let mut queued: DeletedDirectoryRow = decode(table, value)?;
     let DeletedDirectoryRow { not_before_ms, removed, .. } = queued;
     let (bucket, directory) = (BucketId(queued.bucket), DirectoryId(queued.directory));
-    let prefix = key::key(bucket, &child(directory, b"", false));
-    let (rows, mut more) = next_rows(tx.view, key::TABLE, &prefix, &queued.done, limit)?;
+    let prefix = key::key(bucket, &child_row_name(directory, b"", false));
+    let (rows, mut has_more) = next_rows(tx.view, key::TABLE, &prefix, &queued.cursor, limit)?;
     for (row_key, value) in rows {
         if tx.is_full() {
-            more = true;
+            has_more = true;
             break;
         }
         let row: KeyRow = decode(key::TABLE, value)?;
         if row.directory != 0 {
-            tx.free_directory_as(bucket, DirectoryId(row.directory), not_before_ms, removed);
+            tx.free_directory_at(bucket, DirectoryId(row.directory), not_before_ms, removed);
         }
-        tx.retire(bucket, row_key.get(8..).unwrap_or_default(), &row, Leaving { removed, not_before_ms })?;
+        tx.retire(bucket, row_key.get(8..).unwrap_or_default(), &row, Removal { removed, not_before_ms })?;
         tx.batch.delete(key::TABLE, row_key.clone());
-        queued.done = row_key;
+        queued.cursor = row_key;
     }
-    if more {
+    if has_more {
         tx.batch.put(table, queue_key, encode(&queued));
         tx.hints.push(Hint::DeletedDirectories);
     } else {
         tx.batch.delete(table, queue_key);
         tx.batch.delete(usage::TABLE, usage::key(bucket, directory));
-        tx.forget_snapshottable(bucket, directory)?;
+        tx.clear_snapshottable(bucket, directory)?;
     }
-    Ok(empty())
+    Ok(empty_response())
 }

@@ -13,18 +13,18 @@ use super::stat;
 use crate::core::command::*;
 use crate::core::queries::list;
 use crate::core::queries::list_test::model_page;
-use crate::core::test_support::{Lives, World, address, bucket, directory, name, put, seeds};
-use crate::core::{Directories, NamespaceView, find_bucket, invariants};
+use crate::core::test_support::{CoreFixture, ModelHistory, address, bucket, directory, name, put, seeds};
+use crate::core::{DirectoryCache, NamespaceView, find_bucket, invariants};
 use crate::tables::{deleted, past, snapshot, usage};
 
 type Path = Vec<u8>;
 
 /// Returns the ancestors of a path, innermost first.
-fn above(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    (0..path.len()).rev().filter(|at| path[*at] == b'/').map(|at| &path[..at])
+fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..path.len()).rev().filter(|index| path[*index] == b'/').map(|index| &path[..index])
 }
 
-fn inside<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
+fn relative_to<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
     if directory.is_empty() { Some(path) } else { path.strip_prefix(directory)?.strip_prefix(b"/") }
 }
 
@@ -38,19 +38,19 @@ struct Model {
     /// For each directory ID, the ID of the last directory marker that was written.
     markers: BTreeMap<u64, u64>,
     /// The ACL of each entry ID as text, excluding the owner's entry. ID 0 is the bucket.
-    lists: BTreeMap<u64, Vec<String>>,
+    acls: BTreeMap<u64, Vec<String>>,
     next_id: u64,
 }
 
 impl Model {
     fn is_empty(&self, directory: &[u8]) -> bool {
-        let holds = |path: &Path| inside(path, directory).is_some_and(|rest| !rest.is_empty());
-        !self.files.keys().chain(self.directories.keys()).any(holds)
+        let is_descendant = |path: &Path| relative_to(path, directory).is_some_and(|rest| !rest.is_empty());
+        !self.files.keys().chain(self.directories.keys()).any(is_descendant)
     }
 
     /// Returns the error that creating a file or directory at `path` must fail with, if any.
-    fn obstacle(&self, path: &[u8], directory: bool) -> Option<ErrorCode> {
-        if above(path).any(|path| self.files.contains_key(path)) || directory && self.files.contains_key(path) {
+    fn conflict(&self, path: &[u8], directory: bool) -> Option<ErrorCode> {
+        if ancestors(path).any(|path| self.files.contains_key(path)) || directory && self.files.contains_key(path) {
             return Some(ErrorCode::NotADirectory);
         }
         (!directory && self.directories.contains_key(path)).then_some(ErrorCode::NotAFile)
@@ -60,39 +60,39 @@ impl Model {
     fn new_id(&mut self, path: &[u8]) {
         self.next_id += 1;
         let before = self.ids.insert(path.to_vec(), self.next_id);
-        if let Some(list) = before.and_then(|before| self.lists.remove(&before)) {
-            self.lists.insert(self.next_id, list);
+        if let Some(acl) = before.and_then(|before| self.acls.remove(&before)) {
+            self.acls.insert(self.next_id, acl);
         }
     }
 
     /// Gives each new entry the default ACL entries of its parent.
-    fn pass_on(&mut self) {
+    fn inherit_acls(&mut self) {
         for (path, id) in &self.ids {
-            if self.lists.contains_key(id) {
+            if self.acls.contains_key(id) {
                 continue;
             }
-            let parent = above(path).next().map_or(0, |parent| self.ids[parent]);
-            let from = self.lists.get(&parent).into_iter().flatten();
-            let defaults: Vec<String> = from.filter(|entry| entry.ends_with("[DEFAULT]")).cloned().collect();
-            let mut list: Vec<String> = defaults.iter().map(|entry| entry.replace("DEFAULT", "ACCESS")).collect();
+            let parent = ancestors(path).next().map_or(0, |parent| self.ids[parent]);
+            let parent_acl = self.acls.get(&parent).into_iter().flatten();
+            let defaults: Vec<String> = parent_acl.filter(|entry| entry.ends_with("[DEFAULT]")).cloned().collect();
+            let mut acl: Vec<String> = defaults.iter().map(|entry| entry.replace("DEFAULT", "ACCESS")).collect();
             if self.directories.contains_key(path) {
-                list.extend(defaults);
+                acl.extend(defaults);
             }
-            self.lists.insert(*id, list);
+            self.acls.insert(*id, acl);
         }
     }
 
-    fn make_above(&mut self, path: &[u8], implicit: bool) {
-        for directory in above(path) {
+    fn create_ancestors(&mut self, path: &[u8], implicit: bool) {
+        for directory in ancestors(path) {
             if !self.directories.contains_key(directory) {
                 self.new_id(directory);
             }
-            let known = self.directories.entry(directory.to_vec()).or_insert(implicit);
-            *known &= implicit;
+            let is_implicit = self.directories.entry(directory.to_vec()).or_insert(implicit);
+            *is_implicit &= implicit;
         }
     }
 
-    fn make_directory(&mut self, path: &[u8], marker: bool) {
+    fn create_directory(&mut self, path: &[u8], marker: bool) {
         if !self.directories.contains_key(path) {
             self.new_id(path);
         }
@@ -103,12 +103,12 @@ impl Model {
         }
     }
 
-    fn settle(&mut self, path: &[u8], goes: bool) {
-        for directory in above(path).map(<[u8]>::to_vec).collect::<Vec<_>>() {
+    fn handle_empty_ancestors(&mut self, path: &[u8], remove: bool) {
+        for directory in ancestors(path).map(<[u8]>::to_vec).collect::<Vec<_>>() {
             if self.directories.get(&directory) != Some(&true) || !self.is_empty(&directory) {
                 return;
             }
-            if !goes {
+            if !remove {
                 self.directories.insert(directory, false);
                 return;
             }
@@ -121,25 +121,25 @@ impl Model {
             Some(path) if self.directories.get(path) == Some(&false) => {
                 if self.is_empty(path) {
                     self.directories.remove(path);
-                    self.settle(path, true);
+                    self.handle_empty_ancestors(path, true);
                 } else {
                     self.directories.insert(path.to_vec(), true);
                 }
             }
-            None if self.files.remove(key).is_some() => self.settle(key, true),
+            None if self.files.remove(key).is_some() => self.handle_empty_ancestors(key, true),
             _ => {}
         }
     }
 
-    fn forget_ids(&mut self) {
+    fn prune_ids(&mut self) {
         let (files, directories) = (&self.files, &self.directories);
         self.ids.retain(|path, _| files.contains_key(path) || directories.contains_key(path));
     }
 
     fn remove_all(&mut self, path: &[u8]) {
-        self.files.retain(|file, _| file != path && inside(file, path).is_none());
-        self.directories.retain(|directory, _| directory != path && inside(directory, path).is_none());
-        self.forget_ids();
+        self.files.retain(|file, _| file != path && relative_to(file, path).is_none());
+        self.directories.retain(|directory, _| directory != path && relative_to(directory, path).is_none());
+        self.prune_ids();
     }
 
     fn rename(&mut self, from: &[u8], to: &[u8], replace: bool) -> Option<ErrorCode> {
@@ -147,13 +147,13 @@ impl Model {
         if !is_directory && !self.files.contains_key(from) {
             return Some(ErrorCode::KeyNotFound);
         }
-        if above(to).any(|path| self.files.contains_key(path)) {
+        if ancestors(to).any(|path| self.files.contains_key(path)) {
             return Some(ErrorCode::NotADirectory);
         }
-        if above(to).any(|path| !self.directories.contains_key(path)) {
+        if ancestors(to).any(|path| !self.directories.contains_key(path)) {
             return Some(ErrorCode::DirectoryNotFound);
         }
-        if is_directory && inside(to, from).is_some_and(|rest| !rest.is_empty()) {
+        if is_directory && relative_to(to, from).is_some_and(|rest| !rest.is_empty()) {
             return Some(ErrorCode::InvalidArgument);
         }
         if from == to {
@@ -178,7 +178,7 @@ impl Model {
         let directories = std::mem::take(&mut self.directories).into_iter();
         self.directories = directories.map(|(path, implicit)| (moved(&path), implicit)).collect();
         self.ids = std::mem::take(&mut self.ids).into_iter().map(|(path, id)| (moved(&path), id)).collect();
-        self.settle(from, false);
+        self.handle_empty_ancestors(from, false);
         None
     }
 
@@ -191,12 +191,12 @@ impl Model {
     fn entries(&self) -> BTreeMap<(u64, Path, bool), (u64, Path, (u64, &[String]))> {
         let entry = |path: &Path, is_directory: bool| {
             let (directory, part) = match path.iter().rposition(|byte| *byte == b'/') {
-                Some(at) => (self.ids[&path[..at]], &path[at + 1..]),
+                Some(slash) => (self.ids[&path[..slash]], &path[slash + 1..]),
                 None => (0, &path[..]),
             };
             let id = self.ids[path];
-            let facts = (self.markers.get(&id).copied().unwrap_or(0), &self.lists[&id][..]);
-            ((directory, part.to_vec(), is_directory), (id, path.clone(), facts))
+            let metadata = (self.markers.get(&id).copied().unwrap_or(0), &self.acls[&id][..]);
+            ((directory, part.to_vec(), is_directory), (id, path.clone(), metadata))
         };
         let files = self.files.keys().map(|path| entry(path, false));
         files.chain(self.directories.keys().map(|path| entry(path, true))).collect()
@@ -205,37 +205,38 @@ impl Model {
     /// Computes the snapshot diff from `self` to `later` by comparing all entries.
     fn diff(&self, later: &Self) -> BTreeSet<(i32, Path, Path)> {
         let (before, after) = (self.entries(), later.entries());
-        let (had, has): (BTreeSet<u64>, BTreeMap<u64, &Path>) =
+        let (old_ids, new_paths): (BTreeSet<u64>, BTreeMap<u64, &Path>) =
             (before.values().map(|entry| entry.0).collect(), after.values().map(|entry| (entry.0, &entry.1)).collect());
-        let all_later: BTreeSet<u64> = later.directories.keys().map(|path| later.ids[path]).chain([0]).collect();
+        let later_directories: BTreeSet<u64> =
+            later.directories.keys().map(|path| later.ids[path]).chain([0]).collect();
         let mut found = BTreeSet::new();
         let none = Path::new();
-        for place in before.keys().chain(after.keys()) {
-            let (from, to) = (before.get(place), after.get(place));
-            let arrived = to.filter(|to| !had.contains(&to.0));
-            let mut tell = |kind: om::DiffKind, path: &Path, target: &Path| {
+        for location in before.keys().chain(after.keys()) {
+            let (from, to) = (before.get(location), after.get(location));
+            let created = to.filter(|to| !old_ids.contains(&to.0));
+            let mut record = |kind: om::DiffKind, path: &Path, target: &Path| {
                 found.insert((kind as i32, path.clone(), target.clone()));
             };
             match (from, to) {
                 (Some(from), Some(to)) if from.0 == to.0 => {
                     if from.2 != to.2 {
-                        tell(om::DiffKind::Modified, &from.1, &none);
+                        record(om::DiffKind::Modified, &from.1, &none);
                     }
                     continue;
                 }
-                (Some(from), _) => match has.get(&from.0) {
-                    Some(target) => tell(om::DiffKind::Renamed, &from.1, target),
-                    None if arrived.is_some() => {
-                        tell(om::DiffKind::Modified, &from.1, &none);
+                (Some(from), _) => match new_paths.get(&from.0) {
+                    Some(target) => record(om::DiffKind::Renamed, &from.1, target),
+                    None if created.is_some() => {
+                        record(om::DiffKind::Modified, &from.1, &none);
                         continue;
                     }
-                    None if !all_later.contains(&place.0) => {}
-                    None => tell(om::DiffKind::Deleted, &from.1, &none),
+                    None if !later_directories.contains(&location.0) => {}
+                    None => record(om::DiffKind::Deleted, &from.1, &none),
                 },
                 _ => {}
             }
-            if let Some(to) = arrived {
-                tell(om::DiffKind::Created, &to.1, &none);
+            if let Some(to) = created {
+                record(om::DiffKind::Created, &to.1, &none);
             }
         }
         found
@@ -249,193 +250,211 @@ impl Model {
 }
 
 struct Test {
-    world: World,
+    fixture: CoreFixture,
     model: Model,
     rng: SeededRng,
-    at: (String, String),
+    bucket_names: (String, String),
     /// A link to the bucket.
     link: Address,
     /// The bucket's byte quota and name quota. 0 means unlimited.
     quota: (u64, u64),
     /// The name and model of each snapshot, in order of creation.
     snapshots: Vec<(String, Model)>,
-    seen: BTreeMap<&'static str, u32>,
+    operation_counts: BTreeMap<&'static str, u32>,
     /// The directory cache that reads use.
-    known: Directories,
+    read_cache: DirectoryCache,
 }
 
 impl Test {
     fn new(seed: u64) -> Self {
-        let mut world = World::new(seed);
-        let at = ("vol".to_owned(), "buc".to_owned());
-        let create = bucket(address(&at), "o", Layout::FileSystemOptimized);
-        world.run(Command::CreateBucket(create)).unwrap();
+        let mut fixture = CoreFixture::new(seed);
+        let bucket_names = ("vol".to_owned(), "buc".to_owned());
+        let create = bucket(address(&bucket_names), "o", Layout::FileSystemOptimized);
+        fixture.run(Command::CreateBucket(create)).unwrap();
         let link = address(&("other".to_owned(), "link".to_owned()));
-        let create = CreateBucket { source: Some(address(&at)), ..bucket(link.clone(), "l", Layout::ObjectStore) };
-        world.run(Command::CreateBucket(create)).unwrap();
+        let create =
+            CreateBucket { source: Some(address(&bucket_names)), ..bucket(link.clone(), "l", Layout::ObjectStore) };
+        fixture.run(Command::CreateBucket(create)).unwrap();
         // Set a volume quota so that the volume's usage is tracked.
         let change = VolumeChange { quota_bytes: Some(1 << 40), ..VolumeChange::default() };
-        let (volume, by) = (address(&at).volume, Caller { admin: true, ..Caller::default() });
-        world.run(Command::UpdateVolume { volume, by, change }).unwrap();
+        let (volume, caller) = (address(&bucket_names).volume, Caller { admin: true, ..Caller::default() });
+        fixture.run(Command::UpdateVolume { volume, caller, change }).unwrap();
         Self {
-            world,
+            fixture,
             model: Model::default(),
             rng: SeededRng::new(seed),
-            at,
+            bucket_names,
             link,
             quota: (0, 0),
             snapshots: Vec::new(),
-            seen: BTreeMap::new(),
-            known: Directories::default(),
+            operation_counts: BTreeMap::new(),
+            read_cache: DirectoryCache::default(),
         }
     }
 
-    fn pick(&self, of: usize) -> usize {
-        self.rng.below(of as u64) as usize
+    fn random_below(&self, bound: usize) -> usize {
+        self.rng.below(bound as u64) as usize
     }
 
     /// Returns the address of either the bucket or its link, at random.
-    fn way(&self) -> Address {
-        if self.pick(3) == 0 { self.link.clone() } else { address(&self.at) }
+    fn random_address(&self) -> Address {
+        if self.random_below(3) == 0 { self.link.clone() } else { address(&self.bucket_names) }
     }
 
-    fn path(&self) -> Path {
+    fn random_path(&self) -> Path {
         const NAMES: [&[u8]; 4] = [b"a", b"b", b"a.b", b"a0"];
-        let parts: Vec<&[u8]> = (0..1 + self.pick(4)).map(|_| NAMES[self.pick(NAMES.len())]).collect();
+        let parts: Vec<&[u8]> = (0..1 + self.random_below(4)).map(|_| NAMES[self.random_below(NAMES.len())]).collect();
         parts.join(&b'/')
     }
 
-    fn expect(&mut self, what: &'static str, command: Command, want: Option<ErrorCode>) -> bool {
+    fn expect(&mut self, label: &'static str, command: Command, expected: Option<ErrorCode>) -> bool {
         let described = format!("{command:?}");
-        let outcome = self.world.run(command);
-        assert_eq!(outcome.as_ref().err(), want.as_ref(), "{described}");
-        *self.seen.entry(if want.is_none() { what } else { "rejected" }).or_default() += 1;
-        want.is_none()
+        let outcome = self.fixture.run(command);
+        assert_eq!(outcome.as_ref().err(), expected.as_ref(), "{described}");
+        *self.operation_counts.entry(if expected.is_none() { label } else { "rejected" }).or_default() += 1;
+        expected.is_none()
     }
 
     /// Runs a command that grows the tree. The command must fail with `expected` if that is set, and otherwise if it
     /// exceeds a quota.
-    fn grow(&mut self, what: &'static str, command: Command, want: Option<ErrorCode>, change: impl FnOnce(&mut Model)) {
+    fn grow(
+        &mut self,
+        label: &'static str,
+        command: Command,
+        expected: Option<ErrorCode>,
+        change: impl FnOnce(&mut Model),
+    ) {
         let mut after = self.model.clone();
-        if want.is_none() {
+        if expected.is_none() {
             change(&mut after);
         }
-        let ((had_bytes, had_names), (bytes, names)) = (self.model.used(), after.used());
+        let ((old_bytes, old_names), (bytes, names)) = (self.model.used(), after.used());
         // An overwritten file that is visible in a snapshot still counts toward the quota.
-        let seen = |id: &u64| self.snapshots.last().is_some_and(|(_, then)| then.ids.values().any(|known| known == id));
+        let in_snapshot = |id: &u64| {
+            self.snapshots.last().is_some_and(|(_, snapshot)| snapshot.ids.values().any(|other| other == id))
+        };
         let replaced = self.model.files.iter().filter(|(path, _)| after.ids.get(*path) != self.model.ids.get(*path));
-        let replaced: u64 = replaced.filter(|(path, _)| seen(&self.model.ids[*path])).map(|(_, length)| length).sum();
-        let kept = self.kept();
-        let (had_bytes, bytes) = (had_bytes + kept, bytes + kept + replaced);
-        let beyond = |quota, had, has| quota != 0 && has > had && has > quota;
-        let exceeds = beyond(self.quota.0, had_bytes, bytes) || beyond(self.quota.1, had_names, names);
-        if self.expect(what, command, want.or(exceeds.then_some(ErrorCode::QuotaExceeded))) {
+        let replaced: u64 =
+            replaced.filter(|(path, _)| in_snapshot(&self.model.ids[*path])).map(|(_, length)| length).sum();
+        let retained = self.retained_bytes();
+        let (old_bytes, bytes) = (old_bytes + retained, bytes + retained + replaced);
+        let exceeds_quota = |quota, old, new| quota != 0 && new > old && new > quota;
+        let exceeds = exceeds_quota(self.quota.0, old_bytes, bytes) || exceeds_quota(self.quota.1, old_names, names);
+        if self.expect(label, command, expected.or(exceeds.then_some(ErrorCode::QuotaExceeded))) {
             self.model = after;
         }
     }
 
     /// Returns the bytes that are retained only for snapshots.
-    fn kept(&self) -> u64 {
-        let view = View::new(&self.world.store, &self.world.overlay);
-        let bucket = BucketId(find_bucket(&view, &address(&self.at)).unwrap().id);
-        usage::get(&view, bucket, DirectoryId::ROOT).unwrap().kept_bytes
+    fn retained_bytes(&self) -> u64 {
+        let view = View::new(&self.fixture.store, &self.fixture.overlay);
+        let bucket = BucketId(find_bucket(&view, &address(&self.bucket_names)).unwrap().id);
+        usage::get(&view, bucket, DirectoryId::ROOT).unwrap().retained_bytes
     }
 
     fn set_quota(&mut self, address: Address) {
-        let (bytes, names) = (self.pick(3) as u64 * 150, self.pick(3) as u64 * 12);
+        let (bytes, names) = (self.random_below(3) as u64 * 150, self.random_below(3) as u64 * 12);
         let (used_bytes, used_names) = self.model.used();
-        let used = (used_bytes + self.kept(), used_names);
-        let want = (bytes != 0 && used.0 > bytes || names != 0 && used.1 > names).then_some(ErrorCode::QuotaExceeded);
+        let used = (used_bytes + self.retained_bytes(), used_names);
+        let expected =
+            (bytes != 0 && used.0 > bytes || names != 0 && used.1 > names).then_some(ErrorCode::QuotaExceeded);
         let change = BucketChange { quota_bytes: Some(bytes), quota_names: Some(names), ..Default::default() };
-        let by = Caller { user: "o".into(), ..Caller::default() };
-        if self.expect("quota", Command::UpdateBucket { address, by, change }, want) {
+        let caller = Caller { user: "o".into(), ..Caller::default() };
+        if self.expect("quota", Command::UpdateBucket { address, caller, change }, expected) {
             self.quota = (bytes, names);
         }
     }
 
     fn snapshot(&mut self, address: Address) {
-        let by = Caller { user: "o".into(), ..Caller::default() };
-        if self.snapshots.len() < 4 && self.pick(3) != 0 {
+        let caller = Caller { user: "o".into(), ..Caller::default() };
+        if self.snapshots.len() < 4 && self.random_below(3) != 0 {
             self.model.next_id += 1;
             let name = format!("snap{}", self.model.next_id);
-            let command = Command::CreateSnapshot { address, by, name: name.clone() };
+            let command = Command::CreateSnapshot { address, caller, name: name.clone() };
             self.expect("snapshot", command, None);
             self.snapshots.push((name, self.model.clone()));
         } else if !self.snapshots.is_empty() {
-            let (name, _) = self.snapshots.remove(self.pick(self.snapshots.len()));
-            self.expect("delete snapshot", Command::DeleteSnapshot { address, by, name }, None);
+            let (name, _) = self.snapshots.remove(self.random_below(self.snapshots.len()));
+            self.expect("delete snapshot", Command::DeleteSnapshot { address, caller, name }, None);
         }
     }
 
     /// Sets a random ACL on a file, a directory or the bucket.
-    fn set_list(&mut self, way: Address) {
-        let path = if self.pick(4) == 0 { Path::new() } else { self.path() };
-        let entries = [format!("user:u{}:r[ACCESS]", self.pick(3)), format!("user:d{}:w[DEFAULT]", self.pick(3))];
-        let list = entries[..self.pick(3)].to_vec();
-        let change = AclChange::Set(list.iter().map(|entry| entry.parse().unwrap()).collect());
+    fn set_acl(&mut self, key_address: Address) {
+        let path = if self.random_below(4) == 0 { Path::new() } else { self.random_path() };
+        let entries =
+            [format!("user:u{}:r[ACCESS]", self.random_below(3)), format!("user:d{}:w[DEFAULT]", self.random_below(3))];
+        let acl = entries[..self.random_below(3)].to_vec();
+        let change = AclChange::Set(acl.iter().map(|entry| entry.parse().unwrap()).collect());
         let (object, id) = match &path[..] {
-            b"" => (Object::Bucket(address(&self.at)), Some(0)),
-            path => (Object::Key(way, name(path), None), self.model.ids.get(path).copied()),
+            b"" => (AclTarget::Bucket(address(&self.bucket_names)), Some(0)),
+            path => (AclTarget::Key(key_address, name(path), None), self.model.ids.get(path).copied()),
         };
-        let want = id.is_none().then_some(ErrorCode::KeyNotFound);
-        if self.expect("acl", Command::ChangeAcl { object, change }, want) {
-            self.model.lists.insert(id.unwrap(), list);
+        let expected = id.is_none().then_some(ErrorCode::KeyNotFound);
+        if self.expect("acl", Command::ChangeAcl { object, change }, expected) {
+            self.model.acls.insert(id.unwrap(), acl);
         }
     }
 
     fn step(&mut self) {
-        let (address, path) = (self.way(), self.path());
-        match self.pick(16) {
+        let (address, path) = (self.random_address(), self.random_path());
+        match self.random_below(16) {
             0..=3 => {
-                let want = self.model.obstacle(&path, false);
-                let bytes = Bytes::from(vec![7; self.pick(50)]);
+                let expected = self.model.conflict(&path, false);
+                let bytes = Bytes::from(vec![7; self.random_below(50)]);
                 let length = bytes.len() as u64;
-                self.grow("put", Command::CommitKey(put(address, &path, "o", bytes)), want, |model| {
-                    model.make_above(&path, true);
+                self.grow("put", Command::CommitKey(put(address, &path, "o", bytes)), expected, |model| {
+                    model.create_ancestors(&path, true);
                     model.new_id(&path);
                     model.files.insert(path, length);
                 });
             }
             4 => {
-                let (key, want) = ([&path[..], b"/"].concat(), self.model.obstacle(&path, true));
-                self.grow("marker", Command::CommitKey(put(address, &key, "o", "")), want, |model| {
-                    model.make_above(&path, true);
-                    model.make_directory(&path, true);
+                let (key, expected) = ([&path[..], b"/"].concat(), self.model.conflict(&path, true));
+                self.grow("marker", Command::CommitKey(put(address, &key, "o", "")), expected, |model| {
+                    model.create_ancestors(&path, true);
+                    model.create_directory(&path, true);
                 });
             }
             5 => {
-                let want = self.model.obstacle(&path, true);
-                self.grow("mkdir", directory(address, &path), want, |model| {
-                    model.make_above(&path, false);
-                    model.make_directory(&path, false);
+                let expected = self.model.conflict(&path, true);
+                self.grow("mkdir", directory(address, &path), expected, |model| {
+                    model.create_ancestors(&path, false);
+                    model.create_directory(&path, false);
                 });
             }
             6 | 7 => {
-                let keys: Vec<Path> = (0..1 + self.pick(6))
-                    .map(|_| if self.pick(3) == 0 { [&self.path()[..], b"/"].concat() } else { self.path() })
+                let keys: Vec<Path> = (0..1 + self.random_below(6))
+                    .map(|_| {
+                        if self.random_below(3) == 0 {
+                            [&self.random_path()[..], b"/"].concat()
+                        } else {
+                            self.random_path()
+                        }
+                    })
                     .collect();
                 let names = keys.iter().map(|key| Ok((name(key), None))).collect();
                 self.expect("delete", Command::DeleteKeys { address, keys: names, bypass: false }, None);
                 // The command looks up each key in the state from before the command.
                 let before = self.model.objects();
-                let mut once = BTreeSet::new();
+                let mut deleted = BTreeSet::new();
                 for key in keys.iter().filter(|key| before.contains(*key)) {
-                    if once.insert(key) {
+                    if deleted.insert(key) {
                         self.model.delete_as_s3(key);
-                        self.model.forget_ids();
+                        self.model.prune_ids();
                     }
                 }
             }
             8 | 9 => {
-                let (to, replace) = (self.path(), self.pick(2) == 0);
-                let rename = Rename::plain(address, name(&path), name(&to), replace);
-                let want = self.model.rename(&path, &to, replace);
-                self.expect("rename", Command::Rename(rename), want);
+                let (to, replace) = (self.random_path(), self.random_below(2) == 0);
+                let rename = Rename::unconditional(address, name(&path), name(&to), replace);
+                let expected = self.model.rename(&path, &to, replace);
+                self.expect("rename", Command::Rename(rename), expected);
             }
             10 => {
-                let recursive = self.pick(2) == 0;
-                let there = self.model.files.contains_key(&path) || self.model.directories.contains_key(&path);
-                let want = match (there, recursive || self.model.is_empty(&path)) {
+                let recursive = self.random_below(2) == 0;
+                let exists = self.model.files.contains_key(&path) || self.model.directories.contains_key(&path);
+                let expected = match (exists, recursive || self.model.is_empty(&path)) {
                     (false, _) => Some(ErrorCode::KeyNotFound),
                     (true, false) => Some(ErrorCode::DirectoryNotEmpty),
                     _ => None,
@@ -443,50 +462,51 @@ impl Test {
                 if self.expect(
                     "delete path",
                     Command::DeletePath { address, path: name(&path), recursive, to_trash: false, if_closed_at: 0 },
-                    want,
+                    expected,
                 ) {
                     self.model.remove_all(&path);
-                    self.model.settle(&path, false);
+                    self.model.handle_empty_ancestors(&path, false);
                 }
             }
-            11 => self.set_quota(crate::core::test_support::address(&self.at)),
-            14 => self.set_list(address),
+            11 => self.set_quota(crate::core::test_support::address(&self.bucket_names)),
+            14 => self.set_acl(address),
             12 => self.snapshot(address),
             13 => {
-                self.expect("reclaim snapshot", Command::ReclaimSnapshot { limit: 1 + self.pick(5) }, None);
+                self.expect("reclaim snapshot", Command::ReclaimSnapshot { limit: 1 + self.random_below(5) }, None);
             }
             _ => {
-                self.expect("reclaim", Command::ReclaimDirectory { limit: 1 + self.pick(3) }, None);
+                self.expect("reclaim", Command::ReclaimDirectory { limit: 1 + self.random_below(3) }, None);
             }
         }
-        self.model.pass_on();
+        self.model.inherit_acls();
     }
 
     /// Checks the ACL of every entry, in the current state or in the snapshot at `prefix`.
-    fn check_lists(&self, store: &NamespaceView<'_>, way: &Address, folder: &[u8], model: &Model) {
+    fn check_acls(&self, store: &NamespaceView<'_>, address: &Address, prefix: &[u8], model: &Model) {
         for (path, id) in &model.ids {
-            let object = Object::Key(way.clone(), name(&[folder, path].concat()), None);
-            let told = crate::core::identity::acl::get(store, &object).unwrap().entries;
-            assert_eq!((&*told[0], &told[1..]), ("user:o:a[ACCESS]", &model.lists[id][..]), "{object}");
+            let object = AclTarget::Key(address.clone(), name(&[prefix, path].concat()), None);
+            let actual = crate::core::identity::acl::get(store, &object).unwrap().entries;
+            assert_eq!((&*actual[0], &actual[1..]), ("user:o:a[ACCESS]", &model.acls[id][..]), "{object}");
         }
     }
 
     fn check(&mut self) {
-        self.world.apply(0);
-        let store = &NamespaceView::cached(&self.world.store, &self.known);
+        self.fixture.apply(0);
+        let store = &NamespaceView::cached(&self.fixture.store, &self.read_cache);
         assert_eq!(invariants::check(store).unwrap(), Vec::<String>::new());
-        let address = self.way();
-        self.check_lists(store, &address, b"", &self.model);
+        let address = self.random_address();
+        self.check_acls(store, &address, b"", &self.model);
         // Check S3 listings, in small pages from random start keys.
         let objects = self.model.objects();
         for _ in 0..6 {
-            let some =
-                |path: Path| if self.pick(2) == 0 { Path::new() } else { path[..self.pick(path.len() + 1)].to_vec() };
-            let (prefix, mut after) = (some(self.path()), some(self.path()));
-            let delimiter = [&b""[..], b"/", b"a", b"b/"][self.pick(4)].to_vec();
-            let limit = 1 + self.pick(4);
+            let random_prefix = |path: Path| {
+                if self.random_below(2) == 0 { Path::new() } else { path[..self.random_below(path.len() + 1)].to_vec() }
+            };
+            let (prefix, mut after) = (random_prefix(self.random_path()), random_prefix(self.random_path()));
+            let delimiter = [&b""[..], b"/", b"a", b"b/"][self.random_below(4)].to_vec();
+            let limit = 1 + self.random_below(4);
             for _ in 0..60 {
-                let (want, truncated) = model_page(&objects, &prefix, &delimiter, &after, limit);
+                let (expected, truncated) = model_page(&objects, &prefix, &delimiter, &after, limit);
                 let request = om::ListKeys {
                     prefix: prefix.clone().into(),
                     delimiter: delimiter.clone().into(),
@@ -497,9 +517,10 @@ impl Test {
                 };
                 let page = list::keys(store, &address, &request).unwrap();
                 let keys = page.keys.iter().map(|info| (false, info.key.to_vec()));
-                let mut got: Vec<_> = keys.chain(page.common_prefixes.iter().map(|key| (true, key.to_vec()))).collect();
-                got.sort_by(|a, b| a.1.cmp(&b.1));
-                assert_eq!((got, page.truncated), (want, truncated), "{request:?}");
+                let mut actual: Vec<_> =
+                    keys.chain(page.common_prefixes.iter().map(|key| (true, key.to_vec()))).collect();
+                actual.sort_by(|a, b| a.1.cmp(&b.1));
+                assert_eq!((actual, page.truncated), (expected, truncated), "{request:?}");
                 after = page.last.to_vec();
                 if !truncated {
                     break;
@@ -507,13 +528,13 @@ impl Test {
             }
         }
         // Check each snapshot's contents, and its diffs to later snapshots and to the current state.
-        for (at, (snapshot, then)) in self.snapshots.iter().enumerate() {
-            let folder = format!(".snapshot/{snapshot}/").into_bytes();
-            self.check_lists(store, &address, &folder, then);
-            let prefix = [&folder[..], &self.path()[..self.pick(2)]].concat();
+        for (index, (snapshot, snapshot_model)) in self.snapshots.iter().enumerate() {
+            let snapshot_root = format!(".snapshot/{snapshot}/").into_bytes();
+            self.check_acls(store, &address, &snapshot_root, snapshot_model);
+            let prefix = [&snapshot_root[..], &self.random_path()[..self.random_below(2)]].concat();
             let request = om::ListKeys { prefix: prefix.clone().into(), ..Default::default() };
             let listed = list::keys(store, &address, &request).unwrap().keys;
-            let objects = then.objects().into_iter().map(|key| [&folder[..], &key].concat());
+            let objects = snapshot_model.objects().into_iter().map(|key| [&snapshot_root[..], &key].concat());
             assert_eq!(
                 listed.iter().map(|info| info.key.to_vec()).collect::<Vec<_>>(),
                 objects.filter(|key| key.starts_with(&prefix)).collect::<Vec<_>>()
@@ -522,15 +543,15 @@ impl Test {
                 let found = crate::core::queries::read::find_key(store, &address, &name(&info.key), Default::default())
                     .unwrap();
                 let found = crate::core::queries::read::describe_key(store, &name(&info.key), &found, true).unwrap();
-                assert_eq!(found.info.length, then.files[&info.key[folder.len()..]]);
+                assert_eq!(found.info.length, snapshot_model.files[&info.key[snapshot_root.len()..]]);
             }
-            for (later, now) in
-                self.snapshots[at + 1..].iter().map(|(name, model)| (&**name, model)).chain([("", &self.model)])
+            for (later, later_model) in
+                self.snapshots[index + 1..].iter().map(|(name, model)| (&**name, model)).chain([("", &self.model)])
             {
                 let request = om::DiffSnapshots { from: snapshot.clone(), to: later.to_owned(), ..Default::default() };
                 let diff = crate::core::snapshots::snapshot::diff(store, &address, &request).unwrap();
-                let told = diff.entries.iter().map(|entry| (entry.kind, entry.path.to_vec(), entry.target.to_vec()));
-                assert_eq!(told.collect::<BTreeSet<_>>(), then.diff(now), "{snapshot} to {later}");
+                let actual = diff.entries.iter().map(|entry| (entry.kind, entry.path.to_vec(), entry.target.to_vec()));
+                assert_eq!(actual.collect::<BTreeSet<_>>(), snapshot_model.diff(later_model), "{snapshot} to {later}");
             }
         }
         // Check the filesystem view: content summaries and directory listings.
@@ -540,96 +561,99 @@ impl Test {
         for directory in self.model.directories.keys().map(|path| &path[..]).chain([&b""[..]]) {
             let path = (!directory.is_empty()).then(|| name(directory));
             let summary = stat::summary(store, &address, path.as_ref()).unwrap();
-            let below = |path: &Path| inside(path, directory).is_some();
-            let files: Vec<u64> = self.model.files.iter().filter(|(path, _)| below(path)).map(|(_, n)| *n).collect();
-            let directories = self.model.directories.keys().filter(|path| below(path)).count() as u64;
+            let is_descendant = |path: &Path| relative_to(path, directory).is_some();
+            let files: Vec<u64> =
+                self.model.files.iter().filter(|(path, _)| is_descendant(path)).map(|(_, n)| *n).collect();
+            let directories = self.model.directories.keys().filter(|path| is_descendant(path)).count() as u64;
             assert_eq!((summary.files, summary.length), (files.len() as u64, files.iter().sum()));
             assert_eq!(summary.directories, 1 + directories);
-            let child = |path: &Path| inside(path, directory).filter(|rest| !rest.contains(&b'/')).map(<[u8]>::to_vec);
-            let mut want: Vec<Path> = self.model.files.keys().filter_map(child).collect();
-            want.extend(self.model.directories.keys().filter_map(child).map(|path| [&path[..], b"/"].concat()));
-            want.sort();
-            let (mut got, mut after) = (Vec::new(), Bytes::new());
+            let child =
+                |path: &Path| relative_to(path, directory).filter(|rest| !rest.contains(&b'/')).map(<[u8]>::to_vec);
+            let mut expected: Vec<Path> = self.model.files.keys().filter_map(child).collect();
+            expected.extend(self.model.directories.keys().filter_map(child).map(|path| [&path[..], b"/"].concat()));
+            expected.sort();
+            let (mut actual, mut after) = (Vec::new(), Bytes::new());
             loop {
                 let page = stat::list(store, &address, path.as_ref(), &after, 2).unwrap();
-                got.extend(page.keys.iter().map(|info| info.key.to_vec()));
+                actual.extend(page.keys.iter().map(|info| info.key.to_vec()));
                 after = page.last;
                 if !page.truncated {
                     break;
                 }
             }
-            assert_eq!(got, want);
+            assert_eq!(actual, expected);
         }
     }
 }
 
 /// A rename can make a path longer than the limit for new keys. The entry must remain readable and movable.
 #[test]
-fn what_moved_deep_is_found_there() {
+fn rename_can_exceed_maximum_key_length() {
     let mut test = Test::new(1);
-    let address = address(&test.at);
+    let address = address(&test.bucket_names);
     let file = [&vec![b'f'; 200][..], b"/", &[b'g'; 200]].concat();
-    test.world.run(Command::CommitKey(put(address.clone(), &file, "o", "bytes"))).unwrap();
+    test.fixture.run(Command::CommitKey(put(address.clone(), &file, "o", "bytes"))).unwrap();
     let deep = [[b'd'; 250]; 4].join(&b'/');
-    let make = |path: &[u8]| directory(address.clone(), path);
-    test.world.run(make(&deep)).unwrap();
+    let mkdir = |path: &[u8]| directory(address.clone(), path);
+    test.fixture.run(mkdir(&deep)).unwrap();
     let (from, to) = (&file[..200], [&deep[..], b"/x"].concat());
-    let rename = |from: &[u8], to: &[u8]| Command::Rename(Rename::plain(address.clone(), name(from), name(to), false));
-    test.world.run(rename(from, &to)).unwrap();
-    test.world.apply(0);
-    let listed = list::keys(&test.world.view(), &address, &om::ListKeys::default()).unwrap().keys;
+    let rename =
+        |from: &[u8], to: &[u8]| Command::Rename(Rename::unconditional(address.clone(), name(from), name(to), false));
+    test.fixture.run(rename(from, &to)).unwrap();
+    test.fixture.apply(0);
+    let listed = list::keys(&test.fixture.view(), &address, &om::ListKeys::default()).unwrap().keys;
     let path = listed.into_iter().find(|info| info.length == 5).unwrap().key;
     assert!(path.len() > ozone_common::limits::KEY_LENGTH_MAX);
-    assert_eq!(stat::summary(&test.world.view(), &address, Some(&name(&path))).unwrap().length, 5);
+    assert_eq!(stat::summary(&test.fixture.view(), &address, Some(&name(&path))).unwrap().length, 5);
     let commit = Command::CommitKey(put(address.clone(), &path, "o", "bytes"));
-    assert_eq!(test.world.run(commit).err(), Some(ErrorCode::InvalidKeyName), "new keys must obey the limit");
-    test.world.run(rename(&path, b"short")).unwrap();
-    test.world.run(rename(b"short", &to[..4])).unwrap();
+    assert_eq!(test.fixture.run(commit).err(), Some(ErrorCode::InvalidKeyName), "new keys must obey the limit");
+    test.fixture.run(rename(&path, b"short")).unwrap();
+    test.fixture.run(rename(b"short", &to[..4])).unwrap();
 }
 
 /// A leader that starts a leadership transfer discards its most recent commands. If no other member takes over, the
 /// leader continues in the same term.
 #[test]
-fn a_directory_that_never_came_about_is_not_remembered() {
+fn cache_drops_directories_of_discarded_commands() {
     for same_term in [false, true] {
         let mut test = Test::new(1);
-        let address = address(&test.at);
-        test.world.apply(0);
-        let before = test.world.sequence;
+        let address = address(&test.bucket_names);
+        test.fixture.apply(0);
+        let before = test.fixture.sequence;
         for key in [&b"d/x"[..], b"d/y"] {
-            test.world.run_held(Command::CommitKey(put(address.clone(), key, "o", "bytes"))).unwrap();
+            test.fixture.run_unapplied(Command::CommitKey(put(address.clone(), key, "o", "bytes"))).unwrap();
         }
-        test.world.fail_over(before, same_term);
-        test.world.run(Command::CommitKey(put(address.clone(), b"d/z", "o", "bytes"))).unwrap();
-        test.world.apply(0);
-        assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
-        let listed = list::keys(&test.world.view(), &address, &om::ListKeys::default()).unwrap().keys;
+        test.fixture.fail_over(before, same_term);
+        test.fixture.run(Command::CommitKey(put(address.clone(), b"d/z", "o", "bytes"))).unwrap();
+        test.fixture.apply(0);
+        assert_eq!(invariants::check(&test.fixture.store).unwrap(), Vec::<String>::new());
+        let listed = list::keys(&test.fixture.view(), &address, &om::ListKeys::default()).unwrap().keys;
         assert_eq!(listed.iter().map(|info| &info.key[..]).collect::<Vec<_>>(), [b"d/z"]);
     }
 }
 
 #[test]
-fn random_trees_equal_the_model() {
-    let mut seen = BTreeMap::new();
+fn random_tree_operations_match_model() {
+    let mut total_counts = BTreeMap::new();
     for seed in seeds(60) {
         let mut test = Test::new(seed);
-        let mut lives = Lives::new();
+        let mut history = ModelHistory::new();
         for step in 0..200 {
             test.step();
-            let now = (test.model.clone(), test.quota, test.snapshots.clone());
-            if let Some(now) = lives.go_on(&mut test.world, &now) {
-                (test.model, test.quota, test.snapshots) = now;
+            let state = (test.model.clone(), test.quota, test.snapshots.clone());
+            if let Some(state) = history.record_and_maybe_fail_over(&mut test.fixture, &state) {
+                (test.model, test.quota, test.snapshots) = state;
             }
             if step % 10 == 9 {
                 test.check();
             }
         }
         while !test.snapshots.is_empty() {
-            test.snapshot(address(&test.at));
+            test.snapshot(address(&test.bucket_names));
         }
         // Finally, delete all entries and the bucket. Reclaiming must still empty every table afterwards.
-        let address = address(&test.at);
-        for path in stat::list(&test.world.view(), &address, None, b"", 0).unwrap().keys {
+        let address = address(&test.bucket_names);
+        for path in stat::list(&test.fixture.view(), &address, None, b"", 0).unwrap().keys {
             let path = name(path.key.strip_suffix(b"/").unwrap_or(&path.key));
             test.expect(
                 "delete path",
@@ -648,8 +672,8 @@ fn random_trees_equal_the_model() {
             test.expect("reclaim", Command::ReclaimDirectory { limit: 2 }, None);
             test.expect("reclaim", Command::ReclaimSnapshot { limit: 20 }, None);
         }
-        test.world.apply(0);
-        assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
+        test.fixture.apply(0);
+        assert_eq!(invariants::check(&test.fixture.store).unwrap(), Vec::<String>::new());
         let tables = [
             crate::tables::key::TABLE,
             crate::tables::usage::TABLE,
@@ -661,14 +685,15 @@ fn random_trees_equal_the_model() {
             snapshot::DELETED,
         ];
         for table in tables {
-            let left = ozone_kvstore::Read::scan_prefix(&test.world.store, table, &[], std::ops::Bound::Unbounded);
-            assert_eq!(left.unwrap().count(), 0, "{table:?}");
+            let remaining =
+                ozone_kvstore::Read::scan_prefix(&test.fixture.store, table, &[], std::ops::Bound::Unbounded);
+            assert_eq!(remaining.unwrap().count(), 0, "{table:?}");
         }
-        for (what, count) in test.seen {
-            *seen.entry(what).or_insert(0) += count;
+        for (label, count) in test.operation_counts {
+            *total_counts.entry(label).or_insert(0) += count;
         }
     }
-    for what in ["put", "marker", "mkdir", "delete", "rename", "delete path", "quota", "acl", "reclaim", "rejected"] {
-        assert!(seen[what] > 100, "{seen:?}");
+    for label in ["put", "marker", "mkdir", "delete", "rename", "delete path", "quota", "acl", "reclaim", "rejected"] {
+        assert!(total_counts[label] > 100, "{total_counts:?}");
     }
 }

@@ -5,11 +5,11 @@ use ozone_common::limits::{EXTENDED_ATTRIBUTES_LENGTH_MAX, EXTENDED_ATTRIBUTES_M
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::om_response::Op;
 
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::core::command::SetAttributes;
-use crate::core::directories::tree::find_either;
-use crate::core::keys::condition::no_key;
-use crate::core::transaction::{Tx, empty};
+use crate::core::directories::tree::find_file_or_directory;
+use crate::core::keys::condition::key_not_found;
+use crate::core::transaction::{Tx, empty_response};
 use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
 /// LIMIT: the latest allowed modification time, which is the end of the year 9999. S3 clients cannot parse a later
@@ -17,23 +17,23 @@ use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 const MODIFIED_MS_MAX: u64 = 253_402_300_799_999;
 
 /// Updates the attributes that the request sets, and leaves the others unchanged.
-pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> {
     let SetAttributes { address, path, owner, .. } = &set;
     if set.modified_ms.is_some_and(|ms| ms > MODIFIED_MS_MAX) {
         return Err(Error::invalid(format!("modification time of `{path}` must be in the years 1970 to 9999")).into());
     }
     let bucket = tx.bucket(address)?;
     let id = BucketId(bucket.id);
-    let entry = find_either(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| no_key(path))?;
-    if tx.settings.acl_enabled && !tx.by.admin {
-        let is_owner = tx.by.user == if entry.row.owner.is_empty() { &*bucket.owner } else { &*entry.row.owner };
+    let entry = find_file_or_directory(tx.view, &bucket, path.as_bytes(), None)?.ok_or_else(|| key_not_found(path))?;
+    if tx.settings.acl_enabled && !tx.caller.admin {
+        let is_owner = tx.caller.user == if entry.row.owner.is_empty() { &*bucket.owner } else { &*entry.row.owner };
         if owner.is_some() || set.group.is_some() && !is_owner {
-            let text = format!("user `{}` may not change the owner or group of `{path}`", tx.by.user);
+            let text = format!("user `{}` may not change the owner or group of `{path}`", tx.caller.user);
             return Err(Error::new(ErrorCode::PermissionDenied, text).into());
         }
     }
-    let row = tx.supersede(id, &entry.place.name, &entry.row)?;
-    let attributes = changed(row.attributes.clone().unwrap_or_default(), &set)?;
+    let row = tx.supersede(id, &entry.location.name, &entry.row)?;
+    let attributes = updated_attributes(row.attributes.clone().unwrap_or_default(), &set)?;
     let row = KeyRow {
         modified_ms: set.modified_ms.unwrap_or(row.modified_ms),
         owner: match &set.owner {
@@ -46,17 +46,17 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, Stop> {
         implicit: false,
         ..row
     };
-    tx.put_row(id, &entry.place.name, &row)?;
-    Ok(empty())
+    tx.put_row(id, &entry.location.name, &row)?;
+    Ok(empty_response())
 }
 
-fn changed(row: AttributesRow, set: &SetAttributes) -> Result<AttributesRow, Error> {
+fn updated_attributes(row: AttributesRow, set: &SetAttributes) -> Result<AttributesRow, Error> {
     let mut extended = row.extended;
     for name in &set.removed {
-        let at = extended.iter().position(|row| row.name == *name).ok_or_else(|| {
+        let index = extended.iter().position(|row| row.name == *name).ok_or_else(|| {
             Error::new(ErrorCode::AttributeNotFound, format!("`{}` has no extended attribute `{name}`", set.path))
         })?;
-        extended.remove(at);
+        extended.remove(index);
     }
     for (name, value) in &set.extended {
         extended.retain(|row| row.name != *name);
@@ -89,16 +89,16 @@ mod tests {
     use super::*;
     use crate::core::command::{Caller, Command, Layout};
     use crate::core::directories::stat;
-    use crate::core::test_support::{World, address, bucket, name, put};
+    use crate::core::test_support::{CoreFixture, address, bucket, name, put};
 
     #[test]
-    fn what_is_not_named_stays_and_a_snapshot_shows_what_was() {
-        let mut world = World::new(1);
-        let at = address(&("vol".into(), "buc".into()));
-        world.run(Command::CreateBucket(bucket(at.clone(), "o", Layout::FileSystemOptimized))).unwrap();
-        world.run(Command::CommitKey(put(at.clone(), b"d/f", "o", "bytes"))).unwrap();
-        let none = SetAttributes {
-            address: at.clone(),
+    fn updates_only_given_attributes_and_preserves_snapshots() {
+        let mut fixture = CoreFixture::new(1);
+        let bucket_address = address(&("vol".into(), "buc".into()));
+        fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "o", Layout::FileSystemOptimized))).unwrap();
+        fixture.run(Command::CommitKey(put(bucket_address.clone(), b"d/f", "o", "bytes"))).unwrap();
+        let empty_update = SetAttributes {
+            address: bucket_address.clone(),
             path: name(b"d/f"),
             mode: None,
             owner: None,
@@ -110,58 +110,65 @@ mod tests {
         };
         let value = |length: usize| Bytes::from(vec![1; length]);
         let extended = vec![("user.a".to_owned(), value(3)), ("user.b".to_owned(), value(0))];
-        let first = SetAttributes { mode: Some(0), group: Some("dev".into()), extended, ..none.clone() };
-        world.run(Command::SetAttributes(first)).unwrap();
-        let by = Caller { user: "o".into(), ..Caller::default() };
-        let snapshot = Command::CreateSnapshot { address: at.clone(), by, name: "then".into() };
-        world.run(snapshot).unwrap();
+        let first = SetAttributes { mode: Some(0), group: Some("dev".into()), extended, ..empty_update.clone() };
+        fixture.run(Command::SetAttributes(first)).unwrap();
+        let caller = Caller { user: "o".into(), ..Caller::default() };
+        let snapshot = Command::CreateSnapshot { address: bucket_address.clone(), caller, name: "then".into() };
+        fixture.run(snapshot).unwrap();
         let second = SetAttributes {
             owner: Some("alice".into()),
             modified_ms: Some(5),
             accessed_ms: Some(6),
             removed: vec!["user.b".into()],
-            ..none.clone()
+            ..empty_update.clone()
         };
-        world.run(Command::SetAttributes(second.clone())).unwrap();
-        assert_eq!(world.run(Command::SetAttributes(second)).unwrap_err(), ErrorCode::AttributeNotFound);
-        world
-            .run(Command::SetAttributes(SetAttributes { path: name(b"d"), mode: Some(0o1777), ..none.clone() }))
+        fixture.run(Command::SetAttributes(second.clone())).unwrap();
+        assert_eq!(fixture.run(Command::SetAttributes(second)).unwrap_err(), ErrorCode::AttributeNotFound);
+        fixture
+            .run(Command::SetAttributes(SetAttributes { path: name(b"d"), mode: Some(0o1777), ..empty_update.clone() }))
             .unwrap();
 
-        world.apply(0);
-        let status = |path: &str| stat::status(&world.view(), &at, Some(&name(path.as_bytes()))).unwrap();
-        let (then, now) = (status(".snapshot/then/d/f"), status("d/f"));
-        assert_eq!((then.owner.as_str(), now.owner.as_str(), now.modified_ms, now.length), ("o", "alice", 5, 5));
-        let (then, now) = (then.attributes.unwrap(), now.attributes.unwrap());
-        assert_eq!((then.mode, then.group.as_str(), then.accessed_ms, then.extended.len()), (Some(0), "dev", 0, 2));
-        assert_eq!((now.mode, now.group.as_str(), now.accessed_ms), (Some(0), "dev", 6));
-        assert_eq!(now.extended, [("user.a".to_owned(), value(3))].into());
+        fixture.apply(0);
+        let status = |path: &str| stat::status(&fixture.view(), &bucket_address, Some(&name(path.as_bytes()))).unwrap();
+        let (in_snapshot, current) = (status(".snapshot/then/d/f"), status("d/f"));
+        assert_eq!(
+            (in_snapshot.owner.as_str(), current.owner.as_str(), current.modified_ms, current.length),
+            ("o", "alice", 5, 5)
+        );
+        let (in_snapshot, current) = (in_snapshot.attributes.unwrap(), current.attributes.unwrap());
+        assert_eq!(
+            (in_snapshot.mode, in_snapshot.group.as_str(), in_snapshot.accessed_ms, in_snapshot.extended.len()),
+            (Some(0), "dev", 0, 2)
+        );
+        assert_eq!((current.mode, current.group.as_str(), current.accessed_ms), (Some(0), "dev", 6));
+        assert_eq!(current.extended, [("user.a".to_owned(), value(3))].into());
         assert_eq!(status("d").attributes.unwrap().mode, Some(0o1777));
 
         // Test each limit and the first value beyond it.
-        for (ms, refusal) in [(MODIFIED_MS_MAX, None), (MODIFIED_MS_MAX + 1, Some(ErrorCode::InvalidArgument))] {
-            let outcome = world.run(Command::SetAttributes(SetAttributes { modified_ms: Some(ms), ..none.clone() }));
-            assert_eq!(outcome.err(), refusal);
+        for (ms, expected_error) in [(MODIFIED_MS_MAX, None), (MODIFIED_MS_MAX + 1, Some(ErrorCode::InvalidArgument))] {
+            let outcome =
+                fixture.run(Command::SetAttributes(SetAttributes { modified_ms: Some(ms), ..empty_update.clone() }));
+            assert_eq!(outcome.err(), expected_error);
         }
-        let many = |count: usize| (1..count).map(|at| (format!("user.{at}"), value(1))).collect();
+        let many = |count: usize| (1..count).map(|index| (format!("user.{index}"), value(1))).collect();
         for (extended, fits) in [
             (many(EXTENDED_ATTRIBUTES_MAX), true),
             (many(EXTENDED_ATTRIBUTES_MAX + 1), false),
             (vec![("user.a".to_owned(), value(EXTENDED_ATTRIBUTES_LENGTH_MAX))], false),
         ] {
-            let outcome = world.run(Command::SetAttributes(SetAttributes { extended, ..none.clone() }));
+            let outcome = fixture.run(Command::SetAttributes(SetAttributes { extended, ..empty_update.clone() }));
             assert_eq!(outcome.err(), (!fits).then_some(ErrorCode::MetadataTooLarge));
         }
     }
 
     #[test]
-    fn a_listing_tells_that_there_is_an_acl_and_no_more() {
-        let mut world = World::new(1);
-        let at = address(&("vol".into(), "buc".into()));
-        world.run(Command::CreateBucket(bucket(at.clone(), "o", Layout::FileSystemOptimized))).unwrap();
-        world.run(Command::CommitKey(put(at.clone(), b"f", "o", "bytes"))).unwrap();
+    fn listing_reports_posix_acl_without_its_entries() {
+        let mut fixture = CoreFixture::new(1);
+        let bucket_address = address(&("vol".into(), "buc".into()));
+        fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "o", Layout::FileSystemOptimized))).unwrap();
+        fixture.run(Command::CommitKey(put(bucket_address.clone(), b"f", "o", "bytes"))).unwrap();
         let set = SetAttributes {
-            address: at.clone(),
+            address: bucket_address.clone(),
             path: name(b"f"),
             mode: None,
             owner: None,
@@ -171,9 +178,9 @@ mod tests {
             extended: vec![(POSIX_ACL.into(), "user:bob:r--".into()), ("user.a".into(), "x".into())],
             removed: Vec::new(),
         };
-        world.run(Command::SetAttributes(set)).unwrap();
-        world.apply(0);
-        let listed = stat::list(&world.view(), &at, None, b"", 10).unwrap().keys.remove(0);
+        fixture.run(Command::SetAttributes(set)).unwrap();
+        fixture.apply(0);
+        let listed = stat::list(&fixture.view(), &bucket_address, None, b"", 10).unwrap().keys.remove(0);
         assert_eq!(listed.attributes.unwrap().extended, [(POSIX_ACL.to_owned(), Bytes::new())].into());
     }
 }

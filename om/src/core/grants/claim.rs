@@ -8,8 +8,8 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::Block;
 
-use super::grant::own;
-use crate::core::Stop;
+use super::grant::get_held;
+use crate::core::CoreError;
 use crate::core::transaction::Tx;
 use crate::tables::grant::{self, GrantRow};
 
@@ -30,7 +30,7 @@ pub(crate) fn claim(
     grants: &[GrantId],
     blocks: &[Block],
     length: u64,
-) -> Result<(), Stop> {
+) -> Result<(), CoreError> {
     if blocks.len() > BLOCKS_PER_COMMIT_MAX || grants.len() > BLOCKS_PER_COMMIT_MAX {
         return Err(Error::new(
             ErrorCode::TooLarge,
@@ -48,52 +48,52 @@ pub(crate) fn claim(
     }
     let rows = grants
         .iter()
-        .map(|id| own(tx, *id, holder).map(|row| (*id, row)))
-        .collect::<Result<Vec<(GrantId, GrantRow)>, Stop>>()?;
-    let mut words: BTreeMap<(GrantId, u8), u64> = BTreeMap::new();
+        .map(|id| get_held(tx, *id, holder).map(|row| (*id, row)))
+        .collect::<Result<Vec<(GrantId, GrantRow)>, CoreError>>()?;
+    let mut used_words: BTreeMap<(GrantId, u8), u64> = BTreeMap::new();
     // Blocks of one grant are usually adjacent, so the search starts at the grant that matched last.
-    let mut last = 0;
+    let mut last_match = 0;
     for block in blocks {
-        let refuse = |why: String| Stop::Refused(Error::new(ErrorCode::InvalidBlock, why));
-        let id = BlockId::new(block.id).ok_or_else(|| refuse(format!("invalid block id {:#x}", block.id)))?;
-        let found = (0..rows.len()).map(|at| (last + at) % rows.len()).find_map(|at| {
-            let (grant, row) = rows.get(at)?;
-            row.find(id).map(|(number, range)| (at, *grant, row, number, range))
+        let invalid_block = |reason: String| CoreError::Rejected(Error::new(ErrorCode::InvalidBlock, reason));
+        let id = BlockId::new(block.id).ok_or_else(|| invalid_block(format!("invalid block id {:#x}", block.id)))?;
+        let matched = (0..rows.len()).map(|index| (last_match + index) % rows.len()).find_map(|index| {
+            let (grant, row) = rows.get(index)?;
+            row.find(id).map(|(number, range)| (index, *grant, row, number, range))
         });
-        let Some((at, grant, row, number, range)) = found else {
-            return Err(refuse(format!("block {id} is not in any of the writer's grants")));
+        let Some((grant_index, grant, row, number, range)) = matched else {
+            return Err(invalid_block(format!("block {id} is not in any of the writer's grants")));
         };
-        last = at;
+        last_match = grant_index;
         if block.length == 0 || block.length > row.max_block_length {
-            return Err(refuse(format!(
+            return Err(invalid_block(format!(
                 "block {id} has {} bytes, but its grant allows 1 to {} bytes",
                 block.length, row.max_block_length
             )));
         }
-        if block.epoch < range.epoch || block.epoch > range.epoch_now() {
-            return Err(refuse(format!(
+        if block.epoch < range.epoch || block.epoch > range.current_epoch() {
+            return Err(invalid_block(format!(
                 "block {id} has epoch {}, but its grant records epochs {} to {}",
                 block.epoch,
                 range.epoch,
-                range.epoch_now()
+                range.current_epoch()
             )));
         }
         if ![replication, replication.small()].map(Replication::number).contains(&row.replication) {
-            return Err(refuse(format!("block {id} was not granted for replication {replication}")));
+            return Err(invalid_block(format!("block {id} was not granted for replication {replication}")));
         }
-        let word = match words.entry((grant, (number / 64) as u8)) {
+        let word = match used_words.entry((grant, (number / 64) as u8)) {
             std::collections::btree_map::Entry::Occupied(word) => word.into_mut(),
-            std::collections::btree_map::Entry::Vacant(place) => {
-                place.insert(grant::get_used(tx.view, grant, (number / 64) as u8)?)
+            std::collections::btree_map::Entry::Vacant(entry) => {
+                entry.insert(grant::get_used(tx.view, grant, (number / 64) as u8)?)
             }
         };
         let bit = 1 << (number % 64);
         if *word & bit != 0 {
-            return Err(refuse(format!("block {id} is already committed to a key")));
+            return Err(invalid_block(format!("block {id} is already committed to a key")));
         }
         *word |= bit;
     }
-    for ((grant, word), bits) in words {
+    for ((grant, word), bits) in used_words {
         grant::put_used(&mut tx.batch, grant, word, bits);
     }
     Ok(())

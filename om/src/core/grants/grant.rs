@@ -16,12 +16,12 @@ use ozone_proto::common::v1::BlockRange;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use crate::core::command::AcquireGrant;
-use crate::core::transaction::{Tx, empty};
-use crate::core::{Hint, Stop};
+use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, Hint};
 use crate::tables::deleted::BlockSpan;
 use crate::tables::encode;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
-use crate::tables::meta::{self, Fact};
+use crate::tables::meta::{self, GlobalCounter};
 
 /// LIMIT: live grants of all writers. Writers release exhausted grants, so the count is proportional to the number of
 /// uploads in progress.
@@ -29,23 +29,23 @@ pub const GRANT_COUNT_MAX: u64 = 1 << 20;
 
 /// Returns the error for a grant that has ended or never existed. Another writer's grant gets the same error, so that
 /// callers cannot discover which grants exist.
-pub(crate) fn gone(grant: GrantId) -> Error {
+pub(crate) fn grant_expired(grant: GrantId) -> Error {
     Error::new(ErrorCode::GrantExpired, format!("grant {grant} has expired or belongs to another writer"))
 }
 
 /// Returns the row of a grant that `holder` holds, or `GrantExpired` if there is no such grant.
-pub(crate) fn own(tx: &Tx<'_>, grant: GrantId, holder: ClientId) -> Result<GrantRow, Stop> {
+pub(crate) fn get_held(tx: &Tx<'_>, grant: GrantId, holder: ClientId) -> Result<GrantRow, CoreError> {
     match grant::get(tx.view, grant)? {
         Some(row) if row.holder == holder.as_bytes().as_slice() => Ok(row),
-        _ => Err(gone(grant).into()),
+        _ => Err(grant_expired(grant).into()),
     }
 }
 
 /// Creates a grant for the block ranges in the command.
-pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Stop> {
+pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, CoreError> {
     let row = GrantRow {
         holder: acquire.holder.as_bytes().to_vec().into(),
-        expires_ms: tx.stamp.now_ms.saturating_add(acquire.life_ms),
+        expires_ms: tx.stamp.now_ms.saturating_add(acquire.ttl_ms),
         max_block_length: acquire.max_block_length,
         replication: acquire.replication.number(),
         ranges: acquire.ranges,
@@ -60,51 +60,52 @@ pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, Stop
     if containers.len() != row.ranges.len() {
         return Err(Error::internal("cannot create a grant with two ranges in the same container").into());
     }
-    let live = meta::get(tx.view, Fact::Grants)?;
-    if live >= GRANT_COUNT_MAX {
-        let message = format!("cannot create a grant: {live} grants are live, and the maximum is {GRANT_COUNT_MAX}");
+    let live_count = meta::get(tx.view, GlobalCounter::Grants)?;
+    if live_count >= GRANT_COUNT_MAX {
+        let message =
+            format!("cannot create a grant: {live_count} grants are live, and the maximum is {GRANT_COUNT_MAX}");
         return Err(Error::new(ErrorCode::Overloaded, message).with_retry(RetryClass::Same).into());
     }
     let id = GrantId(tx.stamp.sequence);
     tx.batch.put(grant::TABLE, grant::key(id).to_vec(), encode(&row));
-    meta::put(&mut tx.batch, Fact::Grants, live + 1);
+    meta::put(&mut tx.batch, GlobalCounter::Grants, live_count + 1);
     // If other grants exist, the expiry loop is already waiting for one that expires earlier.
-    if live == 0 {
+    if live_count == 0 {
         tx.hints.push(Hint::Grants);
     }
-    Ok(Op::Grant(describe(id, &row, acquire.min_replicas)))
+    Ok(Op::Grant(grant_info(id, &row, acquire.min_replicas)))
 }
 
 /// Extends a grant to at least `ttl_ms` from now.
-pub(crate) fn renew(tx: &mut Tx<'_>, holder: ClientId, id: GrantId, life_ms: u64) -> Result<Op, Stop> {
-    let mut row = own(tx, id, holder)?;
-    row.expires_ms = row.expires_ms.max(tx.stamp.now_ms.saturating_add(life_ms));
+pub(crate) fn renew(tx: &mut Tx<'_>, holder: ClientId, id: GrantId, ttl_ms: u64) -> Result<Op, CoreError> {
+    let mut row = get_held(tx, id, holder)?;
+    row.expires_ms = row.expires_ms.max(tx.stamp.now_ms.saturating_add(ttl_ms));
     tx.batch.put(grant::TABLE, grant::key(id).to_vec(), encode(&row));
     let min_replicas = Replication::from_number(row.replication)?.min_replicas() as u32;
-    Ok(Op::Grant(describe(id, &row, min_replicas)))
+    Ok(Op::Grant(grant_info(id, &row, min_replicas)))
 }
 
 /// Ends a grant. Releasing a grant that has already ended succeeds.
-pub(crate) fn release(tx: &mut Tx<'_>, holder: ClientId, id: GrantId) -> Result<Op, Stop> {
-    match own(tx, id, holder) {
-        Ok(row) => end(tx, &[(id, row)])?,
-        Err(Stop::Refused(_)) => {}
+pub(crate) fn release(tx: &mut Tx<'_>, holder: ClientId, id: GrantId) -> Result<Op, CoreError> {
+    match get_held(tx, id, holder) {
+        Ok(row) => end_grants(tx, &[(id, row)])?,
+        Err(CoreError::Rejected(_)) => {}
         Err(error) => return Err(error),
     }
-    Ok(empty())
+    Ok(empty_response())
 }
 
 /// Ends each grant in `ids` that has reached its expiry time.
-pub(crate) fn expire(tx: &mut Tx<'_>, ids: &[GrantId]) -> Result<Op, Stop> {
-    let mut over = Vec::new();
+pub(crate) fn expire(tx: &mut Tx<'_>, ids: &[GrantId]) -> Result<Op, CoreError> {
+    let mut expired = Vec::new();
     for id in ids.iter().copied().collect::<BTreeSet<_>>() {
         match grant::get(tx.view, id)? {
-            Some(row) if row.expires_ms <= tx.stamp.now_ms => over.push((id, row)),
+            Some(row) if row.expires_ms <= tx.stamp.now_ms => expired.push((id, row)),
             _ => {}
         }
     }
-    end(tx, &over)?;
-    Ok(empty())
+    end_grants(tx, &expired)?;
+    Ok(empty_response())
 }
 
 /// Records in a grant the higher epoch that the SCM logged for one of its containers.
@@ -114,8 +115,8 @@ pub(crate) fn record_epoch(
     id: GrantId,
     container: ContainerId,
     epoch: u32,
-) -> Result<Op, Stop> {
-    let mut row = own(tx, id, holder)?;
+) -> Result<Op, CoreError> {
+    let mut row = get_held(tx, id, holder)?;
     let Some(range) = row.ranges.iter_mut().find(|range| range.container == container.get()) else {
         let message = format!("grant {id} has no blocks in container {container}");
         return Err(Error::new(ErrorCode::InvalidBlock, message).into());
@@ -125,20 +126,20 @@ pub(crate) fn record_epoch(
         return Err(Error::new(ErrorCode::StaleEpoch, message).into());
     }
     // Epochs only increase, so a late report changes nothing.
-    range.epoch_raised = range.epoch_raised.max(epoch - range.epoch);
-    let epoch = range.epoch_now();
+    range.epoch_increase = range.epoch_increase.max(epoch - range.epoch);
+    let epoch = range.current_epoch();
     tx.batch.put(grant::TABLE, grant::key(id).to_vec(), encode(&row));
     Ok(Op::FailedWrite(om::FailedWriteReply { epoch, seal_token: None, members: Vec::new() }))
 }
 
 /// Converts a grant to its wire form, without tokens and addresses. The service adds them later, which keeps both out
 /// of the Raft log.
-fn describe(id: GrantId, row: &GrantRow, min_replicas: u32) -> om::Grant {
+fn grant_info(id: GrantId, row: &GrantRow, min_replicas: u32) -> om::Grant {
     let ranges = row.ranges.iter().map(|range| BlockRange {
         container: range.container,
         first_local: range.first_local,
         count: range.count,
-        epoch: range.epoch_now(),
+        epoch: range.current_epoch(),
         replicas: Vec::new(),
         token: None,
     });
@@ -152,7 +153,7 @@ fn describe(id: GrantId, row: &GrantRow, min_replicas: u32) -> om::Grant {
 }
 
 /// Removes the grants and frees their unused blocks.
-fn end(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Stop> {
+fn end_grants(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), CoreError> {
     if grants.is_empty() {
         return Ok(());
     }
@@ -161,12 +162,12 @@ fn end(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Stop> {
         let (mut number, mut word) = (0u32, 0u64);
         for range in &row.ranges {
             let container = range.container_id()?;
-            for at in 0..range.count {
+            for offset in 0..range.count {
                 if number % 64 == 0 {
                     word = grant::get_used(tx.view, *id, (number / 64) as u8)?;
                 }
                 if word >> (number % 64) & 1 == 0
-                    && let Some(block) = container.block(range.first_local.saturating_add(at))
+                    && let Some(block) = container.block(range.first_local.saturating_add(offset))
                 {
                     spans.push(BlockSpan::one(block));
                 }
@@ -176,7 +177,7 @@ fn end(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Stop> {
         tx.free(spans);
         grant::remove(&mut tx.batch, *id, row);
     }
-    let live = meta::get(tx.view, Fact::Grants)?;
-    meta::put(&mut tx.batch, Fact::Grants, live.saturating_sub(grants.len() as u64));
+    let live_count = meta::get(tx.view, GlobalCounter::Grants)?;
+    meta::put(&mut tx.batch, GlobalCounter::Grants, live_count.saturating_sub(grants.len() as u64));
     Ok(())
 }

@@ -7,35 +7,35 @@ use ozone_common::acl::{Entry, Right};
 use ozone_common::id::BucketId;
 use ozone_proto::om::v1::{self as om, om_request::Op, om_response::Op as Reply};
 
-use super::acl::{get, require};
+use super::acl::{check_access, get};
 use crate::core::command::*;
-use crate::core::test_support::{World, address, bucket, name, put};
+use crate::core::test_support::{CoreFixture, address, bucket, name, put};
 use crate::core::transaction::find_bucket;
-use crate::prepare::access::needs;
+use crate::prepare::access::required_access;
 use crate::tables::key;
 
 /// The targets in the table, outermost first: the volume, the bucket, the prefix `a/` and the key `a/b`.
-const OBJECTS: [char; 4] = ['V', 'B', 'P', 'K'];
+const TARGETS: [char; 4] = ['V', 'B', 'P', 'K'];
 const RIGHTS: &str = "rwcldxy";
 
-fn at() -> (String, String) {
+fn bucket_path() -> (String, String) {
     ("vol".to_owned(), "bucket".to_owned())
 }
 
-fn object(kind: char) -> Object {
-    let address = address(&at());
+fn target(kind: char) -> AclTarget {
+    let address = address(&bucket_path());
     match kind {
-        'V' => Object::Volume(address.volume),
-        'B' => Object::Bucket(address),
-        'P' => Object::Prefix(address, name(b"a/")),
-        _ => Object::Key(address, name(b"a/b"), None),
+        'V' => AclTarget::Volume(address.volume),
+        'B' => AclTarget::Bucket(address),
+        'P' => AclTarget::Prefix(address, name(b"a/")),
+        _ => AclTarget::Key(address, name(b"a/b"), None),
     }
 }
 
 /// Returns operations with their required permissions. Each upper-case letter is a target, and is followed by the
 /// permissions that are required on it.
-fn table() -> Vec<(&'static str, Op)> {
-    let (volume, bucket) = at();
+fn permission_table() -> Vec<(&'static str, Op)> {
+    let (volume, bucket) = bucket_path();
     let address = Some(om::BucketAddress { volume: volume.clone(), bucket: bucket.clone() });
     let key = Bytes::from_static(b"a/b");
     let acl = |bucket: &str, key: &'static [u8], prefix| {
@@ -75,54 +75,54 @@ fn table() -> Vec<(&'static str, Op)> {
     ]
 }
 
-fn set(world: &mut World, kind: char, entries: &[String]) {
+fn set_acl(fixture: &mut CoreFixture, kind: char, entries: &[String]) {
     let change = AclChange::Set(entries.iter().map(|entry| entry.parse().unwrap()).collect());
-    world.run(Command::ChangeAcl { object: object(kind), change }).unwrap();
+    fixture.run(Command::ChangeAcl { object: target(kind), change }).unwrap();
 }
 
 /// Creates a bucket and the key `a/b`, both owned by alice and with empty ACLs.
-fn world() -> World {
-    let mut world = World::new(1);
-    world.run(Command::CreateBucket(bucket(address(&at()), "alice", Layout::ObjectStore))).unwrap();
-    make(&mut world, b"a/b", "alice");
-    world
+fn setup() -> CoreFixture {
+    let mut fixture = CoreFixture::new(1);
+    fixture.run(Command::CreateBucket(bucket(address(&bucket_path()), "alice", Layout::ObjectStore))).unwrap();
+    put_key(&mut fixture, b"a/b", "alice");
+    fixture
 }
 
-fn make(world: &mut World, key: &[u8], owner: &str) {
-    world.run(Command::CommitKey(put(address(&at()), key, owner, ""))).unwrap();
+fn put_key(fixture: &mut CoreFixture, key: &[u8], owner: &str) {
+    fixture.run(Command::CommitKey(put(address(&bucket_path()), key, owner, ""))).unwrap();
 }
 
-fn may(world: &mut World, by: &Caller, op: &Op) -> bool {
-    world.apply(0);
-    let allowed = needs(op).unwrap().iter().try_for_each(|need| require(&world.view(), by, need));
+fn is_allowed(fixture: &mut CoreFixture, caller: &Caller, op: &Op) -> bool {
+    fixture.apply(0);
+    let allowed = required_access(op).unwrap().iter().try_for_each(|need| check_access(&fixture.view(), caller, need));
     match allowed {
         Ok(()) => true,
-        Err(crate::core::Stop::Refused(error)) => {
+        Err(crate::core::CoreError::Rejected(error)) => {
             assert_eq!(error.code, ErrorCode::PermissionDenied);
             false
         }
-        Err(crate::core::Stop::Store(error)) => panic!("{error}"),
+        Err(crate::core::CoreError::Store(error)) => panic!("{error}"),
     }
 }
 
 #[test]
-fn each_operation_needs_just_its_rights_whoever_has_them() {
-    let mut world = world();
+fn each_operation_requires_exactly_its_permissions() {
+    let mut fixture = setup();
     let bob = Caller { user: "bob".into(), groups: vec!["dev".into()], ..Caller::default() };
     for subject in ["user:bob", "group:dev", "world:", "anonymous:"] {
-        for (wanted, op) in table() {
+        for (spec, op) in permission_table() {
             // Grant exactly the required permissions first. Then grant all permissions except one required permission.
             let mut needed: Vec<(char, char)> = Vec::new();
-            let mut on = 'V';
-            for letter in wanted.chars() {
+            let mut current_target = 'V';
+            for letter in spec.chars() {
                 if letter.is_uppercase() {
-                    on = letter;
+                    current_target = letter;
                 } else {
-                    needed.push((on, letter));
+                    needed.push((current_target, letter));
                 }
             }
             let mut try_with = |missing: Option<(char, char)>, everything_else: bool| {
-                for kind in OBJECTS {
+                for kind in TARGETS {
                     let has = |right: &char| {
                         let is_needed = needed.contains(&(kind, *right));
                         (is_needed || everything_else) && missing != Some((kind, *right))
@@ -133,107 +133,110 @@ fn each_operation_needs_just_its_rights_whoever_has_them() {
                     if !rights.is_empty() {
                         entries.push(format!("{subject}:{rights}"));
                     }
-                    set(&mut world, kind, &entries);
+                    set_acl(&mut fixture, kind, &entries);
                 }
-                may(&mut world, &bob, &op)
+                is_allowed(&mut fixture, &bob, &op)
             };
-            assert!(try_with(None, false), "{subject} {wanted}: denied despite the required permissions");
+            assert!(try_with(None, false), "{subject} {spec}: denied despite the required permissions");
             for missing in &needed {
-                assert!(!try_with(Some(*missing), true), "{subject} {wanted}: allowed without {missing:?}");
+                assert!(!try_with(Some(*missing), true), "{subject} {spec}: allowed without {missing:?}");
             }
         }
     }
     // Owners and admins need no ACL entry. Other users have no implicit permissions.
-    for kind in OBJECTS {
-        set(&mut world, kind, &["user:nobody:r".to_owned()]);
+    for kind in TARGETS {
+        set_acl(&mut fixture, kind, &["user:nobody:r".to_owned()]);
     }
-    for (wanted, op) in table() {
+    for (spec, op) in permission_table() {
         let (alice, root) =
             (Caller { user: "alice".into(), ..Caller::default() }, Caller { admin: true, ..bob.clone() });
-        assert!(may(&mut world, &alice, &op) && may(&mut world, &root, &op), "{wanted}");
-        assert!(!may(&mut world, &bob, &op) && !may(&mut world, &Caller::default(), &op), "{wanted}");
+        assert!(is_allowed(&mut fixture, &alice, &op) && is_allowed(&mut fixture, &root, &op), "{spec}");
+        assert!(!is_allowed(&mut fixture, &bob, &op) && !is_allowed(&mut fixture, &Caller::default(), &op), "{spec}");
     }
-    let make = Op::CreateVolume(om::CreateVolume { volume: "new".into(), ..Default::default() });
-    assert!(!may(&mut world, &bob, &make), "only admins may create volumes");
+    let create_volume = Op::CreateVolume(om::CreateVolume { volume: "new".into(), ..Default::default() });
+    assert!(!is_allowed(&mut fixture, &bob, &create_volume), "only admins may create volumes");
 }
 
 /// A bucket's owner can grant access over S3, but that does not override the volume's ACL.
 #[test]
-fn whom_the_rules_of_s3_let_through_needs_the_volumes_right_alone() {
-    let mut world = world();
-    for kind in OBJECTS {
-        set(&mut world, kind, &["user:nobody:r".to_owned()]);
+fn s3_authorized_caller_needs_only_volume_permission() {
+    let mut fixture = setup();
+    for kind in TARGETS {
+        set_acl(&mut fixture, kind, &["user:nobody:r".to_owned()]);
     }
-    let in_bucket = || table().into_iter().filter(|(wanted, _)| wanted.contains('B'));
+    let in_bucket = || permission_table().into_iter().filter(|(spec, _)| spec.contains('B'));
     for (user, entry) in [("bob", "user:bob:r"), ("", "anonymous::r")] {
-        let by = Caller { user: user.into(), judged: true, ..Caller::default() };
-        for given in [false, true] {
-            set(&mut world, 'V', &[if given { entry } else { "user:nobody:r" }.to_owned()]);
-            for (wanted, op) in in_bucket() {
-                assert_eq!(may(&mut world, &by, &op), given, "{user} {wanted}");
-                assert!(!may(&mut world, &Caller { judged: false, ..by.clone() }, &op), "{user} {wanted}");
+        let caller = Caller { user: user.into(), gateway_authorized: true, ..Caller::default() };
+        for granted in [false, true] {
+            set_acl(&mut fixture, 'V', &[if granted { entry } else { "user:nobody:r" }.to_owned()]);
+            for (spec, op) in in_bucket() {
+                assert_eq!(is_allowed(&mut fixture, &caller, &op), granted, "{user} {spec}");
+                assert!(
+                    !is_allowed(&mut fixture, &Caller { gateway_authorized: false, ..caller.clone() }, &op),
+                    "{user} {spec}"
+                );
             }
         }
     }
 }
 
-fn entries(world: &mut World, object: &Object) -> Vec<String> {
-    world.apply(0);
-    get(&world.view(), object).unwrap().entries
+fn entries(fixture: &mut CoreFixture, object: &AclTarget) -> Vec<String> {
+    fixture.apply(0);
+    get(&fixture.view(), object).unwrap().entries
 }
 
 #[test]
-fn what_is_made_inherits_defaults_once() {
-    let mut world = world();
-    let list = ["user:bob:r[DEFAULT]", "group:dev:w"].map(str::to_owned);
-    set(&mut world, 'B', &list);
-    make(&mut world, b"x/y", "carol");
-    let key = |key: &[u8]| Object::Key(address(&at()), name(key), None);
-    assert_eq!(entries(&mut world, &key(b"x/y")), ["user:carol:a[ACCESS]", "user:bob:r[ACCESS]"]);
-    assert_eq!(entries(&mut world, &key(b"a/b")), ["user:alice:a[ACCESS]"], "existing keys keep their ACL");
-    set(&mut world, 'P', &["world::l[DEFAULT]".to_owned()]);
-    make(&mut world, b"a/c", "carol");
+fn new_key_inherits_default_entries_once() {
+    let mut fixture = setup();
+    let bucket_acl = ["user:bob:r[DEFAULT]", "group:dev:w"].map(str::to_owned);
+    set_acl(&mut fixture, 'B', &bucket_acl);
+    put_key(&mut fixture, b"x/y", "carol");
+    let key = |key: &[u8]| AclTarget::Key(address(&bucket_path()), name(key), None);
+    assert_eq!(entries(&mut fixture, &key(b"x/y")), ["user:carol:a[ACCESS]", "user:bob:r[ACCESS]"]);
+    assert_eq!(entries(&mut fixture, &key(b"a/b")), ["user:alice:a[ACCESS]"], "existing keys keep their ACL");
+    set_acl(&mut fixture, 'P', &["world::l[DEFAULT]".to_owned()]);
+    put_key(&mut fixture, b"a/c", "carol");
     assert_eq!(
-        entries(&mut world, &key(b"a/c")),
+        entries(&mut fixture, &key(b"a/c")),
         ["user:carol:a[ACCESS]", "world::l[ACCESS]"],
         "the prefix's default entries take precedence over the bucket's"
     );
-    set(&mut world, 'B', &[]);
-    assert_eq!(entries(&mut world, &key(b"x/y")).len(), 2, "later changes do not affect inherited entries");
-    make(&mut world, b"x/y", "dave");
+    set_acl(&mut fixture, 'B', &[]);
+    assert_eq!(entries(&mut fixture, &key(b"x/y")).len(), 2, "later changes do not affect inherited entries");
+    put_key(&mut fixture, b"x/y", "dave");
     assert_eq!(
-        entries(&mut world, &key(b"x/y")),
+        entries(&mut fixture, &key(b"x/y")),
         ["user:carol:a[ACCESS]", "user:bob:r[ACCESS]"],
         "an overwrite keeps the owner and the ACL"
     );
 }
 
 #[test]
-fn to_s3_an_object_is_its_last_writers() {
-    let mut world = world();
-    let owner = |world: &mut World| {
-        world.apply(0);
-        let bucket = find_bucket(&world.store, &address(&at())).unwrap().id;
-        key::get(&world.view(), BucketId(bucket), b"k").unwrap().unwrap().owner
+fn s3_overwrite_makes_the_writer_the_owner() {
+    let mut fixture = setup();
+    let owner = |fixture: &mut CoreFixture| {
+        fixture.apply(0);
+        let bucket = find_bucket(&fixture.store, &address(&bucket_path())).unwrap().id;
+        key::get(&fixture.view(), BucketId(bucket), b"k").unwrap().unwrap().owner
     };
-    make(&mut world, b"k", "bob");
-    assert_eq!(owner(&mut world), "bob");
-    let by = Caller { user: "carol".into(), judged: true, ..Caller::default() };
-    let command = Command::CommitKey(put(address(&at()), b"k", "carol", ""));
-    world.run(Change { by, needs: Vec::new(), command }).unwrap();
-    assert_eq!(owner(&mut world), "carol");
+    put_key(&mut fixture, b"k", "bob");
+    assert_eq!(owner(&mut fixture), "bob");
+    let by = Caller { user: "carol".into(), gateway_authorized: true, ..Caller::default() };
+    let command = Command::CommitKey(put(address(&bucket_path()), b"k", "carol", ""));
+    fixture.run(CommandRequest { caller: by, acl_checks: Vec::new(), command }).unwrap();
+    assert_eq!(owner(&mut fixture), "carol");
 }
 
 #[test]
-fn entries_are_merged_taken_away_and_refused() {
-    let mut world = world();
-    let mut change = |change: AclChange| match world.run(Command::ChangeAcl { object: object('B'), change }) {
+fn merges_removes_and_validates_entries() {
+    let mut fixture = setup();
+    let mut change = |change: AclChange| match fixture.run(Command::ChangeAcl { object: target('B'), change }) {
         Ok(Reply::Acl(acl)) => Ok((acl.entries[1..].join(","), acl.changed)),
         Ok(_) => panic!(),
         Err(code) => Err(code),
     };
     let parse = |text: &str| vec![text.parse::<Entry>().unwrap()];
-    for (asked, list, changed) in [
+    for (request, expected, changed) in [
         (AclChange::Add(parse("user:bob:r")), "user:bob:r[ACCESS]", true),
         (AclChange::Add(parse("user:bob:r")), "user:bob:r[ACCESS]", false),
         (AclChange::Add(parse("user:bob:w")), "user:bob:rw[ACCESS]", true),
@@ -243,57 +246,60 @@ fn entries_are_merged_taken_away_and_refused() {
         (AclChange::Remove(parse("user:bob:a")), "", true),
         (AclChange::Set(parse("world::l")), "world::l[ACCESS]", true),
     ] {
-        assert_eq!(change(asked.clone()), Ok((list.to_owned(), changed)), "{asked:?}");
+        assert_eq!(change(request.clone()), Ok((expected.to_owned(), changed)), "{request:?}");
     }
     assert_eq!(change(AclChange::Remove(parse("user:alice:r"))), Err(ErrorCode::InvalidArgument), "the owner's entry");
     let many = |count: usize| AclChange::Set((0..count).map(|n| format!("user:u{n}:r").parse().unwrap()).collect());
     assert!(change(many(256)).is_ok());
     assert_eq!(change(many(257)), Err(ErrorCode::InvalidArgument));
-    let gone = Command::ChangeAcl { object: object('P'), change: AclChange::Remove(parse("user:bob:r")) };
-    assert_eq!(world.run(gone).err(), Some(ErrorCode::PrefixNotFound));
+    let remove_from_missing_prefix =
+        Command::ChangeAcl { object: target('P'), change: AclChange::Remove(parse("user:bob:r")) };
+    assert_eq!(fixture.run(remove_from_missing_prefix).err(), Some(ErrorCode::PrefixNotFound));
 }
 
 /// Indirect paths must not bypass an ACL or ownership. The cases are a bucket link, a snapshot path, a directory name
 /// without its trailing slash, and the volume that all S3 users share.
 #[test]
-fn detours_are_judged_like_the_straight_way() {
-    let mut world = World::new(1);
-    let at = |volume: &str, bucket: &str| address(&(volume.to_owned(), bucket.to_owned()));
-    let by = |user: &str| Caller { user: user.into(), ..Caller::default() };
-    let (ledger, s3) = (at("finance", "ledger"), at("s3v", "alices"));
-    let make = |address: &Address, owner: &str| {
+fn indirect_paths_do_not_bypass_acls() {
+    let mut fixture = CoreFixture::new(1);
+    let address_of = |volume: &str, bucket: &str| address(&(volume.to_owned(), bucket.to_owned()));
+    let caller = |user: &str| Caller { user: user.into(), ..Caller::default() };
+    let (ledger, s3) = (address_of("finance", "ledger"), address_of("s3v", "alices"));
+    let create_bucket = |address: &Address, owner: &str| {
         Command::CreateBucket(bucket(address.clone(), owner, Layout::FileSystemOptimized))
     };
-    world.run(make(&ledger, "alice")).unwrap();
-    world.run(make(&at("s3v", "mallorys"), "mallory")).unwrap();
-    world.run(make(&s3, "alice")).unwrap();
-    let link =
-        CreateBucket { source: Some(ledger.clone()), ..bucket(at("own", "link"), "mallory", Layout::ObjectStore) };
-    world.run(Command::CreateBucket(link)).unwrap();
+    fixture.run(create_bucket(&ledger, "alice")).unwrap();
+    fixture.run(create_bucket(&address_of("s3v", "mallorys"), "mallory")).unwrap();
+    fixture.run(create_bucket(&s3, "alice")).unwrap();
+    let link = CreateBucket {
+        source: Some(ledger.clone()),
+        ..bucket(address_of("own", "link"), "mallory", Layout::ObjectStore)
+    };
+    fixture.run(Command::CreateBucket(link)).unwrap();
     let entry = |text: &str| AclChange::Add(vec![text.parse().unwrap()]);
     let changes = [
-        (Object::Volume(ledger.volume.clone()), "user:bob:rl"),
-        (Object::Bucket(ledger.clone()), "user:bob:rld"),
-        (Object::Bucket(ledger.clone()), "user:bob:rd[DEFAULT]"),
-        (Object::Prefix(ledger.clone(), name(b"secret/")), "user:carol:r"),
+        (AclTarget::Volume(ledger.volume.clone()), "user:bob:rl"),
+        (AclTarget::Bucket(ledger.clone()), "user:bob:rld"),
+        (AclTarget::Bucket(ledger.clone()), "user:bob:rd[DEFAULT]"),
+        (AclTarget::Prefix(ledger.clone(), name(b"secret/")), "user:carol:r"),
     ];
     for (object, text) in changes {
-        world.run(Command::ChangeAcl { object, change: entry(text) }).unwrap();
+        fixture.run(Command::ChangeAcl { object, change: entry(text) }).unwrap();
     }
     for key in [&b"secret/f"[..], b"open/f"] {
-        world.run(Command::CommitKey(put(ledger.clone(), key, "alice", "bytes"))).unwrap();
+        fixture.run(Command::CommitKey(put(ledger.clone(), key, "alice", "bytes"))).unwrap();
     }
     let snapshot = "then".to_owned();
-    world.run(Command::CreateSnapshot { address: ledger.clone(), by: by("alice"), name: snapshot }).unwrap();
-    world.apply(0);
-    let may = |user: &str, address: &Address, key: &[u8], right| {
-        let need = Need { object: Object::Key(address.clone(), name(key), None), right };
-        require(&world.view(), &by(user), &need).is_ok()
+    fixture.run(Command::CreateSnapshot { address: ledger.clone(), caller: caller("alice"), name: snapshot }).unwrap();
+    fixture.apply(0);
+    let can_access = |user: &str, address: &Address, key: &[u8], right| {
+        let required = RequiredAccess { target: AclTarget::Key(address.clone(), name(key), None), right };
+        check_access(&fixture.view(), &caller(user), &required).is_ok()
     };
     for (user, address, key, right, allowed) in [
-        ("mallory", &at("own", "link"), &b"open/f"[..], Right::Read, false),
-        ("mallory", &at("own", "link"), b"open/f", Right::Delete, false),
-        ("alice", &at("own", "link"), b"open/f", Right::Read, false),
+        ("mallory", &address_of("own", "link"), &b"open/f"[..], Right::Read, false),
+        ("mallory", &address_of("own", "link"), b"open/f", Right::Delete, false),
+        ("alice", &address_of("own", "link"), b"open/f", Right::Read, false),
         ("mallory", &s3, b"any", Right::Read, false),
         ("bob", &ledger, b"open/f", Right::Read, true),
         ("bob", &ledger, b"open", Right::Delete, true),
@@ -304,29 +310,29 @@ fn detours_are_judged_like_the_straight_way() {
         ("bob", &ledger, b"secret/", Right::Delete, false),
     ] {
         let key_text = String::from_utf8_lossy(key);
-        assert_eq!(may(user, address, key, right), allowed, "{user} {right} {address}/{key_text}");
+        assert_eq!(can_access(user, address, key, right), allowed, "{user} {right} {address}/{key_text}");
     }
 }
 
 #[test]
-fn a_prefix_stays_guarded_when_the_last_who_was_let_in_goes() {
-    let mut world = world();
+fn prefix_stays_restricted_after_its_last_entry_is_removed() {
+    let mut fixture = setup();
     let mut change = |change: AclChange| {
         let by = Caller { user: "alice".into(), admin: true, ..Caller::default() };
-        let command = Command::ChangeAcl { object: object('P'), change };
-        match world.run(Change { by, needs: Vec::new(), command }) {
+        let command = Command::ChangeAcl { object: target('P'), change };
+        match fixture.run(CommandRequest { caller: by, acl_checks: Vec::new(), command }) {
             Ok(Reply::Acl(acl)) => Ok((acl.entries.len(), acl.changed)),
             Ok(_) => panic!(),
             Err(code) => Err(code),
         }
     };
-    let of = |user: &str| vec![format!("user:{user}:r").parse::<Entry>().unwrap()];
+    let read_entry = |user: &str| vec![format!("user:{user}:r").parse::<Entry>().unwrap()];
     let owner = "alice";
-    assert_eq!(change(AclChange::Set(of(owner))), Ok((1, true)), "only the owner has access");
-    assert_eq!(change(AclChange::Add(of("bob"))), Ok((2, true)));
-    assert_eq!(change(AclChange::Remove(of(owner))), Err(ErrorCode::InvalidArgument), "other entries remain");
-    assert_eq!(change(AclChange::Remove(of("bob"))), Ok((1, true)));
-    assert_eq!(change(AclChange::Remove(of("bob"))), Ok((1, false)), "the prefix ACL still exists");
-    assert_eq!(change(AclChange::Remove(of(owner))), Ok((1, true)));
-    assert_eq!(change(AclChange::Remove(of(owner))), Err(ErrorCode::PrefixNotFound));
+    assert_eq!(change(AclChange::Set(read_entry(owner))), Ok((1, true)), "only the owner has access");
+    assert_eq!(change(AclChange::Add(read_entry("bob"))), Ok((2, true)));
+    assert_eq!(change(AclChange::Remove(read_entry(owner))), Err(ErrorCode::InvalidArgument), "other entries remain");
+    assert_eq!(change(AclChange::Remove(read_entry("bob"))), Ok((1, true)));
+    assert_eq!(change(AclChange::Remove(read_entry("bob"))), Ok((1, false)), "the prefix ACL still exists");
+    assert_eq!(change(AclChange::Remove(read_entry(owner))), Ok((1, true)));
+    assert_eq!(change(AclChange::Remove(read_entry(owner))), Err(ErrorCode::PrefixNotFound));
 }

@@ -11,16 +11,16 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use crate::core::Stop;
-use crate::core::transaction::{Tx, empty};
+use crate::core::CoreError;
+use crate::core::transaction::{Tx, empty_response};
 use crate::tables::delegation::{self as rows, TokenRow};
-use crate::tables::meta::{self, Fact};
+use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::split_u64;
 
 /// How long a token is valid after it was issued or renewed.
 pub(crate) const RENEW_INTERVAL_MS: u64 = 24 * 3_600_000;
 /// Maximum lifetime of a token, including renewals.
-const LIFE_MAX_MS: u64 = 7 * RENEW_INTERVAL_MS;
+const LIFETIME_MAX_MS: u64 = 7 * RENEW_INTERVAL_MS;
 /// LIMIT: tokens in a cluster.
 const TOKENS_MAX: u64 = 1_000_000;
 /// LIMIT: expired tokens that one command removes.
@@ -42,7 +42,7 @@ pub enum TokenChange {
     Cancel(om::CancelToken),
 }
 
-pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, Stop> {
+pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, CoreError> {
     match change {
         TokenChange::Issue { renewer, password } => issue(tx, renewer, password),
         TokenChange::Renew(request) => renew(tx, request),
@@ -50,25 +50,25 @@ pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, Stop> {
     }
 }
 
-fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, Stop> {
+fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, CoreError> {
     let removed = remove_expired(tx)?;
-    let count = meta::get(tx.view, Fact::Tokens)?.saturating_sub(removed);
+    let count = meta::get(tx.view, GlobalCounter::Tokens)?.saturating_sub(removed);
     if count >= TOKENS_MAX {
         let text = format!("the maximum of {TOKENS_MAX} delegation tokens is reached; cancel unused tokens");
         return Err(Error::new(ErrorCode::LimitExceeded, text).into());
     }
-    meta::put(&mut tx.batch, Fact::Tokens, count + 1);
+    meta::put(&mut tx.batch, GlobalCounter::Tokens, count + 1);
     let token = Identifier {
-        owner: tx.by.user.clone(),
+        owner: tx.caller.user.clone(),
         renewer,
         issued_ms: tx.stamp.now_ms,
-        expires_max_ms: tx.stamp.now_ms + LIFE_MAX_MS,
+        expires_max_ms: tx.stamp.now_ms + LIFETIME_MAX_MS,
         sequence: tx.stamp.sequence % (1 << 31),
     };
     Ok(begin_interval(tx, &token, password))
 }
 
-fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, Stop> {
+fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, CoreError> {
     let (token, row) = find(tx.view, &request.identifier, tx.stamp.now_ms)?;
     verify_secret(&row.password, &request.password)?;
     require_caller(tx, &[&token.renewer], "only its renewer may renew a token")?;
@@ -76,18 +76,18 @@ fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, Stop> {
     Ok(begin_interval(tx, &token, row.password))
 }
 
-fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, Stop> {
+fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, CoreError> {
     let (token, row) = find(tx.view, &request.identifier, tx.stamp.now_ms)?;
     verify_secret(&row.password, &request.password)?;
     require_caller(tx, &[&token.owner, &token.renewer], "only its owner or renewer may cancel a token")?;
     rows::delete(&mut tx.batch, &request.identifier, row.expires_ms);
-    let count = meta::get(tx.view, Fact::Tokens)?;
-    meta::put(&mut tx.batch, Fact::Tokens, count.saturating_sub(1));
-    Ok(empty())
+    let count = meta::get(tx.view, GlobalCounter::Tokens)?;
+    meta::put(&mut tx.batch, GlobalCounter::Tokens, count.saturating_sub(1));
+    Ok(empty_response())
 }
 
 /// Returns a valid token and its row, or `InvalidToken` if the token is expired, canceled or unknown.
-pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(Identifier, TokenRow), Stop> {
+pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(Identifier, TokenRow), CoreError> {
     let token = Identifier::decode(identifier)?;
     match rows::get(view, identifier)? {
         Some(row) if now_ms < row.expires_ms => Ok((token, row)),
@@ -96,7 +96,7 @@ pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(I
 }
 
 fn require_caller(tx: &Tx<'_>, allowed: &[&String], rule: &str) -> Result<(), Error> {
-    let user = &tx.by.user;
+    let user = &tx.caller.user;
     match !user.is_empty() && allowed.contains(&user) {
         true => Ok(()),
         false => Err(Error::new(ErrorCode::PermissionDenied, format!("{rule}, not user `{user}`"))),
@@ -111,7 +111,7 @@ fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, password: Bytes) -> Op {
 }
 
 /// Removes up to [`SWEEP_MAX`] expired tokens, oldest first, and returns how many were removed.
-fn remove_expired(tx: &mut Tx<'_>) -> Result<u64, Stop> {
+fn remove_expired(tx: &mut Tx<'_>) -> Result<u64, CoreError> {
     let (view, end) = (tx.view, (tx.expiry_ms + 1).to_be_bytes());
     let expired = view.scan(rows::EXPIRIES, Bound::Unbounded, Bound::Excluded(&end[..]), Direction::Forward)?;
     let mut count = 0;
@@ -129,20 +129,20 @@ mod tests {
     use ozone_kvstore::{Batch, Store};
 
     use super::*;
-    use crate::core::command::{Caller, Change, Command};
+    use crate::core::command::{Caller, Command, CommandRequest};
     use crate::core::invariants;
-    use crate::core::test_support::World;
+    use crate::core::test_support::CoreFixture;
 
-    fn run(world: &mut World, user: &str, change: TokenChange) -> Result<om::DelegationToken, ErrorCode> {
+    fn run(fixture: &mut CoreFixture, user: &str, change: TokenChange) -> Result<om::DelegationToken, ErrorCode> {
         let by = Caller { user: user.into(), ..Caller::default() };
-        match world.run(Change { by, needs: Vec::new(), command: Command::Token(change) })? {
+        match fixture.run(CommandRequest { caller: by, acl_checks: Vec::new(), command: Command::Token(change) })? {
             Op::DelegationToken(token) => Ok(token),
             _ => Ok(om::DelegationToken::default()),
         }
     }
 
-    fn issued(world: &mut World, renewer: &str) -> Result<om::DelegationToken, ErrorCode> {
-        run(world, "alice", TokenChange::Issue { renewer: renewer.into(), password: "pw".into() })
+    fn issue_token(fixture: &mut CoreFixture, renewer: &str) -> Result<om::DelegationToken, ErrorCode> {
+        run(fixture, "alice", TokenChange::Issue { renewer: renewer.into(), password: "pw".into() })
     }
 
     fn renewal(token: &om::DelegationToken) -> TokenChange {
@@ -153,21 +153,21 @@ mod tests {
         TokenChange::Cancel(om::CancelToken { identifier: token.identifier.clone(), password: token.password.clone() })
     }
 
-    fn stored(world: &mut World) -> u64 {
-        world.apply(0);
-        assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
-        meta::get(&world.store, Fact::Tokens).unwrap()
+    fn stored_count(fixture: &mut CoreFixture) -> u64 {
+        fixture.apply(0);
+        assert_eq!(invariants::check(&fixture.store).unwrap(), Vec::<String>::new());
+        meta::get(&fixture.store, GlobalCounter::Tokens).unwrap()
     }
 
     #[test]
-    fn the_renewer_renews_and_owner_or_renewer_cancel() {
-        let world = &mut World::new(1);
-        let [first, second, fixed] = ["yarn", "yarn", ""].map(|renewer| issued(world, renewer).unwrap());
+    fn only_renewer_renews_and_only_owner_or_renewer_cancels() {
+        let fixture = &mut CoreFixture::new(1);
+        let [first, second, unrenewable] = ["yarn", "yarn", ""].map(|renewer| issue_token(fixture, renewer).unwrap());
         let forged = om::DelegationToken { password: "guess".into(), ..first.clone() };
         let (denied, invalid) = (Some(ErrorCode::PermissionDenied), Some(ErrorCode::InvalidToken));
-        for (user, change, refusal) in [
+        for (user, change, expected_error) in [
             ("alice", renewal(&first), denied),
-            ("", renewal(&fixed), denied),
+            ("", renewal(&unrenewable), denied),
             ("bob", cancellation(&first), denied),
             ("yarn", renewal(&forged), invalid),
             ("yarn", cancellation(&forged), invalid),
@@ -177,38 +177,38 @@ mod tests {
             ("alice", cancellation(&second), invalid),
             ("yarn", renewal(&first), invalid),
         ] {
-            assert_eq!(run(world, user, change.clone()).err(), refusal, "{user} {change:?}");
+            assert_eq!(run(fixture, user, change.clone()).err(), expected_error, "{user} {change:?}");
         }
-        assert_eq!(stored(world), 1);
+        assert_eq!(stored_count(fixture), 1);
     }
 
     #[test]
-    fn a_token_lasts_a_day_or_with_renewals_a_week_and_is_then_removed() {
-        let world = &mut World::new(2);
-        let [kept, left] = ["yarn", "yarn"].map(|renewer| issued(world, renewer).unwrap());
-        let end_ms = world.now_ms + LIFE_MAX_MS;
+    fn token_expires_after_a_day_or_after_a_week_of_renewals() {
+        let fixture = &mut CoreFixture::new(2);
+        let [active, idle] = ["yarn", "yarn"].map(|renewer| issue_token(fixture, renewer).unwrap());
+        let end_ms = fixture.now_ms + LIFETIME_MAX_MS;
         for _ in 0..7 {
-            world.now_ms += RENEW_INTERVAL_MS - 1;
-            let renewed = run(world, "yarn", renewal(&kept)).unwrap();
-            assert_eq!(renewed.expires_ms, end_ms.min(world.now_ms + RENEW_INTERVAL_MS));
+            fixture.now_ms += RENEW_INTERVAL_MS - 1;
+            let renewed = run(fixture, "yarn", renewal(&active)).unwrap();
+            assert_eq!(renewed.expires_ms, end_ms.min(fixture.now_ms + RENEW_INTERVAL_MS));
         }
-        assert_eq!(run(world, "yarn", renewal(&left)).err(), Some(ErrorCode::InvalidToken));
-        world.now_ms = end_ms;
-        assert_eq!(run(world, "yarn", renewal(&kept)).err(), Some(ErrorCode::InvalidToken));
-        assert_eq!(stored(world), 2);
-        issued(world, "").unwrap();
-        assert_eq!(stored(world), 1);
+        assert_eq!(run(fixture, "yarn", renewal(&idle)).err(), Some(ErrorCode::InvalidToken));
+        fixture.now_ms = end_ms;
+        assert_eq!(run(fixture, "yarn", renewal(&active)).err(), Some(ErrorCode::InvalidToken));
+        assert_eq!(stored_count(fixture), 2);
+        issue_token(fixture, "").unwrap();
+        assert_eq!(stored_count(fixture), 1);
     }
 
     #[test]
-    fn at_the_bound_an_expired_token_makes_room() {
-        let world = &mut World::new(3);
+    fn expired_token_frees_a_slot_at_the_limit() {
+        let fixture = &mut CoreFixture::new(3);
         let mut batch = Batch::new();
-        meta::put(&mut batch, Fact::Tokens, TOKENS_MAX - 1);
-        world.store.write(&batch).unwrap();
-        issued(world, "").unwrap();
-        assert_eq!(issued(world, "").err(), Some(ErrorCode::LimitExceeded));
-        world.now_ms += RENEW_INTERVAL_MS;
-        issued(world, "").unwrap();
+        meta::put(&mut batch, GlobalCounter::Tokens, TOKENS_MAX - 1);
+        fixture.store.write(&batch).unwrap();
+        issue_token(fixture, "").unwrap();
+        assert_eq!(issue_token(fixture, "").err(), Some(ErrorCode::LimitExceeded));
+        fixture.now_ms += RENEW_INTERVAL_MS;
+        issue_token(fixture, "").unwrap();
     }
 }

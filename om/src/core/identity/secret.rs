@@ -4,16 +4,16 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{policy, tenant};
-use crate::core::Stop;
-use crate::core::transaction::{Tx, empty};
+use crate::core::CoreError;
+use crate::core::transaction::{Tx, empty_response};
 use crate::tables::encode;
-use crate::tables::identity::{self as rows, Kind};
+use crate::tables::identity::{self as rows, IdentityKind};
 use crate::tables::secret::{self, SecretRow};
 
 /// LIMIT: access keys per user, in addition to the first.
 const ACCESS_KEYS_MAX: usize = 10;
 
-fn no_secret(user: &str) -> Error {
+fn secret_not_found(user: &str) -> Error {
     Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no S3 secret"))
 }
 
@@ -25,14 +25,14 @@ fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: String) -> Op 
 }
 
 /// Returns a user's secret. If the user has none and `create` is set, stores and returns `new_secret`.
-pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, fresh: String) -> Result<Op, Stop> {
+pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: String) -> Result<Op, CoreError> {
     match secret::get(tx.view, user)? {
         Some(row) => Ok(Op::Secret(describe(user, row, false))),
         None if create => {
-            tenant::require_user(tx.view, user)?;
-            Ok(put(tx, user, user, fresh))
+            tenant::require_assigned(tx.view, user)?;
+            Ok(put(tx, user, user, new_secret))
         }
-        None => Err(no_secret(user).into()),
+        None => Err(secret_not_found(user).into()),
     }
 }
 
@@ -42,34 +42,39 @@ pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: String) -> Op {
 }
 
 /// Creates an additional access key for a user.
-pub(crate) fn create_access_key(tx: &mut Tx<'_>, user: &str, access_key: &str, secret_key: String) -> Result<Op, Stop> {
-    tenant::require_user(tx.view, user)?;
+pub(crate) fn create_access_key(
+    tx: &mut Tx<'_>,
+    user: &str,
+    access_key: &str,
+    secret_key: String,
+) -> Result<Op, CoreError> {
+    tenant::require_assigned(tx.view, user)?;
     if secret::get(tx.view, access_key)?.is_some() {
         return Err(
             Error::new(ErrorCode::SecretAlreadyExists, format!("access key `{access_key}` already exists")).into()
         );
     }
-    let mut row = rows::get(tx.view, Kind::User, user)?;
-    policy::add(&mut row.access_keys, access_key, ACCESS_KEYS_MAX, "additional access keys per user")?;
-    policy::put(tx, Kind::User, user, &row);
+    let mut row = rows::get(tx.view, IdentityKind::User, user)?;
+    policy::add_name(&mut row.access_keys, access_key, ACCESS_KEYS_MAX, "additional access keys per user")?;
+    policy::put_identity(tx, IdentityKind::User, user, &row);
     Ok(put(tx, access_key, user, secret_key))
 }
 
 /// Revokes one of a user's access keys, or all of them if `access_key` is empty.
-pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op, Stop> {
-    let mut row = rows::get(tx.view, Kind::User, user)?;
-    let (mut gone, kept): (Vec<_>, Vec<_>) =
+pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op, CoreError> {
+    let mut row = rows::get(tx.view, IdentityKind::User, user)?;
+    let (mut revoked, remaining): (Vec<_>, Vec<_>) =
         std::mem::take(&mut row.access_keys).into_iter().partition(|key| access_key.is_empty() || key == access_key);
     if (access_key.is_empty() || access_key == user) && secret::get(tx.view, user)?.is_some() {
-        gone.push(user.to_owned());
+        revoked.push(user.to_owned());
     }
-    if gone.is_empty() {
-        return Err(no_secret(user).into());
+    if revoked.is_empty() {
+        return Err(secret_not_found(user).into());
     }
-    remove(tx, &gone);
-    row.access_keys = kept;
-    policy::put(tx, Kind::User, user, &row);
-    Ok(empty())
+    remove(tx, &revoked);
+    row.access_keys = remaining;
+    policy::put_identity(tx, IdentityKind::User, user, &row);
+    Ok(empty_response())
 }
 
 /// Deletes the secrets of the given access keys.
@@ -80,7 +85,7 @@ pub(crate) fn remove<'a>(tx: &mut Tx<'_>, access_keys: impl IntoIterator<Item = 
 }
 
 /// Returns a reply that names the user but contains no secret.
-pub(crate) fn none(user: String) -> Op {
+pub(crate) fn reply_without_secret(user: String) -> Op {
     Op::Secret(om::Secret { access_key: user.clone(), user, ..om::Secret::default() })
 }
 
@@ -95,36 +100,36 @@ mod tests {
     use super::*;
     use crate::core::command::Command;
     use crate::core::invariants;
-    use crate::core::test_support::World;
+    use crate::core::test_support::CoreFixture;
 
     #[test]
-    fn a_user_has_several_access_keys_and_loses_one_or_all() {
-        let mut world = World::new(1);
-        let another = |access_key: &str| Command::CreateAccessKey {
+    fn creates_several_access_keys_and_revokes_one_or_all() {
+        let mut fixture = CoreFixture::new(1);
+        let create_key = |access_key: &str| Command::CreateAccessKey {
             user: "bob".into(),
             access_key: access_key.into(),
-            fresh: format!("secret of {access_key}"),
+            new_secret: format!("secret of {access_key}"),
         };
         let revoke = |access_key: &str| Command::RevokeSecret { user: "bob".into(), access_key: access_key.into() };
-        assert_eq!(world.run(revoke("")).err(), Some(ErrorCode::SecretNotFound));
-        world.run(Command::GetSecret { user: "bob".into(), create: true, fresh: "first".into() }).unwrap();
-        let Op::Secret(made) = world.run(another("K1")).unwrap() else { panic!() };
-        assert_eq!((made.access_key.as_str(), made.user.as_str()), ("K1", "bob"));
-        assert_eq!(world.run(another("K1")).err(), Some(ErrorCode::SecretAlreadyExists));
-        world.run(another("K2")).unwrap();
-        let left = |world: &mut World| {
-            world.apply(0);
-            assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
-            ["bob", "K1", "K2"].map(|key| secret::get(&world.store, key).unwrap().is_some())
+        assert_eq!(fixture.run(revoke("")).err(), Some(ErrorCode::SecretNotFound));
+        fixture.run(Command::GetSecret { user: "bob".into(), create: true, new_secret: "first".into() }).unwrap();
+        let Op::Secret(created) = fixture.run(create_key("K1")).unwrap() else { panic!() };
+        assert_eq!((created.access_key.as_str(), created.user.as_str()), ("K1", "bob"));
+        assert_eq!(fixture.run(create_key("K1")).err(), Some(ErrorCode::SecretAlreadyExists));
+        fixture.run(create_key("K2")).unwrap();
+        let keys_present = |fixture: &mut CoreFixture| {
+            fixture.apply(0);
+            assert_eq!(invariants::check(&fixture.store).unwrap(), Vec::<String>::new());
+            ["bob", "K1", "K2"].map(|key| secret::get(&fixture.store, key).unwrap().is_some())
         };
-        world.run(revoke("K1")).unwrap();
-        assert_eq!(left(&mut world), [true, false, true]);
-        assert_eq!(world.run(revoke("K1")).err(), Some(ErrorCode::SecretNotFound));
-        world.run(revoke("")).unwrap();
-        assert_eq!(left(&mut world), [false; 3]);
+        fixture.run(revoke("K1")).unwrap();
+        assert_eq!(keys_present(&mut fixture), [true, false, true]);
+        assert_eq!(fixture.run(revoke("K1")).err(), Some(ErrorCode::SecretNotFound));
+        fixture.run(revoke("")).unwrap();
+        assert_eq!(keys_present(&mut fixture), [false; 3]);
         for number in 0..=ACCESS_KEYS_MAX {
-            let made = world.run(another(&number.to_string())).err();
-            assert_eq!(made, (number == ACCESS_KEYS_MAX).then_some(ErrorCode::LimitExceeded));
+            let error = fixture.run(create_key(&number.to_string())).err();
+            assert_eq!(error, (number == ACCESS_KEYS_MAX).then_some(ErrorCode::LimitExceeded));
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::core::command::Conditions;
 use crate::tables::key::KeyRow;
 
 /// Returns the error for a key that does not exist.
-pub(crate) fn no_key(key: &KeyName) -> Error {
+pub(crate) fn key_not_found(key: &KeyName) -> Error {
     Error::new(ErrorCode::KeyNotFound, format!("key `{key}` does not exist"))
 }
 
@@ -18,8 +18,8 @@ impl Conditions {
     /// `KeyAlreadyExists`, `KeyNotFound`, `PreconditionFailed` or `KeyChanged`, for the first precondition that fails.
     pub fn check(&self, key: &KeyName, existing: Option<&KeyRow>) -> Result<(), Error> {
         let Some(row) = existing else {
-            let needs_one = self.if_present || self.if_match.is_some() || self.if_generation != 0;
-            return if needs_one { Err(no_key(key)) } else { Ok(()) };
+            let must_exist = self.if_present || self.if_match.is_some() || self.if_generation != 0;
+            return if must_exist { Err(key_not_found(key)) } else { Ok(()) };
         };
         if self.if_absent {
             return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("key `{key}` already exists")));
@@ -30,15 +30,16 @@ impl Conditions {
             let message = format!("ETag of key `{key}` does not match the If-Match condition");
             return Err(Error::new(ErrorCode::PreconditionFailed, message));
         }
-        if let Some((md5, parts)) = &self.unless
+        if let Some((md5, parts)) = &self.if_none_match
             && *md5 == row.etag_md5
             && *parts == row.etag_parts
         {
             let message = format!("ETag of key `{key}` matches the If-None-Match condition");
             return Err(Error::new(ErrorCode::PreconditionFailed, message));
         }
-        if self.if_generation != 0 && self.if_generation != row.written() {
-            let message = format!("key `{key}` has generation {}, expected {}", row.written(), self.if_generation);
+        if self.if_generation != 0 && self.if_generation != row.client_generation() {
+            let message =
+                format!("key `{key}` has generation {}, expected {}", row.client_generation(), self.if_generation);
             return Err(Error::new(ErrorCode::KeyChanged, message));
         }
         Ok(())
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_condition_against_no_key_and_one() {
+    fn checks_each_condition_against_missing_and_existing_key() {
         let key = KeyName::new("k").unwrap();
         let row = KeyRow { generation: 5, etag_md5: vec![1; 16].into(), etag_parts: 2, ..KeyRow::default() };
         let md5 = |byte, parts| Some((vec![byte; 16].into(), parts));
@@ -60,8 +61,8 @@ mod tests {
             (Conditions { if_absent: true, ..none.clone() }, None, Some(ErrorCode::KeyAlreadyExists)),
             (Conditions { if_present: true, ..none.clone() }, Some(ErrorCode::KeyNotFound), None),
             (Conditions { if_match: md5(1, 2), ..none.clone() }, Some(ErrorCode::KeyNotFound), None),
-            (Conditions { unless: md5(1, 2), ..none.clone() }, None, Some(ErrorCode::PreconditionFailed)),
-            (Conditions { unless: md5(1, 0), ..none.clone() }, None, None),
+            (Conditions { if_none_match: md5(1, 2), ..none.clone() }, None, Some(ErrorCode::PreconditionFailed)),
+            (Conditions { if_none_match: md5(1, 0), ..none.clone() }, None, None),
             (
                 Conditions { if_match: md5(1, 0), ..none.clone() },
                 Some(ErrorCode::KeyNotFound),

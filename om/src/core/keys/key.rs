@@ -14,25 +14,25 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::condition::no_key;
-use crate::core::Stop;
-use crate::core::command::{Address, CommitKey, Conditions, Data, DeleteKey, Named, Need, Object};
-use crate::core::directories::path::{Entry, Place, find_object};
+use super::condition::key_not_found;
+use crate::core::CoreError;
+use crate::core::command::{AclTarget, Address, CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, RequiredAccess};
+use crate::core::directories::path::{Entry, EntryLocation, find_object};
 use crate::core::directories::tree;
 use crate::core::grants::claim::{BLOCKS_PER_COMMIT_MAX, claim};
-use crate::core::multipart::checksum::whole;
+use crate::core::multipart::checksum::combine_checksums;
 use crate::core::queries::read;
-use crate::core::transaction::{Emptied, Tx};
+use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::core::versions::{object_lock, version};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
-use crate::tables::event::What;
+use crate::tables::event::EventType;
 use crate::tables::key::{self, ChecksumRow, KeyRow, Slice};
 use crate::tables::usage::UsageRow;
 use crate::tables::value;
 use crate::tables::version::{VersionId, VersionRow};
 
 /// Creates or replaces a key, or appends to one.
-pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
+pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&commit.address)?;
     let id = BucketId(bucket.id);
     if commit.bucket.is_some_and(|written_for| written_for != id) {
@@ -43,35 +43,35 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
     if commit.append {
         return append(tx, &bucket, commit);
     }
-    let (place, existing) = tx.make_place(&bucket, &commit.key, true)?;
+    let (location, existing) = tx.prepare_location(&bucket, &commit.key, true)?;
     commit.conditions.check(&commit.key, existing.as_ref().filter(|row| !row.implicit))?;
-    object_lock::check_new(&bucket, commit.facts.meta.as_ref(), tx.stamp.now_ms)?;
+    object_lock::check_new(&bucket, commit.metadata.meta.as_ref(), tx.stamp.now_ms)?;
     if commit.length > OBJECT_LENGTH_MAX {
         let message = format!("object size of {} bytes exceeds the maximum of {OBJECT_LENGTH_MAX}", commit.length);
         return Err(Error::new(ErrorCode::TooLarge, message).into());
     }
-    let replication = commit.facts.replication.unwrap_or_else(|| key::replication_of(bucket.replication));
-    let Stored { slices, inline_copies, inline_crc32c } =
-        tx.take_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
+    let replication = commit.metadata.replication.unwrap_or_else(|| key::replication_of(bucket.replication));
+    let StoredData { slices, inline_copies, inline_crc32c } =
+        tx.store_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
     let row = KeyRow {
         generation: tx.stamp.sequence,
         modified_ms: tx.stamp.now_ms,
         length: commit.length,
-        etag_md5: commit.facts.etag_md5,
-        etag_parts: commit.facts.etag_parts,
+        etag_md5: commit.metadata.etag_md5,
+        etag_parts: commit.metadata.etag_parts,
         slices,
-        content_type: commit.facts.content_type,
-        meta: commit.facts.meta,
-        attributes: commit.facts.attributes,
-        checksum: commit.facts.checksum,
-        inline_copies,
+        content_type: commit.metadata.content_type,
+        meta: commit.metadata.meta,
+        attributes: commit.metadata.attributes,
+        checksum: commit.metadata.checksum,
+        inline_replicas: inline_copies,
         inline_crc32c,
         upload: Bytes::new(),
         owner: if commit.owner == bucket.owner { String::new() } else { commit.owner },
         replication: key::replication_number(replication),
         ..KeyRow::default()
     };
-    if bucket.layout() == Layout::FileSystemOptimized && place.name.ends_with(b"/") {
+    if bucket.layout() == Layout::FileSystemOptimized && location.name.ends_with(b"/") {
         if row.length != 0 {
             return Err(Error::new(
                 ErrorCode::NotAFile,
@@ -79,19 +79,20 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, Stop> {
             )
             .into());
         }
-        return tree::put_marker(tx, &bucket, &place, existing, row);
+        return tree::put_directory_marker(tx, &bucket, &location, existing, row);
     }
-    let (length, etag) = (row.own_length(), (row.etag_md5.clone(), row.etag_parts));
-    let made = tx.put_key(&bucket, &place, existing.as_ref(), row)?;
-    tx.tell_made(&bucket, commit.event, &commit.key, length, &made, etag)?;
-    Ok(Op::KeyCommitted(made))
+    let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
+    let committed = tx.put_key(&bucket, &location, existing.as_ref(), row)?;
+    tx.enqueue_created_event(&bucket, commit.event, &commit.key, length, &committed, etag)?;
+    Ok(Op::KeyCommitted(committed))
 }
 
 /// Appends data to a key atomically: a reader sees either all of the new data or none of it.
-fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, Stop> {
+fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, CoreError> {
     let key = &commit.key;
-    version::require_none(bucket, "appending to a key", "write the whole key in one commit")?;
-    let Entry { place, row } = find_object(tx.view, bucket, key.as_bytes(), None)?.ok_or_else(|| no_key(key))?;
+    version::require_unversioned(bucket, "appending to a key", "write the whole key in one commit")?;
+    let Entry { location, row } =
+        find_object(tx.view, bucket, key.as_bytes(), None)?.ok_or_else(|| key_not_found(key))?;
     commit.conditions.check(key, Some(&row))?;
     if row.lease != 0 {
         return Err(Error::new(ErrorCode::LeaseHeld, format!("cannot append to `{key}`: it is an open file")).into());
@@ -99,36 +100,36 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
     let Data::Blocks { blocks, grants } = commit.data else {
         return Err(Error::invalid("cannot append inline data").into());
     };
-    if row.directory != 0 || row.inline_copies != 0 || row.encryption().is_some() {
+    if row.directory != 0 || row.inline_replicas != 0 || row.encryption().is_some() {
         let message = format!("cannot append to `{key}`: it is a directory, an inline value or encrypted");
         return Err(Error::new(ErrorCode::NotSupported, message).into());
     }
     let id = BucketId(bucket.id);
     claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
-    let sum = commit.facts.checksum.as_ref();
-    let more = More { blocks: &blocks, length: commit.length, sum, replaces: 0 };
-    let row = tx.append(id, &place, &row, more)?;
-    let (generation, modified_ms) = (row.written(), row.modified_ms);
-    let made = om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() };
-    tx.tell_made(bucket, What::Put, key, row.length, &made, (Bytes::new(), 0))?;
-    Ok(Op::KeyCommitted(made))
+    let checksum = commit.metadata.checksum.as_ref();
+    let appended = AppendedBlocks { blocks: &blocks, length: commit.length, checksum, replaced_blocks: 0 };
+    let row = tx.append(id, &location, &row, appended)?;
+    let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
+    let committed = om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() };
+    tx.enqueue_created_event(bucket, EventType::Put, key, row.length, &committed, (Bytes::new(), 0))?;
+    Ok(Op::KeyCommitted(committed))
 }
 
 /// The blocks to append to a key.
-pub(crate) struct More<'a> {
+pub(crate) struct AppendedBlocks<'a> {
     /// The new blocks, which the caller has already claimed from their grants.
     pub blocks: &'a [Block],
     /// The total length of the new blocks in bytes.
     pub length: u64,
     /// The checksum of the new data.
-    pub sum: Option<&'a ChecksumRow>,
+    pub checksum: Option<&'a ChecksumRow>,
     /// The number of blocks at the end of the key that the new blocks replace. The new blocks include their data.
-    pub replaces: usize,
+    pub replaced_blocks: usize,
 }
 
 /// The fields of a [`KeyRow`] that locate the key's data.
 #[derive(Default)]
-pub(crate) struct Stored {
+pub(crate) struct StoredData {
     pub slices: Vec<Slice>,
     pub inline_copies: u32,
     pub inline_crc32c: Option<u32>,
@@ -140,10 +141,16 @@ impl Tx<'_> {
     /// # Errors
     /// - `TooLarge` if the key would have too many bytes or blocks.
     /// - `ContainsSnapshot` if a block that is to be replaced may be visible in a snapshot.
-    pub fn append(&mut self, bucket: BucketId, place: &Place, was: &KeyRow, more: More<'_>) -> Result<KeyRow, Stop> {
-        let More { blocks, length, sum, replaces } = more;
-        if was.length.saturating_add(length) > OBJECT_LENGTH_MAX
-            || was.slices.len() + blocks.len() > BLOCKS_PER_COMMIT_MAX
+    pub fn append(
+        &mut self,
+        bucket: BucketId,
+        location: &EntryLocation,
+        old_row: &KeyRow,
+        appended: AppendedBlocks<'_>,
+    ) -> Result<KeyRow, CoreError> {
+        let AppendedBlocks { blocks, length, checksum, replaced_blocks } = appended;
+        if old_row.length.saturating_add(length) > OBJECT_LENGTH_MAX
+            || old_row.slices.len() + blocks.len() > BLOCKS_PER_COMMIT_MAX
         {
             let message = format!(
                 "the key would exceed the maximum of {OBJECT_LENGTH_MAX} bytes or {BLOCKS_PER_COMMIT_MAX} blocks \
@@ -151,31 +158,31 @@ impl Tx<'_> {
             );
             return Err(Error::new(ErrorCode::TooLarge, message).into());
         }
-        let before = was.checksum.as_ref().filter(|sum| !sum.composite);
-        let sums = [(was.length, before), (length, sum)];
+        let old_checksum = old_row.checksum.as_ref().filter(|old| !old.composite);
+        let checksums = [(old_row.length, old_checksum), (length, checksum)];
         let mut row = KeyRow {
             appended: self.stamp.sequence,
             modified_ms: self.stamp.now_ms,
             etag_md5: Bytes::new(),
             etag_parts: 0,
-            checksum: sum.and_then(|sum| whole(sum.algorithm, false, sums.into_iter())),
-            ..self.supersede(bucket, &place.name, was)?
+            checksum: checksum.and_then(|new| combine_checksums(new.algorithm, false, checksums.into_iter())),
+            ..self.supersede(bucket, &location.name, old_row)?
         };
-        if replaces != 0 {
-            let left = (row.slices.len() + 1).saturating_sub(replaces);
-            let is_shown = row.shown == 0 || left < row.shown as usize;
-            if is_shown && self.last_snapshot(bucket)? >= row.generation {
+        if replaced_blocks != 0 {
+            let remaining = (row.slices.len() + 1).saturating_sub(replaced_blocks);
+            let may_be_in_snapshot = row.snapshot_slice_bound == 0 || remaining < row.snapshot_slice_bound as usize;
+            if may_be_in_snapshot && self.last_snapshot(bucket)? >= row.generation {
                 let text = "cannot replace blocks that may be part of a snapshot";
                 return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
             }
-            self.free_slices(&row.drop_last(replaces)?);
+            self.free_slices(&row.remove_last_blocks(replaced_blocks)?);
         }
         row.append(blocks, length);
-        self.put_row(bucket, &place.name, &row)?;
-        let (less, more) = (UsageRow::of(was), UsageRow::of(&row));
-        self.count(bucket, &place.above, |usage| {
-            usage.subtract(&less);
-            usage.add(&more);
+        self.put_row(bucket, &location.name, &row)?;
+        let (old_usage, new_usage) = (UsageRow::of(old_row), UsageRow::of(&row));
+        self.update_usage(bucket, &location.ancestors, |usage| {
+            usage.subtract(&old_usage);
+            usage.add(&new_usage);
         })?;
         Ok(row)
     }
@@ -187,7 +194,7 @@ impl Tx<'_> {
     /// - The errors of [`claim`], for blocks.
     /// - `InvalidArgument` if the inline value's length differs from `length`.
     /// - `TooLarge` if the inline value is larger than the bucket allows.
-    pub(crate) fn take_data(
+    pub(crate) fn store_data(
         &mut self,
         bucket: &BucketRow,
         replication: Replication,
@@ -195,61 +202,61 @@ impl Tx<'_> {
         data: Data,
         length: u64,
         members: u32,
-    ) -> Result<Stored, Stop> {
+    ) -> Result<StoredData, CoreError> {
         match data {
             Data::Blocks { blocks, grants } => {
                 claim(self, holder, replication, &grants, &blocks, length)?;
-                Ok(Stored { slices: key::slices(&blocks, length), ..Stored::default() })
+                Ok(StoredData { slices: key::slices(&blocks, length), ..StoredData::default() })
             }
             Data::Inline(bytes) => {
-                let most = read::inline_max_of(self.settings.inline_max, bucket, replication, members);
+                let inline_max = read::inline_max_of(self.settings.inline_max, bucket, replication, members);
                 if bytes.len() as u64 != length {
                     let message = format!("inline data has {} bytes, but the key length is {length}", bytes.len());
                     return Err(Error::invalid(message).into());
                 }
-                if length > u64::from(most) {
+                if length > u64::from(inline_max) {
                     let message =
-                        format!("inline data of {length} bytes exceeds the bucket's current maximum of {most}");
+                        format!("inline data of {length} bytes exceeds the bucket's current maximum of {inline_max}");
                     return Err(Error::new(ErrorCode::TooLarge, message).into());
                 }
                 if bytes.is_empty() {
-                    return Ok(Stored::default());
+                    return Ok(StoredData::default());
                 }
-                let at = value::key(BucketId(bucket.id), self.stamp.sequence);
+                let value_key = value::key(BucketId(bucket.id), self.stamp.sequence);
                 let inline_crc32c = Some(crc32c(&bytes));
-                self.batch.put(value::TABLE, at.to_vec(), bytes);
-                Ok(Stored { slices: Vec::new(), inline_copies: members.max(1), inline_crc32c })
+                self.batch.put(value::TABLE, value_key.to_vec(), bytes);
+                Ok(StoredData { slices: Vec::new(), inline_copies: members.max(1), inline_crc32c })
             }
         }
     }
 }
 
 /// Deletes a key or one of its versions.
-pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, Stop> {
+pub(crate) fn delete(tx: &mut Tx<'_>, delete: &DeleteKey) -> Result<Op, CoreError> {
     let DeleteKey { address, key, version, conditions, must_exist, bypass } = delete;
     let bucket = tx.bucket(address)?;
-    if let Some(version) = wanted_version(&bucket, *version) {
+    if let Some(version) = requested_version(&bucket, *version) {
         if *conditions != Conditions::default() {
-            let there = version::find(tx.view, &bucket, key.as_bytes(), version)?.filter(|found| !found.is_marker());
-            conditions.check(key, there.map(VersionRow::into_row).as_ref())?;
+            let existing = version::find(tx.view, &bucket, key.as_bytes(), version)?.filter(|found| !found.is_marker());
+            conditions.check(key, existing.map(VersionRow::into_row).as_ref())?;
         }
         let bypass = tx.may_bypass(&bucket, *bypass);
         let deleted = tx.delete_versions(&bucket, key.as_bytes(), &[version], bypass)?;
         let deleted = deleted.into_iter().next().transpose()?.unwrap_or_default();
-        tx.tell_deleted(&bucket, key, &deleted, true)?;
+        tx.enqueue_deleted_event(&bucket, key, &deleted, true)?;
         return Ok(Op::KeyDeleted(deleted));
     }
     let existing = find_object(tx.view, &bucket, key.as_bytes(), None)?;
     conditions.check(key, existing.as_ref().map(|entry| &entry.row))?;
     if existing.is_none() && *must_exist {
-        return Err(no_key(key).into());
+        return Err(key_not_found(key).into());
     }
     Ok(Op::KeyDeleted(remove(tx, &bucket, key, existing)?))
 }
 
 /// Returns the specific version that a request refers to, or `None` if it refers to the current key. In a bucket that
 /// never had versioning, the version `null` is the current key.
-fn wanted_version(bucket: &BucketRow, version: Option<VersionId>) -> Option<VersionId> {
+fn requested_version(bucket: &BucketRow, version: Option<VersionId>) -> Option<VersionId> {
     version.filter(|version| bucket.versioning() != Versioning::Off || *version != VersionId::Null)
 }
 
@@ -257,9 +264,9 @@ fn wanted_version(bucket: &BucketRow, version: Option<VersionId>) -> Option<Vers
 pub(crate) fn delete_many(
     tx: &mut Tx<'_>,
     address: &Address,
-    keys: Vec<Result<Named, Error>>,
+    keys: Vec<Result<KeyAndVersion, Error>>,
     bypass: bool,
-) -> Result<Op, Stop> {
+) -> Result<Op, CoreError> {
     if keys.len() > DELETE_KEYS_MAX {
         return Err(
             Error::invalid(format!("deleting {} keys exceeds the maximum of {DELETE_KEYS_MAX}", keys.len())).into()
@@ -272,43 +279,46 @@ pub(crate) fn delete_many(
     let mut versions: BTreeMap<KeyName, Vec<(usize, VersionId)>> = BTreeMap::new();
     // Process directory markers last and deepest first, so that a directory's contents are deleted before the check of
     // whether the directory is empty.
-    let mut keys: Vec<(usize, Result<Named, Error>)> = keys.into_iter().enumerate().collect();
-    keys.sort_by_key(|(_, named)| {
-        let key = named.as_ref().map_or(&b""[..], |(key, _)| key.as_bytes());
+    let mut keys: Vec<(usize, Result<KeyAndVersion, Error>)> = keys.into_iter().enumerate().collect();
+    keys.sort_by_key(|(_, item)| {
+        let key = item.as_ref().map_or(&b""[..], |(key, _)| key.as_bytes());
         (key.ends_with(b"/"), Reverse(key.len()))
     });
     let mut reply = om::DeleteKeysReply {
         errors: vec![ozone_proto::common::v1::Error::default(); keys.len()],
         deleted: vec![om::KeyDeleted::default(); keys.len()],
     };
-    for (at, named) in keys {
-        let outcome = match named {
+    for (index, item) in keys {
+        let outcome = match item {
             Err(error) => Err(error),
             Ok((key, version)) => {
-                let need = Need { object: Object::Key(address.clone(), key.clone(), version), right: Right::Delete };
-                match (tx.allows(&need), wanted_version(&bucket, version)) {
-                    (Err(Stop::Refused(error)), _) => Err(error),
+                let permission = RequiredAccess {
+                    target: AclTarget::Key(address.clone(), key.clone(), version),
+                    right: Right::Delete,
+                };
+                match (tx.check_access(&permission), requested_version(&bucket, version)) {
+                    (Err(CoreError::Rejected(error)), _) => Err(error),
                     (Err(stop), _) => return Err(stop),
                     (Ok(()), Some(version)) => {
-                        versions.entry(key).or_default().push((at, version));
+                        versions.entry(key).or_default().push((index, version));
                         Ok(om::KeyDeleted::default())
                     }
                     (Ok(()), None) => match find_object(tx.view, &bucket, key.as_bytes(), None) {
                         Ok(existing) if seen.insert(key.clone()) => match remove(tx, &bucket, &key, existing) {
                             // The failed delete changed nothing, so the other keys can still be deleted.
-                            Err(Stop::Refused(error)) if error.code == ErrorCode::ContainsSnapshot => Err(error),
+                            Err(CoreError::Rejected(error)) if error.code == ErrorCode::ContainsSnapshot => Err(error),
                             removed => Ok(removed?),
                         },
                         Ok(_) => Ok(om::KeyDeleted::default()),
-                        Err(Stop::Refused(error)) => Err(error),
-                        Err(stop) => return Err(stop),
+                        Err(CoreError::Rejected(error)) => Err(error),
+                        Err(error) => return Err(error),
                     },
                 }
             }
         };
         match outcome {
-            Ok(deleted) => reply.deleted[at] = deleted,
-            Err(error) => reply.errors[at] = error.into(),
+            Ok(deleted) => reply.deleted[index] = deleted,
+            Err(error) => reply.errors[index] = error.into(),
         }
     }
     if bucket.versioning() != Versioning::Off
@@ -317,15 +327,15 @@ pub(crate) fn delete_many(
         return Err(Error::invalid(format!("key `{key}` is listed both with and without a version ID")).into());
     }
     let bypass = tx.may_bypass(&bucket, bypass);
-    for (key, wanted) in versions {
-        let ids: Vec<VersionId> = wanted.iter().map(|(_, version)| *version).collect();
-        for ((at, _), deleted) in wanted.iter().zip(tx.delete_versions(&bucket, key.as_bytes(), &ids, bypass)?) {
+    for (key, requested) in versions {
+        let ids: Vec<VersionId> = requested.iter().map(|(_, version)| *version).collect();
+        for ((index, _), deleted) in requested.iter().zip(tx.delete_versions(&bucket, key.as_bytes(), &ids, bypass)?) {
             match deleted {
                 Ok(deleted) => {
-                    tx.tell_deleted(&bucket, &key, &deleted, true)?;
-                    reply.deleted[*at] = deleted;
+                    tx.enqueue_deleted_event(&bucket, &key, &deleted, true)?;
+                    reply.deleted[*index] = deleted;
                 }
-                Err(error) => reply.errors[*at] = error.into(),
+                Err(error) => reply.errors[*index] = error.into(),
             }
         }
     }
@@ -333,24 +343,29 @@ pub(crate) fn delete_many(
 }
 
 /// Deletes the current entry of a key. In a versioned bucket, adds a delete marker even if the key does not exist.
-fn remove(tx: &mut Tx<'_>, bucket: &BucketRow, key: &KeyName, existing: Option<Entry>) -> Result<om::KeyDeleted, Stop> {
+fn remove(
+    tx: &mut Tx<'_>,
+    bucket: &BucketRow,
+    key: &KeyName,
+    existing: Option<Entry>,
+) -> Result<om::KeyDeleted, CoreError> {
     let id = BucketId(bucket.id);
     match existing {
         Some(entry) if entry.row.directory != 0 => {
-            tree::delete_marker(tx, id, &entry)?;
+            tree::delete_directory_marker(tx, id, &entry)?;
             Ok(om::KeyDeleted::default())
         }
         Some(entry) => {
-            let deleted = tx.delete_key(bucket, &entry.place, Some(&entry.row))?;
-            tx.settle(id, &entry.place.above, Emptied::Goes)?;
-            tx.tell_deleted(bucket, key, &deleted, false)?;
+            let deleted = tx.delete_key(bucket, &entry.location, Some(&entry.row))?;
+            tx.handle_empty_ancestors(id, &entry.location.ancestors, EmptyDirectoryPolicy::Remove)?;
+            tx.enqueue_deleted_event(bucket, key, &deleted, false)?;
             Ok(deleted)
         }
         None if bucket.versioning() == Versioning::Off => Ok(om::KeyDeleted::default()),
         None => {
-            let place = Place { name: key.as_bytes().to_vec(), above: Vec::new() };
-            let deleted = tx.delete_key(bucket, &place, None)?;
-            tx.tell_deleted(bucket, key, &deleted, false)?;
+            let location = EntryLocation { name: key.as_bytes().to_vec(), ancestors: Vec::new() };
+            let deleted = tx.delete_key(bucket, &location, None)?;
+            tx.enqueue_deleted_event(bucket, key, &deleted, false)?;
             Ok(deleted)
         }
     }

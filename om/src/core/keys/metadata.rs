@@ -4,8 +4,8 @@ use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::condition::no_key;
-use crate::core::Stop;
+use super::condition::key_not_found;
+use crate::core::CoreError;
 use crate::core::command::{Conditions, MetaChange, SetMeta};
 use crate::core::directories::path::find_object;
 use crate::core::transaction::Tx;
@@ -16,7 +16,7 @@ use crate::tables::version::{self as versions, VersionId, VersionRow};
 use crate::tables::{encode, past};
 
 /// Returns a copy of `row` with `change` applied.
-fn changed(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChange) -> Result<KeyRow, Stop> {
+fn updated_row(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChange) -> Result<KeyRow, CoreError> {
     let meta = row.meta.clone().unwrap_or_default();
     let meta = match change {
         MetaChange::Tags(tags) => MetaRow { tags: tags.clone(), ..meta },
@@ -27,7 +27,7 @@ fn changed(tx: &Tx<'_>, bucket: &BucketRow, row: &KeyRow, change: &MetaChange) -
 }
 
 /// Replaces the tags or S3 ACL of a key or version, or updates its object lock.
-pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, Stop> {
+pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, CoreError> {
     let SetMeta { address, key, version, if_generation, change } = set;
     let conditions = Conditions { if_generation: *if_generation, ..Conditions::default() };
     let bucket = tx.bucket(address)?;
@@ -35,13 +35,13 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, Stop> {
     let row = match find_object(tx.view, &bucket, key.as_bytes(), None)? {
         Some(entry) if version.is_none_or(|version| version == VersionId::of(&entry.row)) => {
             conditions.check(key, Some(&entry.row))?;
-            let row = tx.supersede(id, &entry.place.name, &entry.row)?;
-            let row = changed(tx, &bucket, &row, change)?;
-            tx.put_row(id, &entry.place.name, &row)?;
+            let row = tx.supersede(id, &entry.location.name, &entry.row)?;
+            let row = updated_row(tx, &bucket, &row, change)?;
+            tx.put_row(id, &entry.location.name, &row)?;
             row
         }
         _ => {
-            let Some(version) = version else { return Err(no_key(key).into()) };
+            let Some(version) = version else { return Err(key_not_found(key).into()) };
             let found = version::find(tx.view, &bucket, key.as_bytes(), *version)?;
             let Some(found) = found.filter(|found| !found.is_marker()) else {
                 let text = format!("version `{version}` of key `{key}` does not exist or is a delete marker");
@@ -50,9 +50,9 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, Stop> {
             let removed = found.removed;
             let row = found.into_row();
             conditions.check(key, Some(&row))?;
-            let row = changed(tx, &bucket, &row, change)?;
-            let earlier = VersionRow { row: Some(row.clone()), removed };
-            tx.batch.put(versions::TABLE, past::key(id, key.as_bytes(), row.generation), encode(&earlier));
+            let row = updated_row(tx, &bucket, &row, change)?;
+            let version_row = VersionRow { row: Some(row.clone()), removed };
+            tx.batch.put(versions::TABLE, past::key(id, key.as_bytes(), row.generation), encode(&version_row));
             row
         }
     };
@@ -60,7 +60,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, Stop> {
         generation: row.generation,
         modified_ms: row.modified_ms,
         replaced: true,
-        version: version::id_text(&bucket, &row),
+        version: version::id_string(&bucket, &row),
     }))
 }
 
@@ -68,23 +68,30 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: &SetMeta) -> Result<Op, Stop> {
 mod tests {
     use super::*;
     use crate::core::command::*;
-    use crate::core::test_support::{World, address, bucket, name, put};
+    use crate::core::test_support::{CoreFixture, address, bucket, name, put};
 
     #[test]
-    fn an_acl_meant_for_one_object_is_never_that_of_its_successor() {
-        let mut world = World::new(1);
-        let at = address(&("s3v".into(), "bucket".into()));
-        world.run(Command::CreateBucket(bucket(at.clone(), "alice", Layout::ObjectStore))).unwrap();
-        let mut make = |owner| match world.run(Command::CommitKey(put(at.clone(), b"k", owner, "x"))).unwrap() {
-            Op::KeyCommitted(made) => made.generation,
-            other => panic!("{other:?}"),
-        };
-        let (of_alice, of_bob) = (make("alice"), make("bob"));
+    fn rejects_acl_update_for_overwritten_generation() {
+        let mut fixture = CoreFixture::new(1);
+        let bucket_address = address(&("s3v".into(), "bucket".into()));
+        fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "alice", Layout::ObjectStore))).unwrap();
+        let mut put_as =
+            |owner| match fixture.run(Command::CommitKey(put(bucket_address.clone(), b"k", owner, "x"))).unwrap() {
+                Op::KeyCommitted(committed) => committed.generation,
+                other => panic!("{other:?}"),
+            };
+        let (alice_generation, bob_generation) = (put_as("alice"), put_as("bob"));
         let set = |if_generation| {
             let change = MetaChange::S3Acl(S3Acl::default());
-            Command::SetMeta(SetMeta { address: at.clone(), key: name(b"k"), version: None, if_generation, change })
+            Command::SetMeta(SetMeta {
+                address: bucket_address.clone(),
+                key: name(b"k"),
+                version: None,
+                if_generation,
+                change,
+            })
         };
-        assert_eq!(world.run(set(of_alice)).map(drop), Err(ErrorCode::KeyChanged));
-        assert_eq!(world.run(set(of_bob)).map(drop), Ok(()));
+        assert_eq!(fixture.run(set(alice_generation)).map(drop), Err(ErrorCode::KeyChanged));
+        assert_eq!(fixture.run(set(bob_generation)).map(drop), Ok(()));
     }
 }

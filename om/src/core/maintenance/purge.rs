@@ -8,23 +8,23 @@ use ozone_common::id::BucketId;
 use ozone_kvstore::{Read, Table};
 use ozone_proto::om::v1::om_response::Op;
 
-use crate::core::transaction::{Tx, empty};
-use crate::core::{Hint, Stop};
+use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, Hint};
 use crate::tables::deleted::{self, BlockSpan, DeletedPartsRow, DeletedRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::{corrupt, decode, encode};
 
 /// Removes the rows `from..=through` of `deleted` with one range delete, after the SCM has accepted their blocks.
-pub(crate) fn purged(tx: &mut Tx<'_>, from: u64, through: u64) -> Result<Op, Stop> {
+pub(crate) fn remove_purged(tx: &mut Tx<'_>, from: u64, through: u64) -> Result<Op, CoreError> {
     let end = through.checked_add(1).filter(|end| *end > from);
     let end = end.ok_or_else(|| Error::invalid(format!("invalid purge range {from} to {through}")))?;
     tx.batch.delete_range(deleted::TABLE, deleted::key(from).to_vec(), deleted::key(end).to_vec());
-    Ok(empty())
+    Ok(empty_response())
 }
 
 /// Takes `blocks`, which are sorted, out of the rows `from..=through` of `deleted` and queues them again.
-pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) -> Result<Op, Stop> {
+pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) -> Result<Op, CoreError> {
     let (from, through) = (deleted::key(from), deleted::key(through));
     let (view, forward) = (tx.view, ozone_kvstore::Direction::Forward);
     for entry in view.scan(deleted::TABLE, Bound::Included(&from[..]), Bound::Included(&through[..]), forward)? {
@@ -36,7 +36,7 @@ pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) ->
             let within = blocks.iter().skip(blocks.partition_point(|block| *block < span.first));
             for &block in within.take_while(|block| **block < end) {
                 kept.extend(span_of(next, block));
-                deferred.push(BlockSpan { first: block, more: 0 });
+                deferred.push(BlockSpan { first: block, extra_count: 0 });
                 next = block + 1;
             }
             kept.extend(span_of(next, end));
@@ -50,37 +50,37 @@ pub(crate) fn defer(tx: &mut Tx<'_>, from: u64, through: u64, blocks: &[u64]) ->
             false => tx.batch.put(deleted::TABLE, key, encode(&DeletedRow { ranges: kept, ..row })),
         }
     }
-    Ok(empty())
+    Ok(empty_response())
 }
 
 /// Returns the span of the blocks `first..end`, unless it is empty.
 fn span_of(first: u64, end: u64) -> Option<BlockSpan> {
-    (first < end).then(|| BlockSpan { first, more: (end - first - 1) as u32 })
+    (first < end).then(|| BlockSpan { first, extra_count: (end - first - 1) as u32 })
 }
 
 /// Moves the blocks of at most `limit` parts of the first queued upload to `deleted`. Removes the upload from the queue
 /// once it has no parts left.
-pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
+pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
     let first =
         tx.view.scan(deleted::PARTS, Bound::Unbounded, Bound::Unbounded, ozone_kvstore::Direction::Forward)?.next();
     let Some((queue_key, value)) = first.transpose()? else {
-        return Ok(empty());
+        return Ok(empty_response());
     };
     let mut row: DeletedPartsRow = decode(deleted::PARTS, value)?;
     let upload =
         UploadId::from_slice(&row.upload).ok_or_else(|| corrupt(deleted::PARTS, "upload id is not 16 bytes long"))?;
     let prefix = part::prefix(BucketId(row.bucket), upload);
-    let (rows, mut more) = next_rows(tx.view, part::TABLE, &prefix, &row.done, limit)?;
+    let (rows, mut more) = next_rows(tx.view, part::TABLE, &prefix, &row.cursor, limit)?;
     for (key, value) in rows {
         if tx.is_full() {
             more = true;
             break;
         }
         let part: PartRow = decode(part::TABLE, value)?;
-        let spans = part.slices.iter().map(|slice| BlockSpan { first: slice.block, more: 0 });
+        let spans = part.slices.iter().map(|slice| BlockSpan { first: slice.block, extra_count: 0 });
         tx.free_not_before(spans, row.not_before_ms);
         tx.batch.delete(part::TABLE, key.clone());
-        row.done = key;
+        row.cursor = key;
     }
     if more {
         tx.batch.put(deleted::PARTS, queue_key, encode(&row));
@@ -88,7 +88,7 @@ pub(crate) fn reclaim_parts(tx: &mut Tx<'_>, limit: usize) -> Result<Op, Stop> {
     } else {
         tx.batch.delete(deleted::PARTS, queue_key);
     }
-    Ok(empty())
+    Ok(empty_response())
 }
 
 /// Returns up to `limit` rows under `prefix` that come after the key `cursor`, and whether more rows follow.
@@ -96,10 +96,10 @@ pub(crate) fn next_rows(
     view: &dyn Read,
     table: Table,
     prefix: &[u8],
-    done: &[u8],
+    cursor: &[u8],
     limit: usize,
-) -> Result<(Vec<(Bytes, Bytes)>, bool), Stop> {
-    let after = if done.is_empty() { Bound::Unbounded } else { Bound::Excluded(done) };
+) -> Result<(Vec<(Bytes, Bytes)>, bool), CoreError> {
+    let after = if cursor.is_empty() { Bound::Unbounded } else { Bound::Excluded(cursor) };
     let mut rows = view.scan_prefix(table, prefix, after)?;
     let taken = rows.by_ref().take(limit.max(1)).collect::<Result<_, _>>()?;
     Ok((taken, rows.next().transpose()?.is_some()))

@@ -12,8 +12,8 @@ use ozone_proto::om::v1::om_response::Op;
 use prost::Message;
 
 use crate::core::identity::delegation::RENEW_INTERVAL_MS;
-use crate::core::transaction::{Tx, empty};
-use crate::core::{Hint, Stop};
+use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, Hint};
 use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::grant::{self, GrantRow};
@@ -92,13 +92,13 @@ pub(crate) fn plan(
     lifetimes: Lifetimes,
 ) -> Result<(TimeRepair, Option<Bytes>)> {
     let (mut repair, mut bytes) = (TimeRepair { table, keys: Vec::new(), lifetimes }, 0);
-    for (at, entry) in view.scan(table, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?.enumerate() {
+    for (index, entry) in view.scan(table, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?.enumerate() {
         let (key, value) = entry?;
         if let Some(row) = repaired(table, value, now_ms, lifetimes)? {
             bytes += key.len() + row.len();
             repair.keys.push(key.clone());
         }
-        if at + 1 == SCANNED_MAX || bytes >= REWRITTEN_BYTES_MAX {
+        if index + 1 == SCANNED_MAX || bytes >= REWRITTEN_BYTES_MAX {
             return Ok((repair, Some(key)));
         }
     }
@@ -109,7 +109,7 @@ pub(crate) fn plan(
 pub(crate) fn repair(
     tx: &mut Tx<'_>,
     TimeRepair { table, keys, lifetimes }: TimeRepair,
-) -> std::result::Result<Op, Stop> {
+) -> std::result::Result<Op, CoreError> {
     for key in keys {
         let Some(old) = tx.view.get(table, &key)? else { continue };
         let Some(new) = repaired(table, old.clone(), tx.stamp.now_ms, lifetimes)? else { continue };
@@ -120,6 +120,6 @@ pub(crate) fn repair(
             tx.batch.put(table, key, new);
         }
     }
-    tx.hints.extend([Hint::Deleted, Hint::Grants]);
-    Ok(empty())
+    tx.hints.extend([Hint::DeletedBlocks, Hint::Grants]);
+    Ok(empty_response())
 }

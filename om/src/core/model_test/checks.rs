@@ -7,7 +7,7 @@ use ozone_common::id::{BlockId, BucketId, GrantId};
 use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
-use super::{LIFE_MS, Test};
+use super::{GRANT_TTL_MS, Test};
 use crate::core::command::{Caller, Command};
 use crate::core::test_support::{Outcome, SETTINGS, address, delete, name};
 use crate::core::{find_bucket, invariants, list, read};
@@ -16,13 +16,13 @@ use crate::tables::{deleted, past, snapshot};
 
 impl Test {
     /// Asserts that a command had the expected outcome, and returns whether it succeeded.
-    pub(super) fn expect(&self, what: &str, outcome: &Outcome, want: Option<ErrorCode>) -> bool {
-        *self.seen.borrow_mut().entry((what.to_owned(), want.is_none())).or_default() += 1;
-        match want {
-            None => assert!(outcome.is_ok(), "{what}: {outcome:?}"),
-            Some(code) => assert_eq!(outcome.as_ref().err(), Some(&code), "{what}"),
+    pub(super) fn expect(&self, command: &str, outcome: &Outcome, expected_error: Option<ErrorCode>) -> bool {
+        *self.outcome_counts.borrow_mut().entry((command.to_owned(), expected_error.is_none())).or_default() += 1;
+        match expected_error {
+            None => assert!(outcome.is_ok(), "{command}: {outcome:?}"),
+            Some(code) => assert_eq!(outcome.as_ref().err(), Some(&code), "{command}"),
         }
-        want.is_none()
+        expected_error.is_none()
     }
 
     /// Compares the stored contents with the model, and checks all invariants.
@@ -30,21 +30,21 @@ impl Test {
         self.apply(0);
         assert!(self.overlay.is_empty());
         assert_eq!(invariants::check(&self.store).unwrap(), Vec::<String>::new());
-        let lost = invariants::check_none_lost(&self.store, &self.model.granted, &self.model.purged).unwrap();
+        let lost = invariants::check_no_leaked_blocks(&self.store, &self.model.granted, &self.model.purged).unwrap();
         assert_eq!(lost, Vec::<String>::new());
-        for (at, bucket) in &self.model.buckets {
-            let at = address(at);
-            let info = read::info_bucket(&self.store, &at, 4096, 1).unwrap();
-            let shard = BucketId(find_bucket(&self.store, &at).unwrap().id).shard();
-            *self.seen.borrow_mut().entry((format!("keys in shard {shard}"), true)).or_default() +=
+        for (path, bucket) in &self.model.buckets {
+            let bucket_address = address(path);
+            let info = read::info_bucket(&self.store, &bucket_address, 4096, 1).unwrap();
+            let shard = BucketId(find_bucket(&self.store, &bucket_address).unwrap().id).shard();
+            *self.outcome_counts.borrow_mut().entry((format!("keys in shard {shard}"), true)).or_default() +=
                 info.key_count as u32;
             assert_eq!(info.key_count, bucket.keys.len() as u64);
             assert_eq!(info.used_bytes, bucket.keys.values().map(|object| object.length).sum::<u64>());
-            let listed = list::keys(&self.view(), &at, &om::ListKeys::default()).unwrap();
+            let listed = list::keys(&self.view(), &bucket_address, &om::ListKeys::default()).unwrap();
             let names: Vec<&[u8]> = listed.keys.iter().map(|info| info.key.as_ref()).collect();
             assert_eq!(names, bucket.keys.keys().map(Vec::as_slice).collect::<Vec<_>>());
             for (key, object) in &bucket.keys {
-                let found = read::find_key(&self.view(), &at, &name(key), Default::default()).unwrap();
+                let found = read::find_key(&self.view(), &bucket_address, &name(key), Default::default()).unwrap();
                 let found = read::describe_key(&self.store, &name(key), &found, true).unwrap();
                 assert_eq!((found.info.length, found.info.generation), (object.length, object.generation));
                 assert_eq!(found.info.meta.unwrap().etag_md5, object.md5);
@@ -53,19 +53,24 @@ impl Test {
                 assert_eq!(blocks, object.blocks);
                 assert!(blocks.iter().all(|block| BlockId::new(*block).is_some()));
             }
-            for ((_, snapshot), keys) in self.model.snapshots.iter().filter(|((of, _), _)| address(of) == at) {
+            for ((_, snapshot), keys) in self
+                .model
+                .snapshots
+                .iter()
+                .filter(|((snapshot_bucket, _), _)| address(snapshot_bucket) == bucket_address)
+            {
                 let folder = format!(".snapshot/{snapshot}/").into_bytes();
                 let request = om::ListKeys { prefix: folder.clone().into(), ..Default::default() };
-                let listed = list::keys(&self.view(), &at, &request).unwrap();
+                let listed = list::keys(&self.view(), &bucket_address, &request).unwrap();
                 let names: Vec<&[u8]> = listed.keys.iter().map(|info| &info.key[folder.len()..]).collect();
                 assert_eq!(names, keys.keys().map(Vec::as_slice).collect::<Vec<_>>(), "{snapshot}");
                 for (key, object) in keys {
                     let path = name(&[&folder[..], key].concat());
                     let found = read::find_key(
                         &self.view(),
-                        &at,
+                        &bucket_address,
                         &path,
-                        read::Wanted { content: object.generation, ..Default::default() },
+                        read::KeySelector { content: object.generation, ..Default::default() },
                     )
                     .unwrap();
                     let found = read::describe_key(&self.store, &path, &found, true).unwrap();
@@ -76,7 +81,7 @@ impl Test {
                     );
                 }
             }
-            let listed = list::uploads(&self.store, &at, &om::ListUploads::default()).unwrap();
+            let listed = list::uploads(&self.store, &bucket_address, &om::ListUploads::default()).unwrap();
             let ids: BTreeSet<String> = listed.uploads.into_iter().map(|upload| upload.upload).collect();
             assert_eq!(ids, bucket.uploads.keys().map(UploadId::to_string).collect());
         }
@@ -84,25 +89,25 @@ impl Test {
 
     /// Deletes everything, and checks that no block or row is left behind.
     pub(super) fn drain(&mut self) {
-        for (at, snapshot) in std::mem::take(&mut self.model.snapshots).into_keys() {
+        for (path, snapshot) in std::mem::take(&mut self.model.snapshots).into_keys() {
             let by = Caller { user: "o".into(), admin: true, ..Caller::default() };
-            self.run(Command::DeleteSnapshot { address: address(&at), by, name: snapshot }).unwrap();
+            self.run(Command::DeleteSnapshot { address: address(&path), caller: by, name: snapshot }).unwrap();
         }
-        for (at, bucket) in std::mem::take(&mut self.model.buckets) {
+        for (path, bucket) in std::mem::take(&mut self.model.buckets) {
             for (key, _) in bucket.keys {
-                self.run(delete(address(&at), &key)).unwrap();
+                self.run(delete(address(&path), &key)).unwrap();
             }
             for (id, upload) in bucket.uploads {
-                self.run(Command::AbortUpload { address: address(&at), key: name(&upload.key), upload: id }).unwrap();
+                self.run(Command::AbortUpload { address: address(&path), key: name(&upload.key), upload: id }).unwrap();
             }
-            self.run(Command::DeleteBucket { address: address(&at) }).unwrap();
+            self.run(Command::DeleteBucket { address: address(&path) }).unwrap();
         }
-        self.now_ms += 2 * LIFE_MS;
+        self.now_ms += 2 * GRANT_TTL_MS;
         let grants = self.model.grant_ids.iter().map(|id| GrantId(*id)).collect();
         self.run(Command::ExpireGrants { grants }).unwrap();
         self.model.grants.clear();
         for _ in 0..1000 {
-            self.now_ms += SETTINGS.read_token_life_ms;
+            self.now_ms += SETTINGS.read_token_ttl_ms;
             self.purge();
         }
         self.check();
@@ -116,8 +121,8 @@ impl Test {
             crate::tables::part::TABLE,
             crate::tables::value::TABLE,
         ] {
-            let left = self.store.scan_prefix(table, &[], std::ops::Bound::Unbounded).unwrap().count();
-            assert_eq!(left, 0, "{table:?}");
+            let remaining = self.store.scan_prefix(table, &[], std::ops::Bound::Unbounded).unwrap().count();
+            assert_eq!(remaining, 0, "{table:?}");
         }
     }
 }

@@ -15,29 +15,29 @@ use std::ops::{Deref, DerefMut};
 use ozone_common::id::ContainerId;
 
 use self::model::Model;
-use crate::core::test_support::{Lives, World, seeds};
+use crate::core::test_support::{CoreFixture, ModelHistory, seeds};
 
 const BLOCK_MAX: u64 = 8 << 20;
-const LIFE_MS: u64 = 600_000;
+const GRANT_TTL_MS: u64 = 600_000;
 const KEYS: [&[u8]; 7] = [b"a", b"a/", b"a//b", b"a/../b", b"\xff", b"\0", b"a\0\xff"];
 
 struct Test {
-    world: World,
+    fixture: CoreFixture,
     next_container: u64,
     model: Model,
     /// Number of commands by kind and by whether they succeeded.
-    seen: RefCell<BTreeMap<(String, bool), u32>>,
+    outcome_counts: RefCell<BTreeMap<(String, bool), u32>>,
 }
 
 impl Deref for Test {
-    type Target = World;
-    fn deref(&self) -> &World {
-        &self.world
+    type Target = CoreFixture;
+    fn deref(&self) -> &CoreFixture {
+        &self.fixture
     }
 }
 impl DerefMut for Test {
-    fn deref_mut(&mut self) -> &mut World {
-        &mut self.world
+    fn deref_mut(&mut self) -> &mut CoreFixture {
+        &mut self.fixture
     }
 }
 
@@ -47,34 +47,39 @@ fn block_id(container: u64, local: u32) -> u64 {
 
 impl Test {
     fn new(seed: u64) -> Self {
-        Self { world: World::new(seed), next_container: 1, model: Model::default(), seen: RefCell::default() }
+        Self {
+            fixture: CoreFixture::new(seed),
+            next_container: 1,
+            model: Model::default(),
+            outcome_counts: RefCell::default(),
+        }
     }
 }
 
 #[test]
-fn random_histories_equal_the_model() {
-    let mut seen: BTreeMap<(String, bool), u32> = BTreeMap::new();
+fn random_histories_match_the_model() {
+    let mut totals: BTreeMap<(String, bool), u32> = BTreeMap::new();
     for seed in seeds(100) {
-        let mut world = Test::new(seed);
-        let mut lives = Lives::new();
+        let mut test = Test::new(seed);
+        let mut failovers = ModelHistory::new();
         for step in 0..250 {
-            world.step();
-            let now = world.model.clone();
-            if let Some(model) = lives.go_on(&mut world, &now) {
-                world.model = model;
+            test.step();
+            let current_model = test.model.clone();
+            if let Some(model) = failovers.record_and_maybe_fail_over(&mut test, &current_model) {
+                test.model = model;
             }
             if step % 50 == 49 {
-                world.check();
+                test.check();
             }
         }
-        world.check();
+        test.check();
         // Delete everything, and check that every block that was ever granted has been passed to the SCM.
-        world.drain();
-        for (kind, count) in world.seen.take() {
-            *seen.entry(kind).or_default() += count;
+        test.drain();
+        for (kind, count) in test.outcome_counts.take() {
+            *totals.entry(kind).or_default() += count;
         }
     }
-    for what in [
+    for command in [
         "commit",
         "commit inline",
         "commit part",
@@ -87,13 +92,13 @@ fn random_histories_equal_the_model() {
         "snapshot",
         "delete snapshot",
     ] {
-        for done in [true, false] {
-            let count = seen.get(&(what.to_owned(), done)).copied().unwrap_or(0);
-            assert!(count >= 20, "`{what}` with success = {done} ran only {count} times");
+        for succeeded in [true, false] {
+            let count = totals.get(&(command.to_owned(), succeeded)).copied().unwrap_or(0);
+            assert!(count >= 20, "`{command}` with success = {succeeded} ran only {count} times");
         }
     }
     for shard in 0..2 {
-        let keys = seen.get(&(format!("keys in shard {shard}"), true)).copied().unwrap_or(0);
+        let keys = totals.get(&(format!("keys in shard {shard}"), true)).copied().unwrap_or(0);
         assert!(keys >= 20, "only {keys} keys in shard {shard}");
     }
 }

@@ -39,7 +39,7 @@ pub(super) struct Grant {
     pub container: u64,
     pub first: u32,
     pub count: u32,
-    pub epoch_now: u32,
+    pub current_epoch: u32,
     pub used: BTreeSet<u64>,
 }
 
@@ -61,15 +61,15 @@ pub(super) struct Model {
 }
 
 impl Test {
-    pub(super) fn missing(&self, at: &(String, String)) -> Option<ErrorCode> {
-        match (self.model.volumes.contains(&at.0), self.model.buckets.contains_key(at)) {
+    pub(super) fn not_found_error(&self, path: &(String, String)) -> Option<ErrorCode> {
+        match (self.model.volumes.contains(&path.0), self.model.buckets.contains_key(path)) {
             (false, _) => Some(ErrorCode::VolumeNotFound),
             (true, false) => Some(ErrorCode::BucketNotFound),
             _ => None,
         }
     }
 
-    pub(super) fn judge(conditions: &Conditions, existing: Option<&Object>) -> Option<ErrorCode> {
+    pub(super) fn condition_error(conditions: &Conditions, existing: Option<&Object>) -> Option<ErrorCode> {
         match existing {
             None if conditions.if_present || conditions.if_match.is_some() || conditions.if_generation != 0 => {
                 Some(ErrorCode::KeyNotFound)

@@ -14,7 +14,7 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_response::Op as Reply};
 
 use super::model::{Bucket, Grant, Object, Upload};
-use super::{BLOCK_MAX, LIFE_MS, Test, block_id};
+use super::{BLOCK_MAX, GRANT_TTL_MS, Test, block_id};
 use crate::core::ShardMap;
 use crate::core::command::*;
 use crate::core::test_support::{SETTINGS, address, client, name};
@@ -24,13 +24,13 @@ use crate::tables::upload::UploadId;
 impl Test {
     pub(super) fn step(&mut self) {
         self.now_ms += self.rng.below(1000);
-        match self.pick(25) {
+        match self.random_below(25) {
             0 => self.create_volume(),
             1 => self.delete_volume(),
             2 | 3 => self.create_bucket(),
             4 => self.delete_bucket(),
             5 | 6 => self.acquire(),
-            7 => self.renew_or_raise(),
+            7 => self.renew_or_record_epoch(),
             8 => self.end_grant(),
             9..=11 => self.commit_blocks(),
             12 | 13 => self.commit_inline(),
@@ -42,32 +42,32 @@ impl Test {
             21 => self.abort(),
             22 => self.purge(),
             23 => self.snapshot(),
-            _ if self.chance(10) => self.add_shard(),
+            _ if self.one_in(10) => self.add_shard(),
             _ => self.secret(),
         }
     }
 
     fn snapshot(&mut self) {
-        let (at, name, by) = (
+        let (path, name, by) = (
             self.any_address(),
-            format!("snap{}", self.pick(4)),
+            format!("snap{}", self.random_below(4)),
             Caller { user: "o".into(), admin: true, ..Caller::default() },
         );
-        let known = self.model.snapshots.contains_key(&(at.clone(), name.clone()));
-        if self.chance(2) {
-            let want = self.missing(&at).or_else(|| (!known).then_some(ErrorCode::SnapshotNotFound));
-            let outcome = self.run(Command::DeleteSnapshot { address: address(&at), by, name: name.clone() });
-            if self.expect("delete snapshot", &outcome, want) {
-                self.model.snapshots.remove(&(at, name));
+        let exists = self.model.snapshots.contains_key(&(path.clone(), name.clone()));
+        if self.one_in(2) {
+            let expected = self.not_found_error(&path).or_else(|| (!exists).then_some(ErrorCode::SnapshotNotFound));
+            let outcome = self.run(Command::DeleteSnapshot { address: address(&path), caller: by, name: name.clone() });
+            if self.expect("delete snapshot", &outcome, expected) {
+                self.model.snapshots.remove(&(path, name));
             }
             return;
         }
-        let want = self.missing(&at).or_else(|| known.then_some(ErrorCode::SnapshotAlreadyExists));
+        let expected = self.not_found_error(&path).or_else(|| exists.then_some(ErrorCode::SnapshotAlreadyExists));
         let new = name.clone();
-        let outcome = self.run(Command::CreateSnapshot { address: address(&at), by, name: new });
-        if self.expect("snapshot", &outcome, want) {
-            let keys = self.model.buckets[&at].keys.clone();
-            self.model.snapshots.insert((at, name), keys);
+        let outcome = self.run(Command::CreateSnapshot { address: address(&path), caller: by, name: new });
+        if self.expect("snapshot", &outcome, expected) {
+            let keys = self.model.buckets[&path].keys.clone();
+            self.model.snapshots.insert((path, name), keys);
         }
     }
 
@@ -80,41 +80,41 @@ impl Test {
 
     fn create_volume(&mut self) {
         let name = self.any_address().0;
-        let want = self.model.volumes.contains(&name).then_some(ErrorCode::VolumeAlreadyExists);
+        let expected = self.model.volumes.contains(&name).then_some(ErrorCode::VolumeAlreadyExists);
         let outcome = self.run(Command::CreateVolume {
             volume: VolumeName::new(&*name).unwrap(),
             owner: "o".into(),
             quota: Quota::default(),
             tenant: false,
         });
-        if self.expect("create volume", &outcome, want) {
+        if self.expect("create volume", &outcome, expected) {
             self.model.volumes.insert(name);
         }
     }
 
     fn delete_volume(&mut self) {
         let name = self.any_address().0;
-        let want = if !self.model.volumes.contains(&name) {
+        let expected = if !self.model.volumes.contains(&name) {
             Some(ErrorCode::VolumeNotFound)
         } else {
             self.model.buckets.keys().any(|(volume, _)| *volume == name).then_some(ErrorCode::VolumeNotEmpty)
         };
         let outcome = self.run(Command::DeleteVolume { volume: VolumeName::new(&*name).unwrap() });
-        if self.expect("delete volume", &outcome, want) {
+        if self.expect("delete volume", &outcome, expected) {
             self.model.volumes.remove(&name);
         }
     }
 
     fn create_bucket(&mut self) {
-        let at = self.any_address();
-        let (create_volume, always_inline) = (self.chance(2), self.chance(2));
-        let want = match self.missing(&at) {
+        let path = self.any_address();
+        let (create_volume, always_inline) = (self.one_in(2), self.one_in(2));
+        let expected = match self.not_found_error(&path) {
             Some(ErrorCode::VolumeNotFound) if !create_volume => Some(ErrorCode::VolumeNotFound),
             Some(_) => None,
             None => Some(ErrorCode::BucketAlreadyExists),
         };
         let outcome = self.run(Command::CreateBucket(CreateBucket {
-            address: address(&at),
+            address: address(&path),
             owner: "o".into(),
             replication: Replication::THREE,
             memory_durability: false,
@@ -128,72 +128,76 @@ impl Test {
             settings: Vec::new(),
             tags: Vec::new(),
         }));
-        if self.expect("create bucket", &outcome, want) {
-            self.model.volumes.insert(at.0.clone());
-            self.model.buckets.insert(at, Bucket { always_inline, ..Bucket::default() });
+        if self.expect("create bucket", &outcome, expected) {
+            self.model.volumes.insert(path.0.clone());
+            self.model.buckets.insert(path, Bucket { always_inline, ..Bucket::default() });
         }
     }
 
     fn delete_bucket(&mut self) {
-        let at = self.any_address();
-        let has_snapshots = self.model.snapshots.keys().any(|(of, _)| *of == at);
-        let want = self.missing(&at).or_else(|| has_snapshots.then_some(ErrorCode::ContainsSnapshot)).or_else(|| {
-            let bucket = &self.model.buckets[&at];
-            (!bucket.keys.is_empty() || !bucket.uploads.is_empty()).then_some(ErrorCode::BucketNotEmpty)
-        });
-        let outcome = self.run(Command::DeleteBucket { address: address(&at) });
-        if self.expect("delete bucket", &outcome, want) {
-            self.model.buckets.remove(&at);
+        let path = self.any_address();
+        let has_snapshots = self.model.snapshots.keys().any(|(snapshot_bucket, _)| *snapshot_bucket == path);
+        let expected = self
+            .not_found_error(&path)
+            .or_else(|| has_snapshots.then_some(ErrorCode::ContainsSnapshot))
+            .or_else(|| {
+                let bucket = &self.model.buckets[&path];
+                (!bucket.keys.is_empty() || !bucket.uploads.is_empty()).then_some(ErrorCode::BucketNotEmpty)
+            });
+        let outcome = self.run(Command::DeleteBucket { address: address(&path) });
+        if self.expect("delete bucket", &outcome, expected) {
+            self.model.buckets.remove(&path);
         }
     }
 
     fn acquire(&mut self) {
-        let holder = self.pick(2);
-        let (container, first, count) = (self.next_container, self.pick(5) as u32, 1 + self.pick(130) as u32);
+        let holder = self.random_below(2);
+        let (container, first, count) =
+            (self.next_container, self.random_below(5) as u32, 1 + self.random_below(130) as u32);
         self.next_container += 1;
         let outcome = self.run(Command::AcquireGrant(AcquireGrant {
             holder: client(holder),
             replication: Replication::THREE,
             max_block_length: BLOCK_MAX,
-            ranges: vec![GrantRange { container, first_local: first, count, epoch: 1, epoch_raised: 0 }],
-            life_ms: LIFE_MS,
+            ranges: vec![GrantRange { container, first_local: first, count, epoch: 1, epoch_increase: 0 }],
+            ttl_ms: GRANT_TTL_MS,
             min_replicas: 2,
         }));
         let Ok(Reply::Grant(grant)) = outcome else { panic!("{outcome:?}") };
         assert_eq!((grant.min_replicas, grant.ranges.len()), (2, 1));
         self.model.grant_ids.push(grant.id);
-        self.model.granted.extend((0..count).map(|at| block_id(container, first + at)));
-        let expires_ms = self.now_ms + LIFE_MS;
-        let new = Grant { holder, expires_ms, container, first, count, epoch_now: 1, used: BTreeSet::new() };
+        self.model.granted.extend((0..count).map(|offset| block_id(container, first + offset)));
+        let expires_ms = self.now_ms + GRANT_TTL_MS;
+        let new = Grant { holder, expires_ms, container, first, count, current_epoch: 1, used: BTreeSet::new() };
         self.model.grants.insert(grant.id, new);
     }
 
-    fn renew_or_raise(&mut self) {
+    fn renew_or_record_epoch(&mut self) {
         let Some((id, writer)) = self.any_grant() else { return };
-        let own = self.model.grants.get(&id).is_some_and(|grant| grant.holder == writer);
-        let want = (!own).then_some(ErrorCode::GrantExpired);
-        if self.chance(2) {
-            let renew = Command::RenewGrant { holder: client(writer), grant: GrantId(id), life_ms: LIFE_MS };
+        let is_holder = self.model.grants.get(&id).is_some_and(|grant| grant.holder == writer);
+        let expected = (!is_holder).then_some(ErrorCode::GrantExpired);
+        if self.one_in(2) {
+            let renew = Command::RenewGrant { holder: client(writer), grant: GrantId(id), ttl_ms: GRANT_TTL_MS };
             let outcome = self.run(renew);
-            if self.expect("renew", &outcome, want) {
-                self.model.grants.get_mut(&id).unwrap().expires_ms = self.now_ms + LIFE_MS;
+            if self.expect("renew", &outcome, expected) {
+                self.model.grants.get_mut(&id).unwrap().expires_ms = self.now_ms + GRANT_TTL_MS;
             }
             return;
         }
-        let epoch = 1 + self.pick(4) as u32;
+        let epoch = 1 + self.random_below(4) as u32;
         let container = self.model.grants.get(&id).map_or(1, |grant| grant.container);
         let container = ContainerId::new(container).unwrap();
         let outcome = self.run(Command::RecordEpoch { holder: client(writer), grant: GrantId(id), container, epoch });
-        if self.expect("record epoch", &outcome, want) {
+        if self.expect("record epoch", &outcome, expected) {
             let grant = self.model.grants.get_mut(&id).unwrap();
-            grant.epoch_now = grant.epoch_now.max(epoch);
+            grant.current_epoch = grant.current_epoch.max(epoch);
             let Ok(Reply::FailedWrite(reply)) = outcome else { panic!("{outcome:?}") };
-            assert_eq!(reply.epoch, grant.epoch_now);
+            assert_eq!(reply.epoch, grant.current_epoch);
         }
     }
 
     fn end_grant(&mut self) {
-        if self.chance(2) {
+        if self.one_in(2) {
             let Some((id, writer)) = self.any_grant() else { return };
             let outcome = self.run(Command::ReleaseGrant { holder: client(writer), grant: GrantId(id) });
             self.expect("release", &outcome, None);
@@ -202,7 +206,7 @@ impl Test {
             }
             return;
         }
-        self.now_ms += self.rng.below(LIFE_MS);
+        self.now_ms += self.rng.below(GRANT_TTL_MS);
         let grants = self.model.grant_ids.iter().map(|id| GrantId(*id)).collect();
         let outcome = self.run(Command::ExpireGrants { grants });
         self.expect("expire", &outcome, None);
@@ -211,85 +215,86 @@ impl Test {
     }
 
     fn commit_blocks(&mut self) {
-        let (at, key, writer) = (self.any_address(), self.any_key(), self.pick(2));
-        let lengths: Vec<u64> = (0..self.pick(4)).map(|_| 1 + self.rng.below(BLOCK_MAX)).collect();
+        let (path, key, writer) = (self.any_address(), self.any_key(), self.random_below(2));
+        let lengths: Vec<u64> = (0..self.random_below(4)).map(|_| 1 + self.rng.below(BLOCK_MAX)).collect();
         let length = lengths.iter().sum();
         let conditions = self.any_conditions();
-        let (blocks, grants, wrong) = self.any_blocks(writer, &lengths);
+        let (blocks, grants, block_error) = self.any_blocks(writer, &lengths);
         let length_wrong = !blocks.is_empty() && blocks.iter().map(|block| block.length).sum::<u64>() != length;
-        let existing = self.model.buckets.get(&at).and_then(|bucket| bucket.keys.get(&key));
-        let before = self.missing(&at).or_else(|| Self::judge(&conditions, existing));
-        let want = before.or(length_wrong.then_some(ErrorCode::InvalidArgument)).or(wrong);
-        let md5 = Bytes::from(vec![self.pick(2) as u8; 16]);
+        let existing = self.model.buckets.get(&path).and_then(|bucket| bucket.keys.get(&key));
+        let earlier_error = self.not_found_error(&path).or_else(|| Self::condition_error(&conditions, existing));
+        let expected = earlier_error.or(length_wrong.then_some(ErrorCode::InvalidArgument)).or(block_error);
+        let md5 = Bytes::from(vec![self.random_below(2) as u8; 16]);
         let outcome = self.run(Command::CommitKey(CommitKey {
             holder: client(writer),
             owner: "w".into(),
-            address: address(&at),
+            address: address(&path),
             bucket: None,
             key: name(&key),
             length,
-            facts: Facts { etag_md5: md5.clone(), ..Facts::default() },
+            metadata: ObjectMetadata { etag_md5: md5.clone(), ..ObjectMetadata::default() },
             data: Data::Blocks { blocks: blocks.clone(), grants },
             append: false,
-            event: What::Put,
+            event: EventType::Put,
             conditions,
             members: 1,
         }));
-        if !self.expect("commit", &outcome, want) {
-            self.unmark(&blocks, wrong);
+        if !self.expect("commit", &outcome, expected) {
+            self.unmark(&blocks, block_error);
             return;
         }
         let Ok(Reply::KeyCommitted(reply)) = outcome else { panic!("{outcome:?}") };
         let blocks = blocks.iter().map(|block| block.id).collect();
         let object = Object { generation: reply.generation, length, md5, blocks, inline: None, upload: None };
-        let old = self.model.buckets.get_mut(&at).unwrap().keys.insert(key, object);
+        let old = self.model.buckets.get_mut(&path).unwrap().keys.insert(key, object);
         assert_eq!(reply.replaced, old.is_some());
     }
 
     fn commit_inline(&mut self) {
-        let (at, key) = (self.any_address(), self.any_key());
-        let bytes = Bytes::from(vec![9; self.pick(3) * 3000]);
+        let (path, key) = (self.any_address(), self.any_key());
+        let bytes = Bytes::from(vec![9; self.random_below(3) * 3000]);
         let conditions = self.any_conditions();
-        let members = 1 + self.pick(2) as u32;
-        let existing = self.model.buckets.get(&at).and_then(|bucket| bucket.keys.get(&key));
-        let want = self.missing(&at).or_else(|| Self::judge(&conditions, existing)).or_else(|| {
-            let allowed = if self.model.buckets[&at].always_inline || members >= 2 { 4096 } else { 0 };
-            (bytes.len() > allowed).then_some(ErrorCode::TooLarge)
-        });
-        let md5 = Bytes::from(vec![self.pick(2) as u8; 16]);
+        let members = 1 + self.random_below(2) as u32;
+        let existing = self.model.buckets.get(&path).and_then(|bucket| bucket.keys.get(&key));
+        let expected =
+            self.not_found_error(&path).or_else(|| Self::condition_error(&conditions, existing)).or_else(|| {
+                let allowed = if self.model.buckets[&path].always_inline || members >= 2 { 4096 } else { 0 };
+                (bytes.len() > allowed).then_some(ErrorCode::TooLarge)
+            });
+        let md5 = Bytes::from(vec![self.random_below(2) as u8; 16]);
         let length = bytes.len() as u64;
         let outcome = self.run(Command::CommitKey(CommitKey {
             holder: client(0),
             owner: "o".into(),
-            address: address(&at),
+            address: address(&path),
             bucket: None,
             key: name(&key),
             length,
-            facts: Facts { etag_md5: md5.clone(), ..Facts::default() },
+            metadata: ObjectMetadata { etag_md5: md5.clone(), ..ObjectMetadata::default() },
             data: Data::Inline(bytes.clone()),
             append: false,
-            event: What::Put,
+            event: EventType::Put,
             conditions,
             members,
         }));
-        if self.expect("commit inline", &outcome, want) {
+        if self.expect("commit inline", &outcome, expected) {
             let Ok(Reply::KeyCommitted(reply)) = outcome else { panic!("{outcome:?}") };
             let inline = (!bytes.is_empty()).then_some(bytes);
             let object = Object { generation: reply.generation, length, md5, blocks: Vec::new(), inline, upload: None };
-            self.model.buckets.get_mut(&at).unwrap().keys.insert(key, object);
+            self.model.buckets.get_mut(&path).unwrap().keys.insert(key, object);
         }
     }
 
     fn delete(&mut self) {
-        let (at, key, conditions, must_exist) =
-            (self.any_address(), self.any_key(), self.any_conditions(), self.chance(2));
-        let existing = self.model.buckets.get(&at).and_then(|bucket| bucket.keys.get(&key));
-        let want = self
-            .missing(&at)
-            .or_else(|| Self::judge(&conditions, existing))
+        let (path, key, conditions, must_exist) =
+            (self.any_address(), self.any_key(), self.any_conditions(), self.one_in(2));
+        let existing = self.model.buckets.get(&path).and_then(|bucket| bucket.keys.get(&key));
+        let expected = self
+            .not_found_error(&path)
+            .or_else(|| Self::condition_error(&conditions, existing))
             .or_else(|| (existing.is_none() && must_exist).then_some(ErrorCode::KeyNotFound));
         let command = Command::DeleteKey(DeleteKey {
-            address: address(&at),
+            address: address(&path),
             key: name(&key),
             version: None,
             conditions,
@@ -297,59 +302,59 @@ impl Test {
             bypass: false,
         });
         let outcome = self.run(command);
-        if self.expect("delete", &outcome, want) {
-            self.model.buckets.get_mut(&at).unwrap().keys.remove(&key);
+        if self.expect("delete", &outcome, expected) {
+            self.model.buckets.get_mut(&path).unwrap().keys.remove(&key);
         }
     }
 
     fn delete_many(&mut self) {
-        let at = self.any_address();
-        let keys: Vec<Vec<u8>> = (0..self.pick(5)).map(|_| self.any_key()).collect();
-        let mut named: Vec<Result<Named, Error>> = keys.iter().map(|key| Ok((name(key), None))).collect();
+        let path = self.any_address();
+        let keys: Vec<Vec<u8>> = (0..self.random_below(5)).map(|_| self.any_key()).collect();
+        let mut named: Vec<Result<KeyAndVersion, Error>> = keys.iter().map(|key| Ok((name(key), None))).collect();
         named.push(KeyName::new(Bytes::new()).map(|key| (key, None)));
-        let want = self.missing(&at);
-        let outcome = self.run(Command::DeleteKeys { address: address(&at), keys: named, bypass: false });
-        if self.expect("delete keys", &outcome, want) {
+        let expected = self.not_found_error(&path);
+        let outcome = self.run(Command::DeleteKeys { address: address(&path), keys: named, bypass: false });
+        if self.expect("delete keys", &outcome, expected) {
             let Ok(Reply::Deleted(reply)) = outcome else { panic!("{outcome:?}") };
             let codes: Vec<u32> = reply.errors.iter().map(|error| error.code).collect();
-            let mut want = vec![0; keys.len()];
-            want.push(ErrorCode::InvalidKeyName as u32);
-            assert_eq!(codes, want);
-            let bucket = self.model.buckets.get_mut(&at).unwrap();
+            let mut expected_codes = vec![0; keys.len()];
+            expected_codes.push(ErrorCode::InvalidKeyName as u32);
+            assert_eq!(codes, expected_codes);
+            let bucket = self.model.buckets.get_mut(&path).unwrap();
             keys.iter().for_each(|key| drop(bucket.keys.remove(key)));
         }
     }
 
     fn initiate(&mut self) {
-        let (at, key) = (self.any_address(), self.any_key());
-        let want = self.missing(&at);
+        let (path, key) = (self.any_address(), self.any_key());
+        let expected = self.not_found_error(&path);
         let outcome = self.run(Command::InitiateUpload(InitiateUpload {
-            address: address(&at),
+            address: address(&path),
             key: name(&key),
             owner: "o".into(),
-            facts: Facts::default(),
+            metadata: ObjectMetadata::default(),
             random: 5,
         }));
-        if self.expect("initiate", &outcome, want) {
+        if self.expect("initiate", &outcome, expected) {
             let Ok(Reply::UploadInitiated(reply)) = outcome else { panic!("{outcome:?}") };
             let id = UploadId::parse(&reply.upload).unwrap();
-            self.model.upload_ids.push((at.0.clone(), at.1.clone(), key.clone(), id));
+            self.model.upload_ids.push((path.0.clone(), path.1.clone(), key.clone(), id));
             let upload = Upload { key, parts: BTreeMap::new() };
-            self.model.buckets.get_mut(&at).unwrap().uploads.insert(id, upload);
+            self.model.buckets.get_mut(&path).unwrap().uploads.insert(id, upload);
         }
     }
 
     fn commit_part(&mut self) {
-        let Some((at, key, id)) = self.any_upload() else { return };
-        let (writer, part) = (self.pick(2), 1 + self.pick(4) as u16);
-        let length = if self.chance(6) { 10 } else { PART_LENGTH_MIN };
-        let (blocks, grants, wrong) = self.any_blocks(writer, &[length]);
-        let known = self.model.buckets.get(&at).is_some_and(|bucket| bucket.uploads.contains_key(&id));
-        let before = self.missing(&at).or_else(|| (!known).then_some(ErrorCode::UploadNotFound));
-        let md5 = Bytes::from(vec![self.pick(2) as u8; 16]);
+        let Some((path, key, id)) = self.any_upload() else { return };
+        let (writer, part) = (self.random_below(2), 1 + self.random_below(4) as u16);
+        let length = if self.one_in(6) { 10 } else { PART_LENGTH_MIN };
+        let (blocks, grants, block_error) = self.any_blocks(writer, &[length]);
+        let exists = self.model.buckets.get(&path).is_some_and(|bucket| bucket.uploads.contains_key(&id));
+        let earlier_error = self.not_found_error(&path).or_else(|| (!exists).then_some(ErrorCode::UploadNotFound));
+        let md5 = Bytes::from(vec![self.random_below(2) as u8; 16]);
         let outcome = self.run(Command::CommitPart(CommitPart {
             holder: client(writer),
-            address: address(&at),
+            address: address(&path),
             key: name(&key),
             upload: id,
             part,
@@ -361,52 +366,52 @@ impl Test {
             blocks: blocks.clone(),
             grants,
         }));
-        if !self.expect("commit part", &outcome, before.or(wrong)) {
-            self.unmark(&blocks, wrong);
+        if !self.expect("commit part", &outcome, earlier_error.or(block_error)) {
+            self.unmark(&blocks, block_error);
             return;
         }
         let blocks = blocks.iter().map(|block| block.id).collect();
-        let upload = self.model.buckets.get_mut(&at).unwrap().uploads.get_mut(&id).unwrap();
+        let upload = self.model.buckets.get_mut(&path).unwrap().uploads.get_mut(&id).unwrap();
         upload.parts.insert(part, (length, md5, blocks));
     }
 
     fn complete(&mut self) {
-        let Some((at, key, id)) = self.any_upload() else { return };
+        let Some((path, key, id)) = self.any_upload() else { return };
         let conditions = self.any_conditions();
-        let bucket = self.model.buckets.get(&at);
+        let bucket = self.model.buckets.get(&path);
         let upload = bucket.and_then(|bucket| bucket.uploads.get(&id)).cloned();
         let existing = bucket.and_then(|bucket| bucket.keys.get(&key)).cloned();
         let mut parts: Vec<om::CompletedPart> = upload
             .iter()
             .flat_map(|upload| &upload.parts)
-            .filter(|_| !self.chance(5))
+            .filter(|_| !self.one_in(5))
             .map(|(part, (_, md5, _))| om::CompletedPart { part: u32::from(*part), md5: md5.clone(), checksum: None })
             .collect();
         let chosen: Vec<u16> = parts.iter().map(|part| part.part as u16).collect();
-        let mut wrong = None;
-        match self.pick(10) {
+        let mut part_error = None;
+        match self.random_below(10) {
             0 if parts.len() > 1 => {
                 parts.swap(0, 1);
-                wrong = Some(ErrorCode::InvalidPartOrder);
+                part_error = Some(ErrorCode::InvalidPartOrder);
             }
             1 if !parts.is_empty() => {
                 parts[0].md5 = vec![7; 16].into();
-                wrong = Some(ErrorCode::InvalidPart);
+                part_error = Some(ErrorCode::InvalidPart);
             }
             2 => {
                 parts.push(om::CompletedPart { part: 9, md5: Bytes::new(), checksum: None });
-                wrong = Some(ErrorCode::InvalidPart);
+                part_error = Some(ErrorCode::InvalidPart);
             }
             _ => {}
         }
         let empty = parts.is_empty();
         let repeated = existing.as_ref().is_some_and(|object| object.upload == Some(id));
-        let want = self.missing(&at).or_else(|| match &upload {
+        let expected = self.not_found_error(&path).or_else(|| match &upload {
             None if repeated => None,
             None => Some(ErrorCode::UploadNotFound),
-            Some(upload) => Self::judge(&conditions, existing.as_ref())
+            Some(upload) => Self::condition_error(&conditions, existing.as_ref())
                 .or(empty.then_some(ErrorCode::InvalidArgument))
-                .or(wrong)
+                .or(part_error)
                 .or_else(|| {
                     let before_last = &chosen[..chosen.len().saturating_sub(1)];
                     let small = before_last.iter().any(|part| upload.parts[part].0 < PART_LENGTH_MIN);
@@ -414,7 +419,7 @@ impl Test {
                 }),
         });
         let outcome = self.run(Command::CompleteUpload(CompleteUpload {
-            address: address(&at),
+            address: address(&path),
             key: name(&key),
             upload: id,
             parts,
@@ -422,7 +427,7 @@ impl Test {
             expected_length: 0,
             conditions,
         }));
-        if !self.expect("complete", &outcome, want) {
+        if !self.expect("complete", &outcome, expected) {
             return;
         }
         let Ok(Reply::KeyCommitted(reply)) = outcome else { panic!("{outcome:?}") };
@@ -430,7 +435,7 @@ impl Test {
             assert_eq!(reply.generation, existing.unwrap().generation, "a retry returns the same generation");
             return;
         };
-        let bucket = self.model.buckets.get_mut(&at).unwrap();
+        let bucket = self.model.buckets.get_mut(&path).unwrap();
         bucket.uploads.remove(&id);
         let parts: Vec<_> = chosen.iter().map(|part| &upload.parts[part]).collect();
         let object = Object {
@@ -445,29 +450,29 @@ impl Test {
     }
 
     fn abort(&mut self) {
-        let Some((at, key, id)) = self.any_upload() else { return };
-        let known = self.model.buckets.get(&at).is_some_and(|bucket| bucket.uploads.contains_key(&id));
-        let want = self.missing(&at).or_else(|| (!known).then_some(ErrorCode::UploadNotFound));
-        let outcome = self.run(Command::AbortUpload { address: address(&at), key: name(&key), upload: id });
-        if self.expect("abort", &outcome, want) {
-            self.model.buckets.get_mut(&at).unwrap().uploads.remove(&id);
+        let Some((path, key, id)) = self.any_upload() else { return };
+        let exists = self.model.buckets.get(&path).is_some_and(|bucket| bucket.uploads.contains_key(&id));
+        let expected = self.not_found_error(&path).or_else(|| (!exists).then_some(ErrorCode::UploadNotFound));
+        let outcome = self.run(Command::AbortUpload { address: address(&path), key: name(&key), upload: id });
+        if self.expect("abort", &outcome, expected) {
+            self.model.buckets.get_mut(&path).unwrap().uploads.remove(&id);
         }
     }
 
     /// Does the work of the background tasks: reclaims some snapshot rows and parts, and purges the blocks that are
     /// due.
     pub(super) fn purge(&mut self) {
-        let limit = 1 + self.pick(3);
-        let parts = |world: &Self| {
-            let view = View::new(&world.store, &world.overlay);
+        let limit = 1 + self.random_below(3);
+        let count_parts = |test: &Self| {
+            let view = View::new(&test.store, &test.overlay);
             view.scan_prefix(crate::tables::part::TABLE, &[], std::ops::Bound::Unbounded).unwrap().count()
         };
-        let before = parts(self);
+        let before = count_parts(self);
         self.run(Command::ReclaimSnapshot { limit }).unwrap();
         let outcome = self.run(Command::ReclaimParts { limit });
         self.expect("reclaim", &outcome, None);
-        assert!(before - parts(self) <= limit, "one step reclaimed more parts than its limit");
-        self.now_ms += self.rng.below(2 * SETTINGS.read_token_life_ms);
+        assert!(before - count_parts(self) <= limit, "one step reclaimed more parts than its limit");
+        self.now_ms += self.rng.below(2 * SETTINGS.read_token_ttl_ms);
         self.apply(0);
         let plan = crate::background::key_purge::plan(&self.store, self.now_ms).unwrap();
         if plan.through == 0 {
@@ -475,8 +480,8 @@ impl Test {
         }
         for container in &plan.containers {
             for range in &container.ranges {
-                for at in 0..range.count {
-                    let block = block_id(container.container, range.first + at);
+                for offset in 0..range.count {
+                    let block = block_id(container.container, range.first + offset);
                     assert!(self.model.purged.insert(block), "{block:#x} was purged twice");
                 }
             }
@@ -486,22 +491,22 @@ impl Test {
     }
 
     fn secret(&mut self) {
-        let user = format!("user{}", self.pick(2));
-        let known = self.model.secrets.get(&user).cloned();
-        if self.chance(3) {
+        let user = format!("user{}", self.random_below(2));
+        let existing = self.model.secrets.get(&user).cloned();
+        if self.one_in(3) {
             let outcome = self.run(Command::RevokeSecret { user: user.clone(), access_key: String::new() });
-            if self.expect("revoke", &outcome, known.is_none().then_some(ErrorCode::SecretNotFound)) {
+            if self.expect("revoke", &outcome, existing.is_none().then_some(ErrorCode::SecretNotFound)) {
                 self.model.secrets.remove(&user);
             }
             return;
         }
-        let (create, fresh) = (self.chance(2), format!("{:016x}", self.rng.next_u64()));
-        let want = (known.is_none() && !create).then_some(ErrorCode::SecretNotFound);
-        let outcome = self.run(Command::GetSecret { user: user.clone(), create, fresh: fresh.clone() });
-        if self.expect("secret", &outcome, want) {
+        let (create, new_secret) = (self.one_in(2), format!("{:016x}", self.rng.next_u64()));
+        let expected = (existing.is_none() && !create).then_some(ErrorCode::SecretNotFound);
+        let outcome = self.run(Command::GetSecret { user: user.clone(), create, new_secret: new_secret.clone() });
+        if self.expect("secret", &outcome, expected) {
             let Ok(Reply::Secret(reply)) = outcome else { panic!("{outcome:?}") };
-            assert_eq!(reply.created, known.is_none());
-            assert_eq!(reply.secret_key, known.unwrap_or_else(|| fresh.clone()));
+            assert_eq!(reply.created, existing.is_none());
+            assert_eq!(reply.secret_key, existing.unwrap_or_else(|| new_secret.clone()));
             self.model.secrets.insert(user, reply.secret_key);
         }
     }

@@ -41,7 +41,7 @@ pub fn value_length(number: u32) -> Option<usize> {
 ///
 /// Returns `None` if a part has no checksum or uses a different algorithm, or if a full-object checksum is requested
 /// for a hash algorithm.
-pub fn whole<'a>(
+pub fn combine_checksums<'a>(
     number: u32,
     composite: bool,
     parts: impl ExactSizeIterator<Item = (u64, Option<&'a ChecksumRow>)>,
@@ -50,13 +50,14 @@ pub fn whole<'a>(
     let count = parts.len() as u32;
     let mut joined = Vec::new();
     let mut combined = None;
-    for (length, sum) in parts {
-        let sum = sum.filter(|sum| sum.algorithm == number && Some(sum.value.len()) == value_length(number))?;
+    for (length, checksum) in parts {
+        let checksum = checksum
+            .filter(|checksum| checksum.algorithm == number && Some(checksum.value.len()) == value_length(number))?;
         if composite {
-            joined.extend_from_slice(&sum.value);
+            joined.extend_from_slice(&checksum.value);
             continue;
         }
-        let crc = sum.value.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+        let crc = checksum.value.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let (Algorithm::Crc32(kind) | Algorithm::Crc64(kind)) = algorithm else { return None };
         combined = Some(match combined {
             None => crc,
@@ -93,7 +94,7 @@ pub fn etag<'a>(parts: impl Iterator<Item = &'a Bytes>) -> Option<Bytes> {
 mod tests {
     use super::*;
 
-    fn sum(number: u32, bytes: &[u8]) -> ChecksumRow {
+    fn checksum_of(number: u32, bytes: &[u8]) -> ChecksumRow {
         let value = match algorithm(number).unwrap() {
             Algorithm::Crc32(kind) => (crc_fast::checksum(kind, bytes) as u32).to_be_bytes().to_vec(),
             Algorithm::Crc64(kind) => crc_fast::checksum(kind, bytes).to_be_bytes().to_vec(),
@@ -103,25 +104,25 @@ mod tests {
     }
 
     #[test]
-    fn full_object_checksums_are_those_of_the_bytes_and_composite_ones_of_the_checksums() {
+    fn computes_full_object_and_composite_checksums() {
         let texts: [&[u8]; 3] = [b"first part", b"", b"and the rest"];
         for number in 1..=5 {
-            let sums: Vec<ChecksumRow> = texts.iter().map(|text| sum(number, text)).collect();
+            let sums: Vec<ChecksumRow> = texts.iter().map(|text| checksum_of(number, text)).collect();
             let parts = || texts.iter().zip(&sums).map(|(text, sum)| (text.len() as u64, Some(sum)));
-            let full = whole(number, false, parts());
+            let full = combine_checksums(number, false, parts());
             if number <= 3 {
-                assert_eq!(full.unwrap().value, sum(number, &texts.concat()).value, "algorithm {number}");
+                assert_eq!(full.unwrap().value, checksum_of(number, &texts.concat()).value, "algorithm {number}");
             } else {
                 assert_eq!(full, None, "hashes cannot be combined");
             }
             let joined: Vec<u8> = sums.iter().flat_map(|sum| sum.value.to_vec()).collect();
-            let composite = whole(number, true, parts()).unwrap();
-            assert_eq!((composite.value, composite.parts), (sum(number, &joined).value, 3));
-            assert_eq!(whole(number, true, [(1, None)].into_iter()), None);
-            let other = sum(number % 5 + 1, b"x");
-            assert_eq!(whole(number, true, [(1, Some(&other))].into_iter()), None);
+            let composite = combine_checksums(number, true, parts()).unwrap();
+            assert_eq!((composite.value, composite.parts), (checksum_of(number, &joined).value, 3));
+            assert_eq!(combine_checksums(number, true, [(1, None)].into_iter()), None);
+            let other = checksum_of(number % 5 + 1, b"x");
+            assert_eq!(combine_checksums(number, true, [(1, Some(&other))].into_iter()), None);
         }
-        assert_eq!(whole(9, true, [(1, None)].into_iter()), None);
+        assert_eq!(combine_checksums(9, true, [(1, None)].into_iter()), None);
     }
 
     #[test]

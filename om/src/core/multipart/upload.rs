@@ -13,15 +13,15 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, CompletedPart, om_response::Op};
 
 use super::checksum;
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::core::command::{Address, CommitPart, CompleteUpload, InitiateUpload};
 use crate::core::directories::path::{Path, find_object};
 use crate::core::grants::claim::claim;
 use crate::core::snapshots::snapshot::check_name;
-use crate::core::transaction::{Tx, empty};
+use crate::core::transaction::{Tx, empty_response};
 use crate::core::versions::{object_lock, version};
 use crate::tables::bucket::Layout;
-use crate::tables::event::What;
+use crate::tables::event::EventType;
 use crate::tables::key::{self, ChecksumRow, KeyRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::{self, UploadId, UploadRow};
@@ -29,16 +29,16 @@ use crate::tables::{decode, encode};
 use std::ops::Bound;
 
 /// Returns the error for an upload that does not exist.
-pub(crate) fn no_upload(upload: impl std::fmt::Display) -> Error {
+pub(crate) fn upload_not_found(upload: impl std::fmt::Display) -> Error {
     Error::new(ErrorCode::UploadNotFound, format!("multipart upload `{upload}` does not exist for this key"))
 }
 
 /// Starts a multipart upload.
-pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, Stop> {
+pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, CoreError> {
     let bucket_row = tx.bucket(&initiate.address)?;
     let bucket = BucketId(bucket_row.id);
     check_name(&bucket_row, initiate.key.as_bytes())?;
-    object_lock::check_new(&bucket_row, initiate.facts.meta.as_ref(), tx.stamp.now_ms)?;
+    object_lock::check_new(&bucket_row, initiate.metadata.meta.as_ref(), tx.stamp.now_ms)?;
     if bucket_row.layout() == Layout::FileSystemOptimized && Path::parse(initiate.key.as_bytes())?.is_directory {
         return Err(Error::new(
             ErrorCode::NotAFile,
@@ -50,10 +50,10 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
     let row = UploadRow {
         initiated_ms: tx.stamp.now_ms,
         owner: initiate.owner,
-        meta: initiate.facts.meta,
-        content_type: initiate.facts.content_type,
-        checksum: initiate.facts.checksum.filter(|sum| sum.algorithm != 0),
-        replication: initiate.facts.replication.map_or(0, Replication::number),
+        meta: initiate.metadata.meta,
+        content_type: initiate.metadata.content_type,
+        checksum: initiate.metadata.checksum.filter(|sum| sum.algorithm != 0),
+        replication: initiate.metadata.replication.map_or(0, Replication::number),
     };
     tx.batch.put(upload::TABLE, upload::key(bucket, initiate.key.as_bytes(), id), encode(&row));
     tx.usage(bucket, DirectoryId::ROOT)?.uploads += 1;
@@ -61,11 +61,11 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
 }
 
 /// Creates or replaces a part.
-pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Stop> {
+pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, CoreError> {
     let bucket_row = tx.bucket(&commit.address)?;
     let bucket = BucketId(bucket_row.id);
-    let upload =
-        upload::get(tx.view, bucket, commit.key.as_bytes(), commit.upload)?.ok_or_else(|| no_upload(commit.upload))?;
+    let upload = upload::get(tx.view, bucket, commit.key.as_bytes(), commit.upload)?
+        .ok_or_else(|| upload_not_found(commit.upload))?;
     if commit.part == 0 || u32::from(commit.part) > PART_NUMBER_MAX {
         let message = format!("part number must be from 1 to {PART_NUMBER_MAX}, not {}", commit.part);
         return Err(Error::invalid(message).into());
@@ -74,19 +74,21 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Sto
         let message = format!("part of {} bytes exceeds the maximum of {PUT_LENGTH_MAX} bytes", commit.length);
         return Err(Error::new(ErrorCode::TooLarge, message).into());
     }
-    if let (Some(asked), Some(given)) = (&upload.checksum, &commit.checksum)
-        && asked.algorithm != given.algorithm
+    if let (Some(expected), Some(actual)) = (&upload.checksum, &commit.checksum)
+        && expected.algorithm != actual.algorithm
     {
-        let message =
-            format!("the part uses checksum algorithm {}, but the upload uses {}", given.algorithm, asked.algorithm);
+        let message = format!(
+            "the part uses checksum algorithm {}, but the upload uses {}",
+            actual.algorithm, expected.algorithm
+        );
         return Err(Error::invalid(message).into());
     }
     if upload.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) == commit.salt.is_empty() {
         return Err(Error::invalid("a part must be encrypted if and only if its upload is encrypted").into());
     }
     let replication = upload.replication();
-    let of_blocks = replication.unwrap_or_else(|| key::replication_of(bucket_row.replication));
-    claim(tx, commit.holder, of_blocks, &commit.grants, &commit.blocks, commit.length)?;
+    let block_replication = replication.unwrap_or_else(|| key::replication_of(bucket_row.replication));
+    claim(tx, commit.holder, block_replication, &commit.grants, &commit.blocks, commit.length)?;
     // A part that is uploaded again replaces the previous one.
     let old = part::get(tx.view, bucket, commit.upload, commit.part)?;
     if let Some(old) = &old {
@@ -111,7 +113,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Sto
 }
 
 /// Completes an upload by creating a key from the listed parts. Parts that are not listed are freed.
-pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, Stop> {
+pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, CoreError> {
     let bucket_row = tx.bucket(&complete.address)?;
     let bucket = BucketId(bucket_row.id);
     let Some(upload) = upload::get(tx.view, bucket, complete.key.as_bytes(), complete.upload)? else {
@@ -121,32 +123,32 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
                 generation: row.generation,
                 modified_ms: row.modified_ms,
                 replaced: false,
-                version: version::id_text(&bucket_row, &row),
+                version: version::id_string(&bucket_row, &row),
             })),
-            _ => Err(no_upload(complete.upload).into()),
+            _ => Err(upload_not_found(complete.upload).into()),
         };
     };
-    let (place, existing) = tx.make_place(&bucket_row, &complete.key, true)?;
+    let (location, existing) = tx.prepare_location(&bucket_row, &complete.key, true)?;
     complete.conditions.check(&complete.key, existing.as_ref())?;
     check_order(&complete.parts)?;
-    let (parts, unused) = choose(tx, bucket, &complete)?;
+    let (parts, unused) = select_parts(tx, bucket, &complete)?;
     check_lengths(&complete, &parts)?;
     let length = parts.iter().fold(0u64, |sum, part| sum.saturating_add(part.length));
-    let sum = object_checksum(&complete, &upload, &parts)?;
+    let key_checksum = object_checksum(&complete, &upload, &parts)?;
 
-    let mut left: Vec<u64> = parts.iter().map(|part| part.length).collect();
+    let mut part_lengths: Vec<u64> = parts.iter().map(|part| part.length).collect();
     for (number, row) in unused {
         tx.free_slices(&row.slices);
         tx.batch.delete(part::TABLE, part::key(bucket, complete.upload, number).to_vec());
-        left.push(row.length);
+        part_lengths.push(row.length);
     }
     tx.batch.delete(upload::TABLE, upload::key(bucket, complete.key.as_bytes(), complete.upload));
     let replication = upload.replication();
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.uploads = usage.uploads.saturating_sub(1);
-    left.into_iter().for_each(|length| usage.subtract_part(replication, length));
-    let is_bucket_owners = upload.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);
-    let is_own = is_bucket_owners || upload.owner == bucket_row.owner;
+    part_lengths.into_iter().for_each(|length| usage.subtract_part(replication, length));
+    let owned_by_bucket_owner = upload.meta.as_ref().is_some_and(|meta| meta.owned_by_bucket_owner);
+    let uses_bucket_owner = owned_by_bucket_owner || upload.owner == bucket_row.owner;
     let mut meta = upload.meta;
     if let Some(encryption) = meta.as_mut().and_then(|meta| meta.encryption.as_mut()) {
         encryption.overhead = parts.iter().map(|part| part.overhead).sum();
@@ -159,35 +161,35 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
         etag_parts: parts.len() as u32,
         content_type: upload.content_type,
         meta,
-        checksum: sum,
+        checksum: key_checksum,
         upload: Bytes::copy_from_slice(&complete.upload.0),
-        owner: if is_own { String::new() } else { upload.owner },
+        owner: if uses_bucket_owner { String::new() } else { upload.owner },
         replication: replication.map_or(bucket_row.replication, key::replication_number),
         ..KeyRow::default()
     };
-    let (length, etag) = (row.own_length(), (row.etag_md5.clone(), row.etag_parts));
-    let made = tx.put_key(&bucket_row, &place, existing.as_ref(), row)?;
-    tx.tell_made(&bucket_row, What::Complete, &complete.key, length, &made, etag)?;
-    Ok(Op::KeyCommitted(made))
+    let (length, etag) = (row.object_length(), (row.etag_md5.clone(), row.etag_parts));
+    let committed = tx.put_key(&bucket_row, &location, existing.as_ref(), row)?;
+    tx.enqueue_created_event(&bucket_row, EventType::Complete, &complete.key, length, &committed, etag)?;
+    Ok(Op::KeyCommitted(committed))
 }
 
 /// Aborts an upload and queues its parts to be freed.
-pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: UploadId) -> Result<Op, Stop> {
+pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: UploadId) -> Result<Op, CoreError> {
     let bucket = BucketId(tx.bucket(address)?.id);
-    let upload = upload::get(tx.view, bucket, key.as_bytes(), id)?.ok_or_else(|| no_upload(id))?;
-    let (replication, mut any) = (upload.replication(), false);
+    let upload = upload::get(tx.view, bucket, key.as_bytes(), id)?.ok_or_else(|| upload_not_found(id))?;
+    let (replication, mut has_parts) = (upload.replication(), false);
     for entry in tx.view.scan_prefix(part::TABLE, &part::prefix(bucket, id), Bound::Unbounded)? {
         let row: PartRow = decode(part::TABLE, entry?.1)?;
         tx.usage(bucket, DirectoryId::ROOT)?.subtract_part(replication, row.length);
-        any = true;
+        has_parts = true;
     }
     tx.batch.delete(upload::TABLE, upload::key(bucket, key.as_bytes(), id));
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.uploads = usage.uploads.saturating_sub(1);
-    if any {
+    if has_parts {
         tx.free_upload(bucket, Bytes::copy_from_slice(&id.0));
     }
-    Ok(empty())
+    Ok(empty_response())
 }
 
 fn check_order(parts: &[CompletedPart]) -> Result<(), Error> {
@@ -202,51 +204,54 @@ fn check_order(parts: &[CompletedPart]) -> Result<(), Error> {
 }
 
 /// Returns the rows of the parts that the request lists, in order, and the remaining parts with their numbers.
-fn choose(
+fn select_parts(
     tx: &Tx<'_>,
     bucket: BucketId,
     complete: &CompleteUpload,
-) -> Result<(Vec<PartRow>, Vec<(u16, PartRow)>), Stop> {
-    let bad =
-        |number: u32, why: &str| Stop::Refused(Error::new(ErrorCode::InvalidPart, format!("part {number} {why}")));
-    let mut wanted = complete.parts.iter().peekable();
+) -> Result<(Vec<PartRow>, Vec<(u16, PartRow)>), CoreError> {
+    let invalid_part = |number: u32, reason: &str| {
+        CoreError::Rejected(Error::new(ErrorCode::InvalidPart, format!("part {number} {reason}")))
+    };
+    let mut requested = complete.parts.iter().peekable();
     let (mut parts, mut unused) = (Vec::with_capacity(complete.parts.len()), Vec::new());
     for entry in tx.view.scan_prefix(part::TABLE, &part::prefix(bucket, complete.upload), Bound::Unbounded)? {
         let (key, value) = entry?;
         let number = part::split(&key)?.2;
         let row: PartRow = decode(part::TABLE, value)?;
-        match wanted.peek() {
-            Some(named) if named.part < u32::from(number) => return Err(bad(named.part, "was not uploaded")),
-            Some(named) if named.part == u32::from(number) => {
-                if named.md5 != row.md5 {
-                    return Err(bad(named.part, "does not match the given ETag"));
+        match requested.peek() {
+            Some(listed) if listed.part < u32::from(number) => {
+                return Err(invalid_part(listed.part, "was not uploaded"));
+            }
+            Some(listed) if listed.part == u32::from(number) => {
+                if listed.md5 != row.md5 {
+                    return Err(invalid_part(listed.part, "does not match the given ETag"));
                 }
                 let differs = |sum: &om::Checksum| {
                     row.checksum.as_ref().is_none_or(|row| row.algorithm != sum.algorithm || row.value != sum.value)
                 };
-                if named.checksum.as_ref().is_some_and(|sum| sum.algorithm != 0 && differs(sum)) {
-                    return Err(bad(named.part, "does not match the given checksum"));
+                if listed.checksum.as_ref().is_some_and(|sum| sum.algorithm != 0 && differs(sum)) {
+                    return Err(invalid_part(listed.part, "does not match the given checksum"));
                 }
                 parts.push(row);
-                wanted.next();
+                requested.next();
             }
             _ => unused.push((number, row)),
         }
     }
-    match wanted.next() {
-        Some(named) => Err(bad(named.part, "was not uploaded")),
+    match requested.next() {
+        Some(listed) => Err(invalid_part(listed.part, "was not uploaded")),
         None => Ok((parts, unused)),
     }
 }
 
 fn check_lengths(complete: &CompleteUpload, parts: &[PartRow]) -> Result<(), Error> {
     let before_last = parts.len().saturating_sub(1);
-    if let Some(at) = parts.iter().take(before_last).position(|part| part.own_length() < PART_LENGTH_MIN) {
-        let number = complete.parts.get(at).map_or(0, |part| part.part);
+    if let Some(index) = parts.iter().take(before_last).position(|part| part.object_length() < PART_LENGTH_MIN) {
+        let number = complete.parts.get(index).map_or(0, |part| part.part);
         let message = format!("part {number} is smaller than {PART_LENGTH_MIN} bytes and is not the last part");
         return Err(Error::new(ErrorCode::EntityTooSmall, message));
     }
-    let length = parts.iter().fold(0u64, |sum, part| sum.saturating_add(part.own_length()));
+    let length = parts.iter().fold(0u64, |sum, part| sum.saturating_add(part.object_length()));
     if length > OBJECT_LENGTH_MAX {
         let message = format!("object of {length} bytes exceeds the maximum of {OBJECT_LENGTH_MAX} bytes");
         return Err(Error::new(ErrorCode::TooLarge, message));
@@ -268,14 +273,14 @@ fn object_checksum(
     upload: &UploadRow,
     parts: &[PartRow],
 ) -> Result<Option<ChecksumRow>, Error> {
-    let sums = || parts.iter().map(|part| (part.own_length(), part.checksum.as_ref()));
+    let sums = || parts.iter().map(|part| (part.object_length(), part.checksum.as_ref()));
     let expected = complete.checksum.as_ref().filter(|sum| sum.algorithm != 0);
     let kind = upload.checksum.as_ref().or(expected);
-    let computed = kind.and_then(|kind| checksum::whole(kind.algorithm, kind.composite, sums()));
+    let computed = kind.and_then(|kind| checksum::combine_checksums(kind.algorithm, kind.composite, sums()));
     if let Some(expected) = expected {
-        let holds =
+        let is_match =
             computed.as_ref().is_some_and(|sum| sum.algorithm == expected.algorithm && sum.value == expected.value);
-        if !holds {
+        if !is_match {
             let message = "the given object checksum does not match the checksum computed from the parts";
             return Err(Error::new(ErrorCode::ChecksumMismatch, message));
         }

@@ -8,23 +8,23 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{CompletedPart, om_response::Op};
 
 use crate::core::command::*;
-use crate::core::test_support::{World, address, bucket, client, name};
+use crate::core::test_support::{CoreFixture, address, bucket, client, name};
 use crate::core::{find_bucket, invariants};
 use crate::tables::grant::GrantRange;
 use crate::tables::key;
 use crate::tables::upload::UploadId;
 
 /// Acquires one block for each part, and returns each block with its grant.
-fn blocks(world: &mut World) -> Vec<(Block, GrantId)> {
+fn acquire_blocks(fixture: &mut CoreFixture) -> Vec<(Block, GrantId)> {
     const COUNT: u32 = 500;
     let mut blocks = Vec::new();
     for container in 1..=u64::from(PART_NUMBER_MAX / COUNT) {
-        let granted = world.run(Command::AcquireGrant(AcquireGrant {
+        let granted = fixture.run(Command::AcquireGrant(AcquireGrant {
             holder: client(0),
             replication: Replication::THREE,
             max_block_length: PART_LENGTH_MIN,
-            ranges: vec![GrantRange { container, first_local: 1, count: COUNT, epoch: 1, epoch_raised: 0 }],
-            life_ms: 600_000,
+            ranges: vec![GrantRange { container, first_local: 1, count: COUNT, epoch: 1, epoch_increase: 0 }],
+            ttl_ms: 600_000,
             min_replicas: 1,
         }));
         let Ok(Op::Grant(grant)) = granted else { panic!("{granted:?}") };
@@ -38,25 +38,25 @@ fn blocks(world: &mut World) -> Vec<(Block, GrantId)> {
 
 #[test]
 fn ten_thousand_parts_become_one_key() {
-    let mut world = World::new(1);
-    let at = address(&("s3v".into(), "bucket".into()));
-    world.run(Command::CreateBucket(bucket(at.clone(), "alice", Layout::ObjectStore))).unwrap();
-    let begun = world.run(Command::InitiateUpload(InitiateUpload {
-        address: at.clone(),
+    let mut fixture = CoreFixture::new(1);
+    let bucket_address = address(&("s3v".into(), "bucket".into()));
+    fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "alice", Layout::ObjectStore))).unwrap();
+    let outcome = fixture.run(Command::InitiateUpload(InitiateUpload {
+        address: bucket_address.clone(),
         key: name(b"key"),
         owner: "alice".into(),
-        facts: Facts::default(),
+        metadata: ObjectMetadata::default(),
         random: 1,
     }));
-    let Ok(Op::UploadInitiated(begun)) = begun else { panic!("{begun:?}") };
-    let upload = UploadId::parse(&begun.upload).unwrap();
+    let Ok(Op::UploadInitiated(initiated)) = outcome else { panic!("{outcome:?}") };
+    let upload = UploadId::parse(&initiated.upload).unwrap();
     let mut parts = Vec::new();
-    for (part, (block, grant)) in (1u16..).zip(blocks(&mut world)) {
+    for (part, (block, grant)) in (1u16..).zip(acquire_blocks(&mut fixture)) {
         let md5 = Bytes::copy_from_slice(&u128::from(part).to_be_bytes());
         parts.push(CompletedPart { part: u32::from(part), md5: md5.clone(), checksum: None });
         let commit = CommitPart {
             holder: client(0),
-            address: at.clone(),
+            address: bucket_address.clone(),
             key: name(b"key"),
             upload,
             part,
@@ -68,10 +68,10 @@ fn ten_thousand_parts_become_one_key() {
             blocks: vec![block],
             grants: vec![grant],
         };
-        world.run(Command::CommitPart(commit)).unwrap();
+        fixture.run(Command::CommitPart(commit)).unwrap();
     }
     let complete = CompleteUpload {
-        address: at.clone(),
+        address: bucket_address.clone(),
         key: name(b"key"),
         upload,
         parts,
@@ -79,10 +79,10 @@ fn ten_thousand_parts_become_one_key() {
         expected_length: 0,
         conditions: Conditions::default(),
     };
-    world.run(Command::CompleteUpload(complete)).unwrap();
-    world.apply(0);
-    let id = BucketId(find_bucket(&world.store, &at).unwrap().id);
-    let row = key::get(&world.store, id, b"key").unwrap().unwrap();
+    fixture.run(Command::CompleteUpload(complete)).unwrap();
+    fixture.apply(0);
+    let id = BucketId(find_bucket(&fixture.store, &bucket_address).unwrap().id);
+    let row = key::get(&fixture.store, id, b"key").unwrap().unwrap();
     assert_eq!((row.etag_parts, row.length), (10_000, 10_000 * PART_LENGTH_MIN));
-    assert_eq!(invariants::check(&world.store).unwrap(), Vec::<String>::new());
+    assert_eq!(invariants::check(&fixture.store).unwrap(), Vec::<String>::new());
 }

@@ -18,10 +18,10 @@ use super::read::{brief_key_info, bucket_info, inline_max, key_info, part_info, 
 use super::walk::Walk;
 use crate::core::buckets::quota;
 use crate::core::command::Address;
-use crate::core::multipart::upload::no_upload;
+use crate::core::multipart::upload::upload_not_found;
 use crate::core::snapshots::snapshot;
-use crate::core::transaction::{find_bucket, no_volume};
-use crate::core::{NamespaceView, Stop};
+use crate::core::transaction::{find_bucket, volume_not_found};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow};
 use crate::tables::key::unpack_meta;
 use crate::tables::part::{self, PartRow};
@@ -30,13 +30,13 @@ use crate::tables::volume::{self, VolumeRow};
 use crate::tables::{decode, usage};
 
 /// A page that exceeds this many keys is likely to fill up, so its full capacity is reserved at once.
-const FEW: usize = 32;
+const RESERVE_THRESHOLD: usize = 32;
 
 /// Returns the page size for a requested limit, where 0 means the maximum.
 ///
 /// LIMIT: a page has at most [`LIST_LIMIT_MAX`] entries.
-pub(crate) fn page_limit(asked: u32) -> usize {
-    if asked == 0 { LIST_LIMIT_MAX as usize } else { asked.min(LIST_LIMIT_MAX) as usize }
+pub(crate) fn page_limit(requested: u32) -> usize {
+    if requested == 0 { LIST_LIMIT_MAX as usize } else { requested.min(LIST_LIMIT_MAX) as usize }
 }
 
 /// Scans the rows whose keys start with `prefix`, beginning at `from` or at `prefix`, whichever is later. The scan is
@@ -66,11 +66,11 @@ pub(crate) fn common_prefix<'a>(key: &'a [u8], prefix: &[u8], delimiter: &[u8]) 
         return None;
     }
     let rest = key.strip_prefix(prefix)?;
-    let at = match delimiter {
+    let position = match delimiter {
         [byte] => rest.iter().position(|b| b == byte),
         _ => rest.windows(delimiter.len()).position(|window| window == delimiter),
     }?;
-    key.get(..prefix.len() + at + delimiter.len())
+    key.get(..prefix.len() + position + delimiter.len())
 }
 
 /// An entry of a listing.
@@ -78,7 +78,7 @@ enum Entry<T> {
     /// A single row of the table.
     Row(T),
     /// A common prefix, which stands for one or more rows.
-    Common(Bytes),
+    CommonPrefix(Bytes),
 }
 
 /// The table that a listing scans, and the encoding of names in its row keys.
@@ -99,9 +99,9 @@ impl Scan<'_> {
         prefix: &[u8],
         delimiter: &[u8],
         from: Bound<Vec<u8>>,
-        mut take: impl FnMut(Entry<(Bytes, Bytes, Bytes)>) -> Result<bool, Stop>,
-    ) -> Result<bool, Stop> {
-        let whole = (self.row_prefix)(prefix);
+        mut visit: impl FnMut(Entry<(Bytes, Bytes, Bytes)>) -> Result<bool, CoreError>,
+    ) -> Result<bool, CoreError> {
+        let key_prefix = (self.row_prefix)(prefix);
         let mut from = from;
         'seek: loop {
             let bound = match &from {
@@ -109,14 +109,14 @@ impl Scan<'_> {
                 Bound::Excluded(key) => Bound::Excluded(key.as_slice()),
                 Bound::Unbounded => Bound::Unbounded,
             };
-            for row in scan_from(self.view, self.table, &whole, bound)? {
+            for row in scan_from(self.view, self.table, &key_prefix, bound)? {
                 let (row_key, row_value) = row?;
                 let name = (self.name)(&row_key)?;
                 match common_prefix(&name, prefix, delimiter) {
                     Some(common) => {
                         let common = name.slice(..common.len());
                         let next = prefix_end(&(self.row_prefix)(&common));
-                        if !take(Entry::Common(common))? {
+                        if !visit(Entry::CommonPrefix(common))? {
                             return Ok(true);
                         }
                         match next {
@@ -126,7 +126,7 @@ impl Scan<'_> {
                         continue 'seek;
                     }
                     None => {
-                        if !take(Entry::Row((name, row_key, row_value)))? {
+                        if !visit(Entry::Row((name, row_key, row_value)))? {
                             return Ok(true);
                         }
                     }
@@ -144,38 +144,44 @@ impl Scan<'_> {
 }
 
 /// Returns one page of a bucket's keys. Implicit directories are omitted, because each contains a key that is listed.
-pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::ListKeys) -> Result<om::KeyList, Stop> {
+pub(crate) fn keys(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    request: &om::ListKeys,
+) -> Result<om::KeyList, CoreError> {
     let bucket = find_bucket(view, address)?;
     let om::ListKeys { prefix, delimiter, start_after, .. } = request;
     let limit = page_limit(request.limit);
-    let snapshot::Resolved { moment, path, rest_length } = match snapshot::resolve(view, &bucket, prefix) {
-        Err(Stop::Refused(_)) => return Ok(om::KeyList::default()),
+    let snapshot::ResolvedPath { as_of, path, rest_length } = match snapshot::resolve(view, &bucket, prefix) {
+        Err(CoreError::Rejected(_)) => return Ok(om::KeyList::default()),
         resolved => resolved?,
     };
     // In a snapshot, the scan uses the paths of that time, and results are mapped back to the requested
     // `.snapshot/NAME/` path.
-    let (above, root) = (prefix.slice(..prefix.len() - rest_length), &path[..path.len() - rest_length]);
+    let (snapshot_path, root) = (prefix.slice(..prefix.len() - rest_length), &path[..path.len() - rest_length]);
     if !root.is_empty() && !root.ends_with(b"/") {
         // Without a trailing slash, the prefix would also match the directory's siblings, which are not in its
         // snapshot.
         return Ok(om::KeyList::default());
     }
-    let whole = |name: Bytes| if above.is_empty() { name } else { [&above[..], &name[root.len()..]].concat().into() };
-    let marker = match start_after.strip_prefix(&above[..]) {
+    let to_requested_path = |name: Bytes| {
+        if snapshot_path.is_empty() { name } else { [&snapshot_path[..], &name[root.len()..]].concat().into() }
+    };
+    let marker = match start_after.strip_prefix(&snapshot_path[..]) {
         Some(marker) => [root, marker].concat(),
-        None if start_after < &above => Vec::new(),
+        None if start_after < &snapshot_path => Vec::new(),
         None => return Ok(om::KeyList::default()),
     };
     let (prefix, marker) = (&path[..], &marker[..]);
-    let behind = common_prefix(marker, prefix, delimiter).map(prefix_end);
-    let from = match &behind {
+    let common_prefix_end = common_prefix(marker, prefix, delimiter).map(prefix_end);
+    let from = match &common_prefix_end {
         Some(None) => return Ok(om::KeyList::default()),
         Some(Some(name)) => Bound::Included(&name[..]),
         None if marker < prefix => Bound::Included(prefix),
         None if marker.is_empty() => Bound::Unbounded,
         None => Bound::Excluded(marker),
     };
-    let mut walk = Walk::from(view, &bucket, from, moment)?.within(prefix);
+    let mut walk = Walk::from(view, &bucket, from, as_of)?.within(prefix);
     let mut page = om::KeyList::default();
     while let Some((name, row)) = walk.next()? {
         if !name.starts_with(prefix) {
@@ -195,9 +201,9 @@ pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::Li
         }
         match common {
             None => {
-                page.last = whole(name);
-                if page.keys.len() == FEW {
-                    page.keys.reserve_exact(limit - FEW);
+                page.last = to_requested_path(name);
+                if page.keys.len() == RESERVE_THRESHOLD {
+                    page.keys.reserve_exact(limit - RESERVE_THRESHOLD);
                 }
                 page.keys.push(match request.brief {
                     true => brief_key_info(page.last.clone(), row, &bucket),
@@ -207,11 +213,11 @@ pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::Li
             Some(common) => {
                 let next = prefix_end(&common);
                 if common == name && row.directory != 0 {
-                    walk.skip();
+                    walk.skip_directory();
                 } else if let Some(next) = &next {
-                    walk = Walk::from(view, &bucket, Bound::Included(next), moment)?.within(prefix);
+                    walk = Walk::from(view, &bucket, Bound::Included(next), as_of)?.within(prefix);
                 }
-                page.last = whole(common);
+                page.last = to_requested_path(common);
                 page.common_prefixes.push(page.last.clone());
                 if next.is_none() {
                     break;
@@ -223,13 +229,17 @@ pub(crate) fn keys(view: &NamespaceView<'_>, address: &Address, request: &om::Li
 }
 
 /// Returns one page of the multipart uploads in progress.
-pub(crate) fn uploads(view: &dyn Read, address: &Address, request: &om::ListUploads) -> Result<om::UploadList, Stop> {
+pub(crate) fn uploads(
+    view: &dyn Read,
+    address: &Address,
+    request: &om::ListUploads,
+) -> Result<om::UploadList, CoreError> {
     let id = BucketId(find_bucket(view, address)?.id);
     let row_prefix = |prefix: &[u8]| upload::prefix(id, prefix);
     let name = |row_key: &[u8]| upload::split(row_key).map(|(_, name, _)| name);
-    let walk = Scan { view, table: upload::TABLE, row_prefix: &row_prefix, name: &name };
+    let scan = Scan { view, table: upload::TABLE, row_prefix: &row_prefix, name: &name };
     let marker = &request.key_marker;
-    let from = match walk.after_common(&request.prefix, &request.delimiter, marker) {
+    let from = match scan.after_common(&request.prefix, &request.delimiter, marker) {
         Some(from) => from,
         None if marker.is_empty() => Bound::Unbounded,
         None if request.upload_marker.is_empty() => {
@@ -245,12 +255,12 @@ pub(crate) fn uploads(view: &dyn Read, address: &Address, request: &om::ListUplo
     };
     let limit = page_limit(request.limit);
     let mut page = om::UploadList::default();
-    page.truncated = walk.run(&request.prefix, &request.delimiter, from, |entry| {
+    page.truncated = scan.run(&request.prefix, &request.delimiter, from, |entry| {
         if page.uploads.len() + page.common_prefixes.len() == limit {
             return Ok(false);
         }
         match entry {
-            Entry::Common(common) => page.common_prefixes.push(common),
+            Entry::CommonPrefix(common) => page.common_prefixes.push(common),
             Entry::Row((name, row_key, value)) => {
                 let row: UploadRow = decode(upload::TABLE, value)?;
                 page.uploads.push(om::UploadInfo {
@@ -271,13 +281,13 @@ pub(crate) fn uploads(view: &dyn Read, address: &Address, request: &om::ListUplo
 pub(crate) fn parts(
     view: &dyn Read,
     address: &Address,
-    of: &KeyName,
+    key_name: &KeyName,
     id: UploadId,
     after: u32,
     limit: u32,
-) -> Result<om::PartList, Stop> {
+) -> Result<om::PartList, CoreError> {
     let bucket = BucketId(find_bucket(view, address)?.id);
-    let row = upload::get(view, bucket, of.as_bytes(), id)?.ok_or_else(|| no_upload(id))?;
+    let row = upload::get(view, bucket, key_name.as_bytes(), id)?.ok_or_else(|| upload_not_found(id))?;
     let mut page = om::PartList {
         parts: Vec::new(),
         truncated: false,
@@ -305,7 +315,7 @@ pub(crate) fn parts(
 }
 
 /// Returns one page of volumes.
-pub(crate) fn volumes(view: &dyn Read, request: &om::ListVolumes) -> Result<om::VolumeList, Stop> {
+pub(crate) fn volumes(view: &dyn Read, request: &om::ListVolumes) -> Result<om::VolumeList, CoreError> {
     let limit = page_limit(request.limit);
     let mut page = om::VolumeList::default();
     let after = Bound::Excluded(request.start_after.as_bytes());
@@ -317,7 +327,7 @@ pub(crate) fn volumes(view: &dyn Read, request: &om::ListVolumes) -> Result<om::
         let (name, value) = entry?;
         let row: VolumeRow = decode(volume::TABLE, value)?;
         let name = String::from_utf8_lossy(&name);
-        page.volumes.push(volume_info(&name, &row, &quota::of_volume(view, &name)?));
+        page.volumes.push(volume_info(&name, &row, &quota::volume_usage(view, &name)?));
     }
     Ok(page)
 }
@@ -328,9 +338,9 @@ pub(crate) fn buckets(
     request: &om::ListBuckets,
     inline_setting: u32,
     members: u32,
-) -> Result<om::BucketList, Stop> {
+) -> Result<om::BucketList, CoreError> {
     if volume::get(view, &request.volume)?.is_none() {
-        return Err(no_volume(&request.volume).into());
+        return Err(volume_not_found(&request.volume).into());
     }
     let limit = page_limit(request.limit);
     let mut page = om::BucketList::default();

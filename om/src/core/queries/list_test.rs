@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::list;
 use crate::core::NamespaceView;
 use crate::core::command::*;
-use crate::core::test_support::{World, address, bucket, name, put};
+use crate::core::test_support::{CoreFixture, address, bucket, name, put};
 
 /// Returns the expected page for a sorted set of keys, and whether it is truncated. Each entry has a flag that is set
 /// for a common prefix.
@@ -23,10 +23,10 @@ pub(crate) fn model_page(
     let mut entries: Vec<(bool, Vec<u8>)> = Vec::new();
     for key in keys.iter().filter(|key| key.starts_with(prefix)) {
         let rest = &key[prefix.len()..];
-        let at =
+        let delimiter_index =
             (!delimiter.is_empty()).then(|| (0..rest.len()).find(|at| rest[*at..].starts_with(delimiter))).flatten();
-        let entry = match at {
-            Some(at) => (true, key[..prefix.len() + at + delimiter.len()].to_vec()),
+        let entry = match delimiter_index {
+            Some(index) => (true, key[..prefix.len() + index + delimiter.len()].to_vec()),
             None => (false, key.clone()),
         };
         if entry.1.as_slice() > after && entries.last() != Some(&entry) {
@@ -38,7 +38,7 @@ pub(crate) fn model_page(
     (entries, truncated)
 }
 
-fn odd_key() -> impl Strategy<Value = Vec<u8>> {
+fn unusual_key() -> impl Strategy<Value = Vec<u8>> {
     let byte = prop_oneof![Just(b'a'), Just(b'/'), Just(b'.'), Just(0u8), Just(0xff), Just(b'\n'), Just(b'b')];
     proptest::collection::vec(byte, 1..5)
 }
@@ -46,37 +46,37 @@ fn odd_key() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
     #[test]
-    fn listings_equal_the_model(
-        keys in proptest::collection::btree_set(odd_key(), 0..25),
-        prefix in prop_oneof![Just(Vec::new()), odd_key()],
+    fn listings_match_the_model(
+        keys in proptest::collection::btree_set(unusual_key(), 0..25),
+        prefix in prop_oneof![Just(Vec::new()), unusual_key()],
         delimiter in prop_oneof![Just(Vec::new()), Just(b"/".to_vec()), Just(b"a/".to_vec()), Just(vec![0]), Just(vec![0xff])],
-        after in prop_oneof![Just(Vec::new()), odd_key()],
+        after in prop_oneof![Just(Vec::new()), unusual_key()],
         limit in 1..4usize,
     ) {
-        let mut world = World::new(1);
-        let at = ("vol".to_owned(), "buc".to_owned());
-        world.run(Command::CreateBucket(bucket(address(&at), "o", Layout::ObjectStore))).unwrap();
+        let mut fixture = CoreFixture::new(1);
+        let path = ("vol".to_owned(), "buc".to_owned());
+        fixture.run(Command::CreateBucket(bucket(address(&path), "o", Layout::ObjectStore))).unwrap();
         for key in &keys {
-            world.run(Command::CommitKey(put(address(&at), key, "o", ""))).unwrap();
-            world.run(Command::InitiateUpload(InitiateUpload {
-                address: address(&at), key: name(key), owner: "o".into(), facts: Facts::default(), random: 1,
+            fixture.run(Command::CommitKey(put(address(&path), key, "o", ""))).unwrap();
+            fixture.run(Command::InitiateUpload(InitiateUpload {
+                address: address(&path), key: name(key), owner: "o".into(), metadata: ObjectMetadata::default(), random: 1,
             })).unwrap();
         }
-        let view = View::new(&world.store, &world.overlay);
+        let view = View::new(&fixture.store, &fixture.overlay);
         let mut start = after;
         for _ in 0..40 {
-            let (want, truncated) = model_page(&keys, &prefix, &delimiter, &start, limit);
+            let (expected, truncated) = model_page(&keys, &prefix, &delimiter, &start, limit);
             let request = om::ListKeys {
                 prefix: prefix.clone().into(), delimiter: delimiter.clone().into(), start_after: start.clone().into(),
                 limit: limit as u32, bucket: None, brief: false,
             };
-            let page = list::keys(&NamespaceView::uncached(&view), &address(&at), &request).unwrap();
-            let mut got: Vec<(bool, Vec<u8>)> = page.keys.iter().map(|info| (false, info.key.to_vec()))
+            let page = list::keys(&NamespaceView::uncached(&view), &address(&path), &request).unwrap();
+            let mut actual: Vec<(bool, Vec<u8>)> = page.keys.iter().map(|info| (false, info.key.to_vec()))
                 .chain(page.common_prefixes.iter().map(|common| (true, common.to_vec()))).collect();
-            got.sort_by(|a, b| a.1.cmp(&b.1));
-            prop_assert_eq!(&got, &want);
+            actual.sort_by(|a, b| a.1.cmp(&b.1));
+            prop_assert_eq!(&actual, &expected);
             prop_assert_eq!(page.truncated, truncated);
-            let uploads = list::uploads(&view, &address(&at), &om::ListUploads {
+            let uploads = list::uploads(&view, &address(&path), &om::ListUploads {
                 prefix: prefix.clone().into(), delimiter: delimiter.clone().into(), key_marker: start.clone().into(),
                 upload_marker: String::new(), limit: limit as u32, bucket: None,
             }).unwrap();
@@ -87,7 +87,7 @@ proptest! {
             if !truncated {
                 break;
             }
-            prop_assert_eq!(page.last.as_ref(), want.last().unwrap().1.as_slice());
+            prop_assert_eq!(page.last.as_ref(), expected.last().unwrap().1.as_slice());
             start = page.last.to_vec();
         }
     }

@@ -15,11 +15,11 @@ use ozone_proto::om::v1 as om;
 use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::directories::path::find_object;
-use crate::core::keys::condition::no_key;
+use crate::core::keys::condition::key_not_found;
 use crate::core::snapshots::snapshot;
-use crate::core::transaction::{find_bucket, find_own_bucket, no_volume};
+use crate::core::transaction::{find_bucket, find_bucket_or_link, volume_not_found};
 use crate::core::versions::version;
-use crate::core::{NamespaceView, Stop};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::part::{self, PartRow};
@@ -83,24 +83,24 @@ pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow
         created_ms: row.created_ms,
         modified_ms: row.created_ms.saturating_add(row.modified_after_ms),
         used_bytes: usage.bytes,
-        used_replicated_bytes: quota::taken(row, usage),
+        used_replicated_bytes: quota::bucket_used_bytes(row, usage),
         key_count: usage.keys,
         directory_count: usage.directories,
         quota_bytes: row.quota_bytes,
         quota_names: row.quota_names,
         versioning: row.versioning as i32,
-        tags: key::map(&row.tags),
+        tags: key::to_map(&row.tags),
         source: None,
         inline_max,
-        settings: row.settings,
+        settings: row.settings_revision,
         lock: row.lock.map(|BucketLockRow { mode, days, years }| om::BucketLock { mode, days, years }),
     }
 }
 
 /// Looks up a volume and its usage.
-pub(crate) fn info_volume(view: &dyn Read, name: &str) -> Result<om::VolumeInfo, Stop> {
-    let row = volume::get(view, name)?.ok_or_else(|| no_volume(name))?;
-    Ok(volume_info(name, &row, &quota::of_volume(view, name)?))
+pub(crate) fn info_volume(view: &dyn Read, name: &str) -> Result<om::VolumeInfo, CoreError> {
+    let row = volume::get(view, name)?.ok_or_else(|| volume_not_found(name))?;
+    Ok(volume_info(name, &row, &quota::volume_usage(view, name)?))
 }
 
 /// Looks up a bucket and its usage. For a link, returns the target's properties with the link's owner and timestamps.
@@ -109,31 +109,31 @@ pub(crate) fn info_bucket(
     address: &Address,
     inline_setting: u32,
     members: u32,
-) -> Result<om::BucketInfo, Stop> {
-    let row = find_own_bucket(view, address)?;
+) -> Result<om::BucketInfo, CoreError> {
+    let row = find_bucket_or_link(view, address)?;
     let (volume, name) = (address.volume.as_str(), address.bucket.as_str());
-    let described = |row: &BucketRow| {
+    let to_info = |row: &BucketRow| {
         let usage = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
-        Ok::<_, Stop>(bucket_info(volume, name, row, &usage, inline_max(inline_setting, row, members)))
+        Ok::<_, CoreError>(bucket_info(volume, name, row, &usage, inline_max(inline_setting, row, members)))
     };
-    let own = described(&row)?;
+    let own_info = to_info(&row)?;
     if row.link.is_none() {
-        return Ok(own);
+        return Ok(own_info);
     }
-    let om::BucketInfo { owner, created_ms, modified_ms, source, .. } = own.clone();
+    let om::BucketInfo { owner, created_ms, modified_ms, source, .. } = own_info.clone();
     match find_bucket(view, address) {
-        Ok(real) => Ok(om::BucketInfo { owner, created_ms, modified_ms, source, ..described(&real)? }),
+        Ok(target) => Ok(om::BucketInfo { owner, created_ms, modified_ms, source, ..to_info(&target)? }),
         // The link is dangling.
-        Err(Stop::Refused(_)) => Ok(own),
+        Err(CoreError::Rejected(_)) => Ok(own_info),
         Err(stop) => Err(stop),
     }
 }
 
 /// A key's metadata and the location of its data.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct KeyDetails {
     /// Revision of the bucket's settings.
-    pub settings: u64,
+    pub settings_revision: u64,
     /// The key's metadata in wire form.
     pub info: om::KeyInfo,
     /// The key's blocks in order, each with its offset in the key. Empty unless data was requested.
@@ -145,7 +145,7 @@ pub(crate) struct Found {
 }
 
 /// The result of [`find_key`]: a key's row and its bucket's row.
-pub(crate) struct KeyAt {
+pub(crate) struct FoundKey {
     /// The bucket's row.
     pub bucket: BucketRow,
     /// The key's row.
@@ -153,25 +153,25 @@ pub(crate) struct KeyAt {
     /// Whether the row is a delete marker.
     pub is_marker: bool,
     /// Whether the key was found through a snapshot path.
-    pub is_past: bool,
+    pub in_snapshot: bool,
 }
 
 /// Selects the version of a key that a lookup returns.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct KeySelector {
     /// The content generation that the key must have, or 0 to accept any.
     pub content: u64,
     /// The version to return, or `None` for the latest.
     pub version: Option<VersionId>,
     /// Whether a delete marker is returned instead of `KeyNotFound`.
-    pub markers: bool,
+    pub include_markers: bool,
 }
 
-impl KeyAt {
+impl FoundKey {
     /// Returns whether the key's inline value or parts are in other rows. The caller must then read all rows from one
     /// consistent view of the store.
-    pub fn spans_rows(&self, want_data: bool) -> bool {
-        !self.row.upload.is_empty() || want_data && self.row.inline_copies != 0
+    pub fn spans_rows(&self, with_data: bool) -> bool {
+        !self.row.upload.is_empty() || with_data && self.row.inline_replicas != 0
     }
 }
 
@@ -184,11 +184,11 @@ pub(crate) fn find_key(
     view: &NamespaceView<'_>,
     address: &Address,
     name: &KeyName,
-    wanted: Wanted,
-) -> Result<KeyAt, Stop> {
+    selector: KeySelector,
+) -> Result<FoundKey, CoreError> {
     let bucket = find_bucket(view, address)?;
-    let mut is_past = false;
-    let found = match wanted.version {
+    let mut in_snapshot = false;
+    let found = match selector.version {
         Some(version) => {
             let found = version::find(view, &bucket, name.as_bytes(), version)?;
             Some(found.ok_or_else(|| {
@@ -197,40 +197,45 @@ pub(crate) fn find_key(
             })?)
         }
         None => {
-            let snapshot::Resolved { moment, path, .. } = snapshot::resolve(view, &bucket, name.as_bytes())?;
-            is_past = moment.is_some();
-            match find_object(view, &bucket, &path, moment)? {
+            let snapshot::ResolvedPath { as_of, path, .. } = snapshot::resolve(view, &bucket, name.as_bytes())?;
+            in_snapshot = as_of.is_some();
+            match find_object(view, &bucket, &path, as_of)? {
                 Some(entry) => Some(VersionRow::current(entry.row)),
-                None if wanted.markers && bucket.versioning() != Versioning::Off => {
+                None if selector.include_markers && bucket.versioning() != Versioning::Off => {
                     tables::version::latest(view, BucketId(bucket.id), name.as_bytes())?
                 }
                 None => None,
             }
         }
     };
-    let content = wanted.content;
+    let content = selector.content;
     let changed = || {
         let message = format!("key `{name}` was overwritten or deleted since it was last looked up");
-        Stop::Refused(Error::new(ErrorCode::KeyChanged, message))
+        CoreError::Rejected(Error::new(ErrorCode::KeyChanged, message))
     };
-    let found = found.filter(|found| wanted.markers || !found.is_marker());
+    let found = found.filter(|found| selector.include_markers || !found.is_marker());
     let is_marker = found.as_ref().is_some_and(VersionRow::is_marker);
     match found.map(VersionRow::into_row) {
         None if content != 0 => Err(changed()),
-        None => Err(no_key(name).into()),
+        None => Err(key_not_found(name).into()),
         Some(row) if content != 0 && content != row.generation => Err(changed()),
-        Some(row) => Ok(KeyAt { bucket, row, is_marker, is_past }),
+        Some(row) => Ok(FoundKey { bucket, row, is_marker, in_snapshot }),
     }
 }
 
 /// Returns the metadata of a key and, if `with_data` is set, its blocks or inline value. `view` must be the view in
 /// which [`find_key`] found the key.
-pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_data: bool) -> Result<Found, Stop> {
-    let KeyAt { bucket, row, is_marker, is_past } = at;
+pub(crate) fn describe_key(
+    view: &dyn Read,
+    name: &KeyName,
+    found: &FoundKey,
+    with_data: bool,
+) -> Result<KeyDetails, CoreError> {
+    let FoundKey { bucket, row, is_marker, in_snapshot } = found;
     let id = BucketId(bucket.id);
     let info = key_info(name.to_shared(), row, bucket, true);
     let mut info = om::KeyInfo { delete_marker: *is_marker, ..info };
-    if *is_past {
+    if *in_snapshot {
         // The snapshot path already identifies the version, and cannot be combined with a version id.
         info.version.clear();
     }
@@ -250,7 +255,7 @@ pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_dat
             let (part_key, part_value) = entry?;
             let number = part::split(&part_key)?.2;
             let part: PartRow = decode(part::TABLE, part_value)?;
-            if want_data {
+            if with_data {
                 let list = key::blocks(&part.slices, part.length);
                 add(list.ok_or_else(|| corrupt(part::TABLE, "block id has no valid container id"))?);
             }
@@ -260,28 +265,32 @@ pub(crate) fn describe_key(view: &dyn Read, name: &KeyName, at: &KeyAt, want_dat
             }
         }
     }
-    if want_data {
+    if with_data {
         add(row.blocks()?);
     }
-    let (inline, inline_crc32c) = if want_data { value::get(view, id, row)?.unzip() } else { (None, None) };
-    if want_data && inline.is_none() && offset != row.length {
+    let (inline, inline_crc32c) = if with_data { value::get(view, id, row)?.unzip() } else { (None, None) };
+    if with_data && inline.is_none() && offset != row.length {
         return Err(corrupt(key::TABLE, "block lengths do not add up to the key's length").into());
     }
-    Ok(Found { settings: bucket.settings, info, blocks, inline, inline_crc32c })
+    Ok(KeyDetails { settings_revision: bucket.settings_revision, info, blocks, inline, inline_crc32c })
 }
 
 /// Looks up several keys of a bucket. The result has an empty entry for each key that does not exist.
 ///
 /// # Errors
 /// `BucketNotFound`, `VolumeNotFound`.
-pub(crate) fn stat_keys(view: &NamespaceView<'_>, address: &Address, names: &[KeyName]) -> Result<om::KeyStats, Stop> {
+pub(crate) fn stat_keys(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    names: &[KeyName],
+) -> Result<om::KeyStats, CoreError> {
     let bucket = find_bucket(view, address)?;
     if bucket.layout() == Layout::FileSystemOptimized {
         let stat = |name: &KeyName| {
             let found = find_object(view, &bucket, name.as_bytes(), None)?;
             Ok(om::KeyStat { info: found.map(|entry| key_info(name.to_shared(), &entry.row, &bucket, false)) })
         };
-        return Ok(om::KeyStats { keys: names.iter().map(stat).collect::<Result<_, Stop>>()? });
+        return Ok(om::KeyStats { keys: names.iter().map(stat).collect::<Result<_, CoreError>>()? });
     }
     let row_keys: Vec<Bytes> = names.iter().map(|name| key::key(BucketId(bucket.id), name.as_bytes())).collect();
     let rows = view.multi_get(key::TABLE, &row_keys.iter().map(|key| &key[..]).collect::<Vec<_>>())?;
@@ -289,29 +298,29 @@ pub(crate) fn stat_keys(view: &NamespaceView<'_>, address: &Address, names: &[Ke
         let row: Option<KeyRow> = row.map(|row| decode(key::TABLE, row)).transpose()?;
         Ok(om::KeyStat { info: row.map(|row| key_info(name.to_shared(), &row, &bucket, false)) })
     };
-    Ok(om::KeyStats { keys: names.iter().zip(rows).map(stat).collect::<Result<_, Stop>>()? })
+    Ok(om::KeyStats { keys: names.iter().zip(rows).map(stat).collect::<Result<_, CoreError>>()? })
 }
 
 /// Converts a key to its wire form, without its parts. `full` includes the metadata that listings omit, such as user
 /// metadata and tags.
-pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, with_user: bool) -> om::KeyInfo {
+pub(crate) fn key_info(name: Bytes, row: &KeyRow, bucket: &BucketRow, full: bool) -> om::KeyInfo {
     let owner = if row.owner.is_empty() { &bucket.owner } else { &row.owner };
     om::KeyInfo {
         key: name,
-        length: row.own_length(),
-        generation: row.written(),
+        length: row.object_length(),
+        generation: row.client_generation(),
         created_ms: row.modified_ms,
         modified_ms: row.modified_ms,
-        meta: Some(row.object_meta(with_user)),
+        meta: Some(row.object_meta(full)),
         replication: row.replication().to_string(),
         parts: Vec::new(),
         owner: owner.clone(),
         is_directory: row.directory != 0,
-        version: version::id_text(bucket, row),
+        version: version::id_string(bucket, row),
         delete_marker: false,
-        attributes: row.attributes(with_user),
+        attributes: row.attributes(full),
         lease: row.lease,
-        last_lease: if with_user { row.last_lease } else { 0 },
+        last_lease: if full { row.last_lease } else { 0 },
         content: row.generation,
     }
 }
@@ -322,8 +331,8 @@ pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -
     row.content_type = 0;
     om::KeyInfo {
         key: name,
-        length: row.own_length(),
-        generation: row.written(),
+        length: row.object_length(),
+        generation: row.client_generation(),
         modified_ms: row.modified_ms,
         meta: Some(row.object_meta(false)),
         owner: if row.owner.is_empty() { bucket.owner.clone() } else { row.owner },
@@ -335,7 +344,7 @@ pub(crate) fn brief_key_info(name: Bytes, mut row: KeyRow, bucket: &BucketRow) -
 pub(crate) fn part_info(number: u16, row: &PartRow) -> om::PartInfo {
     om::PartInfo {
         part: u32::from(number),
-        length: row.own_length(),
+        length: row.object_length(),
         md5: row.md5.clone(),
         checksum: row.checksum.as_ref().map(Into::into),
         modified_ms: row.modified_ms,

@@ -5,9 +5,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
 
-use crate::core::directories::path::child;
-use crate::core::snapshots::history::{Entries, Moment, entries, row_at};
-use crate::core::{NamespaceView, Stop};
+use crate::core::directories::path::child_row_name;
+use crate::core::snapshots::history::{AsOf, Entries, entries, row_at};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::KeyRow;
 
@@ -27,7 +27,7 @@ pub(crate) struct Walk<'a> {
     bucket: BucketId,
     /// Whether the bucket has directories (layout FILE_SYSTEM_OPTIMIZED).
     is_tree: bool,
-    moment: Moment,
+    as_of: AsOf,
     levels: Vec<Level<'a>>,
     /// See [`Walk::within`].
     within: Vec<u8>,
@@ -39,10 +39,10 @@ impl<'a> Walk<'a> {
         view: &'a NamespaceView<'a>,
         bucket: &BucketRow,
         from: Bound<&[u8]>,
-        moment: Moment,
-    ) -> Result<Self, Stop> {
+        as_of: AsOf,
+    ) -> Result<Self, CoreError> {
         let (id, is_tree) = (BucketId(bucket.id), bucket.layout() == Layout::FileSystemOptimized);
-        let mut walk = Self { view, bucket: id, is_tree, moment, levels: Vec::new(), within: Vec::new() };
+        let mut walk = Self { view, bucket: id, is_tree, as_of, levels: Vec::new(), within: Vec::new() };
         if !is_tree {
             let from = from.map(<[u8]>::to_vec);
             walk.levels.push(Level { id: DirectoryId::ROOT, path: Vec::new(), from, rows: None });
@@ -53,41 +53,41 @@ impl<'a> Walk<'a> {
             Bound::Excluded(path) => (path, false),
             Bound::Unbounded => (&b""[..], true),
         };
-        let (mut directory, mut at) = (DirectoryId::ROOT, 0);
+        let (mut directory, mut offset) = (DirectoryId::ROOT, 0);
         loop {
-            let (above, rest) = path.split_at(at);
+            let (parent_path, rest) = path.split_at(offset);
             let slash = rest.iter().position(|byte| *byte == b'/');
             let name = slash.map_or(rest, |slash| &rest[..=slash]);
-            let whole = slash.is_none_or(|slash| slash + 1 == rest.len());
+            let is_last_component = slash.is_none_or(|slash| slash + 1 == rest.len());
             // Entries in this directory compare with the full path as they compare with this component. If the walk
             // starts inside that subdirectory, this level resumes after it.
-            let from = match whole && included {
+            let from = match is_last_component && included {
                 true => Bound::Included(name.to_vec()),
                 false => Bound::Excluded(name.to_vec()),
             };
-            walk.levels.push(Level { id: directory, path: above.to_vec(), from, rows: None });
-            if slash.is_none() || whole && included {
+            walk.levels.push(Level { id: directory, path: parent_path.to_vec(), from, rows: None });
+            if slash.is_none() || is_last_component && included {
                 return Ok(walk);
             }
-            let Some(row) = row_at(view, id, &child(directory, name, false), moment)? else { return Ok(walk) };
+            let Some(row) = row_at(view, id, &child_row_name(directory, name, false), as_of)? else { return Ok(walk) };
             directory = DirectoryId(row.directory);
-            at += name.len();
+            offset += name.len();
         }
     }
 
     /// Limits a walk through a snapshot to the paths that start with `prefix`, so that it does not search the rest of
     /// the bucket for the snapshot's next key. The walk must start at or after `prefix`.
     pub fn within(mut self, prefix: &[u8]) -> Self {
-        if self.moment.is_some() {
+        if self.as_of.is_some() {
             self.within = prefix.to_vec();
         }
         self
     }
 
     /// Returns the path and row of the next entry.
-    pub fn next(&mut self) -> Result<Option<(Bytes, KeyRow)>, Stop> {
+    pub fn next(&mut self) -> Result<Option<(Bytes, KeyRow)>, CoreError> {
         while let Some(level) = self.levels.last_mut() {
-            let prefix = if self.is_tree { child(level.id, b"", false) } else { Vec::new() };
+            let prefix = if self.is_tree { child_row_name(level.id, b"", false) } else { Vec::new() };
             let rows = match &mut level.rows {
                 Some(rows) => rows,
                 closed => {
@@ -103,7 +103,7 @@ impl<'a> Walk<'a> {
                             &bounded
                         }
                     };
-                    closed.insert(entries(self.view, self.bucket, scanned, from, self.moment)?)
+                    closed.insert(entries(self.view, self.bucket, scanned, from, self.as_of)?)
                 }
             };
             let Some(entry) = rows.next() else {
@@ -125,7 +125,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Skips the contents of the directory that [`Walk::next`] just returned.
-    pub fn skip(&mut self) {
+    pub fn skip_directory(&mut self) {
         self.levels.pop();
     }
 }

@@ -14,7 +14,7 @@ use ozone_kvstore::Read;
 use super::scan::SnapshotScan;
 use super::skip_pointer;
 use crate::core::transaction::Tx;
-use crate::core::{NamespaceView, Stop};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, DirectoryRow, PastRow};
@@ -23,26 +23,26 @@ use crate::tables::usage::UsageRow;
 use crate::tables::{self, decode, encode};
 
 /// The point in a bucket's history to read: a snapshot's sequence number, or `None` for the current state.
-pub(crate) type Moment = Option<u64>;
+pub(crate) type AsOf = Option<u64>;
 
 /// An iterator over names and their rows, in name order.
-pub(crate) type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, KeyRow), Stop>> + Send + 'a>;
+pub(crate) type Entries<'a> = Box<dyn Iterator<Item = Result<(Bytes, KeyRow), CoreError>> + Send + 'a>;
 
 /// Returns the row that `name` had at `as_of`.
-pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], moment: Moment) -> Result<Option<KeyRow>, Stop> {
+pub(crate) fn row_at(view: &dyn Read, bucket: BucketId, name: &[u8], as_of: AsOf) -> Result<Option<KeyRow>, CoreError> {
     let current = key::get(view, bucket, name)?;
-    let Some(moment) = moment else { return Ok(current) };
-    if current.as_ref().is_some_and(|row| row.since() <= moment) {
+    let Some(sequence) = as_of else { return Ok(current) };
+    if current.as_ref().is_some_and(|row| row.since() <= sequence) {
         return Ok(current);
     }
-    let from = past::key(bucket, name, moment);
+    let from = past::key(bucket, name, sequence);
     // Only the newest row written at or before the snapshot can be visible. Older rows were removed before it was
     // written.
     let Some(entry) = view.scan_prefix(past::TABLE, &past::prefix(bucket, name), Bound::Included(&from))?.next() else {
         return Ok(None);
     };
     let PastRow { row, removed, .. } = decode(past::TABLE, entry?.1)?;
-    Ok(row.filter(|_| moment < removed))
+    Ok(row.filter(|_| sequence < removed))
 }
 
 /// Scans the rows at `as_of` whose names start with `prefix`, beginning at `from`.
@@ -51,14 +51,14 @@ pub(crate) fn entries<'a>(
     bucket: BucketId,
     prefix: &[u8],
     from: Bound<&[u8]>,
-    moment: Moment,
-) -> Result<Entries<'a>, Stop> {
-    if let Some(snapshot) = moment {
+    as_of: AsOf,
+) -> Result<Entries<'a>, CoreError> {
+    if let Some(snapshot) = as_of {
         return Ok(Box::new(SnapshotScan::new(view, bucket, prefix, from, snapshot)?));
     }
     let row_key = |name: &[u8]| key::key(bucket, name);
-    let (start, whole) = (map(from, row_key), row_key(prefix));
-    let rows = view.scan_prefix(key::TABLE, &whole, as_ref(&start))?;
+    let (start, key_prefix) = (map_bound(from, row_key), row_key(prefix));
+    let rows = view.scan_prefix(key::TABLE, &key_prefix, as_ref(&start))?;
     let current = rows.map(|entry| {
         let (row_key, value) = entry?;
         Ok((row_key.slice(8..), decode::<KeyRow>(key::TABLE, value)?))
@@ -66,10 +66,10 @@ pub(crate) fn entries<'a>(
     Ok(Box::new(current))
 }
 
-fn map<T: AsRef<[u8]>>(bound: Bound<&[u8]>, with: impl Fn(&[u8]) -> T) -> Bound<T> {
+fn map_bound<T: AsRef<[u8]>>(bound: Bound<&[u8]>, convert: impl Fn(&[u8]) -> T) -> Bound<T> {
     match bound {
-        Bound::Included(name) => Bound::Included(with(name)),
-        Bound::Excluded(name) => Bound::Excluded(with(name)),
+        Bound::Included(name) => Bound::Included(convert(name)),
+        Bound::Excluded(name) => Bound::Excluded(convert(name)),
         Bound::Unbounded => Bound::Unbounded,
     }
 }
@@ -84,7 +84,7 @@ fn as_ref<T: AsRef<[u8]>>(bound: &Bound<T>) -> Bound<&[u8]> {
 
 /// The timing of a row's removal.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Leaving {
+pub(crate) struct Removal {
     /// Sequence number of the command that removed the row, or 0 for the current command.
     pub removed: u64,
     /// The earliest time at which the row's data may be freed.
@@ -94,104 +94,110 @@ pub(crate) struct Leaving {
 impl Tx<'_> {
     /// Returns the bucket's latest snapshot before `sequence`, or 0 if there is none. A `sequence` of 0 means the
     /// current command.
-    fn snapshot_before(&mut self, bucket: BucketId, moment: u64) -> Result<u64, Stop> {
-        match moment {
+    fn snapshot_before(&mut self, bucket: BucketId, sequence: u64) -> Result<u64, CoreError> {
+        match sequence {
             0 => self.last_snapshot(bucket),
-            moment => Ok(snapshot::latest_before(self.view, bucket, moment)?),
+            sequence => Ok(snapshot::latest_before(self.view, bucket, sequence)?),
         }
     }
 
     /// Appends a change at `sequence` to the bucket's change journal. A `sequence` of 0 means the current command.
-    fn journal(&mut self, bucket: BucketId, moment: u64, row: &ChangeRow) {
-        let by = self.stamp.sequence;
-        let moment = if moment == 0 { by } else { moment };
-        let key = snapshot::change_key(bucket, moment, by, self.changes);
+    fn append_to_journal(&mut self, bucket: BucketId, sequence: u64, row: &ChangeRow) {
+        let command = self.stamp.sequence;
+        let sequence = if sequence == 0 { command } else { sequence };
+        let key = snapshot::change_key(bucket, sequence, command, self.journal_entries);
         self.batch.put(snapshot::CHANGES, key, encode(row));
-        self.changes += 1;
+        self.journal_entries += 1;
     }
 
     /// Stores a key row. The caller must already have retired or superseded any previous row of that name.
-    pub fn put_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), Stop> {
+    pub fn put_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
         let snapshot = self.last_snapshot(bucket)?;
         let skip_to = if snapshot == 0 { None } else { skip_pointer::pointer(self.view, bucket, name, snapshot)? };
         // Any pointer already in the row was computed for another name or an older snapshot.
         let value = if row.skip_to == skip_to { encode(row) } else { encode(&KeyRow { skip_to, ..row.clone() }) };
         self.batch.put(key::TABLE, key::key(bucket, name), value);
         if row.directory != 0 {
-            let at = DirectoryRow { name: Bytes::copy_from_slice(name), removed: 0 };
+            let location = DirectoryRow { name: Bytes::copy_from_slice(name), removed: 0 };
             let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
-            self.batch.put(past::DIRECTORIES, key, encode(&at));
+            self.batch.put(past::DIRECTORIES, key, encode(&location));
         }
         if snapshot != 0 {
-            self.journal(bucket, 0, &ChangeRow { name: Bytes::copy_from_slice(name), ..ChangeRow::default() });
+            self.append_to_journal(
+                bucket,
+                0,
+                &ChangeRow { name: Bytes::copy_from_slice(name), ..ChangeRow::default() },
+            );
         }
         Ok(())
     }
 
     /// Handles the permanent removal of a row. Frees the row's data, unless the data is visible in a snapshot.
-    pub fn retire(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow, leaving: Leaving) -> Result<(), Stop> {
+    pub fn retire(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow, removal: Removal) -> Result<(), CoreError> {
         self.end_lease(bucket, row.lease)?;
-        let snapshot = self.snapshot_before(bucket, leaving.removed)?;
+        let snapshot = self.snapshot_before(bucket, removal.removed)?;
         if snapshot == 0 || snapshot < row.generation.min(row.since()) {
-            self.free_content(bucket, row, leaving.not_before_ms);
-            self.leave_directory(bucket, row, leaving.removed, false);
+            self.free_content(bucket, row, removal.not_before_ms);
+            self.remove_directory_location(bucket, row, removal.removed, false);
             return Ok(());
         }
-        let with_directory = leaving.removed != 0;
-        self.keep(bucket, name, row, false, leaving.removed, with_directory)?;
-        self.usage(bucket, DirectoryId::ROOT)?.keep(row);
+        let with_directory = removal.removed != 0;
+        self.preserve_row(bucket, name, row, false, removal.removed, with_directory)?;
+        self.usage(bucket, DirectoryId::ROOT)?.add_retained(row);
         Ok(())
     }
 
     /// Prepares to replace a row with one that has the same data, and preserves the old row if it is visible in a
     /// snapshot. Returns the new row, which the caller modifies and stores.
-    pub fn supersede(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, Stop> {
-        let shown = self.last_snapshot(bucket)? >= row.since();
-        if shown {
-            self.keep(bucket, name, row, true, 0, false)?;
+    pub fn supersede(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<KeyRow, CoreError> {
+        let in_snapshot = self.last_snapshot(bucket)? >= row.since();
+        if in_snapshot {
+            self.preserve_row(bucket, name, row, true, 0, false)?;
         } else {
-            self.leave_directory(bucket, row, 0, false);
+            self.remove_directory_location(bucket, row, 0, false);
         }
-        Ok(match shown {
-            true => KeyRow { since: self.stamp.sequence, shown: row.slices.len() as u32 + 1, ..row.clone() },
+        Ok(match in_snapshot {
+            true => {
+                KeyRow { since: self.stamp.sequence, snapshot_slice_bound: row.slices.len() as u32 + 1, ..row.clone() }
+            }
             false => row.clone(),
         })
     }
 
     /// Preserves a row that is becoming a noncurrent version, if it is visible in a snapshot. The version keeps the
     /// data.
-    pub fn outlive(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), Stop> {
+    pub fn preserve_noncurrent(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
         if self.last_snapshot(bucket)? >= row.since() {
-            self.keep(bucket, name, row, true, 0, false)?;
+            self.preserve_row(bucket, name, row, true, 0, false)?;
         }
         Ok(())
     }
 
     /// Stores a row in `past` and records the change in the journal. `shares_data` is set if a newer row owns the data.
-    fn keep(
+    fn preserve_row(
         &mut self,
         bucket: BucketId,
         name: &[u8],
         row: &KeyRow,
-        earlier: bool,
+        shares_data: bool,
         removed: u64,
         with_directory: bool,
-    ) -> Result<(), Stop> {
-        let when = if removed == 0 { self.stamp.sequence } else { removed };
+    ) -> Result<(), CoreError> {
+        let removed_at = if removed == 0 { self.stamp.sequence } else { removed };
         let key = past::key(bucket, name, row.since());
         // A noncurrent version's tags may have changed since the snapshot, so a row that is already preserved takes
         // precedence.
-        let shown = tables::get::<PastRow>(self.view, past::TABLE, &key)?.and_then(|past| past.row);
-        let shown = shown.unwrap_or_else(|| KeyRow { lease: 0, skip_to: None, ..row.clone() });
-        self.batch.put(past::TABLE, key, encode(&PastRow { row: Some(shown), removed: when, earlier }));
+        let already_preserved = tables::get::<PastRow>(self.view, past::TABLE, &key)?.and_then(|past| past.row);
+        let preserved = already_preserved.unwrap_or_else(|| KeyRow { lease: 0, skip_to: None, ..row.clone() });
+        self.batch.put(past::TABLE, key, encode(&PastRow { row: Some(preserved), removed: removed_at, shares_data }));
         let name = Bytes::copy_from_slice(name);
-        self.journal(bucket, removed, &ChangeRow { name, past: row.since(), with_directory });
-        self.leave_directory(bucket, row, removed, true);
+        self.append_to_journal(bucket, removed, &ChangeRow { name, past_since: row.since(), with_directory });
+        self.remove_directory_location(bucket, row, removed, true);
         Ok(())
     }
 
     /// Records that a directory was moved or removed. Its old location is kept only if it is visible in a snapshot.
-    fn leave_directory(&mut self, bucket: BucketId, row: &KeyRow, removed: u64, shown: bool) {
+    fn remove_directory_location(&mut self, bucket: BucketId, row: &KeyRow, removed: u64, in_snapshot: bool) {
         if row.directory == 0 {
             return;
         }
@@ -199,44 +205,44 @@ impl Tx<'_> {
             self.changed_directories.insert(bucket);
         }
         let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
-        if !shown {
+        if !in_snapshot {
             return self.batch.delete(past::DIRECTORIES, key);
         }
         if let Ok(Some(value)) = self.view.get(past::DIRECTORIES, &key)
-            && let Ok(at) = decode::<DirectoryRow>(past::DIRECTORIES, value)
+            && let Ok(location) = decode::<DirectoryRow>(past::DIRECTORIES, value)
         {
             let removed = if removed == 0 { self.stamp.sequence } else { removed };
-            self.batch.put(past::DIRECTORIES, key, encode(&DirectoryRow { removed, ..at }));
+            self.batch.put(past::DIRECTORIES, key, encode(&DirectoryRow { removed, ..location }));
         }
     }
 
     /// Deletes a row of `past` that is no longer visible in any snapshot, and frees its data if the row owns the data.
-    pub fn forget_past(&mut self, bucket: BucketId, key: Vec<u8>, past: &PastRow) -> Result<(), Stop> {
+    pub fn delete_past_row(&mut self, bucket: BucketId, key: Vec<u8>, past: &PastRow) -> Result<(), CoreError> {
         self.batch.delete(past::TABLE, key);
         let Some(row) = &past.row else { return Ok(()) };
-        if !past.earlier {
+        if !past.shares_data {
             self.free_content(bucket, row, 0);
             // The bucket may have been deleted.
             if bucket::by_id(self.view, bucket)?.is_some() {
-                self.usage(bucket, DirectoryId::ROOT)?.release(row);
+                self.usage(bucket, DirectoryId::ROOT)?.subtract_retained(row);
             }
         }
-        self.leave_directory(bucket, row, 0, false);
+        self.remove_directory_location(bucket, row, 0, false);
         Ok(())
     }
 }
 
 impl UsageRow {
     /// Counts a row whose data is retained for snapshots.
-    fn keep(&mut self, row: &KeyRow) {
-        self.kept += 1;
-        self.kept_bytes = self.kept_bytes.saturating_add(row.replicated_bytes());
+    fn add_retained(&mut self, row: &KeyRow) {
+        self.retained_keys += 1;
+        self.retained_bytes = self.retained_bytes.saturating_add(row.replicated_bytes());
     }
 
     /// Stops counting a row whose data was retained for snapshots.
-    fn release(&mut self, row: &KeyRow) {
-        self.kept = self.kept.saturating_sub(1);
-        self.kept_bytes = self.kept_bytes.saturating_sub(row.replicated_bytes());
+    fn subtract_retained(&mut self, row: &KeyRow) {
+        self.retained_keys = self.retained_keys.saturating_sub(1);
+        self.retained_bytes = self.retained_bytes.saturating_sub(row.replicated_bytes());
     }
 }
 
@@ -246,21 +252,21 @@ pub(crate) fn directory_path(
     view: &dyn Read,
     bucket: BucketId,
     directory: DirectoryId,
-    moment: u64,
-) -> Result<Option<Vec<u8>>, Stop> {
-    let (mut at, mut path) = (directory, Vec::new());
-    while at != DirectoryId::ROOT {
-        let Some(name) = past::directory_at(view, bucket, at, moment)? else { return Ok(None) };
-        let (above, part) =
+    sequence: u64,
+) -> Result<Option<Vec<u8>>, CoreError> {
+    let (mut current, mut path) = (directory, Vec::new());
+    while current != DirectoryId::ROOT {
+        let Some(name) = past::directory_at(view, bucket, current, sequence)? else { return Ok(None) };
+        let (parent, part) =
             name.split_first_chunk::<8>().map_or((0, &[][..]), |(id, part)| (u64::from_be_bytes(*id), part));
         path = [part, &path[..]].concat();
-        at = DirectoryId(above);
+        current = DirectoryId(parent);
     }
     Ok(Some(path))
 }
 
 /// Returns whether the bucket has a snapshot with a sequence number in `[from, to)`.
-pub(crate) fn is_shown(view: &dyn Read, bucket: BucketId, from: u64, to: u64) -> Result<bool, Stop> {
+pub(crate) fn has_snapshot_between(view: &dyn Read, bucket: BucketId, from: u64, to: u64) -> Result<bool, CoreError> {
     let latest = snapshot::latest_before(view, bucket, to)?;
     Ok(latest != 0 && latest >= from)
 }

@@ -11,7 +11,7 @@ use ozone_common::id::BucketId;
 use ozone_kvstore::{Row, Rows, prefix_end};
 
 use super::gap_cache::{End, Gaps};
-use crate::core::{Directories, NamespaceView, Stop};
+use crate::core::{CoreError, DirectoryCache, NamespaceView};
 use crate::tables::decode;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::past::{self, PastRow};
@@ -32,14 +32,14 @@ struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    fn new(rows: Rows<'a>, name_of: fn(&Bytes) -> ozone_kvstore::Result<Bytes>) -> Result<Self, Stop> {
+    fn new(rows: Rows<'a>, name_of: fn(&Bytes) -> ozone_kvstore::Result<Bytes>) -> Result<Self, CoreError> {
         let mut cursor = Self { rows, head: None, name_of };
         cursor.advance()?;
         Ok(cursor)
     }
 
     /// Replaces the scan with another scan of the same table.
-    fn restart(&mut self, rows: Rows<'a>) -> Result<(), Stop> {
+    fn restart(&mut self, rows: Rows<'a>) -> Result<(), CoreError> {
         self.rows = rows;
         self.advance().map(drop)
     }
@@ -49,7 +49,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the next row.
-    fn advance(&mut self) -> Result<Option<Row>, Stop> {
+    fn advance(&mut self) -> Result<Option<Row>, CoreError> {
         let next = match self.rows.next().transpose()? {
             Some(row) => Some(((self.name_of)(&row.0)?, row)),
             None => None,
@@ -58,7 +58,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the next row if it has this name.
-    fn take(&mut self, name: &Bytes) -> Result<Option<Row>, Stop> {
+    fn take(&mut self, name: &Bytes) -> Result<Option<Row>, CoreError> {
         if self.name() == Some(name) { self.advance() } else { Ok(None) }
     }
 }
@@ -88,7 +88,7 @@ impl<'a> SnapshotScan<'a> {
         prefix: &[u8],
         from: Bound<&[u8]>,
         snapshot: u64,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, CoreError> {
         let start = match from {
             Bound::Included(name) => Bytes::copy_from_slice(name),
             Bound::Excluded(name) => successor(name),
@@ -98,7 +98,7 @@ impl<'a> SnapshotScan<'a> {
         let empty = || -> Rows<'a> { Box::new(std::iter::empty()) };
         let mut scan = Self {
             view,
-            gaps: view.cache().map(Directories::gaps),
+            gaps: view.cache().map(DirectoryCache::gaps),
             bucket,
             snapshot,
             prefix: prefix.to_vec(),
@@ -112,17 +112,21 @@ impl<'a> SnapshotScan<'a> {
     }
 
     /// Moves the scan of `key` to a name, or ends that scan if `name` is `None`.
-    fn seek_current(&mut self, name: Option<&[u8]>) -> Result<(), Stop> {
+    fn seek_current(&mut self, name: Option<&[u8]>) -> Result<(), CoreError> {
         let (prefix, from) = (key::key(self.bucket, &self.prefix), name.map(|name| key::key(self.bucket, name)));
         self.current.restart(self.rows(key::TABLE, &prefix, from.as_deref())?)
     }
 
     /// Moves the scan of `past` to a row key, or ends that scan if `from` is `None`.
-    fn seek_past(&mut self, from: Option<Vec<u8>>) -> Result<(), Stop> {
-        self.past.restart(self.rows(past::TABLE, &past::beginning(self.bucket, &self.prefix), from.as_deref())?)
+    fn seek_past(&mut self, from: Option<Vec<u8>>) -> Result<(), CoreError> {
+        self.past.restart(self.rows(
+            past::TABLE,
+            &past::partial_name_prefix(self.bucket, &self.prefix),
+            from.as_deref(),
+        )?)
     }
 
-    fn rows(&self, table: ozone_kvstore::Table, prefix: &[u8], from: Option<&[u8]>) -> Result<Rows<'a>, Stop> {
+    fn rows(&self, table: ozone_kvstore::Table, prefix: &[u8], from: Option<&[u8]>) -> Result<Rows<'a>, CoreError> {
         Ok(match from {
             Some(from) => crate::core::queries::list::scan_from(self.view, table, prefix, Bound::Included(from))?,
             None => Box::new(std::iter::empty()),
@@ -130,7 +134,7 @@ impl<'a> SnapshotScan<'a> {
     }
 
     /// Consumes the row of `name` in `key`, and returns it if the snapshot contains it.
-    fn take_current(&mut self, name: &Bytes) -> Result<Option<KeyRow>, Stop> {
+    fn take_current(&mut self, name: &Bytes) -> Result<Option<KeyRow>, CoreError> {
         let Some((_, value)) = self.current.take(name)? else { return Ok(None) };
         let row: KeyRow = decode(key::TABLE, value)?;
         if row.since() <= self.snapshot {
@@ -145,7 +149,7 @@ impl<'a> SnapshotScan<'a> {
     }
 
     /// Consumes the rows of `name` in `past`, and returns the one that the snapshot contains.
-    fn take_past(&mut self, name: &Bytes) -> Result<Option<KeyRow>, Stop> {
+    fn take_past(&mut self, name: &Bytes) -> Result<Option<KeyRow>, CoreError> {
         // A name's rows are ordered newest first. Only the first row written at or before the snapshot can be visible.
         let (mut first_old, mut read) = (None, 0);
         while let Some((row_key, value)) = self.past.take(name)? {
@@ -164,11 +168,12 @@ impl<'a> SnapshotScan<'a> {
     }
 
     /// Moves both scans to the end of the cached gap that contains `name`, if there is one.
-    fn jump(&mut self, name: &Bytes) -> Result<(), Stop> {
+    fn jump(&mut self, name: &Bytes) -> Result<(), CoreError> {
         let Some(end) = self.gaps.and_then(|gaps| gaps.end_of((self.bucket, self.snapshot), name)) else {
             return Ok(());
         };
-        let is_behind = |cursor: &Cursor<'_>| cursor.name().is_some_and(|at| end.as_ref().is_none_or(|end| at < end));
+        let is_behind =
+            |cursor: &Cursor<'_>| cursor.name().is_some_and(|next| end.as_ref().is_none_or(|end| next < end));
         if is_behind(&self.current) {
             self.seek_current(end.as_deref())?;
         }
@@ -178,7 +183,7 @@ impl<'a> SnapshotScan<'a> {
         Ok(())
     }
 
-    fn next_entry(&mut self) -> Result<Option<(Bytes, KeyRow)>, Stop> {
+    fn next_entry(&mut self) -> Result<Option<(Bytes, KeyRow)>, CoreError> {
         let mut skipped = 0;
         let found = loop {
             let Some(name) = self.current.name().into_iter().chain(self.past.name()).min().cloned() else { break None };
@@ -205,7 +210,7 @@ impl<'a> SnapshotScan<'a> {
 }
 
 impl Iterator for SnapshotScan<'_> {
-    type Item = Result<(Bytes, KeyRow), Stop>;
+    type Item = Result<(Bytes, KeyRow), CoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.next_entry().transpose()

@@ -10,17 +10,17 @@ use ozone_proto::om::v1 as om;
 
 use crate::core::command::{Address, Caller, Command, Layout};
 use crate::core::queries::list;
-use crate::core::test_support::{World, address, bucket, delete, put, seeds};
-use crate::core::{Directories, NamespaceView};
+use crate::core::test_support::{CoreFixture, address, bucket, delete, put, seeds};
+use crate::core::{DirectoryCache, NamespaceView};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::{decode, encode};
 
 const LAYOUTS: [Layout; 2] = [Layout::ObjectStore, Layout::FileSystemOptimized];
 
 /// Counts scans and the rows that they return.
-struct Counting<'a>(&'a dyn Read, AtomicUsize);
+struct CountingView<'a>(&'a dyn Read, AtomicUsize);
 
-impl Read for Counting<'_> {
+impl Read for CountingView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>> {
         self.0.get(table, key)
     }
@@ -32,42 +32,42 @@ impl Read for Counting<'_> {
     }
 }
 
-struct Fixture {
-    world: World,
-    at: Address,
-    caches: Directories,
+struct SnapshotTest {
+    fixture: CoreFixture,
+    bucket: Address,
+    caches: DirectoryCache,
 }
 
-impl Fixture {
+impl SnapshotTest {
     fn new(seed: u64, layout: Layout) -> Self {
-        let (mut world, at) = (World::new(seed), address(&("vol".to_owned(), "buc".to_owned())));
-        world.run(Command::CreateBucket(bucket(at.clone(), "o", layout))).unwrap();
-        Self { world, at, caches: Directories::default() }
+        let (mut fixture, bucket_address) = (CoreFixture::new(seed), address(&("vol".to_owned(), "buc".to_owned())));
+        fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "o", layout))).unwrap();
+        Self { fixture, bucket: bucket_address, caches: DirectoryCache::default() }
     }
 
     fn put(&mut self, key: &str) {
-        self.world.run(Command::CommitKey(put(self.at.clone(), key.as_bytes(), "o", ""))).unwrap();
+        self.fixture.run(Command::CommitKey(put(self.bucket.clone(), key.as_bytes(), "o", ""))).unwrap();
     }
 
     fn snapshot(&mut self, name: &str, create: bool) {
-        let (address, name) = (self.at.clone(), name.to_owned());
-        let by = Caller { user: "o".into(), groups: Default::default(), admin: true, judged: false };
+        let (address, name) = (self.bucket.clone(), name.to_owned());
+        let caller = Caller { user: "o".into(), groups: Default::default(), admin: true, gateway_authorized: false };
         let command = match create {
-            true => Command::CreateSnapshot { address, by, name },
-            false => Command::DeleteSnapshot { address, by, name },
+            true => Command::CreateSnapshot { address, caller, name },
+            false => Command::DeleteSnapshot { address, caller, name },
         };
-        self.world.run(command).unwrap();
+        self.fixture.run(command).unwrap();
     }
 
     /// Lists a snapshot page by page. Returns its keys and the highest cost of any page.
     fn list(&mut self, snapshot: &str, prefix: &str, limit: u32) -> (Vec<String>, usize) {
-        self.world.apply(0);
+        self.fixture.apply(0);
         let root = format!(".snapshot/{snapshot}/");
         let mut request = om::ListKeys { prefix: format!("{root}{prefix}").into(), limit, ..Default::default() };
         let (mut keys, mut cost) = (Vec::new(), 0);
         loop {
-            let view = Counting(&self.world.store, AtomicUsize::new(0));
-            let page = list::keys(&NamespaceView::cached(&view, &self.caches), &self.at, &request).unwrap();
+            let view = CountingView(&self.fixture.store, AtomicUsize::new(0));
+            let page = list::keys(&NamespaceView::cached(&view, &self.caches), &self.bucket, &request).unwrap();
             cost = cost.max(view.1.into_inner());
             keys.extend(page.keys.iter().map(|info| String::from_utf8_lossy(&info.key[root.len()..]).into_owned()));
             if !page.truncated {
@@ -79,8 +79,8 @@ impl Fixture {
 
     /// Makes the rows look as if a release without skip pointers had written them.
     fn remove_pointers(&mut self) {
-        self.world.apply(0);
-        let (store, mut batch) = (&self.world.store, Batch::new());
+        self.fixture.apply(0);
+        let (store, mut batch) = (&self.fixture.store, Batch::new());
         for entry in store.scan(key::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward).unwrap() {
             let (row_key, value) = entry.unwrap();
             batch.put(key::TABLE, row_key, encode(&KeyRow { skip_to: None, ..decode(key::TABLE, value).unwrap() }));
@@ -90,16 +90,16 @@ impl Fixture {
 }
 
 #[test]
-fn the_first_page_does_not_read_the_keys_written_since() {
+fn first_page_does_not_read_keys_written_after_the_snapshot() {
     let orders: [fn(u32) -> u32; 3] = [|n| n, |n| 3000 - n, |n| n * 1237 % 3001];
     for (layout, order) in LAYOUTS.into_iter().flat_map(|layout| orders.map(|order| (layout, order))) {
-        let mut it = Fixture::new(1, layout);
+        let mut test = SnapshotTest::new(1, layout);
         let old = ["d/1000x", "d/2000x"];
-        old.iter().for_each(|key| it.put(key));
-        it.snapshot("then", true);
+        old.iter().for_each(|key| test.put(key));
+        test.snapshot("then", true);
         // Before, between and after the old keys.
-        (0..3000).for_each(|n| it.put(&format!("d/{:04}", order(n))));
-        let (keys, cost) = it.list("then", "", 1000);
+        (0..3000).for_each(|n| test.put(&format!("d/{:04}", order(n))));
+        let (keys, cost) = test.list("then", "", 1000);
         assert_eq!(keys, old);
         assert!(cost < 300, "{layout:?}: {cost}");
     }
@@ -108,25 +108,25 @@ fn the_first_page_does_not_read_the_keys_written_since() {
 #[test]
 fn a_page_of_overwritten_keys_reads_only_its_own_range() {
     for layout in LAYOUTS {
-        let mut it = Fixture::new(1, layout);
+        let mut test = SnapshotTest::new(1, layout);
         for snapshot in ["first", "second"] {
-            (0..1000).for_each(|n| it.put(&format!("{n:04}")));
-            it.snapshot(snapshot, true);
+            (0..1000).for_each(|n| test.put(&format!("{n:04}")));
+            test.snapshot(snapshot, true);
         }
-        let (keys, cost) = it.list("first", "", 20);
+        let (keys, cost) = test.list("first", "", 20);
         assert!(keys.len() == 1000 && cost < 100, "{layout:?}: {cost}");
     }
 }
 
 #[test]
 fn the_rows_of_a_key_in_other_snapshots_are_not_read() {
-    let mut it = Fixture::new(1, Layout::ObjectStore);
+    let mut test = SnapshotTest::new(1, Layout::ObjectStore);
     for snapshot in 0..300 {
-        it.put("hot");
-        it.snapshot(&format!("s{snapshot}"), true);
+        test.put("hot");
+        test.snapshot(&format!("s{snapshot}"), true);
     }
     for snapshot in ["s0", "s150", "s299"] {
-        let (keys, cost) = it.list(snapshot, "", 1000);
+        let (keys, cost) = test.list(snapshot, "", 1000);
         assert!(keys == ["hot"] && cost < 40, "{snapshot}: {cost}");
     }
 }
@@ -134,52 +134,53 @@ fn the_rows_of_a_key_in_other_snapshots_are_not_read() {
 #[test]
 fn rows_without_pointers_and_rows_of_other_snapshots_are_read_once() {
     for layout in LAYOUTS {
-        let mut it = Fixture::new(1, layout);
-        it.put("m");
-        it.snapshot("then", true);
+        let mut test = SnapshotTest::new(1, layout);
+        test.put("m");
+        test.snapshot("then", true);
         let later: Vec<_> = (0..600).flat_map(|n| [format!("a{n}"), format!("z{n}")]).collect();
-        later.iter().for_each(|key| it.put(key));
-        it.snapshot("later", true);
-        later.iter().for_each(|key| it.put(key));
-        it.remove_pointers();
-        assert_eq!(it.list("then", "", 1000).0, ["m"]);
-        it.put("a");
-        let (keys, cost) = it.list("then", "", 1000);
+        later.iter().for_each(|key| test.put(key));
+        test.snapshot("later", true);
+        later.iter().for_each(|key| test.put(key));
+        test.remove_pointers();
+        assert_eq!(test.list("then", "", 1000).0, ["m"]);
+        test.put("a");
+        let (keys, cost) = test.list("then", "", 1000);
         assert!(keys == ["m"] && cost < 150, "{layout:?}: {cost}");
     }
 }
 
 #[test]
-fn listings_equal_the_model_whatever_happens_after_a_snapshot() {
+fn listings_match_the_model_after_random_changes() {
     for seed in seeds(6) {
-        let mut it = Fixture::new(seed, LAYOUTS[seed as usize % 2]);
+        let mut test = SnapshotTest::new(seed, LAYOUTS[seed as usize % 2]);
         let (mut live, mut snapshots) = (BTreeSet::<String>::new(), Vec::new());
         for round in 0..12 {
             // Use runs of adjacent names that are long enough to create skip pointers and cached gaps.
-            let (first, count, deletes) = (it.world.pick(900), [3, 40, 400][it.world.pick(3)], it.world.chance(3));
+            let (first, count, deletes) =
+                (test.fixture.random_below(900), [3, 40, 400][test.fixture.random_below(3)], test.fixture.one_in(3));
             for key in (first..first + count).map(|n| format!("d{}/{n:04}", n / 600)) {
                 if !deletes {
-                    it.put(&key);
+                    test.put(&key);
                     live.insert(key);
                 } else if live.remove(&key) {
-                    it.world.run(delete(it.at.clone(), key.as_bytes())).unwrap();
+                    test.fixture.run(delete(test.bucket.clone(), key.as_bytes())).unwrap();
                 }
             }
-            if it.world.chance(4) && !snapshots.is_empty() {
-                let (name, _): (String, _) = snapshots.remove(it.world.pick(snapshots.len()));
-                it.snapshot(&name, false);
-                it.world.run(Command::ReclaimSnapshot { limit: 100 }).unwrap();
+            if test.fixture.one_in(4) && !snapshots.is_empty() {
+                let (name, _): (String, _) = snapshots.remove(test.fixture.random_below(snapshots.len()));
+                test.snapshot(&name, false);
+                test.fixture.run(Command::ReclaimSnapshot { limit: 100 }).unwrap();
             } else {
-                it.snapshot(&format!("s{round}"), true);
+                test.snapshot(&format!("s{round}"), true);
                 snapshots.push((format!("s{round}"), live.clone()));
             }
             if round == 6 {
-                it.remove_pointers();
+                test.remove_pointers();
             }
             for (name, keys) in &snapshots {
-                let prefix = ["", "d", "d0/", "d1/0", "d0/03", "d0/0555"][it.world.pick(6)];
+                let prefix = ["", "d", "d0/", "d1/0", "d0/03", "d0/0555"][test.fixture.random_below(6)];
                 let expected: Vec<_> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
-                assert_eq!(it.list(name, prefix, 97).0, expected, "seed {seed}, round {round}, {name}/{prefix}");
+                assert_eq!(test.list(name, prefix, 97).0, expected, "seed {seed}, round {round}, {name}/{prefix}");
             }
         }
     }

@@ -12,21 +12,26 @@ use ozone_common::checksum::crc32c;
 use ozone_common::id::BucketId;
 use ozone_kvstore::Read;
 
-use crate::core::Stop;
+use crate::core::CoreError;
 use crate::tables::decode;
 use crate::tables::key::{self, KeyRow};
 
 /// One in this many names has a pointer. A listing reads about this many rows before it can jump.
-const SAMPLE: u32 = 16;
+const SAMPLE_INTERVAL: u32 = 16;
 /// LIMIT: rows that a write reads to compute a pointer. At the limit, the pointer targets the last row read, which
 /// costs a listing one more jump.
 const ROWS_MAX: usize = 256;
 
 /// Returns the pointer for a row that is being written under `name`, or `None` if the name is not in the sample. An
 /// empty pointer means the end of the bucket. `snapshot` is the sequence number of the bucket's latest snapshot.
-pub(super) fn pointer(view: &dyn Read, bucket: BucketId, name: &[u8], snapshot: u64) -> Result<Option<Bytes>, Stop> {
+pub(super) fn pointer(
+    view: &dyn Read,
+    bucket: BucketId,
+    name: &[u8],
+    snapshot: u64,
+) -> Result<Option<Bytes>, CoreError> {
     // The multiplication breaks up the patterns that a CRC has over numbered names.
-    if crc32c(name).wrapping_mul(0x9e37_79b1) > u32::MAX / SAMPLE {
+    if crc32c(name).wrapping_mul(0x9e37_79b1) > u32::MAX / SAMPLE_INTERVAL {
         return Ok(None);
     }
     let rows = view.scan_prefix(key::TABLE, &key::key(bucket, b""), Bound::Excluded(&key::key(bucket, name)))?;

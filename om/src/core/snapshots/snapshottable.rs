@@ -17,14 +17,14 @@ use ozone_proto::om::v1 as om;
 
 use super::history::directory_path;
 use crate::core::command::{Address, Caller};
-use crate::core::directories::path::{Directory, Entry, child};
-use crate::core::directories::tree::find_either;
+use crate::core::directories::path::{Directory, Entry, child_row_name};
+use crate::core::directories::tree::find_file_or_directory;
 use crate::core::queries::read::key_info;
 use crate::core::transaction::{Tx, find_bucket};
-use crate::core::{NamespaceView, Stop};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
-use crate::tables::snapshot::{ALLOWED, Scope};
+use crate::tables::snapshot::{SNAPSHOTTABLE, Scope};
 use crate::tables::usage::{self, UsageRow};
 
 /// A directory, or a bucket's root, that can have snapshots.
@@ -32,26 +32,30 @@ pub(crate) struct Snapshottable {
     pub scope: Scope,
     /// The directory's current row.
     pub row: KeyRow,
-    above: Vec<Arc<Directory>>,
+    ancestors: Vec<Arc<Directory>>,
 }
 
 impl Snapshottable {
     /// Returns the directory at `path` if it is snapshottable. An empty path is the bucket's root.
-    pub fn find(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
-        let (row, above) = if path.is_empty() {
+    pub fn find(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, CoreError> {
+        let (row, ancestors) = if path.is_empty() {
             (KeyRow { modified_ms: bucket.created_ms, ..KeyRow::default() }, Vec::new())
         } else {
-            match find_either(view, bucket, path, None)? {
-                Some(Entry { place, row }) if row.directory != 0 => (row, place.above),
+            match find_file_or_directory(view, bucket, path, None)? {
+                Some(Entry { location: place, row }) if row.directory != 0 => (row, place.ancestors),
                 _ => return Ok(None),
             }
         };
         let scope = Scope { bucket: BucketId(bucket.id), directory: DirectoryId(row.directory) };
-        Ok(scope.is_allowed(view)?.then_some(Self { scope, row, above }))
+        Ok(scope.is_snapshottable(view)?.then_some(Self { scope, row, ancestors }))
     }
 
     /// Returns the snapshottable directory `DIR` if `path` is `DIR/.snapshot`.
-    pub fn of_folder(view: &NamespaceView<'_>, bucket: &BucketRow, path: &[u8]) -> Result<Option<Self>, Stop> {
+    pub fn from_snapshot_directory(
+        view: &NamespaceView<'_>,
+        bucket: &BucketRow,
+        path: &[u8],
+    ) -> Result<Option<Self>, CoreError> {
         match (bucket.layout(), split_snapshot(path)) {
             (Layout::FileSystemOptimized, Some((directory, [], []))) => Self::find(view, bucket, directory),
             _ => Ok(None),
@@ -59,30 +63,34 @@ impl Snapshottable {
     }
 
     /// Splits a snapshot name of the form `DIR/NAME` or `NAME` into its snapshottable directory and `NAME`.
-    pub fn of_name<'a>(view: &NamespaceView<'_>, bucket: &BucketRow, whole: &'a str) -> Result<(Self, &'a str), Stop> {
-        let (path, name) = whole.split_at(whole.rfind('/').map_or(0, |slash| slash + 1));
-        let refusal = || Error::new(ErrorCode::NotSnapshottable, format!("`{path}` is not a snapshottable directory"));
-        Ok((Self::find(view, bucket, path.as_bytes())?.ok_or_else(refusal)?, name))
+    pub fn from_snapshot_name<'a>(
+        view: &NamespaceView<'_>,
+        bucket: &BucketRow,
+        full_name: &'a str,
+    ) -> Result<(Self, &'a str), CoreError> {
+        let (path, name) = full_name.split_at(full_name.rfind('/').map_or(0, |slash| slash + 1));
+        let error = || Error::new(ErrorCode::NotSnapshottable, format!("`{path}` is not a snapshottable directory"));
+        Ok((Self::find(view, bucket, path.as_bytes())?.ok_or_else(error)?, name))
     }
 
     /// Checks that the caller may create, rename and delete this directory's snapshots. The directory's owner, the
     /// bucket's owner and admins may.
-    pub fn require_owner(&self, by: &Caller, bucket: &BucketRow, address: &Address) -> Result<(), Error> {
-        if !by.user.is_empty() && by.user == self.row.owner {
+    pub fn require_owner(&self, caller: &Caller, bucket: &BucketRow, address: &Address) -> Result<(), Error> {
+        if !caller.user.is_empty() && caller.user == self.row.owner {
             return Ok(());
         }
-        by.require_owner(&bucket.owner, format_args!("bucket `{address}`"))
+        caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))
     }
 
     /// Adds `delta` to the snapshot counts of this directory and its ancestors.
-    pub fn count(&self, tx: &mut Tx<'_>, more: i64) -> Result<(), Stop> {
+    pub fn adjust_snapshot_count(&self, tx: &mut Tx<'_>, delta: i64) -> Result<(), CoreError> {
         let Scope { bucket, directory } = self.scope;
         if directory == DirectoryId::ROOT {
             return Ok(());
         }
-        let change = |usage: &mut UsageRow| usage.snapshots = usage.snapshots.saturating_add_signed(more);
+        let change = |usage: &mut UsageRow| usage.snapshots = usage.snapshots.saturating_add_signed(delta);
         change(tx.usage(bucket, directory)?);
-        tx.count(bucket, &self.above, change)
+        tx.update_usage(bucket, &self.ancestors, change)
     }
 
     /// Converts the directory to its wire form, with the given name.
@@ -93,37 +101,39 @@ impl Snapshottable {
 
 impl Tx<'_> {
     /// Allows or disallows snapshots of a directory.
-    pub fn set_snapshottable(&mut self, scope: Scope, path: &KeyName, is_allowed: bool) -> Result<(), Stop> {
+    pub fn set_snapshottable(&mut self, scope: Scope, path: &KeyName, is_allowed: bool) -> Result<(), CoreError> {
         if !is_allowed {
             if scope.count(self.view)? != 0 {
                 let text = format!("directory `{path}` has snapshots; delete them first");
                 return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
             }
-            return self.forget_snapshottable(scope.bucket, scope.directory);
+            return self.clear_snapshottable(scope.bucket, scope.directory);
         }
         // An entry `.snapshot` that was created before the name was reserved would become hidden.
         for is_directory in [true, false] {
-            if key::get(self.view, scope.bucket, &child(scope.directory, b".snapshot", is_directory))?.is_some() {
+            if key::get(self.view, scope.bucket, &child_row_name(scope.directory, b".snapshot", is_directory))?
+                .is_some()
+            {
                 let text =
                     format!("directory `{path}` has an entry with the reserved name `.snapshot`; rename it first");
                 return Err(Error::new(ErrorCode::InvalidPath, text).into());
             }
         }
-        self.batch.put(ALLOWED, scope.prefix(), Bytes::new());
+        self.batch.put(SNAPSHOTTABLE, scope.prefix(), Bytes::new());
         Ok(())
     }
 
     /// Makes a directory no longer snapshottable. The directory must have no snapshots.
-    pub fn forget_snapshottable(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<(), Stop> {
+    pub fn clear_snapshottable(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<(), CoreError> {
         let scope = Scope { bucket, directory };
-        if scope.is_allowed(self.view)? {
-            self.batch.delete(ALLOWED, scope.prefix());
+        if scope.is_snapshottable(self.view)? {
+            self.batch.delete(SNAPSHOTTABLE, scope.prefix());
         }
         Ok(())
     }
 
     /// Rejects the deletion of a directory if the directory or one of its descendants has snapshots.
-    pub fn require_no_snapshots(&mut self, bucket: BucketId, row: &KeyRow) -> Result<(), Stop> {
+    pub fn require_no_snapshots(&mut self, bucket: BucketId, row: &KeyRow) -> Result<(), CoreError> {
         if row.directory != 0 && self.usage(bucket, DirectoryId(row.directory))?.snapshots != 0 {
             let text = "the directory or one of its subdirectories has snapshots; delete them first";
             return Err(Error::new(ErrorCode::ContainsSnapshot, text).into());
@@ -137,13 +147,13 @@ pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
     start: DirectoryId,
-) -> Result<om::SnapshottableList, Stop> {
+) -> Result<om::SnapshottableList, CoreError> {
     let bucket = find_bucket(view, address)?;
     let id = BucketId(bucket.id);
     let mut page = om::SnapshottableList::default();
     let mut directories = Vec::from_iter((start == DirectoryId::ROOT).then_some(start));
     let from = Scope { bucket: id, directory: start }.prefix();
-    for entry in view.scan_prefix(ALLOWED, &bucket.id.to_be_bytes(), Bound::Included(&from[..]))? {
+    for entry in view.scan_prefix(SNAPSHOTTABLE, &bucket.id.to_be_bytes(), Bound::Included(&from[..]))? {
         let (_, directory) = usage::split(&entry?.0)?;
         if directories.len() == LIST_LIMIT_MAX as usize {
             page.next = directory.get();

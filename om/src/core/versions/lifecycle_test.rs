@@ -11,7 +11,7 @@ use prost::Message;
 use super::{lifecycle, version};
 use crate::core::command::*;
 use crate::core::invariants;
-use crate::core::test_support::{World, address, bucket, name, put, seeds};
+use crate::core::test_support::{CoreFixture, address, bucket, name, put, seeds};
 use crate::tables::key::{EncryptionRow, MetaRow, Pair};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -43,33 +43,39 @@ fn rules() -> Vec<Rule> {
 }
 
 /// Returns the first midnight that is at least `days` days after `time_ms`.
-fn midnight(moment_ms: u64, days: u32) -> u64 {
+fn midnight(time_ms: u64, days: u32) -> u64 {
     let mut midnight = 0;
-    while midnight < moment_ms + u64::from(days) * DAY_MS {
+    while midnight < time_ms + u64::from(days) * DAY_MS {
         midnight += DAY_MS;
     }
     midnight
 }
 
 struct Test {
-    world: World,
-    at: Address,
+    fixture: CoreFixture,
+    bucket: Address,
     versioning: Versioning,
     rules: Vec<Rule>,
     model: Model,
-    ended: usize,
+    expired_count: usize,
 }
 
 impl Test {
     fn new(seed: u64) -> Self {
-        let mut world = World::new(seed);
-        let at = address(&("s3v".into(), "bucket".into()));
-        let layout = if world.chance(4) { Layout::FileSystemOptimized } else { Layout::ObjectStore };
-        world.run(Command::CreateBucket(bucket(at.clone(), "alice", layout))).unwrap();
-        let mut test =
-            Self { world, at, versioning: Versioning::Off, rules: Vec::new(), model: Model::new(), ended: 0 };
-        if layout == Layout::ObjectStore && !test.world.chance(3) {
-            test.keep_versions(Versioning::Enabled);
+        let mut fixture = CoreFixture::new(seed);
+        let bucket_address = address(&("s3v".into(), "bucket".into()));
+        let layout = if fixture.one_in(4) { Layout::FileSystemOptimized } else { Layout::ObjectStore };
+        fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "alice", layout))).unwrap();
+        let mut test = Self {
+            fixture,
+            bucket: bucket_address,
+            versioning: Versioning::Off,
+            rules: Vec::new(),
+            model: Model::new(),
+            expired_count: 0,
+        };
+        if layout == Layout::ObjectStore && !test.fixture.one_in(3) {
+            test.set_versioning(Versioning::Enabled);
         }
         test
     }
@@ -78,22 +84,25 @@ impl Test {
         Caller { user: "alice".into(), ..Caller::default() }
     }
 
-    fn keep_versions(&mut self, versioning: Versioning) {
+    fn set_versioning(&mut self, versioning: Versioning) {
         let change = BucketChange { versioning: Some(versioning), ..BucketChange::default() };
-        self.world.run(Command::UpdateBucket { address: self.at.clone(), by: Self::alice(), change }).unwrap();
+        self.fixture
+            .run(Command::UpdateBucket { address: self.bucket.clone(), caller: Self::alice(), change })
+            .unwrap();
         self.versioning = versioning;
     }
 
     fn set_rules(&mut self) {
-        self.rules = rules().into_iter().filter(|_| self.world.chance(3)).collect();
+        self.rules = rules().into_iter().filter(|_| self.fixture.one_in(3)).collect();
         let document = om::Lifecycle { rules: self.rules.clone() }.encode_to_vec().into();
         let kind = SettingKind::Lifecycle;
-        let put = Command::PutSetting { address: self.at.clone(), by: Self::alice(), kind, document: Some(document) };
-        self.world.run(put).unwrap();
+        let put =
+            Command::PutSetting { address: self.bucket.clone(), caller: Self::alice(), kind, document: Some(document) };
+        self.fixture.run(put).unwrap();
     }
 
     /// Adds a new latest version to the model.
-    fn succeed(&mut self, key: &[u8], version: Version) {
+    fn push_version(&mut self, key: &[u8], version: Version) {
         let versions = self.model.entry(key.to_vec()).or_default();
         match self.versioning {
             Versioning::Off => versions.clear(),
@@ -107,38 +116,38 @@ impl Test {
 
     fn version(&self, is_marker: bool, length: u64, tag: bool) -> Version {
         let is_null = self.versioning != Versioning::Enabled;
-        Version { modified_ms: self.world.now_ms, is_marker, is_null, length, tag }
+        Version { modified_ms: self.fixture.now_ms, is_marker, is_null, length, tag }
     }
 
     fn write(&mut self) {
-        let key = KEYS[self.world.pick(KEYS.len())];
-        let (length, tag) = (self.world.pick(5), self.world.chance(3));
+        let key = KEYS[self.fixture.random_below(KEYS.len())];
+        let (length, tag) = (self.fixture.random_below(5), self.fixture.one_in(3));
         // Rules apply to the object's length without the encryption overhead.
-        let overhead = if self.world.chance(3) { 10 } else { 0 };
-        let mut commit = put(self.at.clone(), key, "alice", vec![7; length + overhead]);
+        let overhead = if self.fixture.one_in(3) { 10 } else { 0 };
+        let mut commit = put(self.bucket.clone(), key, "alice", vec![7; length + overhead]);
         let tags = if tag { vec![Pair { name: "t".into(), value: "1".into() }] } else { Vec::new() };
         let encryption = EncryptionRow { overhead: overhead as u64, ..EncryptionRow::default() };
         let encryption = Some(encryption).filter(|_| overhead != 0);
-        commit.facts.meta = Some(MetaRow { tags, encryption, ..MetaRow::default() });
-        self.world.run(Command::CommitKey(commit)).unwrap();
-        self.succeed(key, self.version(false, length as u64, tag));
+        commit.metadata.meta = Some(MetaRow { tags, encryption, ..MetaRow::default() });
+        self.fixture.run(Command::CommitKey(commit)).unwrap();
+        self.push_version(key, self.version(false, length as u64, tag));
     }
 
     fn delete(&mut self) {
-        let key = KEYS[self.world.pick(KEYS.len())];
+        let key = KEYS[self.fixture.random_below(KEYS.len())];
         let versions = self.model.get(key).cloned().unwrap_or_default();
-        let (address, conditions) = (self.at.clone(), Conditions::default());
-        if versions.is_empty() || self.world.chance(2) {
+        let (address, conditions) = (self.bucket.clone(), Conditions::default());
+        if versions.is_empty() || self.fixture.one_in(2) {
             let delete =
                 DeleteKey { address, key: name(key), version: None, conditions, must_exist: false, bypass: false };
-            self.world.run(Command::DeleteKey(delete)).unwrap();
-            return self.succeed(key, self.version(true, 0, false));
+            self.fixture.run(Command::DeleteKey(delete)).unwrap();
+            return self.push_version(key, self.version(true, 0, false));
         }
         if self.versioning == Versioning::Off {
             return;
         }
         // Delete a random version by the id that the listing returns.
-        let picked = self.world.pick(versions.len());
+        let picked = self.fixture.random_below(versions.len());
         let id = self.list().into_iter().filter(|(found, ..)| found == key).nth(picked).unwrap().2;
         let delete = DeleteKey {
             address,
@@ -148,14 +157,14 @@ impl Test {
             must_exist: false,
             bypass: false,
         };
-        self.world.run(Command::DeleteKey(delete)).unwrap();
+        self.fixture.run(Command::DeleteKey(delete)).unwrap();
         self.model.get_mut(key).unwrap().remove(picked);
     }
 
     fn list(&mut self) -> Vec<(Vec<u8>, Version, String)> {
-        self.world.apply(0);
-        let page = version::list(&self.world.view(), &self.at, &om::ListVersions::default()).unwrap();
-        let told = |found: om::VersionInfo| {
+        self.fixture.apply(0);
+        let page = version::list(&self.fixture.view(), &self.bucket, &om::ListVersions::default()).unwrap();
+        let to_version = |found: om::VersionInfo| {
             let info = found.info.unwrap();
             let version = Version {
                 modified_ms: info.modified_ms,
@@ -167,12 +176,12 @@ impl Test {
             };
             (info.key.to_vec(), version, info.version)
         };
-        page.versions.into_iter().map(told).collect()
+        page.versions.into_iter().map(to_version).collect()
     }
 
     /// Applies the rules to the model, key by key.
     fn expire_in_model(&mut self) {
-        let now_ms = self.world.now_ms;
+        let now_ms = self.fixture.now_ms;
         for key in KEYS {
             let versions = self.model.remove(key).unwrap_or_default();
             let covers = |rule: &Rule, version: &Version| {
@@ -187,41 +196,44 @@ impl Test {
             };
             let Some(latest) = versions.first().cloned() else { continue };
             let expired = self.rules.iter().any(|rule| expires(&rule, &latest));
-            let goes_alone = self.rules.iter().any(|rule| rule.expire_marker || expires(&rule, &latest));
-            if latest.is_marker && versions.len() == 1 && goes_alone {
-                self.ended += 1;
+            let lone_marker_expires = self.rules.iter().any(|rule| rule.expire_marker || expires(&rule, &latest));
+            if latest.is_marker && versions.len() == 1 && lone_marker_expires {
+                self.expired_count += 1;
                 continue;
             }
-            let ends = expired && !latest.is_marker;
+            let current_expires = expired && !latest.is_marker;
             let mut kept = vec![latest.clone()];
-            let stays = self.versioning == Versioning::Enabled || !latest.is_null;
-            let (mut newer, mut successor_ms) = (u32::from(ends && stays), latest.modified_ms);
+            let is_retained = self.versioning == Versioning::Enabled || !latest.is_null;
+            let (mut newer, mut successor_ms) = (u32::from(current_expires && is_retained), latest.modified_ms);
             for version in &versions[1..] {
-                let gone = self.rules.iter().any(|rule| {
+                let is_expired = self.rules.iter().any(|rule| {
                     let old = rule.noncurrent_days != 0 && midnight(successor_ms, rule.noncurrent_days) <= now_ms;
                     covers(rule, version) && old && newer >= rule.noncurrent_keep
                 });
                 successor_ms = version.modified_ms;
-                if gone {
-                    self.ended += 1;
+                if is_expired {
+                    self.expired_count += 1;
                 } else {
                     newer += 1;
                     kept.push(version.clone());
                 }
             }
             self.model.insert(key.to_vec(), kept);
-            if ends {
-                self.ended += 1;
-                self.succeed(key, self.version(true, 0, false));
+            if current_expires {
+                self.expired_count += 1;
+                self.push_version(key, self.version(true, 0, false));
             }
         }
     }
 
     fn expire(&mut self) {
         for _ in 0..1000 {
-            self.world.apply(0);
-            let Some(work) = lifecycle::next(&self.world.store, b"", self.world.now_ms).unwrap() else { return };
-            self.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+            self.fixture.apply(0);
+            let Some(work) = lifecycle::next_pending_pass(&self.fixture.store, b"", self.fixture.now_ms).unwrap()
+            else {
+                return;
+            };
+            self.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
         }
         panic!("the lifecycle pass did not finish");
     }
@@ -232,68 +244,69 @@ impl Test {
             versions.iter().map(|version| (key.clone(), Version { tag: false, ..version.clone() })).collect::<Vec<_>>()
         };
         assert_eq!(found, self.model.iter().flat_map(versions).collect::<Vec<_>>(), "{when}: {:?}", self.rules);
-        assert_eq!(invariants::check(&self.world.store).unwrap(), Vec::<String>::new());
+        assert_eq!(invariants::check(&self.fixture.store).unwrap(), Vec::<String>::new());
     }
 }
 
 #[test]
-fn newer_versions_that_go_while_a_pass_goes_on_protect_nothing() {
+fn recounts_newer_versions_after_a_delete_during_a_pass() {
     let mut test = Test::new(1);
     while test.versioning != Versioning::Enabled {
-        test = Test::new(test.world.rng.next_u64());
+        test = Test::new(test.fixture.rng.next_u64());
     }
     test.rules = vec![Rule { noncurrent_days: 1, noncurrent_keep: 2, ..Rule::default() }];
     let document = om::Lifecycle { rules: test.rules.clone() }.encode_to_vec().into();
     let kind = SettingKind::Lifecycle;
-    let put_rules = Command::PutSetting { address: test.at.clone(), by: Test::alice(), kind, document: Some(document) };
-    test.world.run(put_rules).unwrap();
+    let put_rules =
+        Command::PutSetting { address: test.bucket.clone(), caller: Test::alice(), kind, document: Some(document) };
+    test.fixture.run(put_rules).unwrap();
     for _ in 0..8 {
-        test.world.now_ms += 1;
-        test.world.run(Command::CommitKey(put(test.at.clone(), b"b", "alice", vec![7]))).unwrap();
+        test.fixture.now_ms += 1;
+        test.fixture.run(Command::CommitKey(put(test.bucket.clone(), b"b", "alice", vec![7]))).unwrap();
     }
-    test.world.now_ms += 3 * DAY_MS;
-    test.world.apply(0);
-    let work = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap().unwrap();
-    test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
-    let left = test.list();
-    assert!(left.len() > 4, "the pass must still be in progress: {left:?}");
+    test.fixture.now_ms += 3 * DAY_MS;
+    test.fixture.apply(0);
+    let work = lifecycle::next_pending_pass(&test.fixture.store, b"", test.fixture.now_ms).unwrap().unwrap();
+    test.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+    let remaining = test.list();
+    assert!(remaining.len() > 4, "the pass must still be in progress: {remaining:?}");
     let latest = DeleteKey {
-        address: test.at.clone(),
+        address: test.bucket.clone(),
         key: name(b"b"),
-        version: VersionId::parse(&left[0].2),
+        version: VersionId::parse(&remaining[0].2),
         conditions: Conditions::default(),
         must_exist: false,
         bypass: false,
     };
-    test.world.run(Command::DeleteKey(latest)).unwrap();
+    test.fixture.run(Command::DeleteKey(latest)).unwrap();
     test.expire();
     assert_eq!(test.list().len(), 3, "the current version and two noncurrent versions remain");
 }
 
 #[test]
-fn what_is_left_after_each_day_is_what_the_rules_say() {
-    let mut ended = 0;
+fn daily_expiry_matches_the_model() {
+    let mut expired_count = 0;
     for seed in seeds(60) {
         let mut test = Test::new(seed);
         for day in 0..12 {
-            if test.world.chance(4) {
+            if test.fixture.one_in(4) {
                 test.set_rules();
             }
-            if test.versioning != Versioning::Off && test.world.chance(6) {
-                let other = [Versioning::Enabled, Versioning::Suspended][test.world.pick(2)];
-                test.keep_versions(other);
+            if test.versioning != Versioning::Off && test.fixture.one_in(6) {
+                let other = [Versioning::Enabled, Versioning::Suspended][test.fixture.random_below(2)];
+                test.set_versioning(other);
             }
-            for _ in 0..test.world.pick(8) {
-                test.world.now_ms += 1 + test.world.rng.below(DAY_MS / 10);
-                if test.world.chance(3) { test.delete() } else { test.write() }
+            for _ in 0..test.fixture.random_below(8) {
+                test.fixture.now_ms += 1 + test.fixture.rng.below(DAY_MS / 10);
+                if test.fixture.one_in(3) { test.delete() } else { test.write() }
             }
             test.check(&format!("seed {seed} day {day}, before"));
-            test.world.now_ms = midnight(test.world.now_ms + 1, 0) + test.world.rng.below(1000);
+            test.fixture.now_ms = midnight(test.fixture.now_ms + 1, 0) + test.fixture.rng.below(1000);
             test.expire_in_model();
             test.expire();
             test.check(&format!("seed {seed} day {day}, after"));
         }
-        ended += test.ended;
+        expired_count += test.expired_count;
     }
-    assert!(ended > 200, "only {ended} versions expired");
+    assert!(expired_count > 200, "only {expired_count} versions expired");
 }

@@ -50,19 +50,19 @@ pub(super) fn with_default(bucket: &BucketRow, meta: Option<MetaRow>, now_ms: u6
     let meta = meta.unwrap_or_default();
     let lock = meta.lock.unwrap_or_default();
     let lock = match lock.mode {
-        0 => LockRow { mode: default.mode, until_ms: until(default, now_ms), ..lock },
+        0 => LockRow { mode: default.mode, until_ms: retain_until_ms(default, now_ms), ..lock },
         _ => lock,
     };
     Some(MetaRow { lock: Some(lock), ..meta })
 }
 
 /// Returns the end of a default retention period that starts at `now_ms`.
-fn until(default: &BucketLockRow, now_ms: u64) -> u64 {
-    let at = Utc::from_ms(now_ms);
-    let at = Utc { year: at.year + u64::from(default.years), ..at };
+fn retain_until_ms(default: &BucketLockRow, now_ms: u64) -> u64 {
+    let start = Utc::from_ms(now_ms);
+    let end = Utc { year: start.year + u64::from(default.years), ..start };
     // In a year without February 29, the period ends on March 1.
-    let years_on = at.to_ms().or_else(|| Utc { month: 3, day: 1, ..at }.to_ms()).unwrap_or(u64::MAX);
-    years_on.saturating_add(u64::from(default.days) * DAY_MS)
+    let after_years_ms = end.to_ms().or_else(|| Utc { month: 3, day: 1, ..end }.to_ms()).unwrap_or(u64::MAX);
+    after_years_ms.saturating_add(u64::from(default.days) * DAY_MS)
 }
 
 /// Returns whether a retention period is in effect. `bypass` overrides it, unless the mode is COMPLIANCE or is unknown
@@ -74,7 +74,7 @@ fn is_retained(lock: &LockRow, now_ms: u64, bypass: bool) -> bool {
 /// Checks that neither a legal hold nor a retention period prevents deleting a version.
 pub(super) fn check_delete(tx: &Tx<'_>, row: &KeyRow, bypass: bool) -> Result<(), Error> {
     let Some(lock) = row.meta.as_ref().and_then(|meta| meta.lock.as_ref()) else { return Ok(()) };
-    let text = match (lock.held == Some(true), is_retained(lock, tx.expiry_ms, bypass)) {
+    let text = match (lock.legal_hold == Some(true), is_retained(lock, tx.expiry_ms, bypass)) {
         (false, false) => return Ok(()),
         (true, _) => "the version is under legal hold".to_owned(),
         (false, true) if lock.until_ms <= tx.stamp.now_ms => format!(
@@ -90,8 +90,8 @@ pub(super) fn check_delete(tx: &Tx<'_>, row: &KeyRow, bypass: bool) -> Result<()
 
 impl Tx<'_> {
     /// Returns whether the caller requested to bypass governance retention and is allowed to.
-    pub fn may_bypass(&self, bucket: &BucketRow, asked: bool) -> bool {
-        asked && self.by.require_owner(&bucket.owner, "retentions").is_ok()
+    pub fn may_bypass(&self, bucket: &BucketRow, requested: bool) -> bool {
+        requested && self.caller.require_owner(&bucket.owner, "retentions").is_ok()
     }
 }
 
@@ -107,9 +107,9 @@ pub(crate) fn change(
     }
     let (mut lock, now_ms) = (lock.unwrap_or_default(), tx.stamp.now_ms);
     if let Some((mode, until_ms)) = change.retention {
-        check_time(&LockRow { mode, until_ms, held: None }, now_ms)?;
-        let is_stronger = mode == lock.mode && until_ms >= lock.until_ms;
-        if !is_stronger && is_retained(&lock, tx.expiry_ms, tx.may_bypass(bucket, change.bypass)) {
+        check_time(&LockRow { mode, until_ms, legal_hold: None }, now_ms)?;
+        let is_extension = mode == lock.mode && until_ms >= lock.until_ms;
+        if !is_extension && is_retained(&lock, tx.expiry_ms, tx.may_bypass(bucket, change.bypass)) {
             let text = format!(
                 "the version is retained until {}; retention can only be extended",
                 Utc::from_ms(lock.until_ms)
@@ -118,7 +118,7 @@ pub(crate) fn change(
         }
         (lock.mode, lock.until_ms) = (mode, until_ms);
     }
-    lock.held = change.held.or(lock.held);
+    lock.legal_hold = change.legal_hold.or(lock.legal_hold);
     Ok(lock)
 }
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
     use crate::core::command::*;
     use crate::core::invariants;
-    use crate::core::test_support::{World, address, bucket, delete, name, put};
+    use crate::core::test_support::{CoreFixture, address, bucket, delete, name, put};
     use crate::core::versions::lifecycle;
     use ozone_proto::om::v1::{Lifecycle, lifecycle::Rule, om_response::Op};
     use prost::Message;
@@ -135,48 +135,55 @@ mod tests {
     const GOVERNANCE: u32 = 1;
 
     struct Test {
-        world: World,
-        at: Address,
+        fixture: CoreFixture,
+        bucket: Address,
     }
 
     impl Test {
         /// Creates a bucket with object lock, owned by alice.
         fn new(lock: BucketLockRow) -> Self {
-            let mut world = World::new(1);
-            let at = address(&("s3v".into(), "locked".into()));
-            let create = CreateBucket { lock: Some(lock), ..bucket(at.clone(), "alice", Layout::ObjectStore) };
-            world.run(Command::CreateBucket(create)).unwrap();
-            Self { world, at }
+            let mut fixture = CoreFixture::new(1);
+            let bucket_address = address(&("s3v".into(), "locked".into()));
+            let create =
+                CreateBucket { lock: Some(lock), ..bucket(bucket_address.clone(), "alice", Layout::ObjectStore) };
+            fixture.run(Command::CreateBucket(create)).unwrap();
+            Self { fixture, bucket: bucket_address }
         }
 
-        fn make(&mut self, lock: Option<LockRow>) -> Result<VersionId, ErrorCode> {
-            let mut commit = put(self.at.clone(), b"k", "alice", "x");
-            commit.facts.meta = lock.map(|lock| MetaRow { lock: Some(lock), ..MetaRow::default() });
-            match self.world.run(Command::CommitKey(commit))? {
-                Op::KeyCommitted(made) => Ok(VersionId::parse(&made.version).unwrap()),
+        fn put_version(&mut self, lock: Option<LockRow>) -> Result<VersionId, ErrorCode> {
+            let mut commit = put(self.bucket.clone(), b"k", "alice", "x");
+            commit.metadata.meta = lock.map(|lock| MetaRow { lock: Some(lock), ..MetaRow::default() });
+            match self.fixture.run(Command::CommitKey(commit))? {
+                Op::KeyCommitted(committed) => Ok(VersionId::parse(&committed.version).unwrap()),
                 other => panic!("{other:?}"),
             }
         }
 
-        fn set(&mut self, retention: Option<(u32, u64)>, held: Option<bool>, bypass: bool) -> Result<(), ErrorCode> {
-            let change = MetaChange::Lock(LockChange { retention, held, bypass });
-            let set = SetMeta { address: self.at.clone(), key: name(b"k"), version: None, if_generation: 0, change };
-            self.world.run(Command::SetMeta(set)).map(drop)
+        fn set_lock(
+            &mut self,
+            retention: Option<(u32, u64)>,
+            legal_hold: Option<bool>,
+            bypass: bool,
+        ) -> Result<(), ErrorCode> {
+            let change = MetaChange::Lock(LockChange { retention, legal_hold, bypass });
+            let set =
+                SetMeta { address: self.bucket.clone(), key: name(b"k"), version: None, if_generation: 0, change };
+            self.fixture.run(Command::SetMeta(set)).map(drop)
         }
 
         fn delete(&mut self, version: VersionId, bypass: bool) -> Result<(), ErrorCode> {
-            let Command::DeleteKey(delete) = delete(self.at.clone(), b"k") else { unreachable!() };
+            let Command::DeleteKey(delete) = delete(self.bucket.clone(), b"k") else { unreachable!() };
             let delete = DeleteKey { version: Some(version), bypass, ..delete };
-            self.world.run(Command::DeleteKey(delete)).map(drop)
+            self.fixture.run(Command::DeleteKey(delete)).map(drop)
         }
     }
 
     #[test]
-    fn a_retention_binds_until_its_time_is_over() {
-        let (now, locked) = (World::new(1).now_ms, Err(ErrorCode::ObjectLocked));
+    fn retention_is_enforced_until_it_expires() {
+        let (now, locked) = (CoreFixture::new(1).now_ms, Err(ErrorCode::ObjectLocked));
         let (early, late) = (now + 1000, now + 2000);
         // Each case has the current retention, the requested retention, and the outcomes without and with bypass.
-        for (is, to_be, without, with) in [
+        for (current, requested, without_bypass, with_bypass) in [
             ((GOVERNANCE, early), (GOVERNANCE, late), Ok(()), Ok(())),
             ((GOVERNANCE, late), (GOVERNANCE, early), locked, Ok(())),
             ((GOVERNANCE, late), (COMPLIANCE, late), locked, Ok(())),
@@ -187,108 +194,119 @@ mod tests {
             ((COMPLIANCE, late), (0, 0), locked, locked),
             ((0, 0), (COMPLIANCE, early), Ok(()), Ok(())),
         ] {
-            let (mode, until_ms) = is;
-            let made = || {
+            let (mode, until_ms) = current;
+            let setup = || {
                 let mut test = Test::new(BucketLockRow::default());
-                let version = test.make((mode != 0).then_some(LockRow { mode, until_ms, held: None })).unwrap();
+                let version =
+                    test.put_version((mode != 0).then_some(LockRow { mode, until_ms, legal_hold: None })).unwrap();
                 (test, version)
             };
-            for (bypass, expected) in [(false, without), (true, with)] {
-                let (mut test, version) = made();
-                let goes = mode == 0 || bypass && mode == GOVERNANCE;
-                assert_eq!(test.delete(version, bypass).is_ok(), goes, "{is:?} {bypass}");
-                let (mut test, version) = made();
-                assert_eq!(test.set(Some(to_be), None, bypass), expected, "{is:?} {to_be:?} {bypass}");
-                test.world.now_ms = late;
+            for (bypass, expected) in [(false, without_bypass), (true, with_bypass)] {
+                let (mut test, version) = setup();
+                let can_delete = mode == 0 || bypass && mode == GOVERNANCE;
+                assert_eq!(test.delete(version, bypass).is_ok(), can_delete, "{current:?} {bypass}");
+                let (mut test, version) = setup();
+                assert_eq!(
+                    test.set_lock(Some(requested), None, bypass),
+                    expected,
+                    "{current:?} {requested:?} {bypass}"
+                );
+                test.fixture.now_ms = late;
                 assert_eq!(test.delete(version, false), Ok(()), "the retention has expired");
             }
         }
         let mut test = Test::new(BucketLockRow::default());
-        assert_eq!(test.make(Some(LockRow { mode: 1, until_ms: now, held: None })), Err(ErrorCode::InvalidArgument));
-        test.make(None).unwrap();
-        assert_eq!(test.set(Some((1, now)), None, true), Err(ErrorCode::InvalidArgument));
+        assert_eq!(
+            test.put_version(Some(LockRow { mode: 1, until_ms: now, legal_hold: None })),
+            Err(ErrorCode::InvalidArgument)
+        );
+        test.put_version(None).unwrap();
+        assert_eq!(test.set_lock(Some((1, now)), None, true), Err(ErrorCode::InvalidArgument));
     }
 
     #[test]
     fn locks_end_and_objects_expire_only_by_the_confirmed_time() {
         let mut test = Test::new(BucketLockRow { mode: COMPLIANCE, days: 30, years: 0 });
-        let retained = test.make(None).unwrap();
+        let retained = test.put_version(None).unwrap();
         let by = Caller { user: "alice".into(), ..Caller::default() };
         let rules = vec![Rule { expire_days: 30, ..Rule::default() }];
         let document = Some(Lifecycle { rules }.encode_to_vec().into());
-        let (address, kind) = (test.at.clone(), SettingKind::Lifecycle);
-        test.world.run(Command::PutSetting { address, by, kind, document }).unwrap();
-        test.world.expiry_ms = test.world.now_ms;
+        let (address, kind) = (test.bucket.clone(), SettingKind::Lifecycle);
+        test.fixture.run(Command::PutSetting { address, caller: by, kind, document }).unwrap();
+        test.fixture.expiry_ms = test.fixture.now_ms;
         let expires = |test: &mut Test| {
-            test.world.now_ms += 40 * DAY_MS;
-            test.world.apply(0);
-            let work = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap().unwrap();
-            test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
-            test.world.apply(0);
-            crate::core::lookup(&test.world.view(), &test.at, &name(b"k")).is_err()
+            test.fixture.now_ms += 40 * DAY_MS;
+            test.fixture.apply(0);
+            let work = lifecycle::next_pending_pass(&test.fixture.store, b"", test.fixture.now_ms).unwrap().unwrap();
+            test.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+            test.fixture.apply(0);
+            crate::core::lookup(&test.fixture.view(), &test.bucket, &name(b"k")).is_err()
         };
         assert!(!expires(&mut test));
         assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));
-        assert_eq!(test.set(Some((GOVERNANCE, u64::MAX >> 20)), None, true), Err(ErrorCode::ObjectLocked));
-        test.world.expiry_ms = u64::MAX;
+        assert_eq!(test.set_lock(Some((GOVERNANCE, u64::MAX >> 20)), None, true), Err(ErrorCode::ObjectLocked));
+        test.fixture.expiry_ms = u64::MAX;
         assert!(expires(&mut test));
         assert_eq!(test.delete(retained, false), Ok(()));
     }
 
     #[test]
-    fn nothing_deletes_what_is_locked() {
+    fn no_operation_deletes_a_locked_version() {
         let mut test = Test::new(BucketLockRow { mode: COMPLIANCE, days: 0, years: 1 });
-        let retained = test.make(None).unwrap();
-        let year_on = test.world.now_ms + 365 * DAY_MS;
+        let retained = test.put_version(None).unwrap();
+        let one_year_later = test.fixture.now_ms + 365 * DAY_MS;
         // A plain delete only adds a delete marker.
-        test.world.run(delete(test.at.clone(), b"k")).unwrap();
+        test.fixture.run(delete(test.bucket.clone(), b"k")).unwrap();
         let by = Caller { user: "alice".into(), ..Caller::default() };
         let rules = vec![Rule { expire_days: 1, noncurrent_days: 1, ..Rule::default() }];
         let document = Some(Lifecycle { rules }.encode_to_vec().into());
-        let (address, kind) = (test.at.clone(), SettingKind::Lifecycle);
-        test.world.run(Command::PutSetting { address, by: by.clone(), kind, document }).unwrap();
-        test.world.now_ms = year_on - 1;
-        let pass = |test: &mut Test| {
+        let (address, kind) = (test.bucket.clone(), SettingKind::Lifecycle);
+        test.fixture.run(Command::PutSetting { address, caller: by.clone(), kind, document }).unwrap();
+        test.fixture.now_ms = one_year_later - 1;
+        let run_pass = |test: &mut Test| {
             for _ in 0..10 {
-                test.world.apply(0);
-                let Some(work) = lifecycle::next(&test.world.store, b"", test.world.now_ms).unwrap() else { return };
-                test.world.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+                test.fixture.apply(0);
+                let Some(work) = lifecycle::next_pending_pass(&test.fixture.store, b"", test.fixture.now_ms).unwrap()
+                else {
+                    return;
+                };
+                test.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
             }
         };
-        pass(&mut test);
+        run_pass(&mut test);
         let keys = vec![Ok((name(b"k"), Some(retained)))];
-        let many = Command::DeleteKeys { address: test.at.clone(), keys, bypass: true };
-        let Op::Deleted(reply) = test.world.run(many).unwrap() else { panic!() };
+        let delete_keys = Command::DeleteKeys { address: test.bucket.clone(), keys, bypass: true };
+        let Op::Deleted(reply) = test.fixture.run(delete_keys).unwrap() else { panic!() };
         assert_eq!(reply.errors[0].code, ErrorCode::ObjectLocked as u32);
         assert_eq!(test.delete(retained, true), Err(ErrorCode::ObjectLocked));
-        let drop_bucket = Command::DeleteBucket { address: test.at.clone() };
-        assert_eq!(test.world.run(drop_bucket).err(), Some(ErrorCode::BucketNotEmpty));
+        let drop_bucket = Command::DeleteBucket { address: test.bucket.clone() };
+        assert_eq!(test.fixture.run(drop_bucket).err(), Some(ErrorCode::BucketNotEmpty));
         let change = BucketChange { versioning: Some(Versioning::Suspended), ..BucketChange::default() };
-        let suspend = Command::UpdateBucket { address: test.at.clone(), by, change };
-        assert_eq!(test.world.run(suspend).err(), Some(ErrorCode::InvalidBucketState));
+        let suspend = Command::UpdateBucket { address: test.bucket.clone(), caller: by, change };
+        assert_eq!(test.fixture.run(suspend).err(), Some(ErrorCode::InvalidBucketState));
 
-        test.world.now_ms = year_on + 2 * DAY_MS;
-        pass(&mut test);
+        test.fixture.now_ms = one_year_later + 2 * DAY_MS;
+        run_pass(&mut test);
         assert_eq!(test.delete(retained, false), Ok(()), "the version is already expired or can now be deleted");
-        assert_eq!(invariants::check(&test.world.store).unwrap(), Vec::<String>::new());
+        assert_eq!(invariants::check(&test.fixture.store).unwrap(), Vec::<String>::new());
     }
 
     #[test]
-    fn legal_hold_binds_everybody_until_it_is_ended() {
+    fn legal_hold_cannot_be_bypassed() {
         let mut test = Test::new(BucketLockRow::default());
-        let version = test.make(Some(LockRow { mode: 0, until_ms: 0, held: Some(true) })).unwrap();
-        test.world.now_ms += 1000 * DAY_MS;
+        let version = test.put_version(Some(LockRow { mode: 0, until_ms: 0, legal_hold: Some(true) })).unwrap();
+        test.fixture.now_ms += 1000 * DAY_MS;
         assert_eq!(test.delete(version, true), Err(ErrorCode::ObjectLocked));
-        test.set(None, Some(false), false).unwrap();
+        test.set_lock(None, Some(false), false).unwrap();
         assert_eq!(test.delete(version, false), Ok(()));
     }
 
     #[test]
-    fn a_lock_that_is_not_understood_is_not_taken_for_none() {
+    fn unknown_or_corrupt_lock_is_not_ignored() {
         let mut test = Test::new(BucketLockRow { mode: COMPLIANCE + 1, days: 1, years: 0 });
-        let version = test.make(None).unwrap();
+        let version = test.put_version(None).unwrap();
         assert_eq!(test.delete(version, true), Err(ErrorCode::ObjectLocked));
-        assert_eq!(test.set(Some((0, 0)), None, true), Err(ErrorCode::ObjectLocked));
+        assert_eq!(test.set_lock(Some((0, 0)), None, true), Err(ErrorCode::ObjectLocked));
 
         let lock = Some(BucketLockRow { mode: COMPLIANCE, days: 1, years: 0 });
         let mut stored = BucketRow { lock, ..BucketRow::default() }.encode_to_vec();
@@ -299,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn years_are_those_of_the_calendar() {
+    fn retention_uses_calendar_years() {
         let row = |days, years| BucketLockRow { mode: 1, days, years };
         let leap_day = Utc { year: 2024, month: 2, day: 29, hour: 12, minute: 0, second: 0, millisecond: 0 };
         let now = leap_day.to_ms().unwrap();
@@ -308,7 +326,7 @@ mod tests {
             (row(0, 1), "2025-03-01T12:00:00.000Z"),
             (row(0, 4), "2028-02-29T12:00:00.000Z"),
         ] {
-            assert_eq!(Utc::from_ms(until(&lock, now)).to_string(), text);
+            assert_eq!(Utc::from_ms(retain_until_ms(&lock, now)).to_string(), text);
         }
     }
 }

@@ -17,14 +17,14 @@ use ozone_proto::om::v1 as om;
 
 use super::object_lock;
 use crate::core::command::Address;
-use crate::core::directories::path::{Place, find_object};
+use crate::core::directories::path::{EntryLocation, find_object};
 use crate::core::identity::acl;
 use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
-use crate::core::snapshots::history::Leaving;
+use crate::core::snapshots::history::Removal;
 use crate::core::transaction::{Tx, find_bucket};
-use crate::core::{NamespaceView, Stop};
+use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::usage::UsageRow;
@@ -32,7 +32,7 @@ use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{decode, encode, open, past};
 
 /// Returns a row's version id in wire form, or an empty string if the bucket never had versioning.
-pub(crate) fn id_text(bucket: &BucketRow, row: &KeyRow) -> String {
+pub(crate) fn id_string(bucket: &BucketRow, row: &KeyRow) -> String {
     match bucket.versioning() {
         Versioning::Off => String::new(),
         Versioning::Enabled | Versioning::Suspended => VersionId::of(row).to_string(),
@@ -41,7 +41,7 @@ pub(crate) fn id_text(bucket: &BucketRow, row: &KeyRow) -> String {
 
 /// Returns the generation of a key's `null` version as recorded in its latest version, or 0 if there is none. That
 /// version may have been deleted since.
-fn null_of(latest: Option<&KeyRow>) -> u64 {
+fn null_generation(latest: Option<&KeyRow>) -> u64 {
     latest.map_or(0, |row| if row.versioned { row.null_version } else { row.generation })
 }
 
@@ -50,20 +50,22 @@ pub(crate) fn find(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     name: &[u8],
-    wanted: VersionId,
-) -> Result<Option<VersionRow>, Stop> {
+    version_id: VersionId,
+) -> Result<Option<VersionRow>, CoreError> {
     let id = BucketId(bucket.id);
-    let there = find_object(view, bucket, name, None)?.map(|entry| entry.row);
-    let generation = match (wanted, &there) {
-        (_, Some(row)) if VersionId::of(row) == wanted => {
-            return Ok(there.map(VersionRow::current));
+    let current = find_object(view, bucket, name, None)?.map(|entry| entry.row);
+    let generation = match (version_id, &current) {
+        (_, Some(row)) if VersionId::of(row) == version_id => {
+            return Ok(current.map(VersionRow::current));
         }
-        (VersionId::Of(generation), _) => generation,
+        (VersionId::Generation(generation), _) => generation,
         (VersionId::Null, Some(row)) => row.null_version,
-        (VersionId::Null, None) => null_of(version::latest(view, id, name)?.and_then(|latest| latest.row).as_ref()),
+        (VersionId::Null, None) => {
+            null_generation(version::latest(view, id, name)?.and_then(|latest| latest.row).as_ref())
+        }
     };
     let found = version::get(view, id, name, generation)?;
-    Ok(found.filter(|found| found.row.as_ref().is_some_and(|row| VersionId::of(row) == wanted)))
+    Ok(found.filter(|found| found.row.as_ref().is_some_and(|row| VersionId::of(row) == version_id)))
 }
 
 impl Tx<'_> {
@@ -72,23 +74,23 @@ impl Tx<'_> {
     pub fn put_key(
         &mut self,
         bucket: &BucketRow,
-        place: &Place,
-        there: Option<&KeyRow>,
+        location: &EntryLocation,
+        existing: Option<&KeyRow>,
         row: KeyRow,
-    ) -> Result<om::KeyCommitted, Stop> {
-        let (owner, acl) = match there {
-            Some(there) if self.by.judged => (row.owner.clone(), there.acl.clone()),
-            Some(there) => (there.owner.clone(), there.acl.clone()),
-            None => (row.owner.clone(), acl::of_new_key(self.view, bucket, &place.above, &place.name)?),
+    ) -> Result<om::KeyCommitted, CoreError> {
+        let (owner, acl) = match existing {
+            Some(existing) if self.caller.gateway_authorized => (row.owner.clone(), existing.acl.clone()),
+            Some(existing) => (existing.owner.clone(), existing.acl.clone()),
+            None => (row.owner.clone(), acl::for_new_key(self.view, bucket, &location.ancestors, &location.name)?),
         };
         let row = KeyRow { meta: object_lock::with_default(bucket, row.meta, self.stamp.now_ms), ..row };
-        let row = KeyRow { owner, acl, ..self.succeed(bucket, place, there, row)? };
-        self.put_entry(BucketId(bucket.id), place, &row)?;
+        let row = KeyRow { owner, acl, ..self.prepare_new_version(bucket, location, existing, row)? };
+        self.put_entry(BucketId(bucket.id), location, &row)?;
         Ok(om::KeyCommitted {
             generation: row.generation,
             modified_ms: row.modified_ms,
-            replaced: there.is_some(),
-            version: id_text(bucket, &row),
+            replaced: existing.is_some(),
+            version: id_string(bucket, &row),
         })
     }
 
@@ -97,84 +99,86 @@ impl Tx<'_> {
     pub fn delete_key(
         &mut self,
         bucket: &BucketRow,
-        place: &Place,
-        there: Option<&KeyRow>,
-    ) -> Result<om::KeyDeleted, Stop> {
+        location: &EntryLocation,
+        existing: Option<&KeyRow>,
+    ) -> Result<om::KeyDeleted, CoreError> {
         let id = BucketId(bucket.id);
-        if there.is_some() {
-            self.batch.delete(key::TABLE, key::key(id, &place.name));
+        if existing.is_some() {
+            self.batch.delete(key::TABLE, key::key(id, &location.name));
         }
         let marker = KeyRow {
             generation: self.stamp.sequence,
             modified_ms: self.stamp.now_ms,
-            owner: self.own(bucket),
+            owner: self.owner_for_new_row(bucket),
             ..KeyRow::default()
         };
-        let marker = self.succeed(bucket, place, there, marker)?;
+        let marker = self.prepare_new_version(bucket, location, existing, marker)?;
         if bucket.versioning() == Versioning::Off {
             return Ok(om::KeyDeleted::default());
         }
         self.usage(id, DirectoryId::ROOT)?.add_version(&marker);
         let version = VersionId::of(&marker).to_string();
-        let key = past::key(id, &place.name, marker.generation);
+        let key = past::key(id, &location.name, marker.generation);
         self.batch.put(version::TABLE, key, encode(&VersionRow { row: Some(marker), removed: 0 }));
         Ok(om::KeyDeleted { version, delete_marker: true })
     }
 
     /// Prepares for `row` to become the latest version: the existing key becomes noncurrent or is removed. Returns
     /// `row` with its version fields set.
-    fn succeed(
+    fn prepare_new_version(
         &mut self,
         bucket: &BucketRow,
-        place: &Place,
-        there: Option<&KeyRow>,
+        location: &EntryLocation,
+        existing: Option<&KeyRow>,
         row: KeyRow,
-    ) -> Result<KeyRow, Stop> {
+    ) -> Result<KeyRow, CoreError> {
         let id = BucketId(bucket.id);
         let versioning = bucket.versioning();
         if versioning == Versioning::Off {
-            if let Some(old) = there {
-                self.replace_entry(id, place, old)?;
+            if let Some(old) = existing {
+                self.retire_entry(id, location, old)?;
             }
             return Ok(row);
         }
-        let null = match there {
-            Some(old) => null_of(Some(old)),
-            None => null_of(version::latest(self.view, id, &place.name)?.and_then(|latest| latest.row).as_ref()),
+        let null = match existing {
+            Some(old) => null_generation(Some(old)),
+            None => {
+                null_generation(version::latest(self.view, id, &location.name)?.and_then(|latest| latest.row).as_ref())
+            }
         };
         let enabled = versioning == Versioning::Enabled;
-        match there {
+        match existing {
             Some(old) if enabled || old.versioned => {
-                self.outlive(id, &place.name, old)?;
-                let less = UsageRow::of(old);
-                self.count(id, &place.above, |usage| usage.subtract(&less))?;
+                self.preserve_noncurrent(id, &location.name, old)?;
+                let old_usage = UsageRow::of(old);
+                self.update_usage(id, &location.ancestors, |usage| usage.subtract(&old_usage))?;
                 self.usage(id, DirectoryId::ROOT)?.add_version(old);
                 self.end_lease(id, old.lease)?;
-                let earlier =
+                let noncurrent =
                     VersionRow { row: Some(KeyRow { lease: 0, ..old.clone() }), removed: self.stamp.sequence };
-                self.batch.put(version::TABLE, past::key(id, &place.name, old.generation), encode(&earlier));
+                self.batch.put(version::TABLE, past::key(id, &location.name, old.generation), encode(&noncurrent));
             }
-            Some(old) => self.replace_entry(id, place, old)?,
+            Some(old) => self.retire_entry(id, location, old)?,
             None => {}
         }
         if enabled {
             return Ok(KeyRow { versioned: true, null_version: null, ..row });
         }
-        if let Some(old) = version::get(self.view, id, &place.name, null)? {
-            self.drop_version(id, &place.name, old)?;
+        if let Some(old) = version::get(self.view, id, &location.name, null)? {
+            self.drop_version(id, &location.name, old)?;
         }
         Ok(row)
     }
 
     /// Permanently deletes a noncurrent version or a delete marker.
-    fn drop_version(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), Stop> {
+    fn drop_version(&mut self, bucket: BucketId, name: &[u8], version: VersionRow) -> Result<(), CoreError> {
         let (removed, is_marker, row) = (version.removed, version.is_marker(), version.into_row());
         self.batch.delete(version::TABLE, past::key(bucket, name, row.generation));
         self.usage(bucket, DirectoryId::ROOT)?.subtract_version(&row);
         if is_marker {
             return Ok(());
         }
-        self.retire(bucket, name, &row, Leaving { removed, not_before_ms: 0 })
+        self.retire(bucket, name, &row, Removal { removed, not_before_ms: 0 })
     }
 
     /// Permanently deletes versions of a key, except locked ones, and returns a result for each. If the latest version
@@ -185,52 +189,52 @@ impl Tx<'_> {
         name: &[u8],
         versions: &[VersionId],
         bypass: bool,
-    ) -> Result<Vec<Result<om::KeyDeleted, Error>>, Stop> {
-        let (id, place) = (BucketId(bucket.id), Place { name: name.to_vec(), above: Vec::new() });
-        let there = key::get(self.view, id, name)?;
-        let latest = match &there {
+    ) -> Result<Vec<Result<om::KeyDeleted, Error>>, CoreError> {
+        let (id, location) = (BucketId(bucket.id), EntryLocation { name: name.to_vec(), ancestors: Vec::new() });
+        let current = key::get(self.view, id, name)?;
+        let latest = match &current {
             Some(row) => Some(row.clone()),
             None => version::latest(self.view, id, name)?.and_then(|latest| latest.row),
         };
-        let mut gone = BTreeSet::new();
+        let mut deleted_generations = BTreeSet::new();
         let mut deleted = Vec::with_capacity(versions.len());
-        for wanted in versions {
-            let mut told = om::KeyDeleted { version: wanted.to_string(), delete_marker: false };
-            let generation = match wanted {
-                VersionId::Null => null_of(latest.as_ref()),
-                VersionId::Of(generation) => *generation,
+        for version_id in versions {
+            let mut reply = om::KeyDeleted { version: version_id.to_string(), delete_marker: false };
+            let generation = match version_id {
+                VersionId::Null => null_generation(latest.as_ref()),
+                VersionId::Generation(generation) => *generation,
             };
-            let is_wanted = |row: &KeyRow| row.generation == generation && VersionId::of(row) == *wanted;
-            let is_latest = there.as_ref().is_some_and(is_wanted);
+            let is_requested = |row: &KeyRow| row.generation == generation && VersionId::of(row) == *version_id;
+            let is_latest = current.as_ref().is_some_and(is_requested);
             let old = if is_latest { None } else { version::get(self.view, id, name, generation)? };
-            let old = old.filter(|old| old.row.as_ref().is_some_and(is_wanted));
-            let row = if is_latest { there.as_ref() } else { old.as_ref().and_then(|old| old.row.as_ref()) };
+            let old = old.filter(|old| old.row.as_ref().is_some_and(is_requested));
+            let row = if is_latest { current.as_ref() } else { old.as_ref().and_then(|old| old.row.as_ref()) };
             if let Some(Err(locked)) = row.map(|row| object_lock::check_delete(self, row, bypass)) {
                 deleted.push(Err(locked));
                 continue;
             }
             if is_latest {
-                gone.insert(generation);
+                deleted_generations.insert(generation);
             } else if let Some(old) = old
-                && gone.insert(generation)
+                && deleted_generations.insert(generation)
             {
-                told.delete_marker = old.is_marker();
+                reply.delete_marker = old.is_marker();
                 self.drop_version(id, name, old)?;
             }
-            deleted.push(Ok(told));
+            deleted.push(Ok(reply));
         }
-        if !latest.is_some_and(|row| gone.contains(&row.generation)) {
+        if !latest.is_some_and(|row| deleted_generations.contains(&row.generation)) {
             return Ok(deleted);
         }
-        if let Some(row) = &there {
+        if let Some(row) = &current {
             self.batch.delete(key::TABLE, key::key(id, name));
-            self.replace_entry(id, &place, row)?;
+            self.retire_entry(id, &location, row)?;
         }
         let view = self.view;
         for entry in view.scan_prefix(version::TABLE, &past::prefix(id, name), Bound::Unbounded)? {
             let (row_key, value) = entry?;
             let next: VersionRow = decode(version::TABLE, value)?;
-            if next.row.as_ref().is_some_and(|row| gone.contains(&row.generation)) {
+            if next.row.as_ref().is_some_and(|row| deleted_generations.contains(&row.generation)) {
                 continue;
             }
             if !next.is_marker() {
@@ -238,7 +242,7 @@ impl Tx<'_> {
                 self.batch.delete(version::TABLE, row_key);
                 self.usage(id, DirectoryId::ROOT)?.subtract_version(&row);
                 // `since` restarts here, because this version was not current in snapshots taken in the meantime.
-                self.put_entry(id, &place, &KeyRow { since: self.stamp.sequence, ..row })?;
+                self.put_entry(id, &location, &KeyRow { since: self.stamp.sequence, ..row })?;
             }
             break;
         }
@@ -251,7 +255,7 @@ pub(crate) struct Versions<'a> {
     keys: Walk<'a>,
     /// The next current key, read ahead.
     key: Option<(Bytes, KeyRow)>,
-    earlier: Peekable<Rows<'a>>,
+    version_rows: Peekable<Rows<'a>>,
     /// The last name whose latest version has been returned.
     seen: Option<Bytes>,
 }
@@ -263,7 +267,7 @@ impl<'a> Versions<'a> {
         bucket: &BucketRow,
         prefix: &[u8],
         from: Bound<&[u8]>,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, CoreError> {
         let id = BucketId(bucket.id);
         let start = match from {
             Bound::Included(name) => Bound::Included(past::prefix(id, name)),
@@ -275,13 +279,13 @@ impl<'a> Versions<'a> {
     }
 
     /// Starts after the given version of a key.
-    pub fn behind(
+    pub fn after(
         view: &'a NamespaceView<'a>,
         bucket: &BucketRow,
         prefix: &[u8],
         name: &Bytes,
         version: u64,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, CoreError> {
         let start = past::key(BucketId(bucket.id), name, version);
         Self::open(view, bucket, prefix, Bound::Excluded(&name[..]), Bound::Excluded(&start), Some(name.clone()))
     }
@@ -293,34 +297,35 @@ impl<'a> Versions<'a> {
         names: Bound<&[u8]>,
         rows: Bound<&[u8]>,
         seen: Option<Bytes>,
-    ) -> Result<Self, Stop> {
+    ) -> Result<Self, CoreError> {
         let mut keys = Walk::from(view, bucket, names, None)?;
         let key = keys.next()?;
-        let whole = past::beginning(BucketId(bucket.id), prefix);
-        let earlier = scan_from(view, version::TABLE, &whole, rows)?.peekable();
-        Ok(Self { keys, key, earlier, seen })
+        let key_prefix = past::partial_name_prefix(BucketId(bucket.id), prefix);
+        let version_rows = scan_from(view, version::TABLE, &key_prefix, rows)?.peekable();
+        Ok(Self { keys, key, version_rows, seen })
     }
 
     /// Returns the next version with its key's name, and whether it is the key's latest version.
-    pub fn next(&mut self) -> Result<Option<(Bytes, VersionRow, bool)>, Stop> {
-        let earlier = match self.earlier.peek() {
+    pub fn next(&mut self) -> Result<Option<(Bytes, VersionRow, bool)>, CoreError> {
+        let version_name = match self.version_rows.peek() {
             None => None,
             Some(Ok((row_key, _))) => Some(past::split(row_key)?.0),
             Some(Err(_)) => {
                 return Err(self
-                    .earlier
+                    .version_rows
                     .next()
                     .and_then(Result::err)
-                    .map_or_else(|| Error::internal("a version scan lost its read error").into(), Stop::from));
+                    .map_or_else(|| Error::internal("a version scan lost its read error").into(), CoreError::from));
             }
         };
-        if let Some((name, row)) = self.key.take_if(|(name, _)| earlier.as_ref().is_none_or(|earlier| *name <= earlier))
+        if let Some((name, row)) =
+            self.key.take_if(|(name, _)| version_name.as_ref().is_none_or(|version_name| *name <= version_name))
         {
             self.key = self.keys.next()?;
             self.seen = Some(name.clone());
             return Ok(Some((name, VersionRow::current(row), true)));
         }
-        let (Some(name), Some(entry)) = (earlier, self.earlier.next()) else { return Ok(None) };
+        let (Some(name), Some(entry)) = (version_name, self.version_rows.next()) else { return Ok(None) };
         let row = decode(version::TABLE, entry?.1)?;
         let latest = self.seen.as_ref() != Some(&name);
         self.seen = Some(name.clone());
@@ -333,7 +338,7 @@ pub(crate) fn list(
     view: &NamespaceView<'_>,
     address: &Address,
     request: &om::ListVersions,
-) -> Result<om::VersionList, Stop> {
+) -> Result<om::VersionList, CoreError> {
     let bucket = find_bucket(view, address)?;
     let om::ListVersions { prefix, delimiter, key_marker: marker, version_marker, .. } = request;
     let limit = page_limit(request.limit);
@@ -345,17 +350,17 @@ pub(crate) fn list(
         }
         // If the `null` version has been deleted since the last page, repeat the key's versions rather than skip them.
         Some(VersionId::Null) => {
-            Some(find(view, &bucket, marker, VersionId::Null)?.map_or(u64::MAX, |at| at.into_row().generation))
+            Some(find(view, &bucket, marker, VersionId::Null)?.map_or(u64::MAX, |found| found.into_row().generation))
         }
-        Some(VersionId::Of(generation)) => Some(generation),
+        Some(VersionId::Generation(generation)) => Some(generation),
     };
-    let behind = common_prefix(marker, prefix, delimiter).map(prefix_end);
-    let mut versions = match (&behind, after) {
+    let common_prefix_end = common_prefix(marker, prefix, delimiter).map(prefix_end);
+    let mut versions = match (&common_prefix_end, after) {
         (Some(None), _) => return Ok(page),
         (Some(Some(name)), _) => Versions::from(view, &bucket, prefix, Bound::Included(name))?,
         (None, _) if marker < prefix => Versions::from(view, &bucket, prefix, Bound::Included(prefix))?,
         (None, Some(u64::MAX)) => Versions::from(view, &bucket, prefix, Bound::Included(marker))?,
-        (None, Some(version)) => Versions::behind(view, &bucket, prefix, marker, version)?,
+        (None, Some(version)) => Versions::after(view, &bucket, prefix, marker, version)?,
         (None, None) if marker.is_empty() => Versions::from(view, &bucket, prefix, Bound::Unbounded)?,
         (None, None) => Versions::from(view, &bucket, prefix, Bound::Excluded(marker))?,
     };
@@ -401,18 +406,18 @@ pub(crate) fn list(
 
 /// Rejects `operation` in a versioned bucket, because it would bypass the key's version history. The error suggests
 /// `alternative`.
-pub(crate) fn require_none(bucket: &BucketRow, what: &str, instead: &str) -> Result<(), Error> {
+pub(crate) fn require_unversioned(bucket: &BucketRow, operation: &str, alternative: &str) -> Result<(), Error> {
     match bucket.versioning() {
         Versioning::Off => Ok(()),
         _ => Err(Error::new(
             ErrorCode::NotSupported,
-            format!("{what} is not supported in a versioned bucket; {instead}"),
+            format!("{operation} is not supported in a versioned bucket; {alternative}"),
         )),
     }
 }
 
 /// Checks that a bucket's versioning state can change to `to`.
-pub(crate) fn check_change(view: &dyn Read, bucket: &BucketRow, to: Versioning) -> Result<(), Stop> {
+pub(crate) fn check_change(view: &dyn Read, bucket: &BucketRow, to: Versioning) -> Result<(), CoreError> {
     let id = bucket.id.to_be_bytes();
     if view.scan_prefix(open::TABLE, &id, Bound::Unbounded)?.next().is_some() {
         let text = "cannot change versioning while the bucket has files open for writing; close them first";

@@ -23,7 +23,7 @@ use super::{Kms, KmsError};
 use crate::encryption::wrap::{self, DataKey};
 
 /// How long the file's contents are cached.
-const LIFE: Duration = Duration::from_secs(10);
+const CACHE_TTL: Duration = Duration::from_secs(10);
 /// LIMIT: maximum size of the file in bytes, which is enough for about 10,000 keys.
 const FILE_MAX: u64 = 1 << 20;
 
@@ -34,19 +34,19 @@ pub struct KeyFile {
     path: PathBuf,
     clock: Arc<dyn Clock>,
     rng: Arc<dyn Rng>,
-    read: Mutex<Option<(Duration, Arc<MasterKeys>)>>,
+    cache: Mutex<Option<(Duration, Arc<MasterKeys>)>>,
 }
 
 impl KeyFile {
     /// Creates the KMS. The file is read on first use, and again whenever the cached contents have expired.
     pub fn new(path: PathBuf, env: &Env) -> Self {
-        Self { path, clock: env.clock.clone(), rng: env.rng.clone(), read: Mutex::default() }
+        Self { path, clock: env.clock.clone(), rng: env.rng.clone(), cache: Mutex::default() }
     }
 
     async fn keys(&self) -> Result<Arc<MasterKeys>, KmsError> {
         let now = self.clock.boot();
-        if let Some((until, keys)) = &*self.read.lock()
-            && now < *until
+        if let Some((expires, keys)) = &*self.cache.lock()
+            && now < *expires
         {
             return Ok(keys.clone());
         }
@@ -58,7 +58,7 @@ impl KeyFile {
             failed(format!("key file `{}`: line {line} is not a valid, unique `NAME VERSION KEY`", self.path.display()))
         })?;
         let keys = Arc::new(keys);
-        *self.read.lock() = Some((now + LIFE, keys.clone()));
+        *self.cache.lock() = Some((now + CACHE_TTL, keys.clone()));
         Ok(keys)
     }
 }
@@ -66,14 +66,14 @@ impl KeyFile {
 /// Parses the file. On failure, returns the number of the first invalid line.
 fn parse(text: &str) -> Result<MasterKeys, usize> {
     let mut keys = MasterKeys::new();
-    for (at, line) in text.lines().enumerate() {
+    for (index, line) in text.lines().enumerate() {
         let mut words = line.split('#').next().unwrap_or_default().split_ascii_whitespace();
         let Some(name) = words.next() else { continue };
         let version = words.next().and_then(|version| version.parse().ok());
         let key = words.next().and_then(|key| <[u8; 32]>::try_from(BASE64.decode(key).ok()?).ok());
-        let (Some(version), Some(key), None) = (version, key, words.next()) else { return Err(at + 1) };
+        let (Some(version), Some(key), None) = (version, key, words.next()) else { return Err(index + 1) };
         if keys.insert((name.to_owned(), version), key).is_some() {
-            return Err(at + 1);
+            return Err(index + 1);
         }
     }
     Ok(keys)
@@ -81,25 +81,25 @@ fn parse(text: &str) -> Result<MasterKeys, usize> {
 
 /// A wrapped key starts with the version of its master key.
 impl Kms for KeyFile {
-    fn new_key<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(DataKey, Bytes), KmsError>> {
+    fn generate_key<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(DataKey, Bytes), KmsError>> {
         async move {
             let keys = self.keys().await?;
             let versions = (name.to_owned(), 0)..=(name.to_owned(), u32::MAX);
             let newest = keys.range(versions).next_back();
-            let ((_, version), master) = newest.ok_or_else(|| KmsError::NoKey(name.to_owned()))?;
-            let (data_key, wrapped) = wrap::new_key(master, &*self.rng);
+            let ((_, version), master) = newest.ok_or_else(|| KmsError::KeyNotFound(name.to_owned()))?;
+            let (data_key, wrapped) = wrap::generate_key(master, &*self.rng);
             Ok((data_key, [&version.to_be_bytes()[..], &wrapped].concat().into()))
         }
         .boxed()
     }
 
-    fn open<'a>(&'a self, name: &'a str, wrapped: &'a [u8]) -> BoxFuture<'a, Result<DataKey, KmsError>> {
+    fn unwrap_key<'a>(&'a self, name: &'a str, wrapped: &'a [u8]) -> BoxFuture<'a, Result<DataKey, KmsError>> {
         async move {
-            let no_key = || KmsError::NoKey(name.to_owned());
-            let (version, wrapped) = wrapped.split_first_chunk().ok_or_else(no_key)?;
+            let not_found = || KmsError::KeyNotFound(name.to_owned());
+            let (version, wrapped) = wrapped.split_first_chunk().ok_or_else(not_found)?;
             let keys = self.keys().await?;
             let master = keys.get(&(name.to_owned(), u32::from_be_bytes(*version)));
-            master.and_then(|master| wrap::unwrap(master, wrapped)).ok_or_else(no_key)
+            master.and_then(|master| wrap::unwrap(master, wrapped)).ok_or_else(not_found)
         }
         .boxed()
     }
@@ -113,7 +113,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn lines() {
+    fn parses_key_file() {
         let key = BASE64.encode([7; 32]);
         let keys = parse(&format!("# keys\n\na 1 {key} # old\na  2\t{key}\nb 1 {key}")).unwrap();
         assert_eq!(
@@ -126,9 +126,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_version_is_used_and_the_old_one_still_opens() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("keys");
+    async fn rotation_uses_new_version_and_keeps_old_one_readable() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("keys");
         let write = |text: String, mode: u32| {
             std::fs::File::create(&path).unwrap().write_all(text.as_bytes()).unwrap();
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
@@ -136,18 +136,18 @@ mod tests {
         let clock = Arc::new(ManualClock::at(0));
         let kms = KeyFile::new(path.clone(), &Env { clock: clock.clone(), ..Env::system() });
         let line = |version: u8| format!("k {version} {}\n", BASE64.encode([version; 32]));
-        assert!(matches!(kms.new_key("k").await, Err(KmsError::Failed(_))), "the file does not exist");
+        assert!(matches!(kms.generate_key("k").await, Err(KmsError::Failed(_))), "the file does not exist");
         write(line(1), 0o644);
-        assert!(matches!(kms.new_key("k").await, Err(KmsError::Failed(_))), "the file is readable by other users");
+        assert!(matches!(kms.generate_key("k").await, Err(KmsError::Failed(_))), "the file is readable by other users");
         write(line(1), 0o600);
-        let (first, kept) = kms.new_key("k").await.unwrap();
+        let (first, first_wrapped) = kms.generate_key("k").await.unwrap();
         write(line(1) + &line(2), 0o600);
-        clock.advance(LIFE.as_millis() as u64);
-        let (second, kept_by_second) = kms.new_key("k").await.unwrap();
-        assert_eq!((kept[3], kept_by_second[3]), (1, 2));
-        assert_eq!(kms.open("k", &kept).await.unwrap(), first);
-        assert_eq!(kms.open("k", &kept_by_second).await.unwrap(), second);
-        assert!(matches!(kms.new_key("l").await, Err(KmsError::NoKey(_))));
-        assert!(matches!(kms.open("l", &kept).await, Err(KmsError::NoKey(_))));
+        clock.advance(CACHE_TTL.as_millis() as u64);
+        let (second, second_wrapped) = kms.generate_key("k").await.unwrap();
+        assert_eq!((first_wrapped[3], second_wrapped[3]), (1, 2));
+        assert_eq!(kms.unwrap_key("k", &first_wrapped).await.unwrap(), first);
+        assert_eq!(kms.unwrap_key("k", &second_wrapped).await.unwrap(), second);
+        assert!(matches!(kms.generate_key("l").await, Err(KmsError::KeyNotFound(_))));
+        assert!(matches!(kms.unwrap_key("l", &first_wrapped).await, Err(KmsError::KeyNotFound(_))));
     }
 }

@@ -17,7 +17,7 @@ use super::wrap::DataKey;
 pub(crate) enum KmsError {
     /// The KMS does not have the requested key or key version.
     #[error("KMS key `{0}` not found")]
-    NoKey(String),
+    KeyNotFound(String),
     /// The KMS denied access to the key.
     #[error("access to KMS key `{0}` denied")]
     Denied(String),
@@ -29,9 +29,9 @@ pub(crate) enum KmsError {
 /// A store of master keys that wraps and unwraps data keys without revealing the master keys.
 pub(crate) trait Kms: Send + Sync + 'static {
     /// Returns a data key and its wrapped form, using the latest version of the master key `name`.
-    fn new_key<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(DataKey, Bytes), KmsError>>;
+    fn generate_key<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(DataKey, Bytes), KmsError>>;
     /// Unwraps a data key with the master key `name`.
-    fn open<'a>(&'a self, name: &'a str, wrapped: &'a [u8]) -> BoxFuture<'a, Result<DataKey, KmsError>>;
+    fn unwrap_key<'a>(&'a self, name: &'a str, wrapped: &'a [u8]) -> BoxFuture<'a, Result<DataKey, KmsError>>;
 }
 
 /// Returns the KMS that the `s3.kms` setting specifies, or `None` if the setting is empty.

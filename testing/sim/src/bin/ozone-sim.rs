@@ -8,14 +8,14 @@ use ozone_sim::{Failure, group, raft};
 
 /// The simulation to run.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum World {
+enum Simulation {
     /// Simulate only the Raft core.
     Raft,
     /// Simulate complete members with their logs, stores and clients.
     Group,
 }
 
-impl World {
+impl Simulation {
     /// Runs one seed and returns its formatted report.
     fn check(self, seed: u64, print: bool) -> Result<String, Failure> {
         match self {
@@ -29,7 +29,7 @@ impl World {
 #[derive(Parser)]
 struct Options {
     /// Select the simulation to run.
-    world: World,
+    world: Simulation,
     /// Start with this seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,

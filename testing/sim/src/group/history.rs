@@ -9,20 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ended {
+pub(super) struct CompletedOperation {
     pub register: u8,
     /// The value that was written, or `None` if the operation only read.
     pub wrote: Option<u64>,
-    pub place: u64,
+    pub position: u64,
     /// The register's value before the operation.
-    pub found: u64,
+    pub observed: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// The highest position of any completed operation.
     floor: u64,
-    ended: Vec<Ended>,
+    completed: Vec<CompletedOperation>,
 }
 
 impl History {
@@ -32,15 +32,15 @@ impl History {
     }
 
     pub fn len(&self) -> usize {
-        self.ended.len()
+        self.completed.len()
     }
 
     /// Records the completion of an operation. `floor` is the value of [`History::floor`] when the operation started.
-    pub fn end(&mut self, floor: u64, ended: Ended) -> Result<()> {
-        let in_order = if ended.wrote.is_some() { ended.place > floor } else { ended.place >= floor };
-        ensure!(in_order, "{ended:?} is ordered before position {floor}, which completed before it started");
-        self.floor = self.floor.max(ended.place);
-        self.ended.push(ended);
+    pub fn complete(&mut self, floor: u64, operation: CompletedOperation) -> Result<()> {
+        let in_order = if operation.wrote.is_some() { operation.position > floor } else { operation.position >= floor };
+        ensure!(in_order, "{operation:?} is ordered before position {floor}, which completed before it started");
+        self.floor = self.floor.max(operation.position);
+        self.completed.push(operation);
         Ok(())
     }
 
@@ -50,16 +50,21 @@ impl History {
         ensure!(values.len() == journal.len(), "a call was applied twice");
         let numbers = journal.keys().copied();
         ensure!(numbers.eq(1..=journal.len() as u64), "sequence numbers have gaps: {:?}", journal.keys());
-        for ended in &self.ended {
+        for operation in &self.completed {
             // A read observes the value just after its position, and a write observes the value just before its
             // position.
-            let end = if ended.wrote.is_some() { ended.place } else { ended.place + 1 };
-            let before = journal.range(..end).rev().find(|(_, (register, _))| *register == ended.register);
-            let held = before.map_or(0, |(_, (_, value))| *value);
-            ensure!(ended.found == held, "{ended:?}, but the register contained {held}");
-            if let Some(value) = ended.wrote {
-                let at = journal.get(&ended.place).with_context(|| format!("{ended:?} was acknowledged but lost"))?;
-                ensure!(*at == (ended.register, value), "{ended:?} was acknowledged, but the journal has {at:?}");
+            let end = if operation.wrote.is_some() { operation.position } else { operation.position + 1 };
+            let before = journal.range(..end).rev().find(|(_, (register, _))| *register == operation.register);
+            let expected = before.map_or(0, |(_, (_, value))| *value);
+            ensure!(operation.observed == expected, "{operation:?}, but the register contained {expected}");
+            if let Some(value) = operation.wrote {
+                let entry = journal
+                    .get(&operation.position)
+                    .with_context(|| format!("{operation:?} was acknowledged but lost"))?;
+                ensure!(
+                    *entry == (operation.register, value),
+                    "{operation:?} was acknowledged, but the journal has {entry:?}"
+                );
             }
         }
         Ok(())
@@ -70,30 +75,30 @@ impl History {
 mod tests {
     use super::*;
 
-    fn wrote(place: u64, value: u64, found: u64) -> Ended {
-        Ended { register: 1, wrote: Some(value), place, found }
+    fn write(position: u64, value: u64, observed: u64) -> CompletedOperation {
+        CompletedOperation { register: 1, wrote: Some(value), position, observed }
     }
 
-    fn saw(place: u64, found: u64) -> Ended {
-        Ended { register: 1, wrote: None, place, found }
+    fn read(position: u64, observed: u64) -> CompletedOperation {
+        CompletedOperation { register: 1, wrote: None, position, observed }
     }
 
     /// Returns whether the history is accepted if each operation starts after the previous one has completed.
-    fn passes(answers: &[Ended], journal: &[(u8, u64)]) -> bool {
+    fn is_linearizable(operations: &[CompletedOperation], journal: &[(u8, u64)]) -> bool {
         let mut history = History::default();
-        let ended = answers.iter().all(|ended| history.end(history.floor(), *ended).is_ok());
+        let completed = operations.iter().all(|completed| history.complete(history.floor(), *completed).is_ok());
         let journal = (1..).zip(journal.iter().copied()).collect();
-        ended && history.check(&journal).is_ok()
+        completed && history.check(&journal).is_ok()
     }
 
     #[test]
-    fn the_judge_knows_right_from_wrong() {
-        assert!(passes(&[wrote(1, 7, 0), saw(1, 7), wrote(2, 8, 7), saw(3, 8)], &[(1, 7), (1, 8), (2, 9)]));
-        assert!(!passes(&[wrote(1, 7, 0), saw(0, 0)], &[(1, 7)]), "a read that misses a completed write");
-        assert!(!passes(&[wrote(1, 7, 0)], &[]), "a lost write");
-        assert!(!passes(&[wrote(1, 7, 0)], &[(1, 8)]), "a different write at the same position");
-        assert!(!passes(&[saw(1, 0)], &[(1, 7)]), "a stale value");
-        assert!(!passes(&[], &[(1, 7), (1, 7)]), "a call applied twice");
-        assert!(!passes(&[wrote(2, 8, 0)], &[(1, 7), (1, 8)]), "a wrong previous value");
+    fn accepts_valid_histories_and_rejects_anomalies() {
+        assert!(is_linearizable(&[write(1, 7, 0), read(1, 7), write(2, 8, 7), read(3, 8)], &[(1, 7), (1, 8), (2, 9)]));
+        assert!(!is_linearizable(&[write(1, 7, 0), read(0, 0)], &[(1, 7)]), "a read that misses a completed write");
+        assert!(!is_linearizable(&[write(1, 7, 0)], &[]), "a lost write");
+        assert!(!is_linearizable(&[write(1, 7, 0)], &[(1, 8)]), "a different write at the same position");
+        assert!(!is_linearizable(&[read(1, 0)], &[(1, 7)]), "a stale value");
+        assert!(!is_linearizable(&[], &[(1, 7), (1, 7)]), "a call applied twice");
+        assert!(!is_linearizable(&[write(2, 8, 0)], &[(1, 7), (1, 8)]), "a wrong previous value");
     }
 }

@@ -11,13 +11,13 @@
 //! recovery after a power loss.
 
 mod clients;
+mod cluster;
 mod faults;
 mod history;
 mod node;
 mod reports;
 mod role;
 mod run;
-mod world;
 
+pub use cluster::Report;
 pub use run::check;
-pub use world::Report;

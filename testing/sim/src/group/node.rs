@@ -7,19 +7,19 @@ use std::sync::Arc;
 use ozone_common::env::mem_disk::MemDisk;
 use ozone_common::env::{Disk, Env, ManualClock, Rng, SeededRng};
 use ozone_consensus::core::{Envelope, MemberId};
-use ozone_consensus::group::stepped::Stepped;
+use ozone_consensus::group::stepped::SteppedMember;
 use ozone_consensus::group::{FIRST_LAYOUT, GroupConfig, Limits, OpenStore, StopReason};
 use ozone_consensus::log_store::LogConfig;
-use ozone_consensus::transport::{Fetched, Transport};
+use ozone_consensus::transport::{FetchCallback, Transport};
 use ozone_kvstore::mem::MemStore;
 use ozone_kvstore::{Store, Table, TableOptions};
 use parking_lot::Mutex;
 
 use super::role::{Registers, TABLES};
 use crate::clock::Clock;
-use crate::dice::Dice;
+use crate::rng::SimRng;
 
-const FOLDER: &str = "/group";
+const DATA_DIR: &str = "/group";
 /// The UTC time in milliseconds at which simulated time starts.
 pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
 
@@ -31,47 +31,46 @@ struct Stores {
 }
 
 impl OpenStore for Stores {
-    fn open(&self, folder: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>> {
+    fn open(&self, dir: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let from_files = || {
-            if disk.exists(&folder.join("rows.mem")) {
-                return MemStore::open_checkpoint(disk.clone(), folder, tables);
+            if disk.exists(&dir.join("rows.mem")) {
+                return MemStore::open_checkpoint(disk.clone(), dir, tables);
             }
-            disk.create_dir_all(folder)
-                .map_err(|source| ozone_kvstore::Error::Io { attempted: "open".into(), source })?;
+            disk.create_dir_all(dir).map_err(|source| ozone_kvstore::Error::Io { attempted: "open".into(), source })?;
             Ok(MemStore::new(disk.clone(), tables))
         };
-        if folder.parent() != Some(Path::new(FOLDER)) {
+        if dir.parent() != Some(Path::new(DATA_DIR)) {
             return Ok(Arc::new(from_files()?));
         }
         let mut in_use = self.in_use.lock();
         in_use.retain(|path, _| disk.exists(path));
-        if let Some(store) = in_use.get(folder) {
+        if let Some(store) = in_use.get(dir) {
             return Ok(Arc::new(store.clone()));
         }
         let store = from_files()?;
-        in_use.insert(folder.to_path_buf(), store.clone());
+        in_use.insert(dir.to_path_buf(), store.clone());
         Ok(Arc::new(store))
     }
 }
 
 /// A member's outgoing messages and snapshot fetches, queued until the simulator processes them.
 #[derive(Default)]
-pub(super) struct Post {
+pub(super) struct Outbox {
     pub envelopes: Mutex<Vec<Envelope>>,
     pub fetches: Mutex<Vec<Fetch>>,
 }
 
 pub(super) struct Fetch {
     pub from: MemberId,
-    pub folder: PathBuf,
-    pub done: Fetched,
+    pub dir: PathBuf,
+    pub done: FetchCallback,
 }
 
 /// A member's transport: its outbox, and whether members exchange reports in this run.
-struct Way(Arc<Post>, bool);
+struct SimTransport(Arc<Outbox>, bool);
 
-impl Transport for Way {
+impl Transport for SimTransport {
     fn send(&self, envelope: Envelope) {
         self.0.envelopes.lock().push(envelope);
     }
@@ -84,8 +83,8 @@ impl Transport for Way {
     fn delivers_reports(&self) -> bool {
         self.1
     }
-    fn fetch(&self, from: MemberId, folder: &Path, done: Fetched) {
-        self.0.fetches.lock().push(Fetch { from, folder: folder.to_path_buf(), done });
+    fn fetch(&self, from: MemberId, dir: &Path, done: FetchCallback) {
+        self.0.fetches.lock().push(Fetch { from, dir: dir.to_path_buf(), done });
     }
 }
 
@@ -94,36 +93,47 @@ pub(super) struct Node {
     pub disk: MemDisk,
     stores: Arc<Stores>,
     pub clock: Clock,
-    pub shown: Arc<ManualClock>,
+    pub env_clock: Arc<ManualClock>,
     env: Env,
-    pub post: Arc<Post>,
+    pub outbox: Arc<Outbox>,
     /// Number of times that the process has started.
-    pub life: u64,
-    pub member: Option<Stepped<Registers>>,
+    pub incarnation: u64,
+    pub member: Option<SteppedMember<Registers>>,
     pub wake_at: Option<u64>,
     /// The simulated time until which the process is paused. The process does not notice the pause.
     pub paused_until: u64,
 }
 
 impl Node {
-    pub fn new(id: MemberId, now_us: u64, dice: &mut Dice) -> Self {
-        let (disk, shown) = (MemDisk::new(), Arc::new(ManualClock::at(EPOCH_MS)));
-        let rng = Arc::new(SeededRng::new(dice.draw()));
-        let env = Env { clock: shown.clone(), rng, disk: Arc::new(disk.clone()) };
+    pub fn new(id: MemberId, now_us: u64, rng: &mut SimRng) -> Self {
+        let (disk, env_clock) = (MemDisk::new(), Arc::new(ManualClock::at(EPOCH_MS)));
+        let env_rng = Arc::new(SeededRng::new(rng.next_u64()));
+        let env = Env { clock: env_clock.clone(), rng: env_rng, disk: Arc::new(disk.clone()) };
         let stores = Arc::new(Stores { disk: disk.clone(), in_use: Mutex::default() });
-        let (clock, post) = (Clock::new(now_us, dice), Arc::default());
-        let node =
-            Self { id, disk, stores, clock, shown, env, post, life: 0, member: None, wake_at: None, paused_until: 0 };
-        node.tell_time(now_us);
-        node.shown.jump_to(EPOCH_MS + now_us / 1000);
+        let (clock, outbox) = (Clock::new(now_us, rng), Arc::default());
+        let node = Self {
+            id,
+            disk,
+            stores,
+            clock,
+            env_clock,
+            env,
+            outbox,
+            incarnation: 0,
+            member: None,
+            wake_at: None,
+            paused_until: 0,
+        };
+        node.advance_clock(now_us);
+        node.env_clock.jump_to(EPOCH_MS + now_us / 1000);
         node
     }
 
     /// Advances the clock that the member reads to match the simulated time.
-    pub fn tell_time(&self, now_us: u64) {
+    pub fn advance_clock(&self, now_us: u64) {
         use ozone_common::env::Clock as _;
-        let (now, shown) = (self.clock.at(now_us), self.shown.boot());
-        self.shown.advance(now.saturating_sub(shown).as_millis() as u64);
+        let (now, current) = (self.clock.read(now_us), self.env_clock.boot());
+        self.env_clock.advance(now.saturating_sub(current).as_millis() as u64);
     }
 
     /// Starts the process on the machine's current disk contents.
@@ -133,17 +143,17 @@ impl Node {
             group: [7; 16],
             member: self.id,
             founder,
-            folder: PathBuf::from(FOLDER),
+            dir: PathBuf::from(DATA_DIR),
             tables: TABLES.to_vec(),
             layout: FIRST_LAYOUT,
             reserve_bytes: 0,
             limits,
         };
-        self.life += 1;
+        self.incarnation += 1;
         self.wake_at = None;
-        self.post = Arc::default();
-        let way = Arc::new(Way(self.post.clone(), has_reports));
-        self.member = Some(Stepped::open(config, &self.env, self.stores.clone(), way, Registers)?);
+        self.outbox = Arc::default();
+        let transport = Arc::new(SimTransport(self.outbox.clone(), has_reports));
+        self.member = Some(SteppedMember::open(config, &self.env, self.stores.clone(), transport, Registers)?);
         Ok(())
     }
 
@@ -159,15 +169,15 @@ impl Node {
 }
 
 /// Returns random limits that are small enough to cause snapshots, log compaction and full batches in a short run.
-pub(super) fn limits(dice: &mut Dice) -> Limits {
+pub(super) fn random_limits(rng: &mut SimRng) -> Limits {
     Limits {
         queue_max: 64,
-        batch_bytes: dice.pick(&[200, 1_000, 4_000]).unwrap_or(200),
+        batch_bytes: rng.pick(&[200, 1_000, 4_000]).unwrap_or(200),
         batch_slack_bytes: 2_000,
-        batch_commands: dice.pick(&[1, 3, 100]).unwrap_or(1),
-        snapshot_log_bytes: dice.pick(&[2_000, 10_000, 1 << 30]).unwrap_or(2_000),
-        kept_log_bytes: dice.pick(&[0, 5_000, 20_000]).unwrap_or(0),
+        batch_commands: rng.pick(&[1, 3, 100]).unwrap_or(1),
+        snapshot_log_bytes: rng.pick(&[2_000, 10_000, 1 << 30]).unwrap_or(2_000),
+        kept_log_bytes: rng.pick(&[0, 5_000, 20_000]).unwrap_or(0),
         sessions_max: 64,
-        log: LogConfig { segment_bytes: 1_500, zero_ahead_bytes: 512 },
+        log: LogConfig { segment_bytes: 1_500, preallocate_bytes: 512 },
     }
 }

@@ -10,7 +10,7 @@ use ozone_kvstore::{Batch, Direction, Read, Result, Table, TableOptions};
 const REGISTERS: Table = Table("register");
 const JOURNAL: Table = Table("journal");
 /// The key in [`REGISTERS`] that stores the sequence number of the last write.
-const LAST: &[u8] = b"last";
+const LAST_SEQUENCE_KEY: &[u8] = b"last";
 
 /// The state machine's tables.
 pub(super) const TABLES: [(Table, TableOptions); 2] = [(REGISTERS, TableOptions::Rows), (JOURNAL, TableOptions::Rows)];
@@ -36,32 +36,32 @@ pub(super) enum Command {
 pub(super) struct Reply {
     pub wrote: bool,
     /// The sequence number of this write, or of the previous write if the command wrote nothing.
-    pub place: u64,
+    pub position: u64,
     /// The register's value before the command.
-    pub found: u64,
+    pub observed: u64,
 }
 
 impl Reply {
     fn encode(self) -> Bytes {
-        [u64::from(self.wrote), self.place, self.found].map(u64::to_be_bytes).concat().into()
+        [u64::from(self.wrote), self.position, self.observed].map(u64::to_be_bytes).concat().into()
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let number = |at: usize| Some(u64::from_be_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
-        Some(Self { wrote: number(0)? == 1, place: number(8)?, found: number(16)? })
+        let number = |offset: usize| Some(u64::from_be_bytes(bytes.get(offset..offset + 8)?.try_into().ok()?));
+        Some(Self { wrote: number(0)? == 1, position: number(8)?, observed: number(16)? })
     }
 }
 
 pub(super) struct Registers;
 
-fn number(view: &dyn Read, key: &[u8]) -> Result<u64> {
+fn read_u64(view: &dyn Read, key: &[u8]) -> Result<u64> {
     let row = view.get(REGISTERS, key)?;
     Ok(row.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes))
 }
 
 /// Returns a register's value and the sequence number of the last write to any register.
-pub(super) fn look(view: &dyn Read, register: u8) -> Result<(u64, u64)> {
-    Ok((number(view, &[register])?, number(view, LAST)?))
+pub(super) fn read_register(view: &dyn Read, register: u8) -> Result<(u64, u64)> {
+    Ok((read_u64(view, &[register])?, read_u64(view, LAST_SEQUENCE_KEY)?))
 }
 
 /// Returns the register and value of every write, by sequence number.
@@ -84,15 +84,15 @@ impl Executor for Registers {
             Command::Put { register, value } => (register, value, None),
             Command::Swap { register, expected, value } => (register, value, Some(expected)),
         };
-        let (found, last) = look(view, register)?;
-        if expected.is_some_and(|expected| expected != found) {
-            return Ok(Effects::done(Batch::new(), Reply { wrote: false, place: last, found }.encode()));
+        let (observed, last) = read_register(view, register)?;
+        if expected.is_some_and(|expected| expected != observed) {
+            return Ok(Effects::success(Batch::new(), Reply { wrote: false, position: last, observed }.encode()));
         }
-        let place = stamp.sequence;
+        let position = stamp.sequence;
         let mut rows = Batch::new();
         rows.put(REGISTERS, vec![register], value.to_be_bytes().to_vec());
-        rows.put(REGISTERS, LAST, place.to_be_bytes().to_vec());
-        rows.put(JOURNAL, place.to_be_bytes().to_vec(), [&[register], &value.to_be_bytes()[..]].concat());
-        Ok(Effects::done(rows, Reply { wrote: true, place, found }.encode()))
+        rows.put(REGISTERS, LAST_SEQUENCE_KEY, position.to_be_bytes().to_vec());
+        rows.put(JOURNAL, position.to_be_bytes().to_vec(), [&[register], &value.to_be_bytes()[..]].concat());
+        Ok(Effects::success(rows, Reply { wrote: true, position, observed }.encode()))
     }
 }

@@ -4,14 +4,14 @@
 use anyhow::{Result, bail};
 use ozone_consensus::core::MemberId;
 
-use super::world::{Report, World};
-use crate::failure::{Failure, caught};
-use crate::network::Links;
+use super::cluster::{Cluster, Report};
+use crate::failure::{Failure, catch_failure};
+use crate::network::NetworkFaults;
 
 /// The simulated time at which fault injection ends.
-const FAULTY_US: u64 = 15_000_000;
+const FAULT_PHASE_US: u64 = 15_000_000;
 /// Maximum time after healing for the group to serve clients and converge.
-const HEAL_WITHIN_US: u64 = 60_000_000;
+const RECOVERY_TIMEOUT_US: u64 = 60_000_000;
 /// Bytes by which a log may exceed the snapshot threshold. This allows for the entries applied in one iteration, and
 /// for segments that can only be removed whole.
 const LOG_SLACK_BYTES: u64 = 12_000;
@@ -22,62 +22,63 @@ const LOG_SLACK_BYTES: u64 = 12_000;
 /// Fails if the history is not linearizable, members diverge, a member cannot restart from its own files, the group
 /// does not recover, or the code under test panics.
 pub fn check(seed: u64, print: bool) -> Result<Report, Failure> {
-    caught("group", seed, || run(seed, print))
+    catch_failure("group", seed, || run(seed, print))
 }
 
 fn run(seed: u64, print: bool) -> Result<Report> {
-    let mut world = World::new(seed, print)?;
-    while world.now_us < FAULTY_US {
-        world.step()?;
+    let mut cluster = Cluster::new(seed, print)?;
+    while cluster.now_us < FAULT_PHASE_US {
+        cluster.step()?;
     }
-    world.heal()?;
-    let (answered, deadline) = (world.history.len(), world.now_us + HEAL_WITHIN_US);
-    while !(world.history.len() > answered + 20 && world.agrees() && !world.is_misdated) {
-        world.step()?;
-        if world.now_us > deadline {
+    cluster.heal()?;
+    let (completed_before, deadline) = (cluster.history.len(), cluster.now_us + RECOVERY_TIMEOUT_US);
+    while !(cluster.history.len() > completed_before + 20 && cluster.has_converged() && !cluster.is_leader_time_ahead) {
+        cluster.step()?;
+        if cluster.now_us > deadline {
             bail!(
                 "no progress after healing: {} operations had completed at healing, and {} have now\n  {}",
-                answered,
-                world.history.len(),
-                world.describe()
+                completed_before,
+                cluster.history.len(),
+                cluster.describe()
             );
         }
     }
-    world.judge()
+    cluster.verify_history()
 }
 
-impl World {
+impl Cluster {
     /// Ends fault injection, repairs all faults and restarts crashed members.
     fn heal(&mut self) -> Result<()> {
-        self.trace.note(self.now_us, "heal", &[]);
+        self.trace.record(self.now_us, "heal", &[]);
         self.healed = true;
-        self.links = Links::HEALED;
+        self.network_faults = NetworkFaults::HEALED;
         self.network.heal();
         let now_us = self.now_us;
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             if let Some(node) = self.nodes.get_mut(&id) {
                 node.disk.faults.clear();
-                node.clock.set_pace(now_us, 1000);
+                node.clock.set_rate(now_us, 1000);
             }
             self.start(id)?;
-            self.turn(id)?;
+            self.drive_member(id)?;
         }
         Ok(())
     }
 
     /// Returns whether the group has its target size, and all members have applied the same entries and compacted their
     /// logs.
-    fn agrees(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let leaders = self.leaders();
         let members =
             |id: &MemberId| self.nodes.get(id).and_then(|node| node.member.as_ref()).map(|member| member.members());
         let Some(group) = leaders.iter().filter_map(members).max_by_key(|group| group.term) else { return false };
         let voters = group.members.iter().filter(|member| member.voter).count();
-        let same =
+        let is_in_sync =
             |id| members(&id).is_some_and(|other| (other.applied, other.digest) == (group.applied, group.digest));
         let log_bytes = |id| self.nodes[&id].member.as_ref().map_or(0, |member| member.log_bytes());
-        let cut = |id| log_bytes(id) <= self.limits.snapshot_log_bytes + LOG_SLACK_BYTES;
-        voters == self.wanted.max(1) && group.members.iter().all(|member| same(member.id) && cut(member.id))
+        let is_compacted = |id| log_bytes(id) <= self.limits.snapshot_log_bytes + LOG_SLACK_BYTES;
+        voters == self.target_voters.max(1)
+            && group.members.iter().all(|member| is_in_sync(member.id) && is_compacted(member.id))
     }
 
     fn describe(&self) -> String {

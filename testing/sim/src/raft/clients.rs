@@ -3,22 +3,22 @@
 use anyhow::Result;
 use bytes::Bytes;
 
-use super::world::{Event, World};
+use super::cluster::{Cluster, Event};
 
-impl World {
-    pub(super) fn client(&mut self) -> Result<()> {
-        let again = self.dice.between(1_000, self.profile.client_us_max);
-        self.after(again, Event::Client);
+impl Cluster {
+    pub(super) fn run_client(&mut self) -> Result<()> {
+        let delay = self.rng.between(1_000, self.profile.client_us_max);
+        self.schedule(delay, Event::Client);
         // Real clients usually know the leader, but sometimes contact the wrong member.
         let leaders = self.leaders();
-        let whom = if leaders.is_empty() || self.dice.chance(200) { self.running() } else { leaders };
-        let Some(id) = self.dice.pick(&whom) else { return Ok(()) };
-        for _ in 0..self.dice.between(1, 4) {
-            let (reads, length) = (self.dice.chance(400), self.dice.below(60) as usize);
+        let targets = if leaders.is_empty() || self.rng.chance(200) { self.running() } else { leaders };
+        let Some(id) = self.rng.pick(&targets) else { return Ok(()) };
+        for _ in 0..self.rng.between(1, 4) {
+            let (is_read, length) = (self.rng.chance(400), self.rng.below(60) as usize);
             let floor = self.oracle.floor();
-            let write = self.writes_begun + 1;
+            let write = self.writes_started + 1;
             let Some(process) = self.process(id) else { break };
-            if reads {
+            if is_read {
                 if let Ok(read) = process.raft.read_barrier() {
                     process.barriers.insert(read, floor);
                 }
@@ -28,10 +28,10 @@ impl World {
             data.resize(8 + length, 0);
             if let Ok(entry) = process.raft.propose(Bytes::from(data)) {
                 process.writes.insert(entry, (write, floor));
-                self.writes_begun = write;
-                self.trace.note(self.now_us, "propose", &[id.0, entry.term.0, entry.index.0, write]);
+                self.writes_started = write;
+                self.trace.record(self.now_us, "propose", &[id.0, entry.term.0, entry.index.0, write]);
             }
         }
-        self.turn(id)
+        self.drive_member(id)
     }
 }

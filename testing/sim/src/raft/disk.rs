@@ -5,56 +5,57 @@ use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 
 use ozone_consensus::core::{
-    Config, Entry, EntryId, HardState, Index, Membership, Raft, ReadLog, Restored, SnapshotMark, StartError,
+    Config, Entry, EntryId, HardState, Index, Membership, Raft, ReadLog, RestoredState, SnapshotMark, StartError,
 };
 
-use super::machine::Machine;
-use crate::dice::Dice;
+use super::machine::StateMachine;
+use crate::rng::SimRng;
 
 /// One write to the disk. Writes are applied in the order in which outputs request them.
 #[derive(Debug)]
 pub(super) enum Write {
-    Hard(HardState),
-    Install(SnapshotMark, Machine),
+    HardState(HardState),
+    Install(SnapshotMark, StateMachine),
     /// Truncates the log from the entry's index on, and appends the entry.
     Append(Entry),
 }
 
 #[derive(Debug)]
 pub(super) struct Disk {
-    hard: HardState,
-    cut: EntryId,
+    hard_state: HardState,
+    compacted: EntryId,
     log: BTreeMap<Index, Entry>,
     /// The durable state machine, which is restored after a crash.
-    pub(super) flushed: Machine,
-    pub(super) snapshot: (SnapshotMark, Machine),
+    pub(super) flushed: StateMachine,
+    pub(super) snapshot: (SnapshotMark, StateMachine),
     /// The unsynced writes, grouped by output number.
     unsynced: VecDeque<(u64, Vec<Write>)>,
     /// The number of the last output that the in-flight sync covers.
     syncing: Option<u64>,
     /// The factor by which syncs are slower than normal.
-    pub(super) slowness: u64,
+    pub(super) slowdown: u64,
 }
 
 impl Disk {
-    pub(super) fn new(beginning: Membership) -> Self {
+    pub(super) fn new(initial_members: Membership) -> Self {
         Self {
-            hard: HardState::default(),
-            cut: EntryId::ZERO,
+            hard_state: HardState::default(),
+            compacted: EntryId::ZERO,
             log: BTreeMap::new(),
-            flushed: Machine::empty(),
-            snapshot: (SnapshotMark::beginning(beginning), Machine::empty()),
+            flushed: StateMachine::empty(),
+            snapshot: (SnapshotMark::initial(initial_members), StateMachine::empty()),
             unsynced: VecDeque::new(),
             syncing: None,
-            slowness: 1,
+            slowdown: 1,
         }
     }
 
     /// Starts a member from the durable state.
     pub(super) fn start(&self, config: Config, now: std::time::Duration) -> Result<Raft, StartError> {
-        let mut restored = Restored::new(self.hard, self.snapshot.0.clone(), self.flushed.applied, self.cut);
+        let mut restored =
+            RestoredState::new(self.hard_state, self.snapshot.0.clone(), self.flushed.applied, self.compacted);
         for entry in self.log.values() {
-            restored.entry(entry)?;
+            restored.push_entry(entry)?;
         }
         Raft::new(config, restored, now)
     }
@@ -78,30 +79,30 @@ impl Disk {
         let number = self.syncing.take()?;
         while self.unsynced.front().is_some_and(|(first, _)| *first <= number) {
             let (_, writes) = self.unsynced.pop_front()?;
-            writes.into_iter().for_each(|write| self.keep(write));
+            writes.into_iter().for_each(|write| self.make_durable(write));
         }
         Some(number)
     }
 
     /// Simulates a power loss, which preserves a random prefix of the unsynced writes and discards the rest.
-    pub(super) fn crash(&mut self, dice: &mut Dice) {
+    pub(super) fn crash(&mut self, rng: &mut SimRng) {
         let writes: Vec<Write> =
             std::mem::take(&mut self.unsynced).into_iter().flat_map(|(_, writes)| writes).collect();
-        let kept = dice.below(writes.len() as u64 + 1) as usize;
-        writes.into_iter().take(kept).for_each(|write| self.keep(write));
+        let kept = rng.below(writes.len() as u64 + 1) as usize;
+        writes.into_iter().take(kept).for_each(|write| self.make_durable(write));
         self.syncing = None;
     }
 
-    fn keep(&mut self, write: Write) {
+    fn make_durable(&mut self, write: Write) {
         match write {
-            Write::Hard(hard) => self.hard = hard,
+            Write::HardState(hard_state) => self.hard_state = hard_state,
             Write::Append(entry) => {
                 self.log.split_off(&entry.id.index);
                 self.log.insert(entry.id.index, entry);
             }
             Write::Install(mark, machine) => {
                 self.log.clear();
-                self.cut = mark.last;
+                self.compacted = mark.last;
                 self.flushed = machine;
                 self.snapshot = (mark, machine);
             }
@@ -109,9 +110,9 @@ impl Disk {
     }
 
     /// Removes the log entries up to and including `last`.
-    pub(super) fn cut_to(&mut self, cut: EntryId) {
-        self.log = self.log.split_off(&cut.index.next());
-        self.cut = cut;
+    pub(super) fn compact_to(&mut self, last: EntryId) {
+        self.log = self.log.split_off(&last.index.next());
+        self.compacted = last;
     }
 }
 

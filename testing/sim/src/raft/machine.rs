@@ -5,12 +5,12 @@ use ozone_consensus::core::{Entry, Index, Membership, Payload};
 use crate::trace::{FNV_OFFSET, fnv};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Machine {
+pub(super) struct StateMachine {
     pub(super) applied: Index,
     pub(super) digest: u64,
 }
 
-impl Machine {
+impl StateMachine {
     pub(super) fn empty() -> Self {
         Self { applied: Index::ZERO, digest: FNV_OFFSET }
     }
@@ -26,7 +26,7 @@ impl Machine {
 }
 
 /// Returns the number of the client write that a payload contains.
-pub(super) fn write_of(payload: &Payload) -> Option<u64> {
+pub(super) fn write_number(payload: &Payload) -> Option<u64> {
     match payload {
         Payload::Data(data) => data.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)),
         Payload::Noop | Payload::Members(_) | Payload::Layout(_) => None,

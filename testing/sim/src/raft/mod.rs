@@ -12,6 +12,7 @@
 //! ```
 
 mod clients;
+mod cluster;
 mod disk;
 mod faults;
 mod machine;
@@ -19,8 +20,7 @@ mod node;
 mod oracle;
 mod profile;
 mod run;
-mod world;
 
+pub use cluster::Report;
 pub use profile::{Fault, Profile};
 pub use run::check;
-pub use world::Report;

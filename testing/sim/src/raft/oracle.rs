@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use ozone_consensus::core::{Entry, EntryId, Index, MemberId};
 
-use super::machine::{Machine, write_of};
+use super::machine::{StateMachine, write_number};
 
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
@@ -20,7 +20,7 @@ pub(super) struct Oracle {
     /// The highest index of any completed operation.
     floor: Index,
     pub(super) writes_acknowledged: u64,
-    pub(super) reads_answered: u64,
+    pub(super) reads_completed: u64,
     pub(super) last_acknowledged: Index,
 }
 
@@ -32,7 +32,7 @@ impl Oracle {
 
     /// Checks an entry that a member has applied. All members must apply the same entry at an index and reach the same
     /// state, and no write may be applied twice.
-    pub(super) fn applied(&mut self, member: MemberId, entry: &Entry, machine: &Machine) -> Result<()> {
+    pub(super) fn check_applied(&mut self, member: MemberId, entry: &Entry, machine: &StateMachine) -> Result<()> {
         let index = entry.id.index;
         let (id, digest) = *self.applied.entry(index).or_insert((entry.id, machine.digest));
         ensure!(
@@ -41,15 +41,15 @@ impl Oracle {
             entry.id
         );
         ensure!(digest == machine.digest, "the state of member {member} diverged after entry {id}");
-        if let Some(write) = write_of(&entry.payload) {
-            let at = *self.writes.entry(write).or_insert(index);
-            ensure!(at == index, "write {write} was applied twice, at indexes {at} and {index}");
+        if let Some(write) = write_number(&entry.payload) {
+            let first_index = *self.writes.entry(write).or_insert(index);
+            ensure!(first_index == index, "write {write} was applied twice, at indexes {first_index} and {index}");
         }
         Ok(())
     }
 
     /// Checks that an installed snapshot matches the state that other members had at its index.
-    pub(super) fn installed(&self, member: MemberId, machine: &Machine) -> Result<()> {
+    pub(super) fn check_installed(&self, member: MemberId, machine: &StateMachine) -> Result<()> {
         let seen = self.applied.get(&machine.applied).map(|(_, digest)| *digest);
         ensure!(
             seen == Some(machine.digest),
@@ -60,23 +60,32 @@ impl Oracle {
     }
 
     /// Checks an acknowledged write. `floor` is the value of [`Oracle::floor`] when the write started.
-    pub(super) fn written(&mut self, write: u64, at: EntryId, floor: Index) -> Result<()> {
-        let applied = self.applied.get(&at.index).map(|(id, _)| *id);
-        ensure!(applied == Some(at), "write {write} was acknowledged as entry {at}, but {applied:?} was applied");
-        ensure!(self.writes.get(&write) == Some(&at.index), "write {write} was acknowledged but is not in its entry");
-        ensure!(at.index > floor, "write {write} at {at} is not after index {floor}, which completed earlier");
+    pub(super) fn check_write(&mut self, write: u64, entry_id: EntryId, floor: Index) -> Result<()> {
+        let applied = self.applied.get(&entry_id.index).map(|(id, _)| *id);
+        ensure!(
+            applied == Some(entry_id),
+            "write {write} was acknowledged as entry {entry_id}, but {applied:?} was applied"
+        );
+        ensure!(
+            self.writes.get(&write) == Some(&entry_id.index),
+            "write {write} was acknowledged but is not in its entry"
+        );
+        ensure!(
+            entry_id.index > floor,
+            "write {write} at {entry_id} is not after index {floor}, which completed earlier"
+        );
         self.writes_acknowledged += 1;
-        self.last_acknowledged = self.last_acknowledged.max(at.index);
-        self.floor = self.floor.max(at.index);
+        self.last_acknowledged = self.last_acknowledged.max(entry_id.index);
+        self.floor = self.floor.max(entry_id.index);
         Ok(())
     }
 
     /// Checks a read that observed the state at `index`. `floor` is the value of [`Oracle::floor`] when the read
     /// started.
-    pub(super) fn read(&mut self, at: Index, floor: Index) -> Result<()> {
-        ensure!(at >= floor, "stale read at index {at}: index {floor} completed before the read started");
-        self.reads_answered += 1;
-        self.floor = self.floor.max(at);
+    pub(super) fn check_read(&mut self, index: Index, floor: Index) -> Result<()> {
+        ensure!(index >= floor, "stale read at index {index}: index {floor} completed before the read started");
+        self.reads_completed += 1;
+        self.floor = self.floor.max(index);
         Ok(())
     }
 }

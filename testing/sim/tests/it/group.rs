@@ -2,31 +2,31 @@
 
 use ozone_sim::group::{Report, check};
 
-use crate::smoke;
+use crate::run_seeds;
 
 /// Number of seeds in the smoke test.
 const SEEDS: u64 = 800;
 
 #[test]
-fn clients_see_one_register_each_whatever_happens() {
-    let total = smoke(SEEDS, check, Report::add);
+fn registers_stay_linearizable_under_faults() {
+    let total = run_seeds(SEEDS, check, Report::add);
     // Check that the runs actually exercised each kind of event.
-    let happened = [
+    let coverage = [
         ("operations", total.operations, 100 * SEEDS),
         ("crashes", total.crashes, 4 * SEEDS),
         ("snapshots fetched", total.fetches, SEEDS / 4),
         ("clock jumps", total.clock_jumps, SEEDS / 4),
         ("members", total.members, 2 * SEEDS),
     ];
-    for (what, count, least) in happened {
-        assert!(count >= least, "only {count} {what} in {SEEDS} seeds; expected at least {least}: {total:?}");
+    for (event, count, minimum) in coverage {
+        assert!(count >= minimum, "only {count} {event} in {SEEDS} seeds; expected at least {minimum}: {total:?}");
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn same_seed_produces_the_same_run() {
     for seed in 1_000..1_005 {
-        let (one, two) = (check(seed, false).unwrap(), check(seed, false).unwrap());
-        assert_eq!(one, two, "seed {seed}");
+        let (first, second) = (check(seed, false).unwrap(), check(seed, false).unwrap());
+        assert_eq!(first, second, "seed {seed}");
     }
 }

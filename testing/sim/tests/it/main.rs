@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ozone_sim::Failure;
 
 /// Runs the first `seeds` seeds on two threads, and returns the sum of their reports.
-fn smoke<R: Default + Send>(seeds: u64, check: fn(u64, bool) -> Result<R, Failure>, add: fn(&mut R, &R)) -> R {
+fn run_seeds<R: Default + Send>(seeds: u64, check: fn(u64, bool) -> Result<R, Failure>, add: fn(&mut R, &R)) -> R {
     let (next, total) = (AtomicU64::new(0), Mutex::new(R::default()));
     let run = || {
         loop {

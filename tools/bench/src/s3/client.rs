@@ -19,16 +19,16 @@ use ozone_common::env::{Clock, SystemClock};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::sign::{Signed, Signer, UNSIGNED, escape, sha256_hex};
+use super::sign::{SignableRequest, Signer, UNSIGNED_PAYLOAD, sha256_hex, uri_encode};
 use crate::ockg::TIMEOUT;
 
 /// LIMIT: Maximum size in bytes of a response body that is buffered in memory. A list page of 1,000 keys is about 400
 /// KiB.
-const ANSWER_MAX: usize = 8 << 20;
+const RESPONSE_BODY_MAX: usize = 8 << 20;
 /// Slowest expected upload rate in bytes per second, used to extend the timeout of large requests.
-const SLOWEST: u64 = 1 << 20;
+const UPLOAD_RATE_MIN: u64 = 1 << 20;
 /// Maximum number of bytes of an error response to include in the error message.
-const ERROR_MAX: usize = 1000;
+const ERROR_BODY_MAX: usize = 1000;
 
 /// The address of an S3 gateway.
 #[derive(Clone, Debug)]
@@ -50,15 +50,15 @@ impl Endpoint {
         if authority.is_empty() || authority.contains(['/', '?', '#', '@']) {
             bail!("invalid endpoint `{text}`: expected only a host and port, such as http://127.0.0.1:9878");
         }
-        let port = authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let authority = if port { authority.into() } else { format!("{authority}:80").into() };
+        let has_port = authority.rsplit_once(':').is_some_and(|(_, has_port)| has_port.parse::<u16>().is_ok());
+        let authority = if has_port { authority.into() } else { format!("{authority}:80").into() };
         Ok(Self { authority })
     }
 }
 
 /// The credentials and options used to sign requests.
 #[derive(Clone, Debug)]
-pub struct Account {
+pub struct Credentials {
     /// Access key ID.
     pub access_key: String,
     /// Secret access key.
@@ -83,53 +83,53 @@ pub struct Request<'a> {
     /// Additional headers, with lowercase names.
     pub headers: &'a [(&'a str, &'a str)],
     /// Request body.
-    pub body: Pieces,
+    pub body: RequestBody,
 }
 
 /// A request body of known length that consists of several buffers.
 #[derive(Clone, Debug, Default)]
-pub struct Pieces {
-    pieces: VecDeque<Bytes>,
-    left: u64,
+pub struct RequestBody {
+    buffers: VecDeque<Bytes>,
+    remaining: u64,
 }
 
-impl Pieces {
+impl RequestBody {
     fn sha256(&self) -> String {
-        sha256_hex(self.pieces.iter().map(|piece| &piece[..]))
+        sha256_hex(self.buffers.iter().map(|buffer| &buffer[..]))
     }
 }
 
-impl FromIterator<Bytes> for Pieces {
-    fn from_iter<I: IntoIterator<Item = Bytes>>(pieces: I) -> Self {
-        let pieces: VecDeque<Bytes> = pieces.into_iter().filter(|piece| !piece.is_empty()).collect();
-        let left = pieces.iter().map(|piece| piece.len() as u64).sum();
-        Self { pieces, left }
+impl FromIterator<Bytes> for RequestBody {
+    fn from_iter<I: IntoIterator<Item = Bytes>>(buffers: I) -> Self {
+        let buffers: VecDeque<Bytes> = buffers.into_iter().filter(|buffer| !buffer.is_empty()).collect();
+        let remaining = buffers.iter().map(|buffer| buffer.len() as u64).sum();
+        Self { buffers, remaining }
     }
 }
 
-impl Body for Pieces {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let piece = self.pieces.pop_front();
-        self.left -= piece.as_ref().map_or(0, |piece| piece.len() as u64);
-        Poll::Ready(piece.map(|piece| Ok(Frame::data(piece))))
+        let buffer = self.buffers.pop_front();
+        self.remaining -= buffer.as_ref().map_or(0, |buffer| buffer.len() as u64);
+        Poll::Ready(buffer.map(|piece| Ok(Frame::data(piece))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.pieces.is_empty()
+        self.buffers.is_empty()
     }
 
     fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.left)
+        SizeHint::with_exact(self.remaining)
     }
 }
 
 /// A response with one of the expected statuses. The caller must read the entire body before sending the next request
 /// on the connection.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     /// HTTP status code.
     pub status: StatusCode,
     /// Value of the `content-length` header, if present.
@@ -137,13 +137,13 @@ pub struct Answer {
     body: Incoming,
 }
 
-impl Answer {
+impl Response {
     /// Returns the next bytes of the body, or `None` at its end.
     ///
     /// # Errors
     /// Fails if the connection breaks or times out.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
-        while let Some(frame) = in_time(0, self.body.frame()).await? {
+        while let Some(frame) = with_timeout(0, self.body.frame()).await? {
             if let Ok(data) = frame?.into_data() {
                 return Ok(Some(data));
             }
@@ -155,15 +155,15 @@ impl Answer {
     ///
     /// # Errors
     /// Fails if the connection breaks or times out, or if the body is too large to buffer.
-    pub async fn text(mut self) -> Result<Bytes> {
-        let mut whole = BytesMut::new();
+    pub async fn read_to_end(mut self) -> Result<Bytes> {
+        let mut body = BytesMut::new();
         while let Some(bytes) = self.next().await? {
-            if whole.len() + bytes.len() > ANSWER_MAX {
-                bail!("the response body exceeds the maximum of {ANSWER_MAX} bytes");
+            if body.len() + bytes.len() > RESPONSE_BODY_MAX {
+                bail!("the response body exceeds the maximum of {RESPONSE_BODY_MAX} bytes");
             }
-            whole.extend_from_slice(&bytes);
+            body.extend_from_slice(&bytes);
         }
-        Ok(whole.freeze())
+        Ok(body.freeze())
     }
 
     /// Reads and discards the rest of the body.
@@ -178,9 +178,9 @@ impl Answer {
 
 /// Awaits `future` with a timeout that includes the time to upload `upload_bytes`. Every wait for the gateway has a
 /// timeout, so that a run always terminates.
-async fn in_time<T>(sent: u64, wait: impl Future<Output = T>) -> Result<T> {
-    let limit = TIMEOUT + Duration::from_secs(sent / SLOWEST);
-    timeout(limit, wait)
+async fn with_timeout<T>(upload_bytes: u64, future: impl Future<Output = T>) -> Result<T> {
+    let limit = TIMEOUT + Duration::from_secs(upload_bytes / UPLOAD_RATE_MIN);
+    timeout(limit, future)
         .await
         .with_context(|| format!("timeout: no response from the gateway within {} s", limit.as_secs()))
 }
@@ -190,14 +190,14 @@ pub struct Connection {
     endpoint: Endpoint,
     signer: Signer,
     sign_payload: bool,
-    sender: Option<SendRequest<Pieces>>,
+    sender: Option<SendRequest<RequestBody>>,
 }
 
 impl Connection {
     /// Creates the connection without connecting yet.
-    pub fn new(endpoint: &Endpoint, account: &Account) -> Self {
-        let signer = Signer::new(&account.access_key, &account.secret_key, &account.region);
-        Self { endpoint: endpoint.clone(), signer, sign_payload: account.sign_payload, sender: None }
+    pub fn new(endpoint: &Endpoint, credentials: &Credentials) -> Self {
+        let signer = Signer::new(&credentials.access_key, &credentials.secret_key, &credentials.region);
+        Self { endpoint: endpoint.clone(), signer, sign_payload: credentials.sign_payload, sender: None }
     }
 
     /// Sends a request and waits for the response headers.
@@ -205,7 +205,7 @@ impl Connection {
     /// # Errors
     /// Fails if the connection breaks or times out, or if the status is not one of `expected_statuses`. In the latter
     /// case, the error includes the start of the response body.
-    pub async fn send(&mut self, request: Request<'_>, wanted: &[StatusCode]) -> Result<Answer> {
+    pub async fn send(&mut self, request: Request<'_>, expected_statuses: &[StatusCode]) -> Result<Response> {
         let request = self.build(request)?;
         let mut sender = match self.sender.take() {
             Some(sender) if !sender.is_closed() => sender,
@@ -213,24 +213,24 @@ impl Connection {
         };
         let length = request.body().size_hint().lower();
         sender.ready().await.context("the gateway closed the connection")?;
-        let response = in_time(length, sender.send_request(request)).await??;
+        let http_response = with_timeout(length, sender.send_request(request)).await??;
         // Keep the connection only after a successful exchange, because a failed request may leave a partial response
         // on it.
         self.sender = Some(sender);
-        let (status, headers) = (response.status(), response.headers());
+        let (status, headers) = (http_response.status(), http_response.headers());
         let length = headers.get("content-length").and_then(|length| length.to_str().ok()?.parse().ok());
-        let answer = Answer { status, length, body: response.into_body() };
-        if wanted.contains(&status) {
-            return Ok(answer);
+        let response = Response { status, length, body: http_response.into_body() };
+        if expected_statuses.contains(&status) {
+            return Ok(response);
         }
-        let body = answer.text().await?;
-        let beginning = String::from_utf8_lossy(&body[..body.len().min(ERROR_MAX)]).into_owned();
-        bail!("unexpected HTTP status {}: {beginning}", status.as_u16());
+        let body = response.read_to_end().await?;
+        let body_prefix = String::from_utf8_lossy(&body[..body.len().min(ERROR_BODY_MAX)]).into_owned();
+        bail!("unexpected HTTP status {}: {body_prefix}", status.as_u16());
     }
 
-    async fn connect(&self) -> Result<SendRequest<Pieces>> {
+    async fn connect(&self) -> Result<SendRequest<RequestBody>> {
         let authority = &*self.endpoint.authority;
-        let stream = in_time(0, TcpStream::connect(authority))
+        let stream = with_timeout(0, TcpStream::connect(authority))
             .await?
             .with_context(|| format!("failed to connect to {authority}"))?;
         stream.set_nodelay(true)?;
@@ -240,21 +240,23 @@ impl Connection {
         Ok(sender)
     }
 
-    fn build(&mut self, request: Request<'_>) -> Result<hyper::Request<Pieces>> {
+    fn build(&mut self, request: Request<'_>) -> Result<hyper::Request<RequestBody>> {
         let mut path = format!("/{}", request.bucket);
         if !request.key.is_empty() {
             path.push('/');
-            path.push_str(&escape(request.key, true));
+            path.push_str(&uri_encode(request.key, true));
         }
         let query: Vec<String> = request
             .query
             .iter()
-            .map(|(name, value)| format!("{}={}", escape(name.as_bytes(), false), escape(value.as_bytes(), false)))
+            .map(|(name, value)| {
+                format!("{}={}", uri_encode(name.as_bytes(), false), uri_encode(value.as_bytes(), false))
+            })
             .collect();
         let query = query.join("&");
-        let payload = if self.sign_payload { request.body.sha256() } else { UNSIGNED.to_owned() };
+        let payload = if self.sign_payload { request.body.sha256() } else { UNSIGNED_PAYLOAD.to_owned() };
         let host = &*self.endpoint.authority;
-        let signed = Signed {
+        let signable = SignableRequest {
             method: &request.method,
             host,
             path: &path,
@@ -262,7 +264,7 @@ impl Connection {
             payload: &payload,
             headers: request.headers,
         };
-        let headers = self.signer.sign(&signed, SystemClock.now_ms());
+        let headers = self.signer.sign(&signable, SystemClock.now_ms());
         if !query.is_empty() {
             path.push('?');
             path.push_str(&query);
@@ -286,20 +288,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints() {
+    fn parses_endpoints() {
         assert_eq!(&*Endpoint::parse("http://127.0.0.1:9878/").unwrap().authority, "127.0.0.1:9878");
         assert_eq!(&*Endpoint::parse("http://localhost").unwrap().authority, "localhost:80");
-        for wrong in ["https://x", "127.0.0.1:9878", "http://", "http://a/b", "http://u@a:1"] {
-            assert!(Endpoint::parse(wrong).is_err(), "{wrong}");
+        for invalid in ["https://x", "127.0.0.1:9878", "http://", "http://a/b", "http://u@a:1"] {
+            assert!(Endpoint::parse(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn requests_carry_their_length_and_escape_names() {
-        let account =
-            Account { access_key: "a".into(), secret_key: "s".into(), region: "r".into(), sign_payload: true };
-        let mut connection = Connection::new(&Endpoint::parse("http://h:1").unwrap(), &account);
-        let body: Pieces = [Bytes::from_static(b"ab"), Bytes::new(), Bytes::from_static(b"c")].into_iter().collect();
+    fn builds_request_with_length_and_encoded_uri() {
+        let credentials =
+            Credentials { access_key: "a".into(), secret_key: "s".into(), region: "r".into(), sign_payload: true };
+        let mut connection = Connection::new(&Endpoint::parse("http://h:1").unwrap(), &credentials);
+        let body: RequestBody =
+            [Bytes::from_static(b"ab"), Bytes::new(), Bytes::from_static(b"c")].into_iter().collect();
         let request = Request {
             method: Method::PUT,
             bucket: "buck",

@@ -4,4 +4,4 @@
 mod client;
 pub(crate) mod sign;
 
-pub use client::{Account, Answer, Connection, Endpoint, Request};
+pub use client::{Connection, Credentials, Endpoint, Request, Response};

@@ -8,7 +8,7 @@ use ozone_common::time::Utc;
 use ring::{digest, hmac};
 
 /// The value that replaces the payload hash if the body is not signed.
-pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
+pub const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
 /// Signs requests for one user, and caches the signing key for the current day.
 #[derive(Debug)]
@@ -17,12 +17,12 @@ pub struct Signer {
     secret_key: String,
     region: String,
     day: String,
-    day_key: hmac::Key,
+    signing_key: hmac::Key,
 }
 
 /// The parts of a request that the signature covers.
 #[derive(Clone, Copy)]
-pub struct Signed<'a> {
+pub struct SignableRequest<'a> {
     pub method: &'a Method,
     pub host: &'a str,
     /// URI-encoded path, including the leading slash.
@@ -36,7 +36,7 @@ pub struct Signed<'a> {
 }
 
 /// The values of the headers that signing adds to a request.
-pub struct Headers {
+pub struct SignatureHeaders {
     pub date: String,
     pub authorization: String,
 }
@@ -50,19 +50,19 @@ fn key(bytes: &[u8]) -> hmac::Key {
 }
 
 /// Returns the hex-encoded SHA-256 of the concatenation of `buffers`.
-pub fn sha256_hex<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> String {
+pub fn sha256_hex<'a>(buffers: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut hash = digest::Context::new(&digest::SHA256);
-    pieces.into_iter().for_each(|piece| hash.update(piece));
+    buffers.into_iter().for_each(|buffer| hash.update(buffer));
     hex::encode(hash.finish())
 }
 
 impl Signer {
     pub fn new(access_key: &str, secret_key: &str, region: &str) -> Self {
         let (access_key, secret_key, region) = (access_key.into(), secret_key.into(), region.into());
-        Self { access_key, secret_key, region, day: String::new(), day_key: key(&[]) }
+        Self { access_key, secret_key, region, day: String::new(), signing_key: key(&[]) }
     }
 
-    pub fn sign(&mut self, request: &Signed<'_>, now_ms: u64) -> Headers {
+    pub fn sign(&mut self, request: &SignableRequest<'_>, now_ms: u64) -> SignatureHeaders {
         let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(now_ms);
         let day = format!("{year:04}{month:02}{day:02}");
         let date = format!("{day}T{hour:02}{minute:02}{second:02}Z");
@@ -71,38 +71,39 @@ impl Signer {
             for part in [self.region.as_str(), "s3", "aws4_request"] {
                 tag = mac(&key(tag.as_ref()), part);
             }
-            self.day_key = key(tag.as_ref());
+            self.signing_key = key(tag.as_ref());
             self.day = day;
         }
-        let Signed { method, host, path, query, payload, headers } = request;
-        let mut lines = vec![("host", *host), ("x-amz-content-sha256", *payload), ("x-amz-date", date.as_str())];
-        lines.extend_from_slice(headers);
-        lines.sort_unstable();
-        let names = lines.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
+        let SignableRequest { method, host, path, query, payload, headers } = request;
+        let mut signed_headers =
+            vec![("host", *host), ("x-amz-content-sha256", *payload), ("x-amz-date", date.as_str())];
+        signed_headers.extend_from_slice(headers);
+        signed_headers.sort_unstable();
+        let names = signed_headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
         let mut canonical = format!("{method}\n{path}\n{query}\n");
-        for (name, value) in lines {
+        for (name, value) in signed_headers {
             canonical.extend([name, ":", value, "\n"]);
         }
         canonical.extend(["\n", &names, "\n", payload]);
         let scope = format!("{}/{}/s3/aws4_request", self.day, self.region);
         let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", sha256_hex([canonical.as_bytes()]));
-        let signature = hex::encode(mac(&self.day_key, &to_sign));
+        let signature = hex::encode(mac(&self.signing_key, &to_sign));
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={signature}",
             self.access_key
         );
-        Headers { date, authorization }
+        SignatureHeaders { date, authorization }
     }
 }
 
 /// Percent-encodes `text` as Signature Version 4 requires (RFC 3986): every byte except letters, digits and `-._~` is
 /// encoded. If `keep_slash` is set, `/` is also left unchanged.
-pub fn escape(text: &[u8], slash: bool) -> String {
+pub fn uri_encode(text: &[u8], keep_slash: bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => escaped.push(char::from(*byte)),
-            b'/' if slash => escaped.push('/'),
+            b'/' if keep_slash => escaped.push('/'),
             _ => write!(escaped, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
@@ -115,10 +116,10 @@ mod tests {
 
     /// Uses the example "GET Bucket (List Objects)" from the S3 API reference on signature calculation.
     #[test]
-    fn the_example_of_the_documentation() {
+    fn matches_aws_documentation_example() {
         let mut signer = Signer::new("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "us-east-1");
         let empty = sha256_hex([]);
-        let request = Signed {
+        let request = SignableRequest {
             method: &Method::GET,
             host: "examplebucket.s3.amazonaws.com",
             path: "/",
@@ -130,9 +131,12 @@ mod tests {
         assert_eq!(headers.date, "20130524T000000Z");
         let signature = "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7";
         assert_eq!(headers.authorization.rsplit_once('=').unwrap().1, signature);
-        let more = Signed { headers: &[("content-type", "x"), ("x-amz-acl", "private")], ..request };
-        let more = signer.sign(&more, 1_369_353_600_000).authorization;
-        assert!(more.contains("SignedHeaders=content-type;host;x-amz-acl;x-amz-content-sha256;x-amz-date,"), "{more}");
+        let with_headers = SignableRequest { headers: &[("content-type", "x"), ("x-amz-acl", "private")], ..request };
+        let authorization = signer.sign(&with_headers, 1_369_353_600_000).authorization;
+        assert!(
+            authorization.contains("SignedHeaders=content-type;host;x-amz-acl;x-amz-content-sha256;x-amz-date,"),
+            "{authorization}"
+        );
         // The signing key is cached, and is derived again when the day changes.
         let again = signer.sign(&request, 1_369_353_600_000);
         assert_eq!(again.authorization, headers.authorization);
@@ -140,8 +144,8 @@ mod tests {
     }
 
     #[test]
-    fn escapes() {
-        assert_eq!(escape("a/b c+é~".as_bytes(), true), "a/b%20c%2B%C3%A9~");
-        assert_eq!(escape(b"a/b", false), "a%2Fb");
+    fn uri_encodes_reserved_bytes() {
+        assert_eq!(uri_encode("a/b c+é~".as_bytes(), true), "a/b%20c%2B%C3%A9~");
+        assert_eq!(uri_encode(b"a/b", false), "a%2Fb");
     }
 }

@@ -20,15 +20,15 @@ const CLIENT: &str = "DFSClient_freon";
 const WRITE_BLOCK: u8 = 80;
 const READ_BLOCK: u8 = 81;
 /// Number of data bytes in a full packet, the same as in Hadoop's client.
-const PACKET: usize = 64_512;
+const PACKET_DATA_SIZE: usize = 64_512;
 /// LIMIT: Maximum size in bytes of a received message or packet.
 const MESSAGE_MAX: usize = 16 << 20;
 
 /// A builder that encodes a protobuf message field by field.
 #[derive(Default)]
-struct Fields(Vec<u8>);
+struct MessageBuilder(Vec<u8>);
 
-impl Fields {
+impl MessageBuilder {
     fn number(mut self, field: u32, value: u64) -> Self {
         prost::encoding::uint64::encode(field, &value, &mut self.0);
         self
@@ -41,14 +41,14 @@ impl Fields {
 
     /// Returns the encoded message, prefixed with its length.
     fn delimited(self) -> Vec<u8> {
-        let mut all = Vec::new();
-        prost::encoding::encode_varint(self.0.len() as u64, &mut all);
-        [all, self.0].concat()
+        let mut prefix = Vec::new();
+        prost::encoding::encode_varint(self.0.len() as u64, &mut prefix);
+        [prefix, self.0].concat()
     }
 }
 
-fn fields() -> Fields {
-    Fields::default()
+fn fields() -> MessageBuilder {
+    MessageBuilder::default()
 }
 
 /// Any message whose first field is another message.
@@ -163,7 +163,7 @@ impl File {
 
     /// Sends one RPC on a new connection and returns the encoded response. Adds the file's path as field 1 of the
     /// request.
-    async fn call(&self, method: &str, request: Fields) -> Result<Bytes> {
+    async fn call(&self, method: &str, request: MessageBuilder) -> Result<Bytes> {
         let client_id: [u8; 16] = StdRng::from_os_rng().random();
         let frame = |zigzag_id: u64, parts: Vec<u8>| {
             let body = [fields().number(1, 2).number(3, zigzag_id).bytes(4, client_id).delimited(), parts].concat();
@@ -187,13 +187,14 @@ impl File {
     }
 
     /// Sends one RPC and decodes the message in the first field of the response.
-    async fn ask<M: Message + Default>(&self, method: &str, request: Fields) -> Result<M> {
+    async fn call_and_decode<M: Message + Default>(&self, method: &str, request: MessageBuilder) -> Result<M> {
         Ok(M::decode(Wrapper::decode(self.call(method, request).await?)?.inner)?)
     }
 
     /// Opens the file for reading.
     pub async fn open(self) -> Result<Reader> {
-        let located: LocatedBlocks = self.ask("getBlockLocations", fields().number(2, 0).number(3, 1 << 60)).await?;
+        let located: LocatedBlocks =
+            self.call_and_decode("getBlockLocations", fields().number(2, 0).number(3, 1 << 60)).await?;
         let mut reader = Reader { blocks: located.blocks.into(), stream: None, packet: Bytes::new() };
         reader.stream = Some(reader.next_block().await?);
         Ok(reader)
@@ -203,10 +204,12 @@ impl File {
     pub async fn create(self, length: usize) -> Result<Writer> {
         let block_size = (length as u64 + 1).next_multiple_of(1 << 20);
         let create = fields().bytes(2, fields().number(1, 0o644).0).bytes(3, CLIENT).number(4, 3).number(5, 1);
-        let status: FileStatus = self.ask("create", create.number(6, 3).number(7, block_size)).await?;
-        let located: LocatedBlock = self.ask("addBlock", fields().bytes(2, CLIENT).number(5, status.file_id)).await?;
+        let status: FileStatus = self.call_and_decode("create", create.number(6, 3).number(7, block_size)).await?;
+        let located: LocatedBlock =
+            self.call_and_decode("addBlock", fields().bytes(2, CLIENT).number(5, status.file_id)).await?;
         let no_checksums = fields().number(1, 0).number(2, 512).0;
-        let stream = located.begin(WRITE_BLOCK, fields().number(4, 6).number(5, 1).bytes(9, no_checksums)).await?;
+        let stream =
+            located.start_operation(WRITE_BLOCK, fields().number(4, 6).number(5, 1).bytes(9, no_checksums)).await?;
         Ok(Writer {
             file: self,
             id: status.file_id,
@@ -221,7 +224,7 @@ impl File {
 
 impl LocatedBlock {
     /// Starts a read or write operation on the block's first datanode.
-    async fn begin(&self, operation: u8, request: Fields) -> Result<BufReader<TcpStream>> {
+    async fn start_operation(&self, operation: u8, request: MessageBuilder) -> Result<BufReader<TcpStream>> {
         let datanode =
             DatanodeId::decode(self.datanodes.first().context("the block has no datanode location")?.inner.clone())?;
         let header = fields().bytes(1, fields().bytes(1, &self.block).bytes(2, &self.token).0).bytes(2, CLIENT);
@@ -244,7 +247,7 @@ impl Reader {
     async fn next_block(&mut self) -> Result<BufReader<TcpStream>> {
         let located = self.blocks.pop_front().context("the file is shorter than expected")?;
         let length = ExtendedBlock::decode(located.block.clone())?.length;
-        located.begin(READ_BLOCK, fields().number(2, 0).number(3, length)).await
+        located.start_operation(READ_BLOCK, fields().number(2, 0).number(3, length)).await
     }
 
     /// Reads the next `length` bytes.
@@ -285,9 +288,9 @@ impl Writer {
     /// `close` reads them.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
         while !bytes.is_empty() {
-            let room = PACKET - self.packet.len();
-            self.packet.put(Buf::take(&mut bytes, room));
-            if self.packet.len() == PACKET {
+            let free_space = PACKET_DATA_SIZE - self.packet.len();
+            self.packet.put(Buf::take(&mut bytes, free_space));
+            if self.packet.len() == PACKET_DATA_SIZE {
                 self.send(false).await?;
             }
         }
@@ -324,7 +327,7 @@ impl Writer {
             }
         }
         // In protobuf the last value of a field wins, so appending this field overrides the block's length.
-        let last = Fields(self.block.to_vec()).number(4, self.sent as u64);
-        self.file.call("complete", fields().bytes(2, CLIENT).bytes(3, last.0).number(4, self.id)).await.map(drop)
+        let last_block = MessageBuilder(self.block.to_vec()).number(4, self.sent as u64);
+        self.file.call("complete", fields().bytes(2, CLIENT).bytes(3, last_block.0).number(4, self.id)).await.map(drop)
     }
 }

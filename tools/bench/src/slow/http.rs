@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 /// LIMIT: Maximum combined size in bytes of a response's headers and error body.
-const TEXT_MAX: u64 = 16 << 10;
+const RESPONSE_TEXT_MAX: u64 = 16 << 10;
 
 /// Size of a slow download's receive buffer in bytes. Linux would otherwise grow the buffer to megabytes. If the load
 /// runs on the gateway's host, thousands of such buffers exhaust `net.ipv4.tcp_mem`, and the kernel resets connections.
@@ -54,7 +54,7 @@ impl Exchange {
 
     /// Reads the response headers, and fails unless the status is 2xx.
     pub async fn expect_success(&mut self) -> Result<()> {
-        let (mut head, mut limited) = (String::new(), (&mut self.0).take(TEXT_MAX));
+        let (mut head, mut limited) = (String::new(), (&mut self.0).take(RESPONSE_TEXT_MAX));
         while !head.ends_with("\r\n\r\n") {
             ensure!(
                 limited.read_line(&mut head).await.context("failed to read the response headers")? > 0,

@@ -28,11 +28,11 @@ use crate::cpu::usage;
 use crate::histogram::Histogram;
 
 /// Size of a small request in bytes.
-const SMALL: usize = 4 << 10;
+const SMALL_REQUEST_SIZE: usize = 4 << 10;
 /// Maximum number of transfers that are opened concurrently.
 const OPENING_MAX: usize = 64;
 /// Interval at which each slow transfer sends or receives its next bytes.
-const STEP: Duration = Duration::from_secs(1);
+const STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one request, or for one step of a slow transfer.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -122,7 +122,7 @@ pub struct Options {
 
 /// The gateway's performance for clients that run at full speed.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Service {
+pub struct Performance {
     /// Number of 4 KiB requests, which alternate between uploads and downloads.
     pub small_requests: u64,
     /// Median latency of the small requests, in microseconds.
@@ -147,9 +147,9 @@ pub struct Report {
     /// Number of slow transfers.
     pub transfers: usize,
     /// Performance without slow transfers.
-    pub idle: Service,
+    pub idle: Performance,
     /// Performance while the slow transfers are open.
-    pub beside: Service,
+    pub beside: Performance,
     /// The gateway's peak resident memory since it started.
     pub resident_peak_mib: Option<u64>,
     /// Number of slow transfers that failed.
@@ -162,13 +162,14 @@ impl Report {
     /// Formats the report as text.
     pub fn text(&self) -> String {
         let mib = |mib: Option<u64>| mib.map_or("unknown (use --pid)".to_owned(), |mib| format!("{mib} MiB"));
-        let line = |name: &str, service: &Service| {
-            let Service { small_requests, p50_us, p99_us, put_mib_per_second: put, get_mib_per_second: get, .. } =
-                service;
+        let line = |name: &str, performance: &Performance| {
+            let Performance {
+                small_requests, p50_us, p99_us, put_mib_per_second: put, get_mib_per_second: get, ..
+            } = performance;
             format!(
                 "{name:7}{small_requests} requests of 4 KiB, p50 {p50_us} us, p99 {p99_us} us; \
                  large upload {put:.0} MiB/s, download {get:.0} MiB/s; resident {}\n",
-                mib(service.resident_mib)
+                mib(performance.resident_mib)
             )
         };
         format!(
@@ -187,12 +188,12 @@ impl Report {
 }
 
 /// The state that all tasks of a run share.
-struct Run {
+struct RunState {
     options: Options,
     gateway: Gateway,
     /// The content of every large object.
     content: Bytes,
-    opening: Semaphore,
+    open_permits: Semaphore,
 }
 
 /// Runs the load.
@@ -201,21 +202,22 @@ struct Run {
 /// Fails if the gateway is unreachable, or if any request other than a slow transfer fails.
 pub async fn run(options: Options) -> Result<Report> {
     ensure!(
-        options.size.as_usize() >= SMALL && options.burst < options.size,
+        options.size.as_usize() >= SMALL_REQUEST_SIZE && options.burst < options.size,
         "--size must be at least 4KiB and greater than --burst"
     );
     let mut content = vec![0; options.size.as_usize()];
     StdRng::seed_from_u64(1).fill(&mut content[..]);
     let gateway = Gateway::prepare(&options).await?;
-    let run = Arc::new(Run { options, gateway, content: content.into(), opening: Semaphore::new(OPENING_MAX) });
+    let run =
+        Arc::new(RunState { options, gateway, content: content.into(), open_permits: Semaphore::new(OPENING_MAX) });
     let options = &run.options;
     run.gateway.store("source", run.content.clone()).await?;
     let idle = run.measure().await.context("failed to measure the idle gateway")?;
 
-    let ((opened, mut all_opened), (end, ended)) = (mpsc::channel::<()>(1), watch::channel(false));
+    let ((opened, mut all_opened), (stop_sender, stop_receiver)) = (mpsc::channel::<()>(1), watch::channel(false));
     let mut transfers = JoinSet::new();
     for number in 0..options.transfers {
-        transfers.spawn(run.clone().slow_transfer(number, opened.clone(), ended.clone()));
+        transfers.spawn(run.clone().slow_transfer(number, opened.clone(), stop_receiver.clone()));
     }
     drop(opened);
     // Returns when every transfer has dropped its sender.
@@ -223,9 +225,9 @@ pub async fn run(options: Options) -> Result<Report> {
     if options.overwrite {
         run.gateway.store("source", Bytes::from_static(b"new")).await?;
     }
-    sleep(2 * STEP).await;
+    sleep(2 * STEP_INTERVAL).await;
     let beside = run.measure().await.context("failed to measure the gateway during the slow transfers")?;
-    end.send_replace(true);
+    stop_sender.send_replace(true);
     let errors: Vec<anyhow::Error> = transfers.join_all().await.into_iter().filter_map(Result::err).collect();
     Ok(Report {
         protocol: options.protocol,
@@ -239,33 +241,34 @@ pub async fn run(options: Options) -> Result<Report> {
     })
 }
 
-async fn in_time<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
+async fn with_timeout<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(TIMEOUT, step).await.map_err(|_| anyhow!("timeout: the operation did not complete within {TIMEOUT:?}"))?
 }
 
-impl Run {
+impl RunState {
     /// Runs one complete transfer at full speed and returns its duration.
-    async fn timed(&self, direction: Direction, name: &str, content: Bytes) -> Result<Duration> {
-        let began = Instant::now();
-        let whole = async { Transfer::open(&self.gateway, direction, name, content).await?.finish().await };
-        in_time(whole).await.with_context(|| format!("{direction:?} of object {name} failed"))?;
-        Ok(began.elapsed())
+    async fn time_transfer(&self, direction: Direction, name: &str, content: Bytes) -> Result<Duration> {
+        let start = Instant::now();
+        let transfer = async { Transfer::open(&self.gateway, direction, name, content).await?.finish().await };
+        with_timeout(transfer).await.with_context(|| format!("{direction:?} of object {name} failed"))?;
+        Ok(start.elapsed())
     }
 
-    async fn measure(&self) -> Result<Service> {
-        let (mut latencies, until) = (Histogram::default(), Instant::now() + self.options.duration.duration());
-        while latencies.count() == 0 || Instant::now() < until {
+    async fn measure(&self) -> Result<Performance> {
+        let (mut latencies, deadline) = (Histogram::default(), Instant::now() + self.options.duration.duration());
+        while latencies.count() == 0 || Instant::now() < deadline {
             for direction in [Direction::Put, Direction::Get] {
-                latencies.record(self.timed(direction, "small", self.content.slice(..SMALL)).await?);
+                latencies
+                    .record(self.time_transfer(direction, "small", self.content.slice(..SMALL_REQUEST_SIZE)).await?);
             }
         }
         let rate = |time: Duration| self.content.len() as f64 / f64::from(1 << 20) / time.as_secs_f64();
-        Ok(Service {
+        Ok(Performance {
             small_requests: latencies.count(),
             p50_us: latencies.quantile_us(0.5),
             p99_us: latencies.quantile_us(0.99),
-            put_mib_per_second: rate(self.timed(Direction::Put, "large", self.content.clone()).await?),
-            get_mib_per_second: rate(self.timed(Direction::Get, "large", self.content.clone()).await?),
+            put_mib_per_second: rate(self.time_transfer(Direction::Put, "large", self.content.clone()).await?),
+            get_mib_per_second: rate(self.time_transfer(Direction::Get, "large", self.content.clone()).await?),
             resident_mib: self.options.pid.map(usage).transpose()?.map(|usage| usage.resident >> 20),
         })
     }
@@ -274,29 +277,29 @@ impl Run {
         self: Arc<Self>,
         number: usize,
         opened: mpsc::Sender<()>,
-        mut ended: watch::Receiver<bool>,
+        mut stop_receiver: watch::Receiver<bool>,
     ) -> Result<()> {
         let Options { direction, burst, rate, transfers, finish, .. } = self.options;
         let name = if direction == Direction::Get { "source".to_owned() } else { format!("slow-{number}") };
-        let opening = self.opening.acquire().await?;
-        let mut transfer = in_time(Transfer::open(&self.gateway, direction, &name, self.content.clone())).await?;
+        let permit = self.open_permits.acquire().await?;
+        let mut transfer = with_timeout(Transfer::open(&self.gateway, direction, &name, self.content.clone())).await?;
         transfer.limit_receive_buffer()?;
-        in_time(transfer.advance(burst.as_usize())).await?;
-        drop((opening, opened));
+        with_timeout(transfer.advance(burst.as_usize())).await?;
+        drop((permit, opened));
         // Stagger the first step's time and size, so that the transfers do not all run at once or have equally full
         // buffers.
-        let share = number as f64 / transfers as f64;
-        let (mut pause, mut bytes) = (STEP.mul_f64(share), rate.as_usize() * (1 + number % 16));
-        while timeout(pause, ended.wait_for(|ended| *ended)).await.is_err() {
-            in_time(transfer.advance(bytes)).await?;
-            (pause, bytes) = (STEP, rate.as_usize());
+        let fraction = number as f64 / transfers as f64;
+        let (mut pause, mut bytes) = (STEP_INTERVAL.mul_f64(fraction), rate.as_usize() * (1 + number % 16));
+        while timeout(pause, stop_receiver.wait_for(|ended| *ended)).await.is_err() {
+            with_timeout(transfer.advance(bytes)).await?;
+            (pause, bytes) = (STEP_INTERVAL, rate.as_usize());
         }
         if number >= finish {
             return Ok(());
         }
-        in_time(transfer.finish()).await?;
+        with_timeout(transfer.finish()).await?;
         if direction == Direction::Put {
-            self.timed(Direction::Get, &name, self.content.clone()).await?;
+            self.time_transfer(Direction::Get, &name, self.content.clone()).await?;
         }
         Ok(())
     }

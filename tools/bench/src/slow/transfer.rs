@@ -6,10 +6,10 @@ use hyper::Method;
 use ozone_common::env::{Clock, SystemClock};
 
 use super::{Direction, Options, Protocol, hdfs, http};
-use crate::s3::sign::{Signed, Signer, UNSIGNED};
+use crate::s3::sign::{SignableRequest, Signer, UNSIGNED_PAYLOAD};
 
 /// Maximum number of bytes per read or write.
-const READ_MAX: usize = 256 << 10;
+const IO_SIZE_MAX: usize = 256 << 10;
 
 /// Opens requests to the gateway, using the addresses and credentials in the options.
 pub(super) struct Gateway(Options);
@@ -46,7 +46,7 @@ impl Gateway {
             Protocol::S3 => self.s3_object(Direction::Put, name, content.len()).await?,
             Protocol::Webhdfs | Protocol::Hdfs => self.webhdfs(Direction::Put, name, content.len()).await?,
         };
-        Transfer { stream: Stream::HttpPut(exchange), rest: content }
+        Transfer { stream: Stream::HttpPut(exchange), remaining: content }
             .finish()
             .await
             .context("failed to write the source object")
@@ -55,14 +55,14 @@ impl Gateway {
     async fn s3(&self, method: Method, path: &str, length: usize, headers: &[(&str, &str)]) -> Result<http::Exchange> {
         let Options { endpoint, access_key, secret_key, region, .. } = &self.0;
         let host = authority(endpoint, "http://")?;
-        let request = Signed { method: &method, host, path, query: "", payload: UNSIGNED, headers };
+        let request = SignableRequest { method: &method, host, path, query: "", payload: UNSIGNED_PAYLOAD, headers };
         let signed = Signer::new(access_key, secret_key, region).sign(&request, SystemClock.now_ms());
-        let own = [
-            ("x-amz-content-sha256", UNSIGNED),
+        let auth_headers = [
+            ("x-amz-content-sha256", UNSIGNED_PAYLOAD),
             ("x-amz-date", &signed.date),
             ("authorization", &signed.authorization),
         ];
-        http::Exchange::begin(host, &method, path, &[headers, &own].concat(), length).await
+        http::Exchange::begin(host, &method, path, &[headers, &auth_headers].concat(), length).await
     }
 
     async fn s3_object(&self, direction: Direction, name: &str, length: usize) -> Result<http::Exchange> {
@@ -102,7 +102,7 @@ enum Stream {
 pub(super) struct Transfer {
     stream: Stream,
     /// The bytes that remain to be uploaded, or that the download must still return.
-    rest: Bytes,
+    remaining: Bytes,
 }
 
 impl Transfer {
@@ -118,14 +118,14 @@ impl Transfer {
                     Direction::Get => Stream::HdfsGet(file.open().await?),
                     Direction::Put => Stream::HdfsPut(file.create(content.len()).await?),
                 };
-                return Ok(Self { stream, rest: content });
+                return Ok(Self { stream, remaining: content });
             }
         };
         if direction == Direction::Put {
-            return Ok(Self { stream: Stream::HttpPut(exchange), rest: content });
+            return Ok(Self { stream: Stream::HttpPut(exchange), remaining: content });
         }
         exchange.expect_success().await?;
-        Ok(Self { stream: Stream::HttpGet(exchange), rest: content })
+        Ok(Self { stream: Stream::HttpGet(exchange), remaining: content })
     }
 
     /// Limits how many bytes of an HTTP download the kernel buffers ahead of [`Transfer::advance`].
@@ -138,7 +138,7 @@ impl Transfer {
 
     /// Transfers up to `bytes` more bytes, and verifies downloaded data.
     pub async fn advance(&mut self, bytes: usize) -> Result<()> {
-        for expected in self.rest.split_to(bytes.min(self.rest.len())).chunks(READ_MAX) {
+        for expected in self.remaining.split_to(bytes.min(self.remaining.len())).chunks(IO_SIZE_MAX) {
             let received = match &mut self.stream {
                 Stream::HttpGet(exchange) => Some(exchange.read(expected.len()).await?),
                 Stream::HdfsGet(reader) => Some(reader.read(expected.len()).await?),

@@ -25,7 +25,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-http-client",
         ],
     ),
-    ("ozone-scm", ROLE),
+    ("ozone-scm", ROLE_DEPENDENCIES),
     ("ozone-datanode", &["ozone-common", "ozone-ec", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore"]),
     ("ozone-client", &["ozone-common", "ozone-ec", "ozone-md5", "ozone-proto", "ozone-rpc"]),
     ("ozone-ec", &["ozone-common"]),
@@ -38,7 +38,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-s3-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5", "ozone-iam", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
     ("ozone-bench", &["ozone-common", "ozone-client"]),
-    ("ozone-server", ALL),
+    ("ozone-server", SERVER_DEPENDENCIES),
     ("ozone-cluster", &["ozone-common", "ozone-consensus", "ozone-client", "ozone-http-client", "ozone-server"]),
     (
         "ozone-sim",
@@ -57,15 +57,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("ozone-integration-tests", &["ozone-common", "ozone-client", "ozone-object-store"]),
     ("ozone-cli", &["ozone-bench", "ozone-cluster", "ozone-common", "ozone-client", "ozone-server"]),
-    (FOR_TESTS, &[]),
+    (SHARED_DEV_DEPENDENCY, &[]),
     ("xtask", &[]),
 ];
 
 /// The package that every package may have as a dev-dependency.
-const FOR_TESTS: &str = "ozone-fuzz";
+const SHARED_DEV_DEPENDENCY: &str = "ozone-fuzz";
 
-const ROLE: &[&str] = &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore"];
-const ALL: &[&str] = &[
+const ROLE_DEPENDENCIES: &[&str] = &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore"];
+const SERVER_DEPENDENCIES: &[&str] = &[
     "ozone-common",
     "ozone-proto",
     "ozone-rpc",
@@ -82,9 +82,10 @@ const ALL: &[&str] = &[
 pub(super) fn check(metadata: &Metadata) -> Vec<String> {
     let edges = metadata.members().flat_map(|package| {
         // A package depends on itself to enable its `test-util` feature in its own tests.
-        let own = package.dependencies.iter().filter(|d| d.path.is_some() && d.name != package.name);
-        let imports =
-            own.filter(|d| !(d.name == FOR_TESTS && d.kind.as_deref() == Some("dev"))).map(|d| d.name.as_str());
+        let internal = package.dependencies.iter().filter(|d| d.path.is_some() && d.name != package.name);
+        let imports = internal
+            .filter(|d| !(d.name == SHARED_DEV_DEPENDENCY && d.kind.as_deref() == Some("dev")))
+            .map(|d| d.name.as_str());
         imports.map(|to| (package.name.as_str(), to)).chain([(package.name.as_str(), "")])
     });
     check_edges(edges)
@@ -110,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forbidden_arrows_and_unknown_packages_are_found() {
-        for (from, to, fine) in [
+    fn reports_forbidden_dependencies_and_unlisted_packages() {
+        for (from, to, allowed) in [
             ("ozone-om", "ozone-kvstore", true),
             ("ozone-om", "", true),
             ("ozone-om", "ozone-scm", false),
@@ -122,22 +123,22 @@ mod tests {
             ("ozone-newcomer", "", false),
             ("xtask", "ozone-common", false),
         ] {
-            assert_eq!(check_edges([(from, to)].into_iter()).is_empty(), fine, "{from} -> {to}");
+            assert_eq!(check_edges([(from, to)].into_iter()).is_empty(), allowed, "{from} -> {to}");
         }
     }
 
     #[test]
-    fn the_table_has_no_cycle_and_names_only_its_own() {
+    fn table_is_acyclic_and_refers_only_to_listed_packages() {
         // Each pass removes the packages that depend on none of the remaining packages.
-        let mut left: Vec<&str> = ALLOWED.iter().map(|(name, _)| *name).collect();
-        while !left.is_empty() {
-            let before = left.len();
-            let remaining = left.clone();
-            left.retain(|name| {
+        let mut unresolved: Vec<&str> = ALLOWED.iter().map(|(name, _)| *name).collect();
+        while !unresolved.is_empty() {
+            let before = unresolved.len();
+            let remaining = unresolved.clone();
+            unresolved.retain(|name| {
                 let (_, allowed) = ALLOWED.iter().find(|(other, _)| other == name).unwrap();
                 allowed.iter().any(|to| remaining.contains(to))
             });
-            assert!(left.len() < before, "dependency cycle among {left:?}");
+            assert!(unresolved.len() < before, "dependency cycle among {unresolved:?}");
         }
         for (from, allowed) in ALLOWED {
             for to in *allowed {

@@ -21,7 +21,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["store"],
             &["background"],
             &["startup"],
-            &["config", "identity", "metrics", "together"],
+            &["config", "identity", "metrics", "volume_history"],
             &["replication"],
             &["service", "heartbeat"],
             &["server"],
@@ -31,7 +31,7 @@ const CRATES: &[(&str, Layers)] = &[
         "fs-gateway/src/",
         &[
             &["config", "error", "hadoop"],
-            &["message", "ticket"],
+            &["message", "block_token"],
             &["state"],
             &["auth"],
             &["namenode"],

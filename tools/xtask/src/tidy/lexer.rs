@@ -3,28 +3,28 @@
 /// Returns `text` with comments, strings and character literals replaced by spaces. Line numbers are preserved.
 pub(super) fn code_only(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
-    let at = |i: usize| chars.get(i).copied().unwrap_or('\0');
+    let char_at = |i: usize| chars.get(i).copied().unwrap_or('\0');
     let mut out = String::with_capacity(text.len());
     let mut i = 0;
     while i < chars.len() {
-        let end = match (at(i), at(i + 1)) {
-            ('/', '/') => (i..).find(|j| matches!(at(*j), '\n' | '\0')).unwrap_or(chars.len()),
+        let end = match (char_at(i), char_at(i + 1)) {
+            ('/', '/') => (i..).find(|j| matches!(char_at(*j), '\n' | '\0')).unwrap_or(chars.len()),
             ('/', '*') => end_of_block_comment(&chars, i),
             ('"', _) => end_of_string(&chars, i),
-            ('r', '"' | '#') if !(i > 0 && is_word(at(i - 1)) && at(i - 1) != 'b') => {
+            ('r', '"' | '#') if !(i > 0 && is_word_char(char_at(i - 1)) && char_at(i - 1) != 'b') => {
                 match end_of_raw_string(&chars, i) {
                     Some(end) => end,
                     None => i, // This is a raw identifier.
                 }
             }
             // 'a' and '\n' are character literals, but 'a without a closing quote is a lifetime.
-            ('\'', '\\') => 1 + (i + 3..chars.len()).find(|j| at(*j) == '\'').unwrap_or(chars.len() - 1),
-            ('\'', _) if at(i + 2) == '\'' => i + 3,
+            ('\'', '\\') => 1 + (i + 3..chars.len()).find(|j| char_at(*j) == '\'').unwrap_or(chars.len() - 1),
+            ('\'', _) if char_at(i + 2) == '\'' => i + 3,
             _ => i,
         };
         let end = end.min(chars.len());
         if end == i {
-            out.push(at(i));
+            out.push(char_at(i));
             i += 1;
         } else {
             out.extend(chars[i..end].iter().map(|c| if *c == '\n' { '\n' } else { ' ' }));
@@ -51,14 +51,14 @@ fn end_of_item(code: &str) -> usize {
     // These may contain commas outside brackets, in generics and `where` clauses. Otherwise a comma ends a field.
     const KEYWORDS: [&str; 9] = ["fn", "impl", "struct", "enum", "trait", "type", "const", "static", "let"];
     let mut depth = 0_u32;
-    for (at, c) in code.char_indices() {
+    for (offset, c) in code.char_indices() {
         match c {
             '(' | '[' | '{' => depth += 1,
-            ')' | ']' | '}' if depth == 0 => return at,
-            '}' if depth == 1 => return at + 1,
+            ')' | ']' | '}' if depth == 0 => return offset,
+            '}' if depth == 1 => return offset + 1,
             ')' | ']' | '}' => depth -= 1,
-            ';' if depth == 0 => return at + 1,
-            ',' if depth == 0 && !words(&code[..at]).any(|word| KEYWORDS.contains(&word)) => return at + 1,
+            ';' if depth == 0 => return offset + 1,
+            ',' if depth == 0 && !words(&code[..offset]).any(|word| KEYWORDS.contains(&word)) => return offset + 1,
             _ => {}
         }
     }
@@ -67,10 +67,10 @@ fn end_of_item(code: &str) -> usize {
 
 /// Returns the identifiers and keywords in a line of code.
 pub(super) fn words(line: &str) -> impl Iterator<Item = &str> {
-    line.split(|c| !is_word(c)).filter(|word| !word.is_empty())
+    line.split(|c| !is_word_char(c)).filter(|word| !word.is_empty())
 }
 
-fn is_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_code_is_left() {
+    fn strips_comments_and_literals() {
         for (text, expected) in [
             ("a // unsafe\nb", "a \nb"),
             ("a /* unsafe /* x */ y */ b", "a b"),
@@ -123,8 +123,8 @@ mod tests {
             ("/* open", ""),
             ("'\\", ""),
         ] {
-            let squeezed = |text: &str| text.split(' ').filter(|w| !w.is_empty()).collect::<Vec<_>>().join(" ");
-            assert_eq!(squeezed(&code_only(text)), squeezed(expected), "{text}");
+            let collapse_spaces = |text: &str| text.split(' ').filter(|w| !w.is_empty()).collect::<Vec<_>>().join(" ");
+            assert_eq!(collapse_spaces(&code_only(text)), collapse_spaces(expected), "{text}");
             assert_eq!(code_only(text).lines().count(), text.lines().count());
         }
         assert_eq!(words("use std::time::{A,b_1};").collect::<Vec<_>>(), ["use", "std", "time", "A", "b_1"]);

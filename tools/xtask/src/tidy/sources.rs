@@ -9,7 +9,7 @@ const LINES_MAX: usize = 900;
 const SIZE_MAX: usize = 256 << 10;
 
 /// Identifiers that pure code in `core` modules must not use, each with the reason.
-const NOT_IN_CORE: &[(&str, &str)] = &[
+const FORBIDDEN_IN_CORE: &[(&str, &str)] = &[
     ("tokio", "core code performs no I/O"),
     ("tonic", "core code performs no I/O"),
     ("rocksdb", "read rows from a view and return changes as effects"),
@@ -74,14 +74,14 @@ pub(super) fn check_file(path: &str, text: &str) -> Vec<String> {
 /// Reports a manifest that does not inherit the workspace lints, which deny `unsafe`.
 pub(super) fn check_manifest(path: &str, text: &str) -> Option<String> {
     let mut lines = text.lines().map(str::trim).skip_while(|line| *line != "[lints]").skip(1);
-    let fine = lines.find(|line| !line.is_empty()).is_some_and(|line| line == "workspace = true");
-    (!fine).then(|| format!("{path}: `[lints] workspace = true` is missing"))
+    let inherits_lints = lines.find(|line| !line.is_empty()).is_some_and(|line| line == "workspace = true");
+    (!inherits_lints).then(|| format!("{path}: `[lints] workspace = true` is missing"))
 }
 
 fn check_unsafe(path: &str, text: &str, code: &str) -> Vec<String> {
     let mut findings = Vec::new();
     let lines: Vec<&str> = text.lines().collect();
-    let expected = code.contains("expect(unsafe_code");
+    let has_expect_attribute = code.contains("expect(unsafe_code");
     for (number, line) in code.lines().enumerate() {
         if line.contains("allow(unsafe_code") {
             findings
@@ -89,7 +89,7 @@ fn check_unsafe(path: &str, text: &str, code: &str) -> Vec<String> {
         }
         if words(line).any(|word| word == "unsafe") {
             let above = lines.get(number.saturating_sub(6)..=number).unwrap_or_default();
-            if !expected || !above.iter().any(|line| line.contains("// SAFETY:")) {
+            if !has_expect_attribute || !above.iter().any(|line| line.contains("// SAFETY:")) {
                 findings.push(format!("{path}:{}: unsafe without `#[expect(unsafe_code` or `// SAFETY:`", number + 1));
             }
         }
@@ -101,9 +101,9 @@ fn check_unsafe(path: &str, text: &str, code: &str) -> Vec<String> {
 fn check_core(path: &str, code: &str) -> Vec<String> {
     let mut findings = Vec::new();
     for (number, line) in without_test_items(code).lines().enumerate() {
-        for (name, why) in NOT_IN_CORE {
+        for (name, reason) in FORBIDDEN_IN_CORE {
             if words(line).any(|word| word == *name) {
-                findings.push(format!("{path}:{}: core must not use `{name}`: {why}", number + 1));
+                findings.push(format!("{path}:{}: core must not use `{name}`: {reason}", number + 1));
             }
         }
         if line.contains("std::time") && !line.contains("std::time::Duration") {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_core_must_not_use_is_found() {
+    fn reports_forbidden_identifiers_in_core() {
         check("om/src/core/key.rs", "use tokio::sync::mpsc;\n", &["om/src/core/key.rs:1: core must not use `tokio`"]);
         check("om/src/core/key.rs", "fn f() {\n  let m: std::collections::HashMap<u8, u8>;\n}", &["key.rs:2"]);
         check("om/src/core/key.rs", "use std::time::Instant;", &["`Instant`", "`std::time`"]);
@@ -155,20 +155,20 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_needs_its_reasons() {
-        let fine = "#[expect(unsafe_code, reason = \"x\")]\nfn f() {\n  // SAFETY: proven\n  unsafe { g() }\n}";
-        check("a/src/lib.rs", fine, &[]);
-        check("a/src/lib.rs", &fine.replace("// SAFETY: proven", ""), &["a/src/lib.rs:4"]);
+    fn unsafe_requires_expect_attribute_and_safety_comment() {
+        let valid = "#[expect(unsafe_code, reason = \"x\")]\nfn f() {\n  // SAFETY: proven\n  unsafe { g() }\n}";
+        check("a/src/lib.rs", valid, &[]);
+        check("a/src/lib.rs", &valid.replace("// SAFETY: proven", ""), &["a/src/lib.rs:4"]);
         check(
             "a/src/lib.rs",
-            &fine.replace("expect(", "allow("),
+            &valid.replace("expect(", "allow("),
             &["replace `allow` with `#[expect(", "unsafe without"],
         );
         check("a/src/lib.rs", "// unsafe\nlet text = \"unsafe\"; fn unsafe_name() {}", &[]);
     }
 
     #[test]
-    fn long_files_and_registry_hosts_are_found() {
+    fn reports_long_files_and_registry_hosts() {
         check("a/src/lib.rs", &"\n".repeat(LINES_MAX), &[]);
         check("a/src/lib.rs", &"\n".repeat(LINES_MAX + 1), &["901 lines"]);
         check("docs/long.md", &"\n".repeat(LINES_MAX + 1), &[]);
@@ -179,13 +179,13 @@ mod tests {
     }
 
     #[test]
-    fn large_files_are_found() {
+    fn reports_large_files() {
         assert_eq!(check_size("a/golden", SIZE_MAX), None);
         assert!(check_size("a/golden", SIZE_MAX + 1).is_some());
     }
 
     #[test]
-    fn a_manifest_without_the_lints_is_found() {
+    fn reports_manifest_without_workspace_lints() {
         assert_eq!(check_manifest("a/Cargo.toml", "[package]\n[lints]\nworkspace = true\n"), None);
         assert!(check_manifest("a/Cargo.toml", "[package]\n[dependencies]\nworkspace = true\n").is_some());
         assert!(check_manifest("a/Cargo.toml", "[lints]\n[lints.rust]\nunsafe_code = \"allow\"").is_some());

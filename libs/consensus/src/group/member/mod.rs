@@ -29,14 +29,16 @@ use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
 use super::batch_entry::{self, Fence};
-use super::inbox::{Arrived, End, Inbox, Proposal};
+use super::inbox::{Inbox, Inputs, Proposal, Shutdown};
 use super::metrics::Metrics;
 use super::position::Position;
 use super::sessions::{self, Admission, Sessions};
-use super::snapshots::Folders;
-use super::time::Reading;
-use super::{Limits, OpenStore, Standing, StopReason};
-use crate::core::{Entry, EntryId, HardState, Index, MemberId, Payload, Raft, ReadDone, ReadId, ReadLog, Role, Term};
+use super::snapshots::GroupDirs;
+use super::time::ClockReading;
+use super::{Limits, OpenStore, SharedState, StopReason};
+use crate::core::{
+    Entry, EntryId, HardState, Index, MemberId, Payload, Raft, ReadId, ReadLog, ReadOutcome, Role, Term,
+};
 use crate::executor::{Effects, Executor, Stamp};
 use crate::log_store::{LogError, LogStore};
 use crate::overlay::{Overlay, View};
@@ -53,34 +55,34 @@ const PENDING_BYTES_MAX: usize = 32 << 20;
 
 /// Where a member takes its snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Keeper {
+pub(super) enum SnapshotMode {
     /// On a separate thread.
     Thread,
     /// Within the member's iteration. Simulations use this because they allow no concurrency.
     #[cfg(any(test, feature = "test-util"))]
-    InTurn,
+    Inline,
 }
 
 /// A caller that waits for a command's reply, and the reply that it gets if the command is committed.
 struct Waiter {
-    to: oneshot::Sender<Result<Bytes, Error>>,
+    reply_tx: oneshot::Sender<Result<Bytes, Error>>,
     reply: Result<Bytes, Error>,
     /// Whether the command belongs to a [`crate::Call`], which takes effect at most once even if it is retried.
-    numbered: bool,
+    is_deduplicated: bool,
 }
 
 impl Waiter {
     // A send fails only if the caller has stopped waiting, for example after a timeout.
-    fn answer(self) {
-        let _gone = self.to.send(self.reply);
+    fn complete(self) {
+        let _ignored = self.reply_tx.send(self.reply);
     }
     fn fail(self, error: &Error) {
-        let _gone = self.to.send(Err(error.clone()));
+        let _ignored = self.reply_tx.send(Err(error.clone()));
     }
 }
 
 /// An entry that this leader has proposed but not yet applied.
-struct Pending<H> {
+struct PendingEntry<H> {
     id: EntryId,
     fence: Fence,
     /// The digest after this entry.
@@ -95,7 +97,7 @@ struct Pending<H> {
 #[derive(Default)]
 struct Barrier {
     /// The minimum index that must be applied before the barrier completes.
-    after: Index,
+    min_applied: Index,
     reads: Vec<oneshot::Sender<Result<(), Error>>>,
     waiters: Vec<Waiter>,
 }
@@ -103,11 +105,11 @@ struct Barrier {
 impl Barrier {
     fn finish(self, result: Result<(), Error>) {
         for read in self.reads {
-            let _gone = read.send(result.clone());
+            let _ignored = read.send(result.clone());
         }
         for waiter in self.waiters {
             match &result {
-                Ok(()) => waiter.answer(),
+                Ok(()) => waiter.complete(),
                 Err(error) => waiter.fail(error),
             }
         }
@@ -115,10 +117,10 @@ impl Barrier {
 }
 
 /// This member's current period of leadership.
-struct Leading {
+struct Leadership {
     term: Term,
     /// The index that must be applied before the leader can execute commands.
-    after: Index,
+    ready_at: Index,
     /// The execution state, which exists once `ready_at` is applied.
     state: Option<LeaderState>,
 }
@@ -130,13 +132,13 @@ struct LeaderState {
     now_ms: u64,
     digest: u64,
     /// The index of the leader's last data entry.
-    last: Index,
+    last_index: Index,
 }
 
 /// Lets the Raft core read entries that are no longer in its cache from the log on disk.
-struct FromLog<'a>(&'a LogStore);
+struct LogReader<'a>(&'a LogStore);
 
-impl ReadLog for FromLog<'_> {
+impl ReadLog for LogReader<'_> {
     type Error = LogError;
 
     fn read(&self, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
@@ -158,15 +160,15 @@ pub(super) struct Parts<E: Executor> {
     pub log: LogStore,
     pub store: Arc<dyn Store>,
     /// The same store, shared with the handles. Installing a snapshot replaces both.
-    pub current: Arc<RwLock<Arc<dyn Store>>>,
+    pub shared_store: Arc<RwLock<Arc<dyn Store>>>,
     pub opener: Arc<dyn OpenStore>,
     pub tables: Vec<(Table, TableOptions)>,
     pub position: Position,
-    pub folders: Folders,
+    pub dirs: GroupDirs,
     pub reserve: Reserve,
-    pub keeper: Keeper,
+    pub snapshot_mode: SnapshotMode,
     pub inbox: Arc<Inbox<E::Command>>,
-    pub standing: Arc<Standing>,
+    pub shared: Arc<SharedState>,
     pub metrics: Metrics,
     pub name: &'static str,
     /// The lock on the group's directory. It is the last field, so that it is released after everything else is closed.
@@ -178,25 +180,25 @@ pub(super) struct Member<E: Executor> {
     parts: Parts<E>,
     monitor: monitor::Monitor,
     overlay: Overlay,
-    leading: Option<Leading>,
+    leadership: Option<Leadership>,
     commands: VecDeque<Proposal<E::Command>>,
-    pending: VecDeque<Pending<E::Hint>>,
+    pending: VecDeque<PendingEntry<E::Hint>>,
     pending_bytes: usize,
     barriers: BTreeMap<ReadId, Barrier>,
     /// Barriers that have received their read index, in order of arrival. Each completes once its index is applied.
-    granted: Vec<(Index, Barrier)>,
+    granted_barriers: Vec<(Index, Barrier)>,
     /// Admin requests that wait for their entry to be applied.
-    changes: Vec<(EntryId, oneshot::Sender<Result<(), Error>>)>,
+    admin_waiters: Vec<(EntryId, oneshot::Sender<Result<(), Error>>)>,
     /// The bytes of entries applied since the last snapshot was started.
-    unsaved_bytes: u64,
+    bytes_since_snapshot: u64,
     /// The index up to which the log is compacted.
-    cut: Index,
+    compacted: Index,
     snapshot_running: bool,
     /// Whether another member has requested a snapshot while none exists.
-    snapshot_wanted: bool,
+    snapshot_requested: bool,
     snapshot_thread: Option<JoinHandle<()>>,
     /// A description of corruption that the role found in the store.
-    damage: Option<String>,
+    corruption: Option<String>,
     /// Stores that were replaced by a snapshot, with their directories. They are deleted once they have no readers.
     retired: Vec<(Arc<dyn Store>, PathBuf)>,
 }
@@ -214,24 +216,24 @@ impl<E: Executor> Drop for Member<E> {
 
 impl<E: Executor> Member<E> {
     pub fn new(parts: Parts<E>) -> Self {
-        let unsaved_bytes = parts.log.disk_bytes();
+        let bytes_since_snapshot = parts.log.disk_bytes();
         Self {
-            monitor: monitor::Monitor::new(parts.raft.id(), Reading::of(&*parts.clock)),
+            monitor: monitor::Monitor::new(parts.raft.id(), ClockReading::take(&*parts.clock)),
             parts,
             overlay: Overlay::default(),
-            leading: None,
+            leadership: None,
             commands: VecDeque::new(),
             pending: VecDeque::new(),
             pending_bytes: 0,
             barriers: BTreeMap::new(),
-            granted: Vec::new(),
-            changes: Vec::new(),
-            unsaved_bytes,
-            cut: Index::ZERO,
+            granted_barriers: Vec::new(),
+            admin_waiters: Vec::new(),
+            bytes_since_snapshot,
+            compacted: Index::ZERO,
             snapshot_running: false,
-            snapshot_wanted: false,
+            snapshot_requested: false,
             snapshot_thread: None,
-            damage: None,
+            corruption: None,
             retired: Vec::new(),
         }
     }
@@ -241,8 +243,8 @@ impl<E: Executor> Member<E> {
         &self.parts.store
     }
 
-    pub fn folders(&self) -> &Folders {
-        &self.parts.folders
+    pub fn folders(&self) -> &GroupDirs {
+        &self.parts.dirs
     }
 
     #[cfg(feature = "test-util")]
@@ -251,120 +253,120 @@ impl<E: Executor> Member<E> {
     }
 
     /// Returns the shared reference to the current store, which is updated when a snapshot is installed.
-    pub fn current(&self) -> &Arc<RwLock<Arc<dyn Store>>> {
-        &self.parts.current
+    pub fn shared_store(&self) -> &Arc<RwLock<Arc<dyn Store>>> {
+        &self.parts.shared_store
     }
 
     pub fn inbox(&self) -> &Arc<Inbox<E::Command>> {
         &self.parts.inbox
     }
 
-    pub fn standing(&self) -> &Arc<Standing> {
-        &self.parts.standing
+    pub fn shared(&self) -> &Arc<SharedState> {
+        &self.parts.shared
     }
 
     /// Runs the member until it is shut down or a fatal error occurs.
     pub fn run(&mut self) -> Result<(), StopReason> {
         loop {
-            let arrived = self.wait();
-            let end = arrived.end;
-            if end == Some(End::Abandoned) {
+            let inputs = self.wait_for_inputs();
+            let shutdown = inputs.shutdown;
+            if shutdown == Some(Shutdown::Abandoned) {
                 return Ok(());
             }
-            self.turn(arrived)?;
-            if end == Some(End::Close) {
+            self.run_iteration(inputs)?;
+            if shutdown == Some(Shutdown::Graceful) {
                 return self.close();
             }
         }
     }
 
     /// Returns the boot time at which the member needs an iteration even if no input arrives.
-    pub fn next_due(&self) -> Option<Duration> {
-        let check = self.monitor.next_due();
-        Some(self.parts.raft.next_due().map_or(check, |due| due.min(check)))
+    pub fn next_deadline(&self) -> Option<Duration> {
+        let check_deadline = self.monitor.next_deadline();
+        Some(self.parts.raft.next_deadline().map_or(check_deadline, |deadline| deadline.min(check_deadline)))
     }
 
-    fn wait(&self) -> Arrived<E::Command> {
+    fn wait_for_inputs(&self) -> Inputs<E::Command> {
         // Commands that `PENDING_BYTES_MAX` holds back continue once the pending entries are applied. A single-member
         // group applies them in the same iteration. In a larger group, a follower's response wakes this thread.
         let now = self.parts.clock.boot();
-        let due = self.next_due().map(|due| due.saturating_sub(now));
-        self.parts.inbox.take(!self.may_execute(), due)
+        let deadline = self.next_deadline().map(|deadline| deadline.saturating_sub(now));
+        self.parts.inbox.take(!self.can_execute(), deadline)
     }
 
     /// Returns whether this member is the leader and has applied all entries of earlier terms.
-    fn executes(&self) -> bool {
-        self.leading.as_ref().is_some_and(|leading| leading.state.is_some())
+    fn is_ready_leader(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|leadership| leadership.state.is_some())
     }
 
     /// Returns whether a queued command can be executed now.
-    fn may_execute(&self) -> bool {
-        self.executes() && !self.commands.is_empty() && self.pending_bytes < PENDING_BYTES_MAX
+    fn can_execute(&self) -> bool {
+        self.is_ready_leader() && !self.commands.is_empty() && self.pending_bytes < PENDING_BYTES_MAX
     }
 
     /// Executes the queued commands as far as possible, then flushes the store so that the next start replays nothing.
     fn close(&mut self) -> Result<(), StopReason> {
-        while self.may_execute() {
-            self.turn(Arrived::default())?;
+        while self.can_execute() {
+            self.run_iteration(Inputs::default())?;
         }
         Ok(self.parts.store.flush()?)
     }
 
     /// Processes the inputs, and does all work that needs no waiting.
-    pub fn turn(&mut self, arrived: Arrived<E::Command>) -> Result<(), StopReason> {
+    pub fn run_iteration(&mut self, inputs: Inputs<E::Command>) -> Result<(), StopReason> {
         let now = self.parts.clock.boot();
         self.parts.raft.tick(now);
-        for message in arrived.messages {
-            self.monitor.peers.message_from(message.from, now);
+        for message in inputs.messages {
+            self.monitor.peers.record_message(message.from, now);
             self.parts.raft.step(message);
         }
         if let Some(conflict) = self.parts.raft.conflict() {
             return Err(StopReason::Conflict(conflict));
         }
-        self.commands.extend(arrived.proposals);
-        self.refuse_beyond_bound();
-        if !arrived.reads.is_empty() {
-            self.barrier(Barrier { reads: arrived.reads, ..Barrier::default() });
+        self.commands.extend(inputs.proposals);
+        self.reject_excess_commands();
+        if !inputs.reads.is_empty() {
+            self.request_barrier(Barrier { reads: inputs.reads, ..Barrier::default() });
         }
-        for request in arrived.admin {
-            self.administer(request);
+        for request in inputs.control {
+            self.handle_control(request);
         }
-        self.leave_if_damaged()?;
-        if let Some(fetched) = arrived.fetched {
+        self.stop_if_corrupt()?;
+        if let Some(fetched) = inputs.fetched {
             self.snapshot_fetched(fetched)?;
         }
         let store = &self.parts.store;
         self.parts.reserve.look(self.parts.clock.boot(), || store.unflushed_bytes());
         // The messages may have started or ended this member's leadership, or committed entries that execution waits
         // for. `become_ready` is also called here because `apply` does not call it if all entries were already applied.
-        self.carry_out()?;
+        self.process_outputs()?;
         self.become_ready()?;
         self.check(now)?;
-        if self.monitor.waiting.is_empty() && self.parts.reserve.is_short() {
+        if self.monitor.time_waiters.is_empty() && self.parts.reserve.is_short() {
             // A periodic write of the time row does not justify using the reserved disk space.
-            self.monitor.postpone_record(now);
+            self.monitor.postpone_time_write(now);
         }
-        if self.may_execute() || self.executes() && self.monitor.must_record(now) {
+        if self.can_execute() || self.is_ready_leader() && self.monitor.must_write_time(now) {
             self.execute()?;
-            self.carry_out()?;
+            self.process_outputs()?;
         }
-        if self.leading.is_none() {
-            self.refuse_commands();
+        if self.leadership.is_none() {
+            self.reject_queued_commands();
         }
-        if let Some(taken) = arrived.snapshot {
-            self.snapshot_taken(taken)?;
+        if let Some(outcome) = inputs.snapshot {
+            self.snapshot_taken(outcome)?;
         }
-        self.take_snapshot()?;
-        self.cut_log()?;
+        self.start_snapshot_if_needed()?;
+        self.compact_log()?;
         self.remove_retired()?;
-        self.tell();
+        self.publish_state();
         Ok(())
     }
 
     /// Stops a member with a corrupt store, so that it can recover from the other voters. A sole voter keeps serving
     /// the data that is still readable.
-    fn leave_if_damaged(&mut self) -> Result<(), StopReason> {
-        match self.damage.take() {
+    fn stop_if_corrupt(&mut self) -> Result<(), StopReason> {
+        match self.corruption.take() {
             Some(detail) if !self.parts.raft.members().is_sole_voter(self.parts.raft.id()) => {
                 Err(StopReason::Store(ozone_kvstore::Error::Corrupt { attempted: "serve a request".into(), detail }))
             }
@@ -373,12 +375,12 @@ impl<E: Executor> Member<E> {
     }
 
     /// Requests a read barrier from the Raft core for the reads and replies in `barrier`.
-    fn barrier(&mut self, barrier: Barrier) {
+    fn request_barrier(&mut self, barrier: Barrier) {
         match self.parts.raft.read_barrier() {
             Ok(id) => {
                 self.barriers.insert(id, barrier);
             }
-            Err(crate::core::Refused::Reads { max }) => {
+            Err(crate::core::RequestError::TooManyReads { max }) => {
                 let text = format!("too many reads are waiting for a quorum: the maximum is {max}; retry later");
                 barrier.finish(Err(Error::new(ErrorCode::Overloaded, text)));
             }
@@ -395,44 +397,48 @@ impl<E: Executor> Member<E> {
             Err(LogError::Full { .. }) => {
                 let error = self.parts.reserve.refusal();
                 self.commands.drain(..).for_each(|proposal| {
-                    let _gone = proposal.answer.send(Err(error.clone()));
+                    let _ignored = proposal.reply_tx.send(Err(error.clone()));
                 });
-                for answer in self.monitor.waiting.drain(..) {
-                    let _gone = answer.send(Err(error.clone()));
+                for reply_tx in self.monitor.time_waiters.drain(..) {
+                    let _ignored = reply_tx.send(Err(error.clone()));
                 }
-                self.monitor.postpone_record(self.parts.clock.boot());
+                self.monitor.postpone_time_write(self.parts.clock.boot());
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
         }
-        let Some(Leading { term, state: Some(state), .. }) = &mut self.leading else { return Ok(()) };
+        let Some(Leadership { term, state: Some(state), .. }) = &mut self.leadership else { return Ok(()) };
         let started = self.parts.clock.boot();
-        let number = self.parts.raft.last().index.next();
+        let entry_index = self.parts.raft.last().index.next();
         let first_sequence = state.sequence + 1;
         let digest = state.digest;
         let (mut batch, mut bytes) = (Batch::new(), 0);
         let (mut waiters, mut hints, mut unchanged) = (Vec::new(), Vec::new(), Vec::new());
-        let reading = Reading::of(&*self.parts.clock);
+        let reading = ClockReading::take(&*self.parts.clock);
         let time = self.monitor.time.stamp(reading, state.now_ms);
         let now_ms = time.now_ms;
         if now_ms < state.now_ms {
             state.sessions.rewind(now_ms);
-            self.monitor.row_stale = true;
+            self.monitor.time_row_stale = true;
         }
         self.parts.executor.set_expiry_time(time.expiry_ms);
         while bytes < limits.batch_bytes && waiters.len() < limits.batch_commands {
-            let Some(Proposal { call, command, answer }) = self.commands.pop_front() else { break };
+            let Some(Proposal { call, command, reply_tx }) = self.commands.pop_front() else { break };
             if let Some(call) = &call {
                 match state.sessions.admit(call, now_ms) {
                     Admission::New => {}
-                    Admission::Repeat(key) => {
+                    Admission::Duplicate(key) => {
                         let view = View::new(&*self.parts.store, &self.overlay);
-                        unchanged.push(Waiter { to: answer, reply: sessions::answer(&view, &key)?, numbered: true });
+                        unchanged.push(Waiter {
+                            reply_tx,
+                            reply: sessions::stored_reply(&view, &key)?,
+                            is_deduplicated: true,
+                        });
                         self.parts.metrics.repeats.increment(1);
                         continue;
                     }
-                    Admission::Refuse(error) => {
-                        let _gone = answer.send(Err(error));
+                    Admission::Reject(error) => {
+                        let _ignored = reply_tx.send(Err(error));
                         continue;
                     }
                 }
@@ -440,19 +446,19 @@ impl<E: Executor> Member<E> {
             let sequence = E::sequence_floor(&command).max(state.sequence + 1);
             let stamp = Stamp { now_ms, term: term.0, sequence, layout: self.parts.position.layout };
             let view = View::new(&*self.parts.store, &self.overlay);
-            let has_space = !self.parts.reserve.is_short() || E::frees(&command);
+            let has_space = !self.parts.reserve.is_short() || E::frees_space(&command);
             let mut effects = self.parts.executor.execute(&view, stamp, command)?;
             let size = effects.rows.size();
             if size > COMMAND_BYTES_MAX {
                 let text = format!(
                     "the change of {size} bytes exceeds the maximum of {COMMAND_BYTES_MAX} bytes; split the request"
                 );
-                effects = Effects::refuse(Error::new(ErrorCode::TooLarge, text));
+                effects = Effects::reject(Error::new(ErrorCode::TooLarge, text));
             }
             if !has_space && !effects.rows.is_empty() {
-                effects = Effects::refuse(self.parts.reserve.refusal());
+                effects = Effects::reject(self.parts.reserve.refusal());
             }
-            let waiter = Waiter { to: answer, reply: effects.reply, numbered: call.is_some() };
+            let waiter = Waiter { reply_tx, reply: effects.reply, is_deduplicated: call.is_some() };
             if effects.rows.is_empty() {
                 unchanged.push(waiter);
                 continue;
@@ -463,61 +469,61 @@ impl<E: Executor> Member<E> {
             }
             state.sequence = sequence;
             state.now_ms = now_ms;
-            self.overlay.add(number.0, &rows);
+            self.overlay.add(entry_index.0, &rows);
             bytes += rows.ops.iter().map(ozone_kvstore::Op::size).sum::<usize>();
             batch.extend(rows);
             waiters.push(waiter);
             hints.extend(effects.hints);
         }
-        let after = if waiters.is_empty() { state.last } else { number };
+        let min_applied = if waiters.is_empty() { state.last_index } else { entry_index };
         self.parts.metrics.unchanged.increment(unchanged.len() as u64);
         self.parts.metrics.queue.set(self.commands.len() as f64);
-        let must_record = self.monitor.must_record(started);
-        if must_record || !waiters.is_empty() {
-            if std::mem::take(&mut self.monitor.row_stale) || must_record {
+        let must_write_time = self.monitor.must_write_time(started);
+        if must_write_time || !waiters.is_empty() {
+            if std::mem::take(&mut self.monitor.time_row_stale) || must_write_time {
                 self.monitor.time.row(reading).write(&mut batch);
-                self.monitor.postpone_record(started);
+                self.monitor.postpone_time_write(started);
             }
             let commands = state.sequence + 1 - first_sequence;
             let fence = Fence { term: *term, first_sequence, commands, now_ms: state.now_ms, digest };
             let entry = batch_entry::encode(&fence, &batch);
             let digest = batch_entry::digest_after(digest, &entry);
             state.digest = digest;
-            state.last = number;
+            state.last_index = entry_index;
             self.parts.metrics.changes.increment(waiters.len() as u64);
             self.parts.metrics.batch_commands.record(waiters.len() as f64);
             self.parts.metrics.batch_bytes.record(entry.len() as f64);
-            self.parts.metrics.execute_seconds.record(self.since(started));
+            self.parts.metrics.execute_seconds.record(self.seconds_since(started));
             let bytes = entry.len();
             match self.parts.raft.propose(entry) {
                 Ok(id) => {
-                    assert_eq!(id.index, number, "no other entry is proposed during execution");
+                    assert_eq!(id.index, entry_index, "no other entry is proposed during execution");
                     self.pending_bytes += bytes;
-                    self.changes.extend(self.monitor.waiting.drain(..).map(|answer| (id, answer)));
-                    self.pending.push_back(Pending { id, fence, digest, batch, bytes, waiters, hints });
+                    self.admin_waiters.extend(self.monitor.time_waiters.drain(..).map(|reply_tx| (id, reply_tx)));
+                    self.pending.push_back(PendingEntry { id, fence, digest, batch, bytes, waiters, hints });
                 }
                 // A leadership transfer is in progress, so discard the effects that were just computed.
-                Err(refused) => {
-                    let error = Error::new(ErrorCode::NotLeader, refused.to_string());
+                Err(rejection) => {
+                    let error = Error::new(ErrorCode::NotLeader, rejection.to_string());
                     waiters.into_iter().chain(unchanged).for_each(|waiter| waiter.fail(&error));
-                    self.lead_again_later();
+                    self.pause_execution();
                     return Ok(());
                 }
             }
         }
         if !unchanged.is_empty() {
-            self.barrier(Barrier { after, waiters: unchanged, ..Barrier::default() });
+            self.request_barrier(Barrier { min_applied, waiters: unchanged, ..Barrier::default() });
         }
         Ok(())
     }
 
     /// Processes the Raft core's outputs until it has no more work.
-    fn carry_out(&mut self) -> Result<(), StopReason> {
+    fn process_outputs(&mut self) -> Result<(), StopReason> {
         loop {
-            let output = self.parts.raft.output(&FromLog(&self.parts.log))?;
-            let nothing = output.is_empty();
+            let output = self.parts.raft.output(&LogReader(&self.parts.log))?;
+            let is_idle = output.is_empty();
             let must_persist = output.must_persist();
-            self.tell_lease();
+            self.publish_lease();
             for envelope in output.messages {
                 self.parts.transport.send(envelope);
             }
@@ -535,27 +541,27 @@ impl<E: Executor> Member<E> {
                         }
                     }
                 }
-                self.parts.metrics.append_seconds.record(self.since(started));
-                self.parts.raft.persisted(output.number);
+                self.parts.metrics.append_seconds.record(self.seconds_since(started));
+                self.parts.raft.on_persisted(output.number);
             }
             if let Some(fetch) = output.fetch {
                 self.fetch_snapshot(&fetch)?;
             }
-            for ReadDone { id, index } in output.reads {
+            for ReadOutcome { id, index } in output.reads {
                 let Some(barrier) = self.barriers.remove(&id) else { continue };
                 match index {
-                    Some(index) => self.granted.push((index.max(barrier.after), barrier)),
+                    Some(index) => self.granted_barriers.push((index.max(barrier.min_applied), barrier)),
                     None => barrier.finish(Err(self.not_leader())),
                 }
             }
             // ORDER: handle the role change after the reads, so that reads granted just before leadership was lost fail
             // too.
             if let Some(role) = output.role {
-                self.take_role(role)?;
+                self.on_role_change(role)?;
             }
             let applied = self.apply()?;
             self.finish_reads();
-            if nothing && !applied {
+            if is_idle && !applied {
                 return Ok(());
             }
         }
@@ -570,31 +576,31 @@ impl<E: Executor> Member<E> {
         loop {
             match work(&mut self.parts.log) {
                 Err(LogError::Full { .. }) if self.parts.reserve.give_up_slice() => {}
-                done => return done,
+                result => return result,
             }
         }
     }
 
-    fn take_role(&mut self, role: Role) -> Result<(), StopReason> {
+    fn on_role_change(&mut self, role: Role) -> Result<(), StopReason> {
         let raft = &self.parts.raft;
         if role == (Role::Follower { leader: None })
-            && self.leading.as_ref().is_some_and(|leading| leading.term == raft.term())
+            && self.leadership.as_ref().is_some_and(|leadership| leadership.term == raft.term())
             && raft.members().is_voter(raft.id())
         {
             tracing::warn!(
                 group = self.parts.name,
                 "lost quorum: a majority of the voters is not responding; stepping down as leader"
             );
-        } else if self.leading.is_some() && !matches!(role, Role::Leader { .. }) {
+        } else if self.leadership.is_some() && !matches!(role, Role::Leader { .. }) {
             tracing::warn!(group = self.parts.name, term = %raft.term(), "lost leadership; stepping down");
         }
-        match (role, &self.leading) {
-            (Role::Leader { term, .. }, Some(leading)) if leading.term == term => return Ok(()),
+        match (role, &self.leadership) {
+            (Role::Leader { term, .. }, Some(leadership)) if leadership.term == term => return Ok(()),
             _ => self.stop_leading(),
         }
         if let Role::Leader { term, noop } = role {
             tracing::info!(group = self.parts.name, %term, "became the Raft leader");
-            self.leading = Some(Leading { term, after: noop, state: None });
+            self.leadership = Some(Leadership { term, ready_at: noop, state: None });
         } else {
             tracing::info!(group = self.parts.name, ?role, "Raft role changed; this member is not the leader");
         }
@@ -603,57 +609,57 @@ impl<E: Executor> Member<E> {
 
     /// Fails all requests that depend on this member's leadership. The next leader may or may not commit their entries.
     fn stop_leading(&mut self) {
-        let (error, elsewhere) = (
+        let (error, not_leader) = (
             Error::new(ErrorCode::Unavailable, "leadership was lost before the change was applied"),
             self.not_leader(),
         );
         for waiter in self.pending.drain(..).flat_map(|pending| pending.waiters) {
             // A deduplicated call can be retried safely, because the next leader knows whether it took effect.
-            let told = if waiter.numbered { &elsewhere } else { &error };
-            waiter.fail(told);
+            let waiter_error = if waiter.is_deduplicated { &not_leader } else { &error };
+            waiter.fail(waiter_error);
         }
         // These replies may be based on entries that are never committed, because another leader may overwrite them.
-        for (_, barrier) in self.granted.drain(..) {
-            barrier.finish(Err(elsewhere.clone()));
+        for (_, barrier) in self.granted_barriers.drain(..) {
+            barrier.finish(Err(not_leader.clone()));
         }
-        for (_, answer) in self.changes.drain(..) {
-            let _gone = answer.send(Err(error.clone()));
+        for (_, reply_tx) in self.admin_waiters.drain(..) {
+            let _ignored = reply_tx.send(Err(error.clone()));
         }
-        self.refuse_time_changes();
+        self.reject_time_changes();
         self.pending_bytes = 0;
         self.overlay.clear();
-        self.leading = None;
+        self.leadership = None;
     }
 
-    fn refuse_time_changes(&mut self) {
-        for answer in std::mem::take(&mut self.monitor.waiting) {
-            let _gone = answer.send(Err(self.not_leader()));
+    fn reject_time_changes(&mut self) {
+        for reply_tx in std::mem::take(&mut self.monitor.time_waiters) {
+            let _ignored = reply_tx.send(Err(self.not_leader()));
         }
     }
 
     /// Discards the effects that were executed but not proposed, and pauses execution until the whole log is applied.
-    fn lead_again_later(&mut self) {
-        self.refuse_time_changes();
-        let after = self.parts.raft.last().index;
+    fn pause_execution(&mut self) {
+        self.reject_time_changes();
+        let ready_at = self.parts.raft.last().index;
         self.overlay.clear();
         for pending in &self.pending {
             self.overlay.add(pending.id.index.0, &pending.batch);
         }
-        if let Some(leading) = &mut self.leading {
-            leading.after = after;
-            leading.state = None;
+        if let Some(leadership) = &mut self.leadership {
+            leadership.ready_at = ready_at;
+            leadership.state = None;
         }
     }
 
     /// Applies committed entries to the store. Returns whether there were any.
     fn apply(&mut self) -> Result<bool, StopReason> {
-        let entries = self.parts.raft.take_committed(APPLY_BYTES_MAX, &FromLog(&self.parts.log))?;
+        let entries = self.parts.raft.take_committed(APPLY_BYTES_MAX, &LogReader(&self.parts.log))?;
         let Some(last) = entries.last().map(|entry| entry.id.index) else { return Ok(false) };
         let started = self.parts.clock.boot();
-        let mut all = Batch::new();
-        let mut done = Vec::new();
+        let mut store_batch = Batch::new();
+        let mut completed = Vec::new();
         for entry in entries {
-            self.unsaved_bytes += entry.payload.size_bytes() as u64;
+            self.bytes_since_snapshot += entry.payload.size_bytes() as u64;
             if entry.id.index != self.parts.position.index().next() {
                 let text = format!(
                     "entry {} does not directly follow the last applied entry {}",
@@ -666,23 +672,23 @@ impl<E: Executor> Member<E> {
                 Payload::Noop => {}
                 Payload::Members(members) => {
                     self.parts.position.members = members;
-                    self.changed(entry.id);
+                    self.notify_admin_waiters(entry.id);
                 }
-                Payload::Layout(found) => {
-                    let known = self.parts.layout;
-                    if found > known {
-                        return Err(StopReason::Layout { found, known });
+                Payload::Layout(version) => {
+                    let supported = self.parts.layout;
+                    if version > supported {
+                        return Err(StopReason::Layout { found: version, known: supported });
                     }
-                    self.parts.position.layout = found;
-                    self.changed(entry.id);
+                    self.parts.position.layout = version;
+                    self.notify_admin_waiters(entry.id);
                 }
                 Payload::Data(bytes) => {
-                    let own = self.pending.pop_front_if(|pending| pending.id == entry.id);
-                    let (fence, rows, digest) = match own {
-                        Some(mut own) => {
-                            let executed = (own.fence, std::mem::take(&mut own.batch), own.digest);
-                            self.pending_bytes -= own.bytes;
-                            done.push(own);
+                    let own_entry = self.pending.pop_front_if(|pending| pending.id == entry.id);
+                    let (fence, rows, digest) = match own_entry {
+                        Some(mut own_entry) => {
+                            let executed = (own_entry.fence, std::mem::take(&mut own_entry.batch), own_entry.digest);
+                            self.pending_bytes -= own_entry.bytes;
+                            completed.push(own_entry);
                             executed
                         }
                         None => {
@@ -691,13 +697,13 @@ impl<E: Executor> Member<E> {
                             (fence, rows, batch_entry::digest_after(fence.digest, &bytes))
                         }
                     };
-                    if self.counts(entry.id, &fence)? {
+                    if self.check_fence(entry.id, &fence)? {
                         self.parts.position.sequence += fence.commands;
                         self.parts.position.now_ms = fence.now_ms;
                         self.parts.position.digest = digest;
-                        all.extend(rows);
-                        self.changed(entry.id);
-                    } else if done.last().is_some_and(|own| own.id == entry.id) {
+                        store_batch.extend(rows);
+                        self.notify_admin_waiters(entry.id);
+                    } else if completed.last().is_some_and(|own_entry| own_entry.id == entry.id) {
                         return Err(StopReason::Invariant(format!(
                             "entry {} of this leader's own term is void",
                             entry.id
@@ -707,14 +713,14 @@ impl<E: Executor> Member<E> {
             }
         }
         // ORDER: write the rows and the position in one batch, so that a replay starts right after these entries.
-        self.parts.position.write(&mut all);
-        self.parts.store.write(&all)?;
-        if !done.is_empty() {
-            self.overlay.applied(last.0, &all);
+        self.parts.position.write(&mut store_batch);
+        self.parts.store.write(&store_batch)?;
+        if !completed.is_empty() {
+            self.overlay.remove_applied(last.0, &store_batch);
         }
-        self.parts.metrics.apply_seconds.record(self.since(started));
-        for pending in done {
-            pending.waiters.into_iter().for_each(Waiter::answer);
+        self.parts.metrics.apply_seconds.record(self.seconds_since(started));
+        for pending in completed {
+            pending.waiters.into_iter().for_each(Waiter::complete);
             pending.hints.into_iter().for_each(&self.parts.on_hint);
         }
         self.become_ready()?;
@@ -722,15 +728,15 @@ impl<E: Executor> Member<E> {
     }
 
     /// Replies to the admin requests that were waiting for this entry to be applied.
-    fn changed(&mut self, id: EntryId) {
-        for (_, answer) in self.changes.extract_if(.., |(change, _)| *change == id) {
-            let _gone = answer.send(Ok(()));
+    fn notify_admin_waiters(&mut self, id: EntryId) {
+        for (_, reply_tx) in self.admin_waiters.extract_if(.., |(awaited, _)| *awaited == id) {
+            let _ignored = reply_tx.send(Ok(()));
         }
     }
 
     /// Returns whether an entry's rows are valid: they were executed in the entry's own term, directly after the last
     /// applied command. Fails if the leader's digest at that point differs from this member's.
-    fn counts(&self, id: EntryId, fence: &Fence) -> Result<bool, StopReason> {
+    fn check_fence(&self, id: EntryId, fence: &Fence) -> Result<bool, StopReason> {
         let position = &self.parts.position;
         if fence.term != id.term || fence.first_sequence != position.sequence + 1 {
             tracing::info!(group = self.parts.name, entry = %id, "skipped a void entry of a former leader");
@@ -745,27 +751,28 @@ impl<E: Executor> Member<E> {
     /// Lets a leader start executing commands once it has applied all entries of earlier terms.
     fn become_ready(&mut self) -> Result<(), StopReason> {
         let applied = self.parts.position.index();
-        if self.leading.as_ref().is_none_or(|leading| leading.state.is_some() || applied < leading.after) {
+        if self.leadership.as_ref().is_none_or(|leadership| leadership.state.is_some() || applied < leadership.ready_at)
+        {
             return Ok(());
         }
         let mut sessions = Sessions::load(&*self.parts.store, self.parts.limits.sessions_max)?;
-        sessions.rewind(self.lead_time()?);
+        sessions.rewind(self.take_over_time()?);
         let position = &self.parts.position;
-        if let Some(leading) = &mut self.leading {
+        if let Some(leadership) = &mut self.leadership {
             assert!(self.overlay.is_empty(), "the overlay is empty when a leader starts executing");
-            leading.state = Some(LeaderState {
+            leadership.state = Some(LeaderState {
                 sessions,
                 sequence: position.sequence,
                 now_ms: position.now_ms,
                 digest: position.digest,
-                last: position.index(),
+                last_index: position.index(),
             });
             if position.sequence == 0 && position.layout < self.parts.layout {
                 // A new group has no rows in an older layout, so it upgrades immediately. If that fails, an admin must
                 // finalize the upgrade.
-                if let Err(refused) = self.parts.raft.change_layout(self.parts.layout) {
+                if let Err(rejection) = self.parts.raft.change_layout(self.parts.layout) {
                     tracing::warn!(
-                        group = self.parts.name, error = %refused,
+                        group = self.parts.name, error = %rejection,
                         "failed to raise the layout version of the new group; run `finalizeupgrade`"
                     );
                 }
@@ -776,32 +783,32 @@ impl<E: Executor> Member<E> {
 
     fn finish_reads(&mut self) {
         let applied = self.parts.position.index();
-        if self.granted.iter().any(|(index, _)| *index <= applied) {
-            for (_, barrier) in self.granted.extract_if(.., |(index, _)| *index <= applied) {
+        if self.granted_barriers.iter().any(|(index, _)| *index <= applied) {
+            for (_, barrier) in self.granted_barriers.extract_if(.., |(index, _)| *index <= applied) {
                 barrier.finish(Ok(()));
             }
         }
     }
 
     /// LIMIT: rejects the newest commands if more than `queue_max` are queued.
-    fn refuse_beyond_bound(&mut self) {
+    fn reject_excess_commands(&mut self) {
         let max = self.parts.limits.queue_max;
         while self.commands.len() > max
             && let Some(proposal) = self.commands.pop_back()
         {
             let error =
                 Error::new(ErrorCode::Overloaded, format!("too many queued writes: the maximum is {max}; retry later"));
-            let _gone = proposal.answer.send(Err(error));
+            let _ignored = proposal.reply_tx.send(Err(error));
         }
     }
 
-    fn refuse_commands(&mut self) {
+    fn reject_queued_commands(&mut self) {
         if self.commands.is_empty() {
             return;
         }
         let error = self.not_leader();
         for proposal in self.commands.drain(..) {
-            let _gone = proposal.answer.send(Err(error.clone()));
+            let _ignored = proposal.reply_tx.send(Err(error.clone()));
         }
     }
 
@@ -814,29 +821,29 @@ impl<E: Executor> Member<E> {
 
     /// Publishes the leader lease, during which reads need no barrier. It applies only once this leader has applied all
     /// entries of earlier terms.
-    fn tell_lease(&self) {
-        let ready = self.leading.as_ref().is_some_and(|leading| leading.state.is_some());
-        self.parts.standing.set_lease(self.parts.raft.lease_until().filter(|_| ready));
+    fn publish_lease(&self) {
+        let ready = self.leadership.as_ref().is_some_and(|leadership| leadership.state.is_some());
+        self.parts.shared.set_lease(self.parts.raft.lease_until().filter(|_| ready));
     }
 
     /// Publishes this member's state to the handles and the metrics.
-    fn tell(&self) {
-        self.tell_lease();
-        let leading = self.leading.as_ref();
-        let ready = leading.is_some_and(|leading| leading.state.is_some());
-        let changed = self.parts.standing.set(&self.parts.raft, self.parts.position.index(), ready);
+    fn publish_state(&self) {
+        self.publish_lease();
+        let leadership = self.leadership.as_ref();
+        let ready = leadership.is_some_and(|leadership| leadership.state.is_some());
+        let changed = self.parts.shared.set(&self.parts.raft, self.parts.position.index(), ready);
         let metrics = &self.parts.metrics;
         metrics.applied.set(self.parts.position.index().0 as f64);
         if changed {
             metrics.term.set(self.parts.raft.term().0 as f64);
             metrics.leader.set(if ready { 1.0 } else { 0.0 });
         }
-        if let Some(state) = leading.and_then(|leading| leading.state.as_ref()) {
+        if let Some(state) = leadership.and_then(|leadership| leadership.state.as_ref()) {
             metrics.sessions.set(state.sessions.len() as f64);
         }
     }
 
-    fn since(&self, started: Duration) -> f64 {
+    fn seconds_since(&self, started: Duration) -> f64 {
         self.parts.clock.boot().saturating_sub(started).as_secs_f64()
     }
 
@@ -846,14 +853,14 @@ impl<E: Executor> Member<E> {
             pending.waiters.into_iter().for_each(|waiter| waiter.fail(error));
         }
         let barriers = std::mem::take(&mut self.barriers).into_values();
-        for barrier in barriers.chain(self.granted.drain(..).map(|(_, barrier)| barrier)) {
+        for barrier in barriers.chain(self.granted_barriers.drain(..).map(|(_, barrier)| barrier)) {
             barrier.finish(Err(error.clone()));
         }
         for proposal in self.commands.drain(..) {
-            let _gone = proposal.answer.send(Err(error.clone()));
+            let _ignored = proposal.reply_tx.send(Err(error.clone()));
         }
-        for (_, answer) in self.changes.drain(..) {
-            let _gone = answer.send(Err(error.clone()));
+        for (_, reply_tx) in self.admin_waiters.drain(..) {
+            let _ignored = reply_tx.send(Err(error.clone()));
         }
     }
 }

@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use super::Member;
 use crate::core::{MemberId, Report};
 use crate::executor::Executor;
-use crate::group::health::{Health, Peers};
-use crate::group::time::{OtherClocks, Reading, Refusal, TimeChange, TimeRow, TimeState, Timekeeper};
+use crate::group::health::{Health, PeerTracker};
+use crate::group::time::{ClockReading, OtherClocks, TimeChange, TimeChangeError, TimeRow, TimeState, Timekeeper};
 use crate::group::{GroupStatus, MemberHealth, StopReason};
 
 /// The minimum time between two checks.
@@ -18,7 +18,7 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// An idle member wakes up for a check after this time.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// How often a leader writes the confirmed time to the log, which limits how much of it a restart loses.
-const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+const TIME_WRITE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the reading of a witness's clock is used.
 const WITNESS_TTL: Duration = Duration::from_secs(3);
 /// How long a group may be without a leader before an error is logged. This is longer than a normal election.
@@ -29,16 +29,16 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
 /// The state of the periodic checks. All times are readings of the boot clock.
 pub(super) struct Monitor {
     pub time: Timekeeper,
-    pub peers: Peers,
+    pub peers: PeerTracker,
     witness: Option<(Duration, i64)>,
     checked_at: Option<Duration>,
     /// Whether the next data entry must include the time row.
-    pub row_stale: bool,
+    pub time_row_stale: bool,
     /// When the leader must write the time row even if there are no commands.
-    record_due: Duration,
+    time_write_deadline: Duration,
     /// Admin requests that wait for the next time row to be applied.
-    pub waiting: Vec<oneshot::Sender<Result<()>>>,
-    led_at: Duration,
+    pub time_waiters: Vec<oneshot::Sender<Result<()>>>,
+    leader_seen_at: Duration,
     /// The conditions that were logged last, and when.
     logged: (Conditions, Duration),
 }
@@ -51,40 +51,40 @@ struct Conditions {
 }
 
 impl Monitor {
-    pub fn new(member: MemberId, now: Reading) -> Self {
+    pub fn new(member: MemberId, now: ClockReading) -> Self {
         let boot = Duration::from_millis(now.boot_ms);
         Self {
             time: Timekeeper::new(member, now),
-            peers: Peers::default(),
+            peers: PeerTracker::default(),
             witness: None,
             checked_at: None,
-            row_stale: true,
-            record_due: boot + RECORD_INTERVAL,
-            waiting: Vec::new(),
-            led_at: boot,
+            time_row_stale: true,
+            time_write_deadline: boot + TIME_WRITE_INTERVAL,
+            time_waiters: Vec::new(),
+            leader_seen_at: boot,
             logged: (Conditions::default(), boot + LEADERLESS_MAX),
         }
     }
 
     /// Returns when the member needs an iteration for the next check.
-    pub fn next_due(&self) -> Duration {
+    pub fn next_deadline(&self) -> Duration {
         self.checked_at.unwrap_or_default() + CHECK_INTERVAL_MAX
     }
 
     /// Returns whether a leader must write the time row now, even without commands.
-    pub fn must_record(&self, now: Duration) -> bool {
-        !self.waiting.is_empty() || now >= self.record_due
+    pub fn must_write_time(&self, now: Duration) -> bool {
+        !self.time_waiters.is_empty() || now >= self.time_write_deadline
     }
 
     /// Restarts the interval after the time row was written, or was skipped because the disk is full.
-    pub fn postpone_record(&mut self, now: Duration) {
-        self.record_due = now + RECORD_INTERVAL;
+    pub fn postpone_time_write(&mut self, now: Duration) {
+        self.time_write_deadline = now + TIME_WRITE_INTERVAL;
     }
 }
 
 impl<E: Executor> Member<E> {
-    pub(super) fn reading(&self) -> Reading {
-        Reading::of(&*self.parts.clock)
+    pub(super) fn reading(&self) -> ClockReading {
+        ClockReading::take(&*self.parts.clock)
     }
 
     /// Handles another member's report and the offset of its clock, or the reason why the request for it failed.
@@ -92,11 +92,11 @@ impl<E: Executor> Member<E> {
         match report {
             Ok((report, clock)) => {
                 self.parts.raft.peer_reported(member, report);
-                self.monitor.peers.reported(member, report.applied.index, clock, self.parts.clock.boot());
+                self.monitor.peers.record_report(member, report.applied.index, clock, self.parts.clock.boot());
             }
             Err(failure) => {
                 self.parts.raft.peer_unreachable(member);
-                self.monitor.peers.failed(member, failure);
+                self.monitor.peers.record_failure(member, failure);
             }
         }
     }
@@ -125,47 +125,47 @@ impl<E: Executor> Member<E> {
     }
 
     /// Takes over the group's time when this member starts executing commands. Returns the current date.
-    pub(super) fn lead_time(&mut self) -> Result<u64, StopReason> {
+    pub(super) fn take_over_time(&mut self) -> Result<u64, StopReason> {
         let now = self.parts.clock.boot();
         self.load_time()?;
         self.compare_clocks(now);
         self.monitor.time.start_leading();
-        self.monitor.row_stale = true;
-        self.monitor.postpone_record(now);
+        self.monitor.time_row_stale = true;
+        self.monitor.postpone_time_write(now);
         Ok(self.publish_time())
     }
 
     fn publish_time(&self) -> u64 {
         let now = self.reading();
         let time = self.monitor.time.time(now);
-        self.parts.standing.set_time(time, now);
+        self.parts.shared.set_time(time, now);
         time.now_ms
     }
 
     /// Confirms or repairs the time at an admin's request. The reply is sent once the time row is applied.
-    pub(super) fn change_time(&mut self, change: TimeChange, admin_ms: u64, answer: oneshot::Sender<Result<()>>) {
+    pub(super) fn change_time(&mut self, change: TimeChange, admin_ms: u64, reply_tx: oneshot::Sender<Result<()>>) {
         let now = self.reading();
-        let refusal = match self.executes().then(|| self.monitor.time.change(change, admin_ms, now)) {
+        let error = match self.is_ready_leader().then(|| self.monitor.time.change(change, admin_ms, now)) {
             Some(Ok(())) => {
                 tracing::warn!(
                     group = self.parts.name, ?change, time = %Utc::from_ms(admin_ms),
                     "an admin set the group's time"
                 );
                 self.publish_time();
-                return self.monitor.waiting.push(answer);
+                return self.monitor.time_waiters.push(reply_tx);
             }
             None => self.not_leader(),
-            Some(Err(Refusal::ClocksDiffer)) => Error::invalid(format!(
+            Some(Err(TimeChangeError::ClocksDiffer)) => Error::invalid(format!(
                 "cannot set the time: your clock shows {} and the leader's {}; correct the wrong clock first",
                 Utc::from_ms(admin_ms),
                 Utc::from_ms(now.wall_ms)
             )),
-            Some(Err(Refusal::Direction)) => Error::invalid(match change {
+            Some(Err(TimeChangeError::WrongDirection)) => Error::invalid(match change {
                 TimeChange::Confirm => "cannot confirm the time: the log's time is ahead; use `time repair`",
                 TimeChange::Repair => "cannot repair the time: the log's time is not ahead; use `time confirm`",
             }),
         };
-        let _gone = answer.send(Err(refusal));
+        let _ignored = reply_tx.send(Err(error));
     }
 
     /// Checks the clocks and the members' health, unless the last check was too recent.
@@ -174,19 +174,19 @@ impl<E: Executor> Member<E> {
             return Ok(());
         }
         self.monitor.checked_at = Some(now);
-        if !self.executes() {
+        if !self.is_ready_leader() {
             self.load_time()?;
         }
         self.compare_clocks(now);
         let reading = self.reading();
-        if self.executes() && self.monitor.time.confirm_by_quorum(reading) {
+        if self.is_ready_leader() && self.monitor.time.confirm_by_quorum(reading) {
             tracing::info!(group = self.parts.name, "the members' clocks have confirmed the time");
-            self.monitor.record_due = now;
+            self.monitor.time_write_deadline = now;
         }
         self.publish_time();
         let raft = &self.parts.raft;
-        let lacking = Some(raft.committed_floor()).filter(|floor| *floor > raft.last());
-        let committed = self.parts.position.index().max(lacking.unwrap_or_default().index);
+        let missing_commit = Some(raft.committed_floor()).filter(|floor| *floor > raft.last());
+        let committed = self.parts.position.index().max(missing_commit.unwrap_or_default().index);
         self.monitor.peers.sample(committed, now, |member| raft.members().contains(member));
         self.publish_problems(now);
         Ok(())
@@ -196,11 +196,11 @@ impl<E: Executor> Member<E> {
         let (status, name) = (self.status(), self.parts.name);
         let problems = status.problems(name);
         if self.parts.raft.leader().is_some() || !self.parts.raft.members().is_voter(status.id) {
-            self.monitor.led_at = now;
+            self.monitor.leader_seen_at = now;
         }
         let health = status.group.members.iter().zip(&status.health).map(|(member, state)| (member.id, state.health));
         let conditions = Conditions {
-            leaderless: now >= self.monitor.led_at + LEADERLESS_MAX,
+            leaderless: now >= self.monitor.leader_seen_at + LEADERLESS_MAX,
             time: Some(status.time_state).filter(|state| *state != TimeState::Confirmed),
             unhealthy: health.filter(|(_, health)| *health != Health::Healthy).collect(),
         };
@@ -213,18 +213,18 @@ impl<E: Executor> Member<E> {
         metrics.clock_offset.set((status.clock_ms as f64 - status.time.now_ms as f64) / 1000.0);
         let (logged, at) = &self.monitor.logged;
         // Members that start together are briefly unreachable, so only a time problem is logged immediately.
-        let is_news = conditions.time != logged.time || conditions != *logged && now >= *at + CHECK_INTERVAL_MAX;
-        let is_fine = conditions == Conditions::default();
-        if is_news || !is_fine && now >= *at + REMINDER_INTERVAL {
-            let obstacles = problems.obstacles.iter().filter(|_| conditions.leaderless);
-            obstacles.for_each(|problem| tracing::error!(group = name, "{problem}"));
+        let has_changed = conditions.time != logged.time || conditions != *logged && now >= *at + CHECK_INTERVAL_MAX;
+        let is_healthy = conditions == Conditions::default();
+        if has_changed || !is_healthy && now >= *at + REMINDER_INTERVAL {
+            let errors = problems.errors.iter().filter(|_| conditions.leaderless);
+            errors.for_each(|problem| tracing::error!(group = name, "{problem}"));
             problems.warnings.iter().for_each(|problem| tracing::warn!(group = name, "{problem}"));
-            if is_fine {
+            if is_healthy {
                 tracing::info!(group = name, "all members are healthy and the time is confirmed");
             }
             self.monitor.logged = (conditions, now);
         }
-        self.parts.standing.set_problems(problems);
+        self.parts.shared.set_problems(problems);
     }
 
     /// Returns the health of a member.

@@ -5,115 +5,113 @@ use std::sync::Arc;
 
 use super::super::StopReason;
 use super::super::position::Position;
-use super::super::snapshots::Taken;
-use super::{Keeper, Member};
-use crate::core::{Fetch, SnapshotMark};
+use super::super::snapshots::SnapshotOutcome;
+use super::{Member, SnapshotMode};
+use crate::core::{SnapshotFetch, SnapshotMark};
 use crate::executor::Executor;
 
 /// The disk space in bytes that a snapshot needs in addition to the store's flush, for hard links and a few small
 /// files.
-const SNAPSHOT_ROOM: u64 = 256 << 10;
+const SNAPSHOT_OVERHEAD_BYTES: u64 = 256 << 10;
 /// LIMIT: the multiple of `kept_log_bytes` that a leader retains for a reachable member that is catching up.
 const KEPT_FOR_REACHABLE_FACTOR: u64 = 32;
 
 impl<E: Executor> Member<E> {
     /// Starts a snapshot if the log has grown enough since the last one, or if another member has requested one.
-    pub(super) fn take_snapshot(&mut self) -> Result<(), StopReason> {
-        let grown = self.unsaved_bytes >= self.parts.limits.snapshot_log_bytes
+    pub(super) fn start_snapshot_if_needed(&mut self) -> Result<(), StopReason> {
+        let grown = self.bytes_since_snapshot >= self.parts.limits.snapshot_log_bytes
             && self.parts.position.index() > self.parts.raft.snapshot().last.index;
-        if self.snapshot_running || !(grown || self.snapshot_wanted) {
+        if self.snapshot_running || !(grown || self.snapshot_requested) {
             return Ok(());
         }
         // A snapshot flushes the store, and a store whose flush fails accepts no more writes. So ensure the space
         // first.
-        let needed = || self.parts.store.unflushed_bytes() + SNAPSHOT_ROOM;
+        let needed = || self.parts.store.unflushed_bytes() + SNAPSHOT_OVERHEAD_BYTES;
         if self.parts.reserve.is_short() && !self.parts.reserve.make_room(needed()) {
             return Ok(());
         }
-        self.snapshot_wanted = false;
+        self.snapshot_requested = false;
         let position = self.parts.position.clone();
         self.snapshot_running = true;
-        self.unsaved_bytes = 0;
-        let (folders, store) = (self.parts.folders.clone(), self.parts.store.clone());
+        self.bytes_since_snapshot = 0;
+        let (dirs, store) = (self.parts.dirs.clone(), self.parts.store.clone());
         let take = move || {
-            let result = folders.take(&*store, &position);
-            Taken { position, result }
+            let result = dirs.take_snapshot(&*store, &position);
+            SnapshotOutcome { position, result }
         };
-        match self.parts.keeper {
-            Keeper::Thread => {
+        match self.parts.snapshot_mode {
+            SnapshotMode::Thread => {
                 let (inbox, clock, seconds) =
                     (self.parts.inbox.clone(), self.parts.clock.clone(), self.parts.metrics.snapshot_seconds.clone());
                 let thread = std::thread::Builder::new().name(format!("{}-snapshot", self.parts.name));
                 let started = thread.spawn(move || {
                     let started = clock.boot();
-                    let taken = take();
+                    let outcome = take();
                     seconds.record(clock.boot().saturating_sub(started).as_secs_f64());
-                    inbox.snapshot(taken);
+                    inbox.snapshot_taken(outcome);
                 });
                 self.snapshot_thread = Some(started.map_err(StopReason::Thread)?);
                 Ok(())
             }
             #[cfg(any(test, feature = "test-util"))]
-            Keeper::InTurn => {
-                let taken = take();
-                self.parts.inbox.snapshot(taken);
+            SnapshotMode::Inline => {
+                let outcome = take();
+                self.parts.inbox.snapshot_taken(outcome);
                 Ok(())
             }
         }
     }
 
     /// Handles a finished snapshot, after which the log can be compacted.
-    pub(super) fn snapshot_taken(&mut self, taken: Taken) -> Result<(), StopReason> {
+    pub(super) fn snapshot_taken(&mut self, outcome: SnapshotOutcome) -> Result<(), StopReason> {
         self.snapshot_running = false;
-        taken.result?;
-        let index = taken.position.index();
+        outcome.result?;
+        let index = outcome.position.index();
         self.parts.raft.snapshot_taken(index);
         // A partial fetch is useless once this member has its own snapshot, and no later fetch may ever clean it up.
         if !self.parts.raft.is_fetching() {
-            self.parts.folders.forget_partial(None)?;
+            self.parts.dirs.discard_partial_fetches(None)?;
         }
-        tracing::info!(group = self.parts.name, entry = %taken.position.last, "took a Raft snapshot");
+        tracing::info!(group = self.parts.name, entry = %outcome.position.last, "took a Raft snapshot");
         Ok(())
     }
 
     /// Compacts the log up to the latest snapshot. Within limits, retains the entries that an offline member or one
     /// that is fetching a snapshot still needs, because that member would otherwise need another snapshot right away.
-    pub(super) fn cut_log(&mut self) -> Result<(), StopReason> {
-        let (bytes, kept) = (self.parts.log.disk_bytes(), self.parts.limits.kept_log_bytes);
-        let index = if bytes > kept.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || self.parts.reserve.is_short() {
+    pub(super) fn compact_log(&mut self) -> Result<(), StopReason> {
+        let (bytes, retained_max) = (self.parts.log.disk_bytes(), self.parts.limits.kept_log_bytes);
+        let index = if bytes > retained_max.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || self.parts.reserve.is_short() {
             self.parts.raft.snapshot().last.index
-        } else if bytes > kept {
+        } else if bytes > retained_max {
             let now = self.parts.clock.boot();
-            self.parts.raft.needless_for(|member| self.monitor.peers.was_heard(member, now))
+            self.parts.raft.compaction_limit_for(|member| self.monitor.peers.is_recently_active(member, now))
         } else {
-            self.parts.raft.needless()
+            self.parts.raft.compaction_limit()
         };
-        if index > self.cut {
-            self.parts.raft.cut_log(index);
-            self.parts.log.cut(index)?;
-            self.cut = index;
+        if index > self.compacted {
+            self.parts.raft.compact_log(index);
+            self.parts.log.compact(index)?;
+            self.compacted = index;
             self.parts.metrics.log_bytes.set(self.parts.log.disk_bytes() as f64);
         }
         Ok(())
     }
 
     /// Starts fetching another member's snapshot, without touching the current store.
-    pub(super) fn fetch_snapshot(&mut self, fetch: &Fetch) -> Result<(), StopReason> {
+    pub(super) fn fetch_snapshot(&mut self, fetch: &SnapshotFetch) -> Result<(), StopReason> {
         let parts = &self.parts;
         tracing::info!(group = parts.name, from = %fetch.from, entry = %fetch.mark.last, "fetching a Raft snapshot");
-        let folder = parts.folders.fetch_folder(fetch.from)?;
-        let (folders, opener, tables) = (parts.folders.clone(), parts.opener.clone(), parts.tables.clone());
-        let (inbox, place) = (parts.inbox.clone(), folder.clone());
-        let done = move |fetched: Result<(), ozone_common::Error>| {
+        let dir = parts.dirs.fetch_dir(fetch.from)?;
+        let (dirs, opener, tables) = (parts.dirs.clone(), parts.opener.clone(), parts.tables.clone());
+        let (inbox, fetch_dir) = (parts.inbox.clone(), dir.clone());
+        let on_done = move |fetched: Result<(), ozone_common::Error>| {
             let position = match fetched {
-                Ok(()) => {
-                    folders.take_fetched(&place, |folder| opener.open(folder, &tables)).map_err(|e| e.to_string())
-                }
+                Ok(()) => dirs.stage_fetched(&fetch_dir, |dir| opener.open(dir, &tables)).map_err(|e| e.to_string()),
                 Err(error) => Err(error.to_string()),
             };
-            inbox.fetched(position);
+            inbox.fetch_result(position);
         };
-        parts.transport.fetch(fetch.from, &folder, Box::new(done));
+        parts.transport.fetch(fetch.from, &dir, Box::new(on_done));
         Ok(())
     }
 
@@ -122,7 +120,7 @@ impl<E: Executor> Member<E> {
         match fetched {
             Ok(position) => {
                 if !self.parts.raft.snapshot_fetched(position.mark()) {
-                    self.parts.folders.forget_fetched()?;
+                    self.parts.dirs.discard_fetched()?;
                 }
             }
             Err(error) => {
@@ -136,19 +134,19 @@ impl<E: Executor> Member<E> {
 
     /// Replaces the log and the store with the fetched snapshot at `mark`.
     pub(super) fn install(&mut self, mark: &SnapshotMark) -> Result<(), StopReason> {
-        let before = self.parts.folders.store()?;
+        let old_dir = self.parts.dirs.store()?;
         // ORDER: once the log is reset, a restart also uses the fetched snapshot.
         self.parts.log.reset(mark.last)?;
-        self.parts.folders.finish_install(mark.last)?;
-        let position = self.parts.folders.latest()?.filter(|position| position.last == mark.last);
+        self.parts.dirs.finish_install(mark.last)?;
+        let position = self.parts.dirs.latest_snapshot()?.filter(|position| position.last == mark.last);
         let missing = || StopReason::Invariant(format!("snapshot {} was never fetched", mark.last));
-        self.parts.folders.restore(&position.ok_or_else(missing)?)?;
-        let store = self.parts.opener.open(&self.parts.folders.store()?, &self.parts.tables)?;
+        self.parts.dirs.restore(&position.ok_or_else(missing)?)?;
+        let store = self.parts.opener.open(&self.parts.dirs.store()?, &self.parts.tables)?;
         self.parts.position = Position::read(&*store)?.ok_or_else(missing)?;
-        *self.parts.current.write() = store.clone();
+        *self.parts.shared_store.write() = store.clone();
         let old = std::mem::replace(&mut self.parts.store, store);
-        self.retired.push((old, before));
-        self.unsaved_bytes = self.parts.log.disk_bytes();
+        self.retired.push((old, old_dir));
+        self.bytes_since_snapshot = self.parts.log.disk_bytes();
         tracing::info!(group = self.parts.name, entry = %mark.last, "installed a Raft snapshot");
         Ok(())
     }
@@ -159,7 +157,7 @@ impl<E: Executor> Member<E> {
             return Ok(());
         }
         let unused = |(store, _): &mut (Arc<dyn ozone_kvstore::Store>, PathBuf)| Arc::strong_count(store) == 1;
-        let gone: Vec<PathBuf> = self.retired.extract_if(.., unused).map(|(_, folder)| folder).collect();
-        gone.iter().try_for_each(|folder| self.parts.folders.remove(folder))
+        let unused_dirs: Vec<PathBuf> = self.retired.extract_if(.., unused).map(|(_, dir)| dir).collect();
+        unused_dirs.iter().try_for_each(|dir| self.parts.dirs.remove(dir))
     }
 }

@@ -1,0 +1,78 @@
+//! A bounded cache of segment files that are open for reading, one per disk volume.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use ozone_common::env::{Disk, DiskFile};
+use ozone_common::id::ContainerId;
+use parking_lot::Mutex;
+
+use crate::replica_state::Replica;
+
+/// LIMIT: maximum number of files open for reading, per volume.
+const FILES_MAX: usize = 512;
+
+#[derive(Default)]
+struct CacheState {
+    /// The files and their last use, keyed by container, segment, and whether the file uses direct I/O.
+    files: HashMap<(ContainerId, u32, bool), (Arc<dyn DiskFile>, u64)>,
+    /// A counter that increases with every lookup, for LRU eviction.
+    tick: u64,
+}
+
+/// An LRU cache of open segment files.
+pub(crate) struct FileCache {
+    disk: Arc<dyn Disk>,
+    state: Mutex<CacheState>,
+}
+
+impl FileCache {
+    pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
+        Self { disk, state: Mutex::default() }
+    }
+
+    /// Returns a segment's file. A cache miss opens the file, which rarely blocks.
+    pub(crate) fn get(&self, replica: &Replica, segment: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
+        self.get_or_open((replica.id, segment, false), || self.disk.open(&replica.segment_path(segment, paged), false))
+    }
+
+    /// Returns a segment's file, opened for direct I/O.
+    pub(crate) fn get_direct(&self, replica: &Replica, segment: u32, paged: bool) -> io::Result<Arc<dyn DiskFile>> {
+        self.get_or_open((replica.id, segment, true), || self.disk.open_direct(&replica.segment_path(segment, paged)))
+    }
+
+    fn get_or_open(
+        &self,
+        key: (ContainerId, u32, bool),
+        open_file: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let mut state = self.state.lock();
+        state.tick += 1;
+        let tick = state.tick;
+        if let Some((file, last_used)) = state.files.get_mut(&key) {
+            *last_used = tick;
+            return Ok(file.clone());
+        }
+        drop(state);
+        let file = open_file()?;
+        let mut state = self.state.lock();
+        if state.files.len() >= FILES_MAX {
+            // Evict a quarter of the files at once, so that this search is rare.
+            let mut uses: Vec<u64> = state.files.values().map(|(_, used)| *used).collect();
+            uses.sort_unstable();
+            let oldest = uses.get(FILES_MAX / 4).copied().unwrap_or(u64::MAX);
+            state.files.retain(|_, (_, used)| *used >= oldest);
+        }
+        state.files.insert(key, (file.clone(), tick));
+        Ok(file)
+    }
+
+    /// Evicts the files of a segment that is being deleted or has just been ended.
+    pub(crate) fn evict(&self, container: ContainerId, segment: u32) {
+        self.state
+            .lock()
+            .files
+            .retain(|(cached_container, number, _), _| (*cached_container, *number) != (container, segment));
+    }
+}

@@ -1,0 +1,152 @@
+//! Handlers that modify the namespace or a file's metadata, and `concat` and `truncate`.
+
+use ozone_client::proto::om::v1::SetAttributes;
+use ozone_common::ErrorCode;
+
+use super::Call;
+use super::admin::STORAGE_POLICY;
+use crate::error::{Exception, HdfsError, HdfsResult};
+use crate::hadoop::{
+    Bool, ConcatRequest, DeleteRequest, MkdirsRequest, RenameRequest, SetOwnerRequest, SetPermissionRequest,
+    SetReplicationRequest, SetStoragePolicyRequest, SetTimesRequest, Src, TruncateRequest, Void,
+};
+use crate::state::STREAM_MEMORY;
+
+/// The permission bits that Hadoop supports.
+const MODE_MASK: u32 = 0o1777;
+/// Memory in bytes that copying a file needs: one read stream and one write stream, reserved in one step.
+const COPY_MEMORY: u64 = 2 * STREAM_MEMORY;
+
+pub async fn mkdirs(call: &Call, request: MkdirsRequest) -> HdfsResult<Bool> {
+    let MkdirsRequest { src, masked, create_parent } = request;
+    let location = call.resolve_for_write("create directory", &src).await?;
+    let result = call.fs.make_directory(&call.ctx, &location, masked.perm & MODE_MASK, !create_parent).await;
+    match result {
+        Ok(()) => Ok(Bool { result: true }),
+        Err(error)
+            if error.code == ErrorCode::NotADirectory && call.fs.try_status(&call.ctx, &location).await?.is_some() =>
+        {
+            Err(HdfsError::new(Exception::FileAlreadyExists, format!("Path is not a directory: {src}")))
+        }
+        Err(error) => Err(HdfsError::with_path(error, &src)),
+    }
+}
+
+/// Handles the legacy `rename` method, which returns `false` instead of an exception if the rename is not possible.
+pub async fn rename(call: &Call, request: RenameRequest) -> HdfsResult<Bool> {
+    let (from, to) = (call.resolve_for_write("rename", &request.src).await?, call.resolve_checked(&request.dst).await?);
+    let moved = call
+        .fs
+        .move_to(&call.ctx, &from, &to, call.id)
+        .await
+        .map_err(|error| HdfsError::with_path(error, &request.src))?;
+    if let Some(location) = &moved {
+        call.gateway.record_rename(&from, location);
+    }
+    Ok(Bool { result: moved.is_some() })
+}
+
+/// Handles `rename2`, which throws an exception if the rename is not possible.
+pub async fn rename2(call: &Call, request: RenameRequest) -> HdfsResult<Void> {
+    let RenameRequest { src, dst, overwrite_dest } = request;
+    let (from, to) = (call.resolve_for_write("rename", &src).await?, call.resolve_checked(&dst).await?);
+    if from == to {
+        call.status(&from, &src).await?;
+        let text = format!("The source {src} and destination {dst} are the same");
+        return Err(HdfsError::new(Exception::FileAlreadyExists, text));
+    }
+    let renamed = call.fs.rename(&call.ctx, &from, &to, overwrite_dest.unwrap_or(false), call.id).await;
+    renamed.map(|()| call.gateway.record_rename(&from, &to)).map(|()| Void {}).map_err(|error| match error.code {
+        ErrorCode::KeyNotFound => HdfsError::new(Exception::FileNotFound, format!("rename source {src} is not found.")),
+        ErrorCode::DirectoryNotFound => {
+            HdfsError::new(Exception::FileNotFound, format!("rename destination parent of {dst} not found."))
+        }
+        ErrorCode::DirectoryNotEmpty => {
+            HdfsError::new(Exception::Io, format!("rename destination directory is not empty: {dst}"))
+        }
+        ErrorCode::NotAFile | ErrorCode::InvalidArgument => HdfsError::new(Exception::Io, error.message),
+        _ => HdfsError::with_path(error, &dst),
+    })
+}
+
+pub async fn delete(call: &Call, request: DeleteRequest) -> HdfsResult<Bool> {
+    let DeleteRequest { src, recursive } = request;
+    let location = call.resolve_for_write("delete", &src).await?;
+    let deleted = call.fs.delete(&call.ctx, &location, recursive).await;
+    Ok(Bool { result: deleted.map_err(|error| HdfsError::with_path(error, &src))? })
+}
+
+pub async fn concat(call: &Call, request: ConcatRequest) -> HdfsResult<Void> {
+    let ConcatRequest { trg, srcs } = request;
+    // ORDER: reserve memory before checking inode IDs, because the check could become stale during the wait.
+    let _memory = call.gateway.memory.reserve(COPY_MEMORY).await?;
+    let target = call.resolve_for_write("concat", &trg).await?;
+    let mut sources = Vec::new();
+    for source in &srcs {
+        sources.push(call.resolve_checked(source).await?);
+    }
+    let result = call.fs.concat(&call.ctx, &target, &sources).await;
+    result.map(|()| Void {}).map_err(|error| HdfsError::with_path(error, &trg))
+}
+
+/// Truncates a file synchronously, so the client never has to wait for block recovery.
+pub async fn truncate(call: &Call, request: TruncateRequest) -> HdfsResult<Bool> {
+    let TruncateRequest { src, new_length, .. } = request;
+    // ORDER: reserve memory before checking the inode ID, because the check could become stale during the wait.
+    let _memory = call.gateway.memory.reserve(COPY_MEMORY).await?;
+    let location = call.resolve_for_write("truncate", &src).await?;
+    let result = call.fs.truncate(&call.ctx, &location, new_length).await;
+    result.map(|()| Bool { result: true }).map_err(|error| HdfsError::with_path(error, &src))
+}
+
+async fn set(call: &Call, path: &str, operation: &str, set: SetAttributes) -> HdfsResult<Void> {
+    let location = call.resolve_for_write(operation, path).await?;
+    let changed = call.fs.set_attributes(&call.ctx, &location, set).await;
+    changed.map(|()| Void {}).map_err(|error| HdfsError::with_path(error, path))
+}
+
+pub async fn set_permission(call: &Call, request: SetPermissionRequest) -> HdfsResult<Void> {
+    let mode = Some(request.permission.perm & MODE_MASK);
+    set(call, &request.src, "set permission for", SetAttributes { mode, ..SetAttributes::default() }).await
+}
+
+pub async fn set_owner(call: &Call, request: SetOwnerRequest) -> HdfsResult<Void> {
+    let non_empty = |name: Option<String>| name.filter(|name| !name.is_empty());
+    let (owner, group) = (non_empty(request.username), non_empty(request.groupname));
+    set(call, &request.src, "set owner for", SetAttributes { owner, group, ..SetAttributes::default() }).await
+}
+
+pub async fn set_times(call: &Call, request: SetTimesRequest) -> HdfsResult<Void> {
+    let if_set = |time: u64| (time != u64::MAX).then_some(time);
+    let (modified_ms, accessed_ms) = (if_set(request.mtime), if_set(request.atime));
+    set(call, &request.src, "set times for", SetAttributes { modified_ms, accessed_ms, ..SetAttributes::default() })
+        .await
+}
+
+/// Changes nothing, because the bucket determines the replication. Like HDFS, returns whether the path is a file.
+pub async fn set_replication(call: &Call, request: SetReplicationRequest) -> HdfsResult<Bool> {
+    let location = call.resolve_for_write("set replication for", &request.src).await?;
+    let status = call.fs.try_status(&call.ctx, &location).await?;
+    Ok(Bool { result: status.is_some_and(|status| !status.is_directory) })
+}
+
+pub async fn set_storage_policy(call: &Call, request: SetStoragePolicyRequest) -> HdfsResult<Void> {
+    let location = call.resolve_for_write("set storage policy for", &request.src).await?;
+    call.status(&location, &request.src).await?;
+    match request.policy_name.eq_ignore_ascii_case(STORAGE_POLICY) {
+        true => Ok(Void {}),
+        false => {
+            let text = format!(
+                "Cannot find a block policy with the name {}: the bucket determines the storage type",
+                request.policy_name
+            );
+            Err(HdfsError::new(Exception::Io, text))
+        }
+    }
+}
+
+pub async fn unset_storage_policy(call: &Call, request: Src) -> HdfsResult<Void> {
+    let location = call.resolve_for_write("unset storage policy for", &request.src).await?;
+    call.status(&location, &request.src).await?;
+    Ok(Void {})
+}

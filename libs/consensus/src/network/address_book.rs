@@ -1,0 +1,96 @@
+//! The addresses that the members have advertised. They are stored in a small file, so that the members find each other
+//! after the whole group restarts.
+//!
+//! Addresses are not replicated state. A wrong or missing address only causes a delay, because each member advertises
+//! its own address whenever it connects to another.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ozone_common::env::Disk;
+use ozone_common::{Error, Result};
+use parking_lot::Mutex;
+
+use crate::core::MemberId;
+
+const FILE: &str = "ADDRESSES";
+
+/// The members' addresses and supported layout versions.
+pub(super) struct AddressBook {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    addresses: Mutex<BTreeMap<MemberId, String>>,
+    /// The latest layout version that each member's build supports, for members that have connected since startup.
+    layouts: Mutex<BTreeMap<MemberId, u32>>,
+}
+
+impl AddressBook {
+    /// Loads the stored addresses, skipping malformed lines.
+    pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self> {
+        let path = dir.join(FILE);
+        let text = match disk.exists(&path) {
+            false => Vec::new(),
+            true => disk
+                .read(&path)
+                .map_err(|error| Error::invalid(format!("failed to read `{}`: {error}", path.display())))?,
+        };
+        let parse_line = |line: &str| {
+            let (id, address) = line.split_once(' ')?;
+            Some((MemberId(u64::from_str_radix(id, 16).ok()?), address.to_owned()))
+        };
+        let addresses = String::from_utf8_lossy(&text).lines().filter_map(parse_line).collect();
+        Ok(Self { disk, path, addresses: Mutex::new(addresses), layouts: Mutex::default() })
+    }
+
+    pub fn get(&self, member: MemberId) -> Option<String> {
+        self.addresses.lock().get(&member).cloned()
+    }
+
+    pub fn layout(&self, member: MemberId) -> Option<u32> {
+        self.layouts.lock().get(&member).copied()
+    }
+
+    /// Records the latest layout version that a member's build supports.
+    pub fn set_layout(&self, member: MemberId, layout: u32) {
+        self.layouts.lock().insert(member, layout);
+    }
+
+    /// Records a member's address. If the address has changed, writes the file, which blocks.
+    pub fn set_address(&self, member: MemberId, address: &str) {
+        // Hold the lock while writing, so that the file ends up with the latest addresses. Addresses rarely change.
+        let mut addresses = self.addresses.lock();
+        if addresses.get(&member).is_some_and(|previous| previous == address) {
+            return;
+        }
+        tracing::info!(%member, address, "learned the address of a Raft member");
+        addresses.insert(member, address.to_owned());
+        let text: String = addresses.iter().map(|(member, address)| format!("{:016x} {address}\n", member.0)).collect();
+        if let Err(error) = self.disk.write_atomic(&self.path, text.as_bytes()) {
+            tracing::warn!(%error, path = %self.path.display(), "failed to save the members' addresses");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::env::mem_disk::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn addresses_survive_a_restart() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        disk.create_dir_all(Path::new("/om")).unwrap();
+        let book = AddressBook::open(disk.clone(), Path::new("/om")).unwrap();
+        assert_eq!(book.get(MemberId(1)), None);
+        book.set_address(MemberId(1), "a:1");
+        book.set_address(MemberId(u64::MAX), "b:2");
+        book.set_address(MemberId(1), "a:3");
+        let book = AddressBook::open(disk, Path::new("/om")).unwrap();
+        assert_eq!(
+            (book.get(MemberId(1)).as_deref(), book.get(MemberId(u64::MAX)).as_deref()),
+            (Some("a:3"), Some("b:2"))
+        );
+    }
+}

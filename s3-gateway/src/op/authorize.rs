@@ -1,0 +1,394 @@
+//! Request authorization. This module is the only place that evaluates a request against its bucket's access rules
+//! (`access/`, `ozone-iam`). It has two entry points:
+//!
+//! ```text
+//!   authorize           before the operation, if the request and the bucket are enough for a decision
+//!   lookup_authorized   with the object's lookup, before any of it is returned, if the object affects the decision
+//! ```
+//! Each call to the cluster carries the result. If the S3 rules allow the request, the OM checks only the volume's
+//! native ACL. If the S3 rules neither allow nor deny it and native ACLs are enabled, the OM checks native ACLs as it
+//! does for any other client. A request that was never authorized carries no user, so the OM rejects its calls.
+
+use ozone_client::proto::om::v1 as om;
+use ozone_common::limits::PART_NUMBER_MAX;
+use ozone_common::name::split_snapshot;
+use ozone_common::{Error, ErrorCode};
+use ozone_iam::{AccessRequest, Action, Decision, Object, Reason, Requester, Rules};
+
+use super::backend::Backend;
+use super::lock::requests_governance_bypass;
+use super::{Bucket, ObjectRef, Request};
+use crate::access::{S3RequestContext, acl_from_om, is_authorized_after_body, reads_object};
+use crate::error::{S3Error, S3Result};
+use crate::gateway::Gateway;
+use crate::route::{Op, Target};
+
+/// The basis on which a request is allowed to proceed.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) enum Admission {
+    /// The request has not been authorized yet.
+    #[default]
+    None,
+    /// The S3 rules (policies, ACLs and ownership) allow the request.
+    ByS3Rules,
+    /// The S3 rules neither allow nor deny the request, so the OM checks its native ACLs.
+    ByNativeAcls,
+}
+
+impl Admission {
+    /// Combines the results for a request that needs two permissions. The S3 rules suffice only if they allow both.
+    pub(super) fn and(self, other: Self) -> Self {
+        if self == Self::ByS3Rules { other } else { self }
+    }
+}
+
+/// Inputs to an authorization decision other than the request and the bucket.
+#[derive(Clone, Copy, Default)]
+struct ExtraContext<'a> {
+    object: Option<&'a om::KeyInfo>,
+    /// The user that initiated the multipart upload.
+    initiator: Option<&'a str>,
+    /// Overrides the `prefix` query parameter.
+    prefix: Option<&'a [u8]>,
+    /// Overrides the `versionId` query parameter.
+    version: Option<&'a str>,
+}
+
+fn access_denied(request: &Request, action: Action) -> S3Error {
+    let user = Some(&**request.identity.user()).filter(|user| !user.is_empty()).unwrap_or("anonymous");
+    tracing::debug!(user, %action, request_id = &*request.id, "request denied");
+    Error::new(ErrorCode::PermissionDenied, "access denied").into()
+}
+
+/// Returns the policy resource `bucket/key`. The key is not normalized, so policies see the same bytes as the
+/// operation.
+fn resource(bucket: &str, key: &[u8]) -> Vec<u8> {
+    [bucket.as_bytes(), b"/", key].concat()
+}
+
+/// Maps a path inside a snapshot to the corresponding live path: `dir/.snapshot/NAME/key` becomes `dir/key`. Returns
+/// `None` if the path is not inside a snapshot.
+fn live_path_of_snapshot(bucket: Option<&Bucket>, path: &[u8]) -> Option<Vec<u8>> {
+    let (directory, name, rest) = split_snapshot(path)?;
+    // An `OBJECT_STORE` bucket has no directories, so only the bucket itself can have snapshots.
+    let is_ordinary_key = !directory.is_empty() && bucket.is_some_and(|bucket| bucket.layout == "OBJECT_STORE");
+    (!name.is_empty() && !is_ordinary_key).then(|| [directory, rest].concat())
+}
+
+/// Returns the more restrictive of two decisions.
+fn stricter(one: Decision, other: Decision) -> Decision {
+    match (one, other) {
+        (Decision::Allowed(_), _) | (Decision::Denied(Reason::ImplicitDeny), Decision::Denied(_)) => other,
+        (Decision::Denied(_), _) => one,
+    }
+}
+
+/// Returns true if the decision on `action` depends on the object's own owner, ACL or tags.
+fn depends_on_object(request: &Request, bucket: &Bucket, action: Action) -> bool {
+    let identity_policies = request.identity.account().policies.iter().flatten();
+    bucket.rules().depends_on_object(action, identity_policies.chain(request.identity.session_policy()))
+}
+
+fn is_missing(error: &Error) -> bool {
+    matches!(error.code, ErrorCode::KeyNotFound | ErrorCode::VersionNotFound)
+}
+
+impl<B: Backend> Gateway<B> {
+    /// Evaluates `action` on `resource`. `bucket` is `None` if the action does not concern an existing bucket.
+    fn evaluate(
+        &self,
+        request: &Request,
+        bucket: Option<&Bucket>,
+        action: Action,
+        resource: &[u8],
+        extra: ExtraContext<'_>,
+    ) -> Decision {
+        let ExtraContext { object, initiator, prefix, version } = extra;
+        let meta = object.and_then(|info| info.meta.as_ref());
+        let (bucket_prefix, key) = match resource.iter().position(|byte| *byte == b'/') {
+            Some(slash) => (&resource[..=slash], Some(&resource[slash + 1..])),
+            None => (resource, None),
+        };
+        let live_path = key
+            .or(prefix)
+            .or_else(|| request.query.bytes("prefix"))
+            .and_then(|path| live_path_of_snapshot(bucket, path));
+        // Ignore an ACL stored in a snapshot, because it may have been revoked since.
+        let acl = meta.and_then(|meta| meta.acl.as_ref()).filter(|_| live_path.is_none()).map(acl_from_om);
+        let object = object.map(|info| Object { owner: &info.owner, acl: acl.as_ref() });
+        let upload = initiator.map(|owner| Object { owner, acl: None });
+        let account = request.identity.account();
+        let context = S3RequestContext {
+            request,
+            now_ms: self.env.clock.now_ms(),
+            owner: bucket.map_or(&*account.user, |bucket| &bucket.owner),
+            existing_tags: meta.map(|meta| &meta.tags),
+            prefix,
+            version,
+        };
+        let bucket = bucket.map(|bucket| bucket.rules_for(action, &account.volume));
+        let is_same_tenant = bucket.is_none_or(|bucket| !bucket.is_cross_account);
+        let principal =
+            Requester { user: &account.user, is_admin: account.is_admin || account.is_tenant_admin && is_same_tenant };
+        let (identity, session) = (account.policies.as_deref(), request.identity.session_policy());
+        let rules = Rules { bucket, object: object.or(upload), identity, session };
+        let decide = |resource: &[u8], context: &S3RequestContext<'_>| {
+            ozone_iam::authorize(&AccessRequest { requester: principal, action, resource, context }, &rules)
+        };
+        let decision = decide(resource, &context);
+        match live_path.as_deref() {
+            None => decision,
+            Some(live_path) if key.is_some() => {
+                stricter(decision, decide(&[bucket_prefix, live_path].concat(), &context))
+            }
+            Some(live_path) => {
+                stricter(decision, decide(resource, &S3RequestContext { prefix: Some(live_path), ..context }))
+            }
+        }
+    }
+
+    /// Authorizes an action on a bucket or on a resource in it.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the action is not allowed.
+    fn authorize_action(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        action: Action,
+        resource: &[u8],
+        extra: ExtraContext<'_>,
+    ) -> S3Result<Admission> {
+        let is_authenticated = !request.identity.user().is_empty();
+        match self.evaluate(request, Some(bucket), action, resource, extra) {
+            Decision::Allowed(_) => Ok(Admission::ByS3Rules),
+            Decision::Denied(Reason::ImplicitDeny) if bucket.has_native_acls && is_authenticated => {
+                Ok(Admission::ByNativeAcls)
+            }
+            Decision::Denied(_) => Err(access_denied(request, action)),
+        }
+    }
+
+    /// Authorizes an action on a version of a key, which need not exist. An empty version means the latest.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the action is not allowed.
+    pub(super) fn authorize_key(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        action: Action,
+        (key, version): (&[u8], &str),
+    ) -> S3Result<Admission> {
+        let extra = ExtraContext { version: Some(version), ..ExtraContext::default() };
+        self.authorize_action(request, bucket, action, &resource(&bucket.name, key), extra)
+    }
+
+    /// Authorizes an additional action, such as tagging, on the object that the request creates. If the writer will own
+    /// the object, only an explicit deny rejects the action, because an owner needs no explicit allow.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the action is not allowed.
+    pub(super) fn authorize_on_new_object(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        action: Action,
+        key: &[u8],
+        is_writer_owned: bool,
+    ) -> S3Result<()> {
+        match self.evaluate(request, Some(bucket), action, &resource(&bucket.name, key), ExtraContext::default()) {
+            Decision::Allowed(_) => Ok(()),
+            Decision::Denied(Reason::ImplicitDeny) if is_writer_owned => Ok(()),
+            Decision::Denied(_) => Err(access_denied(request, action)),
+        }
+    }
+
+    /// Authorizes an additional action on an object that has already been looked up.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the action is not allowed.
+    pub(super) async fn authorize_on_found_object(
+        &self,
+        request: &Request,
+        object: &ObjectRef,
+        action: Action,
+        info: &om::KeyInfo,
+    ) -> S3Result<()> {
+        let bucket = self.bucket(request, &object.bucket).await?;
+        let extra = ExtraContext { object: Some(info), ..ExtraContext::default() };
+        self.authorize_action(request, &bucket, action, &resource(&bucket.name, &object.key), extra).map(|_| ())
+    }
+
+    /// Authorizes an action that has no existing bucket, such as listing buckets or creating one.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the action is not allowed.
+    pub(super) fn authorize_without_bucket(&self, request: &Request, action: Action) -> S3Result<()> {
+        let name = request.target.bucket().map_or("", |bucket| bucket.as_str());
+        if !self.evaluate(request, None, action, name.as_bytes(), ExtraContext::default()).is_allowed() {
+            return Err(access_denied(request, action));
+        }
+        Ok(())
+    }
+
+    /// Authorizes a request before its operation runs, and sets `request.admission`.
+    ///
+    /// If the decision depends on the object or on the request body, the operation must authorize the request itself.
+    /// It cannot skip that step, because the OM rejects calls for a request that is not authorized.
+    ///
+    /// # Errors
+    /// `AccessDenied`, `NoSuchBucket`, and lookup errors if the decision depends on the object.
+    pub(super) async fn authorize(&self, request: &mut Request) -> S3Result<()> {
+        let action = super::action(request);
+        if matches!(request.op, Op::ListBuckets | Op::CreateBucket) {
+            // Only authenticated users can have buckets. The volume's native ACL decides if they can in this volume.
+            self.authorize_without_bucket(request, action)?;
+            request.admission = Admission::ByNativeAcls;
+            return Ok(());
+        }
+        if request.op == Op::PostObject {
+            // The form identifies the user, and therefore the tenant to which the bucket name refers.
+            return Ok(());
+        }
+        let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+        if reads_object(request.op) || is_authorized_after_body(request.op) {
+            return Ok(());
+        }
+        request.admission = match &request.target {
+            Target::Object(..) => self.authorize_object_request(request, &bucket, action).await?,
+            _ => self.authorize_action(request, &bucket, action, bucket.name.as_bytes(), ExtraContext::default())?,
+        };
+        Ok(())
+    }
+
+    /// Authorizes an object request whose decision depends on the body, after the body has been read.
+    ///
+    /// # Errors
+    /// Same as [`Gateway::authorize`].
+    pub(super) async fn authorize_after_body(&self, request: &mut Request) -> S3Result<()> {
+        let bucket = self.bucket(request, request.bucket()?.as_str()).await?;
+        request.admission = self.authorize_object_request(request, &bucket, super::action(request)).await?;
+        Ok(())
+    }
+
+    /// Authorizes the request's action on its key, and the bypass of governance retention if the request asks for it.
+    ///
+    /// # Errors
+    /// Same as [`Gateway::authorize`].
+    async fn authorize_object_request(
+        &self,
+        request: &Request,
+        bucket: &Bucket,
+        action: Action,
+    ) -> S3Result<Admission> {
+        let admission = self.authorize_request_key(request, bucket, action).await?;
+        let bypasses_governance =
+            matches!(request.op, Op::DeleteObject | Op::PutObjectRetention) && requests_governance_bypass(request);
+        Ok(match bypasses_governance {
+            true => {
+                admission.and(self.authorize_request_key(request, bucket, Action::BypassGovernanceRetention).await?)
+            }
+            false => admission,
+        })
+    }
+
+    /// Authorizes one action on the request's key.
+    ///
+    /// # Errors
+    /// Same as [`Gateway::authorize`].
+    async fn authorize_request_key(&self, request: &Request, bucket: &Bucket, action: Action) -> S3Result<Admission> {
+        if depends_on_object(request, bucket, action) {
+            let mut object = self.target_object(request)?;
+            let version = super::version::version_of(&request.query)?.to_owned();
+            self.lookup_authorized(request, action, &mut object, om::LookupKey { version, ..Default::default() })
+                .await?;
+            return Ok(object.admission);
+        }
+        let key = request.key()?.as_bytes();
+        let decided = self.authorize_key(request, bucket, action, (key, super::version::version_of(&request.query)?));
+        let is_upload = matches!(action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts);
+        match decided {
+            Ok(Admission::ByS3Rules) => Ok(Admission::ByS3Rules),
+            // The initiator of an upload may list its parts and abort it.
+            other if is_upload && !request.identity.user().is_empty() => match self.upload_initiator(request).await? {
+                Some(initiator) => {
+                    let extra = ExtraContext { initiator: Some(&initiator), ..ExtraContext::default() };
+                    self.authorize_action(request, bucket, action, &resource(&bucket.name, key), extra)
+                }
+                None => other,
+            },
+            other => other,
+        }
+    }
+
+    async fn upload_initiator(&self, request: &Request) -> S3Result<Option<String>> {
+        let object = self.target_object(request)?;
+        let list = om::ListParts {
+            bucket: Some(object.address()),
+            key: object.key,
+            upload: request.upload_id()?,
+            after_part: PART_NUMBER_MAX,
+            limit: 1,
+        };
+        match self.client.list_parts(&request.call_context(Admission::ByS3Rules, self.timeout()), list).await {
+            Ok(found) => Ok(Some(found.owner)),
+            Err(error) if error.code == ErrorCode::UploadNotFound => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Looks up an object and authorizes `action` on it. The decision uses the same row that is returned. Later calls
+    /// through `object` carry the result.
+    ///
+    /// # Errors
+    /// `AccessDenied`, also if the object does not exist and the user may not list the bucket, and lookup errors.
+    pub(super) async fn lookup_authorized(
+        &self,
+        request: &Request,
+        action: Action,
+        object: &mut ObjectRef,
+        lookup: om::LookupKey,
+    ) -> S3Result<om::KeyFound> {
+        let bucket = self.bucket(request, &object.bucket).await?;
+        let lookup = om::LookupKey { bucket: Some(object.address()), key: object.key.clone(), ..lookup };
+        let needs_object = depends_on_object(request, &bucket, action);
+        let before_lookup = match needs_object {
+            true => Admission::ByS3Rules,
+            false => self.authorize_key(request, &bucket, action, (&object.key, &lookup.version))?,
+        };
+        self.set_admission(request, object, before_lookup);
+        let found = self.client.lookup_key(&object.ctx, lookup.clone()).await;
+        if before_lookup == Admission::ByNativeAcls {
+            return Ok(found?);
+        }
+        let info = match &found {
+            Ok(found) => found.info.as_ref().filter(|info| !info.delete_marker),
+            Err(error) if is_missing(error) => None,
+            Err(_) => return Ok(found?),
+        };
+        let after_lookup = match info {
+            Some(info) if needs_object => {
+                let extra =
+                    ExtraContext { object: Some(info), version: Some(&lookup.version), ..ExtraContext::default() };
+                self.authorize_action(request, &bucket, action, &resource(&bucket.name, &object.key), extra)?
+            }
+            Some(_) => Admission::ByS3Rules,
+            // Only a user that may list the bucket may learn that the key does not exist.
+            None => {
+                let extra = ExtraContext { prefix: Some(&object.key), ..ExtraContext::default() };
+                self.authorize_action(request, &bucket, Action::ListBucket, bucket.name.as_bytes(), extra)?
+            }
+        };
+        if after_lookup == Admission::ByNativeAcls {
+            self.set_admission(request, object, after_lookup);
+            return Ok(self.client.lookup_key(&object.ctx, lookup).await?);
+        }
+        Ok(found?)
+    }
+
+    fn set_admission(&self, request: &Request, object: &mut ObjectRef, admission: Admission) {
+        object.admission = admission;
+        object.ctx = request.call_context(admission, self.timeout());
+    }
+}

@@ -1,0 +1,201 @@
+//! The last steps of a start: waits until the cluster accepts writes, and gets S3 credentials for the current user.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ozone_client::proto::consensus::v1::group_command::Command;
+use ozone_client::proto::consensus::v1::{Empty, GroupCommand};
+use ozone_client::proto::om::v1::{self as om, GetSecret};
+use ozone_client::proto::scm::v1::{ListNodes, RollbackStatus};
+use ozone_client::{CallContext, Client, Config, Identity};
+use ozone_common::env::Env;
+use ozone_common::id::ClusterId;
+use ozone_common::peer::load_secret;
+use ozone_server::{Role, Settings};
+use tokio::time::Instant;
+
+use crate::Error;
+use crate::env_file::ConnectionInfo;
+use crate::health::{Health, check_health};
+use crate::home::Home;
+use crate::user::invoking_user;
+
+/// Maximum time for the roles to become ready. Replaying a large Raft log can take a while.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum time for started datanodes to register. After this time, the cluster starts without the missing ones.
+const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between checks of whether a manager that is not ready was decommissioned or rolled back. Also the timeout
+/// for the requests of these checks.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Waits until every manager is a voter in its group and is ready, the gateways are ready, and the datanodes have
+/// registered. `check_alive` is called at each poll and must fail if a role has exited.
+pub(crate) async fn wait_until_ready(
+    home: &Home,
+    settings: &Settings,
+    env: &Env,
+    check_alive: &mut (dyn FnMut() -> Result<(), Error> + Send),
+) -> Result<(), Error> {
+    let started = Instant::now();
+    let client = connect(settings, env)?;
+    let cluster = load_secret(&settings.cluster.secret_file)?.cluster;
+    for role in Role::all(settings.dev.counts()) {
+        let (address, status_address) = settings.addresses(role);
+        let mut next_member_check = Instant::now() + MEMBER_CHECK_INTERVAL;
+        loop {
+            let health = check_health(&status_address).await;
+            check_alive()?;
+            // ORDER: read this before querying the group, because a member that has not joined yet is also missing from
+            // the group, and would be mistaken for a decommissioned one.
+            let joined = has_joined(role, home, cluster, env);
+            // A datanode has started once it responds; its registration is awaited below.
+            let is_started = matches!((role, &health), (Role::Datanode(_), Health::NotReady(_)));
+            if joined && health == Health::Ready || is_started {
+                break;
+            }
+            if joined && Instant::now() > next_member_check {
+                if was_removed(&client, role, &address).await {
+                    tracing::warn!(%role, "the member was removed from its group; starting the cluster without it");
+                    break;
+                }
+                if matches!(health, Health::NotReady(_))
+                    && let Some(cause) = rollback_cause(&client).await
+                {
+                    // The cluster has to run, both to serve reads and for an admin to accept the rollback.
+                    tracing::warn!(%role, "{cause}");
+                    break;
+                }
+                next_member_check = Instant::now() + MEMBER_CHECK_INTERVAL;
+            }
+            if started.elapsed() > READY_TIMEOUT {
+                let state = if joined {
+                    format!("{role} {health}")
+                } else {
+                    format!("{role} has not joined its group: {health}")
+                };
+                return Err(Error::Timeout { state, seconds: READY_TIMEOUT.as_secs(), log: home.log_dir() });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    let scm = client.scm().map_err(|error| Error::role("scm", error))?;
+    let expected = settings.dev.datanodes as usize;
+    let registration_start = Instant::now();
+    let healthy = loop {
+        let context = CallContext::new("ozone-dev", None, READY_TIMEOUT);
+        let nodes =
+            scm.list_nodes(&context, ListNodes::default()).await.map_err(|error| Error::role("scm", error))?.nodes;
+        check_alive()?;
+        let healthy = nodes.iter().filter(|node| node.health == "HEALTHY").count();
+        if healthy >= expected || registration_start.elapsed() > ALL_NODES_TIMEOUT {
+            break healthy;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    client.shutdown().await;
+    if healthy < expected {
+        tracing::warn!(healthy, expected, "some datanodes did not register in time; starting the cluster without them");
+    }
+    if healthy == 0 {
+        let state = "no datanode registered".to_owned();
+        return Err(Error::Timeout { state, seconds: ALL_NODES_TIMEOUT.as_secs(), log: home.log_dir() });
+    }
+    Ok(())
+}
+
+/// Returns whether a manager has recorded in its data directory that it became a voter. Returns true for roles that
+/// have no group.
+fn has_joined(role: Role, home: &Home, cluster: ClusterId, env: &Env) -> bool {
+    let label = match role {
+        Role::Om(_) => "OM",
+        Role::Scm(_) => "SCM",
+        Role::Datanode(_) | Role::S3g | Role::Httpfs => return true,
+    };
+    // If the directory cannot be read, the role itself fails and reports the reason.
+    let identity = ozone_consensus::identity::load(env, &home.file(&role.to_string()), label, cluster);
+    identity.is_ok_and(|identity| identity.is_some_and(|identity| !identity.joining))
+}
+
+/// Returns the cause if a manager reports that it started on older state. Returns `None` if there is no rollback or a
+/// manager does not respond.
+async fn rollback_cause(client: &Client) -> Option<String> {
+    let context = CallContext::new("ozone-dev", None, MEMBER_CHECK_INTERVAL);
+    let scm = client.scm().ok()?.rollback_status(&context, RollbackStatus {}).await.ok()?.scm_behind;
+    let cause =
+        if scm.is_empty() { client.rollback_status(&context, om::RollbackStatus {}).await.ok()?.behind } else { scm };
+    Some(cause).filter(|cause| !cause.is_empty())
+}
+
+/// Returns whether a manager was removed from its group, as by `ozone admin om|scm decommission`. Returns false if the
+/// group has no leader or does not respond.
+async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
+    let context = CallContext::new("ozone-dev", None, MEMBER_CHECK_INTERVAL);
+    let describe = GroupCommand { command: Some(Command::Describe(Empty {})) };
+    let group = match role {
+        Role::Om(_) => client.om_group(&context, describe).await,
+        Role::Scm(_) => match client.scm() {
+            Ok(scm) => scm.group(&context, describe).await,
+            Err(error) => Err(error),
+        },
+        Role::Datanode(_) | Role::S3g | Role::Httpfs => return false,
+    };
+    group.is_ok_and(|group| {
+        group.members.iter().any(|member| member.leader) && group.members.iter().all(|member| member.address != address)
+    })
+}
+
+/// Gets the current user's S3 credentials, creating them at the first start, and writes `cluster.env`.
+pub(crate) async fn write_env_file(
+    home: &Home,
+    settings: &Settings,
+    env: &Env,
+    pids: String,
+) -> Result<ConnectionInfo, Error> {
+    let user = invoking_user();
+    let client = connect(settings, env)?;
+    let context = CallContext::new("ozone-dev", Some(user.as_str().into()), READY_TIMEOUT);
+    let secret = client.get_secret(&context, GetSecret { user, create: true, another: false }).await;
+    client.shutdown().await;
+    let secret = secret.map_err(|error| Error::role("om", error))?;
+    let s3 = &settings.s3;
+    let tls_endpoint = s3.tls_certificate.as_ref().map(|_| format!("https://{}", s3.tls_bind));
+    let [self_signed, _] = home.certificate_files();
+    let info = ConnectionInfo {
+        s3_endpoint: match &tls_endpoint {
+            Some(endpoint) if !s3.plain => endpoint.clone(),
+            _ => format!("http://{}", s3.bind),
+        },
+        tls_endpoint,
+        ca_bundle: (s3.tls_certificate.as_ref() == Some(&self_signed)).then(|| path_text(self_signed)),
+        webhdfs_endpoint: format!("http://{}", settings.fs.bind),
+        hdfs_uri: format!("hdfs://{}", settings.fs.rpc_bind),
+        ofs_uri: format!("ofs://{}", settings.fs.ofs_bind),
+        om_address: settings.client.om_addresses.join(","),
+        scm_address: settings.client.scm_addresses.join(","),
+        access_key: secret.access_key,
+        secret_key: secret.secret_key,
+        region: settings.s3.region.clone(),
+        pids,
+        data: path_text(home.path().to_owned()),
+    };
+    info.save(&home.env_file())?;
+    Ok(info)
+}
+
+/// Converts a path to a string. No information is lost, because `Home` accepts only UTF-8 paths.
+fn path_text(path: PathBuf) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+fn connect(settings: &Settings, env: &Env) -> Result<Client, Error> {
+    let identity = match settings.security.enabled {
+        true => Identity::Gateway(load_secret(&settings.cluster.secret_file)?),
+        false => Identity::User(invoking_user()),
+    };
+    let config = Config {
+        scm_addresses: settings.client.scm_addresses.clone(),
+        ..Config::new(settings.client.om_addresses.clone(), identity)
+    };
+    Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))
+}
