@@ -455,7 +455,7 @@ async fn resends_deletes_until_every_member_acknowledges() {
     om.delete(5, container, 1, 3).await.unwrap();
     om.delete(5, container, 1, 3).await.unwrap();
     let error = om.delete(6, container, 8, 2).await.unwrap_err();
-    assert!(error.message.contains("never handed out"), "{error}");
+    assert!(error.message.contains("never allocated"), "{error}");
     for node in &mut nodes {
         let delete = node.next_delete().await;
         assert_eq!(delete.transaction, 1);

@@ -65,7 +65,7 @@ fn restart_preserves_addresses_and_data() {
         // A second start fails, names the running process, and does not disturb the running cluster.
         let line = expect_failure(&mut cluster.start_command());
         let pid = cluster.pids()[0].1.to_string();
-        assert!(line.contains("its cluster runs already") && line.contains(&pid), "{line}");
+        assert!(line.contains("is already running") && line.contains(&pid), "{line}");
 
         run(&mut aws(&cluster, ["s3", "mb", "s3://kept"]));
         let before = cluster.environment().clone();
@@ -74,7 +74,7 @@ fn restart_preserves_addresses_and_data() {
         let status = cluster.dev("status").output().expect("failed to run ozone");
         assert_eq!(status.status.code(), Some(3));
         assert!(String::from_utf8_lossy(&status.stdout).contains("it does not run"));
-        assert!(run(&mut cluster.dev("stop")).contains("no cluster runs"), "a second stop must succeed");
+        assert!(run(&mut cluster.dev("stop")).contains("no cluster is running"), "a second stop must succeed");
 
         cluster.launch();
         for name in ["OZONE_S3_ENDPOINT", "OZONE_OM_ADDRESS", "OZONE_SCM_ADDRESS", "AWS_SECRET_ACCESS_KEY"] {
@@ -120,10 +120,10 @@ fn failed_start_modifies_nothing() {
     fs::File::create(data.join("thesis.tex")).expect("failed to create a file");
     let before = snapshot(temp_dir.path());
     let line = expect_failure(&mut dev(&["--s3-port", "0"], &data));
-    assert!(line.contains("holds no cluster of ours"), "{line}");
+    assert!(line.contains("is not an O3 cluster directory"), "{line}");
     for verb in ["stop", "status"] {
-        assert!(expect_failure(&mut dev(&[verb], &data)).contains("holds no cluster of ours"));
-        assert!(expect_failure(&mut dev(&[verb], &temp_dir.path().join("absent"))).contains("holds no cluster"));
+        assert!(expect_failure(&mut dev(&[verb], &data)).contains("is not an O3 cluster directory"));
+        assert!(expect_failure(&mut dev(&[verb], &temp_dir.path().join("absent"))).contains("no cluster found"));
     }
     assert_eq!(snapshot(temp_dir.path()), before);
 }
@@ -140,7 +140,7 @@ fn start_on_full_disk_fails_and_writes_nothing() {
         .arg(temp_dir.path())
         .arg(program());
     let line = expect_failure(&mut command);
-    assert!(line.contains("no disk space") && line.contains("64.0 MiB free"), "{line}");
+    assert!(line.contains("not enough disk space") && line.contains("64.0 MiB free"), "{line}");
 }
 
 /// A cluster in the foreground runs until it receives a signal. It then exits successfully and leaves no process
@@ -214,7 +214,7 @@ fn secure_cluster_keeps_files_private_and_requires_admin() {
         run(&mut ozone(&cluster, &format!("admin {change}")));
         let output = ozone(&cluster, &format!("admin {change} --as mallory")).output().expect("failed to run ozone");
         let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && stderr.contains("user `mallory` is no admin"), "{stderr}");
+        assert!(!output.status.success() && stderr.contains("user `mallory` is not an admin"), "{stderr}");
     }
     let (file, text) = (cluster.scratch().join("object"), "private ".repeat(300_000));
     fs::write(&file, &text).expect("failed to write the file");

@@ -98,17 +98,17 @@ fn invalid_input_returns_exception() {
     let unsolicited_token = [vec![0x10, 2], field(4, &field(1, b"TOKEN"))].concat();
     for (sent, expected) in [
         (b"hrpc\x08\0\0".to_vec(), "RPC$VersionMismatch"),
-        (after_header(&[0, 0x10, 0, 0]), "1048576 bytes before the connection's context"),
+        (after_header(&[0, 0x10, 0, 0]), "1048576 bytes is too large before the connection context"),
         (after_context(&[0x7f, 0xff, 0xff, 0xff]), "a request of 2147483647 bytes"),
         (after_header(&[0, 0, 0, 3, 2, 0xff, 0xff]), "java.io.IOException"),
-        (after_header(&frame(0, &[])), "a call before the connection's context"),
-        (after_header(&frame(-33, &[unsolicited_token])), "SASL: a message out of order"),
-        (call("getFileInfo", vec![0xff; 3]), "the request of getFileInfo does not read"),
+        (after_header(&frame(0, &[])), "a call before the connection context"),
+        (after_header(&frame(-33, &[unsolicited_token])), "SASL: unexpected message"),
+        (call("getFileInfo", vec![0xff; 3]), "malformed getFileInfo request"),
         (call("makeCoffee", Vec::new()), "Unknown method makeCoffee"),
         (call("getFileInfo", field(1, b"/a/../b")), "InvalidPathException"),
         (call("getSnapshotListing", field(1, &[b'/'; 9001])), "Invalid path name of 9001 bytes"),
         (after_header(&context(&[b'a'; 256])), "a user name of 256 bytes"),
-        (after_context(&context(b"bob")), "the connection has its context already"),
+        (after_context(&context(b"bob")), "the connection context was already received"),
     ] {
         let response = send(address, &sent);
         assert!(response.contains(expected), "{expected}: {response:?}");

@@ -69,11 +69,11 @@ fn all_commands_work() {
 }
 
 fn volumes(cluster: &Cluster) {
-    assert_eq!(ok(cluster, "sh volume create /vol-a --user alice"), "volume vol-a is made\n");
+    assert_eq!(ok(cluster, "sh volume create /vol-a --user alice"), "volume vol-a created\n");
     assert_fails(cluster, "sh volume create /vol-a", 1, "VOLUME_ALREADY_EXISTS");
     assert_fails(cluster, "sh volume create /V", 2, "volume name `V`");
-    assert_fails(cluster, "sh volume create /vol/buck", 2, "a volume is wanted");
-    assert_fails(cluster, "sh volume create ofs://om/vol", 2, "ofs:// belongs to another program");
+    assert_fails(cluster, "sh volume create /vol/buck", 2, "expected the address of a volume");
+    assert_fails(cluster, "sh volume create ofs://om/vol", 2, "unsupported scheme ofs://");
     ok(cluster, "sh volume create vol-b --quota 1GB --namespace-quota 7");
     let limited = json(cluster, "sh volume info vol-b");
     assert_eq!((&limited["quotaInBytes"], &limited["quotaInNamespace"]), (&(1 << 30).into(), &7.into()));
@@ -89,7 +89,7 @@ fn volumes(cluster: &Cluster) {
     assert_eq!(names("sh volume list --prefix vol- --length 1"), ["vol-a"]);
     assert_eq!(names("sh volume list --user alice"), ["vol-a"]);
     assert!(ok(cluster, "sh volume list").starts_with("NAME "));
-    assert_eq!(ok(cluster, "sh volume delete /vol-b"), "volume vol-b is deleted\n");
+    assert_eq!(ok(cluster, "sh volume delete /vol-b"), "volume vol-b deleted\n");
     assert_fails(cluster, "sh volume delete /vol-b", 3, "VOLUME_NOT_FOUND");
 
     // A URI may include the OM's address. An unreachable address is reported immediately.
@@ -116,17 +116,12 @@ fn buckets(cluster: &Cluster) {
     assert_fails(cluster, "sh bucket create /vol-c/disk", 3, "VOLUME_NOT_FOUND");
     assert_fails(cluster, "sh bucket create /vol-a/x-x --layout LEGACY", 2, "no such layout");
     assert_fails(cluster, "sh bucket create /vol-a/x-x --type EC", 2, "needs --replication");
-    assert_fails(cluster, "sh bucket create /vol-a/x-x --type EC --replication THREE", 2, "does not go with");
+    assert_fails(cluster, "sh bucket create /vol-a/x-x --type EC --replication THREE", 2, "conflicts with");
     ok(cluster, "sh bucket create /vol-a/coded --type EC --replication rs-3-2-1024k");
     assert_eq!(json(cluster, "sh bucket info /vol-a/coded")["replicationConfig"]["requiredNodes"], 5);
-    assert_fails(
-        cluster,
-        "sh bucket create /vol-a/x-x --replication EC-SMALL/rs-3-2-1024k",
-        1,
-        "EC/rs-3-2-1024k is possible",
-    );
+    assert_fails(cluster, "sh bucket create /vol-a/x-x --replication EC-SMALL/rs-3-2-1024k", 1, "use EC/rs-3-2-1024k");
     ok(cluster, "sh bucket delete /vol-a/coded");
-    assert_fails(cluster, "sh bucket create /vol-a", 2, "a bucket is wanted");
+    assert_fails(cluster, "sh bucket create /vol-a", 2, "expected the address of a bucket");
     let disk = json(cluster, "sh bucket info /vol-a/disk");
     assert_eq!(
         (&disk["durability"], &disk["inline"], &disk["inlineMax"]),
@@ -182,7 +177,7 @@ fn keys(cluster: &Cluster) {
     assert_eq!(std::fs::metadata(&downloaded).unwrap().len(), 1);
     assert_fails(cluster, &format!("sh key get /vol-a/disk/none {}", path_of("none")), 3, "KEY_NOT_FOUND");
     assert_fails(cluster, &format!("sh key put /vol-a/disk/none {}", path_of("none")), 1, "cannot read");
-    assert_fails(cluster, &format!("sh key put /vol-a/disk/none {}", directory.display()), 1, "it is a folder");
+    assert_fails(cluster, &format!("sh key put /vol-a/disk/none {}", directory.display()), 1, "it is a directory");
     assert_fails(cluster, "sh key info /vol-a/disk/none", 3, "KEY_NOT_FOUND");
     assert_eq!(names(), before);
     let fetched = ok(cluster, &format!("sh key get /vol-a/disk/dir/key-5000 {}", directory.display()));
@@ -216,7 +211,12 @@ fn keys(cluster: &Cluster) {
         |generation: u64| format!("sh key put /vol-a/disk/dir/key-1 {file} --expected-generation {generation}");
     assert!(json(cluster, &expecting(generation))["generation"].as_u64().unwrap() > generation);
     assert_fails(cluster, &expecting(generation), 1, "KEY_CHANGED");
-    assert_fails(cluster, &format!("sh key put /vol-a/disk/x {file} -r ONE"), 1, "replication is the bucket's");
+    assert_fails(
+        cluster,
+        &format!("sh key put /vol-a/disk/x {file} -r ONE"),
+        1,
+        "does not match the bucket's replication",
+    );
 
     // Block locations.
     let info = json(cluster, "sh key info /vol-a/disk/dir/key-9000001");
@@ -233,7 +233,7 @@ fn keys(cluster: &Cluster) {
     assert_fails(cluster, "sh key cp /vol-a/memory copy again --if-absent", 1, "KEY_ALREADY_EXISTS");
     assert_fails(cluster, "sh key cp /vol-a/memory none again", 3, "KEY_NOT_FOUND");
 
-    assert_eq!(ok(cluster, "sh key delete /vol-a/memory/again"), "key /vol-a/memory/again is deleted\n");
+    assert_eq!(ok(cluster, "sh key delete /vol-a/memory/again"), "key /vol-a/memory/again deleted\n");
     assert_fails(cluster, "sh key delete /vol-a/memory/again", 3, "KEY_NOT_FOUND");
     assert_fails(cluster, "sh key cat /vol-a/memory/again", 3, "KEY_NOT_FOUND");
 }
@@ -309,7 +309,12 @@ fn admin_commands(cluster: &Cluster) {
     let started = "Container Balancer started successfully.\n";
     assert_eq!(ok(cluster, "admin containerbalancer start --threshold 25"), started);
     assert_eq!(json(cluster, "admin containerbalancer status")["threshold"], 0.25);
-    assert_fails(cluster, "admin containerbalancer start -t 0.5", 1, "the balancer's threshold must be 1 to 100 %");
+    assert_fails(
+        cluster,
+        "admin containerbalancer start -t 0.5",
+        1,
+        "the balancer's threshold must be between 1 and 100 %",
+    );
     assert_eq!(ok(cluster, "admin containerbalancer stop"), "Container Balancer stopped.\n");
     assert_eq!(ok(cluster, "admin containerbalancer start --dry-run"), "Nothing would be moved now.\n");
     assert!(ok(cluster, "admin containerbalancer status").starts_with("ContainerBalancer is Not Running.\n"));
@@ -406,7 +411,7 @@ fn versions(cluster: &Cluster) {
         ok(cluster, "sh key delete /s3v/versions/k");
     }
     assert_fails(cluster, "sh key rename /s3v/versions k l", 1, "NOT_SUPPORTED");
-    assert_fails(cluster, "sh bucket delete /s3v/versions", 1, "4 earlier versions and delete markers");
+    assert_fails(cluster, "sh bucket delete /s3v/versions", 1, "4 noncurrent versions and delete markers");
     assert!(ok(cluster, "sh bucket update /s3v/versions --versioning suspended").contains("Versioning   suspended\n"));
     ok(cluster, "sh bucket delete /s3v/versions -r --yes");
 }
@@ -427,7 +432,7 @@ fn snapshots(cluster: &Cluster) {
     assert_eq!(run(&mut aws(cluster, ["s3", "cp", "s3://kept/.snapshot/monday/a/src/lib.rs", "-"])), old);
     assert_eq!(ok(cluster, "sh key cat /s3v/kept/.snapshot/monday/a/src/lib.rs"), old);
     assert_fails(cluster, "sh key put /s3v/kept/.snapshot/monday/x Cargo.toml", 1, "INVALID_PATH");
-    assert_fails(cluster, "sh key delete -r /s3v/kept/.snapshot/monday/a", 1, "never change");
+    assert_fails(cluster, "sh key delete -r /s3v/kept/.snapshot/monday/a", 1, "read-only");
     let listed = ok(cluster, "sh key list /s3v/kept/.snapshot/monday -p a/src/w");
     assert!(listed.ends_with("  .snapshot/monday/a/src/wait.rs\n"), "{listed}");
     assert_fails(cluster, "sh bucket delete /s3v/kept -r -y", 1, "delete its snapshots first");

@@ -244,7 +244,7 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         let json = serde_json::to_value(&report).unwrap();
-        assert_eq!(json["operations"][0]["latencyMs"]["p50"], 2.015, "expected the upper bound of the bucket");
+        assert_eq!(json["operations"][0]["latencyMs"]["p50"], 2.007, "expected the upper bound of the bucket");
     }
 
     #[test]

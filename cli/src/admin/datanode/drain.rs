@@ -96,7 +96,7 @@ mod tests {
     fn shows_progress_and_blocking_reasons() {
         let address = |port| NodeAddress { host: "h".into(), data_port: port, ..Default::default() };
         let wait = Wait {
-            text: "no room".into(),
+            text: "no free space".into(),
             needs_admin: true,
             containers: 2,
             bytes: 2048,
@@ -116,7 +116,7 @@ mod tests {
         };
         let text = describe(std::slice::from_ref(&node));
         assert!(text.contains("3 of 12    2.00 KiB  75 %"), "{text}");
-        let reasons = "\nh:1 cannot finish without an admin's action:\n  2 containers, 2.00 KiB: no room \
+        let reasons = "\nh:1 cannot finish without an admin's action:\n  2 containers, 2.00 KiB: no free space \
                        (such as #7, #9)\n  1 container, 0 B: being closed (waiting for h:2)\n";
         assert!(text.ends_with(reasons), "{text}");
         node.waits.remove(0);
