@@ -23,9 +23,9 @@ pub enum ResolvedPath {
     In(BucketAddress, Bytes),
 }
 
-/// Former name of [`ResolvedPath`].
-#[deprecated(note = "renamed to `ResolvedPath`")]
-pub type Place = ResolvedPath;
+/// Deprecated name of [`ResolvedPath`].
+// A re-export, because variants cannot be imported through a type alias. A re-export cannot be `#[deprecated]`.
+pub use ResolvedPath as Place;
 
 impl ResolvedPath {
     /// Returns the path of the child `name` of this directory.
