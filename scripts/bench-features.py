@@ -17,7 +17,7 @@ import tempfile
 from bench import Cluster, count
 
 FEATURES = {
-    "policies, ACLs, ownership": r"^iam/|/access/|/(access|admit|acl|policy)\.rs",
+    "policies, ACLs, ownership": r"^iam/|/access/|/(access|op/authorize|acl|policy)\.rs",
     "users, tenants, STS": r"/sts/|auth/(account|session)|/(identity|tenant)\.rs",
     "settings of buckets": r"/(settings?|bucket_cache)\.rs",
     "conditions": r"/condition\.rs",

@@ -351,7 +351,7 @@ async fn rejects_unauthorized_peers_and_duplicate_datanode_ids() {
     let used = registration(1, 1, &secret());
     let (_reports, mut commands) = open(scm.address(), used.clone()).await.unwrap();
     assert!(matches!(commands.message().await.unwrap().unwrap().command, Some(node_command::Command::Registered(_))));
-    assert!(rejection_reason(scm.address(), used).await.contains("used before"));
+    assert!(rejection_reason(scm.address(), used).await.contains("already used"));
     let reason = rejection_reason(scm.address(), registration(1, 2, &secret())).await;
     assert!(reason.contains("another live process"), "{reason}");
     let broken = wire::Register { incarnation: Bytes::from_static(b"x"), ..registration(2, 1, &secret()) };

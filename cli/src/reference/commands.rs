@@ -114,7 +114,11 @@ fn labeled(label: &str, names: impl IntoIterator<Item = impl std::fmt::Display>)
     if names.is_empty() { names } else { format!(" {label}: {names}.") }
 }
 
-/// Returns a help text with the final period that clap removes.
+/// Returns a help text as one paragraph, with the final periods that clap removes.
 fn sentences(help: Option<&StyledStr>) -> String {
-    help.map(|help| format!("{}.", help.to_string().trim_end().trim_end_matches('.'))).unwrap_or_default()
+    let text = help.map(StyledStr::to_string).unwrap_or_default();
+    let paragraphs = text.split("\n\n").map(str::trim).filter(|paragraph| !paragraph.is_empty());
+    let with_period =
+        |paragraph: &str| format!("{paragraph}{}", if paragraph.ends_with(['.', ':']) { "" } else { "." });
+    paragraphs.map(with_period).collect::<Vec<_>>().join(" ")
 }

@@ -91,7 +91,7 @@ const CLIENT: &[Metric] = &[
 ];
 
 const OM: &[Metric] = &[
-    counter("ozone_om_calls_total", "Calls to the OM, with the result `success` or `failure`.").by(&["op"]),
+    counter("ozone_om_calls_total", "Calls to the OM, with the result `success` or `failure`.").by(&["op", "result"]),
     histogram("ozone_om_call_seconds", "Time from the arrival of a call to its response.").by(&["op"]),
     counter("ozone_om_block_tokens_total", "Block tokens issued."),
     gauge("ozone_om_grant_pool_blocks", "Block ids that were prefetched from the SCM and are not yet granted."),
@@ -149,7 +149,8 @@ const SCM: &[Metric] = &[
 ];
 
 const DATANODE: &[Metric] = &[
-    counter("ozone_datanode_requests_total", "Block requests, with the result `success` or `failure`.").by(&["op"]),
+    counter("ozone_datanode_requests_total", "Block requests, with the result `success` or `failure`.")
+        .by(&["op", "result"]),
     histogram("ozone_datanode_request_seconds", "Time from the arrival of a block request to its last response.")
         .by(&["op"]),
     counter("ozone_datanode_received_bytes_total", "Payload bytes received."),

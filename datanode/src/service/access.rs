@@ -104,7 +104,10 @@ mod tests {
             (Some(&token), Operations::WRITE, 1, 2),
         ] {
             let error = access.check(token, operations, block(local), epoch).unwrap_err();
-            assert!(error.code == ErrorCode::InvalidToken && error.message.starts_with("token for block "), "{error}");
+            assert!(
+                error.code == ErrorCode::InvalidToken && error.message.starts_with("invalid token for block "),
+                "{error}"
+            );
         }
     }
 

@@ -116,6 +116,6 @@ async fn handshake_rejects_wrong_cluster_or_datanode() {
     let misdirected = DataClient::new(Some(secret().cluster), client_id, DataOptions::default());
     let wrong_target = ozone_rpc::data::Target { datanode: DatanodeId::from_bytes([9; 16]), ..target };
     let refused = misdirected.connection(&wrong_target, ConnectionClass::Small, Instant::now() + DEADLINE).await;
-    assert!(refused.err().unwrap().message.contains("not 09090909-"));
+    assert!(refused.err().unwrap().message.contains("expects datanode 09090909-"));
     node.stop().await;
 }
