@@ -138,7 +138,7 @@ impl Tx<'_> {
         let snapshot = self.snapshot_before(bucket, removal.removed)?;
         if snapshot == 0 || snapshot < row.generation.min(row.since()) {
             self.free_content(bucket, row, removal.not_before_ms);
-            self.remove_directory_location(bucket, row, removal.removed, false);
+            self.remove_directory_location(bucket, row, removal.removed, false)?;
             return Ok(());
         }
         let with_directory = removal.removed != 0;
@@ -154,7 +154,7 @@ impl Tx<'_> {
         if in_snapshot {
             self.preserve_row(bucket, name, row, true, 0, false)?;
         } else {
-            self.remove_directory_location(bucket, row, 0, false);
+            self.remove_directory_location(bucket, row, 0, false)?;
         }
         Ok(match in_snapshot {
             true => {
@@ -192,28 +192,34 @@ impl Tx<'_> {
         self.batch.put(past::TABLE, key, encode(&PastRow { row: Some(preserved), removed: removed_at, shares_data }));
         let name = Bytes::copy_from_slice(name);
         self.append_to_journal(bucket, removed, &ChangeRow { name, past_since: row.since(), with_directory });
-        self.remove_directory_location(bucket, row, removed, true);
+        self.remove_directory_location(bucket, row, removed, true)?;
         Ok(())
     }
 
     /// Records that a directory was moved or removed. Its old location is kept only if it is visible in a snapshot.
-    fn remove_directory_location(&mut self, bucket: BucketId, row: &KeyRow, removed: u64, in_snapshot: bool) {
+    fn remove_directory_location(
+        &mut self,
+        bucket: BucketId,
+        row: &KeyRow,
+        removed: u64,
+        in_snapshot: bool,
+    ) -> Result<(), CoreError> {
         if row.directory == 0 {
-            return;
+            return Ok(());
         }
         if removed == 0 {
             self.changed_directories.insert(bucket);
         }
         let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
         if !in_snapshot {
-            return self.batch.delete(past::DIRECTORIES, key);
+            self.batch.delete(past::DIRECTORIES, key);
+            return Ok(());
         }
-        if let Ok(Some(value)) = self.view.get(past::DIRECTORIES, &key)
-            && let Ok(location) = decode::<DirectoryRow>(past::DIRECTORIES, value)
-        {
+        if let Some(location) = tables::get::<DirectoryRow>(self.view, past::DIRECTORIES, &key)? {
             let removed = if removed == 0 { self.stamp.sequence } else { removed };
             self.batch.put(past::DIRECTORIES, key, encode(&DirectoryRow { removed, ..location }));
         }
+        Ok(())
     }
 
     /// Deletes a row of `past` that is no longer visible in any snapshot, and frees its data if the row owns the data.
@@ -227,7 +233,7 @@ impl Tx<'_> {
                 self.usage(bucket, DirectoryId::ROOT)?.subtract_retained(row);
             }
         }
-        self.remove_directory_location(bucket, row, 0, false);
+        self.remove_directory_location(bucket, row, 0, false)?;
         Ok(())
     }
 }
@@ -269,4 +275,33 @@ pub(crate) fn directory_path(
 pub(crate) fn has_snapshot_between(view: &dyn Read, bucket: BucketId, from: u64, to: u64) -> Result<bool, CoreError> {
     let latest = snapshot::latest_before(view, bucket, to)?;
     Ok(latest != 0 && latest >= from)
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_consensus::executor::Stamp;
+    use ozone_consensus::group::FIRST_LAYOUT;
+    use ozone_kvstore::{Batch, Store};
+
+    use super::*;
+    use crate::core::test_support::{CoreFixture, SETTINGS};
+
+    #[test]
+    fn corrupt_directory_location_fails_the_command() {
+        let fixture = CoreFixture::new(1);
+        let (bucket, row) = (BucketId(1), KeyRow { directory: 7, generation: 3, ..KeyRow::default() });
+        let stamp = Stamp { now_ms: 1, term: 1, sequence: 9, layout: FIRST_LAYOUT };
+        let remove = || {
+            let view = fixture.view();
+            let mut tx = Tx::new(&SETTINGS, &view, stamp, Default::default());
+            tx.remove_directory_location(bucket, &row, 0, true)
+        };
+        assert!(remove().is_ok(), "a missing location is not an error");
+
+        let mut rows = Batch::new();
+        let key = past::directory_key(bucket, DirectoryId(row.directory), row.since());
+        rows.put(past::DIRECTORIES, key, Bytes::from_static(b"\xff"));
+        fixture.store.write(&rows).unwrap();
+        assert!(matches!(remove(), Err(CoreError::Store(_))));
+    }
 }
