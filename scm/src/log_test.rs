@@ -25,6 +25,8 @@ use crate::tables::TABLES;
 pub(crate) struct LocalLog {
     store: MemStore,
     wakeups: Arc<Wakeups>,
+    /// The group's time that the log reports, if a test has set it.
+    pub now_ms: Mutex<Option<u64>>,
     state: Mutex<(u64, HashMap<(ClientId, u64), Result<Bytes>>)>,
 }
 
@@ -35,7 +37,7 @@ impl LocalLog {
 
     /// Creates a log on top of the state that an earlier log left in `store`.
     pub(crate) fn with_store(store: MemStore, wakeups: Arc<Wakeups>) -> Self {
-        Self { store, wakeups, state: Mutex::default() }
+        Self { store, wakeups, now_ms: Mutex::default(), state: Mutex::default() }
     }
 
     pub(crate) fn mem_store(&self) -> MemStore {
@@ -67,6 +69,9 @@ impl ReplicatedLog for LocalLog {
     }
     fn store(&self) -> Arc<dyn Store> {
         Arc::new(self.store.clone())
+    }
+    fn now_ms(&self) -> Option<u64> {
+        *self.now_ms.lock()
     }
     fn report_corruption(&self, reason: &str) {
         panic!("the in-memory store is corrupt: {reason}");

@@ -46,7 +46,7 @@ async fn tick(scm: &Scm) -> Result<()> {
     if scm.leadership.current().is_none() || scm.observed.lock().safe_mode.is_on() {
         return Ok(());
     }
-    let (now_ms, size) = (scm.env.clock.now_ms(), scm.config.container_size.get());
+    let (now_ms, size) = (scm.now_ms(), scm.config.container_size.get());
     let mut refills: Vec<(ContainerId, u64)> = Vec::new();
     for container in container::in_phase(&*scm.log.store(), Phase::Spent, None).map_err(storage_error)? {
         let reported = scm.observed.lock().replicas.get(container.id).map(|(_, replica)| replica.used).max();
@@ -68,15 +68,19 @@ fn plan(container: &Container, reported: Option<u64>, now_ms: u64, size: u64) ->
 
 #[cfg(test)]
 mod tests {
-    use ozone_common::id::LOCAL_MAX;
+    use ozone_common::env::Env;
+    use ozone_common::id::{DatanodeId, LOCAL_MAX};
     use ozone_common::replication::Replication;
+    use ozone_kvstore::Batch;
 
     use super::*;
+    use crate::log::{ReplicatedLog, Wakeups};
+    use crate::log_test::LocalLog;
     use crate::tables::container::ContainerState;
+    use crate::test_support::{config, secret};
 
-    #[test]
-    fn only_settled_containers_with_free_space_are_refilled() {
-        let spent = Container {
+    fn spent_container() -> Container {
+        Container {
             id: ContainerId::new(1).unwrap(),
             state: ContainerState::Open,
             replication: Replication::THREE,
@@ -89,7 +93,12 @@ mod tests {
             reported: true,
             large_blocks: false,
             mark: None,
-        };
+        }
+    }
+
+    #[test]
+    fn only_settled_containers_with_free_space_are_refilled() {
+        let spent = spent_container();
         let packed = "EC-PACKED/rs-3-2-1024k".parse().unwrap();
         let settled = 5 + SETTLE_MS;
         for (container, reported, now_ms, expected) in [
@@ -103,6 +112,27 @@ mod tests {
             (Container { state: ContainerState::Closing, ..spent.clone() }, Some(70), settled, None),
         ] {
             assert_eq!(plan(&container, reported, now_ms, 1000), expected, "{container:?} {reported:?} {now_ms}");
+        }
+    }
+
+    #[tokio::test]
+    async fn settle_time_is_measured_in_group_time() {
+        let members = (1..=3).map(|n| DatanodeId::from_bytes([n; 16])).collect();
+        let spent = Container { members, reported: false, ..spent_container() };
+        let wakeups = Arc::new(Wakeups::default());
+        let log = Arc::new(LocalLog::new(wakeups.clone()));
+        let mut rows = Batch::new();
+        spent.put(&mut rows, None);
+        log.store().write(&rows).unwrap();
+        let scm = Scm::new(config(), secret().cluster, Env::system(), log.clone(), wakeups).unwrap();
+        assert!(crate::leadership::refresh(&scm).await);
+        scm.observed.lock().safe_mode.force_exit();
+
+        // The machine's clock is decades ahead of both times.
+        for (elapsed_ms, proposals) in [(SETTLE_MS - 1, 0), (SETTLE_MS, 1)] {
+            *log.now_ms.lock() = Some(spent.spent_ms + elapsed_ms);
+            tick(&scm).await.unwrap();
+            assert_eq!(log.status().applied, proposals, "after {elapsed_ms} ms");
         }
     }
 }
