@@ -25,7 +25,7 @@ use crate::observe::replica_map::ReplicaMap;
 use crate::observe::safe_mode::SafeMode;
 use crate::observe::topology::Topology;
 use crate::plan::placement::{Candidate, InsufficientDatanodes, select_usable};
-use crate::plan::safemode::{self, Thresholds};
+use crate::plan::safemode::{self, Rule, Thresholds};
 use crate::rollback::Witnesses;
 use crate::tables::container;
 use crate::tables::node::{self, Node};
@@ -204,11 +204,35 @@ impl Scm {
         Ok(())
     }
 
+    /// Returns the number of datanodes that count towards leaving safe mode.
+    fn safe_mode_datanodes(&self, observed: &ObservedState) -> usize {
+        observed.nodes.count(NodeHealth::Healthy, self.env.clock.boot(), &self.health_timeouts())
+    }
+
+    /// Evaluates the safe mode rules with the same inputs as [`Scm::update_safe_mode`].
+    pub(crate) fn safe_mode_rules(&self, observed: &ObservedState) -> Vec<Rule> {
+        observed.safe_mode.rules(self.safe_mode_datanodes(observed))
+    }
+
+    /// Returns the reasons why the SCM is in safe mode. The result is empty only if safe mode has ended.
+    pub(crate) fn safe_mode_reasons(&self) -> Vec<String> {
+        let observed = self.observed.lock();
+        if !observed.safe_mode.is_on() {
+            return Vec::new();
+        }
+        let unsatisfied = self.safe_mode_rules(&observed).into_iter().filter(|rule| !rule.satisfied);
+        let mut reasons: Vec<String> = unsatisfied.map(|rule| format!("{}: {}", rule.name, rule.status)).collect();
+        if reasons.is_empty() {
+            reasons.push("all rules are satisfied; waiting for the next check".to_owned());
+        }
+        reasons
+    }
+
     /// Leaves safe mode if all its rules are satisfied.
     pub(crate) fn update_safe_mode(&self) {
         let now = self.env.clock.boot();
         let mut observed = self.observed.lock();
-        let healthy = observed.nodes.count(NodeHealth::Healthy, now, &self.health_timeouts());
+        let healthy = self.safe_mode_datanodes(&observed);
         if observed.safe_mode.try_exit(healthy) {
             let after_ms = now.saturating_sub(self.started).as_millis() as u64;
             tracing::info!(after_ms, datanodes = healthy, "safe mode ended");
@@ -243,5 +267,35 @@ impl Scm {
         let needed = if allows_degraded { replication.min_replicas() } else { replication.replicas() };
         let candidates = self.candidates(exclude)?;
         Ok(select_usable(replication, needed, self.config.min_free_space.get(), &candidates))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::env::{Clock, ManualClock};
+
+    use super::*;
+    use crate::log_test::LocalLog;
+    use crate::test_support::{config, secret};
+
+    #[test]
+    fn safe_mode_has_a_reason_until_it_ends() {
+        let clock = Arc::new(ManualClock::default());
+        let wakeups = Arc::new(Wakeups::default());
+        let log = Arc::new(LocalLog::new(wakeups.clone()));
+        let env = Env { clock: clock.clone(), ..Env::system() };
+        let scm = Scm::new(config(), secret().cluster, env, log, wakeups).unwrap();
+        let register = |n| scm.observed.lock().nodes.register(DatanodeId::from_bytes([n; 16]), [1; 16], clock.boot());
+
+        register(1);
+        clock.advance(2 * scm.config.stale_after.as_millis());
+        scm.update_safe_mode();
+        let reasons = scm.safe_mode_reasons();
+        assert!(reasons[0].starts_with("DataNodeSafeModeRule: 0 "), "a STALE datanode does not count: {reasons:?}");
+
+        register(2);
+        assert_eq!(scm.safe_mode_reasons(), ["all rules are satisfied; waiting for the next check"]);
+        scm.update_safe_mode();
+        assert!(scm.safe_mode_reasons().is_empty());
     }
 }

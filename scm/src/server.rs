@@ -222,12 +222,7 @@ fn readiness(scm: Arc<Scm>) -> status_http::ReadinessCheck {
     Arc::new(move || {
         let mut reasons = scm.log.problems().not_ready_reasons(scm.log.status());
         reasons.extend(scm.witnesses.confirmed_behind());
-        let observed = scm.observed.lock();
-        if observed.safe_mode.is_on() {
-            let rules = observed.safe_mode.rules(observed.nodes.iter().count());
-            let unsatisfied = rules.into_iter().filter(|rule| !rule.satisfied);
-            reasons.extend(unsatisfied.map(|rule| format!("safe mode: {}: {}", rule.name, rule.status)));
-        }
+        reasons.extend(scm.safe_mode_reasons().iter().map(|reason| format!("safe mode: {reason}")));
         reasons
     })
 }

@@ -13,7 +13,6 @@ use ozone_proto::scm::v1 as wire;
 use crate::core::Command;
 use crate::execute::reconcile::{accept_loss, reconcile};
 use crate::executor::{address, container_info};
-use crate::observe::node_health;
 use crate::observe::replica_map::ReportedReplica;
 use crate::plan::availability::Cause;
 use crate::plan::replication::ContainerHealth;
@@ -226,9 +225,7 @@ pub(super) async fn list_containers(scm: &Scm, request: &wire::ListContainers) -
 pub(super) fn safe_mode(scm: &Scm) -> wire::SafeModeReply {
     let behind = scm.witnesses.confirmed_behind();
     let behind = behind.map(|status| wire::SafeModeRule { name: "RollbackRule".into(), satisfied: false, status });
-    let now = scm.env.clock.boot();
     let observed = scm.observed.lock();
-    let healthy = observed.nodes.count(node_health::NodeHealth::Healthy, now, &scm.health_timeouts());
     let rule = |rule: crate::plan::safemode::Rule| wire::SafeModeRule {
         name: rule.name.to_owned(),
         satisfied: rule.satisfied,
@@ -236,7 +233,7 @@ pub(super) fn safe_mode(scm: &Scm) -> wire::SafeModeReply {
     };
     wire::SafeModeReply {
         in_safe_mode: observed.safe_mode.is_on() || behind.is_some(),
-        rules: observed.safe_mode.rules(healthy).into_iter().map(rule).chain(behind).collect(),
+        rules: scm.safe_mode_rules(&observed).into_iter().map(rule).chain(behind).collect(),
     }
 }
 

@@ -69,18 +69,13 @@ fn prepare_allocate(scm: &Scm, request: &wire::AllocateBlocks) -> Result<Command
 }
 
 fn check_safe_mode(scm: &Scm) -> Result<()> {
-    let rules = {
-        let observed = scm.observed.lock();
-        if !observed.safe_mode.is_on() {
-            return Ok(());
-        }
-        observed.safe_mode.rules(observed.nodes.iter().count())
-    };
-    let unsatisfied: Vec<String> =
-        rules.into_iter().filter(|r| !r.satisfied).map(|r| format!("{}: {}", r.name, r.status)).collect();
+    let reasons = scm.safe_mode_reasons();
+    if reasons.is_empty() {
+        return Ok(());
+    }
     let mut error = Error::new(
         ErrorCode::SafeMode,
-        format!("cannot allocate blocks while the SCM is in safe mode; {}", unsatisfied.join("; ")),
+        format!("cannot allocate blocks while the SCM is in safe mode; {}", reasons.join("; ")),
     );
     error.retry_after_ms = Some(RETRY_AFTER_MS);
     Err(error)
