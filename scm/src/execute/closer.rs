@@ -106,7 +106,11 @@ impl Closer {
         self.update_node_health(now);
         let mut ids = self.scm.wakeups.take_for_closer();
         self.prune_failed_disk_replicas()?;
-        let Some(leading) = self.scm.leadership.current() else { return Ok(()) };
+        let Some(leading) = self.scm.leadership.current() else {
+            // Only the leader counts containers, so a former leader must not keep exporting its last count.
+            self.scm.metrics.containers_active.set(0.0);
+            return Ok(());
+        };
         if leading.term != self.term {
             (self.term, self.sent) = (leading.term, HashMap::new());
             // An inactive container may have a replica that came back open. Only a hint reveals such a replica, and
@@ -375,5 +379,28 @@ impl Closer {
         if let Some(suppressed) = LIMIT.pass() {
             tracing::warn!(container = %id, suppressed, "a datanode reported a replica of an unknown container; keeping it");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use ozone_common::env::Env;
+
+    use super::*;
+    use crate::log::Wakeups;
+    use crate::log_test::LocalLog;
+    use crate::test_support::{config, secret};
+
+    #[tokio::test]
+    async fn follower_resets_the_active_containers_gauge() {
+        let wakeups = Arc::new(Wakeups::default());
+        let log = Arc::new(LocalLog::new(wakeups.clone()));
+        let mut scm = Scm::new(config(), secret().cluster, Env::system(), log, wakeups).unwrap();
+        let value = Arc::new(AtomicU64::new(5.0_f64.to_bits()));
+        Arc::get_mut(&mut scm).unwrap().metrics.containers_active = metrics::Gauge::from_arc(value.clone());
+        Closer::new(scm).review().await.unwrap();
+        assert_eq!(value.load(Ordering::Relaxed), 0.0_f64.to_bits());
     }
 }
