@@ -67,9 +67,10 @@ impl EntryId {
     }
 }
 
+/// Formats the ID as 16 hexadecimal digits, as in status output.
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
+        write!(f, "{:016x}", self.0)
     }
 }
 
@@ -88,5 +89,15 @@ impl fmt::Display for Index {
 impl fmt::Display for EntryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.term, self.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_id_is_displayed_in_hexadecimal() {
+        assert_eq!(MemberId(0xab).to_string(), "00000000000000ab");
     }
 }
