@@ -15,11 +15,19 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// # Errors
 /// `InvalidArgument` if the URL does not have the form `http://host[:port]/path`.
 pub fn parse(url: &str) -> Result<Uri, Error> {
-    let uri: Uri = url.parse().map_err(|error| Error::invalid(format!("invalid webhook URL `{url}`: {error}")))?;
+    // A URL that cannot be parsed cannot be redacted, so the error omits it.
+    let uri: Uri = url.parse().map_err(|error| Error::invalid(format!("invalid webhook URL: {error}")))?;
     match (uri.scheme_str(), uri.host()) {
         (Some("http"), Some(_)) => Ok(uri),
-        _ => Err(Error::invalid(format!("invalid webhook URL `{url}`: expected http://host[:port]/path"))),
+        _ => Err(Error::invalid(format!("invalid webhook URL `{}`: expected http://host[:port]/path", redacted(&uri)))),
     }
+}
+
+/// Formats a URL for messages. Omits the user info and the query, because they may contain a token.
+fn redacted(uri: &Uri) -> String {
+    let scheme = uri.scheme_str().map(|scheme| format!("{scheme}://")).unwrap_or_default();
+    let port = uri.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+    format!("{scheme}{}{port}{}", uri.host().unwrap_or_default(), uri.path())
 }
 
 /// Posts a JSON document to a webhook.
@@ -27,8 +35,9 @@ pub fn parse(url: &str) -> Result<Uri, Error> {
 /// # Errors
 /// `Unavailable` if the server is unreachable or does not respond with a success status within `timeout`.
 pub async fn post(uri: &Uri, document: Bytes, timeout: Duration) -> Result<(), Error> {
-    let failed =
-        |cause: String| Error::new(ErrorCode::Unavailable, format!("failed to post to webhook {uri}: {cause}"));
+    let failed = |cause: String| {
+        Error::new(ErrorCode::Unavailable, format!("failed to post to webhook {}: {cause}", redacted(uri)))
+    };
     let request = Request::post(uri).header(header::CONTENT_TYPE, JSON).body(document);
     let request = request.map_err(|error| failed(error.to_string()))?;
     // Only the status matters, so the client does not wait for the response body.
@@ -69,9 +78,19 @@ mod tests {
             };
             let (sent, request) = tokio::join!(post(&uri, "{}".into(), Duration::from_secs(5)), server);
             assert_eq!(sent.is_ok(), expected, "{response}: {sent:?}");
+            assert!(!format!("{sent:?}").contains("a=b"), "{sent:?}");
             assert!(request.starts_with("POST /hook?a=b HTTP/1.1\r\n"), "{request}");
         }
         drop(listener);
         assert_eq!(post(&uri, "{}".into(), Duration::from_secs(5)).await.unwrap_err().code, ErrorCode::Unavailable);
+    }
+
+    #[test]
+    fn messages_omit_user_info_and_query() {
+        assert_eq!(redacted(&parse("http://user:secret@host:81/hook?token=secret").unwrap()), "http://host:81/hook");
+        for invalid in ["https://user:secret@host/hook?token=secret", "http://bad host/?token=secret"] {
+            let error = parse(invalid).unwrap_err();
+            assert!(!error.message.contains("secret"), "{error}");
+        }
     }
 }
