@@ -278,6 +278,7 @@ pub async fn serve<H: DataHandler>(
         rejection_warnings: RateLimit::every_ms(10_000),
     });
     let connections = TaskTracker::new();
+    let accept_warnings = RateLimit::every_ms(10_000);
     loop {
         let accepted = tokio::select! {
             accepted = accept(&listener, unix_listener.as_ref()) => accepted,
@@ -299,8 +300,10 @@ pub async fn serve<H: DataHandler>(
                 }
             }
             Err(error) => {
+                if let Some(suppressed) = accept_warnings.pass() {
+                    tracing::warn!(%error, suppressed, "failed to accept a data connection");
+                }
                 // The process is probably out of file descriptors, so an immediate retry would spin.
-                tracing::warn!(error = %error, "failed to accept a data connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
