@@ -184,13 +184,15 @@ impl Config {
         if self.region.is_empty() || !self.region.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
             return Err(Error::invalid("s3.region: must consist of letters, digits and `-`, such as `us-east-1`"));
         }
-        for domain in self.domains.iter().chain(&self.website_domains) {
+        let domains = self.domains.iter().map(|domain| ("domains", domain));
+        let website_domains = self.website_domains.iter().map(|domain| ("website_domains", domain));
+        for (setting, domain) in domains.chain(website_domains) {
             let label = |label: &str| {
                 !label.is_empty() && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
             };
             if !domain.split('.').all(label) {
                 return Err(Error::invalid(format!(
-                    "s3.domains: `{domain}` must be a lowercase domain name without a port"
+                    "s3.{setting}: `{domain}` must be a lowercase domain name without a port"
                 )));
             }
         }
@@ -265,6 +267,18 @@ mod tests {
             let mut config = Config::default();
             change(&mut config);
             assert!(config.validate().is_err(), "{config:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_domain_is_reported_under_its_setting() {
+        let invalid = || vec!["a..b".to_owned()];
+        for (config, setting) in [
+            (Config { domains: invalid(), ..Config::default() }, "s3.domains:"),
+            (Config { website_domains: invalid(), ..Config::default() }, "s3.website_domains:"),
+        ] {
+            let error = config.validate().unwrap_err();
+            assert!(error.message.starts_with(setting), "{error}");
         }
     }
 }
