@@ -239,11 +239,14 @@ impl FileWriter {
     /// # Errors
     /// The same as [`FileWriter::write`].
     pub async fn set_narrow(&mut self, is_narrow: bool) -> Result<(), Error> {
+        self.check_usable()?;
+        self.begin_call();
         self.is_narrow = is_narrow;
-        match &mut self.writer {
+        let outcome = match &mut self.writer {
             Some(writer) => writer.set_narrow(is_narrow).await,
             None => Ok(()),
-        }
+        };
+        self.end_call(outcome)
     }
 
     async fn write_inner(&mut self, bytes: Bytes) -> Result<(), Error> {
@@ -411,6 +414,24 @@ mod tests {
         {
             let actual = with_replication(bucket.clone(), file_replication);
             assert_eq!((actual.replication, actual.inline_max), (replication.to_string(), inline_max));
+        }
+    }
+
+    #[tokio::test]
+    async fn set_narrow_returns_the_error_of_a_failed_writer() {
+        // The test sends no request, so the listener only provides an address.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let addresses = vec![listener.local_addr().unwrap().to_string()];
+        let config = crate::Config::new(addresses, crate::Identity::User("alice".into()));
+        let client = Client::connect(config, ozone_common::env::Env::system()).unwrap();
+        let ctx = CallContext::new("test", None, STEP_TIMEOUT);
+        let mut writer = client.leased_writer(&ctx, om::BucketInfo::default(), 1, 0);
+        writer.set_narrow(true).await.unwrap();
+
+        let failure = Error::internal("an earlier write failed");
+        writer.failure = Some(failure.clone());
+        for is_narrow in [true, false] {
+            assert_eq!(writer.set_narrow(is_narrow).await, Err(failure.clone()));
         }
     }
 }
