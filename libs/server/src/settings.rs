@@ -245,7 +245,7 @@ impl Settings {
 
     /// Returns a copy of the settings in which the section of `role` has that instance's directory and addresses.
     /// `home` is the directory of the development cluster.
-    pub(crate) fn with_dev_instance(&self, role: Role, home: &Path) -> Self {
+    pub fn for_dev_role(&self, role: Role, home: &Path) -> Self {
         let mut settings = self.clone();
         match role {
             Role::Om(n) => settings.om = self.dev_om(n, home),

@@ -1,7 +1,5 @@
 //! Starts a role in this process.
 
-use std::path::Path;
-
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::peer::ClusterSecret;
@@ -57,11 +55,4 @@ pub async fn start_role(
         }
     });
     Ok(running)
-}
-
-impl Settings {
-    /// Returns the settings with which `role` starts in the development cluster whose directory is `home`.
-    pub fn for_dev_role(&self, role: Role, home: &Path) -> Self {
-        self.with_dev_instance(role, home)
-    }
 }
