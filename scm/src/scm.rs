@@ -141,6 +141,17 @@ impl Scm {
         Ok(scm)
     }
 
+    /// Returns a datanode's `host:port` for a log line or an error, or "unknown" if the datanode has no record.
+    ///
+    /// Reads only the tables and does not lock the observed state.
+    pub(crate) fn datanode_address(&self, id: DatanodeId) -> String {
+        match node::get(&*self.log.store(), id) {
+            Ok(Some(node)) => format!("{}:{}", node.host, node.data_port),
+            Ok(None) => "unknown".to_owned(),
+            Err(error) => format!("unknown ({error})"),
+        }
+    }
+
     pub(crate) fn health_timeouts(&self) -> HealthTimeouts {
         HealthTimeouts { stale: self.config.stale_after.duration(), dead: self.config.dead_after.duration() }
     }
@@ -273,6 +284,7 @@ impl Scm {
 #[cfg(test)]
 mod tests {
     use ozone_common::env::{Clock, ManualClock};
+    use ozone_kvstore::Batch;
 
     use super::*;
     use crate::log_test::LocalLog;
@@ -297,5 +309,21 @@ mod tests {
         assert_eq!(scm.safe_mode_reasons(), ["all rules are satisfied; waiting for the next check"]);
         scm.update_safe_mode();
         assert!(scm.safe_mode_reasons().is_empty());
+    }
+
+    #[test]
+    fn datanode_address_comes_from_the_record() {
+        let wakeups = Arc::new(Wakeups::default());
+        let log = Arc::new(LocalLog::new(wakeups.clone()));
+        let scm = Scm::new(config(), secret().cluster, Env::system(), log, wakeups).unwrap();
+        let id = DatanodeId::from_bytes([1; 16]);
+        assert_eq!(scm.datanode_address(id), "unknown");
+
+        let (host, version) = ("datanode-1".to_owned(), String::new());
+        let node = Node { id, host, data_port: 9859, http_port: 1, incarnation: [1; 16], version, registered_ms: 0 };
+        let mut rows = Batch::new();
+        node.put(&mut rows);
+        scm.log.store().write(&rows).unwrap();
+        assert_eq!(scm.datanode_address(id), "datanode-1:9859");
     }
 }

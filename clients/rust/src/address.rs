@@ -9,7 +9,10 @@ use ozone_rpc::data::Target;
 pub(crate) fn target(address: &NodeAddress) -> Result<Target, Error> {
     let datanode = datanode_id(&address.datanode)?;
     let port = u16::try_from(address.data_port).ok().filter(|port| *port != 0).ok_or_else(|| {
-        Error::invalid(format!("datanode {datanode} has an invalid data port: {}", address.data_port))
+        Error::invalid(format!(
+            "datanode {datanode} at {} has an invalid data port: {}",
+            address.host, address.data_port
+        ))
     })?;
     Ok(Target { datanode, host: address.host.as_str().into(), port })
 }

@@ -163,7 +163,10 @@ impl Closer {
             gauge.set(count as f64);
         }
         for (node, health) in worsened {
-            tracing::warn!(datanode = %node, %health, "datanode has missed its heartbeats");
+            tracing::warn!(
+                datanode = %node, address = %scm.datanode_address(node), %health,
+                "datanode has missed its heartbeats"
+            );
         }
     }
 

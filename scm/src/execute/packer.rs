@@ -351,7 +351,10 @@ impl Packer {
             without: excluded.iter().map(|range| LocalRange { first: range.first, count: range.count }).collect(),
         };
         let is_sent = self.scm.queues.send(writer, leading.term, node_command::Command::Pack(command));
-        tracing::info!(container = %container.id, source = %from.id, packed_container = %id, datanode = %writer, is_sent, "packing small blocks");
+        tracing::info!(
+            container = %container.id, source = %from.id, packed_container = %id, datanode = %writer,
+            address = %self.scm.datanode_address(writer), is_sent, "packing small blocks"
+        );
         Ok(true)
     }
 

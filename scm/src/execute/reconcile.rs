@@ -164,7 +164,10 @@ impl Merges {
             *sent += 1;
             if !progress.is_counted {
                 scm.metrics.catch_ups.increment(1);
-                tracing::info!(container = %task.container.id, datanode = %task.node, "merging replicas that differ");
+                tracing::info!(
+                    container = %task.container.id, datanode = %task.node,
+                    address = %scm.datanode_address(task.node), "merging replicas that differ"
+                );
             }
             let backoff = (progress.backoff * 2).min(BACKOFF[1]);
             *progress = Progress { due: now + progress.backoff, backoff, is_counted: true, ..*progress };
@@ -189,7 +192,8 @@ fn merge_now(scm: &Scm, leading: LeaderTerm, container: &Container, skips_lost: 
     let comparison = Comparison { container, replicas: &replicas };
     for task in comparison.healthy_members().filter_map(|member| MergeTask::for_replica(comparison, member.node)) {
         if !task.send(scm, leading, skips_lost)? {
-            let text = format!("the command queue of datanode {} is full; try again later", task.node);
+            let (node, address) = (task.node, scm.datanode_address(task.node));
+            let text = format!("the command queue of datanode {node} at {address} is full; try again later");
             return Err(Error::new(ErrorCode::Unavailable, text));
         }
     }

@@ -249,7 +249,10 @@ impl Replicator {
         for (node, id) in std::mem::take(&mut result.remove) {
             let command = node_command::Command::DeleteReplica(DeleteReplica { container: id.get(), not_after_ms });
             if !self.in_flight.is_pending(id, node) && self.scm.queues.send(node, leading.term, command) {
-                tracing::debug!(container = %id, datanode = %node, "removing an excess replica");
+                tracing::debug!(
+                    container = %id, datanode = %node, address = %self.scm.datanode_address(node),
+                    "removing an excess replica"
+                );
                 self.in_flight.add(id, node, PendingOp::Remove, sent_at);
             }
         }
@@ -304,7 +307,10 @@ impl Replicator {
                 targets.task_started(target, &self.in_flight);
                 started += 1;
                 let id = task.container.id;
-                tracing::debug!(container = %id, datanode = %target, replicas = task.readable, shard = missing.shard, "replicating a container");
+                tracing::debug!(
+                    container = %id, datanode = %target, address = %self.scm.datanode_address(target),
+                    replicas = task.readable, shard = missing.shard, "replicating a container"
+                );
             }
         }
         if started > 0 {
@@ -498,7 +504,10 @@ impl Replicator {
                 }
                 _ => return None,
             };
-            tracing::info!(datanode = %node, from = operation.name(), to = next.name(), "changing the operational state of a datanode");
+            tracing::info!(
+                datanode = %node, address = %self.scm.datanode_address(node), from = operation.name(),
+                to = next.name(), "changing the operational state of a datanode"
+            );
             Some((node, operation, next))
         };
         // Use the states as of the check, because no container has been checked for a later request.

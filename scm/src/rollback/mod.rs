@@ -159,6 +159,10 @@ pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
     let (store, term) = (scm.log.store(), scm.log.status().term);
     while let Some((witness, evidence)) = state.ahead.first_key_value() {
         if let Some(missing) = evidence.missing_from(&*store, term).map_err(storage_error)? {
+            let witness = match witness {
+                Witness::Om => witness.to_string(),
+                Witness::Datanode(id) => format!("{witness} (address {})", scm.datanode_address(*id)),
+            };
             return Ok(Some(format!(
                 "the SCM's state is older than the cluster's, so it issues no block ids and deletes nothing: \
                  {witness} {missing}. Stop all SCMs and start them on their newest data directories; if those are \

@@ -157,7 +157,10 @@ pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMa
         return Ok(rolled_back);
     }
     for (node, _) in nodes.iter().filter(|(node, last)| previous.get(node) != Some(last)) {
-        tracing::warn!(datanode = %node, "datanode started on older files; its replicas are repaired from the others");
+        tracing::warn!(
+            datanode = %node, address = %scm.datanode_address(*node),
+            "datanode started on older files; its replicas are repaired from the others"
+        );
     }
     let affected = tokio::task::spawn_blocking(move || find_affected(&*store, nodes))
         .await

@@ -120,7 +120,10 @@ async fn serve(
         report = match reports.message().await {
             Ok(Some(report)) => report,
             Ok(None) => return,
-            Err(status) => return tracing::debug!(datanode = %node, %status, "heartbeat stream failed"),
+            Err(status) => {
+                let address = scm.datanode_address(node);
+                return tracing::debug!(datanode = %node, %address, %status, "heartbeat stream failed");
+            }
         };
     }
 }
@@ -294,7 +297,10 @@ impl Drop for StreamGuard<'_> {
     fn drop(&mut self) {
         self.scm.queues.close(self.node, self.stream);
         if self.scm.observed.lock().nodes.stream_ended(self.node, self.stream) {
-            tracing::warn!(datanode = %self.node, "heartbeat stream ended; placement avoids the datanode until it reconnects");
+            tracing::warn!(
+                datanode = %self.node, address = %self.scm.datanode_address(self.node),
+                "heartbeat stream ended; placement avoids the datanode until it reconnects"
+            );
         }
     }
 }
@@ -306,13 +312,15 @@ impl Scm {
         let now = self.env.clock.boot();
         // ORDER: do this first, so that an SCM that is behind never acts on the report.
         rollback::observe_report(self, node, &report);
-        let replicas = parse_replicas(node, &report.containers);
+        let replicas = parse_replicas(self, node, &report.containers);
         let part = ReportRange::from_report(&report);
         let last_container = part.map(|_| Sequence::Container.last(&*self.log.store()));
         let last_container = last_container.transpose().unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the container sequence");
             Some(0)
         });
+        // Read the address before locking the observed state, and only if it may be logged.
+        let address = if report.corrupt.is_empty() { String::new() } else { self.datanode_address(node) };
         {
             let mut observed = self.observed.lock();
             let Some(datanode) = observed.nodes.record_heartbeat(node, stream, now) else { return false };
@@ -335,7 +343,10 @@ impl Scm {
                 let Some(block) = BlockId::new(corrupt.block) else { continue };
                 if datanode.record_corrupt_block(block) {
                     self.metrics.corrupt_blocks.increment(1);
-                    tracing::error!(datanode = %node, %block, error = ?corrupt.what, "datanode reported a corrupt block");
+                    tracing::error!(
+                        datanode = %node, %address, %block, error = ?corrupt.what,
+                        "datanode reported a corrupt block"
+                    );
                 }
             }
             let mut changed = observed.replicas.apply_report(node, part, &replicas);
@@ -362,13 +373,20 @@ impl Scm {
     }
 }
 
-fn parse_replicas(node: DatanodeId, reports: &[ContainerReplicaReport]) -> Vec<(ContainerId, &ContainerReplicaReport)> {
+fn parse_replicas<'a>(
+    scm: &Scm,
+    node: DatanodeId,
+    reports: &'a [ContainerReplicaReport],
+) -> Vec<(ContainerId, &'a ContainerReplicaReport)> {
     let mut replicas = Vec::with_capacity(reports.len());
     for report in reports {
         match ContainerId::new(report.container) {
             Some(id) => replicas.push((id, report)),
             None => {
-                tracing::warn!(datanode = %node, container = report.container, "ignoring a reported replica with an invalid container id")
+                tracing::warn!(
+                    datanode = %node, address = %scm.datanode_address(node), container = report.container,
+                    "ignoring a reported replica with an invalid container id"
+                )
             }
         }
     }

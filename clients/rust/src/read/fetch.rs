@@ -312,7 +312,8 @@ impl Fetch {
         self.client.inner.latencies.record_failure(target.datanode);
         let (Failure::Transport(error) | Failure::Local(error)) = &failure;
         tracing::debug!(
-            datanode = %target.datanode, block = %block_name(block), request_id = &*self.request_id, error = %error,
+            datanode = %target.datanode, address = %format_args!("{}:{}", target.host, target.port),
+            block = %block_name(block), request_id = &*self.request_id, error = %error,
             "failed to read from a replica"
         );
         self.last_error = Some(match failure {
@@ -414,8 +415,10 @@ impl Fetch {
         if let Some(ReplicaRead { state: ReadState::Streaming(connection, _), .. }) = self.reads.get(index) {
             let report =
                 ReportCorrupt { block: self.source.block.id, offset: at, token: Some(self.source.token.clone()) };
+            let target = connection.target();
             tracing::warn!(
-                datanode = %connection.target().datanode, block = %block_name(&self.source.block), offset = at,
+                datanode = %target.datanode, address = %format_args!("{}:{}", target.host, target.port),
+                block = %block_name(&self.source.block), offset = at,
                 "read corrupt data from a replica; reporting it to the datanode"
             );
             metrics::counter!("ozone_client_corrupt_replicas_total").increment(1);
