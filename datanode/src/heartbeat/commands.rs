@@ -92,7 +92,7 @@ impl CommandExecutor {
         let executor = self.clone();
         self.tasks.spawn_blocking(move || {
             if let Err(error) = executor.marks.update(marks, term, &executor.term) {
-                executor.record_failure("store marks", term, &error);
+                executor.record_failure("store marks", Subject::Term(term), &error);
             }
             drop(permit);
         });
@@ -105,7 +105,7 @@ impl CommandExecutor {
             let result = executor.execute_close(term, &command).await;
             match result {
                 Ok(()) => executor.metrics.closes.increment(1),
-                Err(error) => executor.record_failure("close", command.container, &error),
+                Err(error) => executor.record_failure("close", Subject::Container(command.container), &error),
             }
             drop(permit);
         });
@@ -130,7 +130,7 @@ impl CommandExecutor {
                 executor.replicator.replicate(&command).await
             };
             if let Err(error) = replication.await {
-                executor.record_failure("replicate", command.container, &error);
+                executor.record_failure("replicate", Subject::Container(command.container), &error);
             }
         });
     }
@@ -145,7 +145,7 @@ impl CommandExecutor {
                 executor.replicator.pack(&command).await
             };
             if let Err(error) = pack.await {
-                executor.record_failure("pack", command.container, &error);
+                executor.record_failure("pack", Subject::Container(command.container), &error);
             }
         });
     }
@@ -167,7 +167,7 @@ impl CommandExecutor {
                 receive_result(done).await
             };
             if let Err(error) = remove.await {
-                executor.record_failure("remove", command.container, &error);
+                executor.record_failure("remove", Subject::Container(command.container), &error);
             }
             drop(permit);
         });
@@ -204,7 +204,7 @@ impl CommandExecutor {
                     waiters.iter().for_each(|subscriber| subscriber.acknowledge_delete(command.transaction));
                 }
                 // The transaction is not acknowledged, so the SCM sends it again.
-                Err(error) => executor.record_failure("delete", command.transaction, &error),
+                Err(error) => executor.record_failure("delete", Subject::Transaction(command.transaction), &error),
             }
             drop(permit);
         });
@@ -240,13 +240,30 @@ impl CommandExecutor {
         admitted.map_err(|error| Error::internal(format!("failed to check a command's term: {error}")))?
     }
 
-    fn record_failure(&self, what: &'static str, subject: u64, error: &Error) {
+    fn record_failure(&self, command: &'static str, subject: Subject, error: &Error) {
         let counter = if error.code == ErrorCode::NotLeader { &self.metrics.stale } else { &self.metrics.failed };
         counter.increment(1);
         if let Some(suppressed) = self.failure_log_limit.pass() {
-            tracing::warn!(command = what, subject, %error, suppressed, "failed to execute an SCM command");
+            // A field with the value `None` is not logged.
+            let (container, transaction, term) = match subject {
+                Subject::Container(id) => (Some(id), None, None),
+                Subject::Transaction(id) => (None, Some(id), None),
+                Subject::Term(term) => (None, None, Some(term)),
+            };
+            tracing::warn!(
+                command, container, transaction, term, %error, suppressed,
+                "failed to execute an SCM command"
+            );
         }
     }
+}
+
+/// The value that identifies a failed command in the log.
+#[derive(Clone, Copy)]
+enum Subject {
+    Container(u64),
+    Transaction(u64),
+    Term(u64),
 }
 
 fn send_result(sender: oneshot::Sender<Result<()>>) -> impl FnOnce(Result<()>) + Send + 'static {

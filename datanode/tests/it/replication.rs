@@ -297,7 +297,7 @@ async fn discards_copy_from_a_source_with_truncated_segments() {
     }
     assert!(!target.replicate(target.replicate_command(9, &[&source])).await);
     assert_eq!(disk.list(&target.node.folder.path().join("disk1/containers")).unwrap(), Vec::<String>::new());
-    log_capture::assert_logged_once(&["failed to execute an SCM command", "replicate", "subject=9 "]).await;
+    log_capture::assert_logged_once(&["failed to execute an SCM command", "replicate", "container=9 "]).await;
 }
 
 #[tokio::test]
