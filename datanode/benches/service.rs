@@ -41,17 +41,17 @@ fn secret() -> ClusterSecret {
 fn main() {
     let runtime = tokio::runtime::Runtime::new().expect("failed to start the runtime");
     match std::env::var("OZONE_BENCH_SERVE") {
-        Ok(folder) => runtime.block_on(serve(Path::new(&folder))),
+        Ok(dir) => runtime.block_on(serve(Path::new(&dir))),
         Err(_) => runtime.block_on(load()),
     }
 }
 
 /// Runs the datanode process. Prints its ID and data port, and stops when its standard input is closed.
-async fn serve(folder: &Path) {
+async fn serve(dir: &Path) {
     let config = Config {
         data_bind: "127.0.0.1:0".into(),
         http_bind: "127.0.0.1:0".into(),
-        data: folder.join("dn"),
+        data: dir.join("dn"),
         scm_addresses: vec!["127.0.0.1:1".into()],
         ..Config::default()
     };
@@ -73,9 +73,9 @@ struct Node {
     target: Target,
 }
 
-fn start(folder: &Path) -> Node {
+fn start(dir: &Path) -> Node {
     let mut process = Command::new(std::env::current_exe().expect("failed to find this executable"))
-        .env("OZONE_BENCH_SERVE", folder)
+        .env("OZONE_BENCH_SERVE", dir)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -214,8 +214,8 @@ impl Node {
 
 async fn load() {
     let base = std::env::var_os("OZONE_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
-    let folder = tempfile::tempdir_in(base).expect("failed to create a temporary directory");
-    let mut started = start(folder.path());
+    let dir = tempfile::tempdir_in(base).expect("failed to create a temporary directory");
+    let mut started = start(dir.path());
     let input = started.process.stdin.take();
     let node = &started;
     let payload = &Bytes::from((0..SMALL).map(|i| (i * 7) as u8).collect::<Vec<_>>());

@@ -43,9 +43,8 @@ impl Identity {
         if !env.disk.exists(&path) {
             let names = if env.disk.exists(data) { env.disk.list(data).map_err(|e| fail(&e))? } else { Vec::new() };
             // Disk volumes may already be mounted inside the directory. Their own identity is checked later.
-            let is_ours = |name: &String| {
-                name == "lost+found" || folders.iter().any(|folder| folder.starts_with(data.join(name)))
-            };
+            let is_ours =
+                |name: &String| name == "lost+found" || folders.iter().any(|dir| dir.starts_with(data.join(name)));
             if let Some(name) = names.iter().find(|name| !is_ours(name)) {
                 return Err(fail(&format!("is not a datanode directory: it contains `{name}`")));
             }
@@ -64,8 +63,8 @@ impl Identity {
         if found.cluster != cluster {
             return Err(fail(&format!("belongs to cluster {}, not to {cluster}", found.cluster)));
         }
-        for folder in folders.iter().filter(|folder| found.volumes.contains(&*folder.to_string_lossy())) {
-            let has_data = match env.disk.exists(folder).then(|| env.disk.list(folder)) {
+        for dir in folders.iter().filter(|dir| found.volumes.contains(&*dir.to_string_lossy())) {
+            let has_data = match env.disk.exists(dir).then(|| env.disk.list(dir)) {
                 // A new file system can contain `lost+found`.
                 Some(Ok(names)) => names.iter().any(|name| name != "lost+found"),
                 // An unreadable directory is a failed disk, which must not prevent startup.
@@ -76,7 +75,7 @@ impl Identity {
                 return Err(Error::invalid(format!(
                     "disk volume `{}` held data of this datanode but is now empty: is its disk mounted? \
                      If the disk was replaced, remove its line from `{}`",
-                    folder.display(),
+                    dir.display(),
                     path.display()
                 )));
             }
@@ -95,7 +94,7 @@ impl Identity {
     /// Fails if the file cannot be written.
     pub fn record_volumes(&mut self, env: &Env, data: &Path, folders: impl Iterator<Item = PathBuf>) -> Result<()> {
         let before = self.volumes.len();
-        self.volumes.extend(folders.map(|folder| folder.to_string_lossy().into_owned()));
+        self.volumes.extend(folders.map(|dir| dir.to_string_lossy().into_owned()));
         if self.volumes.len() > before {
             env.disk.write_atomic(&data.join(FILE), self.encode().as_bytes()).map_err(|e| directory_error(data, &e))?;
         }
@@ -104,8 +103,8 @@ impl Identity {
 
     fn encode(&self) -> String {
         let mut text = format!("{HEADER}\ncluster {}\ndatanode {}\n", self.cluster, self.datanode);
-        for folder in &self.volumes {
-            text.push_str(&format!("volume {folder}\n"));
+        for dir in &self.volumes {
+            text.push_str(&format!("volume {dir}\n"));
         }
         text
     }
@@ -170,8 +169,8 @@ mod tests {
     #[test]
     fn allows_mount_points_in_a_new_data_directory() {
         let env = env();
-        for folder in ["/dn/lost+found", "/dn/disks/1", "/dn/disks/2"] {
-            env.disk.create_dir_all(Path::new(folder)).unwrap();
+        for dir in ["/dn/lost+found", "/dn/disks/1", "/dn/disks/2"] {
+            env.disk.create_dir_all(Path::new(dir)).unwrap();
         }
         assert_rejected(&env, "/dn", &["/dn/volume"], OURS, "it contains `disks`");
         load(&env, "/dn", &["/dn/disks/1", "/dn/disks/2"], OURS).unwrap();

@@ -128,7 +128,7 @@ fn open_storage(
     env: &Env,
 ) -> Result<(Identity, Store, TermGuard, MarkFile)> {
     let folders = config.volume_folders();
-    let paths: Vec<_> = folders.iter().map(|folder| folder.path.clone()).collect();
+    let paths: Vec<_> = folders.iter().map(|dir| dir.path.clone()).collect();
     let mut identity = Identity::load_or_create(env, &config.data, &paths, cluster)?;
     let term = TermGuard::load(env, &config.data)?;
     let marks = MarkFile::load(env, &config.data)?;

@@ -218,7 +218,7 @@ fn retry_with_reserve(config: &VolumeConfig, env: &Env, attempt: impl Fn() -> Op
                     %error,
                     "failed to open a full disk volume; releasing reserved space and retrying"
                 );
-                Reserve::new(env.disk.clone(), config.path.clone(), config.reserved_bytes).give_up_slice();
+                Reserve::new(env.disk.clone(), config.path.clone(), config.reserved_bytes).release_slice();
             }
             opened => return opened,
         }

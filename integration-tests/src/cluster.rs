@@ -402,9 +402,9 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());
-            if let Some(folder) = std::env::var_os("OZONE_KEEP_LOGS") {
+            if let Some(dir) = std::env::var_os("OZONE_KEEP_LOGS") {
                 // Best effort: the panic and the logs were already printed.
-                let _ = Command::new("cp").arg("-r").arg(self.data().join("log")).arg(folder).status();
+                let _ = Command::new("cp").arg("-r").arg(self.data().join("log")).arg(dir).status();
             }
         }
         for child in self.spawned.values_mut() {

@@ -29,7 +29,7 @@ pub use linearizability::{LinearizabilityTest, check_history, go};
 pub use load::Load;
 pub use managers::{Group, LeaderKills};
 pub use program::{install_clients, program, root, tool};
-pub use rollback::{Damage, Role, RollbackFixture};
+pub use rollback::{Role, RollbackFixture, StateLoss};
 pub use skip::skip;
 pub use usage::{cpu_time, status_kib};
 pub use wait::{eventually, wait_until, wait_until_ok};

@@ -32,9 +32,9 @@ pub enum Role {
     Datanode,
 }
 
-/// A kind of damage to a data directory.
+/// A kind of state loss in a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Damage {
+pub enum StateLoss {
     /// The directory is replaced by a copy from before the latest writes and deletes.
     Older,
     /// Each append-only file loses the second half of its contents.
@@ -94,20 +94,20 @@ impl RollbackFixture {
     ///
     /// # Panics
     /// If a directory cannot be copied or changed.
-    pub fn damage(&mut self, names: &[String], damage: Damage) {
+    pub fn apply_loss(&mut self, names: &[String], loss: StateLoss) {
         self.stop(names);
         for name in names {
             let directory = self.directory(name);
             copy(&directory, &self.backup_path(name, "newest"));
-            match damage {
-                Damage::Older => copy(&self.backup_path(name, "older"), &directory),
-                Damage::Truncated => files(&directory).iter().for_each(|file| truncate(file)),
-                Damage::Wiped => drop(run(Command::new("rm").arg("-rf").arg(&directory))),
+            match loss {
+                StateLoss::Older => copy(&self.backup_path(name, "older"), &directory),
+                StateLoss::Truncated => files(&directory).iter().for_each(|file| truncate(file)),
+                StateLoss::Wiped => drop(run(Command::new("rm").arg("-rf").arg(&directory))),
             }
         }
     }
 
-    /// Kills members and restarts them on the directories that [`RollbackFixture::damage`] saved.
+    /// Kills members and restarts them on the directories that [`RollbackFixture::apply_loss`] saved.
     pub fn restore(&mut self, names: &[String]) {
         self.stop(names);
         names.iter().for_each(|name| copy(&self.backup_path(name, "newest"), &self.directory(name)));

@@ -147,7 +147,7 @@ impl Config {
     /// # Errors
     /// `InvalidArgument` if the value is not a valid replication for a bucket.
     pub fn bucket_replication(&self, requested: &str) -> Result<Replication, Error> {
-        Replication::asked(if requested.is_empty() { &self.replication } else { requested })
+        Replication::parse_requested(if requested.is_empty() { &self.replication } else { requested })
     }
 
     /// Validates the settings.

@@ -131,7 +131,7 @@ async fn acknowledged_writes_survive_kill_and_restart() {
         .map(|number| (key(number), Bytes::from(format!("value {number}"))))
         .collect();
     assert_eq!(running.contents().await, expected);
-    RealDisk.copy_folder(&original, &killed).unwrap();
+    RealDisk.copy_directory(&original, &killed).unwrap();
 
     let second = ozone_om::start(config(&original), secret(5), Env::system(), CancellationToken::new()).await;
     let error = second.err().unwrap();

@@ -169,7 +169,7 @@ impl Config {
     /// `InvalidArgument` if the configured value is not a valid replication. [`Config::validate`] detects this at
     /// startup.
     pub(crate) fn storage_class(&self, class: &str) -> Result<Option<Replication>, Error> {
-        self.storage_classes.get(class).map(|text| Replication::asked(text)).transpose()
+        self.storage_classes.get(class).map(|text| Replication::parse_requested(text)).transpose()
     }
 
     /// Validates the settings.

@@ -822,7 +822,7 @@ async fn state_survives_crash_and_restart_on_real_log() {
     let (container, local) = *allocated.first().unwrap();
     let epoch = om.report_failed(container, 1, &[2]).await.unwrap().epoch;
     om.delete(1, container, local, 1).await.unwrap();
-    RealDisk.copy_folder(&first, &killed).unwrap();
+    RealDisk.copy_directory(&first, &killed).unwrap();
     stop(handle, shutdown).await;
 
     for directory in [&first, &killed] {

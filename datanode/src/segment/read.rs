@@ -12,7 +12,7 @@ use std::io::{self, IoSliceMut};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::buffers::{PAYLOADS, Placed, Room};
+use ozone_common::buffers::{PAYLOADS, PayloadLocation, ReadBuffer};
 use ozone_common::checksum::{combine_windows, crc32c, crc32c_combine};
 use ozone_common::env::{DIRECT_ALIGN, DiskFile};
 use ozone_common::id::BlockId;
@@ -413,7 +413,7 @@ impl BlockReader {
         let file = file.map_err(|error| self.record_reader().read_error(&error))?;
         // The chunk shares its first and last pages with adjacent records, which may belong to other users. Read these
         // pages into a separate buffer, so that the client sees only the chunk's bytes.
-        let mut payload = Room::new(buffer, length);
+        let mut payload = ReadBuffer::new(buffer, length);
         let (full_pages, rest) = payload.split_at_mut(length / DIRECT_ALIGN * DIRECT_ALIGN);
         let before = (extent.payload_start - from) as usize;
         let mut edges = PAYLOADS.take(before + rest.len().next_multiple_of(DIRECT_ALIGN));
@@ -445,7 +445,7 @@ impl BlockReader {
         let to = (self.end - current.offset).min(current.header.payload_bytes()).min(from + FRAGMENT_BYTES_MAX);
         let (file, _) = self.record_reader().file(current.header.segment)?;
         let position = current.header.payload_start() + from;
-        let mut data = Room::new(buffer, (to - from) as usize);
+        let mut data = ReadBuffer::new(buffer, (to - from) as usize);
         self.read(&*file, &mut data, position, wait)?;
         self.build_fragment(current, data.freeze(), from, to)
     }
@@ -455,7 +455,7 @@ impl BlockReader {
     fn build_fragment(
         &mut self,
         current: &CurrentRecord,
-        data: Placed,
+        data: PayloadLocation,
         from: u64,
         to: u64,
     ) -> Result<ReadChunk, ReadError> {

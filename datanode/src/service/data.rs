@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use metrics::Gauge;
-use ozone_common::buffers::Placed;
+use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::{FRAME_HEADER_MAX, SMALL_BLOCK_MAX};
 use ozone_common::telemetry::{Outcome, Record, audit};
@@ -360,7 +360,7 @@ impl PendingCall {
     }
 
     /// Completes the request successfully, with a payload.
-    pub fn finish(self, response: &Response, payload: impl Into<Placed>) {
+    pub fn finish(self, response: &Response, payload: impl Into<PayloadLocation>) {
         self.record(None);
         self.reply.finish(response, payload);
     }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::buffers::Placed;
+use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ClusterId, DatanodeId};
 use ozone_common::media::Media;
 
@@ -125,7 +125,7 @@ pub struct ReadChunk {
     /// CRC32C of each window, as the writer computed it. The reader verifies the checksums; the store does not.
     pub crcs: Vec<u32>,
     /// The bytes, at most 1 MiB.
-    pub data: Placed,
+    pub data: PayloadLocation,
     /// Whether this is the last chunk of the read.
     pub last: bool,
 }

@@ -21,21 +21,21 @@ const INDEX: &str = "index";
 const DISCARDED_INDEX: &str = "rotten-index";
 const CORRUPT_MARKER: &str = "rotten";
 
-/// Writes the marker file that makes the next startup rebuild the index of the volume in `folder`.
-pub(super) fn mark_corrupt(disk: &dyn Disk, folder: &Path) -> io::Result<()> {
+/// Writes the marker file that makes the next startup rebuild the index of the volume in `dir`.
+pub(super) fn mark_corrupt(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.write_atomic(
-        &folder.join(INDEX).join(CORRUPT_MARKER),
+        &dir.join(INDEX).join(CORRUPT_MARKER),
         b"This block index is damaged. The next start makes another from the segments.\n",
     )
 }
 
-/// Opens the index of the volume in `folder`. Replaces a corrupt index with an empty one.
-pub(super) fn open(disk: &dyn Disk, folder: &Path, open_index: &OpenIndex) -> ozone_kvstore::Result<Arc<dyn Store>> {
-    let (index, discarded) = (folder.join(INDEX), folder.join(DISCARDED_INDEX));
+/// Opens the index of the volume in `dir`. Replaces a corrupt index with an empty one.
+pub(super) fn open(disk: &dyn Disk, dir: &Path, open_index: &OpenIndex) -> ozone_kvstore::Result<Arc<dyn Store>> {
+    let (index, discarded) = (dir.join(INDEX), dir.join(DISCARDED_INDEX));
     let io_error = |source| Error::Io { attempted: format!("discard the corrupt index `{}`", index.display()), source };
     let remove = || if disk.exists(&discarded) { disk.remove_dir_all(&discarded) } else { Ok(()) };
     // ORDER: rename the directory before deleting it, because a partly deleted index could look valid.
-    let rename_index = || remove().and_then(|()| disk.rename(&index, &discarded)).and_then(|()| disk.sync_dir(folder));
+    let rename_index = || remove().and_then(|()| disk.rename(&index, &discarded)).and_then(|()| disk.sync_dir(dir));
     remove().map_err(io_error)?;
     if disk.exists(&index.join(CORRUPT_MARKER)) {
         rename_index().and_then(|()| remove()).map_err(io_error)?;
@@ -43,7 +43,7 @@ pub(super) fn open(disk: &dyn Disk, folder: &Path, open_index: &OpenIndex) -> oz
     match open_index(&index) {
         Err(Error::Corrupt { attempted, detail }) => {
             tracing::error!(
-                volume = %folder.display(),
+                volume = %dir.display(),
                 attempted,
                 detail,
                 "block index is corrupt; rebuilding it from the segments"

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::env::{Clock, Disk, DiskFile, FolderLock, Space};
+use ozone_common::env::{Clock, DirectoryLock, Disk, DiskFile, Space};
 use parking_lot::Mutex;
 
 /// The start times of one disk's operations in progress.
@@ -125,8 +125,8 @@ impl Disk for TrackedDisk {
     fn is_rotational(&self, path: &Path) -> Option<bool> {
         self.disk.is_rotational(path)
     }
-    fn lock(&self, folder: &Path) -> io::Result<FolderLock> {
-        self.disk.lock(folder)
+    fn lock(&self, dir: &Path) -> io::Result<DirectoryLock> {
+        self.disk.lock(dir)
     }
 }
 

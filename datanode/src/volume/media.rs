@@ -9,8 +9,8 @@ use ozone_common::media::Media;
 use serde::{Deserialize, Serialize};
 
 /// Returns the media type that the kernel reports for a directory. Defaults to HDD if the type is unknown.
-pub(crate) fn detect_media(disk: &dyn Disk, folder: &Path) -> Media {
-    if disk.is_rotational(folder) == Some(false) { Media::Ssd } else { Media::Hdd }
+pub(crate) fn detect_media(disk: &dyn Disk, dir: &Path) -> Media {
+    if disk.is_rotational(dir) == Some(false) { Media::Ssd } else { Media::Hdd }
 }
 
 /// A configured disk volume directory, such as `/data1`. A prefix, as in `[SSD]/data1`, sets the media type if the
@@ -45,8 +45,8 @@ impl TryFrom<String> for VolumeFolder {
 }
 
 impl From<VolumeFolder> for String {
-    fn from(folder: VolumeFolder) -> Self {
-        folder.to_string()
+    fn from(dir: VolumeFolder) -> Self {
+        dir.to_string()
     }
 }
 
@@ -66,9 +66,9 @@ mod tests {
     #[test]
     fn parses_optional_media_prefix() {
         let check = |text: &str, path: &str, media, formatted: &str| {
-            let folder = VolumeFolder::try_from(text.to_owned()).unwrap();
-            assert_eq!((folder.path.to_str(), folder.media), (Some(path), media), "{text}");
-            assert_eq!(String::from(folder), formatted);
+            let dir = VolumeFolder::try_from(text.to_owned()).unwrap();
+            assert_eq!((dir.path.to_str(), dir.media), (Some(path), media), "{text}");
+            assert_eq!(String::from(dir), formatted);
         };
         check("/data1", "/data1", None, "/data1");
         check("[SSD]/data1", "/data1", Some(Media::Ssd), "[SSD]/data1");

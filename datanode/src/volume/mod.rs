@@ -122,7 +122,7 @@ impl DiskVolume {
         }
         // Update the reserve first, because even opening the index needs free space.
         let mut reserve = Reserve::new(disk.clone(), config.path.clone(), config.reserved_bytes);
-        reserve.look(env.clock.boot(), || 0);
+        reserve.check(env.clock.boot(), || 0);
         let index = index_dir::open(&*disk, &config.path, open_index).map_err(|error| {
             OpenError::Failed(
                 index::index_error(error).context(format_args!("disk volume `{}`", config.path.display())),
@@ -313,15 +313,15 @@ impl DiskVolume {
     /// Queries the file system and updates the capacity and available space. Returns the free bytes, including the
     /// reserved space that blocks may not use.
     pub(crate) fn refresh_space(&self, now: Duration) -> io::Result<u64> {
-        let is_short = {
+        let is_low_on_space = {
             let mut reserve = self.reserve.lock();
-            reserve.look(now, || 0);
-            reserve.is_short()
+            reserve.check(now, || 0);
+            reserve.is_low_on_space()
         };
         let space = self.disk.space(&self.path)?;
         self.capacity.store(space.capacity, Ordering::Relaxed);
         // Space that the reserve released for deletes is not available for new data.
-        let available = if is_short { 0 } else { space.available.saturating_sub(self.reserved) };
+        let available = if is_low_on_space { 0 } else { space.available.saturating_sub(self.reserved) };
         self.available.store(available, Ordering::Relaxed);
         Ok(space.available)
     }
@@ -343,7 +343,7 @@ impl DiskVolume {
         let needed = bytes + FLUSH_BYTES_MIN + 2 * self.index.store().unflushed_bytes();
         let free =
             self.refresh_space(now).map_err(|error| self.error(format_args!("failed to query free space: {error}")))?;
-        if free >= needed || self.reserve.lock().make_room(needed) {
+        if free >= needed || self.reserve.lock().ensure_free(needed) {
             return Ok(());
         }
         let text = format!("disk volume `{}` is full: {needed} bytes needed, {free} free", self.path.display());

@@ -19,8 +19,8 @@ async fn assert_audited_once(request_id: &str) {
     log_capture::assert_logged_once(&["target=audit", &format!("request_id={request_id:?}")]).await;
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
@@ -50,7 +50,7 @@ async fn bad_input_is_rejected_audited_once_and_not_written() {
         ),
     ];
     let connection = client.connection().await;
-    let containers = node.folder.path().join("disk1/containers");
+    let containers = node.dir.path().join("disk1/containers");
     for (case, op, expected) in bad {
         let has_payload = matches!(op, request::Op::PutSmall(_) | request::Op::WriteChunk(_));
         let payload = if has_payload { payload.clone() } else { Bytes::new() };
@@ -84,9 +84,9 @@ async fn out_of_order_chunk_is_audited_once_and_not_written() {
     let refused = connection.call(&request, payload.clone(), Instant::now() + DEADLINE).await.map(drop).unwrap_err();
     assert_eq!(refused.code, ErrorCode::OutOfOrder);
     node.client.abandon(id).await.unwrap();
-    let folder = node.stop().await;
+    let dir = node.stop().await;
     assert_audited_once("out of order").await;
-    for path in files(&folder.path().join("disk1/containers")) {
+    for path in files(&dir.path().join("disk1/containers")) {
         assert!(!std::fs::read(path).unwrap().windows(64).any(|found| found == &payload[..64]));
     }
 }
@@ -106,6 +106,6 @@ async fn repeated_connections_from_another_cluster_are_logged_once() {
         );
     }
     log_capture::assert_logged_once(&["connection refused", &cluster.to_string()]).await;
-    assert_eq!(files(&node.folder.path().join("disk1/containers")), Vec::<PathBuf>::new());
+    assert_eq!(files(&node.dir.path().join("disk1/containers")), Vec::<PathBuf>::new());
     node.stop().await;
 }

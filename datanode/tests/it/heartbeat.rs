@@ -224,8 +224,8 @@ async fn rejects_an_scm_of_another_cluster() {
 #[tokio::test]
 async fn reports_and_acknowledges_to_both_scms() {
     let (one, two) = (FakeScm::start(secret()).await, FakeScm::start(secret()).await);
-    let folder = tempfile::tempdir().unwrap();
-    let mut config = crate::node::config(folder.path(), None);
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = crate::node::config(dir.path(), None);
     config.scm_addresses = vec![one.address.to_string(), two.address.to_string()];
     let (handle, shutdown) = crate::node::start(config).await.unwrap();
     let client = crate::node::Client::new(&handle);
@@ -262,7 +262,7 @@ async fn verifies_reported_corruption_and_notifies_the_scm() {
     scm.wait_for_replica(2, "the second replica", |_| true).await;
     // A false report does no harm.
     node.client.report_corrupt(block(2, 1), 0).await.unwrap();
-    corrupt_on_disk(node.folder.path(), &payload, 30_000);
+    corrupt_on_disk(node.dir.path(), &payload, 30_000);
     assert_error(node.client.read(block(1, 1), 50_000, 0, 50_000).await, ErrorCode::Corrupt);
     node.client.report_corrupt(block(1, 1), 30_000).await.unwrap();
     let (_, report) = scm.wait_for_report("the corrupt block", |report| !report.corrupt.is_empty()).await;

@@ -64,9 +64,9 @@ async fn kill_keeps_acknowledged_blocks_and_open_blocks_stay_sealable() {
 
 #[tokio::test]
 async fn blocks_are_spread_over_disk_volumes_and_found_again() {
-    let folder = Arc::new(tempfile::tempdir().unwrap());
-    let mut settings = config(folder.path(), None);
-    settings.volumes = (1..=3).map(|n| folder.path().join(format!("disk{n}")).into()).collect();
+    let dir = Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = config(dir.path(), None);
+    settings.volumes = (1..=3).map(|n| dir.path().join(format!("disk{n}")).into()).collect();
     let payload = bytes(3_000, 1);
     for round in 0..2 {
         let (handle, shutdown) = start(settings.clone()).await.unwrap();
@@ -87,9 +87,9 @@ async fn blocks_are_spread_over_disk_volumes_and_found_again() {
 
 #[tokio::test]
 async fn places_replicas_on_the_requested_media() {
-    let folder = tempfile::tempdir().unwrap();
-    let disk = |name: &str| folder.path().join(name);
-    let mut settings = config(folder.path(), None);
+    let dir = tempfile::tempdir().unwrap();
+    let disk = |name: &str| dir.path().join(name);
+    let mut settings = config(dir.path(), None);
     let volumes = [format!("[SSD]{}", disk("flash").display()), format!("[HDD]{}", disk("disk").display())];
     settings.volumes = volumes.map(|volume| volume.try_into().unwrap()).to_vec();
     let (handle, shutdown) = start(settings).await.unwrap();
@@ -112,8 +112,8 @@ async fn places_replicas_on_the_requested_media() {
     handle.join().await.unwrap();
 }
 
-fn size(folder: &PathBuf) -> u64 {
-    let entries = std::fs::read_dir(folder).unwrap().map(Result::unwrap);
+fn size(dir: &PathBuf) -> u64 {
+    let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
     entries
         .map(|entry| match entry.metadata().unwrap() {
             data if data.is_dir() => size(&entry.path()),
@@ -136,8 +136,8 @@ async fn failed_startup_gives_a_one_line_error_and_creates_nothing() {
     assert_fails(ozone_datanode::Config { data_bind: "0.0.0.0:0".into(), ..good.clone() }, "only loopback").await;
     assert_fails(ozone_datanode::Config { scm_addresses: vec![], ..good.clone() }, "scm_addresses").await;
     assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0, "no files may be created");
-    let folder = node.stop().await;
-    let existing = config(folder.path(), None);
+    let dir = node.stop().await;
+    let existing = config(dir.path(), None);
     assert_fails(ozone_datanode::Config { volumes: existing.volumes.clone(), ..good.clone() }, "belongs to datanode")
         .await;
     let cluster = ozone_common::peer::ClusterSecret::new(ozone_common::id::ClusterId::from_bytes([8; 16]), [1; 32]);
@@ -161,9 +161,9 @@ async fn serves_health_and_metrics() {
     let node = Node::start_new().await;
     let unready = get(&node, "/health/ready").await;
     assert!(unready.starts_with("HTTP/1.1 503") && unready.contains("not registered with an SCM"), "{unready}");
-    let folder = node.stop().await;
+    let dir = node.stop().await;
     let scm = FakeScm::start(secret()).await;
-    let node = Node::start_in(folder, Some(&scm.address.to_string())).await;
+    let node = Node::start_in(dir, Some(&scm.address.to_string())).await;
     scm.registration(1).await;
     let deadline = tokio::time::Instant::now() + crate::node::DEADLINE;
     while !get(&node, "/health/ready").await.starts_with("HTTP/1.1 200") {

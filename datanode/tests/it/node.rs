@@ -46,12 +46,12 @@ pub fn bytes(length: usize, seed: u8) -> Bytes {
     std::iter::repeat_with(next).take(length).collect()
 }
 
-pub fn config(folder: &Path, scm: Option<&str>) -> Config {
+pub fn config(dir: &Path, scm: Option<&str>) -> Config {
     Config {
         data_bind: "127.0.0.1:0".into(),
         http_bind: "127.0.0.1:0".into(),
-        data: folder.join("dn"),
-        volumes: vec![folder.join("disk1").into()],
+        data: dir.join("dn"),
+        volumes: vec![dir.join("disk1").into()],
         // Nothing listens on port 1.
         scm_addresses: vec![scm.unwrap_or("127.0.0.1:1").to_owned()],
         reserved: ByteSize::mib(1),
@@ -67,7 +67,7 @@ pub async fn start(config: Config) -> Result<(Handle, CancellationToken), Error>
 
 /// A running datanode and its directory.
 pub struct Node {
-    pub folder: Arc<tempfile::TempDir>,
+    pub dir: Arc<tempfile::TempDir>,
     pub handle: Handle,
     shutdown: CancellationToken,
     pub client: Client,
@@ -83,14 +83,14 @@ impl Node {
         Self::start_in(Arc::new(tempfile::tempdir().unwrap()), Some(scm)).await
     }
 
-    pub async fn start_in(folder: Arc<tempfile::TempDir>, scm: Option<&str>) -> Self {
-        Self::start_with_config(config(folder.path(), scm), folder).await
+    pub async fn start_in(dir: Arc<tempfile::TempDir>, scm: Option<&str>) -> Self {
+        Self::start_with_config(config(dir.path(), scm), dir).await
     }
 
-    pub async fn start_with_config(config: Config, folder: Arc<tempfile::TempDir>) -> Self {
+    pub async fn start_with_config(config: Config, dir: Arc<tempfile::TempDir>) -> Self {
         let (handle, shutdown) = start(config).await.unwrap();
         let client = Client::new(&handle);
-        Self { folder, handle, shutdown, client }
+        Self { dir, handle, shutdown, client }
     }
 
     /// Shuts the datanode down cleanly and returns its directory.
@@ -98,19 +98,19 @@ impl Node {
         self.client.pool.close();
         self.shutdown.cancel();
         tokio::time::timeout(DEADLINE, self.handle.join()).await.expect("timeout waiting for shutdown").unwrap();
-        self.folder
+        self.dir
     }
 
     pub async fn restart(self, scm: Option<&str>) -> Self {
-        let folder = self.stop().await;
-        Self::start_in(folder, scm).await
+        let dir = self.stop().await;
+        Self::start_in(dir, scm).await
     }
 
     /// Copies the directory as a `kill -9` would leave it now: the files as other processes see them, without any state
     /// that is only in memory. Call it only while no write is in flight.
     pub fn crash_image(&self) -> Arc<tempfile::TempDir> {
         let image = tempfile::tempdir().unwrap();
-        RealDisk.copy_folder(self.folder.path(), image.path()).unwrap();
+        RealDisk.copy_directory(self.dir.path(), image.path()).unwrap();
         Arc::new(image)
     }
 }
@@ -303,10 +303,10 @@ pub fn assert_error<T: std::fmt::Debug>(outcome: Result<T, Error>, expected: Err
 }
 
 /// Finds the first file that contains `payload`, and flips a bit in byte `at` of the payload.
-pub fn corrupt_on_disk(folder: &Path, payload: &Bytes, at: usize) {
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        let mut entries: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+pub fn corrupt_on_disk(dir: &Path, payload: &Bytes, at: usize) {
+    let mut folders = vec![dir.to_owned()];
+    while let Some(dir) = folders.pop() {
+        let mut entries: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         entries.sort();
         for path in entries {
             if path.is_dir() {

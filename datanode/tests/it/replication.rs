@@ -36,9 +36,9 @@ impl Member {
     /// Starts a datanode. With `local` it also accepts same-host connections that bypass TCP.
     async fn start_with(local: bool) -> Self {
         let scm = FakeScm::start(secret()).await;
-        let folder = tempfile::tempdir().unwrap();
-        let config = Config { local, ..config(folder.path(), Some(&scm.address.to_string())) };
-        let node = Node::start_with_config(config, folder.into()).await;
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config { local, ..config(dir.path(), Some(&scm.address.to_string())) };
+        let node = Node::start_with_config(config, dir.into()).await;
         scm.registration(1).await;
         Self { scm, node }
     }
@@ -63,7 +63,7 @@ impl Member {
 
     /// Corrupts a block and waits until the datanode reports the replica as UNHEALTHY.
     async fn corrupt_block(&self, container: u64, local: u32, data: &Bytes) {
-        corrupt_on_disk(self.node.folder.path(), data, 10_000);
+        corrupt_on_disk(self.node.dir.path(), data, 10_000);
         self.node.client.report_corrupt(block(container, local), 10_000).await.unwrap();
         self.wait_unhealthy(container).await;
     }
@@ -271,8 +271,8 @@ async fn copies_a_replica_although_every_source_is_partly_corrupt() {
         source.close(1).await;
         digests.push(source.wait_closed(1).await.digest);
     }
-    corrupt_on_disk(sources[0].node.folder.path(), &large, (1 << 20) + 100_000);
-    corrupt_on_disk(sources[1].node.folder.path(), &small, 50_000);
+    corrupt_on_disk(sources[0].node.dir.path(), &large, (1 << 20) + 100_000);
+    corrupt_on_disk(sources[1].node.dir.path(), &small, 50_000);
     assert!(target.replicate(target.replicate_command(1, &sources.each_ref())).await);
     digests.push(target.wait_closed(1).await.digest);
     assert!(digests.iter().all(|digest| *digest == digests[0]));
@@ -290,13 +290,13 @@ async fn discards_copy_from_a_source_with_truncated_segments() {
         source.node.client.put(block(9, local), &bytes(100_000, local as u8)).await.unwrap();
     }
     source.close(9).await;
-    let (folder, disk) = (source.node.folder.path().join("disk1/containers/0000000009"), Env::system().disk);
-    let segments = disk.list(&folder).unwrap().into_iter().filter(|name| name.ends_with(".small"));
+    let (dir, disk) = (source.node.dir.path().join("disk1/containers/0000000009"), Env::system().disk);
+    let segments = disk.list(&dir).unwrap().into_iter().filter(|name| name.ends_with(".small"));
     for name in segments {
-        disk.open(&folder.join(name), false).unwrap().set_len(150_000).unwrap();
+        disk.open(&dir.join(name), false).unwrap().set_len(150_000).unwrap();
     }
     assert!(!target.replicate(target.replicate_command(9, &[&source])).await);
-    assert_eq!(disk.list(&target.node.folder.path().join("disk1/containers")).unwrap(), Vec::<String>::new());
+    assert_eq!(disk.list(&target.node.dir.path().join("disk1/containers")).unwrap(), Vec::<String>::new());
     log_capture::assert_logged_once(&["failed to execute an SCM command", "replicate", "container=9 "]).await;
 }
 

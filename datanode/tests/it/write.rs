@@ -213,9 +213,9 @@ async fn a_connection_that_breaks_leaves_a_block_that_can_be_sealed() {
 
 #[tokio::test]
 async fn open_blocks_of_a_connection_are_bounded() {
-    let folder = std::sync::Arc::new(tempfile::tempdir().unwrap());
-    let config = ozone_datanode::Config { open_blocks_per_connection: 64, ..crate::node::config(folder.path(), None) };
-    let node = Node::start_with_config(config, folder).await;
+    let dir = std::sync::Arc::new(tempfile::tempdir().unwrap());
+    let config = ozone_datanode::Config { open_blocks_per_connection: 64, ..crate::node::config(dir.path(), None) };
+    let node = Node::start_with_config(config, dir).await;
     let mut opened = Vec::new();
     let error = loop {
         let id = block(1, opened.len() as u32 + 1);

@@ -2,31 +2,31 @@
 
 use std::process::Command;
 
-use ozone_integration_tests::{Cluster, Damage, Group, Role, RollbackFixture, eventually, run};
+use ozone_integration_tests::{Cluster, Group, Role, RollbackFixture, StateLoss, eventually, run};
 use serde_json::Value;
 
 const OM: Role = Role::Manager(Group::Om);
 const SCM: Role = Role::Manager(Group::Scm);
 
-/// Generates the tests `one_member` and `all_members` in a nested module for each role and each kind of damage.
+/// Generates the tests `one_member` and `all_members` in a nested module for each role and each kind of state loss.
 macro_rules! matrix {
     ($($module:ident: $role:expr),*) => {$(
         mod $module {
-            matrix!(@damage $role; older: Older, truncated: Truncated, wiped: Wiped);
+            matrix!(@loss $role; older: Older, truncated: Truncated, wiped: Wiped);
         }
     )*};
-    (@damage $role:expr; $($module:ident: $damage:ident),*) => {$(
+    (@loss $role:expr; $($module:ident: $loss:ident),*) => {$(
         mod $module {
             use super::super::*;
 
             #[test]
             fn one_member() {
-                check_one_member_damaged($role, Damage::$damage);
+                check_one_member_damaged($role, StateLoss::$loss);
             }
 
             #[test]
             fn all_members() {
-                check_all_members_damaged($role, Damage::$damage);
+                check_all_members_damaged($role, StateLoss::$loss);
             }
         }
     )*};
@@ -34,12 +34,12 @@ macro_rules! matrix {
 
 matrix!(om: OM, scm: SCM, datanode: Role::Datanode);
 
-fn check_one_member_damaged(role: Role, damage: Damage) {
+fn check_one_member_damaged(role: Role, loss: StateLoss) {
     let mut fixture = RollbackFixture::prepare();
     let members = fixture.members(role);
     // The last member is started with `--bootstrap`, like every member except the one that created the group.
     let (others, victim) = members.split_at(2);
-    fixture.damage(victim, damage);
+    fixture.apply_loss(victim, loss);
     fixture.start(victim);
     fixture.check_complete();
 
@@ -60,18 +60,18 @@ fn check_one_member_damaged(role: Role, damage: Damage) {
     fixture.verify(&["early", "later", "new"]);
 }
 
-fn check_all_members_damaged(role: Role, damage: Damage) {
+fn check_all_members_damaged(role: Role, loss: StateLoss) {
     let mut fixture = RollbackFixture::prepare();
     let members = fixture.members(role);
-    fixture.damage(&members, damage);
-    if let (Role::Manager(_), Damage::Wiped) = (role, damage) {
+    fixture.apply_loss(&members, loss);
+    if let (Role::Manager(_), StateLoss::Wiped) = (role, loss) {
         // Simulate an operator's mistake: initialize a new group in place of the lost one.
         let init_status = fixture.command(&members[0], &["--init", "--force"]).status().unwrap();
         assert!(init_status.success(), "{}", fixture.stderr(&members[0]));
     }
     fixture.start(&members);
-    match (role, damage) {
-        (Role::Manager(group), Damage::Truncated) => {
+    match (role, loss) {
+        (Role::Manager(group), StateLoss::Truncated) => {
             // Depending on which files were truncated, a member either refuses to start or waits for a member that has
             // all entries.
             for name in &members {
@@ -84,8 +84,8 @@ fn check_all_members_damaged(role: Role, damage: Damage) {
             }
             assert_eq!(group.leader(&fixture.cluster), None);
         }
-        (Role::Manager(group), _) => assert_fenced(&fixture, group, damage),
-        (Role::Datanode, Damage::Older) => {
+        (Role::Manager(group), _) => assert_fenced(&fixture, group, loss),
+        (Role::Datanode, StateLoss::Older) => {
             let is_reported = |status: &Value| status["affectedContainers"].as_u64() > Some(0);
             fixture.wait_for("admin rollback status", is_reported);
             fixture.wait_for("admin container report", |report| report["stats"]["ROLLED_BACK"].as_u64() > Some(0));
@@ -102,15 +102,15 @@ fn check_all_members_damaged(role: Role, damage: Damage) {
 
 /// Asserts that the manager is reported as behind, that it rejects writes with an error naming the cause, and that
 /// reads continue.
-fn assert_fenced(fixture: &RollbackFixture, group: Group, damage: Damage) {
+fn assert_fenced(fixture: &RollbackFixture, group: Group, loss: StateLoss) {
     fixture.wait_for("admin rollback status", |status| status[format!("{}Behind", group.name())].is_string());
     let cause = format!("the {}'s state is older than the cluster's", group.name().to_uppercase());
     // The OM has no spare block IDs for this replication, so the write needs an allocation from the SCM.
     let result = fixture.ozone("sh bucket create /vol1/refused --replication ONE");
     let error = result.and_then(|_| fixture.ozone("sh key put /vol1/refused/key /bin/sh")).unwrap_err();
     assert!(error.contains(&cause) && error.contains("newest data directories"), "{error}");
-    match (group, damage) {
-        (Group::Om, Damage::Wiped) => {}
+    match (group, loss) {
+        (Group::Om, StateLoss::Wiped) => {}
         (Group::Om, _) => fixture.verify(&["early"]),
         (Group::Scm, _) => fixture.verify(&["early", "late", "later"]),
     }
@@ -120,11 +120,11 @@ fn assert_fenced(fixture: &RollbackFixture, group: Group, damage: Damage) {
 fn datanodes_detect_that_both_managers_are_older() {
     let mut fixture = RollbackFixture::prepare();
     let members = [fixture.members(OM), fixture.members(SCM)].concat();
-    fixture.damage(&members, Damage::Older);
+    fixture.apply_loss(&members, StateLoss::Older);
     fixture.start(&members);
     fixture
         .wait_for("admin rollback status", |status| status["omBehind"].is_string() && status["scmBehind"].is_string());
-    assert_fenced(&fixture, Group::Om, Damage::Older);
+    assert_fenced(&fixture, Group::Om, StateLoss::Older);
     fixture.restore(&members);
     fixture.check_complete();
 }
@@ -133,9 +133,9 @@ fn datanodes_detect_that_both_managers_are_older() {
 fn admin_can_accept_older_om() {
     let mut fixture = RollbackFixture::prepare();
     let members = fixture.members(OM);
-    fixture.damage(&members, Damage::Older);
+    fixture.apply_loss(&members, StateLoss::Older);
     fixture.start(&members);
-    assert_fenced(&fixture, Group::Om, Damage::Older);
+    assert_fenced(&fixture, Group::Om, StateLoss::Older);
     assert!(fixture.ozone("admin rollback accept om").unwrap_err().contains("--yes"));
     fixture.ozone("admin rollback accept om --yes").unwrap();
     fixture.write("new");
@@ -149,12 +149,12 @@ fn admin_can_accept_older_om() {
 fn admin_can_accept_new_scm_and_keys_stay_readable() {
     let mut fixture = RollbackFixture::prepare();
     let (scms, oms) = (fixture.members(SCM), fixture.members(OM));
-    fixture.damage(&scms, Damage::Wiped);
+    fixture.apply_loss(&scms, StateLoss::Wiped);
     assert!(fixture.command(&scms[0], &["--init", "--force"]).status().unwrap().success());
     // Restart the OMs to clear their cached container locations.
     fixture.stop(&oms);
     fixture.start(&[scms, oms].concat());
-    assert_fenced(&fixture, Group::Scm, Damage::Wiped);
+    assert_fenced(&fixture, Group::Scm, StateLoss::Wiped);
     fixture.wait_for("admin datanode list", |nodes| nodes.as_array().is_some_and(|nodes| nodes.len() == 3));
     fixture.ozone("admin rollback accept scm --yes").unwrap();
     fixture.write("new");
@@ -193,7 +193,7 @@ fn init_rejects_group_known_to_other_manager() {
     let mut fixture = RollbackFixture::prepare();
     for role in [OM, SCM] {
         let members = fixture.members(role);
-        fixture.damage(&members, Damage::Wiped);
+        fixture.apply_loss(&members, StateLoss::Wiped);
         assert!(!fixture.command(&members[0], &["--init"]).status().unwrap().success());
         assert!(fixture.stderr(&members[0]).contains("this cluster already has an"), "{}", fixture.stderr(&members[0]));
         fixture.restore(&members);

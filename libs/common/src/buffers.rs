@@ -65,23 +65,31 @@ impl Buffer {
 }
 
 /// The destination of a payload read: the caller's memory if it is large enough, otherwise an allocated buffer.
-pub enum Room<'a> {
+pub enum ReadBuffer<'a> {
     /// Page-aligned memory that the caller provided.
     Given(&'a mut [u8]),
     /// A buffer from [`PAYLOADS`].
     Own(Buffer),
 }
 
+/// Former name of [`ReadBuffer`].
+#[deprecated(note = "renamed to `ReadBuffer`")]
+pub type Room<'a> = ReadBuffer<'a>;
+
 /// The location of a payload after it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Placed {
+pub enum PayloadLocation {
     /// The payload is at the start of the caller's memory, and has this length in bytes.
     Given(usize),
     /// The payload is in a separate buffer.
     Own(Bytes),
 }
 
-impl<'a> Room<'a> {
+/// Former name of [`PayloadLocation`].
+#[deprecated(note = "renamed to `PayloadLocation`")]
+pub type Placed = PayloadLocation;
+
+impl<'a> ReadBuffer<'a> {
     /// Uses the first `length` bytes of `provided` if it is large enough, and otherwise takes a buffer from the pool.
     pub fn new(provided: Option<&'a mut [u8]>, length: usize) -> Self {
         match provided.and_then(|given| given.get_mut(..length)) {
@@ -91,15 +99,15 @@ impl<'a> Room<'a> {
     }
 
     /// Ends the read and returns the location of the payload.
-    pub fn freeze(self) -> Placed {
+    pub fn freeze(self) -> PayloadLocation {
         match self {
-            Self::Given(memory) => Placed::Given(memory.len()),
-            Self::Own(buffer) => Placed::Own(buffer.freeze()),
+            Self::Given(memory) => PayloadLocation::Given(memory.len()),
+            Self::Own(buffer) => PayloadLocation::Own(buffer.freeze()),
         }
     }
 }
 
-impl Deref for Room<'_> {
+impl Deref for ReadBuffer<'_> {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -110,7 +118,7 @@ impl Deref for Room<'_> {
     }
 }
 
-impl DerefMut for Room<'_> {
+impl DerefMut for ReadBuffer<'_> {
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
             Self::Given(memory) => memory,
@@ -119,7 +127,7 @@ impl DerefMut for Room<'_> {
     }
 }
 
-impl Placed {
+impl PayloadLocation {
     /// Returns the payload's length in bytes.
     pub fn len(&self) -> usize {
         match self {
@@ -134,7 +142,7 @@ impl Placed {
     }
 }
 
-impl From<Bytes> for Placed {
+impl From<Bytes> for PayloadLocation {
     fn from(bytes: Bytes) -> Self {
         Self::Own(bytes)
     }

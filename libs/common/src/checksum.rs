@@ -85,7 +85,7 @@ pub fn windows_of_size(bytes: &[u8], size: usize) -> Vec<u32> {
 }
 
 /// Returns the [`windows`] of the concatenated `fragments`, which need not end at window boundaries.
-pub fn windows_of_pieces<'a>(fragments: impl IntoIterator<Item = &'a [u8]>) -> Vec<u32> {
+pub fn windows_of_fragments<'a>(fragments: impl IntoIterator<Item = &'a [u8]>) -> Vec<u32> {
     let mut crcs: Vec<u32> = Vec::new();
     let mut length = 0_usize;
     for fragment in fragments {
@@ -98,6 +98,12 @@ pub fn windows_of_pieces<'a>(fragments: impl IntoIterator<Item = &'a [u8]>) -> V
         length += fragment.len();
     }
     crcs
+}
+
+/// Former name of [`windows_of_fragments`].
+#[deprecated(note = "renamed to `windows_of_fragments`")]
+pub fn windows_of_pieces<'a>(fragments: impl IntoIterator<Item = &'a [u8]>) -> Vec<u32> {
+    windows_of_fragments(fragments)
 }
 
 /// Returns the index of the first window of `bytes` that does not match `crcs`, or `None` if all match.
@@ -159,7 +165,7 @@ mod tests {
                 (rest, at) = (after, cut);
             }
             pieces.push(rest);
-            prop_assert_eq!(windows_of_pieces(pieces), windows(&bytes));
+            prop_assert_eq!(windows_of_fragments(pieces), windows(&bytes));
         }
 
         /// Compares with `crc_fast`, which covers lengths that are too large to checksum in a test.

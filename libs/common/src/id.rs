@@ -221,10 +221,16 @@ impl ClientId {
 
     /// Returns the creation time by the client's clock, in milliseconds since the Unix epoch, or `None` if the ID does
     /// not embed a time.
-    pub fn born_ms(&self) -> Option<u64> {
+    pub fn created_ms(&self) -> Option<u64> {
         let mut time = [0; 8];
         time[2..].copy_from_slice(&self.0[..6]);
         (self.0[6] >> 4 == 7).then(|| u64::from_be_bytes(time))
+    }
+
+    /// Former name of [`Self::created_ms`].
+    #[deprecated(note = "renamed to `created_ms`")]
+    pub fn born_ms(&self) -> Option<u64> {
+        self.created_ms()
     }
 }
 
@@ -250,9 +256,9 @@ mod tests {
     fn fresh_client_ids_embed_their_creation_time() {
         let rng = crate::env::SeededRng::new(1);
         let (one, other) = (ClientId::fresh(1_700_000_000_123, &rng), ClientId::fresh(1_700_000_000_123, &rng));
-        assert_eq!(one.born_ms(), Some(1_700_000_000_123));
+        assert_eq!(one.created_ms(), Some(1_700_000_000_123));
         assert_ne!(one, other);
-        assert_eq!(ClientId::random(&rng).born_ms(), None);
+        assert_eq!(ClientId::random(&rng).created_ms(), None);
     }
 
     #[test]

@@ -117,7 +117,7 @@ impl Replication {
     ///
     /// # Errors
     /// `InvalidArgument`, with a message that lists valid values.
-    pub fn asked(text: &str) -> Result<Self, Error> {
+    pub fn parse_requested(text: &str) -> Result<Self, Error> {
         let replication: Self = text.parse()?;
         match replication.redundancy {
             Redundancy::EcSmall(scheme) | Redundancy::EcPacked(scheme) => Err(Error::invalid(format!(
@@ -125,6 +125,12 @@ impl Replication {
             ))),
             _ => Ok(replication),
         }
+    }
+
+    /// Former name of [`Self::parse_requested`].
+    #[deprecated(note = "renamed to `parse_requested`")]
+    pub fn asked(text: &str) -> Result<Self, Error> {
+        Self::parse_requested(text)
     }
 
     /// Returns the number that represents this config in stored rows.
@@ -248,9 +254,9 @@ mod tests {
             assert!(error.message.contains("RATIS/THREE") && error.message.contains("EC/rs-6-3-1024k"), "{error}");
         }
         for internal in ["EC-SMALL/rs-3-2-1024k", "EC-PACKED/rs-3-2-1024k@HDD"] {
-            assert!(Replication::asked(internal).unwrap_err().message.ends_with("use EC/rs-3-2-1024k"));
+            assert!(Replication::parse_requested(internal).unwrap_err().message.ends_with("use EC/rs-3-2-1024k"));
         }
-        assert_eq!(Replication::asked("rs-3-2-1024k"), "EC/rs-3-2-1024k".parse());
+        assert_eq!(Replication::parse_requested("rs-3-2-1024k"), "EC/rs-3-2-1024k".parse());
         for unknown in [0, 2, 15, 64, 128, 192, 256, u32::MAX] {
             assert!(Replication::from_number(unknown).is_err(), "{unknown}");
         }

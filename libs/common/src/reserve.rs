@@ -52,12 +52,18 @@ impl Reserve {
     }
 
     /// Returns whether the disk is so full that only operations that free space may proceed.
-    pub const fn is_short(&self) -> bool {
+    pub const fn is_low_on_space(&self) -> bool {
         self.low_on_space
     }
 
+    /// Former name of [`Self::is_low_on_space`].
+    #[deprecated(note = "renamed to `is_low_on_space`")]
+    pub const fn is_short(&self) -> bool {
+        self.is_low_on_space()
+    }
+
     /// Returns the error for commands that would consume space while the disk is full.
-    pub fn refusal(&self) -> Error {
+    pub fn disk_full_error(&self) -> Error {
         let text = format!(
             "no disk space left in `{}`: only reads and deletes are accepted until space is freed",
             self.directory.display()
@@ -66,10 +72,16 @@ impl Reserve {
         Error::new(ErrorCode::DiskFull, text).with_retry(RetryClass::Never)
     }
 
+    /// Former name of [`Self::disk_full_error`].
+    #[deprecated(note = "renamed to `disk_full_error`")]
+    pub fn refusal(&self) -> Error {
+        self.disk_full_error()
+    }
+
     /// Checks the disk's free space, unless it was checked recently, and restores or releases reserved space.
     ///
     /// `needed` returns the number of bytes that space-freeing operations are about to write.
-    pub fn look(&mut self, now: Duration, needed: impl FnOnce() -> u64) {
+    pub fn check(&mut self, now: Duration, needed: impl FnOnce() -> u64) {
         if self.bytes == 0 || now < self.next_check {
             return;
         }
@@ -99,6 +111,12 @@ impl Reserve {
         }
     }
 
+    /// Former name of [`Self::check`].
+    #[deprecated(note = "renamed to `check`")]
+    pub fn look(&mut self, now: Duration, needed: impl FnOnce() -> u64) {
+        self.check(now, needed);
+    }
+
     fn allocate(&mut self) {
         let path = self.file_path();
         if let Err(error) = self.disk.open(&path, true).and_then(|file| file.allocate(self.bytes)) {
@@ -109,20 +127,32 @@ impl Reserve {
     }
 
     /// Releases reserved space until `bytes` are free. Returns whether that succeeded.
-    pub fn make_room(&mut self, bytes: u64) -> bool {
+    pub fn ensure_free(&mut self, bytes: u64) -> bool {
         loop {
             match self.disk.space(&self.directory) {
                 Ok(space) if space.available >= bytes => return true,
-                _ if self.give_up_slice() => {}
+                _ if self.release_slice() => {}
                 _ => return false,
             }
         }
     }
 
+    /// Former name of [`Self::ensure_free`].
+    #[deprecated(note = "renamed to `ensure_free`")]
+    pub fn make_room(&mut self, bytes: u64) -> bool {
+        self.ensure_free(bytes)
+    }
+
     /// Releases one slice for an operation that needs space now. Returns whether any space was released, in which case
     /// the operation is worth retrying.
-    pub fn give_up_slice(&mut self) -> bool {
+    pub fn release_slice(&mut self) -> bool {
         self.release(self.bytes.div_ceil(SLICES))
+    }
+
+    /// Former name of [`Self::release_slice`].
+    #[deprecated(note = "renamed to `release_slice`")]
+    pub fn give_up_slice(&mut self) -> bool {
+        self.release_slice()
     }
 
     fn release(&mut self, bytes: u64) -> bool {
@@ -158,8 +188,8 @@ mod tests {
     fn check_with_free_space(disk: &MemDisk, reserve: &mut Reserve, now: &mut Duration, free: u64) -> (bool, u64) {
         disk.faults.set_available(free);
         *now += CHECK_INTERVAL;
-        reserve.look(*now, || 0);
-        (reserve.is_short(), disk.space("/".as_ref()).unwrap().available)
+        reserve.check(*now, || 0);
+        (reserve.is_low_on_space(), disk.space("/".as_ref()).unwrap().available)
     }
 
     #[test]
@@ -192,18 +222,18 @@ mod tests {
             );
         }
         disk.faults.set_available(0);
-        reserve.look(now + CHECK_INTERVAL, || 60);
+        reserve.check(now + CHECK_INTERVAL, || 60);
         assert_eq!(disk.space("/".as_ref()).unwrap().available, 60, "exactly the needed space should be released");
-        assert!(reserve.make_room(75) && !reserve.make_room(101));
+        assert!(reserve.ensure_free(75) && !reserve.ensure_free(101));
         disk.faults.set_available(200);
-        reserve.look(now + 2 * CHECK_INTERVAL, || 0);
+        reserve.check(now + 2 * CHECK_INTERVAL, || 0);
         now += 2 * CHECK_INTERVAL;
         check_with_free_space(&disk, &mut reserve, &mut now, 0);
         let mut after_restart = new();
         for slice in 1..=3 {
-            assert!(after_restart.give_up_slice(), "remaining slice {slice} should be released");
+            assert!(after_restart.release_slice(), "remaining slice {slice} should be released");
         }
-        assert!(!after_restart.give_up_slice(), "the reserve should be exhausted");
+        assert!(!after_restart.release_slice(), "the reserve should be exhausted");
     }
 
     #[test]
@@ -225,8 +255,8 @@ mod tests {
             // Check the largest reserves first, because they release the most space.
             for reserve in reserves.iter_mut().rev() {
                 now += CHECK_INTERVAL;
-                reserve.look(now, || 0);
-                assert!(reserve.is_short(), "{} in round {round}", reserve.directory.display());
+                reserve.check(now, || 0);
+                assert!(reserve.is_low_on_space(), "{} in round {round}", reserve.directory.display());
             }
         }
     }

@@ -211,7 +211,7 @@ pub fn bucket_lock(lock: om::BucketLock) -> Result<BucketLockRow, Error> {
 
 /// Parses an object's replication. Returns `None` for an empty string, which selects the bucket's replication.
 fn replication(text: &str) -> Result<Option<Replication>, Error> {
-    if text.is_empty() { Ok(None) } else { Replication::asked(text).map(Some) }
+    if text.is_empty() { Ok(None) } else { Replication::parse_requested(text).map(Some) }
 }
 
 /// Converts the origin of a new key to its S3 event type.

@@ -32,7 +32,7 @@ impl<B: Backend> Gateway<B> {
     ) -> S3Result<Cow<'b, om::BucketInfo>> {
         let Some(class) = meta.headers.get(STORAGE_CLASS) else { return Ok(Cow::Borrowed(bucket)) };
         let requested = match meta.user.get(STORAGE_CONFIG_KEY).filter(|_| class == CONFIGURABLE_CLASS) {
-            Some(text) => Some(Replication::asked(text).map_err(|error| {
+            Some(text) => Some(Replication::parse_requested(text).map_err(|error| {
                 S3Error::invalid_argument("x-amz-meta-storage-config", text.as_bytes(), error.message)
             })?),
             None => self.config.storage_class(class)?,

@@ -73,7 +73,7 @@ impl Fixture {
 
 #[tokio::test]
 async fn each_kind_is_stored_encrypted_and_reads_back() {
-    let (fixture, _folder) = fixture().await;
+    let (fixture, _dir) = fixture().await;
     for kind in ["SSE-S3", "SSE-KMS", "SSE-C"] {
         for length in [0, 1, 20, FRAME, FRAME + 1, 3 * FRAME - 1] {
             let body = pattern(length);
@@ -98,7 +98,7 @@ async fn each_kind_is_stored_encrypted_and_reads_back() {
 
 #[tokio::test]
 async fn reads_ranges_and_parts_of_encrypted_multipart_objects() {
-    let (fixture, _folder) = fixture().await;
+    let (fixture, _dir) = fixture().await;
     let part = pattern(5 << 20);
     for kind in ["SSE-S3", "SSE-KMS", "SSE-C"] {
         let initiated = fixture.send(with_encryption(kind, call("POST", "/bucket/big?uploads"))).await.ok();
@@ -154,7 +154,7 @@ async fn reads_ranges_and_parts_of_encrypted_multipart_objects() {
 
 #[tokio::test]
 async fn copy_re_encrypts_between_all_kinds() {
-    let (fixture, _folder) = fixture().await;
+    let (fixture, _dir) = fixture().await;
     let body = pattern(2 * FRAME + 7);
     for from in ["SSE-S3", "SSE-KMS", "SSE-C", "none"] {
         let put = call("PUT", "/bucket/from").body(body.clone());
@@ -181,7 +181,7 @@ async fn copy_re_encrypts_between_all_kinds() {
 
 #[tokio::test]
 async fn rejects_reads_and_writes_without_the_correct_key() {
-    let (fixture, _folder) = fixture().await;
+    let (fixture, _dir) = fixture().await;
     fixture.send(call("PUT", "/bucket/c").customer_key("x-amz-", 1).body("secret")).await.ok();
     fixture.send(call("PUT", "/bucket/s").header(ALGORITHM, "AES256").body("secret")).await.ok();
     let attributes = |call: Call| call.header("x-amz-object-attributes", "ETag");
@@ -225,7 +225,7 @@ async fn never_returns_tampered_data() {
 
 #[tokio::test]
 async fn bucket_default_applies_if_request_specifies_no_encryption() {
-    let (fixture, _folder) = fixture().await;
+    let (fixture, _dir) = fixture().await;
     let root = "ServerSideEncryptionConfiguration";
     let configuration = |default: &str| {
         format!(

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::checksum::{crc32c, crc32c_combine, windows_of_pieces};
+use ozone_common::checksum::{crc32c, crc32c_combine, windows_of_fragments};
 use ozone_common::limits::{BYTES_PER_CHECKSUM, OBJECT_LENGTH_MAX, SMALL_BLOCK_MAX};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
@@ -440,7 +440,7 @@ impl KeyWriter {
     }
 
     async fn send(&mut self, chunk: Payload) -> Result<(), Error> {
-        let crcs = windows_of_pieces(chunk.slices());
+        let crcs = windows_of_fragments(chunk.slices());
         let size = self.client.inner.tuning.chunk_size.get();
         loop {
             let mut block = match self.block.take() {

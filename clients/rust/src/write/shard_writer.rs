@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use ozone_common::checksum::{combine_windows, crc32c_combine, windows, windows_of_pieces};
+use ozone_common::checksum::{combine_windows, crc32c_combine, windows, windows_of_fragments};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::replication::Replication;
 use ozone_common::telemetry::RateLimit;
@@ -316,14 +316,18 @@ impl ShardWriter {
         }
         let crcs = self.shards.iter().map(|shard| {
             let length = shard.remainder.len() as u64;
-            crc32c_combine(shard.crc32c, combine_windows(&windows_of_pieces(shard.remainder.slices()), length), length)
+            crc32c_combine(
+                shard.crc32c,
+                combine_windows(&windows_of_fragments(shard.remainder.slices()), length),
+                length,
+            )
         });
         let trailer = Trailer { layout: Layout::new(self.scheme, self.length), crcs: crcs.collect() };
         let trailer = Bytes::from(trailer.encode());
         for shard in 0..self.shards.len() {
             let mut last = std::mem::take(&mut self.shards[shard].remainder);
             last.push(trailer.clone());
-            let crcs = windows_of_pieces(last.slices());
+            let crcs = windows_of_fragments(last.slices());
             self.send_windows(shard, last, &crcs).await;
         }
     }
@@ -399,7 +403,7 @@ impl ShardWriter {
             };
             for chunk in chunks {
                 let payload = Payload::from(chunk.bytes);
-                let crcs = windows_of_pieces(payload.slices());
+                let crcs = windows_of_fragments(payload.slices());
                 if let ChunkOutcome::Rejected = copy.write_chunk(&payload, &crcs).await? {
                     return Ok(copy);
                 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::buffers::Placed;
+use ozone_common::buffers::PayloadLocation;
 use ozone_common::checksum::{first_mismatch, windows};
 use ozone_common::id::{ClusterId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
@@ -170,10 +170,10 @@ impl Handler {
 }
 
 /// Places a chunk like a real datanode: in the reader's shared memory, if the reader provided any.
-fn place_payload(reply: &mut Responder, payload: Vec<u8>) -> Placed {
+fn place_payload(reply: &mut Responder, payload: Vec<u8>) -> PayloadLocation {
     let Some(shared) = reply.shared_buffer() else { return Bytes::from(payload).into() };
     shared[..payload.len()].copy_from_slice(&payload);
-    Placed::Given(payload.len())
+    PayloadLocation::Given(payload.len())
 }
 
 impl DataHandler for Handler {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::buffers::{PAYLOADS, Placed};
+use ozone_common::buffers::{PAYLOADS, PayloadLocation};
 use ozone_common::checksum::{first_mismatch, windows};
 use ozone_common::env::mem_disk::MemDisk;
 use ozone_common::env::{Disk, Env, ManualClock, SeededRng};
@@ -340,8 +340,8 @@ impl Fixture {
                 None => plan.next_blocking(use_buffer.then_some(&mut buffer[..]))?,
             };
             let data = match chunk.data {
-                Placed::Own(bytes) => bytes,
-                Placed::Given(length) => {
+                PayloadLocation::Own(bytes) => bytes,
+                PayloadLocation::Given(length) => {
                     assert!(buffer[length..] == UNTOUCHED[length..], "the read wrote beyond the chunk");
                     Bytes::copy_from_slice(&buffer[..length])
                 }

@@ -77,10 +77,10 @@ fn replica_files(fixture: &Fixture) -> BTreeMap<PathBuf, Vec<u8>> {
 fn reads_replicas_of_every_format_version() {
     for version in 1..=VERSION {
         let mut fixture = Fixture::new(2);
-        for folder in std::fs::read_dir(golden(version)).unwrap().map(Result::unwrap) {
-            let to = fixture.store().shared().volumes().next().unwrap().containers_dir().join(folder.file_name());
+        for dir in std::fs::read_dir(golden(version)).unwrap().map(Result::unwrap) {
+            let to = fixture.store().shared().volumes().next().unwrap().containers_dir().join(dir.file_name());
             fixture.disk.create_dir_all(&to).unwrap();
-            for file in std::fs::read_dir(folder.path()).unwrap().map(Result::unwrap) {
+            for file in std::fs::read_dir(dir.path()).unwrap().map(Result::unwrap) {
                 fixture.disk.write_atomic(&to.join(file.file_name()), &std::fs::read(file.path()).unwrap()).unwrap();
             }
         }
@@ -100,16 +100,16 @@ fn writes_the_latest_format_version() {
     if written == expected {
         return;
     }
-    let folder = std::env::temp_dir().join(format!("ozone-format-{}", std::process::id()));
+    let dir = std::env::temp_dir().join(format!("ozone-format-{}", std::process::id()));
     for (path, bytes) in &written {
-        RealDisk.create_dir_all(folder.join(path).parent().unwrap()).unwrap();
-        RealDisk.write_atomic(&folder.join(path), bytes).unwrap();
+        RealDisk.create_dir_all(dir.join(path).parent().unwrap()).unwrap();
+        RealDisk.write_atomic(&dir.join(path), bytes).unwrap();
     }
     let differing: Vec<&PathBuf> = written.keys().filter(|path| written[*path] != expected[*path]).collect();
     panic!(
         "{differing:?} differ from format version {VERSION}. A format change needs a new version number and \
          golden files in {}; copy them from {}",
         golden(VERSION + 1).display(),
-        folder.display()
+        dir.display()
     );
 }

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use ozone_common::ErrorCode;
-use ozone_common::buffers::Placed;
+use ozone_common::buffers::PayloadLocation;
 use ozone_common::checksum::windows;
 use ozone_common::env::Disk;
 
@@ -101,7 +101,9 @@ fn moves_replica_during_reads_and_deletes() {
     assert_eq!((after.state, after.block_count), (ReplicaState::Closed, before.block_count - 1));
     let mut data = Vec::new();
     while data.len() < LARGE {
-        let Placed::Own(bytes) = planned.next_blocking(None).unwrap().data else { panic!("no buffer was passed") };
+        let PayloadLocation::Own(bytes) = planned.next_blocking(None).unwrap().data else {
+            panic!("no buffer was passed")
+        };
         data.extend_from_slice(&bytes);
     }
     assert_eq!(data, content(block(1, 40), LARGE), "a read planned before the move must complete");

@@ -156,8 +156,8 @@ mod tests {
             large in any::<bool>(),
             page in 0..3_u64,
         ) {
-            let folder = temp_dir_on_disk();
-            let path = folder.path().join("f");
+            let dir = temp_dir_on_disk();
+            let path = dir.path().join("f");
             let disk = RealDisk;
             disk.open(&path, true).unwrap();
             // Builds a buffer whose slice starts `shift` bytes after a page boundary.

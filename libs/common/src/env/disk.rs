@@ -54,7 +54,7 @@ pub trait Disk: Send + Sync + 'static {
     ///
     /// # Errors
     /// `WouldBlock` if this process or another one already holds the lock.
-    fn lock(&self, directory: &Path) -> io::Result<FolderLock>;
+    fn lock(&self, directory: &Path) -> io::Result<DirectoryLock>;
 
     /// Atomically replaces a small file, so that a crash leaves either the old or the new contents.
     ///
@@ -80,7 +80,7 @@ pub trait Disk: Send + Sync + 'static {
 }
 
 /// The guard of a directory lock; see [`Disk::lock`].
-pub type FolderLock = Box<dyn std::any::Any + Send + Sync>;
+pub type DirectoryLock = Box<dyn std::any::Any + Send + Sync>;
 
 /// Name of the file that [`RealDisk`] locks to lock a directory.
 const LOCK_FILE: &str = "LOCK";
@@ -150,18 +150,24 @@ impl RealDisk {
     ///
     /// Files that are being written are copied in their current state. A copy of a running role's directory therefore
     /// resembles the state after a kill, which recovery tests use as their starting point.
-    pub fn copy_folder(self, from: &Path, to: &Path) -> io::Result<()> {
+    pub fn copy_directory(self, from: &Path, to: &Path) -> io::Result<()> {
         self.create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
             let entry = entry?;
             let target = to.join(entry.file_name());
             if entry.file_type()?.is_dir() {
-                self.copy_folder(&entry.path(), &target)?;
+                self.copy_directory(&entry.path(), &target)?;
             } else {
                 fs::copy(entry.path(), target)?;
             }
         }
         Ok(())
+    }
+
+    /// Former name of [`Self::copy_directory`].
+    #[deprecated(note = "renamed to `copy_directory`")]
+    pub fn copy_folder(self, from: &Path, to: &Path) -> io::Result<()> {
+        self.copy_directory(from, to)
     }
 }
 
@@ -254,7 +260,7 @@ impl Disk for RealDisk {
         let read = |queue: &str| fs::read_to_string(Path::new(&device).join(queue).join("rotational")).ok();
         read("queue").or_else(|| read("../queue")).map(|text| text.trim() != "0")
     }
-    fn lock(&self, directory: &Path) -> io::Result<FolderLock> {
+    fn lock(&self, directory: &Path) -> io::Result<DirectoryLock> {
         use rustix::fs::{FlockOperation, flock};
         let path = directory.join(LOCK_FILE);
         let file = fs::OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;

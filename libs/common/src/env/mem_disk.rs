@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::{Disk, DiskFile, FolderLock, Rng, Space, direct};
+use super::{DirectoryLock, Disk, DiskFile, Rng, Space, direct};
 
 #[derive(Default)]
 struct FileState {
@@ -416,7 +416,7 @@ impl Disk for MemDisk {
         Some(false)
     }
     /// Always succeeds, because no other process can access an in-memory disk.
-    fn lock(&self, _directory: &Path) -> io::Result<FolderLock> {
+    fn lock(&self, _directory: &Path) -> io::Result<DirectoryLock> {
         Ok(Box::new(()))
     }
 }

@@ -16,12 +16,16 @@ mod seeded_rng;
 
 pub use clock::{Clock, SystemClock};
 pub use direct::DIRECT_ALIGN;
-pub use disk::{Disk, DiskFile, FolderLock, RealDisk, Space};
+pub use disk::{DirectoryLock, Disk, DiskFile, RealDisk, Space};
 #[cfg(feature = "test-util")]
 pub use manual_clock::ManualClock;
 pub use rng::{Rng, SystemRng};
 #[cfg(feature = "test-util")]
 pub use seeded_rng::SeededRng;
+
+/// Former name of [`DirectoryLock`].
+#[deprecated(note = "renamed to `DirectoryLock`")]
+pub type FolderLock = DirectoryLock;
 
 use std::sync::Arc;
 

@@ -403,7 +403,7 @@ mod real {
         let group = open(&first, u64::MAX, &stopped, &hints);
         let expected = run_load(&group).await;
         // The copy is equivalent to the files after a kill: the store is not flushed, and the log has all entries.
-        RealDisk.copy_folder(&first, &second).unwrap();
+        RealDisk.copy_directory(&first, &second).unwrap();
         let copied = open(&second, u64::MAX, &stopped, &hints);
         assert_eq!(read_counters(&*copied.store()), expected);
         // Close both groups, because a store's threads must end before the process exits.
@@ -467,7 +467,7 @@ mod real {
                 if corrupt_dir.exists() {
                     RealDisk.remove_dir_all(&corrupt_dir).unwrap();
                 }
-                RealDisk.copy_folder(&intact_dir, &corrupt_dir).unwrap();
+                RealDisk.copy_directory(&intact_dir, &corrupt_dir).unwrap();
                 let path = corrupt_dir.join(file.strip_prefix(&intact_dir).unwrap());
                 let mut bytes = std::fs::read(&path).unwrap();
                 match corruption {

@@ -85,10 +85,10 @@ pub enum StopReason {
         source: io::Error,
     },
     /// Another process, or another member in this process, has locked the directory.
-    #[error("directory `{}` is in use by another process", folder.display())]
+    #[error("directory `{}` is in use by another process", dir.display())]
     InUse {
         /// The group's directory.
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// The log, the store and the snapshots are inconsistent with each other.
     #[error(transparent)]
@@ -100,11 +100,11 @@ pub enum StopReason {
     #[error(
         "the state in `{}` has applied entries up to {applied}, but the Raft log is missing; restore the `log` \
          directory, or if the group has other members, remove this member and add it again under a new ID",
-        folder.display()
+        dir.display()
     )]
     LogMissing {
         /// The group's directory.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The last applied entry.
         applied: EntryId,
     },
@@ -112,11 +112,11 @@ pub enum StopReason {
     #[error(
         "the store in `{}` is missing or has applied entries only up to {applied}, the Raft log starts after entry \
          {cut}, and no snapshot covers the gap; restore `store` or `snapshots` from a backup",
-        folder.display()
+        dir.display()
     )]
     StateMissing {
         /// The group's directory.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The last applied entry.
         applied: EntryId,
         /// The last entry that log compaction removed.
@@ -164,11 +164,11 @@ pub enum StopReason {
     #[error(
         "the log in `{}` ends at entry {last}, but entry {committed} was committed: the log is truncated or was \
          replaced by an older copy. Restore the current files, or run this member with --recover to accept the loss",
-        folder.display()
+        dir.display()
     )]
     LogBehind {
         /// The group's directory.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The last entry of the log.
         last: EntryId,
         /// The entry that is known to be committed.

@@ -64,7 +64,7 @@ pub(super) fn open<E: Executor>(
     let lock = dirs.prepare()?;
     // On a full disk, opening may need the reserved space.
     let mut reserve = Reserve::new(env.disk.clone(), config.dir.clone(), config.reserve_bytes);
-    reserve.look(env.clock.boot(), || config.reserve_bytes);
+    reserve.check(env.clock.boot(), || config.reserve_bytes);
     let identity = Identity { group: config.group, member: config.member };
     let open = || Ok::<_, StopReason>(opener.open(&dirs.store()?, &tables)?);
     let log = open_log(&config, env, &dirs, identity, open)?;
@@ -133,7 +133,7 @@ fn guard_against_rollback(config: &GroupConfig, env: &Env, raft: &mut Raft) -> R
     let (last, committed) = (raft.last(), marks.highest());
     if last < committed {
         if raft.members().is_sole_voter(config.member) {
-            return Err(StopReason::LogBehind { folder: dir, last, committed });
+            return Err(StopReason::LogBehind { dir, last, committed });
         }
         tracing::warn!(
             group = config.name, %last, %committed,
@@ -157,7 +157,7 @@ fn open_log(
         dirs.write_log_marker()?;
         return Ok(LogStore::open(disk, rng, &dir, identity, config.limits.log)?);
     }
-    let missing = |applied| StopReason::LogMissing { folder: config.dir.clone(), applied };
+    let missing = |applied| StopReason::LogMissing { dir: config.dir.clone(), applied };
     if let Some(snapshot) = dirs.latest_snapshot()? {
         return Err(missing(snapshot.last));
     }
@@ -201,6 +201,6 @@ fn open_store(
             dirs.remove_older_stores()?;
             open()
         }
-        _ => Err(StopReason::StateMissing { folder: config.dir.clone(), applied, cut: compacted }),
+        _ => Err(StopReason::StateMissing { dir: config.dir.clone(), applied, cut: compacted }),
     }
 }

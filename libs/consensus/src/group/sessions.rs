@@ -186,7 +186,7 @@ impl Sessions {
     }
 
     fn admit_unknown(&self, client: ClientId, now_ms: u64) -> Result<(), Error> {
-        let Some(created_ms) = client.born_ms() else {
+        let Some(created_ms) = client.created_ms() else {
             return Err(Error::invalid("invalid client ID: it contains no creation time"));
         };
         if created_ms > now_ms + CLOCK_AHEAD_MAX_MS {
@@ -215,7 +215,7 @@ impl Sessions {
         if !self.sessions.contains_key(&call.client) {
             self.evict_for_new_session(now_ms, batch);
             // If the client's clock is ahead, the session must not be evicted before its creation time has passed.
-            let last_call_ms = now_ms.max(call.client.born_ms().unwrap_or(0));
+            let last_call_ms = now_ms.max(call.client.created_ms().unwrap_or(0));
             self.by_last_call.insert((last_call_ms, call.client));
             self.sessions.insert(call.client, Session { last_call_ms, ..Session::default() });
         }
@@ -266,7 +266,7 @@ impl Sessions {
             }
             // A creation time far in the future is rejected anyway, and as the cutoff it would lock out all new
             // sessions.
-            let created_ms = client.born_ms().filter(|created_ms| *created_ms <= now_ms + CLOCK_AHEAD_MAX_MS);
+            let created_ms = client.created_ms().filter(|created_ms| *created_ms <= now_ms + CLOCK_AHEAD_MAX_MS);
             self.eviction_cutoff_ms = self.eviction_cutoff_ms.max(created_ms.unwrap_or(0));
             self.cutoff_unsaved = true;
         }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use ozone_common::checksum::crc32c;
-use ozone_common::env::{Disk, FolderLock};
+use ozone_common::env::{DirectoryLock, Disk};
 use ozone_kvstore::Store;
 
 use super::StopReason;
@@ -135,11 +135,11 @@ impl GroupDirs {
 
     /// Locks the group's directory, creates its subdirectories, and removes incomplete or obsolete stores and
     /// snapshots.
-    pub fn prepare(&self) -> Result<FolderLock, StopReason> {
+    pub fn prepare(&self) -> Result<DirectoryLock, StopReason> {
         let snapshots = self.snapshots();
         self.disk.create_dir_all(&snapshots).map_err(self.disk_error("create directory", &snapshots))?;
         let lock = self.disk.lock(&self.dir).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => StopReason::InUse { folder: self.dir.clone() },
+            io::ErrorKind::WouldBlock => StopReason::InUse { dir: self.dir.clone() },
             _ => self.disk_error("lock directory", &self.dir)(error),
         })?;
         self.disk.sync_dir(&self.dir).map_err(self.disk_error("sync directory", &self.dir))?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::buffers::Placed;
+use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
 use ozone_proto::datanode::v1::{Hello, LocalSocket, ReadBlock, ReadData, Request, Response, request, response};
 use prost::Message;
@@ -189,7 +189,7 @@ impl DataHandler for ChunkServer {
                 let chunk = match reply.shared_buffer() {
                     Some(buffer) => {
                         buffer.fill(number);
-                        Placed::Given(buffer.len())
+                        PayloadLocation::Given(buffer.len())
                     }
                     None => Bytes::from(vec![number; SLOT_BYTES]).into(),
                 };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metrics::{Counter, Gauge};
-use ozone_common::buffers::Placed;
+use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode};
@@ -144,12 +144,12 @@ impl Responder {
     }
 
     /// Sends a response that is not the last. Its payload may be in the buffer from [`Responder::shared_buffer`].
-    pub fn send(&mut self, response: &Response, payload: impl Into<Placed>) {
+    pub fn send(&mut self, response: &Response, payload: impl Into<PayloadLocation>) {
         self.push(response, payload.into(), false);
     }
 
     /// Sends the last response. See [`Responder::send`].
-    pub fn finish(mut self, response: &Response, payload: impl Into<Placed>) {
+    pub fn finish(mut self, response: &Response, payload: impl Into<PayloadLocation>) {
         self.push(response, payload.into(), true);
     }
 
@@ -166,10 +166,10 @@ impl Responder {
         }
     }
 
-    fn push(&mut self, response: &Response, payload: Placed, last: bool) {
+    fn push(&mut self, response: &Response, payload: PayloadLocation, last: bool) {
         let (payload, shared) = match payload {
-            Placed::Own(bytes) => (bytes, false),
-            Placed::Given(length) => {
+            PayloadLocation::Own(bytes) => (bytes, false),
+            PayloadLocation::Given(length) => {
                 let slot = self.lent_slots.pop().expect("a payload in shared memory requires a lent slot");
                 (encode_slot_ref(slot.number(), length), true)
             }

@@ -576,7 +576,7 @@ impl Shared {
     /// Returns whether a rejection may be due to a client ID that was created while this machine's clock was ahead.
     fn is_misdated(&self, client: ClientId, error: &Error) -> bool {
         let latest_ms = self.env.clock.now_ms() + ozone_common::peer::PROOF_SKEW_MAX_MS;
-        error.code == ErrorCode::InvalidArgument && client.born_ms().is_some_and(|born_ms| born_ms > latest_ms)
+        error.code == ErrorCode::InvalidArgument && client.created_ms().is_some_and(|created_ms| created_ms > latest_ms)
     }
 
     /// Ends the current stream. Calls queued from now on wait for the next stream.

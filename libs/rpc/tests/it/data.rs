@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::buffers::Placed;
+use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::datanode::v1::{
@@ -44,10 +44,10 @@ fn done() -> Response {
 }
 
 /// Returns `length` copies of `byte`, in the client's shared memory if it lent any.
-fn filled_chunk(reply: &mut Responder, byte: u8, length: usize) -> Placed {
+fn filled_chunk(reply: &mut Responder, byte: u8, length: usize) -> PayloadLocation {
     let Some(buffer) = reply.shared_buffer() else { return Bytes::from(vec![byte; length]).into() };
     buffer[..length].fill(byte);
-    Placed::Given(length)
+    PayloadLocation::Given(length)
 }
 
 impl DataHandler for FakeDatanode {

@@ -59,13 +59,13 @@ impl Test {
                 .iter()
                 .filter(|((snapshot_bucket, _), _)| address(snapshot_bucket) == bucket_address)
             {
-                let folder = format!(".snapshot/{snapshot}/").into_bytes();
-                let request = om::ListKeys { prefix: folder.clone().into(), ..Default::default() };
+                let dir = format!(".snapshot/{snapshot}/").into_bytes();
+                let request = om::ListKeys { prefix: dir.clone().into(), ..Default::default() };
                 let listed = list::keys(&self.view(), &bucket_address, &request).unwrap();
-                let names: Vec<&[u8]> = listed.keys.iter().map(|info| &info.key[folder.len()..]).collect();
+                let names: Vec<&[u8]> = listed.keys.iter().map(|info| &info.key[dir.len()..]).collect();
                 assert_eq!(names, keys.keys().map(Vec::as_slice).collect::<Vec<_>>(), "{snapshot}");
                 for (key, object) in keys {
-                    let path = name(&[&folder[..], key].concat());
+                    let path = name(&[&dir[..], key].concat());
                     let found = read::find_key(
                         &self.view(),
                         &bucket_address,

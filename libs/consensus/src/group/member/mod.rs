@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ozone_common::env::{Clock, FolderLock};
+use ozone_common::env::{Clock, DirectoryLock};
 use ozone_common::limits::RPC_MESSAGE_MAX;
 use ozone_common::reserve::Reserve;
 use ozone_common::{Error, ErrorCode};
@@ -172,7 +172,7 @@ pub(super) struct Parts<E: Executor> {
     pub metrics: Metrics,
     pub name: &'static str,
     /// The lock on the group's directory. It is the last field, so that it is released after everything else is closed.
-    pub _lock: FolderLock,
+    pub _lock: DirectoryLock,
 }
 
 /// Drives the Raft core: executes commands, persists and applies entries, and takes snapshots.
@@ -336,13 +336,13 @@ impl<E: Executor> Member<E> {
             self.snapshot_fetched(fetched)?;
         }
         let store = &self.parts.store;
-        self.parts.reserve.look(self.parts.clock.boot(), || store.unflushed_bytes());
+        self.parts.reserve.check(self.parts.clock.boot(), || store.unflushed_bytes());
         // The messages may have started or ended this member's leadership, or committed entries that execution waits
         // for. `become_ready` is also called here because `apply` does not call it if all entries were already applied.
         self.process_outputs()?;
         self.become_ready()?;
         self.check(now)?;
-        if self.monitor.time_waiters.is_empty() && self.parts.reserve.is_short() {
+        if self.monitor.time_waiters.is_empty() && self.parts.reserve.is_low_on_space() {
             // A periodic write of the time row does not justify using the reserved disk space.
             self.monitor.postpone_time_write(now);
         }
@@ -395,7 +395,7 @@ impl<E: Executor> Member<E> {
         match self.with_reserve(|log| log.reserve(bytes, 1)) {
             Ok(()) => {}
             Err(LogError::Full { .. }) => {
-                let error = self.parts.reserve.refusal();
+                let error = self.parts.reserve.disk_full_error();
                 self.commands.drain(..).for_each(|proposal| {
                     let _ignored = proposal.reply_tx.send(Err(error.clone()));
                 });
@@ -446,7 +446,7 @@ impl<E: Executor> Member<E> {
             let sequence = E::sequence_floor(&command).max(state.sequence + 1);
             let stamp = Stamp { now_ms, term: term.0, sequence, layout: self.parts.position.layout };
             let view = View::new(&*self.parts.store, &self.overlay);
-            let has_space = !self.parts.reserve.is_short() || E::frees_space(&command);
+            let has_space = !self.parts.reserve.is_low_on_space() || E::frees_space(&command);
             let mut effects = self.parts.executor.execute(&view, stamp, command)?;
             let size = effects.rows.size();
             if size > COMMAND_BYTES_MAX {
@@ -456,7 +456,7 @@ impl<E: Executor> Member<E> {
                 effects = Effects::reject(Error::new(ErrorCode::TooLarge, text));
             }
             if !has_space && !effects.rows.is_empty() {
-                effects = Effects::reject(self.parts.reserve.refusal());
+                effects = Effects::reject(self.parts.reserve.disk_full_error());
             }
             let waiter = Waiter { reply_tx, reply: effects.reply, is_deduplicated: call.is_some() };
             if effects.rows.is_empty() {
@@ -575,7 +575,7 @@ impl<E: Executor> Member<E> {
     fn with_reserve(&mut self, work: impl Fn(&mut LogStore) -> Result<(), LogError>) -> Result<(), LogError> {
         loop {
             match work(&mut self.parts.log) {
-                Err(LogError::Full { .. }) if self.parts.reserve.give_up_slice() => {}
+                Err(LogError::Full { .. }) if self.parts.reserve.release_slice() => {}
                 result => return result,
             }
         }

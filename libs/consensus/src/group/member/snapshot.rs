@@ -27,7 +27,7 @@ impl<E: Executor> Member<E> {
         // A snapshot flushes the store, and a store whose flush fails accepts no more writes. So ensure the space
         // first.
         let needed = || self.parts.store.unflushed_bytes() + SNAPSHOT_OVERHEAD_BYTES;
-        if self.parts.reserve.is_short() && !self.parts.reserve.make_room(needed()) {
+        if self.parts.reserve.is_low_on_space() && !self.parts.reserve.ensure_free(needed()) {
             return Ok(());
         }
         self.snapshot_requested = false;
@@ -80,14 +80,15 @@ impl<E: Executor> Member<E> {
     /// that is fetching a snapshot still needs, because that member would otherwise need another snapshot right away.
     pub(super) fn compact_log(&mut self) -> Result<(), StopReason> {
         let (bytes, retained_max) = (self.parts.log.disk_bytes(), self.parts.limits.kept_log_bytes);
-        let index = if bytes > retained_max.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || self.parts.reserve.is_short() {
-            self.parts.raft.snapshot().last.index
-        } else if bytes > retained_max {
-            let now = self.parts.clock.boot();
-            self.parts.raft.compaction_limit_for(|member| self.monitor.peers.is_recently_active(member, now))
-        } else {
-            self.parts.raft.compaction_limit()
-        };
+        let index =
+            if bytes > retained_max.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || self.parts.reserve.is_low_on_space() {
+                self.parts.raft.snapshot().last.index
+            } else if bytes > retained_max {
+                let now = self.parts.clock.boot();
+                self.parts.raft.compaction_limit_for(|member| self.monitor.peers.is_recently_active(member, now))
+            } else {
+                self.parts.raft.compaction_limit()
+            };
         if index > self.compacted {
             self.parts.raft.compact_log(index);
             self.parts.log.compact(index)?;
