@@ -40,7 +40,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run, use and administer O3, a distributed object store
 ///
-/// To try O3 on this machine, run `ozone dev`. For help on a command, run `ozone help COMMAND_LIMITS`.
+/// To try O3 on this machine, run `ozone dev`. For help on a command, run `ozone help COMMAND`.
 #[derive(Parser)]
 #[command(name = "ozone", version, propagate_version = true, arg_required_else_help = true, after_help = exit::HELP)]
 struct Cli {

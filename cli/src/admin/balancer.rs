@@ -86,11 +86,11 @@ fn describe(report: &ContainerBalancerReport) -> String {
     let pairs = render::pairs([
         ("threshold", percent(report.threshold)),
         ("datanodes", report.datanodes.to_string()),
-        ("fullest", percent(report.fullest)),
-        ("mean", percent(report.mean)),
-        ("emptiest", percent(report.emptiest)),
-        ("moves under way", report.moving.len().to_string()),
-        ("moved so far", format!("{} replicas, {}", report.moved, render::bytes(report.moved_bytes))),
+        ("highest usage", percent(report.fullest)),
+        ("mean usage", percent(report.mean)),
+        ("lowest usage", percent(report.emptiest)),
+        ("moves in flight", report.moving.len().to_string()),
+        ("completed moves", format!("{} replicas, {}", report.moved, render::bytes(report.moved_bytes))),
     ]);
     let moves = if report.moving.is_empty() { String::new() } else { format!("\n{}", table(&report.moving)) };
     format!("ContainerBalancer is {state}.\n{}{pairs}{moves}", blocked_notice(report))
@@ -189,9 +189,9 @@ mod tests {
             ..Default::default()
         };
         let moves = "CONTAINER  BYTES  FROM  TO\n        7    500  h:1   h:2\n";
-        let pairs = "threshold        10.0 %\ndatanodes        4\nfullest          75.0 %\n\
-                     mean             56.2 %\nemptiest         50.0 %\n";
-        let counts = "moves under way  1\nmoved so far     3 replicas, 2.00 KiB\n";
+        let pairs = "threshold        10.0 %\ndatanodes        4\nhighest usage    75.0 %\n\
+                     mean usage       56.2 %\nlowest usage     50.0 %\n";
+        let counts = "moves in flight  1\ncompleted moves  3 replicas, 2.00 KiB\n";
         assert_eq!(describe(&report), format!("ContainerBalancer is Running.\n{pairs}{counts}\n{moves}"));
         assert_eq!(describe_plan(&report), "Nothing would be moved now.\n");
         (report.planned, report.replication_stopped) = (vec![moved], true);

@@ -312,8 +312,8 @@ pub(super) fn stats(status: &ReplicationReport) -> [(&'static str, u64); 11] {
 
 /// Formats the counts of [`stats`] and the number of replication tasks in progress as text.
 pub(super) fn format_counts(status: &ReplicationReport) -> String {
-    let copying = ("copies on their way", status.copying.to_string());
-    let moving = ("of these to a better place", status.moving.to_string());
+    let copying = ("replication tasks in flight", status.copying.to_string());
+    let moving = ("replica moves in flight", status.moving.to_string());
     let stats = stats(status).map(|(name, count)| (name, count.to_string()));
     render::pairs(stats.into_iter().chain([copying, moving]))
 }
@@ -333,7 +333,7 @@ async fn report(connection: &Connection, output: Output) -> Result<()> {
             return counts;
         }
         let columns =
-            [Column::Number("CONTAINER"), Column::Text("HEALTH"), Column::Number("COPIES"), Column::Text("CAUSE")];
+            [Column::Number("CONTAINER"), Column::Text("HEALTH"), Column::Number("READABLE"), Column::Text("CAUSE")];
         let rows = report.worst.iter().map(|container| {
             vec![
                 container.id.to_string(),
@@ -399,7 +399,7 @@ fn describe(container: &ContainerInfo) -> String {
         ("Opened", render::time(container.opened_ms)),
     ]);
     if let Some(packed) = &container.packed {
-        text.push_str(&render::pairs([("Blocks are in", packed.id.to_string())]));
+        text.push_str(&render::pairs([("Packed into", packed.id.to_string())]));
     }
     text.push('\n');
     let columns = [

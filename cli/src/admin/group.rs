@@ -148,7 +148,7 @@ fn describe(group: &Group) -> String {
         false => "",
     };
     let problems: String = group.problems.iter().map(|problem| format!("Warning: {problem}\n")).collect();
-    format!("{}Layout {}{upgrade}.\n{problems}", render::table(&columns, rows), group.layout)
+    format!("{}Layout version {}{upgrade}.\n{problems}", render::table(&columns, rows), group.layout)
 }
 
 /// The JSON output for a group.

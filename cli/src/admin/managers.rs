@@ -135,7 +135,7 @@ impl GroupStatus {
         let role = if self.leader { "LEADER" } else { "FOLLOWER" };
         let mut pairs = vec![
             ("Cluster", self.cluster.clone()),
-            ("Answered by", role.to_owned()),
+            ("Member role", role.to_owned()),
             ("Term", self.term.to_string()),
             ("Applied", self.applied.to_string()),
             ("Members", self.members.to_string()),
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(
             status.describe(),
             "Cluster      11111111-1111-1111-1111-111111111111\n\
-             Answered by  LEADER\n\
+             Member role  LEADER\n\
              Term         3\n\
              Applied      99\n\
              Members      1\n\

@@ -64,7 +64,7 @@ impl List {
             let columns = [
                 Column::Text("CLIENT"),
                 Column::Text("OPENED"),
-                Column::Text("LAST HEARD OF"),
+                Column::Text("LEASE RENEWED"),
                 Column::Number("SYNCED"),
                 Column::Text("FILE"),
             ];

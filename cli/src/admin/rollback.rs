@@ -126,7 +126,7 @@ impl Status {
             pairs.push(("Datanodes", "current".into()));
         }
         for Datanode { id, address, detected } in &self.datanodes {
-            pairs.push(("Datanode", format!("{address} ({id}) started on older files at {detected}")));
+            pairs.push(("Datanode", format!("{address} ({id}) started on older state at {detected}")));
         }
         if self.affected_containers > 0 {
             let ids: Vec<String> = self.some_affected_containers.iter().map(u64::to_string).collect();
@@ -160,7 +160,7 @@ mod tests {
             ..Status::default()
         };
         let text = status.describe();
-        for part in ["unknown: no quorum", "BEHIND: older", "dn1:9859 (1) started on older files", "deletes: 4, 7."] {
+        for part in ["unknown: no quorum", "BEHIND: older", "dn1:9859 (1) started on older state", "deletes: 4, 7."] {
             assert!(text.contains(part), "{text}");
         }
     }

@@ -401,7 +401,7 @@ fn inline(info: &om::BucketInfo) -> &'static str {
 }
 
 fn link_target(info: &om::BucketInfo) -> String {
-    info.source.as_ref().map_or_else(|| "itself".to_owned(), |source| format!("/{}/{}", source.volume, source.bucket))
+    info.source.as_ref().map_or_else(|| "none".to_owned(), |source| format!("/{}/{}", source.volume, source.bucket))
 }
 
 fn versioning(info: &om::BucketInfo) -> &'static str {
@@ -419,7 +419,7 @@ fn describe(info: &om::BucketInfo) -> String {
     };
     render::pairs([
         ("Bucket", path(info)),
-        ("Leads to", link_target(info)),
+        ("Link target", link_target(info)),
         ("Owner", render::name(info.owner.as_bytes())),
         ("Layout", info.layout.clone()),
         ("Replication", info.replication.clone()),
@@ -428,8 +428,8 @@ fn describe(info: &om::BucketInfo) -> String {
         ("Versioning", versioning(info).to_owned()),
         ("Keys", info.key_count.to_string()),
         ("Directories", info.directory_count.to_string()),
-        ("Quota", quota::format_quota(info.quota_bytes, render::bytes)),
-        ("At most", quota::format_quota(info.quota_names, |count| count.to_string())),
+        ("Space quota", quota::format_quota(info.quota_bytes, render::bytes)),
+        ("Namespace quota", quota::format_quota(info.quota_names, |count| count.to_string())),
         ("Size", format!("{} ({} bytes)", render::bytes(info.used_bytes), info.used_bytes)),
         ("On disk", format!("{} ({} bytes)", render::bytes(info.used_replicated_bytes), info.used_replicated_bytes)),
         ("Created", render::time(info.created_ms)),
@@ -594,22 +594,22 @@ mod tests {
         };
         assert_eq!(
             describe(&info),
-            "Bucket       /vol/buck\n\
-             Leads to     itself\n\
-             Owner        alice\n\
-             Layout       OBJECT_STORE\n\
-             Replication  RATIS/THREE\n\
-             Durability   memory\n\
-             Inline       always: keys up to 4KiB are currently stored in the OM\n\
-             Versioning   off\n\
-             Keys         2\n\
-             Directories  0\n\
-             Quota        none\n\
-             At most      none\n\
-             Size         2.00 KiB (2048 bytes)\n\
-             On disk      6.00 KiB (6144 bytes)\n\
-             Created      1970-01-01T00:00:00.001Z\n\
-             Modified     1970-01-01T00:00:00.002Z\n"
+            "Bucket           /vol/buck\n\
+             Link target      none\n\
+             Owner            alice\n\
+             Layout           OBJECT_STORE\n\
+             Replication      RATIS/THREE\n\
+             Durability       memory\n\
+             Inline           always: keys up to 4KiB are currently stored in the OM\n\
+             Versioning       off\n\
+             Keys             2\n\
+             Directories      0\n\
+             Space quota      none\n\
+             Namespace quota  none\n\
+             Size             2.00 KiB (2048 bytes)\n\
+             On disk          6.00 KiB (6144 bytes)\n\
+             Created          1970-01-01T00:00:00.001Z\n\
+             Modified         1970-01-01T00:00:00.002Z\n"
         );
         let json = serde_json::to_value(BucketJson::from(&info)).unwrap();
         assert_eq!(json["volumeName"], "vol");

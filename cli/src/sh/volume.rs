@@ -203,8 +203,8 @@ fn describe(info: &om::VolumeInfo) -> String {
         ("Owner", render::name(info.owner.as_bytes())),
         ("Buckets", info.bucket_count.to_string()),
         ("On disk", format!("{} ({} bytes)", render::bytes(info.used_bytes), info.used_bytes)),
-        ("Quota", quota::format_quota(info.quota_bytes, render::bytes)),
-        ("At most", quota::format_quota(info.quota_buckets, |count| count.to_string())),
+        ("Space quota", quota::format_quota(info.quota_bytes, render::bytes)),
+        ("Namespace quota", quota::format_quota(info.quota_buckets, |count| count.to_string())),
         ("Created", render::time(info.created_ms)),
         ("Modified", render::time(info.modified_ms)),
     ])

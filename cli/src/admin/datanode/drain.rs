@@ -17,7 +17,7 @@ pub(super) fn describe(nodes: &[NodeInfo]) -> String {
     let columns = [
         Column::Text("DATANODE"),
         Column::Text("ADDRESS"),
-        Column::Text("OPERATION"),
+        Column::Text("OP STATE"),
         Column::Number("CONTAINERS LEFT"),
         Column::Number("BYTES LEFT"),
         Column::Number("DONE"),

@@ -213,7 +213,7 @@ fn describe_topology(nodes: &[NodeInfo]) -> String {
         Column::Text("MACHINE"),
         Column::Text("ADDRESS"),
         Column::Text("HEALTH"),
-        Column::Text("OPERATION"),
+        Column::Text("OP STATE"),
         Column::Text("DATANODE"),
     ];
     let row = |node: &NodeInfo| {
@@ -258,8 +258,8 @@ fn describe(nodes: &[NodeInfo]) -> String {
         Column::Text("DATANODE"),
         Column::Text("ADDRESS"),
         Column::Text("HEALTH"),
-        Column::Text("OPERATION"),
-        Column::Number("LAST HEARD"),
+        Column::Text("OP STATE"),
+        Column::Number("LAST HEARTBEAT"),
         Column::Number("CONTAINERS"),
         Column::Number("USED"),
         Column::Number("FREE"),

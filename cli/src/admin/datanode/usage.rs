@@ -80,7 +80,7 @@ pub(super) fn describe(usages: &[NodeUsage]) -> String {
         Column::Number("CAPACITY"),
         Column::Number("OZONE USED"),
         Column::Number("REMAINING"),
-        Column::Number("FULL"),
+        Column::Number("USAGE"),
         Column::Number("CONTAINERS"),
     ];
     let row = |usage: &NodeUsage| {
