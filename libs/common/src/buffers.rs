@@ -72,9 +72,9 @@ pub enum ReadBuffer<'a> {
     Own(Buffer),
 }
 
-/// Former name of [`ReadBuffer`].
-#[deprecated(note = "renamed to `ReadBuffer`")]
-pub type Room<'a> = ReadBuffer<'a>;
+/// Deprecated name of [`ReadBuffer`].
+// A re-export, because variants cannot be imported through a type alias.
+pub use ReadBuffer as Room;
 
 /// The location of a payload after it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,9 +85,9 @@ pub enum PayloadLocation {
     Own(Bytes),
 }
 
-/// Former name of [`PayloadLocation`].
-#[deprecated(note = "renamed to `PayloadLocation`")]
-pub type Placed = PayloadLocation;
+/// Deprecated name of [`PayloadLocation`].
+// A re-export, because variants cannot be imported through a type alias.
+pub use PayloadLocation as Placed;
 
 impl<'a> ReadBuffer<'a> {
     /// Uses the first `length` bytes of `provided` if it is large enough, and otherwise takes a buffer from the pool.
