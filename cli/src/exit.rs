@@ -42,9 +42,21 @@ Exit codes:
 pub fn report(program: &str, error: &anyhow::Error) -> ExitCode {
     let code = exit_code(error);
     if code != 141 {
-        eprintln!("{program}: {}", render::name(format!("{error:#}").as_bytes()));
+        eprintln!("{program}: {}", render::name(describe(error).as_bytes()));
     }
     ExitCode::from(code)
+}
+
+/// Joins an error and its causes. A cause is left out if the text already ends with it, because many errors include
+/// their source in their own message.
+fn describe(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.ends_with(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 fn exit_code(error: &anyhow::Error) -> u8 {
@@ -108,5 +120,11 @@ mod tests {
             assert_eq!(exit_code(&error), code, "{error:#}");
         }
         assert_eq!(render::name("a\x1b[2Jb\nc é".as_bytes()), "a\\u{1b}[2Jb\\nc é");
+    }
+
+    #[test]
+    fn names_each_cause_once() {
+        let error = anyhow::anyhow!("not found").context("failed to read `a`: not found").context("failed to start");
+        assert_eq!(describe(&error), "failed to start: failed to read `a`: not found");
     }
 }
