@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fills a key-space manager with many keys and measures it by RPC; prints the table of docs/benchmarks-om.md.
+# Fills a key-space manager with many keys and measures it by RPC; prints the table of docs/benchmarks.md.
 #
 #   scripts/bench-om.sh [KEYS] [FOLDER]     100 million keys take 7 GB and some minutes; the folder must not exist and is removed afterwards
 #

@@ -142,7 +142,8 @@ fn json_objects_keep_their_fields() {
     });
 }
 
-/// Returns the JSON field names of each top-level type in `source` that derives `Serialize`. It relies on rustfmt's layout.
+/// Returns the JSON field names of each top-level type in `source` that derives `Serialize`. It relies on rustfmt's
+/// layout.
 fn serialized_fields(source: &str) -> Vec<BTreeSet<String>> {
     let mut objects = Vec::new();
     let mut lines = source.lines();

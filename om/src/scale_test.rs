@@ -1,5 +1,5 @@
 //! Checks that the cost per key does not grow with the number of keys. These tests are small versions of the benchmark
-//! with 100 million keys (docs/benchmarks-om.md).
+//! with 100 million keys (docs/benchmarks.md).
 
 use std::ops::Bound;
 use std::path::Path;

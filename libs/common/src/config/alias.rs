@@ -61,8 +61,8 @@ pub(super) fn rename_in_file(file: &mut DeTable<'_>) -> Result<(), Spanned<Alias
     Ok(())
 }
 
-/// Replaces the old names after a variable or flag was merged into `settings`. Only that latest source can have added an
-/// old name, so its value replaces an earlier one under the new name.
+/// Replaces the old names after a variable or flag was merged into `settings`. Only that latest source can have added
+/// an old name, so its value replaces an earlier one under the new name.
 pub(super) fn rename_override(settings: &mut Table) {
     for alias in ALIASES {
         let section =

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The ID of a group member. A member that loses its log or its vote must rejoin under a new ID, and the old ID is
 /// never reused.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct MemberId(pub u64);
 
 impl MemberId {
@@ -71,6 +71,13 @@ impl EntryId {
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Uses the spelling of `Display`, so that a search of the logs for an ID finds every mention.
+impl fmt::Debug for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

@@ -216,8 +216,8 @@ pub async fn init(
     Ok(match existing {
         Some((address, _)) => format!("{address} already has an {role} group; this member joins it when it starts"),
         None => format!(
-            "initialized `{}`; start all members, the others with --bootstrap or after --init: they found the {role} \
-             group once all are running, or join it if one of them has it",
+            "initialized `{}`; now start all members (with --bootstrap if they were not initialized). The {role} group \
+             forms once all are running; if a member already has a group, the others join it",
             dir.display()
         ),
     })

@@ -195,7 +195,8 @@ impl PeerAuthenticator {
             if !self.allow_clients || !from_loopback {
                 return Err(Error::new(
                     ErrorCode::Unauthenticated,
-                    "clients without credentials are accepted only in insecure mode and over loopback",
+                    "clients without credentials are accepted only in insecure mode and over loopback; provide the \
+                     cluster secret (--secret-file or OZONE_SECRET_FILE on the command line)",
                 ));
             }
             if !hello.cluster.is_empty() {
