@@ -166,6 +166,7 @@ impl Log {
     }
 
     /// Returns the first index of each term that starts after the compaction point.
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn term_starts(&self) -> impl Iterator<Item = Index> + '_ {
         self.terms.spans.iter().map(|(first, _)| *first)
     }
