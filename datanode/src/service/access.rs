@@ -33,8 +33,9 @@ impl Authorizer {
     /// # Errors
     /// `InvalidToken`, with the reason in its message.
     pub fn check(&self, token: Option<&Token>, operations: Operations, block: BlockId, epoch: u32) -> Result<Claims> {
-        let reject = |reason: &str| Error::new(ErrorCode::InvalidToken, format!("token for block {block}: {reason}"));
-        let token = token.ok_or_else(|| reject("missing from the request"))?;
+        let reject =
+            |reason: &str| Error::new(ErrorCode::InvalidToken, format!("invalid token for block {block}: {reason}"));
+        let token = token.ok_or_else(|| reject("the request has no token"))?;
         let claims = token.claims().map_err(|error| reject(&error.message))?;
         self.key.check(&claims, &token.mac, operations, block, epoch, self.clock.now_ms())?;
         Ok(claims)
