@@ -132,7 +132,7 @@ fn buckets(cluster: &Cluster) {
     let memory = json(cluster, "sh bucket info /vol-a/memory");
     assert_eq!((&memory["durability"], &memory["inline"]), (&"memory".into(), &"always".into()));
     assert!(memory["inlineMax"].as_u64().unwrap() > 0);
-    assert!(ok(cluster, "sh bucket info /vol-a/memory").contains("Durability   memory\n"));
+    assert!(ok(cluster, "sh bucket info /vol-a/memory").contains("Durability       memory\n"));
     let list = json(cluster, "sh bucket list /vol-a");
     let names: Vec<_> = list.as_array().unwrap().iter().map(|bucket| bucket["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["disk", "memory"]);
@@ -412,7 +412,9 @@ fn versions(cluster: &Cluster) {
     }
     assert_fails(cluster, "sh key rename /s3v/versions k l", 1, "NOT_SUPPORTED");
     assert_fails(cluster, "sh bucket delete /s3v/versions", 1, "4 noncurrent versions and delete markers");
-    assert!(ok(cluster, "sh bucket update /s3v/versions --versioning suspended").contains("Versioning   suspended\n"));
+    assert!(
+        ok(cluster, "sh bucket update /s3v/versions --versioning suspended").contains("Versioning       suspended\n")
+    );
     ok(cluster, "sh bucket delete /s3v/versions -r --yes");
 }
 
