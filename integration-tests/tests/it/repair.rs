@@ -82,8 +82,12 @@ fn replicas_of_dead_datanodes_are_replaced() {
         drop(cluster.kill_role(role));
         eventually("every container is on three live datanodes", || is_fully_replicated(&cluster, &dead).then_some(()));
     }
-    let report = json(&cluster, "admin container report");
-    assert_eq!((&report["stats"]["MISSING"], &report["stats"]["UNDER_REPLICATED"]), (&0.into(), &0.into()), "{report}");
+    // The report shows a repair only after the replication manager has checked the container again.
+    eventually("no container is reported as under-replicated", || {
+        let report = json(&cluster, "admin container report");
+        assert_eq!(report["stats"]["MISSING"], 0, "{report}");
+        (report["stats"]["UNDER_REPLICATED"] == 0).then_some(())
+    });
     verify(&cluster);
 }
 
