@@ -61,7 +61,7 @@ def main(artifacts: Path, is_end_to_end: bool) -> int:
     if not suites:
         sys.exit(f"run_tests.py: {artifacts} names no test executable")
     # Tests spend much of their time waiting for timers, so more of them run at a time than there are cores.
-    jobs, threads = (1, 2 * cores) if is_end_to_end else (2, 2 * cores)
+    jobs, threads = (1, 2 * cores) if is_end_to_end else (2, cores)
     threads = int(os.environ.get("RUST_TEST_THREADS", threads))
     with ThreadPoolExecutor(jobs) as pool:
         runs = [pool.submit(run_suite, suite, threads, jobs > 1) for suite in suites]
