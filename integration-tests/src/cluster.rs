@@ -413,9 +413,10 @@ impl Drop for Cluster {
         }
         if self.environment.contains_key("OZONE_PIDS") {
             for (_, pid) in self.pids() {
-                // Kill the process only if it still runs the binary under test, because its ID may have been reused.
-                let file = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-                if file.file_name() == program().file_name() {
+                // The ID may have been reused, also by a process or thread of another test's cluster. Only this
+                // cluster's processes have its data directory in their command line.
+                let command_line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+                if String::from_utf8_lossy(&command_line).contains(&*self.data().to_string_lossy()) {
                     kill(pid);
                 }
             }
