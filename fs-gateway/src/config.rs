@@ -1,11 +1,14 @@
 //! Filesystem gateway settings. The defaults run a working development node.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ozone_client::Tuning;
 use ozone_client::fs::path::Root;
 use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
+use ozone_rpc::address_range::AddressRange;
 use serde::{Deserialize, Serialize};
 
 /// LIMIT: maximum time to transfer one message, even if `fs.stall_timeout` is longer.
@@ -15,8 +18,17 @@ pub(crate) const MESSAGE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Address of the WebHDFS endpoint. Port 0 picks a free port.
+    /// Whether to serve WebHDFS over plain HTTP, without TLS.
+    pub plain: bool,
+    /// Address of the WebHDFS endpoint for `webhdfs://` URLs. Port 0 picks a free port.
     pub bind: String,
+    /// Address of the HTTPS endpoint for `swebhdfs://` URLs. Used only if `tls_certificate` is set.
+    pub tls_bind: String,
+    /// PEM file with the server's certificate, followed by its intermediate certificates. The certificate and key files
+    /// can be replaced at any time, and are reloaded within seconds.
+    pub tls_certificate: Option<PathBuf>,
+    /// PEM file with the certificate's private key.
+    pub tls_key: Option<PathBuf>,
     /// Address of the Hadoop RPC endpoint for `hdfs://` URLs.
     pub rpc_bind: String,
     /// Address of the Hadoop RPC endpoint for `ofs://` URLs, whose root directory contains all volumes.
@@ -55,18 +67,63 @@ pub struct Config {
     pub request_timeout: TimeSpan,
     /// Whether to issue delegation tokens to clients that request them even if `security.enabled` is false.
     pub always_issue_tokens: bool,
+    /// Addresses or CIDR ranges whose clients may use simple authentication although `security.enabled` is true. Such a
+    /// client can claim any user name, including an admin's.
+    #[serde(deserialize_with = "ozone_common::config::list::values")]
+    pub simple_auth_networks: Vec<AddressRange>,
+    /// Users that may act for other users, such as `hue = { hosts = ["10.0.0.0/24"], groups = ["analysts"] }`. As in
+    /// Hadoop, the client must be on one of the `hosts`, and the other user must be in `users` or in one of the
+    /// `groups`. `*` matches everything.
+    pub proxy_users: BTreeMap<String, ProxyUser>,
     /// Buffer sizes and timeouts for reading and writing blocks.
     pub client: Tuning,
-    /// Whether connections are fully authenticated. If true, clients need a delegation token and may connect from other
-    /// hosts.
+    /// Whether connections are fully authenticated. If true, clients need a Kerberos ticket or a delegation token, and
+    /// may connect from other hosts.
     #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+}
+
+/// The conditions under which a user may act for other users, like Hadoop's `hadoop.proxyuser.NAME.*`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ProxyUser {
+    /// Addresses, CIDR ranges or names of the hosts from which the proxy user may connect.
+    #[serde(deserialize_with = "ozone_common::config::list::names")]
+    pub hosts: Vec<String>,
+    /// Users for which the proxy user may act.
+    #[serde(deserialize_with = "ozone_common::config::list::names")]
+    pub users: Vec<String>,
+    /// Groups for whose members the proxy user may act.
+    #[serde(deserialize_with = "ozone_common::config::list::names")]
+    pub groups: Vec<String>,
+}
+
+impl ProxyUser {
+    fn validate(&self) -> Result<(), Error> {
+        if self.hosts.is_empty() || (self.users.is_empty() && self.groups.is_empty()) {
+            return Err(Error::invalid("must list `hosts`, and `users` or `groups`"));
+        }
+        for host in self.hosts.iter().filter(|host| *host != "*" && !is_host_name(host)) {
+            AddressRange::try_from(host.clone()).map_err(|error| Error::invalid(format!("hosts: {error}")))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether `text` is a host name and cannot be read as an address.
+pub(crate) fn is_host_name(text: &str) -> bool {
+    text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+        && text.bytes().any(|b| b.is_ascii_alphabetic())
 }
 
 impl Default for Config {
     fn default() -> Self {
         Self {
+            plain: true,
             bind: "127.0.0.1:14000".into(),
+            tls_bind: "127.0.0.1:14001".into(),
+            tls_certificate: None,
+            tls_key: None,
             rpc_bind: "127.0.0.1:8020".into(),
             ofs_bind: "127.0.0.1:8021".into(),
             data_bind: "127.0.0.1:9866".into(),
@@ -82,6 +139,8 @@ impl Default for Config {
             stall_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),
             always_issue_tokens: false,
+            simple_auth_networks: Vec::new(),
+            proxy_users: BTreeMap::new(),
             client: Tuning::default(),
             security_enabled: false,
         }
@@ -103,6 +162,15 @@ impl Config {
         self.root()?;
         if self.om_addresses.is_empty() {
             return Err(Error::invalid("fs.om_addresses: must contain at least one address"));
+        }
+        if self.tls_certificate.is_some() != self.tls_key.is_some() {
+            return Err(Error::invalid("fs.tls_certificate and fs.tls_key must be set together"));
+        }
+        if !self.plain && self.tls_certificate.is_none() {
+            return Err(Error::invalid("fs.plain: can be false only if fs.tls_certificate and fs.tls_key are set"));
+        }
+        for (name, proxy_user) in &self.proxy_users {
+            proxy_user.validate().map_err(|error| error.context(format_args!("fs.proxy_users.{name}")))?;
         }
         if self.connections_max == 0 {
             return Err(Error::invalid("fs.connections_max: must be at least 1"));
@@ -140,7 +208,14 @@ mod tests {
     #[test]
     fn accepts_defaults_and_rejects_invalid_settings() {
         Config::default().validate().unwrap();
-        let invalid_changes: [fn(&mut Config); 7] = [
+        let invalid_changes: [fn(&mut Config); _] = [
+            |config| config.plain = false,
+            |config| config.tls_key = Some("key.pem".into()),
+            |config| config.proxy_users = [("hue".to_owned(), ProxyUser::default())].into(),
+            |config| {
+                let (hosts, users) = (vec!["10.0.0.0/33".to_owned()], vec!["*".to_owned()]);
+                config.proxy_users = [("hue".to_owned(), ProxyUser { hosts, users, groups: Vec::new() })].into();
+            },
             |config| config.memory_max = ByteSize::mib(1),
             |config| config.root = "hdfs".into(),
             |config| config.om_addresses.clear(),

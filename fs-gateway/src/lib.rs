@@ -19,7 +19,7 @@
 //! | `server` | Startup, listeners and shutdown |
 //! | `rpc`, `data`, `webhdfs` | The protocols: Hadoop RPC, data transfer and WebHDFS |
 //! | `namenode` | The `ClientProtocol` operations, which both `rpc` and `webhdfs` call |
-//! | `auth` | Authentication by claimed user name or delegation token |
+//! | `auth` | The authenticated caller, delegation tokens and proxy users |
 //! | `state` | The state that all connections share: client, memory budgets, caches, topology and standby buffers |
 //! | `message`, `block_token` | Memory limits for single messages; block tokens |
 //! | `config`, `error`, `hadoop` | Settings, Hadoop's exceptions and the generated protobuf types |
@@ -44,5 +44,5 @@ mod hadoop {
     include!(concat!(env!("OUT_DIR"), "/hadoop.rs"));
 }
 
-pub use config::Config;
+pub use config::{Config, ProxyUser};
 pub use server::{Handle, start};

@@ -149,7 +149,7 @@ pub async fn storage_policies(_: &Call, _: Void) -> HdfsResult<GetStoragePolicie
 
 /// Enters, leaves or queries safe mode. Safe mode applies only to this gateway, which then rejects all modifications.
 pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> HdfsResult<Bool> {
-    if request.action != GET && matches!(call.auth_method, AuthMethod::Token { is_admin: false }) {
+    if request.action != GET && call.caller.method != AuthMethod::Simple && !call.caller.is_admin {
         let text = format!("only admins may enter or leave safe mode, and user `{}` is not an admin", call.user);
         return Err(HdfsError::new(Exception::AccessControl, text));
     }

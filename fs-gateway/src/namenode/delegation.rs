@@ -39,9 +39,9 @@ pub async fn cancel(call: &Call, request: TokenRequest) -> HdfsResult<Void> {
 
 /// Rejects a caller that authenticated with a token, so that a stolen token cannot be used to extend access.
 fn reject_token_auth(call: &Call, action: &str) -> HdfsResult<()> {
-    match call.auth_method {
-        AuthMethod::Simple => Ok(()),
-        AuthMethod::Token { .. } => {
+    match call.caller.method {
+        AuthMethod::Simple | AuthMethod::Kerberos => Ok(()),
+        AuthMethod::Token => {
             let text = format!("a delegation token cannot be {action} for a client that authenticated by token");
             Err(HdfsError::new(Exception::AccessControl, text))
         }

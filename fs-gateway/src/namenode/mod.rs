@@ -24,7 +24,7 @@ use ozone_common::limits::PATH_LENGTH_MAX;
 use ozone_common::name::split_snapshot;
 use prost::Message;
 
-use crate::auth::AuthMethod;
+use crate::auth::Caller;
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{self, FsPermission};
 use crate::message::{FIELDS_MAX, decode_limited};
@@ -45,14 +45,20 @@ pub(crate) struct Call {
     /// The filesystem, with the root directory of the endpoint that the client connected to.
     pub fs: FileSystem,
     pub ctx: CallContext,
+    /// The user that the call acts as, which is `caller.user`.
     pub user: Arc<str>,
-    pub auth_method: AuthMethod,
+    pub caller: Caller,
     pub addresses: ConnectionAddresses,
     /// Identifies the call across retries, at any gateway. 0 if the call is read-only or the client sent no client ID.
     pub id: u64,
 }
 
 impl Call {
+    /// Starts a call of an authenticated client.
+    pub fn new(gateway: Arc<Gateway>, fs: FileSystem, caller: Caller, addresses: ConnectionAddresses, id: u64) -> Self {
+        Self { ctx: caller.context(&gateway), user: caller.user.clone(), gateway, fs, caller, addresses, id }
+    }
+
     /// Resolves a path. The entry of an inode path can be replaced at any time, so a caller that gets its status must
     /// check it with [`Self::check_inode`].
     pub async fn resolve(&self, path: &str) -> HdfsResult<ResolvedPath> {

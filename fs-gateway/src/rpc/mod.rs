@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::frame::FrameError;
 use self::sasl::SaslServer;
-use crate::auth::AuthMethod;
+use crate::auth::Caller;
 use crate::error::HdfsError;
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
@@ -67,8 +67,7 @@ type ResponseSender = mpsc::Sender<Bytes>;
 
 /// The state of an authenticated connection.
 struct Session {
-    user: Arc<str>,
-    auth_method: AuthMethod,
+    caller: Caller,
     protocol: String,
     addresses: ConnectionAddresses,
     fs: FileSystem,
@@ -226,14 +225,14 @@ async fn receive_calls(
             CONTEXT_CALL => match frame::decode_next::<IpcConnectionContext>(&mut frame) {
                 Ok(IpcConnectionContext { user_info, protocol }) => {
                     let user = user_info.and_then(|info| info.effective_user).unwrap_or_default();
-                    let (user, auth_method) = match login.user(&user) {
+                    let caller = match login.user(&user) {
                         Ok(identity) => identity,
                         Err(error) => {
                             return fatal(NO_CALL, UNAUTHORIZED, error.exception.class(), error.message).await;
                         }
                     };
                     let (protocol, fs) = (protocol.unwrap_or_default(), fs.clone());
-                    session = Some(Arc::new(Session { user, auth_method, protocol, addresses, fs }));
+                    session = Some(Arc::new(Session { caller, protocol, addresses, fs }));
                 }
                 Err(error) => return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", error.to_string()).await,
             },
@@ -325,18 +324,9 @@ async fn handle_call(
         return failed(Some(NO_SUCH_METHOD), "org.apache.hadoop.ipc.RpcNoSuchMethodException", text);
     };
     let run = async {
-        let Session { user, addresses, fs, .. } = &*session;
-        let (ctx, user, fs) = (gateway.context(user).with_origin(addresses.client, ""), user.clone(), fs.clone());
-        let id = if method.at_most_once { hash_call_id(&user, header) } else { 0 };
-        let call = Call {
-            ctx,
-            user,
-            auth_method: session.auth_method,
-            addresses: *addresses,
-            id,
-            fs,
-            gateway: gateway.clone(),
-        };
+        let Session { caller, addresses, fs, .. } = &*session;
+        let id = if method.at_most_once { hash_call_id(&caller.user, header) } else { 0 };
+        let call = Call::new(gateway.clone(), fs.clone(), caller.clone(), *addresses, id);
         let started = Instant::now();
         let outcome = async {
             gateway.ensure_root(&call.ctx).await?;
@@ -349,7 +339,7 @@ async fn handle_call(
             Err(HdfsError { exception, message }) => Err(failed(Some(1), exception.class(), message)),
         }
     };
-    let Some(cache_key) = method.at_most_once.then(|| retry_cache_key(&session.user, header)).flatten() else {
+    let Some(cache_key) = method.at_most_once.then(|| retry_cache_key(&session.caller.user, header)).flatten() else {
         return run.await.unwrap_or_else(|failure| failure);
     };
     let cell = gateway.retry_cache.get_or_put(&cache_key, Arc::default);

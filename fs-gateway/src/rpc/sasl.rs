@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::digest::{Challenge, Response};
 use super::frame;
-use crate::auth::{self, AuthMethod, ValidToken};
+use crate::auth::{self, Caller, Origin, Protocol, ValidToken};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::RpcSasl;
 use crate::hadoop::rpc_sasl::Auth;
@@ -72,10 +72,11 @@ impl SaslServer {
     }
 
     /// Returns the connection's user. If the client authenticated with a token, the `claimed` name is ignored.
-    pub fn user(&self, claimed: &str) -> HdfsResult<(Arc<str>, AuthMethod)> {
+    pub fn user(&self, claimed: &str) -> HdfsResult<Caller> {
+        let origin = Origin { address: self.peer, protocol: Protocol::Hdfs, is_encrypted: false };
         match &self.state {
-            State::Authenticated { token, .. } => Ok((token.owner.clone(), token.auth_method)),
-            _ => auth::authenticate_simple(&self.gateway.config, self.peer, auth::short_name(claimed)),
+            State::Authenticated { token, .. } => Ok(token.caller(origin)),
+            _ => Caller::simple(&self.gateway.config, origin, auth::short_name(claimed)),
         }
     }
 

@@ -1,14 +1,11 @@
 //! Authentication of WebHDFS requests, and the operations on delegation tokens.
 
-use std::net::IpAddr;
-use std::sync::Arc;
-
 use ozone_common::delegation::{Token, WEBHDFS_KIND, verify_secret};
 use serde_json::json;
 
 use super::parameters::Parameters;
 use super::{Reply, WebRequest};
-use crate::auth::{self, AuthMethod};
+use crate::auth::{self, Caller, Origin};
 use crate::error::HdfsResult;
 use crate::hadoop::{self, GetDelegationTokenRequest, TokenRequest};
 use crate::namenode::delegation;
@@ -18,19 +15,15 @@ use crate::state::Gateway;
 const DEFAULT_USER: &str = "dr.who";
 
 /// Authenticates a request and returns its user. If the request has a delegation token, `user.name` is ignored.
-pub(super) async fn authenticate(
-    gateway: &Gateway,
-    peer: IpAddr,
-    parameters: &Parameters,
-) -> HdfsResult<(Arc<str>, AuthMethod)> {
+pub(super) async fn authenticate(gateway: &Gateway, origin: Origin, parameters: &Parameters) -> HdfsResult<Caller> {
     let Some(text) = parameters.text("delegation").filter(|text| !text.is_empty()) else {
         let user = parameters.text("user.name").filter(|user| !user.is_empty()).unwrap_or(DEFAULT_USER);
-        return auth::authenticate_simple(&gateway.config, peer, user);
+        return Caller::simple(&gateway.config, origin, user);
     };
     let presented = Token::from_url_string(text)?;
     let valid = auth::lookup_token(gateway, presented.identifier).await?;
     verify_secret(&valid.password, &presented.password)?;
-    Ok((valid.owner, valid.auth_method))
+    Ok(valid.caller(origin))
 }
 
 pub(super) async fn get(req: WebRequest) -> HdfsResult<Reply> {

@@ -39,7 +39,7 @@ use self::body::FileBody;
 #[cfg(test)]
 pub(crate) use self::operation::OPERATIONS;
 use self::parameters::Parameters;
-use crate::auth::AuthMethod;
+use crate::auth::{AuthMethod, Origin, Protocol};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::message::charge_response;
 use crate::namenode::Call;
@@ -208,12 +208,12 @@ async fn dispatch(gateway: Arc<Gateway>, addresses: ConnectionAddresses, request
     let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let name = parameters.text("op").unwrap_or_default().to_ascii_uppercase();
     let handler = operation::find(&head.method, &name).ok_or_else(|| operation::lookup_error(&head.method, &name))?;
-    let (user, auth_method) = delegation::authenticate(&gateway, addresses.client, &parameters).await?;
-    if auth_method == AuthMethod::Simple {
+    let origin = Origin { address: addresses.client, protocol: Protocol::WebHdfs, is_encrypted: false };
+    let caller = delegation::authenticate(&gateway, origin, &parameters).await?;
+    if caller.method == AuthMethod::Simple {
         browser::reject_web_pages(&head.headers)?;
     }
-    let (ctx, fs) = (gateway.context(&user).with_origin(addresses.client, ""), gateway.fs.clone());
-    let call = Call { ctx, user, auth_method, addresses, id: 0, fs, gateway };
+    let call = Call::new(gateway.clone(), gateway.fs.clone(), caller, addresses, 0);
     call.gateway.ensure_root(&call.ctx).await?;
     if head.method == Method::GET {
         call.gateway.pending_creates.wait(&(call.user.clone(), path.clone())).await;

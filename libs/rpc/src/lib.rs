@@ -3,6 +3,7 @@
 //! - [`session`]: numbered calls to the OM and the SCM, multiplexed on one gRPC stream and batched in both directions.
 //! - [`data`], [`frame`]: the framed TCP protocol that carries block data to and from datanodes.
 //! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
+//! - [`address_range`]: ranges of IP addresses in settings.
 //! - [`grpc`]: the gRPC server of the OM and the SCM, with its limits on connections and first messages.
 //! - [`pacing`]: keeps the buffers of a slow client's connection small.
 //! - [`socket`]: the socket options of TCP connections that carry data.
@@ -11,6 +12,7 @@
 //! - [`status`]: converts errors to and from gRPC statuses.
 //! - [`status_http`]: the HTTP endpoints for metrics and health checks.
 
+pub mod address_range;
 pub mod channel;
 pub mod data;
 pub mod frame;

@@ -1,0 +1,162 @@
+//! The authenticated caller, from which every call to the OM is made.
+//!
+//! ```text
+//!   claimed name ──▶ Caller::simple ─────┐
+//!   Kerberos     ──▶ Caller::kerberos ───┴──▶ Caller::act_as (proxy.rs) ──┬──▶ Caller::context ──▶ the OM
+//!   token        ──▶ lookup_token ──▶ ValidToken::caller ─────────────────┘
+//! ```
+
+mod proxy;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_client::CallContext;
+use ozone_client::proto::om::v1::LookupToken;
+use ozone_common::delegation::Identifier;
+use ozone_common::limits::USER_LENGTH_MAX;
+use ozone_common::telemetry::audit::{Outcome, Record, audit_with_client};
+use ozone_common::{Error, ErrorCode};
+
+use crate::config::Config;
+use crate::error::{Exception, HdfsError, HdfsResult};
+use crate::state::Gateway;
+
+/// The way in which a client authenticated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AuthMethod {
+    /// The client stated a user name, which is not verified and can be an admin's.
+    Simple,
+    /// The client presented a Kerberos ticket, or the cookie that it received for one.
+    Kerberos,
+    /// The client presented a valid delegation token.
+    Token,
+}
+
+/// The protocol that a client uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Protocol {
+    /// Hadoop RPC and the data transfer protocol.
+    Hdfs,
+    WebHdfs,
+}
+
+/// The connection on which a client calls.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Origin {
+    pub address: IpAddr,
+    pub protocol: Protocol,
+    /// Whether the connection uses TLS or SASL's `privacy`.
+    pub is_encrypted: bool,
+}
+
+/// An authenticated client.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Caller {
+    /// The user that the client acts as.
+    pub user: Arc<str>,
+    /// The proxy user that acts for `user`, or that obtained the client's token.
+    pub real_user: Option<Arc<str>>,
+    pub method: AuthMethod,
+    pub origin: Origin,
+    pub is_admin: bool,
+}
+
+impl Caller {
+    /// Accepts the name that a client without credentials claims, if SIMPLE authentication is allowed for the client.
+    pub fn simple(config: &Config, origin: Origin, user: &str) -> HdfsResult<Self> {
+        check_simple_allowed(config, origin.address)?;
+        Ok(Self { user: checked_name(user)?, real_user: None, method: AuthMethod::Simple, origin, is_admin: false })
+    }
+
+    /// Returns the caller for a verified Kerberos principal that `auth_to_local` maps to `user`.
+    pub fn kerberos(origin: Origin, user: &str) -> HdfsResult<Self> {
+        Ok(Self { user: checked_name(user)?, real_user: None, method: AuthMethod::Kerberos, origin, is_admin: false })
+    }
+
+    /// Creates the context for one call to the cluster on behalf of this caller.
+    pub fn context(&self, gateway: &Gateway) -> CallContext {
+        gateway.context(&self.user).with_origin(self.origin.address, "")
+    }
+}
+
+fn checked_name(user: &str) -> HdfsResult<Arc<str>> {
+    if user.len() > USER_LENGTH_MAX {
+        let text = format!("a user name of {} bytes exceeds the maximum of {USER_LENGTH_MAX}", user.len());
+        return Err(HdfsError::new(Exception::IllegalArgument, text));
+    }
+    Ok(user.into())
+}
+
+/// Checks that a client at `peer` may use SIMPLE authentication. It must be in `fs.simple_auth_networks`, or on
+/// loopback with security disabled.
+pub(crate) fn check_simple_allowed(config: &Config, peer: IpAddr) -> HdfsResult<()> {
+    let is_local = !config.security_enabled && peer.to_canonical().is_loopback();
+    if is_local || config.simple_auth_networks.iter().any(|network| network.contains(peer)) {
+        return Ok(());
+    }
+    let text = "SIMPLE authentication is not enabled: use Kerberos or a delegation token (see `ozone sh token get`)";
+    Err(HdfsError::new(Exception::AccessControl, text))
+}
+
+/// Writes the audit record of a client that failed to authenticate. `user` is the name that it claimed, if any.
+pub(crate) fn audit_refusal(origin: Origin, user: &str, error: &HdfsError) {
+    let error = Error::new(ErrorCode::Unauthenticated, error.message.clone());
+    let who = &user[..user.floor_char_boundary(USER_LENGTH_MAX)];
+    let outcome = Outcome::Failure(&error);
+    let record = Record { role: "fs", who, op: "AUTHENTICATE", resource: &"", outcome, request_id: "" };
+    audit_with_client(&record, Some(origin.address));
+}
+
+/// Returns the first component of a Kerberos principal, for a name that is claimed and not verified.
+pub(crate) fn short_name(principal: &str) -> &str {
+    principal.split(['/', '@']).next().unwrap_or_default()
+}
+
+/// A delegation token that the OM reports as valid. The client must still prove that it knows the password.
+pub(crate) struct ValidToken {
+    pub identifier: Bytes,
+    pub password: Bytes,
+    owner: Arc<str>,
+    is_admin: bool,
+}
+
+impl ValidToken {
+    /// Returns the caller for a client that has proved that it holds this token.
+    pub fn caller(&self, origin: Origin) -> Caller {
+        Caller { user: self.owner.clone(), real_user: None, method: AuthMethod::Token, origin, is_admin: self.is_admin }
+    }
+}
+
+/// Looks up a delegation token in the OM by its identifier.
+pub(crate) async fn lookup_token(gateway: &Gateway, identifier: Bytes) -> HdfsResult<ValidToken> {
+    let owner = Identifier::decode(&identifier)?.owner.into();
+    let found = gateway.fs.client().lookup_token(&gateway.context(""), LookupToken { identifier }).await?;
+    Ok(ValidToken { identifier: found.identifier, password: found.password, owner, is_admin: found.admin })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allows_simple_auth_from_listed_networks_or_from_loopback_without_security() {
+        for (peer, networks, without_security, with_security) in [
+            ("127.0.0.1", None, true, false),
+            ("::1", None, true, false),
+            ("::ffff:127.0.0.1", None, true, false),
+            ("10.0.0.1", None, false, false),
+            ("10.0.0.1", Some("10.0.0.0/24"), true, true),
+            ("::ffff:10.0.0.1", Some("10.0.0.0/24"), true, true),
+            ("10.0.1.1", Some("10.0.0.0/24"), false, false),
+            ("127.0.0.1", Some("10.0.0.0/24"), true, false),
+        ] {
+            for (security_enabled, expected) in [(false, without_security), (true, with_security)] {
+                let simple_auth_networks = networks.iter().map(|text| (*text).to_owned().try_into().unwrap()).collect();
+                let config = Config { security_enabled, simple_auth_networks, ..Config::default() };
+                assert_eq!(check_simple_allowed(&config, peer.parse().unwrap()).is_ok(), expected, "{peer}");
+            }
+        }
+    }
+}
