@@ -16,7 +16,7 @@ use ozone_client::CallContext;
 use ozone_client::proto::om::v1::LookupToken;
 use ozone_common::delegation::Identifier;
 use ozone_common::limits::USER_LENGTH_MAX;
-use ozone_common::telemetry::audit::{Outcome, Record, audit_with_client};
+use ozone_common::telemetry::{Outcome, Record, audit_with_client};
 use ozone_common::{Error, ErrorCode};
 
 use crate::config::Config;
