@@ -63,7 +63,7 @@ fn key(number: usize) -> Bytes {
 impl RunningOm {
     async fn call(&self, op: Op) -> Result<Reply, Error> {
         let options = CallOptions { deadline: Instant::now() + DEADLINE, request_id: "r".into(), user: None };
-        let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) }.encode_to_vec();
+        let request = OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) }.encode_to_vec();
         let reply = self.session.call(request.into(), &options).await?;
         Ok(OmResponse::decode(reply).unwrap().op.unwrap())
     }

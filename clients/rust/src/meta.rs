@@ -23,7 +23,7 @@ impl Client {
     /// Sends one operation to the OM. Retries transient errors, such as overload and safe mode, with backoff until the
     /// deadline. If the shard map is stale, fetches the current one and retries.
     pub(crate) async fn om(&self, ctx: &CallContext, op: om_request::Op) -> Result<om_response::Op, Error> {
-        let mut request = OmRequest { shard_map_version: 0, judged: ctx.is_judged, op: Some(op) };
+        let mut request = OmRequest { shard_map_version: 0, judged: ctx.is_judged, origin: ctx.origin(), op: Some(op) };
         let mut backoff = Backoff::default();
         loop {
             match self.om_once(ctx, &mut request).await {
@@ -136,7 +136,8 @@ impl Client {
         ctx: &CallContext,
         request: om::AcquireGrant,
     ) -> Result<om::Grant, Error> {
-        let mut request = OmRequest { op: Some(om_request::Op::AcquireGrant(request)), ..OmRequest::default() };
+        let op = Some(om_request::Op::AcquireGrant(request));
+        let mut request = OmRequest { op, origin: ctx.origin(), ..OmRequest::default() };
         match self.om_once(ctx, &mut request).await? {
             om_response::Op::Grant(grant) => Ok(grant),
             _ => Err(unexpected_response("AcquireGrant")),

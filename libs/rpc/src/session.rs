@@ -19,12 +19,10 @@
 pub mod client;
 mod client_state;
 pub mod hello;
-mod request_id;
 pub mod server;
 
 pub use client::{CallOptions, SessionClient, SessionOptions};
 pub use hello::Identity;
-pub use request_id::RequestId;
 pub use server::{CallHandler, IncomingCall, Peer, SessionConfig, service};
 
 /// The size of its requests or responses, in bytes, at which a batch is sent even if more are queued.

@@ -7,7 +7,8 @@
 use ozone_common::id::ClientId;
 use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode};
-use ozone_rpc::session::{IncomingCall, RequestId};
+use ozone_proto::om::v1::CallOrigin;
+use ozone_rpc::session::IncomingCall;
 
 use super::action::{Action, Resource};
 use crate::core::command::Origin;
@@ -27,6 +28,8 @@ pub struct Identity {
     pub admin: bool,
     /// Whether a gateway has already authorized this call under S3's access rules.
     pub gateway_authorized: bool,
+    /// The origin of the call.
+    pub origin: Origin,
 }
 
 impl Identity {
@@ -41,16 +44,23 @@ impl Identity {
         let user = if authenticated { call.user.clone() } else { call.peer.user.clone() };
         let admin = !user.is_empty() && admins.contains(&user);
         let gateway_authorized = gateway_authorized && authenticated && call.peer.role == PeerRole::Gateway;
-        Self { client: call.peer.client, role: call.peer.role, authenticated, user, admin, gateway_authorized }
+        Self {
+            client: call.peer.client,
+            role: call.peer.role,
+            authenticated,
+            user,
+            admin,
+            gateway_authorized,
+            origin: origin(call, None),
+        }
     }
 }
 
 /// Returns the origin of a call. Only an authenticated gateway can name a client other than itself.
-pub fn origin(call: &IncomingCall) -> Origin {
-    let RequestId { id, client, gateway } = RequestId::parse(&call.request_id);
+pub fn origin(call: &IncomingCall, claimed: Option<CallOrigin>) -> Origin {
     let is_gateway = call.peer.authenticated && call.peer.role == PeerRole::Gateway;
-    let (client, gateway) = if is_gateway { (client, gateway) } else { (None, "") };
-    Origin { address: client.or(call.peer.address), request_id: id.to_owned(), gateway: gateway.to_owned() }
+    let CallOrigin { address, gateway, .. } = claimed.filter(|_| is_gateway).unwrap_or_default();
+    Origin { address: address.parse().ok().or(call.peer.address), request_id: call.request_id.clone(), gateway }
 }
 
 /// Checks that `identity` may perform `action` on `resource`.
@@ -121,7 +131,15 @@ mod tests {
 
     fn identity(role: PeerRole, authenticated: bool, user: &str) -> Identity {
         let client = ClientId::from_bytes([1; 16]);
-        Identity { client, role, authenticated, user: user.into(), admin: user == "root", gateway_authorized: false }
+        Identity {
+            client,
+            role,
+            authenticated,
+            user: user.into(),
+            admin: user == "root",
+            gateway_authorized: false,
+            origin: Origin::default(),
+        }
     }
 
     #[test]

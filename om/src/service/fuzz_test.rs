@@ -326,7 +326,10 @@ fn arbitrary_requests_keep_tables_consistent() {
 fn corpus_covers_every_operation() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/request");
     let encode = |op: Op| {
-        (ozone_fuzz::variant(&op), OmRequest { shard_map_version: 1, judged: false, op: Some(op) }.encode_to_vec())
+        (
+            ozone_fuzz::variant(&op),
+            OmRequest { shard_map_version: 1, judged: false, origin: None, op: Some(op) }.encode_to_vec(),
+        )
     };
     ozone_fuzz::check_corpus(corpus, samples().into_iter().map(encode));
 }

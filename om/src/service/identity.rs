@@ -138,7 +138,7 @@ mod tests {
     const READ_POLICY: &str = r#"{"Statement": {"Effect": "Allow", "Action": "s3:Get*", "Resource": "*"}}"#;
 
     async fn call_as(setup: &ServiceFixture, user: &str, op: RequestOp) -> Result<Op, ErrorCode> {
-        let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) };
+        let request = OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) };
         let peer = if user.is_empty() { gateway() } else { client(7, user) };
         setup.call_as(peer, setup.sequence(), user, request).await.map_err(|error| error.code)
     }

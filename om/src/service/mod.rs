@@ -44,7 +44,7 @@ use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::group::GroupTime;
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
-use ozone_rpc::session::{CallHandler, IncomingCall, RequestId};
+use ozone_rpc::session::{CallHandler, IncomingCall};
 use prost::Message;
 use tokio_util::task::TaskTracker;
 
@@ -54,7 +54,7 @@ use crate::blocks::read_leases::ReadLeases;
 use crate::blocks::scm_client::Scm;
 use crate::blocks::tokens::TokenIssuer;
 use crate::config::Config;
-use crate::core::command::{Caller, Command, CommandRequest, Origin, RequiredAccess};
+use crate::core::command::{Caller, Command, CommandRequest, RequiredAccess};
 use crate::core::{DirectoryCache, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
@@ -109,7 +109,7 @@ impl Context<'_> {
             groups: self.groups.clone(),
             admin: *admin,
             gateway_authorized: *judged,
-            origin: origin(self.call),
+            origin: self.identity.origin.clone(),
         }
     }
 
@@ -200,7 +200,8 @@ impl<L: Log> Om<L> {
             Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
         })?;
         let (action, resource) = action::classify(&op);
-        let identity = Identity::from_call(&call, request.judged, &self.config.admins);
+        let origin = origin(&call, request.origin);
+        let identity = Identity { origin, ..Identity::from_call(&call, request.judged, &self.config.admins) };
         let result = match self.check_shard_map(request.shard_map_version) {
             Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
@@ -215,7 +216,7 @@ impl<L: Log> Om<L> {
         match &result {
             Err(error) if error.code == ErrorCode::Corrupt => self.log.report_corruption(&error.message),
             Err(error) if error.code == ErrorCode::Internal => {
-                let request_id = RequestId::parse(&call.request_id).id;
+                let request_id = call.request_id.as_str();
                 tracing::error!(%error, op = action.name(), request_id, "request failed");
             }
             _ => {}
@@ -427,8 +428,7 @@ fn write_audit_record(
     outcome: Outcome<'_>,
     call: &IncomingCall,
 ) {
-    let Origin { address, request_id, .. } = origin(call);
-    let record =
-        Record { role: "om", who: &identity.user, op: action.name(), resource, outcome, request_id: &request_id };
-    audit_with_client(&record, address);
+    let request_id = &call.request_id;
+    let record = Record { role: "om", who: &identity.user, op: action.name(), resource, outcome, request_id };
+    audit_with_client(&record, identity.origin.address);
 }

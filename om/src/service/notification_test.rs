@@ -134,14 +134,21 @@ async fn only_a_gateway_can_name_the_source_address() {
     fixture.call(create_bucket(address(), vec![rule("hook")])).await.unwrap();
     let mut worker = Worker::new(&fixture.om.config, "hook");
     for (peer, expected) in [(gateway(), ["192.0.2.1", "ID", "G"]), (client(1, "alice"), ["127.0.0.1", "ID", ""])] {
+        let origin = ozone_proto::om::v1::CallOrigin {
+            address: "::ffff:192.0.2.1".into(),
+            gateway: "G".into(),
+            ..Default::default()
+        };
         let call = IncomingCall {
             peer: Peer { address: Some([127, 0, 0, 1].into()), ..peer }.into(),
             sequence: fixture.sequence(),
             lowest_unanswered: 0,
             deadline: tokio::time::Instant::now(),
-            request_id: "ID;from=::ffff:192.0.2.1;via=G".into(),
+            request_id: "ID".into(),
             user: "alice".into(),
-            request: OmRequest { op: Some(put("a.jpg")), ..OmRequest::default() }.encode_to_vec().into(),
+            request: OmRequest { op: Some(put("a.jpg")), origin: Some(origin), ..OmRequest::default() }
+                .encode_to_vec()
+                .into(),
         };
         fixture.om.serve(call).await.unwrap();
         dispatch(&fixture).await;

@@ -84,7 +84,7 @@ impl ServiceFixture {
             client(1, "alice"),
             self.sequence(),
             "alice",
-            OmRequest { shard_map_version: 0, judged: false, op: Some(op) },
+            OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) },
         )
         .await
     }
@@ -324,6 +324,7 @@ async fn retried_acquire_returns_same_grant_and_wastes_no_blocks() {
     let fixture = setup(1000, |_| {});
     let acquire = || OmRequest {
         judged: false,
+        origin: None,
         shard_map_version: 1,
         op: Some(Op::AcquireGrant(om::AcquireGrant { blocks: 10, max_block_length: 1 << 20, ..Default::default() })),
     };
@@ -358,7 +359,7 @@ async fn failed_write_raises_epoch_before_commit() {
             peer,
             fixture.sequence(),
             "alice",
-            OmRequest { shard_map_version: 0, judged: false, op: Some(op) },
+            OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) },
         )
     };
     let higher = Block { epoch: range.epoch + 1, ..block(&range, 0, 4096) };
@@ -662,7 +663,7 @@ async fn secrets_are_limited_to_owners_admins_and_authenticated_gateways() {
                     peer,
                     fixture.sequence(),
                     &user,
-                    OmRequest { shard_map_version: 0, judged: false, op: Some(op) },
+                    OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) },
                 )
                 .await
         }
@@ -701,12 +702,12 @@ async fn rejects_stale_shard_map_version() {
                 client(1, "alice"),
                 fixture.sequence(),
                 "alice",
-                OmRequest { shard_map_version: version, judged: false, op },
+                OmRequest { shard_map_version: version, judged: false, origin: None, op },
             )
             .await
     };
     let call_as = async |user: &str, op| {
-        let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) };
+        let request = OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) };
         fixture.call_as(client(2, user), fixture.sequence(), user, request).await
     };
     let get = || Op::GetShardMap(om::GetShardMap {});
@@ -726,7 +727,7 @@ async fn rejects_invalid_requests_with_specific_error_codes() {
     let fixture = setup(10, |_| {});
     let raw = |request: OmRequest| fixture.call_as(client(1, "alice"), fixture.sequence(), "alice", request);
     assert_eq!(
-        error_code(raw(OmRequest { shard_map_version: 1, judged: false, op: None }).await),
+        error_code(raw(OmRequest { shard_map_version: 1, judged: false, origin: None, op: None }).await),
         ErrorCode::NotSupported
     );
     assert_eq!(
@@ -790,7 +791,7 @@ async fn serves_over_tcp_and_stops_on_shutdown() {
             request_id: "r".into(),
             user: user.map(Arc::from),
         };
-        let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) }.encode_to_vec();
+        let request = OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) }.encode_to_vec();
         let reply = session.unwrap().call(request.into(), &options).await?;
         Ok::<_, Error>(OmResponse::decode(reply).unwrap().op.unwrap())
     };

@@ -96,13 +96,13 @@ mod tests {
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
     async fn call_as_bob(setup: &ServiceFixture, op: RequestOp) -> Result<Op, Error> {
-        let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) };
+        let request = OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) };
         setup.call_as(client(2, "bob"), setup.sequence(), "bob", request).await
     }
 
     async fn lookup_bucket(setup: &ServiceFixture, known_settings: u64) -> om::BucketFound {
         let op = RequestOp::LookupBucket(om::LookupBucket { address: address(), known_settings });
-        let request = OmRequest { shard_map_version: 0, judged: false, op: Some(op) };
+        let request = OmRequest { shard_map_version: 0, judged: false, origin: None, op: Some(op) };
         match setup.call_as(gateway(), setup.sequence(), "", request).await.unwrap() {
             Op::BucketFound(found) => found,
             other => panic!("{other:?}"),

@@ -229,7 +229,7 @@ impl<B: Backend> Gateway<B> {
                 Ok(response) => return Ok(response),
                 // The object was overwritten between the lookup and the first byte.
                 Err(error) => {
-                    tracing::debug!(%error, request_id = &*object.ctx.request_id, "object changed; retrying the lookup")
+                    tracing::debug!(%error, request_id = object.ctx.id(), "object changed; retrying the lookup")
                 }
             }
         }

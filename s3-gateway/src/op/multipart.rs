@@ -435,7 +435,7 @@ impl<B: Backend> Gateway<B> {
             Ok(found) => found.info,
             Err(error) => {
                 // The upload is complete, so omitting the checksum from the response is not a failure.
-                tracing::debug!(%error, request_id = &*object.ctx.request_id, "failed to look up a completed object");
+                tracing::debug!(%error, request_id = object.ctx.id(), "failed to look up a completed object");
                 None
             }
         }

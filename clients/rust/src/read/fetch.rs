@@ -21,7 +21,6 @@ use ozone_proto::common::v1::{Block, LocatedBlock, Token};
 use ozone_proto::convert::{block_id, required};
 use ozone_proto::datanode::v1::{ReadBlock, ReportCorrupt, Request, Response, request, response};
 use ozone_rpc::data::{Connection, ConnectionClass, ResponseStream, Target};
-use ozone_rpc::session::RequestId;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::address::targets;
@@ -149,10 +148,7 @@ impl Fetch {
         untried.extend(latencies.order(decoders, source.block.id).into_iter().map(|index| index + holders.len()));
         Self {
             client: client.clone(),
-            request_id: match RequestId::parse(request_id) {
-                RequestId { client: None, .. } => request_id.clone(),
-                RequestId { id, .. } => id.into(),
-            },
+            request_id: crate::context::shared_plain_id(request_id),
             source: source.clone(),
             shard: 0,
             position: start,

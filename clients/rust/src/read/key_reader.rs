@@ -360,7 +360,7 @@ impl KeyReader {
                         return Poll::Ready(Err(self.final_error(error)));
                     }
                     tracing::debug!(
-                        error = %error, request_id = &*self.ctx.request_id,
+                        error = %error, request_id = self.ctx.id(),
                         "failed to read a block from any replica; refreshing its locations"
                     );
                     self.refresh(REFRESH_PAUSE * self.refreshes);

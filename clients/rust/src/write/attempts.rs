@@ -46,7 +46,7 @@ impl Attempts {
         let is_busy = failed.iter().all(|(_, error)| failure_cause(error) == FailureCause::Overload);
         let Some((_, error)) = failed.pop() else { return Ok(()) };
         let error = error.context(format_args!("failed to write block {}", lease.block));
-        tracing::debug!(request_id = &*ctx.request_id, %error, "retrying the block in another container");
+        tracing::debug!(request_id = ctx.id(), %error, "retrying the block in another container");
         let container = lease.block.container();
         if is_busy || self.containers.len() == IMMEDIATE_RETRIES_MAX || self.containers.contains(&container) {
             return self.backoff.pause(error, ctx.deadline, &*client.inner.env.rng).await;

@@ -24,7 +24,6 @@ use ozone_proto::datanode::v1::{
 };
 use ozone_proto::om::v1::ReportFailedWrite;
 use ozone_rpc::data::{Connection, ConnectionClass, Payload};
-use ozone_rpc::session::RequestId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -388,7 +387,7 @@ impl Drop for BlockWriter {
 }
 
 pub(super) fn new_request(ctx: &CallContext, op: request::Op) -> Request {
-    Request { request_id: RequestId::parse(&ctx.request_id).id.to_owned(), op: Some(op) }
+    Request { request_id: ctx.id().to_owned(), op: Some(op) }
 }
 
 fn unexpected_response(connection: &Connection, op: &str) -> Error {

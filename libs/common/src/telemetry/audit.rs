@@ -1,8 +1,8 @@
-//! The audit log, which has one line per change and per denied request.
+//! The audit log, which has one line per change and per denied request, and optionally per read.
 //!
 //! ```text
-//! 2026-01-31T12:00:00.000Z role=om user=alice op=CREATE_BUCKET resource=/s3v/photos result=SUCCESS request_id=4f1c…
-//! 2026-01-31T12:00:00.001Z role=s3g user=- op=PUT_OBJECT resource="/photos/a b" result=UNAUTHENTICATED reason="…" …
+//! TIME role=om user=alice op=CREATE_BUCKET resource=/s3v/photos result=SUCCESS request_id=4f1c real_user=hive
+//!      protocol=hdfs decision=allow client=192.0.2.1
 //! ```
 //! Values that contain special characters are quoted and escaped, so that a crafted name cannot forge a line.
 
@@ -11,9 +11,9 @@ use std::net::IpAddr;
 
 use ozone_telemetry::audit_file;
 
-use crate::Error;
 use crate::env::{Clock, SystemClock};
 use crate::time::Utc;
+use crate::{Error, ErrorCode};
 
 /// The outcome of an audited operation.
 #[derive(Clone, Copy, Debug)]
@@ -50,27 +50,95 @@ pub struct Record<'a> {
     pub request_id: &'a str,
 }
 
-/// Writes a record to the audit file, if one is configured, and to the `audit` tracing target, if that is enabled.
-pub fn audit(record: &Record<'_>) {
-    audit_with_client(record, None);
+/// The protocol over which a request reached the cluster.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Protocol {
+    /// The protocol is not known.
+    #[default]
+    Unknown,
+    /// The native RPC protocol of the OM and the SCM, including heartbeats and Raft.
+    Native,
+    /// The block transport of the datanodes.
+    Block,
+    /// S3 and STS.
+    S3,
+    /// The RPC and data transfer protocols of HDFS.
+    Hdfs,
+    /// WebHDFS.
+    WebHdfs,
 }
 
-/// Writes a record like [`audit`], with the field `client` if the address of the request's client is known.
+impl Protocol {
+    /// Returns the protocol's name in the audit log, which is empty if the protocol is unknown.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "",
+            Self::Native => "native",
+            Self::Block => "block",
+            Self::S3 => "s3",
+            Self::Hdfs => "hdfs",
+            Self::WebHdfs => "webhdfs",
+        }
+    }
+
+    /// Parses a name that [`Self::name`] returns. Any other name is [`Self::Unknown`].
+    pub fn from_name(name: &str) -> Self {
+        let known = [Self::Native, Self::Block, Self::S3, Self::Hdfs, Self::WebHdfs];
+        known.into_iter().find(|protocol| protocol.name() == name).unwrap_or_default()
+    }
+}
+
+/// The source of an audited request.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Source<'a> {
+    /// The authenticated user who acts as [`Record::who`], such as a proxy user. Empty if the user acts in person.
+    pub real_user: &'a str,
+    /// The client's address.
+    pub client: Option<IpAddr>,
+    /// The protocol that the client used.
+    pub protocol: Protocol,
+}
+
+/// Writes a record like [`audit_from`], for a request whose source is unknown.
+pub fn audit(record: &Record<'_>) {
+    audit_from(record, Source::default());
+}
+
+/// Writes a record like [`audit_from`], for a request of which only the client's address is known.
 pub fn audit_with_client(record: &Record<'_>, client: Option<IpAddr>) {
-    let client = client.map(|address| address.to_canonical());
+    audit_from(record, Source { client, ..Source::default() });
+}
+
+/// Writes a record to the audit file, if one is configured, and to the `audit` tracing target, if that is enabled.
+///
+/// The record's decision is `deny` if the outcome is `PermissionDenied`, `Unauthenticated` or `InvalidToken`, and
+/// `allow` otherwise.
+pub fn audit_from(record: &Record<'_>, source: Source<'_>) {
+    let source = Source { client: source.client.map(|address| address.to_canonical()), ..source };
     if tracing::enabled!(target: "audit", tracing::Level::INFO) {
         let (result, reason) = record.result();
         tracing::info!(
             target: "audit",
             role = record.role, user = record.who, op = record.op, resource = %Escaped(record.resource),
-            result, reason, request_id = record.request_id, client = client.map(tracing::field::display)
+            result, reason, request_id = record.request_id, real_user = source.real_user,
+            protocol = source.protocol.name(), decision = record.decision(),
+            client = source.client.map(tracing::field::display)
         );
     }
     audit_file::append(|| {
-        let mut line = String::with_capacity(192);
-        record.write(&mut line, SystemClock.now_ms(), client);
+        let mut line = String::with_capacity(256);
+        record.write(&mut line, SystemClock.now_ms(), source);
         line
     });
+}
+
+impl Outcome<'_> {
+    /// Returns whether the request was refused because of its caller's credentials or permissions.
+    pub fn is_denial(&self) -> bool {
+        use ErrorCode::{InvalidToken, PermissionDenied, Unauthenticated};
+        matches!(self, Self::Failure(error) if matches!(error.code, PermissionDenied | Unauthenticated | InvalidToken))
+    }
 }
 
 impl Record<'_> {
@@ -81,7 +149,11 @@ impl Record<'_> {
         }
     }
 
-    fn write(&self, line: &mut String, now_ms: u64, client: Option<IpAddr>) {
+    fn decision(&self) -> &'static str {
+        if self.outcome.is_denial() { "deny" } else { "allow" }
+    }
+
+    fn write(&self, line: &mut String, now_ms: u64, source: Source<'_>) {
         write!(line, "{}", Utc::from_ms(now_ms)).expect("writing to a String does not fail");
         let (result, reason) = self.result();
         for (name, value) in [("role", self.role), ("user", self.who), ("op", self.op)] {
@@ -93,8 +165,12 @@ impl Record<'_> {
             write_field(line, "reason", &reason);
         }
         write_field(line, "request_id", &self.request_id);
-        if let Some(client) = client {
-            write_field(line, "client", &client);
+        write_field(line, "real_user", &source.real_user);
+        write_field(line, "protocol", &source.protocol.name());
+        write_field(line, "decision", &self.decision());
+        match source.client {
+            Some(client) => write_field(line, "client", &client),
+            None => write_field(line, "client", &""),
         }
         line.push('\n');
     }
@@ -135,13 +211,16 @@ mod tests {
 
     use super::*;
 
-    fn assert_line(record: &Record<'_>, expected: &str) {
-        let mut line = String::new();
-        record.write(&mut line, 1_769_860_800_007, None);
-        assert_eq!(line, format!("2026-01-31T12:00:00.007Z {expected}\n"));
-        line.clear();
-        record.write(&mut line, 1_769_860_800_007, Some([192, 0, 2, 1].into()));
-        assert_eq!(line, format!("2026-01-31T12:00:00.007Z {expected} client=192.0.2.1\n"));
+    fn assert_line(record: &Record<'_>, expected: &str, decision: &str) {
+        let proxy = Source { real_user: "hive x", client: Some([192, 0, 2, 1].into()), protocol: Protocol::WebHdfs };
+        for (source, tail) in [
+            (Source::default(), format!("real_user=- protocol=- decision={decision} client=-")),
+            (proxy, format!("real_user=\"hive x\" protocol=webhdfs decision={decision} client=192.0.2.1")),
+        ] {
+            let mut line = String::new();
+            record.write(&mut line, 1_769_860_800_007, source);
+            assert_eq!(line, format!("2026-01-31T12:00:00.007Z {expected} {tail}\n"));
+        }
     }
 
     #[test]
@@ -157,6 +236,7 @@ mod tests {
         assert_line(
             &record,
             "role=om user=alice op=CREATE_KEY resource=/s3v/photos/cat.jpg result=SUCCESS request_id=4f1c",
+            "allow",
         );
         let error = Error::new(crate::ErrorCode::Unauthenticated, "wrong signature");
         let denied = Record {
@@ -170,6 +250,7 @@ mod tests {
             &denied,
             "role=om user=- op=CREATE_KEY resource=\"/a b\\n2026 role=om \\\"x\\\" result=SUCCESS\\u{202e}\" \
              result=UNAUTHENTICATED reason=\"wrong signature\" request_id=\"-\"",
+            "deny",
         );
     }
 
