@@ -517,6 +517,10 @@ operations! {
     rollback_status: RollbackStatus => Status(om::StatusReply);
     /// Continues with the OM's current state although it is older than the cluster's. For admins only.
     accept_rollback: AcceptRollback => Status(om::StatusReply);
+    /// Returns the user that the OM has authenticated, with the user's groups.
+    get_caller: GetCaller => Caller(om::CallerInfo);
+    /// Returns the total size of the datanodes' disks.
+    get_capacity: GetCapacity => Capacity(om::Capacity);
     /// Returns the OM's status.
     om_status: Status => Status(om::StatusReply);
 }

@@ -150,6 +150,8 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::RenewLease(_)
         | Op::RenewRead(_)
         | Op::ListVolumes(_)
+        | Op::GetCaller(_)
+        | Op::GetCapacity(_)
         | Op::AcquireGrant(_)
         | Op::RenewGrant(_)
         | Op::ReleaseGrant(_)

@@ -181,6 +181,10 @@ actions! {
     ChangeTenantUser = "CHANGE_TENANT_USER", true;
     /// Get the OM's status.
     Status = "STATUS", false;
+    /// Describe the caller's own identity.
+    GetCaller = "GET_CALLER", false;
+    /// Get the total size of the datanodes' disks.
+    GetCapacity = "GET_CAPACITY", false;
     /// Get the map of namespace shards.
     GetShardMap = "GET_SHARD_MAP", false;
     /// Add a namespace shard.
@@ -332,6 +336,8 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::ListIdentities(_) => (Action::ListIdentities, Resource::Cluster),
         Op::ChangeTenantUser(r) => (Action::ChangeTenantUser, Resource::Identity(format!("{}${}", r.tenant, r.user))),
         Op::Status(_) | Op::RollbackStatus(_) => (Action::Status, Resource::Cluster),
+        Op::GetCaller(_) => (Action::GetCaller, Resource::Cluster),
+        Op::GetCapacity(_) => (Action::GetCapacity, Resource::Cluster),
         Op::GetShardMap(_) => (Action::GetShardMap, Resource::Cluster),
         Op::AcceptRollback(_) => (Action::AcceptRollback, Resource::Cluster),
         Op::AddShard(_) => (Action::AddShard, Resource::Cluster),

@@ -35,6 +35,12 @@ impl<L: Log> Om<L> {
         let (token, row) = delegation::find(&*store, &identifier, self.now_ms())?;
         let TokenRow { password, expires_ms } = row;
         let admin = self.config.admins.contains(&token.owner);
-        Ok(reply(Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, admin })))
+        Ok(reply(Op::DelegationToken(om::DelegationToken {
+            identifier,
+            password,
+            expires_ms,
+            admin,
+            ..Default::default()
+        })))
     }
 }

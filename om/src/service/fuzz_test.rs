@@ -160,6 +160,8 @@ fn samples() -> Vec<Op> {
         Op::ListIdentities(om::ListIdentities { prefix: "al".into(), limit: 10, ..Default::default() }),
         Op::ChangeTenantUser(om::ChangeTenantUser { tenant: "acme".into(), user, change: 1, ..Default::default() }),
         Op::Status(om::Status {}),
+        Op::GetCaller(om::GetCaller {}),
+        Op::GetCapacity(om::GetCapacity {}),
         Op::GetShardMap(om::GetShardMap {}),
         Op::AddShard(om::AddShard {}),
         Op::AcceptRollback(om::AcceptRollback {}),

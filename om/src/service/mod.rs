@@ -5,6 +5,7 @@
 //! entry.
 
 mod acl;
+mod authentication;
 mod bucket;
 mod delegation;
 mod file;
@@ -79,6 +80,7 @@ pub(crate) struct Om<L> {
     pub metrics: Metrics,
     pub tasks: TaskTracker,
     write_status: status::WriteStatusCache,
+    capacity: status::CapacityCache,
 }
 
 /// A call and the identity of its caller.
@@ -168,6 +170,7 @@ impl<L: Log> Om<L> {
             metrics,
             tasks: TaskTracker::new(),
             write_status: status::WriteStatusCache::default(),
+            capacity: status::CapacityCache::default(),
             config,
         }
     }
@@ -355,6 +358,8 @@ impl<L: Log> Om<L> {
                 Ok(reply(om_response::Op::Status(self.local_status()?)))
             }
             Op::RollbackStatus(_) => Ok(reply(om_response::Op::Status(self.local_status()?))),
+            Op::GetCaller(_) => Ok(authentication::describe_caller(context)),
+            Op::GetCapacity(_) => self.capacity().await,
             Op::GetShardMap(_) => self.shard_map().await,
             Op::AddShard(_) => self.propose_change(context, Command::AddShard).await,
             Op::Group(command) => Ok(reply(om_response::Op::Group(self.log.administer(command).await?))),

@@ -9,11 +9,12 @@ use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use parking_lot::Mutex;
 
 use super::{Om, reply};
+use crate::blocks::scm_client::unexpected_response;
 use crate::core::ShardMap;
 use crate::log::Log;
 use crate::tables::marks;
 
-/// Time for which the OM caches the SCM's safe mode status.
+/// Time for which the OM caches the SCM's safe mode status and the cluster's capacity.
 const CACHE_TTL_MS: u64 = 200;
 /// Timeout for the SCM's safe mode status. It is shorter than a gateway's readiness probe, because a gateway can serve
 /// reads while the SCM has no leader and must therefore stay ready.
@@ -24,7 +25,35 @@ const SCM_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct WriteStatusCache(Mutex<Option<(u64, Option<String>)>>);
 
+/// The cluster's capacity and the time at which it was fetched, so that users cannot flood the SCM through the OM.
+#[derive(Default)]
+pub(super) struct CapacityCache(tokio::sync::Mutex<Option<(Duration, om::Capacity)>>);
+
 impl<L: Log> Om<L> {
+    /// Returns the cluster's capacity to users, who cannot query the SCM themselves.
+    pub(super) async fn capacity(&self) -> Result<Bytes, Error> {
+        // The lock is held during the call, so that concurrent requests share one call.
+        let mut cached = self.capacity.0.lock().await;
+        if let Some((fetched_at, capacity)) = *cached
+            && self.env.clock.boot() < fetched_at + Duration::from_millis(CACHE_TTL_MS)
+        {
+            return Ok(reply(Op::Capacity(capacity)));
+        }
+        let request = scm_request::Op::ListNodes(scm::ListNodes::default());
+        let scm_response::Op::Nodes(list) = self.scm.call(request).await? else {
+            return Err(unexpected_response("ListNodes"));
+        };
+        let live = list.nodes.iter().filter(|node| node.health != "DEAD");
+        let mut capacity = om::Capacity::default();
+        for disk in live.flat_map(|node| &node.volumes).filter(|disk| !disk.failed) {
+            capacity.total = capacity.total.saturating_add(disk.capacity);
+            capacity.used = capacity.used.saturating_add(disk.used);
+            capacity.available = capacity.available.saturating_add(disk.available);
+        }
+        *cached = Some((self.env.clock.boot(), capacity));
+        Ok(reply(Op::Capacity(capacity)))
+    }
+
     pub(super) async fn status(&self) -> Result<Bytes, Error> {
         let reason = match self.fence.behind_reason() {
             Some(cause) => Some(cause),

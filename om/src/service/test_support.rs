@@ -197,6 +197,7 @@ impl FakeScm {
                 self.deletes.lock().push(request);
                 scm_response::Op::Empty(scm::Empty {})
             }
+            scm_request::Op::ListNodes(_) => scm_response::Op::Nodes(scm::NodeList::default()),
             scm_request::Op::SafeModeStatus(_) => scm_response::Op::SafeMode(scm::SafeModeReply::default()),
             scm_request::Op::CompareMarks(request) => {
                 let mut state = self.marks.lock();

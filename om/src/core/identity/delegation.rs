@@ -107,7 +107,7 @@ fn require_caller(tx: &Tx<'_>, allowed: &[&String], rule: &str) -> Result<(), Er
 fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, password: Bytes) -> Op {
     let (identifier, expires_ms) = (token.encode(), token.expires_max_ms.min(tx.stamp.now_ms + RENEW_INTERVAL_MS));
     rows::put(&mut tx.batch, &identifier, &TokenRow { password: password.clone(), expires_ms });
-    Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, admin: false })
+    Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, ..Default::default() })
 }
 
 /// Removes up to [`SWEEP_MAX`] expired tokens, oldest first, and returns how many were removed.
