@@ -15,8 +15,17 @@ const FILES: &[&str] = &[
     "om/v1/setting.proto",
     "scm/v1/scm.proto",
     "scm/v1/rollback.proto",
+    "scm/v1/security.proto",
     "datanode/v1/data.proto",
     "rpc/v1/session.proto",
+];
+
+/// The messages that contain secrets. `lib.rs` implements `Debug` for them without their fields.
+const SECRET_MESSAGES: &[&str] = &[
+    ".ozone.scm.v1.AuthoritySeed",
+    ".ozone.scm.v1.CreatedJoinToken",
+    ".ozone.scm.v1.JoinRequest",
+    ".ozone.scm.v1.KeyVersion",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -26,6 +35,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Use relative paths: Cargo runs this script in the package's directory, which may have moved since the script was
     // compiled.
     let descriptors = protox::compile(FILES, ["."])?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure().bytes(".").skip_debug(SECRET_MESSAGES).compile_fds(descriptors)?;
     Ok(())
 }

@@ -9,6 +9,17 @@ pub mod convert;
 pub mod inode;
 mod lifecycle;
 
+/// Implements `Debug` without any fields, for messages that contain secrets.
+macro_rules! redacted_debug {
+    ($($message:ident),*) => {$(
+        impl std::fmt::Debug for $message {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.debug_struct(stringify!($message)).finish_non_exhaustive()
+            }
+        }
+    )*};
+}
+
 /// Types that several roles share.
 pub mod common {
     pub mod v1 {
@@ -41,6 +52,7 @@ pub mod om {
 pub mod scm {
     pub mod v1 {
         tonic::include_proto!("ozone.scm.v1");
+        redacted_debug!(AuthoritySeed, CreatedJoinToken, JoinRequest, KeyVersion);
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::{Error, Result};
 use ozone_consensus::network::{StartMode, check_address};
+use ozone_proto::scm::v1::AuthoritySeed;
 use serde::{Deserialize, Serialize};
 
 /// Valid range of the balancer's threshold, as a fraction of disk capacity.
@@ -33,6 +34,20 @@ pub struct Config {
     /// Whether all connections are authenticated. If false, the SCM listens only on loopback addresses.
     #[serde(skip)] // set from `security.enabled`, which all roles share
     pub security_enabled: bool,
+    /// The initial roots and keys, if the cluster uses certificates. The leader imports what its tables lack.
+    #[serde(skip)] // read from the certificate directory
+    pub seed: Option<AuthoritySeed>,
+    /// Lifetime of a node's certificate. Nodes renew their certificates after a third of this time.
+    pub certificate_lifetime: TimeSpan,
+    /// Default lifetime of an admin's certificate.
+    pub admin_certificate_lifetime: TimeSpan,
+    /// Interval at which the keys that sign tokens and sessions are rotated.
+    pub key_rotation_interval: TimeSpan,
+    /// How long such a key still verifies after its rotation. It must exceed the lifetime of every token and session,
+    /// including `om.grant_ttl`.
+    pub key_retention: TimeSpan,
+    /// Maximum time that a rotation waits for a node to acknowledge the new key or root.
+    pub rotation_grace: TimeSpan,
     /// Total memory for the block cache and write buffers of the SCM's tables.
     pub cache: ByteSize,
     /// Disk space that is reserved so that deletes still work when the disk is full.
@@ -95,6 +110,12 @@ impl Default for Config {
             http_bind: "127.0.0.1:9876".into(),
             beginning: StartMode::default(),
             security_enabled: false,
+            seed: None,
+            certificate_lifetime: TimeSpan::hours(30 * 24),
+            admin_certificate_lifetime: TimeSpan::hours(365 * 24),
+            key_rotation_interval: TimeSpan::hours(24),
+            key_retention: TimeSpan::hours(13),
+            rotation_grace: TimeSpan::mins(1),
             cache: ByteSize::mib(32),
             disk_reserve: ByteSize::mib(32),
             heartbeat: TimeSpan::secs(1),
@@ -151,6 +172,13 @@ impl Config {
             (0.0..=1.0).contains(&self.safemode_container_threshold),
             "safemode_container_threshold must be between 0 and 1",
         )?;
+        check(
+            self.certificate_lifetime.min(self.admin_certificate_lifetime) >= TimeSpan::secs(3),
+            "certificate_lifetime and admin_certificate_lifetime must be at least 3s",
+        )?;
+        check(self.key_rotation_interval >= TimeSpan::secs(1), "key_rotation_interval must be at least 1s")?;
+        check(self.key_retention >= TimeSpan::mins(1), "key_retention must be at least 1min")?;
+        check(self.rotation_grace >= TimeSpan::secs(1), "rotation_grace must be at least 1s")?;
         check(self.cache.get() >= 4 << 20, "cache must be at least 4MiB")
     }
 }
@@ -162,7 +190,11 @@ mod tests {
     #[test]
     fn accepts_defaults_and_rejects_invalid_settings() {
         Config::default().validate().unwrap();
-        let invalid_changes: [fn(&mut Config); 10] = [
+        let invalid_changes: [fn(&mut Config); 14] = [
+            |c| c.certificate_lifetime = TimeSpan::secs(2),
+            |c| c.key_rotation_interval = TimeSpan::millis(0),
+            |c| c.key_retention = TimeSpan::secs(59),
+            |c| c.rotation_grace = TimeSpan::millis(0),
             |c| c.heartbeat = TimeSpan::millis(0),
             |c| c.stale_after = TimeSpan::millis(2_999),
             |c| c.dead_after = c.stale_after,

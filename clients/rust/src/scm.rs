@@ -101,6 +101,32 @@ operations! {
     rollback_status: RollbackStatus => Rollback(scm::RollbackReport);
     /// Continues with the older state of the SCM or of datanodes. For admins only.
     accept_rollback: AcceptRollback => Rollback(scm::RollbackReport);
+    /// Returns the roots, revocations and keys for the caller's certificate, if they have changed.
+    sync_trust: SyncTrust => Trust(scm::TrustUpdate);
+    /// Returns a new certificate for the caller's role and ID.
+    renew_certificate: RenewCertificate => Certificate(scm::IssuedCertificate);
+    /// Returns one page of the list of certificates. For admins only.
+    list_certificates: ListCertificates => Certificates(scm::CertificateList);
+    /// Issues a certificate for another admin. For admins only.
+    issue_certificate: IssueCertificate => Certificate(scm::IssuedCertificate);
+    /// Revokes the certificates with an ID, and rotates the keys that their holder has. For admins only.
+    revoke_certificate: RevokeCertificate => Security(scm::SecurityReport);
+    /// Creates a token with which new nodes obtain their certificates. For admins only.
+    create_join_token: CreateJoinToken => JoinToken(scm::CreatedJoinToken);
+    /// Returns the join tokens, without their secrets. For admins only.
+    list_join_tokens: ListJoinTokens => JoinTokens(scm::JoinTokenList);
+    /// Deletes a join token. For admins only.
+    revoke_join_token: RevokeJoinToken => Empty(scm::Empty);
+    /// Starts the rotation of keys. For admins only.
+    rotate_keys: RotateKeys => Security(scm::SecurityReport);
+    /// Drops retired keys, which invalidates the tokens and sessions that they signed. For admins only.
+    drop_retired_keys: DropRetiredKeys => Security(scm::SecurityReport);
+    /// Starts the rotation of the root certificate. For admins only.
+    rotate_root: RotateRoot => Security(scm::SecurityReport);
+    /// Stops trusting the roots that have been replaced. For admins only.
+    retire_roots: RetireRoots => Security(scm::SecurityReport);
+    /// Returns the state of the roots and keys, without their secrets. For admins only.
+    security_status: SecurityStatus => Security(scm::SecurityReport);
     /// Returns the SCM's status.
     status: Status => Status(scm::StatusReply);
 }

@@ -70,6 +70,19 @@ fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         // A dry run scans all containers, so only admins may request it.
         Op::ContainerBalancerStatus(request) if request.plan => ("PLAN_CONTAINER_BALANCER", RequiredCaller::Admin),
         Op::ContainerBalancerStatus(_) => ("GET_CONTAINER_BALANCER_STATUS", RequiredCaller::Anyone),
+        Op::SyncTrust(_)
+        | Op::RenewCertificate(_)
+        | Op::ListCertificates(_)
+        | Op::IssueCertificate(_)
+        | Op::RevokeCertificate(_)
+        | Op::CreateJoinToken(_)
+        | Op::ListJoinTokens(_)
+        | Op::RevokeJoinToken(_)
+        | Op::RotateKeys(_)
+        | Op::DropRetiredKeys(_)
+        | Op::RotateRoot(_)
+        | Op::RetireRoots(_)
+        | Op::SecurityStatus(_) => ("SECURITY", RequiredCaller::Admin),
         Op::Group(command) => match command.command {
             Some(group_command::Command::Describe(_)) => ("DESCRIBE_GROUP", RequiredCaller::Anyone),
             _ => ("CHANGE_GROUP", RequiredCaller::Admin),
@@ -200,6 +213,21 @@ impl RequestHandler {
                 .await
                 .map(scm_response::Op::ContainerBalancer)
                 .map(encode),
+            Op::SyncTrust(_)
+            | Op::RenewCertificate(_)
+            | Op::ListCertificates(_)
+            | Op::IssueCertificate(_)
+            | Op::RevokeCertificate(_)
+            | Op::CreateJoinToken(_)
+            | Op::ListJoinTokens(_)
+            | Op::RevokeJoinToken(_)
+            | Op::RotateKeys(_)
+            | Op::DropRetiredKeys(_)
+            | Op::RotateRoot(_)
+            | Op::RetireRoots(_)
+            | Op::SecurityStatus(_) => {
+                Err(Error::new(ErrorCode::NotSupported, "this cluster does not use certificates"))
+            }
             Op::Group(command) => scm.log.administer(command).await.map(scm_response::Op::Group).map(encode),
         }
     }
