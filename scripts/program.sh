@@ -1,21 +1,33 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
-# Usage: scripts/program.sh registry|restic|nginx|mc|tofu
+# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
 # Programs that Debian lacks come from conda-forge, and need micromamba.
 set -euo pipefail
 cache=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}
+apt=(apt-get)
 
+download_debian() {
+    local libraries=() plan
+    if [ "$1" = --libraries ]; then
+        shift
+        plan=$("${apt[@]}" install --simulate --no-install-recommends "$@") || return
+        mapfile -t libraries < <(awk '$1 == "Inst" && $2 ~ /^lib/ { print $2 }' <<<"$plan")
+    fi
+    "${apt[@]}" download -q "$@" "${libraries[@]}"
+}
+
+# Unpacks the packages. With --libraries, also unpacks the libraries that they need and the machine lacks.
 unpack_debian() {
     mkdir -p "$directory"
     cd "$directory"
-    if ! apt-get download -q "$@"; then
+    if ! download_debian "$@"; then
         # The machine's package lists are old or absent. Fetching private ones needs no root.
-        local lists=(-o "Dir::State::Lists=$directory/lists" -o "Dir::Cache=$directory/lists")
+        apt+=(-o "Dir::State::Lists=$directory/lists" -o "Dir::Cache=$directory/lists")
         mkdir -p lists/partial
-        apt-get "${lists[@]}" update -q
-        apt-get "${lists[@]}" download -q "$@"
+        "${apt[@]}" update -q
+        download_debian "$@"
     fi
     for package in ./*.deb; do
         dpkg-deb -x "$package" .
@@ -33,9 +45,10 @@ case $name in
     registry) path=usr/bin/docker-registry install=(unpack_debian docker-registry) ;;
     restic) path=usr/bin/restic install=(unpack_debian restic) ;;
     nginx) path=usr/sbin/nginx install=(unpack_debian nginx) ;;
+    krb5kdc) path=usr/sbin/krb5kdc install=(unpack_debian --libraries krb5-kdc krb5-admin-server krb5-user) ;;
     mc) path=bin/mc install=(install_conda minio-client) ;;
     tofu) path=bin/tofu install=(install_conda opentofu terraform-provider-aws) ;;
-    *) echo "usage: scripts/program.sh registry|restic|nginx|mc|tofu" >&2; exit 2 ;;
+    *) echo "usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu" >&2; exit 2 ;;
 esac
 
 directory=$cache/program-$name

@@ -33,7 +33,7 @@ const SERVER_SOURCE: &str = include_str!("../../libs/server/src/settings.rs");
 const CLIENT_SOURCE: &str = include_str!("../../clients/rust/src/config.rs");
 
 /// The struct that defines each section, and the source file whose doc comments describe the section's settings.
-const DEFINITIONS: [Definition<'static>; 14] = [
+const DEFINITIONS: [Definition<'static>; 15] = [
     Definition { section: "", name: "Settings", source: SERVER_SOURCE },
     Definition { section: "cluster", name: "ClusterConfig", source: SERVER_SOURCE },
     Definition {
@@ -53,6 +53,7 @@ const DEFINITIONS: [Definition<'static>; 14] = [
     Definition { section: "s3.oidc", name: "Oidc", source: include_str!("../../s3-gateway/src/sts/config.rs") },
     Definition { section: "s3.client", name: "Tuning", source: CLIENT_SOURCE },
     Definition { section: "fs", name: "Config", source: include_str!("../../fs-gateway/src/config.rs") },
+    Definition { section: "fs.kerberos", name: "Config", source: include_str!("../../libs/gssapi/src/config.rs") },
     Definition { section: "fs.client", name: "Tuning", source: CLIENT_SOURCE },
     Definition { section: "client", name: "ClientConfig", source: SERVER_SOURCE },
     Definition { section: "client.tuning", name: "Tuning", source: CLIENT_SOURCE },

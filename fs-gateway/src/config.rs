@@ -11,6 +11,8 @@ use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_rpc::address_range::AddressRange;
 use serde::{Deserialize, Serialize};
 
+use crate::protection::Protection;
+
 /// LIMIT: maximum time to transfer one message, even if `fs.stall_timeout` is longer.
 pub(crate) const MESSAGE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -71,10 +73,20 @@ pub struct Config {
     /// client can claim any user name, including an admin's.
     #[serde(deserialize_with = "ozone_common::config::list::values")]
     pub simple_auth_networks: Vec<AddressRange>,
+    /// The levels of `hadoop.rpc.protection` that clients may choose. Simple authentication protects nothing, so it
+    /// works over RPC only if the list contains `authentication`.
+    #[serde(deserialize_with = "ozone_common::config::list::values")]
+    pub rpc_protection: Vec<Protection>,
+    /// The levels of `dfs.data.transfer.protection` of which clients must choose one: `authentication`, `integrity` or
+    /// `privacy`. If the list is empty, clients may choose any level, or send block tokens unprotected.
+    #[serde(deserialize_with = "ozone_common::config::list::values")]
+    pub data_transfer_protection: Vec<Protection>,
     /// Users that may act for other users, such as `hue = { hosts = ["10.0.0.0/24"], groups = ["analysts"] }`. As in
     /// Hadoop, the client must be on one of the `hosts`, and the other user must be in `users` or in one of the
     /// `groups`. `*` matches everything.
     pub proxy_users: BTreeMap<String, ProxyUser>,
+    /// Kerberos authentication of HDFS and WebHDFS clients.
+    pub kerberos: ozone_gssapi::Config,
     /// Buffer sizes and timeouts for reading and writing blocks.
     pub client: Tuning,
     /// Whether connections are fully authenticated. If true, clients need a Kerberos ticket or a delegation token, and
@@ -140,7 +152,10 @@ impl Default for Config {
             request_timeout: TimeSpan::secs(30),
             always_issue_tokens: false,
             simple_auth_networks: Vec::new(),
+            rpc_protection: Protection::ALL.into(),
+            data_transfer_protection: Vec::new(),
             proxy_users: BTreeMap::new(),
+            kerberos: ozone_gssapi::Config::default(),
             client: Tuning::default(),
             security_enabled: false,
         }
@@ -171,6 +186,10 @@ impl Config {
         }
         for (name, proxy_user) in &self.proxy_users {
             proxy_user.validate().map_err(|error| error.context(format_args!("fs.proxy_users.{name}")))?;
+        }
+        self.kerberos.validate().map_err(|error| Error::invalid(format!("fs.kerberos.{error}")))?;
+        if self.rpc_protection.is_empty() {
+            return Err(Error::invalid("fs.rpc_protection: must contain at least one level"));
         }
         if self.connections_max == 0 {
             return Err(Error::invalid("fs.connections_max: must be at least 1"));
@@ -216,6 +235,8 @@ mod tests {
                 let (hosts, users) = (vec!["10.0.0.0/33".to_owned()], vec!["*".to_owned()]);
                 config.proxy_users = [("hue".to_owned(), ProxyUser { hosts, users, groups: Vec::new() })].into();
             },
+            |config| config.kerberos.keytab = "nn.keytab".into(),
+            |config| config.rpc_protection.clear(),
             |config| config.memory_max = ByteSize::mib(1),
             |config| config.root = "hdfs".into(),
             |config| config.om_addresses.clear(),

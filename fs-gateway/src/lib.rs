@@ -22,7 +22,8 @@
 //! | `auth` | The authenticated caller, delegation tokens and proxy users |
 //! | `state` | The state that all connections share: client, memory budgets, caches, topology and standby buffers |
 //! | `message`, `block_token` | Memory limits for single messages; block tokens |
-//! | `config`, `error`, `hadoop` | Settings, Hadoop's exceptions and the generated protobuf types |
+//! | `config`, `error` | Settings; Hadoop's exceptions |
+//! | `protection`, `hadoop` | Hadoop's protection levels; the generated protobuf types |
 
 mod auth;
 mod block_token;
@@ -33,6 +34,7 @@ mod data;
 mod error;
 mod message;
 mod namenode;
+mod protection;
 mod rpc;
 mod server;
 mod state;
@@ -45,4 +47,5 @@ mod hadoop {
 }
 
 pub use config::{Config, ProxyUser};
+pub use protection::Protection;
 pub use server::{Handle, start};

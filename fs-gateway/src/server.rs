@@ -11,6 +11,7 @@ use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_common::peer::ClusterSecret;
 use ozone_common::telemetry::install_metrics;
+use ozone_gssapi::Acceptor;
 use ozone_rpc::listener;
 use ozone_rpc::startup::wait_for_shutdown;
 use tokio::net::{TcpListener, TcpStream};
@@ -66,6 +67,8 @@ pub async fn start(
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
     config.validate()?;
+    let kerberos = config.kerberos.is_enabled().then(|| Acceptor::new(&config.kerberos)).transpose();
+    let kerberos = kerberos.map_err(|error| Error::invalid(format!("fs.kerberos: {error}")))?;
     install_metrics();
     let secure = config.security_enabled;
     let bind = async |address: &str| listener::bind(address, secure).await;
@@ -82,7 +85,7 @@ pub async fn start(
         ..ozone_client::Config::new(config.om_addresses.clone(), Identity::Gateway(secret))
     };
     let fs = FileSystem::new(Client::connect(client, env.clone())?, config.root()?);
-    let gateway = Gateway::new(fs, env, config, key, cluster, data_address.port());
+    let gateway = Gateway::new(fs, env, config, key, kerberos, cluster, data_address.port());
 
     let tasks = TaskTracker::new();
     let context = (&tasks, &gateway, &shutdown);

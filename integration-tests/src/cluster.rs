@@ -80,6 +80,8 @@ pub struct Cluster {
     ports: TcpListener,
     options: Options,
     environment: BTreeMap<String, String>,
+    /// Variables for the cluster's processes.
+    server_variables: Vec<(&'static str, PathBuf)>,
     /// Processes started with [`Cluster::spawn_role`], by role name.
     spawned: BTreeMap<String, Child>,
     /// Sockets that reserve the ports of killed roles, so that no other process takes them before the restart.
@@ -127,12 +129,25 @@ impl Cluster {
         let temp_dir =
             tempfile::Builder::new().prefix("ozone-test-").tempdir().expect("failed to create a temporary directory");
         let (environment, spawned, reserved_ports) = Default::default();
-        Self { temp_dir, ports: claim_ports(), options, environment, spawned, reserved_ports }
+        Self {
+            temp_dir,
+            ports: claim_ports(),
+            options,
+            environment,
+            server_variables: Vec::new(),
+            spawned,
+            reserved_ports,
+        }
     }
 
     /// Adds a setting of the form `section.key=value` for the next launch, such as one that names a cluster's file.
     pub fn set(&mut self, setting: String) {
         self.options.set.push(setting);
+    }
+
+    /// Sets environment variables of the cluster's processes for the next launch, such as those of a KDC.
+    pub fn set_variables(&mut self, variables: impl IntoIterator<Item = (&'static str, PathBuf)>) {
+        self.server_variables.extend(variables);
     }
 
     /// Starts a single-process cluster with the default number of datanodes.
@@ -156,6 +171,7 @@ impl Cluster {
     pub fn start_command(&self) -> Command {
         let mut command = Command::new(program());
         command.args(["dev", "--detach", "--data"]).arg(self.data());
+        command.envs(self.server_variables.iter().cloned());
         if self.environment.is_empty() || !self.data().exists() {
             command.args(self.port_arguments());
         }

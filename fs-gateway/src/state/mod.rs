@@ -24,6 +24,7 @@ use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::replication::Replication;
+use ozone_gssapi::Acceptor;
 use ring::hmac;
 use tokio::sync::OnceCell;
 
@@ -99,6 +100,8 @@ pub(crate) struct Gateway {
     pub standby_buffers: StandbyBuffers,
     /// The key that signs block tokens. All gateways of a cluster have the same key.
     pub block_token_key: hmac::Key,
+    /// Verifies Kerberos tickets, if `fs.kerberos.keytab` is set.
+    pub kerberos: Option<Acceptor>,
     /// The block pool ID, which identifies the cluster to HDFS clients.
     pub block_pool_id: String,
     /// The gateways that are reported to clients as DataNodes.
@@ -135,6 +138,7 @@ impl Gateway {
         env: Env,
         config: Config,
         key: [u8; 32],
+        kerberos: Option<Acceptor>,
         cluster: ClusterId,
         data_port: u16,
     ) -> Arc<Self> {
@@ -155,6 +159,7 @@ impl Gateway {
             topology: Topology::new(data_port, &config.peer_gateways),
             config,
             block_token_key: hmac::Key::new(hmac::HMAC_SHA256, &key),
+            kerberos,
             block_pool_id: format!("BP-{cluster}"),
             open_files: FifoCache::new(FILES_MAX),
             closed_leases: FifoCache::new(FILES_MAX),

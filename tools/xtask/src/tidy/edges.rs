@@ -30,11 +30,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-client", &["ozone-common", "ozone-ec", "ozone-md5", "ozone-proto", "ozone-rpc"]),
     ("ozone-ec", &["ozone-common"]),
     ("ozone-md5", &[]),
+    ("ozone-gssapi", &[]),
     ("ozone-http-client", &[]),
     ("ozone-iam", &["ozone-common"]),
     // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
     // server.
-    ("ozone-fs-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5"]),
+    ("ozone-fs-gateway", &["ozone-common", "ozone-gssapi", "ozone-rpc", "ozone-client", "ozone-md5"]),
     ("ozone-s3-gateway", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-md5", "ozone-iam", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
     ("ozone-bench", &["ozone-common", "ozone-client"]),

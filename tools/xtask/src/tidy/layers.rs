@@ -30,7 +30,8 @@ const CRATES: &[(&str, Layers)] = &[
     (
         "fs-gateway/src/",
         &[
-            &["config", "error", "hadoop"],
+            &["protection", "hadoop"],
+            &["config", "error"],
             &["message", "block_token"],
             &["state"],
             &["auth"],
