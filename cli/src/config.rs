@@ -33,7 +33,7 @@ const SERVER_SOURCE: &str = include_str!("../../libs/server/src/settings.rs");
 const CLIENT_SOURCE: &str = include_str!("../../clients/rust/src/config.rs");
 
 /// The struct that defines each section, and the source file whose doc comments describe the section's settings.
-const DEFINITIONS: [Definition<'static>; 15] = [
+const DEFINITIONS: &[Definition<'static>] = &[
     Definition { section: "", name: "Settings", source: SERVER_SOURCE },
     Definition { section: "cluster", name: "ClusterConfig", source: SERVER_SOURCE },
     Definition {
@@ -46,6 +46,7 @@ const DEFINITIONS: [Definition<'static>; 15] = [
         name: "TelemetryConfig",
         source: include_str!("../../libs/telemetry/src/log.rs"),
     },
+    Definition { section: "limits", name: "Limits", source: include_str!("../../libs/rpc/src/rate_limit/config.rs") },
     Definition { section: "om", name: "Config", source: include_str!("../../om/src/config.rs") },
     Definition { section: "scm", name: "Config", source: include_str!("../../scm/src/config.rs") },
     Definition { section: "datanode", name: "Config", source: include_str!("../../datanode/src/config.rs") },
@@ -92,7 +93,7 @@ impl Config {
 
 /// Returns the text that `ozone config default` prints.
 pub fn default_file() -> Result<String> {
-    Ok(HEADER.to_owned() + &render(&Settings::default(), &DEFINITIONS, &HIDDEN)?)
+    Ok(HEADER.to_owned() + &render(&Settings::default(), DEFINITIONS, &HIDDEN)?)
 }
 
 #[cfg(test)]

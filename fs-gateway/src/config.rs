@@ -9,6 +9,7 @@ use ozone_client::fs::path::Root;
 use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_rpc::address_range::AddressRange;
+use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
 use crate::protection::Protection;
@@ -93,6 +94,9 @@ pub struct Config {
     /// may connect from other hosts.
     #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The request and bandwidth limits.
+    #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
+    pub limits: Limits,
 }
 
 /// The conditions under which a user may act for other users, like Hadoop's `hadoop.proxyuser.NAME.*`.
@@ -158,6 +162,7 @@ impl Default for Config {
             kerberos: ozone_gssapi::Config::default(),
             client: Tuning::default(),
             security_enabled: false,
+            limits: Limits::default(),
         }
     }
 }

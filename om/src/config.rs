@@ -8,6 +8,7 @@ use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::limits::{CLOCK_SKEW_MS, INLINE_LENGTH_MAX};
 use ozone_common::replication::Replication;
 use ozone_consensus::network::{StartMode, check_address};
+use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
 use crate::background::notify::settings::{self as targets, KafkaTopic, Webhook};
@@ -93,6 +94,9 @@ pub struct Config {
     /// Whether all connections must authenticate. If false, the OM binds only to loopback addresses.
     #[serde(skip)] // Copied from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The request and bandwidth limits.
+    #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
+    pub limits: Limits,
 }
 
 impl Default for Config {
@@ -125,6 +129,7 @@ impl Default for Config {
             trash_interval: TimeSpan::secs(0),
             beginning: StartMode::default(),
             security_enabled: false,
+            limits: Limits::default(),
         }
     }
 }

@@ -7,6 +7,7 @@ use ozone_client::Tuning;
 use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::replication::Replication;
+use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::KmsSource;
@@ -114,6 +115,9 @@ pub struct Config {
     /// Whether connections are fully authenticated. If false, the gateway binds only to loopback addresses.
     #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The request and bandwidth limits.
+    #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
+    pub limits: Limits,
 }
 
 /// Determines which user owns a bucket's objects.
@@ -182,6 +186,7 @@ impl Default for Config {
             oidc_providers: BTreeMap::new(),
             client: Tuning::default(),
             security_enabled: false,
+            limits: Limits::default(),
         }
     }
 }

@@ -20,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use ozone_common::telemetry::RateLimit;
+use ozone_rpc::https::{Certificate, HTTP_2};
 use ozone_rpc::listener;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
@@ -35,7 +36,6 @@ use crate::gateway::Gateway;
 use crate::http2::{self, StreamTracker, TrackedBody};
 use crate::op::Backend;
 use crate::proxy::{is_trusted, read_proxy_header};
-use crate::tls::{Certificate, HTTP_2};
 
 /// Maximum size in bytes of a request's headers, and of a single read of a body.
 const BUFFER_MAX: usize = 256 << 10;

@@ -7,6 +7,7 @@ use ozone_client::memory::Memory;
 use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_md5::Pool;
+use ozone_rpc::rate_limit::Limiter;
 use ring::hmac;
 use tokio::sync::Semaphore;
 
@@ -44,6 +45,8 @@ pub(crate) struct Gateway<B = Client> {
     pub metrics: Metrics,
     /// Limits the number of concurrent requests to `requests_max`.
     pub request_permits: Semaphore,
+    /// Limits the requests and the bandwidth of each user and bucket.
+    pub limiter: Limiter,
     /// Spawns and tracks the tasks of HTTP/2 requests.
     pub http2_executor: RequestExecutor,
     /// Reads and discards the bodies of requests that ended early.
@@ -87,6 +90,7 @@ impl<B> Gateway<B> {
             metrics: Metrics::new(),
             access_log: AccessLog::new(),
             request_permits: Semaphore::new(config.requests_max.min(Semaphore::MAX_PERMITS)),
+            limiter: Limiter::new(&config.limits, env.clock.clone()),
             http2_executor: RequestExecutor::default(),
             drain: Drain::default(),
             md5: Pool::default(),

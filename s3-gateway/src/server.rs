@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::connection;
 use crate::encryption::{Keyring, find_kms};
 use crate::gateway::Gateway;
-use crate::tls::Certificate;
+use crate::tls::load_certificate;
 
 /// Label with which the key for continuation tokens is derived from the cluster secret.
 const TOKEN_KEY_LABEL: &[u8] = b"ozone s3 listing token v1";
@@ -86,7 +86,7 @@ pub async fn start(
     }
     install_metrics();
     let certificate = match (&config.tls_certificate, &config.tls_key) {
-        (Some(chain), Some(key)) => Some(Arc::new(Certificate::load(env.disk.clone(), chain, key)?)),
+        (Some(chain), Some(key)) => Some(Arc::new(load_certificate(env.disk.clone(), chain, key)?)),
         _ => None,
     };
     let secure = config.security_enabled;
@@ -115,7 +115,8 @@ pub async fn start(
         tasks.spawn(connection::accept(plain, None, gateway.clone(), shutdown.clone()));
     }
     if let (Some(tls), Some(certificate)) = (tls, certificate) {
-        tasks.spawn(certificate.clone().reload_periodically(shutdown.clone()));
+        let broken = metrics::gauge!("ozone_s3g_certificate_broken");
+        tasks.spawn(certificate.clone().reload_periodically(broken, shutdown.clone()));
         tasks.spawn(connection::accept(tls, Some(certificate), gateway.clone(), shutdown.clone()));
     }
     tasks.spawn(gateway.clone().deliver_logs(shutdown.clone()));

@@ -13,6 +13,7 @@ use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::env::Disk;
 use ozone_common::env::mem_disk::MemDisk;
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::https::crypto_provider;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
@@ -25,8 +26,8 @@ use crate::auth::test_signer::authorization;
 use crate::connection::{self, AsyncStream};
 use crate::connection_test::{Call, Client, Server, TEST_TIMEOUT, call};
 use crate::http2::PREFACE;
+use crate::tls::load_certificate;
 use crate::tls::tests::{FILES, generate_pair};
-use crate::tls::{Certificate, crypto_provider};
 
 type Http2 = SendRequest<Full<Bytes>>;
 
@@ -183,7 +184,7 @@ async fn tls_supports_both_http_versions_and_certificate_reload() {
     };
     let (first, second) = (generate_pair(), generate_pair());
     install(&first);
-    let certificate = Arc::new(Certificate::load(disk.clone(), Path::new(FILES[0]), Path::new(FILES[1])).unwrap());
+    let certificate = Arc::new(load_certificate(disk.clone(), Path::new(FILES[0]), Path::new(FILES[1])).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let accept_task = tokio::spawn(connection::accept(

@@ -239,6 +239,11 @@ const RPC: &[Metric] = &[
     counter("ozone_rpc_session_calls_late_total", "Calls that exceeded their deadline.").by(&["service"]),
     counter("ozone_rpc_grpc_refused_total", "gRPC connections and requests rejected because they exceeded a limit.")
         .by(&["limit"]),
+    counter(
+        "ozone_rpc_rate_limited_total",
+        "Requests `refused` or `delayed`, and transfer pauses (`paced`), by a `user` or `bucket` limit.",
+    )
+    .by(&["scope", "action"]),
     gauge("ozone_rpc_data_connections_open", "Open connections to a datanode's data port and local socket."),
     counter(
         "ozone_rpc_data_connections_refused_total",

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use ozone_common::Error;
 use ozone_rpc::pacing::{Pacing, STALL};
+use ozone_rpc::rate_limit::Throttle;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::memory::{Memory, Reservation, SlowGuard, Window};
@@ -60,6 +61,10 @@ pub struct Flow {
     /// For a download, the time since which sent bytes have been waiting for the client to receive them.
     sending_since: Option<Instant>,
     recheck: Option<Pin<Box<Sleep>>>,
+    throttle: Throttle,
+    /// The pause that a bandwidth limit requires before the next bytes. It counts as waiting for the client, so a
+    /// throttled transfer gives up its window like any slow one.
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Memory {
@@ -94,6 +99,8 @@ impl Memory {
             sample_bytes: SAMPLE_BYTES,
             sending_since: None,
             recheck: None,
+            throttle: Throttle::default(),
+            pause: None,
         };
         flow.size_socket_buffers();
         Ok(flow)
@@ -101,6 +108,11 @@ impl Memory {
 }
 
 impl Flow {
+    /// Applies a gateway's bandwidth limits: [`Flow::receive`] and [`Flow::poll_send`] then wait for them.
+    pub fn set_throttle(&mut self, throttle: Throttle) {
+        self.throttle = throttle;
+    }
+
     /// Returns the number of bytes that the transfer may currently buffer.
     pub fn window(&self) -> u64 {
         self.window.as_ref().map_or(NARROW, |window| window.bytes)
@@ -117,7 +129,12 @@ impl Flow {
     /// again.
     pub async fn receive<T>(&mut self, next: impl Future<Output = T>) -> Option<T> {
         let since = Instant::now();
-        let outcome = timeout(if self.slow_guard.is_some() { NARROW_TICK } else { STALL }, next).await.ok();
+        let tick = if self.slow_guard.is_some() { NARROW_TICK } else { STALL };
+        let paced = async {
+            std::future::poll_fn(|cx| self.poll_pause(cx)).await;
+            next.await
+        };
+        let outcome = timeout(tick, paced).await.ok();
         self.waited += since.elapsed();
         if outcome.is_none() {
             self.evaluate();
@@ -148,7 +165,7 @@ impl Flow {
     /// Returns `Ready` when the connection can accept the next bytes of a download. The caller then reports their
     /// number with [`Flow::sent`]. The window may have shrunk, regardless of the result.
     pub fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.pacing.as_ref().is_none_or(|pacing| pacing.is_writable()) {
+        if self.poll_pause(cx).is_ready() && self.pacing.as_ref().is_none_or(|pacing| pacing.is_writable()) {
             self.still_sending();
             (self.sending_since, self.recheck) = (None, None);
             return Poll::Ready(());
@@ -177,7 +194,16 @@ impl Flow {
         }
     }
 
+    fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            std::task::ready!(pause.as_mut().poll(cx));
+            self.pause = None;
+        }
+        Poll::Ready(())
+    }
+
     fn record_bytes(&mut self, bytes: usize) {
+        self.pause = self.throttle.charge(bytes).map(|pause| Box::pin(sleep(pause)));
         self.transferred += bytes as u64;
         if self.window.is_some() {
             self.probation_bytes = self.probation_bytes.saturating_sub(bytes as u64);

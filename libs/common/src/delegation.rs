@@ -16,6 +16,8 @@ use crate::{Error, ErrorCode, Result};
 pub const HDFS_KIND: &str = "HDFS_DELEGATION_TOKEN";
 /// The token kind that `webhdfs://` clients select.
 pub const WEBHDFS_KIND: &str = "WEBHDFS delegation";
+/// The token kind that `swebhdfs://` clients select.
+pub const SWEBHDFS_KIND: &str = "SWEBHDFS delegation";
 
 /// The first byte of an identifier.
 const IDENTIFIER_VERSION: u8 = 0;
@@ -42,11 +44,16 @@ pub struct Identifier {
 impl Identifier {
     /// Encodes the identifier in Hadoop's Writable format.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![IDENTIFIER_VERSION];
-        // O3 has no proxy users or master keys, so the real user is empty and the master key ID is 0.
-        for name in [self.owner.as_str(), self.renewer.as_str(), ""] {
+        self.encode_with_real_user("")
+    }
+
+    /// Encodes the identifier of a token that the proxy user `real_user` obtained for the owner.
+    pub fn encode_with_real_user(&self, real_user: &str) -> Bytes {
+        let mut out = Self::owner_prefix(&self.owner);
+        for name in [self.renewer.as_str(), real_user] {
             put_bytes(&mut out, name.as_bytes());
         }
+        // O3 has no master keys, so the master key ID is 0.
         for number in [self.issued_ms, self.expires_max_ms, self.sequence, 0] {
             put_number(&mut out, number);
         }
@@ -58,10 +65,29 @@ impl Identifier {
     /// # Errors
     /// `InvalidToken` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self> {
+        Ok(Self::decode_with_real_user(bytes)?.0)
+    }
+
+    /// Returns the proxy user that obtained a token, or an empty string if the owner did.
+    ///
+    /// # Errors
+    /// `InvalidToken` if the bytes are malformed.
+    pub fn real_user(bytes: &[u8]) -> Result<String> {
+        Ok(Self::decode_with_real_user(bytes)?.1)
+    }
+
+    /// Returns the bytes with which the identifiers of `owner`, and no others, begin.
+    pub fn owner_prefix(owner: &str) -> Vec<u8> {
+        let mut out = vec![IDENTIFIER_VERSION];
+        put_bytes(&mut out, owner.as_bytes());
+        out
+    }
+
+    fn decode_with_real_user(bytes: &[u8]) -> Result<(Self, String)> {
         let input = &mut bytes.strip_prefix(&[IDENTIFIER_VERSION]).ok_or_else(|| malformed("unknown version"))?;
-        let (owner, renewer, _real_user) = (take_text(input)?, take_text(input)?, take_text(input)?);
+        let (owner, renewer, real_user) = (take_text(input)?, take_text(input)?, take_text(input)?);
         let (issued_ms, expires_max_ms, sequence) = (take_number(input)?, take_number(input)?, take_number(input)?);
-        Ok(Self { owner, renewer, issued_ms, expires_max_ms, sequence })
+        Ok((Self { owner, renewer, issued_ms, expires_max_ms, sequence }, real_user))
     }
 }
 

@@ -5,6 +5,8 @@
 //! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
 //! - [`address_range`]: ranges of IP addresses in settings.
 //! - [`grpc`]: the gRPC server of the OM and the SCM, with its limits on connections and first messages.
+//! - [`https`]: the reloadable certificate of a gateway's HTTPS endpoint.
+//! - [`rate_limit`]: request and bandwidth limits per user and per bucket.
 //! - [`pacing`]: keeps the buffers of a slow client's connection small.
 //! - [`socket`]: the socket options of TCP connections that carry data.
 //! - [`stall`]: disconnects clients that have stopped reading.
@@ -19,8 +21,10 @@ pub mod frame;
 #[cfg(test)]
 mod fuzz_test;
 pub mod grpc;
+pub mod https;
 pub mod listener;
 pub mod pacing;
+pub mod rate_limit;
 pub mod session;
 pub mod socket;
 pub mod stall;

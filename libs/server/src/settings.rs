@@ -29,6 +29,8 @@ pub struct Settings {
     pub cluster: ClusterConfig,
     /// Authentication of connections. Shared by all roles.
     pub security: SecurityConfig,
+    /// Request and bandwidth limits. Each gateway applies them to its own clients, and the OM to native clients.
+    pub limits: ozone_rpc::rate_limit::Limits,
     /// Logging and the audit log. Shared by all roles.
     pub telemetry: TelemetryConfig,
     /// The Ozone Manager (OM), which stores the namespace.
@@ -166,6 +168,9 @@ impl Settings {
         settings.datanode.security_enabled = secure;
         settings.s3.security_enabled = secure;
         settings.fs.security_enabled = secure;
+        for limits in [&mut settings.om.limits, &mut settings.s3.limits, &mut settings.fs.limits] {
+            limits.clone_from(&settings.limits);
+        }
         settings.validate()?;
         Ok(settings)
     }
@@ -185,6 +190,8 @@ impl Settings {
             ("telemetry.audit_file", self.telemetry.audit_file.as_mut()),
             ("s3.tls_certificate", self.s3.tls_certificate.as_mut()),
             ("s3.tls_key", self.s3.tls_key.as_mut()),
+            ("fs.tls_certificate", self.fs.tls_certificate.as_mut()),
+            ("fs.tls_key", self.fs.tls_key.as_mut()),
             ("s3.kms_ca_file", self.s3.kms_ca_file.as_mut()),
             ("s3.kms_client_certificate", self.s3.kms_client_certificate.as_mut()),
             ("s3.kms_client_key", self.s3.kms_client_key.as_mut()),
@@ -248,6 +255,7 @@ impl Settings {
     pub fn validate(&self) -> Result<(), Error> {
         let invalid = |error: ozone_common::Error| Error::Settings(error.message.to_string());
         self.log_filter()?;
+        self.limits.validate().map_err(invalid)?;
         self.om.validate().map_err(invalid)?;
         self.scm.validate().map_err(invalid)?;
         self.datanode.validate().map_err(invalid)?;

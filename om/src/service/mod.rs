@@ -17,6 +17,7 @@ mod key;
 mod multipart;
 #[cfg(test)]
 mod notification_test;
+mod rate_limit;
 mod read_lease;
 #[cfg(test)]
 mod rollback_test;
@@ -45,6 +46,7 @@ use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::group::GroupTime;
 use ozone_proto::om::v1::{OmRequest, OmResponse, om_request, om_response};
+use ozone_rpc::rate_limit::Limiter;
 use ozone_rpc::session::{CallHandler, IncomingCall};
 use prost::Message;
 use tokio_util::task::TaskTracker;
@@ -76,6 +78,7 @@ pub(crate) struct Om<L> {
     pub locations: Arc<LocationCache>,
     pub tokens: TokenIssuer,
     read_leases: ReadLeases,
+    limiter: Limiter,
     directories: Arc<DirectoryCache>,
     pub metrics: Metrics,
     pub tasks: TaskTracker,
@@ -157,6 +160,7 @@ impl<L: Log> Om<L> {
         let leader_term = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
         let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leader_term, env.clock.boot());
         Self {
+            limiter: Limiter::new(&config.limits, env.clock.clone()),
             log,
             cluster,
             env,
@@ -205,7 +209,10 @@ impl<L: Log> Om<L> {
         let (action, resource) = action::classify(&op);
         let origin = origin(&call, request.origin);
         let identity = Identity { origin, ..Identity::from_call(&call, request.judged, &self.config.admins) };
-        let result = match self.check_shard_map(request.shard_map_version) {
+        let result = match self
+            .check_shard_map(request.shard_map_version)
+            .and_then(|()| self.check_rate(&identity, action, &resource))
+        {
             Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
         };

@@ -277,7 +277,8 @@ impl<B: Backend> Gateway<B> {
             return Ok(Ok(response));
         }
         let mut reader = self.open_reader(&object.ctx, &object.address(), &found, range, lock.as_ref())?;
-        let flow = self.memory.flow(length.min(self.read_window())).await?;
+        let mut flow = self.memory.flow(length.min(self.read_window())).await?;
+        flow.set_throttle(self.limiter.throttle(request.identity.user(), &object.volume, &object.bucket));
         reader.set_window(flow.window());
         // Read the first chunk before sending the headers, so that an early failure can still become an error response.
         let first = match reader.next().await {
@@ -287,7 +288,10 @@ impl<B: Backend> Gateway<B> {
             Err(error) => return Err(error.into()),
         };
         Ok(Ok(match reader.remaining() {
-            0 if first.len() <= SMALL_RESPONSE_MAX => response.bytes(first),
+            0 if first.len() <= SMALL_RESPONSE_MAX => {
+                flow.sent(first.len());
+                response.bytes(first)
+            }
             _ => response.stream(first, Box::new(reader), flow),
         }))
     }

@@ -54,6 +54,7 @@ mod post;
 #[cfg(test)]
 mod post_test;
 mod put;
+mod rate_limit;
 mod rename;
 mod settings;
 #[cfg(test)]
@@ -385,6 +386,7 @@ pub(crate) async fn serve<B: Backend>(gateway: &Arc<Gateway<B>>, request: Reques
 }
 
 async fn dispatch<B: Backend>(gateway: &Arc<Gateway<B>>, mut request: Request) -> S3Result<Response> {
+    gateway.admit_request(&request).await?;
     gateway.require_tls_for_customer_keys(&request)?;
     gateway.check_expected_owners(&request).await?;
     gateway.authorize(&mut request).await?;

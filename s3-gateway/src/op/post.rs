@@ -132,6 +132,7 @@ impl<B: Backend> Gateway<B> {
             tags: None,
             admission: Admission::None,
         };
+        self.admit_request(&put).await?;
         self.require_tls_for_customer_keys(&put)?;
         self.authorize(&mut put).await?;
         let location = self.object_url(&put)?;

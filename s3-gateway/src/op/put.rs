@@ -115,6 +115,7 @@ impl<B: Backend> Gateway<B> {
         // ORDER: wait before reserving memory, so that a write that is waiting for datanodes holds no memory.
         self.client.await_placement(&object.ctx, bucket, announced).await?;
         let mut flow = self.memory.flow(announced.unwrap_or(u64::MAX).min(self.write_window())).await?;
+        flow.set_throttle(self.throttle(object));
         body.enable_digests(algorithm);
         body.allow_any_rate();
         let (mut writer, salt) = self.open_writer(object, bucket, announced, lock)?;

@@ -14,7 +14,7 @@ use super::ranges;
 use crate::config::Config;
 use crate::connection;
 use crate::connection_test::{Call, Client, Server, call};
-use crate::tls::Certificate;
+use crate::tls::load_certificate;
 use crate::tls::tests::{FILES, generate_pair};
 use crate::transport_test::{connect_http2, send, start_tls};
 
@@ -213,7 +213,7 @@ async fn the_proxy_header_precedes_tls_and_http2() {
     for (file, text) in FILES.iter().zip(&pair) {
         disk.write_atomic(Path::new(file), text.as_bytes()).unwrap();
     }
-    let certificate = Arc::new(Certificate::load(disk, Path::new(FILES[0]), Path::new(FILES[1])).unwrap());
+    let certificate = Arc::new(load_certificate(disk, Path::new(FILES[0]), Path::new(FILES[1])).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let accept = connection::accept(listener, Some(certificate), server.gateway.clone(), server.shutdown.clone());

@@ -9,10 +9,10 @@ use http::{Request, Uri, header};
 use ozone_common::env::Disk;
 use ozone_common::{Error, text};
 use ozone_http_client::{BodyLimit, Client, TlsConfig};
+use ozone_rpc::https::read_pem;
 use serde::Deserialize;
 
 use super::config::Oidc;
-use crate::tls::read_pem;
 
 /// The timeout for fetching a key set, including discovery and redirects.
 const TIMEOUT: Duration = Duration::from_secs(10);

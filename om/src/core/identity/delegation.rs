@@ -15,7 +15,7 @@ use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::delegation::{self as rows, TokenRow};
 use crate::tables::meta::{self, GlobalCounter};
-use crate::tables::split_u64;
+use crate::tables::{decode, split_u64};
 
 /// How long a token is valid after it was issued or renewed.
 pub(crate) const RENEW_INTERVAL_MS: u64 = 24 * 3_600_000;
@@ -23,6 +23,8 @@ pub(crate) const RENEW_INTERVAL_MS: u64 = 24 * 3_600_000;
 const LIFETIME_MAX_MS: u64 = 7 * RENEW_INTERVAL_MS;
 /// LIMIT: tokens in a cluster.
 const TOKENS_MAX: u64 = 1_000_000;
+/// LIMIT: valid tokens of one user.
+const USER_TOKENS_MAX: usize = 10_000;
 /// LIMIT: expired tokens that one command removes.
 const SWEEP_MAX: usize = 64;
 
@@ -51,6 +53,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, CoreErr
 }
 
 fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, CoreError> {
+    check_user_limit(tx)?;
     let removed = remove_expired(tx)?;
     let count = meta::get(tx.view, GlobalCounter::Tokens)?.saturating_sub(removed);
     if count >= TOKENS_MAX {
@@ -65,7 +68,23 @@ fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, CoreEr
         expires_max_ms: tx.stamp.now_ms + LIFETIME_MAX_MS,
         sequence: tx.stamp.sequence % (1 << 31),
     };
-    Ok(begin_interval(tx, &token, password))
+    Ok(begin_interval(tx, &token, token.encode(), password))
+}
+
+/// Fails if the caller has the maximum number of valid tokens. An identifier begins with its owner, so the caller's
+/// rows are adjacent.
+fn check_user_limit(tx: &Tx<'_>) -> Result<(), CoreError> {
+    let (user, mut valid) = (&tx.caller.user, 0);
+    for row in tx.view.scan_prefix(rows::TABLE, &Identifier::owner_prefix(user), Bound::Unbounded)? {
+        let row: TokenRow = decode(rows::TABLE, row?.1)?;
+        valid += usize::from(tx.stamp.now_ms < row.expires_ms);
+        if valid == USER_TOKENS_MAX {
+            let text =
+                format!("user `{user}` has the maximum of {USER_TOKENS_MAX} delegation tokens; cancel unused tokens");
+            return Err(Error::new(ErrorCode::LimitExceeded, text).into());
+        }
+    }
+    Ok(())
 }
 
 fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, CoreError> {
@@ -73,7 +92,7 @@ fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, CoreError> {
     verify_secret(&row.password, &request.password)?;
     require_caller(tx, &[&token.renewer], "only its renewer may renew a token")?;
     rows::delete(&mut tx.batch, &request.identifier, row.expires_ms);
-    Ok(begin_interval(tx, &token, row.password))
+    Ok(begin_interval(tx, &token, request.identifier, row.password))
 }
 
 fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, CoreError> {
@@ -104,8 +123,8 @@ fn require_caller(tx: &Tx<'_>, allowed: &[&String], rule: &str) -> Result<(), Er
 }
 
 /// Stores a token as valid for one renewal interval from now, and returns it as the reply.
-fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, password: Bytes) -> Op {
-    let (identifier, expires_ms) = (token.encode(), token.expires_max_ms.min(tx.stamp.now_ms + RENEW_INTERVAL_MS));
+fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, identifier: Bytes, password: Bytes) -> Op {
+    let expires_ms = token.expires_max_ms.min(tx.stamp.now_ms + RENEW_INTERVAL_MS);
     rows::put(&mut tx.batch, &identifier, &TokenRow { password: password.clone(), expires_ms });
     Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, ..Default::default() })
 }
@@ -198,6 +217,27 @@ mod tests {
         assert_eq!(stored_count(fixture), 2);
         issue_token(fixture, "").unwrap();
         assert_eq!(stored_count(fixture), 1);
+    }
+
+    #[test]
+    fn user_at_the_limit_does_not_block_other_users() {
+        let fixture = &mut CoreFixture::new(4);
+        let (mut batch, expires_ms) = (Batch::new(), fixture.now_ms + RENEW_INTERVAL_MS);
+        for sequence in 1..USER_TOKENS_MAX as u64 {
+            let (owner, renewer) = ("alice".into(), String::new());
+            let token = Identifier { owner, renewer, issued_ms: 0, expires_max_ms: expires_ms, sequence };
+            rows::put(&mut batch, &token.encode(), &TokenRow { expires_ms, ..TokenRow::default() });
+        }
+        fixture.store.write(&batch).unwrap();
+        let last = issue_token(fixture, "").unwrap();
+        assert_eq!(issue_token(fixture, "").err(), Some(ErrorCode::LimitExceeded));
+        for other in ["alic", "alice2"] {
+            run(fixture, other, TokenChange::Issue { renewer: String::new(), password: "pw".into() }).unwrap();
+        }
+        run(fixture, "alice", cancellation(&last)).unwrap();
+        issue_token(fixture, "").unwrap();
+        fixture.now_ms += RENEW_INTERVAL_MS;
+        issue_token(fixture, "").unwrap();
     }
 
     #[test]

@@ -11,11 +11,11 @@ use ozone_common::Error;
 use ozone_common::env::{Disk, Env};
 use ozone_common::peer::read_private;
 use ozone_http_client::{BodyLimit, Client, ClientIdentity, TlsConfig};
+use ozone_rpc::https::read_pem;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::endpoint::{CredentialFiles, TokenKind};
-use crate::tls::read_pem;
 
 /// Minimum time between two reads of the files.
 pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(10);

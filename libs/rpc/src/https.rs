@@ -1,0 +1,162 @@
+//! The certificate of a gateway's HTTPS endpoint, which is reloaded whenever its files change.
+//!
+//! A renewal replaces the certificate and key files one after the other, and may go wrong. The gateway therefore keeps
+//! using the last valid pair until the files on disk match again.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::Error;
+use ozone_common::env::Disk;
+use ozone_common::telemetry::RateLimit;
+use parking_lot::Mutex;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_util::sync::CancellationToken;
+
+/// The ALPN protocol ID of HTTP/2 (RFC 9113 §3.2).
+pub const HTTP_2: &[u8] = b"h2";
+/// The ALPN protocol ID of HTTP/1.1.
+pub const HTTP_1: &[u8] = b"http/1.1";
+/// How often the files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum interval between log messages about a failed reload, in milliseconds.
+const ERROR_LOG_INTERVAL_MS: u64 = 60_000;
+
+/// A certificate chain and private key that can be reloaded from disk.
+pub struct Certificate {
+    source: Source,
+    current: Mutex<LoadedCertificate>,
+}
+
+/// The files of a certificate, and the endpoint that uses it.
+struct Source {
+    disk: Arc<dyn Disk>,
+    /// The section with the settings `tls_certificate` and `tls_key`, for error messages.
+    section: &'static str,
+    chain_path: PathBuf,
+    key_path: PathBuf,
+    protocols: &'static [&'static [u8]],
+}
+
+struct LoadedCertificate {
+    /// The contents of the certificate file and the key file.
+    pair: [Vec<u8>; 2],
+    config: Arc<ServerConfig>,
+}
+
+impl Certificate {
+    /// Loads a certificate chain, which starts with the server's certificate, and its private key from PEM files.
+    /// `section` is the section of their settings. `protocols` are the endpoint's ALPN IDs, in order of preference.
+    ///
+    /// # Errors
+    /// `InvalidArgument`, with a message that names the file and the problem.
+    pub fn load(
+        disk: Arc<dyn Disk>,
+        section: &'static str,
+        chain_path: &Path,
+        key_path: &Path,
+        protocols: &'static [&'static [u8]],
+    ) -> Result<Self, Error> {
+        let source =
+            Source { disk, section, chain_path: chain_path.to_owned(), key_path: key_path.to_owned(), protocols };
+        let pair = source.read()?;
+        let current = Mutex::new(LoadedCertificate { config: source.server_config(&pair)?, pair });
+        Ok(Self { source, current })
+    }
+
+    /// Returns a TLS acceptor that uses the current certificate.
+    pub fn acceptor(&self) -> TlsAcceptor {
+        self.current.lock().config.clone().into()
+    }
+
+    /// Reloads the files and returns whether they have changed.
+    ///
+    /// # Errors
+    /// The same as [`Certificate::load`]. On error, the current certificate stays in use.
+    pub fn reload(&self) -> Result<bool, Error> {
+        let pair = self.source.read()?;
+        if self.current.lock().pair == pair {
+            return Ok(false);
+        }
+        let config = self.source.server_config(&pair)?;
+        *self.current.lock() = LoadedCertificate { pair, config };
+        Ok(true)
+    }
+
+    /// Reloads the files periodically until `shutdown` is cancelled. `broken` is 1 while they cannot be loaded.
+    pub async fn reload_periodically(self: Arc<Self>, broken: metrics::Gauge, shutdown: CancellationToken) {
+        let log_limit = RateLimit::every_ms(ERROR_LOG_INTERVAL_MS);
+        while shutdown.run_until_cancelled(tokio::time::sleep(RELOAD_INTERVAL)).await.is_some() {
+            let this = self.clone();
+            let reloaded = tokio::task::spawn_blocking(move || this.reload()).await;
+            let reloaded = reloaded.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())));
+            broken.set(if reloaded.is_err() { 1.0 } else { 0.0 });
+            match reloaded {
+                Ok(false) => {}
+                Ok(true) => {
+                    tracing::info!(certificate = %self.source.chain_path.display(), "reloaded the TLS certificate")
+                }
+                Err(error) => {
+                    if log_limit.pass().is_some() {
+                        tracing::error!(%error, "failed to reload the TLS certificate; still using the previous one");
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the `ring` crypto provider, which the rest of the project also uses.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange yet, but the alternative would add a second crypto library, in C"
+)]
+pub fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+/// Reads the PEM file that the setting `name` specifies. The PEM parser would skip a section after a byte-order mark.
+///
+/// # Errors
+/// `InvalidArgument` if the file is unreadable or is not text.
+pub fn read_pem(disk: &dyn Disk, name: &str, path: &Path) -> Result<Vec<u8>, Error> {
+    let text = disk.read(path).and_then(|bytes| Ok(ozone_common::text::decode_lossy(&bytes)?));
+    text.map(String::into_bytes).map_err(|error| Error::invalid(format!("{name} `{}`: {error}", path.display())))
+}
+
+impl Source {
+    fn read(&self) -> Result<[Vec<u8>; 2], Error> {
+        let read = |name: &str, path: &Path| read_pem(&*self.disk, &format!("{}.{name}", self.section), path);
+        Ok([read("tls_certificate", &self.chain_path)?, read("tls_key", &self.key_path)?])
+    }
+
+    fn server_config(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Arc<ServerConfig>, Error> {
+        let Self { section, chain_path, key_path, .. } = self;
+        let invalid = |name: &str, path: &Path, reason: &dyn std::fmt::Display| {
+            Error::invalid(format!("{section}.{name} `{}`: {reason}", path.display()))
+        };
+        let invalid_chain = |reason: &dyn std::fmt::Display| invalid("tls_certificate", chain_path, reason);
+        let chain: Vec<_> =
+            CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>().map_err(|error| invalid_chain(&error))?;
+        if chain.is_empty() {
+            return Err(invalid_chain(&"the file contains no PEM certificate"));
+        }
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid("tls_key", key_path, &error))?;
+        let config = ServerConfig::builder_with_provider(crypto_provider())
+            .with_safe_default_protocol_versions()
+            .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key));
+        let mut config = config.map_err(|error| {
+            invalid_chain(&format_args!("cannot be used with key `{}`: {error}", key_path.display()))
+        })?;
+        config.alpn_protocols = self.protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        // Session tickets let any number of returning clients resume without a new signature.
+        config.ticketer = ring::Ticketer::new()
+            .map_err(|error| Error::internal(format!("failed to create TLS session ticket keys: {error}")))?;
+        Ok(Arc::new(config))
+    }
+}

@@ -1,0 +1,27 @@
+//! Applies the request limits of the `limits` section to native clients. Gateways limit their own clients.
+
+use ozone_common::Error;
+use ozone_common::peer::PeerRole;
+
+use super::Om;
+use crate::prepare::action::{Action, Resource};
+use crate::prepare::authorize::Identity;
+
+impl<L> Om<L> {
+    /// Counts a call against the limits of its user and bucket.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user or the bucket is over its limit. The client library retries until its deadline.
+    pub(super) fn check_rate(&self, identity: &Identity, action: Action, resource: &Resource) -> Result<(), Error> {
+        // A refused renewal would fail transfers that were already admitted.
+        let is_renewal = matches!(action, Action::RenewGrant | Action::RenewLease | Action::RenewRead);
+        if is_renewal || (identity.authenticated && identity.role != PeerRole::Client) {
+            return Ok(());
+        }
+        let bucket = match resource {
+            Resource::Bucket(volume, bucket) | Resource::Key(volume, bucket, _) => Some((&**volume, &**bucket)),
+            _ => None,
+        };
+        self.limiter.admit(&identity.user, bucket)
+    }
+}
