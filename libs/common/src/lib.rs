@@ -14,6 +14,7 @@ pub mod delegation;
 pub mod env;
 pub mod error;
 pub mod id;
+pub mod keyring;
 pub mod limits;
 pub mod media;
 pub mod name;

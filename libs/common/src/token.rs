@@ -7,6 +7,7 @@
 use ring::hmac;
 
 use crate::id::{BlockId, ContainerId};
+use crate::keyring::{KeyRing, Purpose};
 use crate::{Error, ErrorCode};
 
 /// The set of operations that a token allows.
@@ -55,7 +56,13 @@ pub type Mac = [u8; 16];
 
 /// The key that signs and verifies tokens. All OMs and datanodes of a cluster share it.
 #[derive(Clone)]
-pub struct TokenKey(hmac::Key);
+pub struct TokenKey(Keys);
+
+#[derive(Clone)]
+enum Keys {
+    Fixed(hmac::Key),
+    Rotating(KeyRing),
+}
 
 impl std::fmt::Debug for TokenKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -66,13 +73,34 @@ impl std::fmt::Debug for TokenKey {
 impl TokenKey {
     /// Creates a key from raw key material.
     pub fn new(bytes: &[u8]) -> Self {
-        Self(hmac::Key::new(hmac::HMAC_SHA256, bytes))
+        Self(Keys::Fixed(hmac::Key::new(hmac::HMAC_SHA256, bytes)))
     }
 
-    /// Returns the MAC of `claims`.
+    /// Creates a key that signs with the ring's current block token key, and verifies with all of its versions.
+    pub const fn rotating(ring: KeyRing) -> Self {
+        Self(Keys::Rotating(ring))
+    }
+
+    /// Returns the MAC of `claims`. While a ring has no key, this is a MAC that no datanode accepts.
     pub fn sign(&self, claims: &Claims) -> Mac {
-        let tag = hmac::sign(&self.0, &encode(claims));
-        tag.as_ref()[..16].try_into().expect("a SHA-256 tag has 32 bytes")
+        match &self.0 {
+            Keys::Fixed(key) => compute_mac(key, claims),
+            Keys::Rotating(ring) => {
+                ring.all(Purpose::BlockToken).first().map_or([0; 16], |key| compute_mac(key.hmac(), claims))
+            }
+        }
+    }
+
+    fn verifies(&self, claims: &Claims, mac: &[u8]) -> bool {
+        let matches = |key: &hmac::Key| {
+            let expected = compute_mac(key, claims);
+            mac.len() == expected.len()
+                && expected.iter().zip(mac).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
+        };
+        match &self.0 {
+            Keys::Fixed(key) => matches(key),
+            Keys::Rotating(ring) => ring.all(Purpose::BlockToken).iter().any(|key| matches(key.hmac())),
+        }
     }
 
     /// Verifies that `mac` matches `claims`, and that the claims allow `operations` on `block` in `epoch` at `now_ms`.
@@ -91,10 +119,7 @@ impl TokenKey {
         let reject = |reason: &str| {
             Err(Error::new(ErrorCode::InvalidToken, format!("invalid token for block {block}: {reason}")))
         };
-        let expected = self.sign(claims);
-        let equal = mac.len() == expected.len()
-            && expected.iter().zip(mac).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0;
-        if !equal {
+        if !self.verifies(claims, mac) {
             return reject("the MAC does not match");
         }
         if !claims.operations.contains(operations) {
@@ -116,6 +141,10 @@ impl TokenKey {
     }
 }
 
+fn compute_mac(key: &hmac::Key, claims: &Claims) -> Mac {
+    hmac::sign(key, &encode(claims)).as_ref()[..16].try_into().expect("a SHA-256 tag has 32 bytes")
+}
+
 fn encode(claims: &Claims) -> [u8; 41] {
     let mut bytes = [0; 41];
     bytes[0] = 1; // version of this layout
@@ -132,6 +161,28 @@ fn encode(claims: &Claims) -> [u8; 41] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rotating_key_accepts_exactly_the_versions_in_the_ring() {
+        let container = ContainerId::new(1).unwrap();
+        let (operations, block) = (Operations::READ, container.block(1).unwrap());
+        let claims = Claims { operations, container, first_local: 1, count: 1, epoch: 1, expires_ms: 9, max_length: 0 };
+        let ring = KeyRing::default();
+        let key = TokenKey::rotating(ring.clone());
+        let accepts = |mac: &Mac| key.check(&claims, mac, operations, block, 1, 0).is_ok();
+        let publish = |current, ids: &[u8]| {
+            let keys = ids.iter().map(|id| crate::keyring::Key::new(u32::from(*id), [*id; 32])).collect();
+            ring.update(Purpose::BlockToken, current, keys).unwrap();
+        };
+        assert!(!accepts(&key.sign(&claims)), "an empty ring");
+        publish(1, &[1]);
+        let old = key.sign(&claims);
+        publish(2, &[1, 2]);
+        let new = key.sign(&claims);
+        assert!(old != new && accepts(&old) && accepts(&new));
+        publish(2, &[2]);
+        assert!(!accepts(&old) && accepts(&new));
+    }
 
     #[test]
     fn token_allows_exactly_its_claims() {
