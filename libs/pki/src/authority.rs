@@ -1,0 +1,194 @@
+//! The certificate authority: a root certificate with its private key.
+
+use ozone_common::Error;
+use ozone_common::id::ClusterId;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PublicKeyData, SanType,
+};
+use ring::digest::{SHA256, digest};
+use ring::rand::SystemRandom;
+use time::OffsetDateTime;
+
+use crate::key::signing_error;
+use crate::{Certificate, CertificateRole, PrivateKey, SigningRequest, Subject};
+
+/// How long before its issue a certificate becomes valid, in milliseconds. This is the tolerated clock skew.
+pub const BACKDATE_MS: u64 = 5 * 60 * 1000;
+
+/// A root certificate with its private key.
+#[derive(Clone, Debug)]
+pub struct Authority {
+    /// The self-signed root certificate.
+    pub certificate: Certificate,
+    /// The root's private key.
+    pub key: PrivateKey,
+}
+
+impl Authority {
+    /// Generates a new root for `cluster`, which is valid from `now_ms` for `lifetime_ms`.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the validity period is out of range.
+    pub fn generate(cluster: ClusterId, now_ms: u64, lifetime_ms: u64) -> Result<Self, Error> {
+        let key = PrivateKey::generate()?;
+        let pair = key.key_pair()?;
+        let params = root_params(cluster, &pair, now_ms, now_ms.saturating_add(lifetime_ms))?;
+        let certificate = Certificate::from_der(params.self_signed(&pair).map_err(signing_error)?.der())?;
+        Ok(Self { certificate, key })
+    }
+
+    /// Issues a certificate for the key of `request`. It ends after `lifetime_ms`, or with the root if that is earlier.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the root has expired or is malformed.
+    pub fn issue(
+        &self,
+        subject: &Subject,
+        request: &SigningRequest,
+        now_ms: u64,
+        lifetime_ms: u64,
+    ) -> Result<Certificate, Error> {
+        let mut params = base_params(&subject.id, now_ms, self.end_ms(now_ms, lifetime_ms)?)?;
+        params.subject_alt_names = vec![SanType::URI(subject.to_string().try_into().map_err(signing_error)?)];
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        if subject.role != CertificateRole::Admin {
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+        }
+        self.sign(params, &request.0)
+    }
+
+    /// Generates a key and issues a certificate for it, as [`Self::issue`] does.
+    ///
+    /// # Errors
+    /// See [`Self::issue`].
+    pub fn issue_with_key(
+        &self,
+        subject: &Subject,
+        now_ms: u64,
+        lifetime_ms: u64,
+    ) -> Result<(Certificate, PrivateKey), Error> {
+        let key = PrivateKey::generate()?;
+        let request = SigningRequest::from_der(&key.signing_request()?)?;
+        Ok((self.issue(subject, &request, now_ms, lifetime_ms)?, key))
+    }
+
+    /// Generates a key and issues a certificate for an HTTPS server at these host names or IP addresses. It names no
+    /// role, so it opens no connection inside the cluster.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if a host is malformed or the root has expired.
+    pub fn issue_for_hosts(
+        &self,
+        hosts: &[String],
+        now_ms: u64,
+        lifetime_ms: u64,
+    ) -> Result<(Certificate, PrivateKey), Error> {
+        let named = CertificateParams::new(hosts).map_err(|error| Error::invalid(format!("invalid host: {error}")))?;
+        let name = hosts.first().ok_or_else(|| Error::invalid("a server certificate needs at least one host"))?;
+        let mut params = base_params(name, now_ms, self.end_ms(now_ms, lifetime_ms)?)?;
+        params.subject_alt_names = named.subject_alt_names;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let key = PrivateKey::generate()?;
+        Ok((self.sign(params, &key.key_pair()?)?, key))
+    }
+
+    /// Certifies the root `next` of `cluster` with this root. A client that trusts only this root accepts the
+    /// certificates of `next` if their chain includes the result.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if this root has expired or a key is malformed.
+    pub fn cross_sign(&self, cluster: ClusterId, next: &Self, now_ms: u64) -> Result<Certificate, Error> {
+        let pair = next.key.key_pair()?;
+        self.sign(root_params(cluster, &pair, now_ms, self.end_ms(now_ms, u64::MAX)?)?, &pair)
+    }
+
+    fn end_ms(&self, now_ms: u64, lifetime_ms: u64) -> Result<u64, Error> {
+        match self.certificate.not_after_ms {
+            end_ms if end_ms <= now_ms => Err(Error::invalid("the root certificate has expired")),
+            end_ms => Ok(end_ms.min(now_ms.saturating_add(lifetime_ms))),
+        }
+    }
+
+    fn sign(&self, mut params: CertificateParams, key: &impl PublicKeyData) -> Result<Certificate, Error> {
+        let issuer = Issuer::from_ca_cert_der(&self.certificate.der().into(), self.key.key_pair()?)
+            .map_err(|error| Error::invalid(format!("invalid root certificate: {error}")))?;
+        params.use_authority_key_identifier_extension = true;
+        Certificate::from_der(params.signed_by(key, &issuer).map_err(signing_error)?.der())
+    }
+}
+
+/// Returns the fields of a root. Its name includes a hash of its key, so that the roots of a cluster differ in name.
+fn root_params(cluster: ClusterId, key: &KeyPair, now_ms: u64, end_ms: u64) -> Result<CertificateParams, Error> {
+    let hash = hex::encode(&digest(&SHA256, key.public_key_raw()).as_ref()[..4]);
+    let mut params = base_params(&format!("O3 {cluster} root {hash}"), now_ms, end_ms)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
+}
+
+fn base_params(name: &str, now_ms: u64, end_ms: u64) -> Result<CertificateParams, Error> {
+    let to_time = |ms: u64| {
+        let time = i64::try_from(ms / 1000).ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
+        time.ok_or_else(|| Error::invalid("a certificate must end before the year 10000"))
+    };
+    let random = ring::rand::generate(&SystemRandom::new());
+    let mut serial: [u8; 16] = random.map_err(|_| Error::internal("failed to generate a serial number"))?.expose();
+    // The number is positive, and its encoding always has 16 bytes.
+    serial[0] = serial[0] & 0x3f | 0x40;
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.serial_number = Some(serial.to_vec().into());
+    params.not_before = to_time(now_ms.saturating_sub(BACKDATE_MS))?;
+    params.not_after = to_time(end_ms)?;
+    Ok(params)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+
+    #[test]
+    fn takes_only_the_public_key_from_a_request() {
+        let authority = Authority::generate(CLUSTER, NOW_MS, 60_000).unwrap();
+        let mut asked = CertificateParams::default();
+        asked.subject_alt_names = vec![SanType::URI(format!("ozone://{CLUSTER}/scm/scm1").try_into().unwrap())];
+        let key = PrivateKey::generate().unwrap();
+        let der = asked.serialize_request(&key.key_pair().unwrap()).unwrap().der().to_vec();
+        let request = SigningRequest::from_der(&der).unwrap();
+        let subject = Subject::new(CLUSTER, CertificateRole::Datanode, "dn1").unwrap();
+        let issued = authority.issue(&subject, &request, NOW_MS, 600_000).unwrap();
+        assert_eq!((issued.subject().unwrap(), issued.is_ca), (subject.clone(), false));
+        assert_eq!(issued.public_key, request.public_key());
+        assert_eq!((issued.not_before_ms, issued.not_after_ms), (NOW_MS - BACKDATE_MS, NOW_MS + 60_000));
+        assert!(authority.issue(&subject, &request, NOW_MS + 60_000, 1).unwrap_err().message.contains("expired"));
+
+        for position in 0..der.len() {
+            let mut changed = der.clone();
+            changed[position] ^= 0x10;
+            let parsed = SigningRequest::from_der(&changed);
+            assert!(parsed.is_err() || parsed.unwrap().public_key() == request.public_key(), "{position}");
+        }
+        assert!(SigningRequest::from_der(&[0; SigningRequest::SIZE_MAX + 1]).unwrap_err().message.contains("maximum"));
+    }
+
+    #[test]
+    fn reads_a_key_and_its_chain_from_one_text() {
+        let authority = Authority::generate(CLUSTER, NOW_MS, 60_000).unwrap();
+        let (leaf, key) = authority.issue_for_hosts(&["localhost".into()], NOW_MS, 1000).unwrap();
+        let text = [key.to_pem(), leaf.to_pem(), authority.certificate.to_pem()].concat();
+        assert_eq!(PrivateKey::from_pem(&text).unwrap(), key);
+        assert!(leaf.subject().is_err());
+        assert_eq!(Certificate::from_pem(&text).unwrap(), [leaf.clone(), authority.certificate]);
+        assert!(PrivateKey::from_pem(&leaf.to_pem()).is_err());
+        assert!(Certificate::from_pem(&key.to_pem()).is_err());
+    }
+}

@@ -1,0 +1,67 @@
+//! Join tokens, with which a new node gets its first certificate.
+//!
+//! The text form is `o3join-ROOT-SECRET`, with both parts in hexadecimal. The root's fingerprint lets the node
+//! authenticate the SCM before it sends the secret.
+
+use std::fmt;
+use std::str::FromStr;
+
+use ozone_common::Error;
+
+use crate::Fingerprint;
+
+const PREFIX: &str = "o3join-";
+
+/// A join token.
+#[derive(Clone, PartialEq, Eq)]
+pub struct JoinToken {
+    /// The fingerprint of a root certificate of the cluster.
+    pub root: Fingerprint,
+    /// The random value that authorizes the join.
+    pub secret: [u8; 32],
+}
+
+impl JoinToken {
+    /// Returns the text form, which includes the secret.
+    pub fn expose(&self) -> String {
+        format!("{PREFIX}{}-{}", self.root, hex::encode(self.secret))
+    }
+}
+
+impl fmt::Debug for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "JoinToken(root {})", self.root)
+    }
+}
+
+impl FromStr for JoinToken {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let parse = || {
+            let (root, digits) = text.trim().strip_prefix(PREFIX)?.split_once('-')?;
+            let mut secret = [0; 32];
+            hex::decode_to_slice(digits, &mut secret).ok()?;
+            Some(Self { root: root.parse().ok()?, secret })
+        };
+        parse().ok_or_else(|| {
+            Error::invalid("invalid join token: copy all of the text that `ozone admin token create` printed")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trips_and_rejects_a_truncated_token() {
+        let token = JoinToken { root: Fingerprint([1; 32]), secret: [0xab; 32] };
+        let text = token.expose();
+        assert_eq!(format!(" {text}\r\n").parse::<JoinToken>().unwrap(), token);
+        for length in 0..text.len() {
+            assert!(!text[..length].parse::<JoinToken>().unwrap_err().message.contains("abab"));
+        }
+        assert!(!format!("{token:?}").contains("abab"));
+    }
+}

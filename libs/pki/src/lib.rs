@@ -1,0 +1,17 @@
+//! The public key infrastructure of a cluster: certificates, the authority that issues them, and join tokens.
+//!
+//! A certificate names its holder in a URI ([`Subject`]) and not by a host name, so a role may change its address. This
+//! crate performs no I/O and reads no clock.
+
+mod authority;
+mod certificate;
+pub mod files;
+mod join_token;
+mod key;
+mod subject;
+
+pub use authority::{Authority, BACKDATE_MS};
+pub use certificate::{Certificate, Fingerprint};
+pub use join_token::JoinToken;
+pub use key::{PrivateKey, SigningRequest};
+pub use subject::{CertificateRole, ID_LENGTH_MAX, Subject};
