@@ -22,6 +22,7 @@ use ozone_common::token::{Claims, Operations};
 use ozone_datanode::Config;
 use ozone_proto::common::v1::{Durability, Token};
 use ozone_proto::datanode::v1::{FinishBlock, OpenBlock, PutSmall, ReadBlock, Request, WriteChunk, request, response};
+use ozone_rpc::Credentials;
 use ozone_rpc::data::{ConnectionClass, DataClient, DataOptions, Target};
 use tokio_util::sync::CancellationToken;
 
@@ -34,8 +35,8 @@ const CHUNK: usize = 1 << 20;
 const LARGE: usize = 16 << 20;
 const LARGE_COUNT: usize = 32;
 
-fn secret() -> ClusterSecret {
-    ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32])
+fn secret() -> Credentials {
+    Credentials::from(ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]))
 }
 
 fn main() {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use ozone_common::env::Env;
 use ozone_common::id::DatanodeId;
-use ozone_common::peer::ClusterSecret;
 use ozone_common::{Error, Result};
+use ozone_rpc::Credentials;
 use ozone_rpc::data::{DataServerConfig, serve};
 use ozone_rpc::startup::{Listeners, track_status_server, wait_for_shutdown};
 use ozone_rpc::status_http;
@@ -70,7 +70,7 @@ impl Handle {
 /// # Errors
 /// Fails with a one-line message if a setting is invalid, an address cannot be bound, a directory belongs to another
 /// cluster, datanode or role, or no disk volume is usable.
-pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: CancellationToken) -> Result<Handle> {
+pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown: CancellationToken) -> Result<Handle> {
     config.validate()?;
     ozone_common::telemetry::install_metrics();
     // ORDER: bind the ports first, so that a second process with the same settings fails before it touches a directory.
@@ -78,27 +78,29 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     let (data_address, http_address) = listeners.addresses()?;
     let opening = {
         let (config, env) = (config.clone(), env.clone());
-        tokio::task::spawn_blocking(move || open_storage(&config, secret.cluster, &env).map(|opened| (opened, secret)))
+        tokio::task::spawn_blocking(move || {
+            open_storage(&config, credentials.cluster, &env).map(|opened| (opened, credentials))
+        })
     };
-    let ((identity, store, term, marks), secret) =
+    let ((identity, store, term, marks), credentials) =
         opening.await.map_err(|error| Error::internal(format!("failed to open the store: {error}")))??;
     let (datanode, store) = (identity.datanode, Arc::new(store));
 
     let tasks = TaskTracker::new();
     let foreground = Arc::new(ClientLatency::new(Instant::now()));
     let new_limiter = || BandwidthLimiter::new(config.copy_bandwidth.get()).yielding_to(foreground.clone());
-    let copier =
-        Replicator::new(store.clone(), (secret.cluster, datanode), secret.token_key(), env.clone(), new_limiter());
+    let copier = Replicator::new(store.clone(), &credentials, datanode, env.clone(), new_limiter());
     let copier = Arc::new(copier);
-    let decoder = DegradedReader::new(copier.clone(), config.scm_addresses.clone(), secret.clone(), env.clone())?;
-    let access = Authorizer::new(secret.token_key(), env.clock.clone(), datanode);
+    let decoder = DegradedReader::new(copier.clone(), config.scm_addresses.clone(), credentials.clone(), env.clone())?;
+    let access = Authorizer::new(credentials.token_key(), env.clock.clone(), datanode);
     let service = DataService::new(store.clone(), access, decoder, (new_limiter(), foreground), &config, tasks.clone());
-    let mut transport = DataServerConfig::new(secret.cluster, datanode);
+    let mut transport = DataServerConfig::new(credentials.cluster, datanode);
     transport.connections_max = config.connections;
     transport.handling_bytes_max = config.in_flight_per_connection.as_usize();
     transport.queued_bytes_max = config.queued_per_connection.as_usize();
     transport.idle_timeout = config.idle_timeout.duration();
     transport.local = config.local;
+    transport.tls = credentials.tls().cloned();
     tasks.spawn(serve(listeners.service, transport, Arc::new(service), shutdown.clone()));
 
     let host = if config.host.is_empty() { data_address.ip().to_string() } else { config.host.clone() };
@@ -110,14 +112,14 @@ pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: Ca
     let hub = ReportHub::new(store.clone(), copier.clone());
     let command_handler =
         CommandExecutor::new(store.clone(), copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
-    let reporter = Reporter::new(presence, secret.clone(), env, hub.clone(), command_handler, metrics);
+    let reporter = Reporter::new(presence, credentials.clone(), env, hub.clone(), command_handler, metrics);
     tasks.spawn(hub.run(shutdown.clone()));
     for address in config.scm_addresses {
         tasks.spawn(reporter.clone().run(address, shutdown.clone()));
     }
     let status = status_http::serve(listeners.status, readiness_check(reporter, store.clone()), shutdown.clone());
     track_status_server("datanode", &tasks, status);
-    tracing::info!(%data_address, %http_address, %datanode, cluster = %secret.cluster, "datanode started");
+    tracing::info!(%data_address, %http_address, %datanode, cluster = %credentials.cluster, "datanode started");
     Ok(Handle { data_address, http_address, datanode, store, tasks, shutdown })
 }
 

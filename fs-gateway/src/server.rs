@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ozone_client::fs::FileSystem;
-use ozone_client::{Client, Identity, health};
+use ozone_client::{Authentication, Client, Credentials, Identity, health};
 use ozone_common::Error;
 use ozone_common::env::Env;
-use ozone_common::peer::ClusterSecret;
+use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::install_metrics;
 use ozone_gssapi::Acceptor;
 use ozone_rpc::listener;
@@ -21,9 +21,6 @@ use tokio_util::task::TaskTracker;
 use crate::config::Config;
 use crate::state::{Gateway, topology};
 use crate::{data, rpc, webhdfs};
-
-/// Label with which the key for HDFS block tokens is derived from the cluster secret.
-const BLOCK_TOKEN_KEY_LABEL: &[u8] = b"ozone hdfs block token v1";
 
 /// A running gateway.
 pub struct Handle {
@@ -56,13 +53,13 @@ impl Handle {
     }
 }
 
-/// Starts a gateway for the cluster that `secret` belongs to. The cluster does not have to be reachable.
+/// Starts a gateway for the cluster that `credentials` belong to. The cluster does not have to be reachable.
 ///
 /// # Errors
 /// Fails if a setting is invalid or an address cannot be bound.
 pub async fn start(
     config: Config,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
@@ -77,14 +74,15 @@ pub async fn start(
     let http = bind(&config.http_bind).await?;
     let (address, rpc_address) = (listener::local_address(&web)?, listener::local_address(&rpc)?);
     let data_address = listener::local_address(&data)?;
-    let (key, cluster) = (secret.derive(BLOCK_TOKEN_KEY_LABEL), secret.cluster);
+    let (key, cluster) = (*credentials.keys().current(Purpose::HdfsToken)?.bytes(), credentials.cluster);
     let client = ozone_client::Config {
         tuning: config.client.clone(),
         cache_max: config.cache_max,
         scm_addresses: config.scm_addresses.clone(),
-        ..ozone_client::Config::new(config.om_addresses.clone(), Identity::Gateway(secret))
+        ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))
     };
-    let fs = FileSystem::new(Client::connect(client, env.clone())?, config.root()?);
+    let fs =
+        FileSystem::new(Client::connect_with(client, Authentication::Role(credentials), env.clone())?, config.root()?);
     let gateway = Gateway::new(fs, env, config, key, kerberos, cluster, data_address.port());
 
     let tasks = TaskTracker::new();

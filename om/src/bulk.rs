@@ -16,7 +16,6 @@ use bytes::Bytes;
 use ozone_common::env::Env;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::{BucketName, VolumeName};
-use ozone_common::peer::ClusterSecret;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::executor::Stamp;
@@ -24,6 +23,7 @@ use ozone_consensus::group::bulk::{self, Loaded};
 use ozone_consensus::identity;
 use ozone_kvstore::rocks::{RocksStore, SortedWriter};
 use ozone_kvstore::{Batch, Direction, Read, TableOptions};
+use ozone_rpc::Credentials;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio_util::sync::CancellationToken;
@@ -63,21 +63,22 @@ pub struct FillOptions<'a> {
 /// # Errors
 /// Fails if the OM is running, its group has other members, a key already exists in the range of names, or the disk
 /// fails. No keys are loaded in that case.
-pub async fn fill(config: &Config, secret: &ClusterSecret, env: &Env, fill: FillOptions<'_>) -> Result<(), Error> {
+pub async fn fill(config: &Config, credentials: &Credentials, env: &Env, fill: FillOptions<'_>) -> Result<(), Error> {
     config.validate()?;
     let address = Address { volume: fill.volume.clone(), bucket: fill.bucket.clone() };
-    create_bucket(config, secret, env, &address).await?;
-    let stored = identity::load(env, &config.data, "OM", secret.cluster)?;
+    create_bucket(config, credentials, env, &address).await?;
+    let stored = identity::load(env, &config.data, "OM", credentials.cluster)?;
     let identity = stored.ok_or_else(|| Error::internal("the OM's data directory has no identity file"))?;
-    let group = member_config(config, config.rpc_bind.clone()).group_config(secret.cluster, &identity);
+    let group = member_config(config, config.rpc_bind.clone()).group_config(credentials.cluster, &identity);
     let load = |store: &RocksStore, first, dir: &Path| Ok(load(&fill, &address, store, first, dir)?);
     bulk::load(&group, env, &store_options(config), load)
 }
 
 /// Runs the OM briefly to create its data directory and the bucket.
-async fn create_bucket(config: &Config, secret: &ClusterSecret, env: &Env, address: &Address) -> Result<(), Error> {
+async fn create_bucket(config: &Config, credentials: &Credentials, env: &Env, address: &Address) -> Result<(), Error> {
     let stopped = CancellationToken::new();
-    let member = open_member(config, config.rpc_bind.clone(), secret, env, Default::default(), stopped.clone()).await?;
+    let member =
+        open_member(config, config.rpc_bind.clone(), credentials, env, Default::default(), stopped.clone()).await?;
     let create = Command::CreateBucket(CreateBucket {
         address: address.clone(),
         owner: config.admins.first().cloned().unwrap_or_default(),

@@ -20,6 +20,7 @@ use ozone_kvstore::rocks::{MemoryBudget, RocksOptions, RocksStore, count_blocks_
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{OmResponse, om_response::Op};
+use ozone_rpc::Credentials;
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 
@@ -54,8 +55,8 @@ fn config(dir: &Path) -> Config {
     Config { data: dir.into(), store_memory: ByteSize(STORE_MEMORY as u64), ..Config::default() }
 }
 
-fn secret() -> ClusterSecret {
-    ClusterSecret::new(ClusterId::from_bytes([1; 16]), [2; 32])
+fn secret() -> Credentials {
+    Credentials::from(ClusterSecret::new(ClusterId::from_bytes([1; 16]), [2; 32]))
 }
 
 async fn fill_keys(dir: &Path, first: u64, keys: u64) -> Result<(), Error> {

@@ -6,12 +6,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::Error;
 use ozone_common::env::Env;
-use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::peer::PeerRole;
 use ozone_common::telemetry::install_metrics;
 use ozone_consensus::identity;
 use ozone_consensus::network::{self, Member, MemberConfig, Service};
 use ozone_kvstore::rocks::{MemoryBudget, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
+use ozone_rpc::Credentials;
 use ozone_rpc::session::{SessionConfig, service};
 use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
 use ozone_rpc::{channel, grpc, listener, status_http};
@@ -39,8 +40,8 @@ const MEMBERS_SERVICE: &str = "om.Members";
 ///
 /// # Errors
 /// Fails if the directory belongs to another cluster or role, or on a disk error.
-pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
-    identity::load_or_create(env, &config.data, "OM", secret.cluster).map(|_| ())
+pub fn init(config: &Config, credentials: &Credentials, env: &Env) -> Result<(), Error> {
+    identity::load_or_create(env, &config.data, "OM", credentials.cluster).map(|_| ())
 }
 
 /// Prepares an empty data directory for `--init`, and never creates a second group. See [`network::init`].
@@ -49,19 +50,19 @@ pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<(), Er
 /// Returns the errors of [`network::init`].
 pub async fn init_member(
     config: &Config,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     founding: network::FoundingPolicy,
 ) -> Result<String, Error> {
-    network::init(&member_config(config, config.rpc_bind.clone()), secret, env, founding).await
+    network::init(&member_config(config, config.rpc_bind.clone()), credentials, env, founding).await
 }
 
 /// Makes this stopped member the only voter of its group. See [`network::recover`].
 ///
 /// # Errors
 /// Returns the errors of [`network::recover`].
-pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<String, Error> {
-    network::recover(&member_config(config, config.rpc_bind.clone()), secret, env).await
+pub async fn recover(config: &Config, credentials: &Credentials, env: &Env) -> Result<String, Error> {
+    network::recover(&member_config(config, config.rpc_bind.clone()), credentials, env).await
 }
 
 /// Starts an OM on the state in its data directory. Creates the state if the directory is missing or empty.
@@ -74,7 +75,7 @@ pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Resu
 /// - acknowledged data is corrupt.
 pub async fn start(
     config: Config,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
@@ -89,15 +90,22 @@ pub async fn start(
     // ORDER: install the recorder before any component creates its metric handles.
     install_metrics();
     let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await?;
-    let scm = Arc::new(ScmClient::connect(config.scm_addresses.clone(), secret.clone(), env.clone())?);
+    let scm = Arc::new(ScmClient::connect(config.scm_addresses.clone(), credentials.clone(), env.clone())?);
     let wakers = Arc::new(Wakers::default());
     let address = listener::local_address(&listeners.service)?.to_string();
-    let member =
-        open_member_on(Some(&listeners.service), &config, address, &secret, &env, wakers.clone(), shutdown.clone())
-            .await?;
+    let member = open_member_on(
+        Some(&listeners.service),
+        &config,
+        address,
+        &credentials,
+        &env,
+        wakers.clone(),
+        shutdown.clone(),
+    )
+    .await?;
     let (group, close) = (member.group.clone(), member.close().boxed());
     let (log, members) = (group.clone(), Some(member.service));
-    let started = serve(config, secret, env, listeners, members, log, scm, wakers, Some(close), shutdown).await;
+    let started = serve(config, credentials, env, listeners, members, log, scm, wakers, Some(close), shutdown).await;
     if started.is_err()
         && let Err(error) = group.close().await
     {
@@ -131,12 +139,12 @@ pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
 pub(crate) async fn open_member(
     config: &Config,
     address: String,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     wakers: Arc<Wakers>,
     stopped: CancellationToken,
 ) -> Result<Member<Core>, Error> {
-    open_member_on(None, config, address, secret, env, wakers, stopped).await
+    open_member_on(None, config, address, credentials, env, wakers, stopped).await
 }
 
 /// Opens the member like [`open_member`], and also serves requests on `listener` while the group is being created.
@@ -144,7 +152,7 @@ async fn open_member_on(
     listener: Option<&TcpListener>,
     config: &Config,
     address: String,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     wakers: Arc<Wakers>,
     stopped: CancellationToken,
@@ -153,7 +161,7 @@ async fn open_member_on(
     Member::open_on(
         listener,
         member_config(config, address),
-        secret.clone(),
+        credentials.clone(),
         env,
         Arc::new(store_options(config)),
         Core::new(config.settings()),
@@ -169,7 +177,7 @@ async fn open_member_on(
 /// Fails if the local address of a listener cannot be read.
 pub(crate) async fn serve<L: Log>(
     config: Config,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     listeners: Listeners,
     members: Option<MembersServer<Service<Core>>>,
@@ -181,12 +189,20 @@ pub(crate) async fn serve<L: Log>(
 ) -> Result<Handle, Error> {
     let (rpc_address, http_address) = listeners.addresses()?;
     let mut sessions =
-        SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, secret.clone(), env.clone(), shutdown.clone());
+        SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, credentials.clone(), env.clone(), shutdown.clone());
     sessions.allow_clients = !config.security_enabled;
-    let om = Arc::new(Om::new(log, config, secret.cluster, secret.token_key(), env, scm));
+    let om = Arc::new(Om::new(log, config, credentials.cluster, credentials.keys().clone(), env, scm));
     let tasks = om.tasks.clone();
     let routes = members.into_iter().fold(grpc::Routes::new(service(sessions, om.clone())), grpc::Routes::add_service);
-    spawn_grpc_server("OM", &tasks, listeners.service, channel::server(), routes, shutdown.clone());
+    spawn_grpc_server(
+        "OM",
+        &tasks,
+        listeners.service,
+        channel::server(),
+        routes,
+        credentials.tls().cloned(),
+        shutdown.clone(),
+    );
     tasks.spawn(rollback::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(key_purge::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(reclaim::run_loop(om.clone(), wakers.clone(), shutdown.clone()));

@@ -13,6 +13,7 @@ use ozone_om::{Config, Handle};
 use ozone_proto::om::v1::om_request::Op;
 use ozone_proto::om::v1::om_response::Op as Reply;
 use ozone_proto::om::v1::{self as om, OmRequest, OmResponse};
+use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use prost::Message;
 use tokio::time::Instant;
@@ -21,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 const DEADLINE: Duration = Duration::from_secs(20);
 const KEYS: usize = 200;
 
-fn secret(cluster: u8) -> ClusterSecret {
-    ClusterSecret::new(ClusterId::from_bytes([cluster; 16]), [7; 32])
+fn secret(cluster: u8) -> Credentials {
+    Credentials::from(ClusterSecret::new(ClusterId::from_bytes([cluster; 16]), [7; 32]))
 }
 
 fn config(dir: &Path) -> Config {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use ozone_client::{CallContext, Client, Identity, health};
+use ozone_client::{Authentication, CallContext, Client, Credentials, Identity, health};
 use ozone_common::Error;
 use ozone_common::env::Env;
-use ozone_common::peer::ClusterSecret;
+use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::install_metrics;
 use ozone_rpc::listener;
 use ozone_rpc::startup::wait_for_shutdown;
@@ -24,11 +24,6 @@ use crate::tls::load_certificate;
 
 /// Label with which the key for continuation tokens is derived from the cluster secret.
 const TOKEN_KEY_LABEL: &[u8] = b"ozone s3 listing token v1";
-/// Label with which the key for STS sessions is derived from the cluster secret.
-const SESSION_KEY_LABEL: &[u8] = b"ozone s3 session v1";
-/// Label with which the SSE-S3 master key is derived from the cluster secret. Never change it: existing encrypted
-/// objects would become unreadable.
-const MASTER_KEY_LABEL: &[u8] = b"ozone s3 master key v1";
 
 /// A running gateway.
 pub struct Handle {
@@ -70,13 +65,13 @@ impl Handle {
     }
 }
 
-/// Starts a gateway for the cluster that `secret` belongs to. The cluster does not have to be reachable.
+/// Starts a gateway for the cluster that `credentials` belong to. The cluster does not have to be reachable.
 ///
 /// # Errors
 /// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
 pub async fn start(
     config: Config,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
@@ -100,13 +95,15 @@ pub async fn start(
     let address = plain.as_ref().map(listener::local_address).transpose()?;
     let tls_address = tls.as_ref().map(listener::local_address).transpose()?;
     let http_address = listener::local_address(&http)?;
-    let (token_key, session_key) = (secret.derive(TOKEN_KEY_LABEL), secret.derive(SESSION_KEY_LABEL));
-    let keyring = Keyring::new(secret.derive(MASTER_KEY_LABEL), find_kms(&config, &env)?, env.rng.clone());
+    let token_key = listing_token_key(&credentials);
+    let session_key = *credentials.keys().current(Purpose::Session)?.bytes();
+    let master_key = *credentials.keys().current(Purpose::ObjectEncryption)?.bytes();
+    let keyring = Keyring::new(master_key, find_kms(&config, &env)?, env.rng.clone());
     let client = ozone_client::Config {
         tuning: config.client.clone(),
-        ..ozone_client::Config::new(config.om_addresses.clone(), Identity::Gateway(secret))
+        ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))
     };
-    let client = Client::connect(client, env.clone())?;
+    let client = Client::connect_with(client, Authentication::Role(credentials), env.clone())?;
     let fetch_secret = secret_fetcher(client.clone(), config.request_timeout.duration());
     let gateway = Gateway::new(client, env, config, fetch_secret, token_key, session_key, keyring)?;
 
@@ -123,6 +120,14 @@ pub async fn start(
     tasks.spawn(health::serve(http, gateway.client.clone(), shutdown.clone()));
     tracing::info!(?address, ?tls_address, %http_address, "S3 gateway started");
     Ok(Handle { address, tls_address, http_address, tasks, shutdown, gateway })
+}
+
+/// Returns the key for continuation tokens. They grant no access, so the key only has to be the same at all gateways.
+fn listing_token_key(credentials: &Credentials) -> [u8; 32] {
+    match credentials.secret() {
+        Some(secret) => secret.derive(TOKEN_KEY_LABEL),
+        None => std::array::from_fn(|index| credentials.cluster.as_bytes()[index % 16]),
+    }
 }
 
 /// Returns a function that fetches an access key's secret from the OM.

@@ -6,12 +6,12 @@ use std::path::Path;
 use ozone_common::checksum::crc32c;
 use ozone_common::env::Env;
 use ozone_common::id::ContainerId;
-use ozone_common::peer::ClusterSecret;
 use ozone_common::{Error, Result};
 use ozone_consensus::group::bulk::{self, Loaded};
 use ozone_consensus::identity;
 use ozone_kvstore::rocks::{RocksStore, SortedWriter};
 use ozone_kvstore::{Batch, TableOptions};
+use ozone_rpc::Credentials;
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
@@ -31,7 +31,7 @@ const ROWS_PER_FILE: u64 = 1 << 20;
 /// then unchanged.
 pub async fn load_containers(
     config: &Config,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     count: u64,
     container: impl Fn(ContainerId) -> Container,
@@ -40,13 +40,13 @@ pub async fn load_containers(
     let stopped = CancellationToken::new();
     let wakeups = Default::default();
     // Opening the member creates its data directory.
-    let member = open_member(config, config.rpc_bind.clone(), secret, env, wakeups, stopped.clone()).await?;
+    let member = open_member(config, config.rpc_bind.clone(), credentials, env, wakeups, stopped.clone()).await?;
     stopped.cancel();
     member.close().await?;
     drop(member);
-    let found = identity::load(env, &config.data, "SCM", secret.cluster)?;
+    let found = identity::load(env, &config.data, "SCM", credentials.cluster)?;
     let identity = found.ok_or_else(|| Error::internal("the SCM's data directory has no identity file"))?;
-    let group = member_config(config, config.rpc_bind.clone()).group_config(secret.cluster, &identity);
+    let group = member_config(config, config.rpc_bind.clone()).group_config(credentials.cluster, &identity);
     bulk::load(&group, env, &store_options(config), |store, _, directory| ingest(store, directory, count, container))
 }
 

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use ozone_common::env::Env;
-use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::peer::PeerRole;
 use ozone_common::{ErrorCode, Result};
 use ozone_consensus::identity;
 use ozone_consensus::network::{self, Member, MemberConfig, Service};
 use ozone_kvstore::rocks::{MemoryBudget, RocksOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_proto::scm::v1::heartbeats_server::HeartbeatsServer;
+use ozone_rpc::Credentials;
 use ozone_rpc::session::hello::PeerAuthenticator;
 use ozone_rpc::session::{SessionConfig, service};
 use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
@@ -41,8 +42,8 @@ const MEMBERS_SERVICE: &str = "scm.Members";
 ///
 /// # Errors
 /// Fails if the directory belongs to another cluster or role, or on a disk error.
-pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<()> {
-    identity::load_or_create(env, &config.data, "SCM", secret.cluster).map(|_| ())
+pub fn init(config: &Config, credentials: &Credentials, env: &Env) -> Result<()> {
+    identity::load_or_create(env, &config.data, "SCM", credentials.cluster).map(|_| ())
 }
 
 /// Prepares an empty data directory for `--init` without ever creating a second group; see [`network::init`].
@@ -51,19 +52,19 @@ pub fn init(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<()> {
 /// See [`network::init`].
 pub async fn init_member(
     config: &Config,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     founding: network::FoundingPolicy,
 ) -> Result<String> {
-    network::init(&member_config(config, config.rpc_bind.clone()), secret, env, founding).await
+    network::init(&member_config(config, config.rpc_bind.clone()), credentials, env, founding).await
 }
 
 /// Makes this stopped member the only voter of its group; see [`network::recover`].
 ///
 /// # Errors
 /// See [`network::recover`].
-pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Result<String> {
-    network::recover(&member_config(config, config.rpc_bind.clone()), secret, env).await
+pub async fn recover(config: &Config, credentials: &Credentials, env: &Env) -> Result<String> {
+    network::recover(&member_config(config, config.rpc_bind.clone()), credentials, env).await
 }
 
 /// Starts an SCM on the state in its data directory. New state is created if the directory is missing or empty.
@@ -73,14 +74,14 @@ pub async fn recover(config: &Config, secret: &ClusterSecret, env: &Env) -> Resu
 /// - the settings are invalid or a port is in use;
 /// - the directory is in use or belongs to another cluster or role;
 /// - acknowledged state is corrupt.
-pub async fn start(config: Config, secret: ClusterSecret, env: Env, shutdown: CancellationToken) -> Result<Handle> {
-    open(config, secret, env, shutdown).await.map(|(handle, _)| handle)
+pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown: CancellationToken) -> Result<Handle> {
+    open(config, credentials, env, shutdown).await.map(|(handle, _)| handle)
 }
 
 /// Starts an SCM like [`start`], and also returns its shared state.
 pub(crate) async fn open(
     config: Config,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     shutdown: CancellationToken,
 ) -> Result<(Handle, Arc<Scm>)> {
@@ -90,12 +91,19 @@ pub(crate) async fn open(
     let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await?;
     let wakeups = Arc::new(Wakeups::default());
     let address = listener::local_address(&listeners.service)?.to_string();
-    let member =
-        open_member_on(Some(&listeners.service), &config, address, &secret, &env, wakeups.clone(), shutdown.clone())
-            .await?;
+    let member = open_member_on(
+        Some(&listeners.service),
+        &config,
+        address,
+        &credentials,
+        &env,
+        wakeups.clone(),
+        shutdown.clone(),
+    )
+    .await?;
     let (group, close) = (member.group.clone(), Box::pin(member.close()));
     let (log, members) = (Arc::new(group.clone()), Some(member.service));
-    match serve(config, secret, env, listeners, members, log, wakeups, Some(close), shutdown).await {
+    match serve(config, credentials, env, listeners, members, log, wakeups, Some(close), shutdown).await {
         Ok(served) => Ok(served),
         Err(error) => {
             if error.code == ErrorCode::Corrupt {
@@ -136,12 +144,12 @@ pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
 pub(crate) async fn open_member(
     config: &Config,
     address: String,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     wakeups: Arc<Wakeups>,
     stopped: CancellationToken,
 ) -> Result<Member<ScmExecutor>> {
-    open_member_on(None, config, address, secret, env, wakeups, stopped).await
+    open_member_on(None, config, address, credentials, env, wakeups, stopped).await
 }
 
 /// Opens the Raft member, which serves requests on `listener` while the group is being created.
@@ -149,20 +157,20 @@ async fn open_member_on(
     listener: Option<&TcpListener>,
     config: &Config,
     address: String,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     wakeups: Arc<Wakeups>,
     stopped: CancellationToken,
 ) -> Result<Member<ScmExecutor>> {
     let on_hint = move |hint| wakeups.apply_hint(hint);
     let (member, store) = (member_config(config, address), Arc::new(store_options(config)));
-    Member::open_on(listener, member, secret.clone(), env, store, ScmExecutor, on_hint, stopped).await
+    Member::open_on(listener, member, credentials.clone(), env, store, ScmExecutor, on_hint, stopped).await
 }
 
 /// Starts the services and background loops on top of an open log. `close` runs after they have all stopped.
 pub(crate) async fn serve(
     config: Config,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     listeners: Listeners,
     members: Option<MembersServer<Service<ScmExecutor>>>,
@@ -172,17 +180,18 @@ pub(crate) async fn serve(
     shutdown: CancellationToken,
 ) -> Result<(Handle, Arc<Scm>)> {
     let (rpc_address, http_address) = listeners.addresses()?;
-    let scm = Scm::new(config, secret.cluster, env.clone(), log, wakeups)?;
+    let scm = Scm::new(config, credentials.cluster, env.clone(), log, wakeups)?;
     leadership::refresh(&scm).await;
     let tasks = TaskTracker::new();
 
     let heartbeats = HeartbeatService {
         scm: scm.clone(),
-        authenticator: Arc::new(PeerAuthenticator::new(heartbeat::SERVICE, secret.clone(), false)),
+        authenticator: Arc::new(PeerAuthenticator::new(heartbeat::SERVICE, credentials.clone(), false)),
         tasks: tasks.clone(),
         shutdown: shutdown.clone(),
     };
-    let mut sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, secret, env, shutdown.clone());
+    let tls = credentials.tls().cloned();
+    let mut sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, credentials, env, shutdown.clone());
     sessions.allow_clients = !scm.config.security_enabled;
     let routes = grpc::Routes::new(service(sessions, Arc::new(RequestHandler(scm.clone())))).add_service(
         HeartbeatsServer::new(heartbeats)
@@ -190,7 +199,7 @@ pub(crate) async fn serve(
             .max_encoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX),
     );
     let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
-    spawn_grpc_server("SCM", &tasks, listeners.service, channel::high_fan_in_server(), routes, shutdown.clone());
+    spawn_grpc_server("SCM", &tasks, listeners.service, channel::high_fan_in_server(), routes, tls, shutdown.clone());
     tasks.spawn(leadership::run(scm.clone(), shutdown.clone()));
     tasks.spawn(rollback::monitor::run(scm.clone(), shutdown.clone()));
     tasks.spawn(closer::run(scm.clone(), shutdown.clone()));

@@ -13,6 +13,7 @@ use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::mem::MemStore;
 use ozone_proto::scm::v1::{self as wire, NodeReport, ReplicaState, node_command, scm_request, scm_response};
+use ozone_rpc::Credentials;
 use ozone_rpc::session::Identity;
 use ozone_rpc::startup::Listeners;
 use tokio::sync::mpsc;
@@ -342,9 +343,9 @@ async fn rejects_unauthorized_peers_and_duplicate_datanode_ids() {
     // takes longer than three times 20 ms.
     let slow_heartbeats = Config { heartbeat: TimeSpan::secs(10), stale_after: TimeSpan::secs(30), ..config() };
     let scm = start(slow_heartbeats, None).await;
-    let other = ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32]);
+    let other = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32]));
     assert!(rejection_reason(scm.address(), registration(1, 1, &other)).await.contains("belongs to cluster 08080808-"));
-    let forged = ClusterSecret::new(secret().cluster, [2; 32]);
+    let forged = Credentials::from(ClusterSecret::new(secret().cluster, [2; 32]));
     assert!(
         rejection_reason(scm.address(), registration(1, 1, &forged)).await.contains("does not hold this cluster's key")
     );

@@ -13,6 +13,7 @@ use ozone_common::peer::{ClusterSecret, PeerRole, ProofClaims};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::heartbeats_client::HeartbeatsClient;
 use ozone_proto::scm::v1::{self as wire, NodeReport, scm_request, scm_response};
+use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -23,8 +24,8 @@ use crate::config::Config;
 
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 
-pub(crate) fn secret() -> ClusterSecret {
-    ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32])
+pub(crate) fn secret() -> Credentials {
+    Credentials::from(ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]))
 }
 
 pub(crate) fn config() -> Config {
@@ -131,14 +132,14 @@ pub(crate) async fn wait_until<F: Future<Output = bool>>(description: &str, mut 
     }
 }
 
-pub(crate) fn registration(n: u8, incarnation: u8, secret: &ClusterSecret) -> wire::Register {
+pub(crate) fn registration(n: u8, incarnation: u8, secret: &Credentials) -> wire::Register {
     let address =
         NodeAddress { datanode: vec![n; 16].into(), host: "127.0.0.1".into(), data_port: 1000 + u32::from(n) };
     register(address, incarnation, secret)
 }
 
 /// Returns the registration message of a datanode at `address`.
-pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &ClusterSecret) -> wire::Register {
+pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &Credentials) -> wire::Register {
     let env = Env::system();
     let mut nonce = [0; 16];
     env.rng.fill(&mut nonce);
@@ -157,7 +158,7 @@ pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &ClusterSe
         http_port: 9,
         time_ms,
         nonce: Bytes::copy_from_slice(&nonce),
-        mac: secret.peer_key().prove(&claims).into(),
+        mac: secret.secret().unwrap().peer_key().prove(&claims).into(),
         version: "0.1.0".into(),
         incarnation: vec![incarnation; 16].into(),
         address: Some(address),
@@ -180,7 +181,8 @@ pub(crate) async fn open_with(
     address: SocketAddr,
     first: NodeReport,
 ) -> Result<(mpsc::Sender<NodeReport>, Streaming<wire::NodeCommand>)> {
-    let channel = ozone_rpc::channel::connect(&address.to_string(), DEADLINE).await?;
+    let channel =
+        ozone_rpc::channel::connect(&address.to_string(), DEADLINE, None, ozone_rpc::pki::CertificateRole::Scm).await?;
     let (sender, reports) = mpsc::channel(REPORTS_MAX);
     sender.send(first).await.unwrap();
     let response = HeartbeatsClient::new(channel).stream(ReceiverStream::new(reports)).await;

@@ -8,8 +8,9 @@ use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::data::{DataClient, DataOptions};
 use ozone_rpc::session::{self, SessionClient, SessionOptions};
+use ozone_rpc::tls::Tls;
 
-use crate::config::{Config, Identity, Tuning};
+use crate::config::{Authentication, Config, Identity, Tuning};
 use crate::exclude::Excluded;
 use crate::lease::LeasePool;
 use crate::read::cache::Cache;
@@ -63,15 +64,39 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn connect(config: Config, env: Env) -> Result<Self, Error> {
-        let Config { om_addresses, scm_addresses, identity, tuning, cache_max } = config;
-        tuning.validate()?;
-        let (identity, cluster) = match identity {
-            Identity::User(user) => (session::Identity::User(user), None),
-            Identity::Gateway(secret) => {
-                let cluster = secret.cluster;
-                (session::Identity::Role(PeerRole::Gateway, secret), Some(cluster))
+        let identity = match config.identity.clone() {
+            Identity::User(user) => session::Identity::User(user),
+            Identity::Gateway(secret) => session::Identity::Role(PeerRole::Gateway, secret.into()),
+        };
+        Self::open(config, identity, env)
+    }
+
+    /// Creates a client as [`Client::connect`] does, but authenticates with `authentication` and ignores
+    /// [`Config::identity`]. A cluster with certificates accepts only such clients.
+    ///
+    /// # Errors
+    /// See [`Client::connect`].
+    pub fn connect_with(config: Config, authentication: Authentication, env: Env) -> Result<Self, Error> {
+        let identity = match authentication {
+            Authentication::User { tls, credential } => session::Identity::Credential(tls, credential),
+            Authentication::Admin(tls) => session::Identity::Admin(tls),
+            Authentication::Role(credentials) => {
+                let subject = credentials.tls().and_then(Tls::subject);
+                let role = subject.map_or(PeerRole::Gateway, |subject| subject.role.peer_role());
+                session::Identity::Role(role, credentials)
             }
         };
+        Self::open(config, identity, env)
+    }
+
+    fn open(config: Config, identity: session::Identity, env: Env) -> Result<Self, Error> {
+        let Config { om_addresses, scm_addresses, tuning, cache_max, .. } = config;
+        tuning.validate()?;
+        let cluster = match &identity {
+            session::Identity::Role(_, credentials) => Some(credentials.cluster),
+            _ => None,
+        };
+        let tls = identity.tls().cloned();
         let connect_timeout = tuning.connect_timeout.duration();
         let options = SessionOptions { connect_timeout, ..SessionOptions::default() };
         let om = SessionClient::connect("om.Sessions", om_addresses, identity.clone(), env.clone(), options.clone())?;
@@ -82,7 +107,7 @@ impl Client {
                 env: env.clone(),
             }),
         };
-        let data_options = DataOptions { connect_timeout, local: tuning.local, ..DataOptions::default() };
+        let data_options = DataOptions { connect_timeout, local: tuning.local, tls, ..DataOptions::default() };
         let inner = Inner {
             data: DataClient::new(cluster, om.client_id(), data_options),
             om,

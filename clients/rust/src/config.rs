@@ -4,6 +4,9 @@ use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::limits::{BLOCK_LENGTH_MAX, BYTES_PER_CHECKSUM, FRAME_PAYLOAD_MAX};
 use ozone_common::peer::ClusterSecret;
+use ozone_rpc::Credentials;
+use ozone_rpc::session::UserCredential;
+use ozone_rpc::tls::Tls;
 use serde::{Deserialize, Serialize};
 
 /// The identity with which a client connects to the cluster.
@@ -14,6 +17,23 @@ pub enum Identity {
     User(String),
     /// A gateway, which authenticates with the cluster secret and acts on behalf of the users that it authenticated.
     Gateway(ClusterSecret),
+}
+
+/// How a client authenticates in [`Client::connect_with`](crate::Client::connect_with).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Authentication {
+    /// An ordinary user of a cluster with certificates.
+    User {
+        /// The cluster's roots, from [`Tls::client`].
+        tls: Tls,
+        /// The user's access key, STS session or delegation token.
+        credential: UserCredential,
+    },
+    /// An admin with a certificate, from [`Tls::from_directory`]. An admin may act on behalf of other users.
+    Admin(Tls),
+    /// A role of the cluster, such as a gateway. With the cluster secret, this is the same as [`Identity::Gateway`].
+    Role(Credentials),
 }
 
 /// The configuration of a [`Client`](crate::Client).

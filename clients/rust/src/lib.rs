@@ -90,7 +90,9 @@ pub mod proto {
 }
 
 pub use client::Client;
-pub use config::{Config, Identity, Tuning};
+pub use config::{Authentication, Config, Identity, Tuning};
 pub use context::CallContext;
+pub use ozone_rpc::session::{UserCredential, UserMethod};
+pub use ozone_rpc::{Credentials, pki, tls};
 pub use read::{KeyReader, as_stored};
 pub use write::{FileWriter, Hold, KeyWriter, Written};

@@ -1,12 +1,14 @@
-//! The first message of a heartbeat stream: the datanode's ID, its address, and a MAC that shows it has the cluster
-//! secret.
+//! The first message of a heartbeat stream: the datanode's ID, its address and, if the cluster has a shared secret, a
+//! MAC that shows that it has the secret.
 
 use bytes::Bytes;
 use ozone_common::env::Env;
 use ozone_common::id::DatanodeId;
-use ozone_common::peer::{ClusterSecret, PeerRole, ProofClaims};
+use ozone_common::peer::{PeerRole, ProofClaims};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::Register;
+use ozone_rpc::Credentials;
+use ozone_rpc::session::hello::prove;
 
 /// The context to which the MAC is bound (docs/internals/containers.md).
 const SERVICE: &str = "scm.Heartbeats";
@@ -29,20 +31,23 @@ pub(crate) struct NodeInstance {
 
 impl NodeInstance {
     /// Builds a registration with a new nonce and MAC. Each registration is valid only once.
-    pub fn registration(&self, secret: &ClusterSecret, env: &Env) -> Register {
+    pub fn registration(&self, credentials: &Credentials, env: &Env) -> Register {
         let mut nonce = [0; 16];
         env.rng.fill(&mut nonce);
         let time_ms = env.clock.now_ms();
-        let mac = secret.peer_key().prove(&ProofClaims {
-            cluster: secret.cluster,
-            peer: self.datanode.as_bytes(),
-            role: PeerRole::Datanode,
-            time_ms,
-            nonce: &nonce,
-            context: SERVICE,
-        });
+        let mac = prove(
+            credentials,
+            &ProofClaims {
+                cluster: credentials.cluster,
+                peer: self.datanode.as_bytes(),
+                role: PeerRole::Datanode,
+                time_ms,
+                nonce: &nonce,
+                context: SERVICE,
+            },
+        );
         Register {
-            cluster: Bytes::copy_from_slice(secret.cluster.as_bytes()),
+            cluster: Bytes::copy_from_slice(credentials.cluster.as_bytes()),
             address: Some(NodeAddress {
                 datanode: Bytes::copy_from_slice(self.datanode.as_bytes()),
                 host: self.host.clone(),
@@ -51,7 +56,7 @@ impl NodeInstance {
             http_port: u32::from(self.http_port),
             time_ms,
             nonce: Bytes::copy_from_slice(&nonce),
-            mac: mac.into(),
+            mac,
             version: ozone_rpc::VERSION.to_owned(),
             incarnation: Bytes::copy_from_slice(&self.incarnation),
         }

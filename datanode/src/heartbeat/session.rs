@@ -8,13 +8,14 @@ use std::time::Duration;
 use ozone_common::backoff::Backoff;
 use ozone_common::env::Env;
 use ozone_common::limits::RPC_MESSAGE_MAX;
-use ozone_common::peer::ClusterSecret;
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::cluster_id;
 use ozone_proto::scm::v1::heartbeats_client::HeartbeatsClient;
 use ozone_proto::scm::v1::{NodeCommand, NodeReport, Registered, node_command::Command};
+use ozone_rpc::Credentials;
 use ozone_rpc::channel;
+use ozone_rpc::pki::CertificateRole;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -40,7 +41,7 @@ const HEARTBEAT_MAX: Duration = Duration::from_secs(10);
 /// Sends this datanode's heartbeats and reports to the SCMs.
 pub(crate) struct Reporter {
     instance: NodeInstance,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     hub: Arc<ReportHub>,
     executor: Arc<CommandExecutor>,
@@ -62,13 +63,13 @@ impl Reporter {
     /// Creates a reporter. [`Reporter::run`] opens its streams.
     pub fn new(
         instance: NodeInstance,
-        secret: ClusterSecret,
+        credentials: Credentials,
         env: Env,
         hub: Arc<ReportHub>,
         executor: Arc<CommandExecutor>,
         metrics: Arc<HeartbeatMetrics>,
     ) -> Arc<Self> {
-        Arc::new(Self { instance, secret, env, hub, executor, metrics, registered: AtomicUsize::new(0) })
+        Arc::new(Self { instance, credentials, env, hub, executor, metrics, registered: AtomicUsize::new(0) })
     }
 
     /// Returns whether the datanode has a registered stream to at least one SCM.
@@ -132,12 +133,12 @@ impl Reporter {
         &self,
         address: &str,
     ) -> Result<(mpsc::Sender<NodeReport>, Streaming<NodeCommand>, Subscription, Registered)> {
-        let channel = channel::connect(address, CONNECT_TIMEOUT).await?;
+        let channel = channel::connect(address, CONNECT_TIMEOUT, self.credentials.tls(), CertificateRole::Scm).await?;
         let subscription = self.hub.subscribe();
         subscription.start_full_report();
         let (reports, queue) = mpsc::channel(REPORTS_MAX);
         let first = NodeReport {
-            register: Some(self.instance.registration(&self.secret, &self.env)),
+            register: Some(self.instance.registration(&self.credentials, &self.env)),
             sequence: 1,
             marks: Some(self.executor.marks_to_report(&mut self.executor.watch_marks())),
             ..subscription.next_report()
@@ -158,9 +159,10 @@ impl Reporter {
         match first_command.command {
             Some(Command::Registered(handshake)) => {
                 let scm_cluster = cluster_id(&handshake.cluster)?;
-                if scm_cluster != Some(self.secret.cluster) {
+                if scm_cluster != Some(self.credentials.cluster) {
                     let scm_cluster = scm_cluster.map(|id| id.to_string()).unwrap_or_default();
-                    let text = format!("the SCM belongs to cluster `{scm_cluster}`, not to {}", self.secret.cluster);
+                    let text =
+                        format!("the SCM belongs to cluster `{scm_cluster}`, not to {}", self.credentials.cluster);
                     return Err(Error::new(ErrorCode::Unauthenticated, text));
                 }
                 Ok((reports, commands, subscription, handshake))

@@ -12,13 +12,14 @@ use ozone_common::checksum::{combine_windows, windows};
 use ozone_common::env::Env;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
-use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::peer::PeerRole;
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_ec::{Group, Scheme};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::datanode::v1::ReadBlock;
 use ozone_proto::scm::v1::{GetContainers, ScmRequest, ScmResponse, scm_request, scm_response};
+use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use parking_lot::Mutex;
 use prost::Message;
@@ -61,8 +62,13 @@ impl DegradedReader {
     ///
     /// # Errors
     /// Fails if an address is malformed.
-    pub fn new(replicator: Arc<Replicator>, addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self> {
-        let identity = Identity::Role(PeerRole::Datanode, secret);
+    pub fn new(
+        replicator: Arc<Replicator>,
+        addresses: Vec<String>,
+        credentials: Credentials,
+        env: Env,
+    ) -> Result<Self> {
+        let identity = Identity::Role(PeerRole::Datanode, credentials);
         let connect =
             || SessionClient::connect("scm.Sessions", addresses.clone(), identity, env, SessionOptions::default());
         let scm = if addresses.is_empty() { None } else { Some(connect()?) };

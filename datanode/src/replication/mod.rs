@@ -34,11 +34,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::env::Env;
-use ozone_common::id::{ClientId, ClusterId, ContainerId, DatanodeId};
+use ozone_common::id::{ClientId, ContainerId, DatanodeId};
 use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1::NodeAddress;
 use ozone_proto::scm::v1::{PackContainer, ReplicateContainer};
+use ozone_rpc::Credentials;
 use ozone_rpc::data::{DataClient, DataOptions, Target};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
@@ -81,21 +82,22 @@ impl Replicator {
     /// Creates a replicator. `datanode` is the ID of this datanode.
     pub fn new(
         store: Arc<Store>,
-        (cluster, datanode): (ClusterId, DatanodeId),
-        token_key: TokenKey,
+        credentials: &Credentials,
+        datanode: DatanodeId,
         env: Env,
         limiter: BandwidthLimiter,
     ) -> Self {
         let mut id = [0; 16];
         env.rng.fill(&mut id);
-        let client = DataClient::new(Some(cluster), ClientId::from_bytes(id), DataOptions::default());
+        let options = DataOptions { tls: credentials.tls().cloned(), ..DataOptions::default() };
+        let client = DataClient::new(Some(credentials.cluster), ClientId::from_bytes(id), options);
         let (in_progress, packed) = Default::default();
         let task_permits = Semaphore::new(store.usage().len().clamp(TASK_LIMIT_BOUNDS[0], TASK_LIMIT_BOUNDS[1]));
         Self {
             store,
             datanode,
             client,
-            token_key,
+            token_key: credentials.token_key(),
             env,
             task_permits,
             merge_permits: Semaphore::new(MERGES_MAX),

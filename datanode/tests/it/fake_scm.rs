@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::id::ClusterId;
-use ozone_common::peer::{ClusterSecret, PeerRole, ProofClaims};
+use ozone_common::peer::{PeerRole, ProofClaims};
 use ozone_proto::scm::v1::heartbeats_server::{Heartbeats, HeartbeatsServer};
 use ozone_proto::scm::v1::{
     ContainerReplicaReport, NodeCommand, NodeReport, Refused, Register, Registered, node_command,
 };
+use ozone_rpc::Credentials;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -40,7 +41,7 @@ struct Shared {
 
 struct Service {
     shared: Arc<Shared>,
-    secret: ClusterSecret,
+    secret: Credentials,
     shutdown: CancellationToken,
 }
 
@@ -63,7 +64,7 @@ impl Heartbeats for Service {
 
 async fn serve(
     shared: &Shared,
-    secret: &ClusterSecret,
+    secret: &Credentials,
     reports: &mut Streaming<NodeReport>,
     commands: mpsc::Sender<Result<NodeCommand, Status>>,
 ) {
@@ -100,7 +101,7 @@ async fn serve(
     }
 }
 
-fn check_mac(secret: &ClusterSecret, register: &Register) {
+fn check_mac(secret: &Credentials, register: &Register) {
     let address = register.address.as_ref().expect("the registration should have an address");
     let claims = ProofClaims {
         cluster: ClusterId::from_slice(&register.cluster).unwrap(),
@@ -110,7 +111,12 @@ fn check_mac(secret: &ClusterSecret, register: &Register) {
         nonce: &register.nonce,
         context: "scm.Heartbeats",
     };
-    secret.peer_key().check(&claims, &register.mac, register.time_ms).expect("the MAC should match the cluster secret");
+    secret
+        .secret()
+        .unwrap()
+        .peer_key()
+        .check(&claims, &register.mac, register.time_ms)
+        .expect("the MAC should match the cluster secret");
     assert_eq!((register.nonce.len(), register.incarnation.len()), (16, 16));
 }
 
@@ -123,11 +129,11 @@ pub struct FakeScm {
 }
 
 impl FakeScm {
-    pub async fn start(secret: ClusterSecret) -> Self {
+    pub async fn start(secret: Credentials) -> Self {
         Self::start_at("127.0.0.1:0", secret).await
     }
 
-    pub async fn start_at(address: &str, secret: ClusterSecret) -> Self {
+    pub async fn start_at(address: &str, secret: Credentials) -> Self {
         let listener = ozone_rpc::listener::bind(address, false).await.unwrap();
         let address = ozone_rpc::listener::local_address(&listener).unwrap();
         let (shared, shutdown) = (Arc::<Shared>::default(), CancellationToken::new());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ozone_common::ErrorCode;
 use ozone_proto::common::v1::Media;
 use ozone_proto::datanode::v1::{PutSmall, request};
+use ozone_rpc::Credentials;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::fake_scm::FakeScm;
@@ -140,7 +141,10 @@ async fn failed_startup_gives_a_one_line_error_and_creates_nothing() {
     let existing = config(dir.path(), None);
     assert_fails(ozone_datanode::Config { volumes: existing.volumes.clone(), ..good.clone() }, "belongs to datanode")
         .await;
-    let cluster = ozone_common::peer::ClusterSecret::new(ozone_common::id::ClusterId::from_bytes([8; 16]), [1; 32]);
+    let cluster = Credentials::from(ozone_common::peer::ClusterSecret::new(
+        ozone_common::id::ClusterId::from_bytes([8; 16]),
+        [1; 32],
+    ));
     let shutdown = tokio_util::sync::CancellationToken::new();
     let env = ozone_common::env::Env::system();
     let error = ozone_datanode::start(existing, cluster, env, shutdown).await.err().unwrap();

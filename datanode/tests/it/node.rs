@@ -19,6 +19,7 @@ use ozone_proto::datanode::v1::{
     AbandonBlock, FinishBlock, OpenBlock, PutSmall, ReadBlock, ReportCorrupt, Request, Response, SealBlock, WriteChunk,
     request, response,
 };
+use ozone_rpc::Credentials;
 use ozone_rpc::data::{Connection, ConnectionClass, DataClient, DataOptions, Target};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -28,8 +29,8 @@ pub const WINDOW: u64 = BYTES_PER_CHECKSUM as u64;
 /// The maximum block length that the tests' tokens allow.
 pub const LENGTH_MAX: u64 = 16 << 20;
 
-pub fn secret() -> ClusterSecret {
-    ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32])
+pub fn secret() -> Credentials {
+    Credentials::from(ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]))
 }
 
 pub fn block(container: u64, local: u32) -> BlockId {

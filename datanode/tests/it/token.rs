@@ -7,6 +7,7 @@ use ozone_common::peer::ClusterSecret;
 use ozone_common::token::{Claims, Operations};
 use ozone_proto::common::v1::Token;
 use ozone_proto::datanode::v1::{OpenBlock, PutSmall, ReadBlock, ReportCorrupt, SealBlock, request};
+use ozone_rpc::Credentials;
 use ozone_rpc::data::{ConnectionClass, DataClient, DataOptions};
 use tokio::time::Instant;
 
@@ -15,8 +16,9 @@ use crate::node::{DEADLINE, Node, assert_error, block, bytes, claims, secret, si
 /// Returns tokens that each have one defect, for an operation on block 5 of container 1 under epoch 1.
 fn invalid_tokens(operations: Operations) -> Vec<(&'static str, Option<Token>)> {
     let good = claims(operations, block(1, 5));
-    let other = ClusterSecret::new(ClusterId::from_bytes([7; 16]), [2; 32]).token_key().sign(&good);
-    let of_other_cluster = ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32]).token_key().sign(&good);
+    let other = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([7; 16]), [2; 32])).token_key().sign(&good);
+    let of_other_cluster =
+        Credentials::from(ClusterSecret::new(ClusterId::from_bytes([8; 16]), [1; 32])).token_key().sign(&good);
     let others = Operations(7 & !operations.0);
     vec![
         ("no token", None),

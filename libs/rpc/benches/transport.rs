@@ -23,6 +23,7 @@ use ozone_proto::datanode::v1::{Done, PutSmall, ReadBlock, ReadData, Request, Re
 use ozone_proto::rpc::v1::sessions_client::SessionsClient;
 use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
 use ozone_proto::rpc::v1::{Call, CallBatch, Reply, ReplyBatch, reply};
+use ozone_rpc::Credentials;
 use ozone_rpc::data::{
     ConnectionClass, DataClient, DataHandler, DataOptions, DataServerConfig, PeerInfo, Responder, Target, serve,
 };
@@ -174,7 +175,9 @@ async fn bench_grpc(chunk: &Bytes, small: &Bytes) {
     let shutdown = CancellationToken::new();
     tokio::spawn(listener::serve(socket, channel::server().add_service(server), shutdown.clone()));
     let run = async |payload: Bytes, count: usize, in_flight: usize| {
-        let channel = channel::connect(&address, Duration::from_secs(5)).await.unwrap();
+        let channel = channel::connect(&address, Duration::from_secs(5), None, ozone_rpc::pki::CertificateRole::Om)
+            .await
+            .unwrap();
         let (sender, receiver) = tokio::sync::mpsc::channel::<CallBatch>(in_flight);
         let calls = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let mut client = SessionsClient::new(channel).max_decoding_message_size(16 * MIB);
@@ -273,7 +276,7 @@ impl CallHandler for Echo {
 }
 
 async fn bench_sessions() {
-    let secret = ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32]);
+    let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32]));
     let shutdown = CancellationToken::new();
     let config = SessionConfig::new("om.Sessions", PeerRole::Om, secret.clone(), Env::system(), shutdown.clone());
     let socket = listener::bind("127.0.0.1:0", false).await.unwrap();

@@ -1,14 +1,23 @@
-//! The settings of all gRPC channels and servers. TLS is not supported yet and would be configured here.
+//! The settings of all gRPC channels and servers.
 //!
 //! A receive frame size of 1 MiB and large flow-control windows bring gRPC's cost per byte close to that of plain TCP
 //! (see docs/internals/decisions/0003-block-transport.md). Keep-alive pings detect within 10 seconds a peer that has
 //! stopped without closing its sockets.
 
+use std::future::{Ready, ready};
+use std::io;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use hyper_util::rt::TokioIo;
 use ozone_common::limits::SESSION_CALLS_MAX;
 use ozone_common::{Error, ErrorCode};
+use ozone_pki::CertificateRole;
+use tokio::net::TcpStream;
+use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint, Server};
+
+use crate::tls::{ChannelBinding, Stream, Tls};
 
 /// The maximum HTTP/2 frame size that both ends accept, in bytes.
 const FRAME_SIZE: u32 = 1 << 20;
@@ -46,31 +55,71 @@ pub fn endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, Er
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT))
 }
 
-/// Connects to `address` (`host:port`).
+/// Connects to the server at `address` (`host:port`). With `tls`, the server's certificate must have `role`.
 ///
 /// # Errors
-/// `InvalidArgument` if `address` is malformed, or `Unavailable` if the connection fails.
-pub async fn connect(address: &str, connect_timeout: Duration) -> Result<Channel, Error> {
-    open(address, endpoint(address, connect_timeout)?).await
+/// `InvalidArgument` if `address` is malformed, `Unauthenticated` if either end refuses the other's certificate, or
+/// `Unavailable` if the connection fails.
+pub async fn connect(
+    address: &str,
+    connect_timeout: Duration,
+    tls: Option<&Tls>,
+    role: CertificateRole,
+) -> Result<Channel, Error> {
+    Ok(open(address, endpoint(address, connect_timeout)?, tls, role).await?.0)
 }
 
-/// Connects to one member of a group in which another member can take over. While a stream is open, a member that stops
-/// responding without closing its sockets is detected within 1.5 seconds.
-///
-/// # Errors
-/// See [`connect`].
-pub async fn connect_member(address: &str, connect_timeout: Duration) -> Result<Channel, Error> {
+/// Returns the endpoint for one member of a group in which another member can take over. While a stream is open, a
+/// member that stops responding without closing its sockets is detected within 1.5 seconds.
+pub(crate) fn member_endpoint(address: &str, connect_timeout: Duration) -> Result<Endpoint, Error> {
     let endpoint = endpoint(address, connect_timeout)?;
-    let endpoint =
-        endpoint.http2_keep_alive_interval(MEMBER_KEEP_ALIVE_INTERVAL).keep_alive_timeout(MEMBER_KEEP_ALIVE_TIMEOUT);
-    open(address, endpoint).await
+    Ok(endpoint.http2_keep_alive_interval(MEMBER_KEEP_ALIVE_INTERVAL).keep_alive_timeout(MEMBER_KEEP_ALIVE_TIMEOUT))
 }
 
-async fn open(address: &str, endpoint: Endpoint) -> Result<Channel, Error> {
-    let connected = endpoint.connect().await;
-    connected.map_err(|error| {
-        Error::new(ErrorCode::Unavailable, format!("failed to connect to {address}: {}", root_cause(&error)))
-    })
+/// Connects to `endpoint` as [`connect`] does, and also returns the channel binding if the connection has TLS.
+pub(crate) async fn open(
+    address: &str,
+    endpoint: Endpoint,
+    tls: Option<&Tls>,
+    role: CertificateRole,
+) -> Result<(Channel, Option<ChannelBinding>), Error> {
+    let context = |error: Error| error.context(format_args!("failed to connect to {address}"));
+    let unavailable = |error: &(dyn std::error::Error + 'static)| Error::new(ErrorCode::Unavailable, root_cause(error));
+    let Some(tls) = tls else {
+        return Ok((endpoint.connect().await.map_err(|error| context(unavailable(&error)))?, None));
+    };
+    let handshake = async {
+        let socket = TcpStream::connect(address).await.map_err(|error| unavailable(&error))?;
+        socket.set_nodelay(true).map_err(|error| unavailable(&error))?;
+        let mut stream = tls.connect(socket, role).await?;
+        // An HTTP/2 server sends its settings without waiting for the client.
+        stream.wait_for_server().await?;
+        Ok::<_, Error>(stream)
+    };
+    let timeout = endpoint.get_connect_timeout().unwrap_or(KEEP_ALIVE_TIMEOUT);
+    let stream = tokio::time::timeout(timeout, handshake).await.map_err(|error| context(unavailable(&error)))?;
+    let stream = stream.map_err(context)?;
+    let binding = stream.binding();
+    let connected = endpoint.connect_with_connector(OneConnection(Some(stream))).await;
+    Ok((connected.map_err(|error| context(unavailable(&error)))?, binding))
+}
+
+/// Gives a channel its only connection. A channel must not reconnect by itself, because proofs are bound to the
+/// connection.
+struct OneConnection(Option<Stream>);
+
+impl Service<http::Uri> for OneConnection {
+    type Response = TokioIo<Stream>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: http::Uri) -> Self::Future {
+        ready(self.0.take().map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was closed")))
+    }
 }
 
 /// Returns a gRPC server builder with the standard settings. Run it with [`crate::grpc::serve`].

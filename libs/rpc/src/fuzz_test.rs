@@ -2,6 +2,7 @@
 
 use std::task::{Context, Poll, Waker};
 
+use crate::Credentials;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::limits::{FRAME_HEADER_MAX, FRAME_PAYLOAD_MAX};
@@ -82,12 +83,13 @@ fn arbitrary_input_yields_valid_frames_or_an_error() {
 #[test]
 fn arbitrary_handshake_never_authenticates() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/handshake");
-    let secret = ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]);
+    let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([7; 16]), [1; 32]));
     let authenticator = PeerAuthenticator::new("om.Sessions", secret, true);
     let now = Env::system().clock.now_ms();
+    let loopback = crate::session::ConnectionInfo { address: Some([127, 0, 0, 1].into()), ..Default::default() };
     ozone_fuzz::fuzz(corpus, &[&[7; 16]], |bytes| {
         let hello = Hello::decode(bytes).ok()?;
-        match authenticator.verify(&hello, true, now) {
+        match authenticator.verify(&hello, &loopback, now) {
             Ok(peer) => {
                 assert!(!peer.authenticated, "arbitrary bytes must not contain a valid MAC");
                 Some(String::new())

@@ -12,17 +12,18 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
 use http_body::Frame;
 use http_body_util::BodyExt;
-use ozone_common::Error;
-use ozone_common::telemetry::RateLimit;
+use ozone_common::telemetry::{Protocol, RateLimit};
+use ozone_common::{Error, ErrorCode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -30,6 +31,12 @@ pub use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
+use crate::session::hello::ConnectionInfo;
+use crate::status::to_status;
+use crate::tls::{Stream, Tls};
+
+/// The first byte of every TLS connection: the type of a handshake record.
+const TLS_HANDSHAKE: u8 = 22;
 /// The length of the prefix of each gRPC message, which consists of a flag and the big-endian length.
 const PREFIX_LENGTH: usize = 5;
 
@@ -66,7 +73,7 @@ impl Default for Limits {
 }
 
 /// Serves `routes` on `listener` until `shutdown`, then until the requests in progress have ended. Streaming services
-/// must watch `shutdown` too.
+/// must watch `shutdown` too. With `tls`, every request on a connection without TLS is refused.
 ///
 /// # Errors
 /// `Internal` if the server fails as a whole.
@@ -75,15 +82,25 @@ pub async fn serve(
     server: Server,
     routes: Routes,
     limits: Limits,
+    tls: Option<Tls>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let slots = Arc::new(Semaphore::new(limits.connections_max));
-    let incoming = futures::stream::unfold((listener, slots), move |(listener, slots)| async move {
-        let connection = accept(&listener, &slots, limits).await;
-        Some((Ok::<_, Infallible>(connection), (listener, slots)))
+    let requires_tls = tls.is_some();
+    let accepted = futures::stream::unfold((listener, slots), move |(listener, slots)| async move {
+        Some((accept(&listener, &slots, limits).await, (listener, slots)))
     });
+    // Each handshake holds a slot, so their number is within the limit on connections.
+    let incoming = accepted
+        .map(move |(socket, slot)| AbortOnDropHandle::new(tokio::spawn(open(socket, slot, tls.clone(), limits))))
+        .buffer_unordered(usize::MAX)
+        .filter_map(|joined| {
+            let opened = joined.unwrap_or_else(|error| Err(Error::internal(error.to_string())));
+            let opened = opened.inspect_err(|error| tracing::debug!(%error, "failed to open a gRPC connection"));
+            std::future::ready(opened.ok().map(Ok::<_, Infallible>))
+        });
     let memory = Arc::new(Semaphore::new(limits.first_messages_memory));
-    let service = LimitedService { routes: routes.prepare(), limits, memory };
+    let service = LimitedService { routes: routes.prepare(), limits, memory, requires_tls };
     server
         .max_concurrent_streams(limits.streams_max)
         .serve_with_incoming_shutdown(service, Box::pin(incoming), shutdown.cancelled_owned())
@@ -92,7 +109,7 @@ pub async fn serve(
 }
 
 /// Returns the next connection that is within the limit.
-async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) -> Connection {
+async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) -> (TcpStream, OwnedSemaphorePermit) {
     static WARNINGS: RateLimit = RateLimit::every_ms(10_000);
     loop {
         let stream = match listener.accept().await.and_then(|(stream, _)| stream.set_nodelay(true).map(|()| stream)) {
@@ -106,9 +123,8 @@ async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) 
                 continue;
             }
         };
-        if let Ok(_slot) = slots.clone().try_acquire_owned() {
-            let (idle_timeout, timer) = (limits.idle_timeout, Box::pin(sleep(limits.idle_timeout)));
-            return Connection { stream, requests: Arc::default(), idle_timeout, timer, _slot };
+        if let Ok(slot) = slots.clone().try_acquire_owned() {
+            return (stream, slot);
         }
         count_rejection("connections");
         if let Some(suppressed) = WARNINGS.pass() {
@@ -119,6 +135,32 @@ async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) 
             );
         }
     }
+}
+
+/// Performs the TLS handshake, if the server has TLS and the client starts one. A client that does not is kept, so that
+/// it can be told why its requests are refused.
+async fn open(
+    socket: TcpStream,
+    _slot: OwnedSemaphorePermit,
+    tls: Option<Tls>,
+    limits: Limits,
+) -> Result<Connection, Error> {
+    let tcp = socket.connect_info();
+    let handshake = async {
+        let Some(tls) = tls else { return Ok(Stream::from(socket)) };
+        let mut first = [0];
+        socket.peek(&mut first).await.map_err(|error| Error::new(ErrorCode::Unavailable, error.to_string()))?;
+        match first {
+            [TLS_HANDSHAKE] => tls.accept(socket, Protocol::Native).await,
+            _ => Ok(Stream::from(socket)),
+        }
+    };
+    let stream = tokio::time::timeout(limits.first_message_timeout, handshake).await.map_err(|_| {
+        count_rejection("first_message_timeout");
+        Error::new(ErrorCode::DeadlineExceeded, "TLS handshake timeout")
+    })??;
+    let (idle_timeout, timer) = (limits.idle_timeout, Box::pin(sleep(limits.idle_timeout)));
+    Ok(Connection { stream, tcp, requests: Arc::default(), idle_timeout, timer, _slot })
 }
 
 fn count_rejection(limit: &'static str) {
@@ -159,7 +201,8 @@ impl Drop for OpenRequest {
 }
 
 struct Connection {
-    stream: TcpStream,
+    stream: Stream,
+    tcp: TcpConnectInfo,
     requests: Arc<Requests>,
     idle_timeout: Duration,
     timer: Pin<Box<Sleep>>,
@@ -167,13 +210,18 @@ struct Connection {
 }
 
 #[derive(Clone)]
-struct ConnectionInfo(TcpConnectInfo, Arc<Requests>);
+struct ConnectionState(TcpConnectInfo, ConnectionInfo, Arc<Requests>);
 
 impl Connected for Connection {
-    type ConnectInfo = ConnectionInfo;
+    type ConnectInfo = ConnectionState;
 
-    fn connect_info(&self) -> ConnectionInfo {
-        ConnectionInfo(self.stream.connect_info(), self.requests.clone())
+    fn connect_info(&self) -> ConnectionState {
+        let info = ConnectionInfo {
+            address: self.tcp.remote_addr().map(|address| address.ip()),
+            certificate: self.stream.peer().cloned(),
+            binding: self.stream.binding(),
+        };
+        ConnectionState(self.tcp.clone(), info, self.requests.clone())
     }
 }
 
@@ -225,6 +273,7 @@ struct LimitedService {
     routes: Routes,
     limits: Limits,
     memory: Arc<Semaphore>,
+    requires_tls: bool,
 }
 
 impl Service<http::Request<Body>> for LimitedService {
@@ -237,10 +286,16 @@ impl Service<http::Request<Body>> for LimitedService {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let open = request.extensions_mut().remove().map(|ConnectionInfo(tcp, requests)| {
+        let open = request.extensions_mut().remove().map(|ConnectionState(tcp, info, requests)| {
             request.extensions_mut().insert(tcp);
+            request.extensions_mut().insert(info);
             requests.open()
         });
+        if self.requires_tls && request.extensions().get::<ConnectionInfo>().is_none_or(|info| info.binding.is_none()) {
+            let text = "this cluster uses certificates and requires TLS: connect with its CA file (--ca-file or \
+                        OZONE_CA_FILE) and an access key, or with a certificate (--certificates or OZONE_CERTIFICATES)";
+            return std::future::ready(Ok(to_status(Error::new(ErrorCode::Unauthenticated, text)).into_http())).boxed();
+        }
         let first = FirstMessage {
             prefix: Vec::with_capacity(PREFIX_LENGTH),
             received: 0,
@@ -325,7 +380,6 @@ impl http_body::Body for RequestBody {
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt;
     use ozone_proto::rpc::v1::sessions_client::SessionsClient;
     use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
     use ozone_proto::rpc::v1::{Call, CallBatch, ReplyBatch};
@@ -354,7 +408,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let routes = Routes::new(SessionsServer::new(Echo));
-        tokio::spawn(serve(listener, channel::server(), routes, limits, CancellationToken::new()));
+        tokio::spawn(serve(listener, channel::server(), routes, limits, None, CancellationToken::new()));
         address
     }
 
@@ -364,7 +418,9 @@ mod tests {
             sleep(pause).await;
             CallBatch { calls: vec![Call { request: vec![0; size].into(), ..Call::default() }], ..CallBatch::default() }
         });
-        let mut client = SessionsClient::new(channel::connect(address, TEST_TIMEOUT).await.unwrap());
+        let mut client = SessionsClient::new(
+            channel::connect(address, TEST_TIMEOUT, None, ozone_pki::CertificateRole::Om).await.unwrap(),
+        );
         let opened = client.open(batches.chain(futures::stream::pending())).await;
         let mut inbound = opened.map_err(|status| status.code())?.into_inner();
         for _ in 0..replies {

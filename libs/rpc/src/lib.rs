@@ -13,9 +13,11 @@
 //! - [`startup`]: the startup and shutdown steps that the roles share.
 //! - [`status`]: converts errors to and from gRPC statuses.
 //! - [`status_http`]: the HTTP endpoints for metrics and health checks.
+//! - [`tls`], [`Credentials`]: mutual TLS, and what a role holds to authenticate.
 
 pub mod address_range;
 pub mod channel;
+mod credentials;
 pub mod data;
 pub mod frame;
 #[cfg(test)]
@@ -31,6 +33,10 @@ pub mod stall;
 pub mod startup;
 pub mod status;
 pub mod status_http;
+pub mod tls;
+
+pub use credentials::Credentials;
+pub use ozone_pki as pki;
 
 /// The software version, which peers exchange in handshakes and write to their logs.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -11,8 +11,8 @@
 //!   consensus layer stores the replies.
 //! - `lowest_unanswered` never decreases. The server may discard the replies below it, because no caller waits for them
 //!   any more.
-//! - No call is accepted until both ends have authenticated (see [`hello`]). A client without credentials, such as the
-//!   CLI, is served only over loopback and only in insecure mode.
+//! - No call is accepted until both ends have authenticated (see [`hello`] and [`user`]). A client without
+//!   credentials is served only over loopback and only in insecure mode.
 //! - All resources are limited: the calls in flight and their bytes on both ends, the span of outstanding sequence
 //!   numbers, and the size of a batch.
 
@@ -20,10 +20,12 @@ pub mod client;
 mod client_state;
 pub mod hello;
 pub mod server;
+pub mod user;
 
 pub use client::{CallOptions, SessionClient, SessionOptions};
-pub use hello::Identity;
-pub use server::{CallHandler, IncomingCall, Peer, SessionConfig, service};
+pub use hello::{ConnectionInfo, Identity, Peer, PeerCredential};
+pub use server::{CallHandler, IncomingCall, SessionConfig, service};
+pub use user::{ReceivedProof, UserCredential, UserMethod, UserVerifier, VerifiedUser};
 
 /// The size of its requests or responses, in bytes, at which a batch is sent even if more are queued.
 const BATCH_BYTES: usize = 1 << 20;

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::Server;
 
+use crate::tls::Tls;
 use crate::{grpc, listener};
 
 /// The listeners of a role that has one service port. A role binds them before it touches its data directory, so that
@@ -49,10 +50,12 @@ pub fn spawn_grpc_server(
     listener: TcpListener,
     server: Server,
     routes: grpc::Routes,
+    tls: Option<Tls>,
     shutdown: CancellationToken,
 ) {
     tasks.spawn(async move {
-        if let Err(error) = grpc::serve(listener, server, routes, grpc::Limits::default(), shutdown.clone()).await {
+        if let Err(error) = grpc::serve(listener, server, routes, grpc::Limits::default(), tls, shutdown.clone()).await
+        {
             tracing::error!(%error, "the {role}'s gRPC server failed; shutting down");
             shutdown.cancel();
         }

@@ -30,8 +30,8 @@ pub fn new_secret(env: &Env) -> ClusterSecret {
 /// Returns [`Error::Role`] if the role is not an OM or an SCM, or if the directory cannot be initialized.
 pub fn found_group(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
     let result = match role {
-        Role::Om(_) => ozone_om::init(&settings.om, secret, env),
-        Role::Scm(_) => ozone_scm::init(&settings.scm, secret, env),
+        Role::Om(_) => ozone_om::init(&settings.om, &secret.clone().into(), env),
+        Role::Scm(_) => ozone_scm::init(&settings.scm, &secret.clone().into(), env),
         Role::Datanode(_) | Role::S3g | Role::Httpfs => {
             Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize"))
         }
@@ -56,8 +56,8 @@ pub async fn init_member(
         false => FoundingPolicy::Allowed,
     };
     let result = match role {
-        Role::Om(_) => ozone_om::init_member(&settings.om, secret, env, founding).await,
-        Role::Scm(_) => ozone_scm::init_member(&settings.scm, secret, env, founding).await,
+        Role::Om(_) => ozone_om::init_member(&settings.om, &secret.clone().into(), env, founding).await,
+        Role::Scm(_) => ozone_scm::init_member(&settings.scm, &secret.clone().into(), env, founding).await,
         _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize")),
     };
     result.map_err(|error| Error::role(role.to_string(), error.message))
@@ -74,8 +74,8 @@ pub async fn recover_group(
     env: &Env,
 ) -> Result<String, Error> {
     let result = match role {
-        Role::Om(_) => ozone_om::recover(&settings.om, secret, env).await,
-        Role::Scm(_) => ozone_scm::recover(&settings.scm, secret, env).await,
+        Role::Om(_) => ozone_om::recover(&settings.om, &secret.clone().into(), env).await,
+        Role::Scm(_) => ozone_scm::recover(&settings.scm, &secret.clone().into(), env).await,
         _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to recover")),
     };
     result.map_err(|error| Error::role(role.to_string(), error.message))
@@ -91,7 +91,7 @@ pub async fn fill_om(
     env: &Env,
     fill: FillOptions<'_>,
 ) -> Result<(), Error> {
-    let result = ozone_om::bulk::fill(&settings.om, secret, env, fill).await;
+    let result = ozone_om::bulk::fill(&settings.om, &secret.clone().into(), env, fill).await;
     result.map_err(|error| Error::role(Role::Om(1).to_string(), error.message))
 }
 

@@ -30,23 +30,24 @@ pub async fn start_role(
     let directories = data_directories(role, &settings);
     let running: RoleFuture = match role {
         Role::Om(_) => {
-            let handle = ozone_om::start(settings.om, secret, env, stop).await.map_err(role_error)?;
+            let handle = ozone_om::start(settings.om, secret.into(), env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Scm(_) => {
-            let handle = ozone_scm::start(settings.scm, secret, env, stop).await.map_err(role_error)?;
+            let handle = ozone_scm::start(settings.scm, secret.into(), env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Datanode(_) => {
-            let handle = ozone_datanode::start(settings.datanode, secret, env, stop).await.map_err(role_error)?;
+            let handle =
+                ozone_datanode::start(settings.datanode, secret.into(), env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::S3g => {
-            let handle = ozone_s3_gateway::start(settings.s3, secret, env, stop).await.map_err(role_error)?;
+            let handle = ozone_s3_gateway::start(settings.s3, secret.into(), env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Httpfs => {
-            let handle = ozone_fs_gateway::start(settings.fs, secret, env, stop).await.map_err(role_error)?;
+            let handle = ozone_fs_gateway::start(settings.fs, secret.into(), env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
     };

@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
-use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
+use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
 use prost::Message;
 use tokio::time::Instant;
@@ -39,16 +40,16 @@ impl ScmClient {
     ///
     /// # Errors
     /// Fails if an address is malformed.
-    pub fn connect(addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self, Error> {
-        let mut group = Self::session(addresses.clone(), secret.clone(), env.clone())?;
+    pub fn connect(addresses: Vec<String>, credentials: Credentials, env: Env) -> Result<Self, Error> {
+        let mut group = Self::session(addresses.clone(), credentials.clone(), env.clone())?;
         for address in addresses {
-            group.members.push(Arc::new(Self::session(vec![address], secret.clone(), env.clone())?));
+            group.members.push(Arc::new(Self::session(vec![address], credentials.clone(), env.clone())?));
         }
         Ok(group)
     }
 
-    fn session(addresses: Vec<String>, secret: ClusterSecret, env: Env) -> Result<Self, Error> {
-        let identity = Identity::Role(PeerRole::Om, secret);
+    fn session(addresses: Vec<String>, credentials: Credentials, env: Env) -> Result<Self, Error> {
+        let identity = Identity::Role(PeerRole::Om, credentials);
         let session = SessionClient::connect("scm.Sessions", addresses, identity, env, SessionOptions::default())?;
         Ok(Self { session, request_id: Arc::from("om"), members: Vec::new() })
     }

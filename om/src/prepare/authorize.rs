@@ -146,6 +146,7 @@ mod tests {
     fn trusts_authorization_only_from_authenticated_gateways() {
         let call = |role, authenticated| IncomingCall {
             peer: Arc::new(Peer {
+                credential: ozone_rpc::session::PeerCredential::None,
                 role,
                 authenticated,
                 client: ClientId::from_bytes([1; 16]),

@@ -40,6 +40,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
+use ozone_common::keyring::KeyRing;
 use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::telemetry::{Outcome, Record, audit_with_client};
 use ozone_common::token::TokenKey;
@@ -77,6 +78,8 @@ pub(crate) struct Om<L> {
     pub pool: Arc<GrantPool>,
     pub locations: Arc<LocationCache>,
     pub tokens: TokenIssuer,
+    /// The versioned keys of this OM.
+    pub keys: KeyRing,
     read_leases: ReadLeases,
     limiter: Limiter,
     directories: Arc<DirectoryCache>,
@@ -132,7 +135,7 @@ impl Context<'_> {
 
 impl<L: Log> Om<L> {
     /// Creates the service on top of an open log.
-    pub fn new(log: L, config: Config, cluster: ClusterId, key: TokenKey, env: Env, scm: Arc<dyn Scm>) -> Self {
+    pub fn new(log: L, config: Config, cluster: ClusterId, keys: KeyRing, env: Env, scm: Arc<dyn Scm>) -> Self {
         let metrics = Metrics::new();
         let scm = Arc::new(MarkedScm::new(scm));
         let fence = Fence::new(scm.clone(), env.clock.boot());
@@ -156,7 +159,7 @@ impl<L: Log> Om<L> {
             metrics.pool_misses.clone(),
             metrics.pool_blocks.clone(),
         ));
-        let tokens = TokenIssuer::new(key, config.read_token_ttl.as_millis());
+        let tokens = TokenIssuer::new(TokenKey::rotating(keys.clone()), config.read_token_ttl.as_millis());
         let leader_term = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
         let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leader_term, env.clock.boot());
         Self {
@@ -169,6 +172,7 @@ impl<L: Log> Om<L> {
             pool,
             locations,
             tokens,
+            keys,
             read_leases,
             directories: Arc::default(),
             metrics,

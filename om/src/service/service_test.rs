@@ -14,6 +14,7 @@ use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::common::v1::{Block, BlockRange};
 use ozone_proto::om::v1::{self as om, OmRequest, OmResponse, om_request::Op, om_response::Op as Reply};
 use ozone_proto::scm::v1::scm_request;
+use ozone_rpc::Credentials;
 use ozone_rpc::session::{IncomingCall, Peer};
 use ozone_rpc::startup::Listeners;
 use prost::Message;
@@ -31,7 +32,7 @@ pub(super) struct ServiceFixture {
     pub(super) om: Om<LocalLog>,
     pub(super) scm: Arc<FakeScm>,
     pub(super) clock: Arc<ManualClock>,
-    secret: ClusterSecret,
+    secret: Credentials,
     next_sequence: AtomicU64,
 }
 
@@ -39,10 +40,10 @@ pub(super) fn setup(blocks_per_container: u32, configure: impl FnOnce(&mut Confi
     let mut config = Config { pool_small_blocks: 100, ..Config::default() };
     configure(&mut config);
     let clock = Arc::new(ManualClock::at(1_000_000));
-    let secret = ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]);
+    let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]));
     let scm = Arc::new(FakeScm::new(blocks_per_container));
     let log = LocalLog::new(clock.clone(), config.settings(), Arc::new(Wakers::default()));
-    let om = Om::new(log, config, secret.cluster, secret.token_key(), env(&clock), scm.clone());
+    let om = Om::new(log, config, secret.cluster, secret.keys().clone(), env(&clock), scm.clone());
     ServiceFixture { om, scm, clock, secret, next_sequence: AtomicU64::new(1) }
 }
 
@@ -51,7 +52,7 @@ impl ServiceFixture {
     pub(super) fn restart(self) -> Self {
         let Om { log, config, cluster, env, .. } = self.om;
         log.term.fetch_add(1, Ordering::SeqCst);
-        Self { om: Om::new(log, config, cluster, self.secret.token_key(), env, self.scm.clone()), ..self }
+        Self { om: Om::new(log, config, cluster, self.secret.keys().clone(), env, self.scm.clone()), ..self }
     }
 
     pub(super) async fn call_as(
@@ -130,6 +131,7 @@ impl ServiceFixture {
 
 pub(super) fn client(id: u8, user: &str) -> Peer {
     Peer {
+        credential: ozone_rpc::session::PeerCredential::None,
         role: PeerRole::Client,
         client: ClientId::from_bytes([id; 16]),
         authenticated: false,
@@ -140,6 +142,7 @@ pub(super) fn client(id: u8, user: &str) -> Peer {
 
 pub(super) fn gateway() -> Peer {
     Peer {
+        credential: ozone_rpc::session::PeerCredential::None,
         role: PeerRole::Gateway,
         client: ClientId::from_bytes([9; 16]),
         authenticated: true,
@@ -765,7 +768,7 @@ async fn serves_over_tcp_and_stops_on_shutdown() {
     use tokio_util::sync::CancellationToken;
 
     let env = ozone_common::env::Env::system();
-    let secret = ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]);
+    let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]));
     let config = Config { rpc_bind: "127.0.0.1:0".into(), http_bind: "127.0.0.1:0".into(), ..Config::default() };
     let wakers = Arc::new(Wakers::default());
     let settings =

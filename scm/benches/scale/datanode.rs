@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ozone_common::Result;
-use ozone_common::peer::ClusterSecret;
 use ozone_proto::scm::v1::{ContainerReplicaReport, NodeCommand, NodeReport, ReplicaState, node_command::Command};
+use ozone_rpc::Credentials;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -27,7 +27,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 pub struct Fixture {
     pub cluster: Cluster,
     pub scm: SocketAddr,
-    pub secret: ClusterSecret,
+    pub secret: Credentials,
     pub heartbeat: Duration,
     /// Time that one replication task takes.
     pub replication_time: Duration,

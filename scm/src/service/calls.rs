@@ -263,6 +263,7 @@ mod tests {
     #[test]
     fn om_operations_require_authenticated_om() {
         let peer = |role, proven| Peer {
+            credential: ozone_rpc::session::PeerCredential::None,
             role,
             client: ClientId::from_bytes([1; 16]),
             authenticated: proven,
@@ -299,7 +300,14 @@ mod tests {
     fn admin_operations_are_authorized_by_call_user() {
         // The session of a peer that authenticated with the cluster secret has no user.
         let client = ClientId::from_bytes([1; 16]);
-        let peer = Peer { role: PeerRole::Gateway, client, authenticated: true, user: String::new(), address: None };
+        let peer = Peer {
+            credential: ozone_rpc::session::PeerCredential::None,
+            role: PeerRole::Gateway,
+            client,
+            authenticated: true,
+            user: String::new(),
+            address: None,
+        };
         let admins = ["root".to_owned(), String::new()];
         for (user, allowed) in [("root", true), ("alice", false), ("", false)] {
             assert_eq!(authorize(RequiredCaller::Admin, &peer, user, &admins).is_ok(), allowed, "{user}");

@@ -163,6 +163,7 @@ fn reports() -> Vec<NodeReport> {
 async fn call(scm: &Arc<Scm>, bytes: &[u8]) -> (Option<std::mem::Discriminant<Op>>, u64) {
     let op = ScmRequest::decode(bytes).ok().and_then(|request| request.op);
     let peer = Peer {
+        credential: ozone_rpc::session::PeerCredential::None,
         role: PeerRole::Om,
         client: ClientId::from_bytes([9; 16]),
         authenticated: true,

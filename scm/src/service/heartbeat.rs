@@ -23,7 +23,7 @@ use ozone_proto::scm::v1::heartbeats_server::Heartbeats;
 use ozone_proto::scm::v1::{
     ContainerReplicaReport, NodeCommand, NodeReport, Refused, Register, Registered, SendFullReport, node_command,
 };
-use ozone_rpc::session::hello::PeerAuthenticator;
+use ozone_rpc::session::hello::{ConnectionInfo, PeerAuthenticator};
 use ozone_rpc::status::to_status;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -67,13 +67,14 @@ impl Heartbeats for HeartbeatService {
     type StreamStream = ReceiverStream<Outgoing>;
 
     async fn stream(&self, request: Request<Streaming<NodeReport>>) -> Result<Response<Self::StreamStream>, Status> {
+        let connection = ConnectionInfo::of(&request);
         let mut reports = request.into_inner();
         let (queue, commands) = mpsc::channel(COMMANDS_MAX);
         let (scm, authenticator, shutdown) = (self.scm.clone(), self.authenticator.clone(), self.shutdown.clone());
         self.tasks.spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = serve(&scm, &authenticator, &mut reports, queue) => {}
+                () = serve(&scm, &authenticator, &connection, &mut reports, queue) => {}
             }
         });
         Ok(Response::new(ReceiverStream::new(commands)))
@@ -83,6 +84,7 @@ impl Heartbeats for HeartbeatService {
 async fn serve(
     scm: &Scm,
     authenticator: &PeerAuthenticator,
+    connection: &ConnectionInfo,
     reports: &mut Streaming<NodeReport>,
     queue: mpsc::Sender<Outgoing>,
 ) {
@@ -91,7 +93,7 @@ async fn serve(
         Ok(Ok(None)) | Err(_) => return,
         Ok(Err(status)) => return tracing::debug!(%status, "heartbeat stream failed before the datanode registered"),
     };
-    let (node, stream) = match register(scm, authenticator, &first).await {
+    let (node, stream) = match register(scm, authenticator, connection, &first).await {
         Ok(registered) => registered,
         Err(error) if error.code == ErrorCode::Unavailable => {
             tracing::debug!(%error, "cannot register the datanode yet; asking it to retry");
@@ -177,12 +179,17 @@ async fn reject(queue: &mpsc::Sender<Outgoing>, first: &NodeReport, error: Error
 }
 
 /// Authenticates a datanode and waits until its record is logged. Returns the datanode's id and the stream's number.
-async fn register(scm: &Scm, authenticator: &PeerAuthenticator, first: &NodeReport) -> Result<(DatanodeId, u64)> {
+async fn register(
+    scm: &Scm,
+    authenticator: &PeerAuthenticator,
+    connection: &ConnectionInfo,
+    first: &NodeReport,
+) -> Result<(DatanodeId, u64)> {
     let register = first
         .register
         .as_ref()
         .ok_or_else(|| Error::invalid("the first report of a heartbeat stream must contain a registration"))?;
-    let node = parse_registration(scm, authenticator, register)?;
+    let node = parse_registration(scm, authenticator, connection, register)?;
     wait_until_recorded(scm, &node).await?;
     let stream = {
         let topology = scm.topology.lock();
@@ -245,7 +252,12 @@ async fn log_record(scm: &Scm, node: &Node) -> Result<()> {
     Ok(())
 }
 
-fn parse_registration(scm: &Scm, authenticator: &PeerAuthenticator, register: &Register) -> Result<Node> {
+fn parse_registration(
+    scm: &Scm,
+    authenticator: &PeerAuthenticator,
+    connection: &ConnectionInfo,
+    register: &Register,
+) -> Result<Node> {
     let address = required(register.address.as_ref(), "register.address")?;
     // A new datanode has no cluster id yet and adopts this SCM's. Its MAC must still be made with this cluster's
     // secret.
@@ -262,8 +274,9 @@ fn parse_registration(scm: &Scm, authenticator: &PeerAuthenticator, register: &R
         nonce: register.nonce.clone(),
         mac: register.mac.clone(),
         version: register.version.clone(),
+        proof: None,
     };
-    authenticator.verify(&hello, false, scm.env.clock.now_ms())?;
+    authenticator.verify(&hello, connection, scm.env.clock.now_ms())?;
     let port = |port: u32, name: &str| {
         u16::try_from(port)
             .map_err(|_| Error::invalid(format!("invalid registration: {name} {port} is not a valid port")))

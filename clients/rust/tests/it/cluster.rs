@@ -56,7 +56,8 @@ impl Cluster {
             .collect();
         let om = FakeOm::new(nodes.iter().map(|node| node.address.clone()).collect());
         let shutdown = CancellationToken::new();
-        let config = SessionConfig::new("om.Sessions", PeerRole::Om, secret.clone(), Env::system(), shutdown.clone());
+        let config =
+            SessionConfig::new("om.Sessions", PeerRole::Om, secret.clone().into(), Env::system(), shutdown.clone());
         let socket = listener::bind("127.0.0.1:0", false).await.unwrap();
         let address = listener::local_address(&socket).unwrap().to_string();
         let router = channel::server().add_service(service(config, om.clone()));

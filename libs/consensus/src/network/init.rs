@@ -12,16 +12,16 @@ use std::time::Duration;
 use futures::future::join_all;
 use ozone_common::env::Env;
 use ozone_common::id::ClientId;
-use ozone_common::peer::ClusterSecret;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::consensus::v1::members_server::{Members, MembersServer};
 use ozone_proto::consensus::v1::{
     FetchSnapshotRequest, Greeting, Group as Description, MessageBatch, SnapshotPiece, Unfounded,
 };
 use ozone_proto::convert::required;
-use ozone_rpc::session::hello::{PeerAuthenticator, server_hello};
+use ozone_rpc::Credentials;
+use ozone_rpc::session::hello::{ConnectionInfo, PeerAuthenticator, server_hello};
 use ozone_rpc::status::to_status;
-use ozone_rpc::{channel, listener};
+use ozone_rpc::{channel, grpc};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -190,15 +190,16 @@ pub enum FoundingPolicy {
 /// a member rejects the cluster secret, or if the disk fails.
 pub async fn init(
     config: &MemberConfig,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     founding: FoundingPolicy,
 ) -> Result<String> {
     let (dir, role) = (&config.dir, config.label());
-    if identity::load(env, dir, &role, secret.cluster)?.is_some() {
+    if identity::load(env, dir, &role, credentials.cluster)?.is_some() {
         return Ok(format!("`{}` already belongs to an {role} and was not changed", dir.display()));
     }
-    let states = probe_all(&config.local_member(ClientId::random(&*env.rng), secret, env), &config.members).await?;
+    let states =
+        probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &config.members).await?;
     let existing = states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. }));
     if existing.is_none() && founding == FoundingPolicy::Forbidden {
         return Err(Error::invalid(format!(
@@ -209,7 +210,7 @@ pub async fn init(
         )));
     }
     if existing.is_none() && (founding == FoundingPolicy::Forced || states.is_empty()) {
-        identity::load_or_create(env, dir, &role, secret.cluster)?;
+        identity::load_or_create(env, dir, &role, credentials.cluster)?;
         return Ok(format!("founded a new {role} group in `{}`", dir.display()));
     }
     identity::permit_founding(env, dir, &role)?;
@@ -227,21 +228,22 @@ pub async fn init(
 ///
 /// # Errors
 /// Fails if a configured member is running, the directory is empty or in use, or the log is corrupt.
-pub async fn recover(config: &MemberConfig, secret: &ClusterSecret, env: &Env) -> Result<String> {
+pub async fn recover(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<String> {
     let recovery_error =
         |reason: String| Error::invalid(format!("cannot recover from `{}`: {reason}", config.dir.display()));
-    let identity = identity::load(env, &config.dir, &config.label(), secret.cluster)?;
+    let identity = identity::load(env, &config.dir, &config.label(), credentials.cluster)?;
     let identity = identity.ok_or_else(|| recovery_error("the directory is empty".to_owned()))?;
-    let states = probe_all(&config.local_member(ClientId::random(&*env.rng), secret, env), &config.members).await?;
+    let states =
+        probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &config.members).await?;
     if let Some((address, _)) = states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. })) {
         return Err(recovery_error(format!("the member at {address} is running; stop all members of the group first")));
     }
-    let last = make_sole_voter(&config.group_config(secret.cluster, &identity), env)?;
+    let last = make_sole_voter(&config.group_config(credentials.cluster, &identity), env)?;
     identity::save(
         env,
         &config.dir,
         &config.label(),
-        secret.cluster,
+        credentials.cluster,
         &identity::Identity { joining: false, ..identity },
     )?;
     Ok(format!(
@@ -262,14 +264,13 @@ impl TemporaryServer {
         let shared = listener.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
         let shared =
             shared.map_err(|error| Error::internal(format!("failed to listen on {}: {error}", local.address)))?;
-        let authenticator = Arc::new(PeerAuthenticator::new(local.service, local.secret.clone(), false));
-        let router = channel::server().add_service(MembersServer::new(NoGroupService {
-            local: local.clone(),
-            authenticator,
-            may_found,
-        }));
+        let authenticator = Arc::new(PeerAuthenticator::new(local.service, local.credentials.clone(), false));
+        let routes =
+            grpc::Routes::new(MembersServer::new(NoGroupService { local: local.clone(), authenticator, may_found }));
         let stop = CancellationToken::new();
-        let task = AbortOnDropHandle::new(tokio::spawn(listener::serve(shared, router, stop.clone())));
+        let tls = local.credentials.tls().cloned();
+        let serving = grpc::serve(shared, channel::server(), routes, grpc::Limits::default(), tls, stop.clone());
+        let task = AbortOnDropHandle::new(tokio::spawn(serving));
         Ok(Self { stop: stop.drop_guard(), task })
     }
 
@@ -289,11 +290,11 @@ struct NoGroupService {
 }
 
 impl NoGroupService {
-    fn reply(&self, greeting: &Greeting) -> Result<Description> {
-        let LocalMember { role, member, secret, service, env, .. } = &self.local;
+    fn reply(&self, greeting: &Greeting, connection: &ConnectionInfo) -> Result<Description> {
+        let LocalMember { role, member, credentials, service, env, .. } = &self.local;
         let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
-        self.authenticator.verify(hello, false, env.clock.now_ms())?;
-        let response = self.local.greeting_with(server_hello(hello, *member, *role, secret, service, env));
+        self.local.authenticate(&self.authenticator, greeting, connection)?;
+        let response = self.local.greeting_with(server_hello(hello, *member, *role, credentials, service, env));
         let unfounded = Some(Unfounded { may_found: self.may_found });
         Ok(Description { answer: Some(response), unfounded, ..Description::default() })
     }
@@ -320,7 +321,7 @@ impl Members for NoGroupService {
     }
 
     async fn describe(&self, request: Request<Greeting>) -> Result<Response<Description>, Status> {
-        self.reply(request.get_ref()).map(Response::new).map_err(to_status)
+        self.reply(request.get_ref(), &ConnectionInfo::of(&request)).map(Response::new).map_err(to_status)
     }
 
     async fn join(&self, _: Request<Greeting>) -> Result<Response<Description>, Status> {

@@ -9,7 +9,7 @@ use ozone_rpc::status::from_status;
 use tokio::time::Instant;
 use tonic::Response;
 
-use super::peers::{LocalMember, connect};
+use super::peers::LocalMember;
 use crate::core::{EntryId, MemberId};
 
 /// How long a new member searches for the group before it gives up.
@@ -28,7 +28,7 @@ enum RequestKind {
 async fn send_request(local: &LocalMember, address: &str, kind: RequestKind) -> Result<Group> {
     let greeting: Greeting = local.greeting();
     let request = async {
-        let mut client = connect(address).await?;
+        let mut client = local.connect(address).await?;
         let reply = match kind {
             RequestKind::Describe => client.describe(greeting.clone()).await,
             RequestKind::Join => client.join(greeting.clone()).await,

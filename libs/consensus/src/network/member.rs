@@ -8,10 +8,11 @@ use std::sync::Arc;
 use ozone_common::env::{Disk, Env};
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::limits::RPC_MESSAGE_MAX;
-use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_kvstore::{Table, TableOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
+use ozone_rpc::Credentials;
 use ozone_rpc::session::hello::PeerAuthenticator;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -106,10 +107,10 @@ impl MemberConfig {
     }
 
     /// Returns the handshake identity of the member with this ID.
-    pub(super) fn local_member(&self, member: ClientId, secret: &ClusterSecret, env: &Env) -> LocalMember {
+    pub(super) fn local_member(&self, member: ClientId, credentials: &Credentials, env: &Env) -> LocalMember {
         let Self { service, role, address, layout, .. } = self;
-        let (secret, env) = (secret.clone(), env.clone());
-        LocalMember { service, role: *role, member, address: address.clone(), layout: *layout, secret, env }
+        let (credentials, env) = (credentials.clone(), env.clone());
+        LocalMember { service, role: *role, member, address: address.clone(), layout: *layout, credentials, env }
     }
 
     /// Returns whether the settings name any other member.
@@ -136,14 +137,14 @@ impl<E: Executor + Clone> Member<E> {
     /// role, if it has corruption that no other member can repair, or if the group cannot be found.
     pub async fn open(
         config: MemberConfig,
-        secret: ClusterSecret,
+        credentials: Credentials,
         env: &Env,
         store: Arc<dyn OpenStore>,
         executor: E,
         on_hint: impl Fn(E::Hint) + Send + Sync + 'static,
         stopped: CancellationToken,
     ) -> Result<Self> {
-        Self::open_on(None, config, secret, env, store, executor, on_hint, stopped).await
+        Self::open_on(None, config, credentials, env, store, executor, on_hint, stopped).await
     }
 
     /// Opens the member as [`Member::open`] does. While the member has no group, it responds to other members on
@@ -154,7 +155,7 @@ impl<E: Executor + Clone> Member<E> {
     pub async fn open_on(
         listener: Option<&TcpListener>,
         config: MemberConfig,
-        secret: ClusterSecret,
+        credentials: Credentials,
         env: &Env,
         store: Arc<dyn OpenStore>,
         executor: E,
@@ -162,7 +163,7 @@ impl<E: Executor + Clone> Member<E> {
         stopped: CancellationToken,
     ) -> Result<Self> {
         let (label, on_hint) = (config.label(), Arc::new(on_hint));
-        let opener = Opener { config, secret, env: env.clone(), store, executor, on_hint, stopped };
+        let opener = Opener { config, credentials, env: env.clone(), store, executor, on_hint, stopped };
         let mut identity = opener.load_or_create_identity(listener).await?;
         if let Some(detail) = opener.recorded_corruption().await? {
             identity = opener.rejoin_as_new_member(&detail).await?;
@@ -195,7 +196,7 @@ impl<E: Executor> Member<E> {
 /// The inputs for opening a member. They are used a second time if the member's files are corrupt.
 struct Opener<E: Executor, H> {
     config: MemberConfig,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     store: Arc<dyn OpenStore>,
     executor: E,
@@ -210,7 +211,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         work: impl FnOnce(&Env, &Path, &str, ClusterId) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let (env, dir, role) = (self.env.clone(), self.config.dir.clone(), self.config.label());
-        let cluster = self.secret.cluster;
+        let cluster = self.credentials.cluster;
         run_blocking(move || work(&env, &dir, &role, cluster)).await
     }
 
@@ -227,7 +228,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
     }
 
     fn local_member(&self, member: ClientId) -> LocalMember {
-        self.config.local_member(member, &self.secret, &self.env)
+        self.config.local_member(member, &self.credentials, &self.env)
     }
 
     /// Returns the identity in the data directory. If there is none, founds or joins a group as the configuration
@@ -316,7 +317,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         let local = self.local_member(identity.member);
         let address_book = Arc::new(AddressBook::open(self.env.disk.clone(), &self.config.dir)?);
         let transport = Arc::new(GrpcTransport::new(local.clone(), address_book.clone(), self.config.members.clone()));
-        let group = self.config.group_config(self.secret.cluster, identity);
+        let group = self.config.group_config(self.credentials.cluster, identity);
         let (env, store, executor) = (self.env.clone(), self.store.clone(), self.executor.clone());
         let (on_hint, stopped) = (self.on_hint.clone(), self.stopped.clone());
         let open = move || Ok(Group::open(group, &env, store, transport, executor, move |hint| on_hint(hint), stopped));
@@ -331,8 +332,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         address_book: Arc<AddressBook>,
         identity: Identity,
     ) -> Member<E> {
-        let Self { config, secret, stopped, .. } = self;
-        let (authenticator, tasks) = (PeerAuthenticator::new(config.service, secret, false), TaskTracker::new());
+        let Self { config, credentials, stopped, .. } = self;
+        let (authenticator, tasks) = (PeerAuthenticator::new(config.service, credentials, false), TaskTracker::new());
         let service = Service {
             local: local.clone(),
             authenticator,
@@ -369,7 +370,7 @@ impl JoinTask {
     async fn run(self) {
         let Self { local, seeds, dir, identity } = self;
         join::join(&local, &seeds).await;
-        let (env, cluster) = (local.env.clone(), local.secret.cluster);
+        let (env, cluster) = (local.env.clone(), local.credentials.cluster);
         let label = format!("{:?}", local.role).to_ascii_uppercase();
         let joined = Identity { joining: false, ..identity };
         let finish = move || {

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use super::codec::decode_entry_id;
-use super::peers::{LocalMember, connect};
+use super::peers::LocalMember;
 use crate::core::{EntryId, MemberId, REPORT_WAIT, Report, Term};
 use crate::executor::Executor;
 use crate::group::marks::CommitMarks;
@@ -122,7 +122,7 @@ impl<E: Executor> Monitor<E> {
     ) -> Result<(MemberId, Connection)> {
         let mut connection = match connection {
             Some(connection) => connection,
-            None => connect(address).await?,
+            None => self.local.connect(address).await?,
         };
         let greeting = self.local.greeting();
         let reply = connection.describe(greeting.clone()).await.map_err(|status| from_status(&status))?.into_inner();

@@ -14,14 +14,18 @@ use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::id::ClientId;
 use ozone_common::limits::RPC_MESSAGE_MAX;
-use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::consensus::v1::members_client::MembersClient;
 use ozone_proto::consensus::v1::{FetchSnapshotRequest, Greeting};
 use ozone_proto::convert::required;
+use ozone_rpc::Credentials;
 use ozone_rpc::channel;
+use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::Identity;
-use ozone_rpc::session::hello::{client_hello, verify_server_hello};
+use ozone_rpc::session::hello::{
+    ConnectionInfo, Peer, PeerAuthenticator, client_hello, report_refusal, verify_server_hello,
+};
 use ozone_rpc::status::from_status;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -53,13 +57,39 @@ pub(super) struct LocalMember {
     pub address: String,
     /// The latest layout version that this build supports.
     pub layout: u32,
-    pub secret: ClusterSecret,
+    pub credentials: Credentials,
     pub env: Env,
 }
 
 impl LocalMember {
+    /// Connects to the member service at `address`.
+    pub async fn connect(&self, address: &str) -> Result<MembersClient<Channel>> {
+        let role = if self.role == PeerRole::Scm { CertificateRole::Scm } else { CertificateRole::Om };
+        let client =
+            MembersClient::new(channel::connect(address, CONNECT_TIMEOUT, self.credentials.tls(), role).await?);
+        Ok(client.max_decoding_message_size(RPC_MESSAGE_MAX).max_encoding_message_size(RPC_MESSAGE_MAX))
+    }
+
+    /// Verifies that `greeting` comes from a process with this member's role. A refusal is audited.
+    pub fn authenticate(
+        &self,
+        authenticator: &PeerAuthenticator,
+        greeting: &Greeting,
+        connection: &ConnectionInfo,
+    ) -> Result<Peer> {
+        let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
+        let verified = authenticator.verify(hello, connection, self.env.clock.now_ms()).and_then(|peer| {
+            if peer.role != self.role || greeting.member != peer.client.as_bytes()[..] {
+                let text = "the caller is not authenticated as a member of this Raft group";
+                return Err(Error::new(ErrorCode::Unauthenticated, text));
+            }
+            Ok(peer)
+        });
+        verified.inspect_err(|error| report_refusal(self.service, connection, error))
+    }
+
     pub fn greeting(&self) -> Greeting {
-        let identity = Identity::Role(self.role, self.secret.clone());
+        let identity = Identity::Role(self.role, self.credentials.clone());
         let hello = client_hello(&identity, self.member, self.service, &self.env);
         self.greeting_with(hello)
     }
@@ -76,7 +106,7 @@ impl LocalMember {
         let member = ClientId::from_slice(&response.member)?;
         let (sent, hello) =
             (required(sent.hello.as_ref(), "hello")?, required(response.hello.as_ref(), "answer.hello")?);
-        let identity = Identity::Role(self.role, self.secret.clone());
+        let identity = Identity::Role(self.role, self.credentials.clone());
         verify_server_hello(sent, hello, &identity, member, self.service, &self.env)?;
         Ok(MemberId::from_identity(member))
     }
@@ -219,7 +249,7 @@ impl Shared {
                 continue;
             }
             let greeting = self.local.greeting();
-            let attempt = async { call(connect(address).await?, greeting.clone()).await };
+            let attempt = async { call(self.local.connect(address).await?, greeting.clone()).await };
             let outcome = match tokio::time::timeout(CONNECT_TIMEOUT, attempt).await {
                 Ok(outcome) => outcome,
                 Err(_) => Err(Error::new(ErrorCode::Unavailable, "connection timeout")),
@@ -250,12 +280,6 @@ impl Shared {
             tokio::task::spawn_blocking(move || address_book.set_address(member, &address));
         }
     }
-}
-
-/// Connects to the member service at `address`.
-pub(super) async fn connect(address: &str) -> Result<MembersClient<Channel>> {
-    let client = MembersClient::new(channel::connect(address, CONNECT_TIMEOUT).await?);
-    Ok(client.max_decoding_message_size(RPC_MESSAGE_MAX).max_encoding_message_size(RPC_MESSAGE_MAX))
 }
 
 async fn wait_for_end(responses: &mut Streaming<Greeting>) -> Result<()> {

@@ -7,7 +7,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::consensus::v1::members_server::Members;
 use ozone_proto::consensus::v1::{FetchSnapshotRequest, Greeting, Group as GroupReply, MessageBatch, SnapshotPiece};
 use ozone_proto::convert::required;
-use ozone_rpc::session::hello::{PeerAuthenticator, server_hello};
+use ozone_rpc::session::hello::{ConnectionInfo, PeerAuthenticator, server_hello};
 use ozone_rpc::status::{from_status, to_status};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -47,16 +47,14 @@ pub struct Service<E: Executor> {
 impl<E: Executor> Service<E> {
     /// Authenticates the calling member and records its address. Returns its ID, this member's handshake response and a
     /// guard for the connection.
-    fn authenticate(&self, greeting: Option<&Greeting>) -> Result<(MemberId, Greeting, ConnectionGuard)> {
+    fn authenticate(
+        &self,
+        greeting: Option<&Greeting>,
+        connection: &ConnectionInfo,
+    ) -> Result<(MemberId, Greeting, ConnectionGuard)> {
         let greeting = required(greeting, "greeting")?;
         let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
-        let peer = self.authenticator.verify(hello, false, self.local.env.clock.now_ms())?;
-        if peer.role != self.local.role || greeting.member != peer.client.as_bytes()[..] {
-            return Err(Error::new(
-                ErrorCode::Unauthenticated,
-                "the caller is not authenticated as a member of this Raft group",
-            ));
-        }
+        let peer = self.local.authenticate(&self.authenticator, greeting, connection)?;
         if greeting.address.is_empty() || greeting.address.len() > ADDRESS_MAX || greeting.address.contains('\n') {
             return Err(Error::invalid("invalid member address: it is empty, too long or contains a newline"));
         }
@@ -74,20 +72,26 @@ impl<E: Executor> Service<E> {
             let (address_book, address) = (self.address_book.clone(), greeting.address.clone());
             tokio::task::spawn_blocking(move || address_book.set_address(member, &address));
         }
-        let LocalMember { role, member: own_id, secret, service, env, .. } = &self.local;
-        Ok((member, self.local.greeting_with(server_hello(hello, *own_id, *role, secret, service, env)), connected))
+        let LocalMember { role, member: own_id, credentials, service, env, .. } = &self.local;
+        Ok((
+            member,
+            self.local.greeting_with(server_hello(hello, *own_id, *role, credentials, service, env)),
+            connected,
+        ))
     }
 
     async fn receive_messages(
         &self,
-        request: Streaming<MessageBatch>,
+        request: Request<Streaming<MessageBatch>>,
     ) -> Result<ReceiverStream<Result<Greeting, Status>>> {
-        let mut batches = request;
+        let connection = ConnectionInfo::of(&request);
+        let mut batches = request.into_inner();
         let first = tokio::time::timeout(HANDSHAKE_TIMEOUT, batches.message()).await;
         let first = first
             .map_err(|_| Error::new(ErrorCode::DeadlineExceeded, "timeout while waiting for the member's handshake"))?;
         let first = first.map_err(|status| from_status(&status))?;
-        let (from, response, connected) = self.authenticate(first.and_then(|batch| batch.greeting).as_ref())?;
+        let (from, response, connected) =
+            self.authenticate(first.and_then(|batch| batch.greeting).as_ref(), &connection)?;
         let (responses, stream) = mpsc::channel(1);
         // The new channel has capacity for this first message.
         let _sent = responses.try_send(Ok(response));
@@ -149,15 +153,17 @@ impl<E: Executor> Members for Service<E> {
     type FetchSnapshotStream = ReceiverStream<Result<SnapshotPiece, Status>>;
 
     async fn talk(&self, request: Request<Streaming<MessageBatch>>) -> Result<Response<Self::TalkStream>, Status> {
-        self.receive_messages(request.into_inner()).await.map(Response::new).map_err(to_status)
+        self.receive_messages(request).await.map(Response::new).map_err(to_status)
     }
 
     async fn fetch_snapshot(
         &self,
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+        let connection = ConnectionInfo::of(&request);
         let request = request.into_inner();
-        let (member, response, connected) = self.authenticate(request.greeting.as_ref()).map_err(to_status)?;
+        let (member, response, connected) =
+            self.authenticate(request.greeting.as_ref(), &connection).map_err(to_status)?;
         let (chunks, stream) = mpsc::channel(READ_AHEAD_CHUNKS);
         let (group, disk) = (self.group.clone(), self.local.env.disk.clone());
         self.tasks.spawn_blocking(move || {
@@ -176,12 +182,14 @@ impl<E: Executor> Members for Service<E> {
     }
 
     async fn describe(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
-        let (_, response, _connected) = self.authenticate(Some(request.get_ref())).map_err(to_status)?;
+        let (_, response, _connected) =
+            self.authenticate(Some(request.get_ref()), &ConnectionInfo::of(&request)).map_err(to_status)?;
         self.reply(response).await
     }
 
     async fn join(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
-        let (member, response, _connected) = self.authenticate(Some(request.get_ref())).map_err(to_status)?;
+        let (member, response, _connected) =
+            self.authenticate(Some(request.get_ref()), &ConnectionInfo::of(&request)).map_err(to_status)?;
         self.advance_join(member, &request.get_ref().address).await.map_err(to_status)?;
         self.reply(response).await
     }

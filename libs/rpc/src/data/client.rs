@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
 use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_pki::CertificateRole;
 use ozone_proto::datanode::v1::{Hello, LocalSocket, Request, Response};
 use parking_lot::Mutex;
 use prost::Message;
@@ -26,6 +27,7 @@ use super::local;
 use super::payload::Payload;
 use crate::VERSION;
 use crate::frame::{Frame, Kind, encode_head};
+use crate::tls::{Stream, Tls};
 
 /// A datanode's ID and address.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -62,11 +64,13 @@ pub struct DataOptions {
     pub credit_bytes: usize,
     /// Whether to use a Unix socket and shared memory for datanodes on this host.
     pub local: bool,
+    /// The TLS configuration, if the cluster uses certificates. The Unix socket does not use it.
+    pub tls: Option<Tls>,
 }
 
 impl Default for DataOptions {
     fn default() -> Self {
-        Self { connect_timeout: Duration::from_secs(2), credit_bytes: 64 << 20, local: true }
+        Self { connect_timeout: Duration::from_secs(2), credit_bytes: 64 << 20, local: true, tls: None }
     }
 }
 
@@ -203,7 +207,13 @@ async fn open(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Ar
     let socket = TcpStream::connect((&*target.host, target.port)).await?;
     crate::socket::tune(&socket)?;
     crate::socket::keep_alive(&socket)?;
-    let mut io = FramedSocket::new(socket);
+    let stream = match &pool.options.tls {
+        Some(tls) => {
+            tls.connect(socket, CertificateRole::Datanode).await.map_err(|error| IoError::Protocol(error.message))?
+        }
+        None => Stream::from(socket),
+    };
+    let mut io = FramedSocket::new(stream);
     let local = handshake(pool, target, &mut io).await?.local.filter(|_| pool.options.local);
     if let Some(local) = local {
         let timeout = pool.options.connect_timeout / 4;

@@ -279,7 +279,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FramedSocket<S> {
                     if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
                         state.waker = Some(cx.waker().clone());
                     }
-                    return Poll::Ready(Ok(()));
+                    drop(state);
+                    // TLS may still hold bytes that the socket did not accept.
+                    return Pin::new(&mut self.socket).poll_flush(cx).map_err(IoError::from);
                 }
             }
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];

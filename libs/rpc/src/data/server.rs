@@ -11,7 +11,7 @@ use bytes::Bytes;
 use metrics::{Counter, Gauge};
 use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{ClientId, ClusterId, DatanodeId};
-use ozone_common::telemetry::RateLimit;
+use ozone_common::telemetry::{Protocol, RateLimit};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::datanode::v1::{Hello, LocalSocket, Request, Response};
 use prost::Message;
@@ -25,6 +25,7 @@ use super::local;
 use super::memory::{SharedMemory, Slot, encode_slot_ref};
 use crate::VERSION;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
+use crate::tls::{Stream, Tls};
 
 /// How long a new connection may take to complete its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +54,8 @@ pub struct DataServerConfig {
     pub idle_timeout: Duration,
     /// Whether to offer the Unix socket and shared memory to clients on this host.
     pub local: bool,
+    /// The TLS configuration, if the cluster uses certificates. TCP connections then require TLS.
+    pub tls: Option<Tls>,
 }
 
 impl DataServerConfig {
@@ -67,6 +70,7 @@ impl DataServerConfig {
             queued_bytes_max: 8 << 20,
             idle_timeout: Duration::from_secs(3600),
             local: true,
+            tls: None,
         }
     }
 }
@@ -337,7 +341,18 @@ impl<H: DataHandler> Server<H> {
         if let Err(error) = crate::socket::tune(&socket) {
             tracing::debug!(peer = %address, error = %error, "failed to set the socket options");
         }
-        self.serve_connection(socket, Origin::Network(address), None).await;
+        let origin = Origin::Network(address);
+        let handshake = async {
+            match &self.config.tls {
+                Some(tls) => {
+                    tls.accept(socket, Protocol::Block).await.map_err(|error| IoError::Protocol(error.message))
+                }
+                None => Ok(Stream::from(socket)),
+            }
+        };
+        if let Some(stream) = self.handshake_step(origin, handshake).await {
+            self.serve_connection(stream, origin, None).await;
+        }
     }
 
     async fn serve_local(self: Arc<Self>, socket: UnixStream) {

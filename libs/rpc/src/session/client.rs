@@ -19,6 +19,7 @@ use ozone_common::env::Env;
 use ozone_common::id::ClientId;
 use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX, SESSION_SPAN_MAX};
 use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_pki::CertificateRole;
 use ozone_proto::rpc::v1::sessions_client::SessionsClient;
 use ozone_proto::rpc::v1::{CallBatch, Hello, ReplyBatch, reply};
 use parking_lot::Mutex;
@@ -31,6 +32,7 @@ use tonic::transport::Channel;
 use super::CALL_BYTES_MAX;
 use super::client_state::{PendingCall, State};
 use super::hello::{Identity, client_hello, verify_server_hello};
+use crate::tls::ChannelBinding;
 use crate::{channel, status};
 
 /// The maximum number of consecutive leader hints that are followed without a backoff.
@@ -85,6 +87,8 @@ pub struct SessionClient {
 
 struct Shared {
     service: &'static str,
+    /// The role that the certificate of every member must have.
+    server_role: CertificateRole,
     addresses: Vec<String>,
     identity: Identity,
     env: Env,
@@ -142,6 +146,7 @@ impl SessionClient {
         let client = ClientId::fresh(env.clock.now_ms(), &*env.rng);
         let shared = Arc::new(Shared {
             service,
+            server_role: if service.starts_with("scm.") { CertificateRole::Scm } else { CertificateRole::Om },
             addresses,
             identity,
             env,
@@ -421,11 +426,12 @@ impl Shared {
         let with_server = |error: Error| error.context(format_args!("{} at {address}", self.service));
         let opening = async {
             // Errors of the connection attempt already name the address.
-            let channel = match self.addresses.len() {
-                1 => channel::connect(address, timeout).await?,
-                _ => channel::connect_member(address, timeout).await?,
+            let endpoint = match self.addresses.len() {
+                1 => channel::endpoint(address, timeout)?,
+                _ => channel::member_endpoint(address, timeout)?,
             };
-            self.open(channel).await.map_err(with_server)
+            let (channel, binding) = channel::open(address, endpoint, self.identity.tls(), self.server_role).await?;
+            self.open(channel, binding).await.map_err(with_server)
         };
         let connected = match tokio::time::timeout(timeout, opening).await {
             Ok(connected) => connected,
@@ -448,13 +454,20 @@ impl Shared {
         self.read_replies(&mut inbound, address).await
     }
 
-    async fn open(self: &Arc<Self>, channel: Channel) -> Result<Streaming<ReplyBatch>, Error> {
+    async fn open(
+        self: &Arc<Self>,
+        channel: Channel,
+        binding: Option<ChannelBinding>,
+    ) -> Result<Streaming<ReplyBatch>, Error> {
         let (client, number) = {
             let mut state = self.state.lock();
             state.stream += 1;
             (state.client, state.stream)
         };
-        let hello = client_hello(&self.identity, client, self.service, &self.env);
+        let mut hello = client_hello(&self.identity, client, self.service, &self.env);
+        if let Identity::Credential(_, credential) = &self.identity {
+            hello.proof = binding.map(|binding| credential.prove(&binding));
+        }
         let calls = CallStream { shared: self.clone(), number, hello: Some(hello.clone()) };
         let mut inbound = SessionsClient::new(channel)
             .max_decoding_message_size(RPC_MESSAGE_MAX)

@@ -1,22 +1,30 @@
 //! The session handshake, in which a client identifies itself and both ends prove that they belong to the cluster.
 //!
-//! A role authenticates with an HMAC over the cluster ID, its client ID, its role, the time, a nonce and the service's
-//! name. The server responds with an HMAC over the same nonce, which authenticates it to the client. The server accepts
-//! each nonce only once.
+//! With certificates, TLS has authenticated both ends, and the role that a peer claims must match its certificate.
+//!
+//! With a shared secret, a role sends an HMAC over the cluster ID, its client ID, its role, the time, a nonce and the
+//! service's name. The server responds with an HMAC over the same nonce, which authenticates it to the client. The
+//! server accepts each nonce only once.
 
 use std::collections::{HashSet, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::env::Env;
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::peer::{ClusterSecret, PROOF_SKEW_MAX_MS, PeerRole, ProofClaims};
-use ozone_common::{Error, ErrorCode};
+use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source, audit_from};
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_pki::{CertificateRole, Subject};
 use ozone_proto::convert::cluster_id;
 use ozone_proto::rpc::v1::Hello;
 use parking_lot::Mutex;
 
-use crate::VERSION;
+use super::user::{UserCredential, VerifiedUser};
+use crate::tls::{ChannelBinding, Tls};
+use crate::{Credentials, VERSION};
 
 const NONCE_LENGTH: usize = 16;
 /// LIMIT: the maximum number of nonces stored to detect replays. Only holders of the cluster secret can add to them.
@@ -27,37 +35,74 @@ const NONCES_MAX: usize = 64 << 10;
 pub enum Identity {
     /// A user's program, without credentials. The server trusts the name only in insecure mode and over loopback.
     User(String),
-    /// A role of the cluster, which authenticates with the cluster secret.
-    Role(PeerRole, ClusterSecret),
+    /// A role of the cluster.
+    Role(PeerRole, Credentials),
+    /// An admin, who has a certificate.
+    Admin(Tls),
+    /// A user who proves a credential over TLS.
+    Credential(Tls, UserCredential),
 }
 
 impl Identity {
     fn role(&self) -> PeerRole {
         match self {
-            Self::User(_) => PeerRole::Client,
+            Self::User(_) | Self::Admin(_) | Self::Credential(..) => PeerRole::Client,
             Self::Role(role, _) => *role,
+        }
+    }
+
+    /// Returns the TLS configuration of this identity's connections, if they have TLS.
+    pub const fn tls(&self) -> Option<&Tls> {
+        match self {
+            Self::User(_) => None,
+            Self::Role(_, credentials) => credentials.tls(),
+            Self::Admin(tls) | Self::Credential(tls, _) => Some(tls),
         }
     }
 }
 
-/// Returns the handshake message of `client`, with a fresh nonce.
+/// What a server knows about a connection before its first message.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectionInfo {
+    /// The peer's IP address, if the transport provides it.
+    pub address: Option<IpAddr>,
+    /// The subject of the peer's verified certificate, if it has one.
+    pub certificate: Option<Subject>,
+    /// The channel binding, if the connection has TLS.
+    pub binding: Option<ChannelBinding>,
+}
+
+impl ConnectionInfo {
+    /// Returns the connection on which `request` arrived.
+    pub fn of<T>(request: &tonic::Request<T>) -> Self {
+        let without_tls = || Self { address: request.remote_addr().map(|address| address.ip()), ..Self::default() };
+        request.extensions().get().cloned().unwrap_or_else(without_tls)
+    }
+}
+
+/// Returns the MAC of `claims`, or nothing if a certificate authenticates the role instead.
+pub fn prove(credentials: &Credentials, claims: &ProofClaims<'_>) -> Bytes {
+    credentials.secret().map(|secret| secret.peer_key().prove(claims).into()).unwrap_or_default()
+}
+
+/// Returns the handshake message of `client`, with a fresh nonce. A user's proof must be added to it.
 pub fn client_hello(identity: &Identity, client: ClientId, service: &str, env: &Env) -> Hello {
     let mut nonce = [0; NONCE_LENGTH];
     env.rng.fill(&mut nonce);
     let time_ms = env.clock.now_ms();
     let (cluster, user, mac) = match identity {
         Identity::User(user) => (Bytes::new(), user.clone(), Bytes::new()),
-        Identity::Role(role, secret) => {
+        Identity::Admin(_) | Identity::Credential(..) => Default::default(),
+        Identity::Role(role, credentials) => {
             let claims = ProofClaims {
-                cluster: secret.cluster,
+                cluster: credentials.cluster,
                 peer: client.as_bytes(),
                 role: *role,
                 time_ms,
                 nonce: &nonce,
                 context: service,
             };
-            let mac = secret.peer_key().prove(&claims);
-            (Bytes::copy_from_slice(secret.cluster.as_bytes()), String::new(), Bytes::from(mac))
+            (Bytes::copy_from_slice(credentials.cluster.as_bytes()), String::new(), prove(credentials, &claims))
         }
     };
     Hello {
@@ -69,6 +114,7 @@ pub fn client_hello(identity: &Identity, client: ClientId, service: &str, env: &
         nonce: Bytes::copy_from_slice(&nonce),
         mac,
         version: VERSION.to_owned(),
+        proof: None,
     }
 }
 
@@ -78,14 +124,14 @@ pub fn server_hello(
     hello: &Hello,
     client: ClientId,
     role: PeerRole,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     service: &str,
     env: &Env,
 ) -> Hello {
     let time_ms = env.clock.now_ms();
     let context = response_context(service);
     let claims = ProofClaims {
-        cluster: secret.cluster,
+        cluster: credentials.cluster,
         peer: client.as_bytes(),
         role,
         time_ms,
@@ -93,19 +139,20 @@ pub fn server_hello(
         context: &context,
     };
     Hello {
-        cluster: Bytes::copy_from_slice(secret.cluster.as_bytes()),
+        cluster: Bytes::copy_from_slice(credentials.cluster.as_bytes()),
         client: hello.client.clone(),
         role: role as u32,
         user: String::new(),
         time_ms,
         nonce: hello.nonce.clone(),
-        mac: Bytes::from(secret.peer_key().prove(&claims)),
+        mac: prove(credentials, &claims),
         version: VERSION.to_owned(),
+        proof: None,
     }
 }
 
-/// Verifies the server's handshake response. A role requires a valid MAC. A user's program has no secret, so it accepts
-/// any response.
+/// Verifies the server's handshake response. A holder of the cluster secret requires a valid MAC. Other clients have
+/// verified the server's certificate, or have nothing to verify with.
 ///
 /// # Errors
 /// `Unauthenticated` if the server belongs to another cluster or its MAC is invalid.
@@ -117,7 +164,8 @@ pub fn verify_server_hello(
     service: &str,
     env: &Env,
 ) -> Result<(), Error> {
-    let Identity::Role(_, secret) = identity else { return Ok(()) };
+    let Identity::Role(_, credentials) = identity else { return Ok(()) };
+    let Some(secret) = credentials.secret() else { return Ok(()) };
     check_cluster(response, secret.cluster)?;
     let context = response_context(service);
     let claims = ProofClaims {
@@ -149,40 +197,68 @@ fn check_cluster(hello: &Hello, ours: ClusterId) -> Result<(), Error> {
     }
 }
 
-/// The identity of a peer whose handshake was accepted.
+/// What a peer authenticated with.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AcceptedPeer {
-    /// The peer's role.
-    pub role: PeerRole,
-    /// The ID of the peer's process, or the peer's persistent ID.
-    pub client: ClientId,
-    /// The user name that the peer claims.
-    pub user: String,
-    /// Whether the peer proved that it holds the cluster secret.
-    pub authenticated: bool,
+pub enum PeerCredential {
+    /// Nothing. The peer is a client on loopback, in insecure mode.
+    None,
+    /// The cluster secret.
+    Secret,
+    /// The certificate of a role or an admin.
+    Certificate(Subject),
+    /// A user's access key, session or delegation token.
+    User(Arc<VerifiedUser>),
 }
 
-/// Verifies the handshakes that a server receives.
+/// A peer whose handshake was accepted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Peer {
+    /// The peer's role.
+    pub role: PeerRole,
+    /// The ID of the peer's process, which changes at every restart, or the peer's persistent ID.
+    pub client: ClientId,
+    /// Whether the peer has the cluster secret or a certificate, and may therefore act on behalf of users.
+    pub authenticated: bool,
+    /// The peer's user name, which is verified unless `credential` is `None`. Empty for the cluster's roles.
+    pub user: String,
+    /// The peer's IP address, if the transport provides it.
+    pub address: Option<IpAddr>,
+    /// What the peer authenticated with.
+    pub credential: PeerCredential,
+}
+
+impl Peer {
+    /// Returns the subject of the peer's certificate, if it has one.
+    pub const fn certificate(&self) -> Option<&Subject> {
+        match &self.credential {
+            PeerCredential::Certificate(subject) => Some(subject),
+            _ => None,
+        }
+    }
+}
+
+/// Verifies the handshakes that a server receives from roles, from admins and, in insecure mode, from clients.
 pub struct PeerAuthenticator {
     service: &'static str,
-    secret: ClusterSecret,
+    credentials: Credentials,
     allow_clients: bool,
     seen: Mutex<SeenNonces>,
 }
 
 impl PeerAuthenticator {
-    /// Creates an authenticator for one service. If `allow_clients` is set, clients without credentials are accepted
-    /// over loopback.
-    pub fn new(service: &'static str, secret: ClusterSecret, allow_clients: bool) -> Self {
-        Self { service, secret, allow_clients, seen: Mutex::default() }
+    /// Creates an authenticator for one service. If `allow_clients` is set and the cluster has no certificates, clients
+    /// without credentials are accepted over loopback.
+    pub fn new(service: &'static str, credentials: Credentials, allow_clients: bool) -> Self {
+        Self { service, credentials, allow_clients, seen: Mutex::default() }
     }
 
     /// Verifies a client's handshake. Each signed handshake is accepted only once.
     ///
     /// # Errors
-    /// - `Unauthenticated` if the peer belongs to another cluster, or its MAC is invalid, expired or replayed.
+    /// - `Unauthenticated` if the peer belongs to another cluster, if its certificate is missing or for another role,
+    ///   or if its MAC is invalid, expired or replayed.
     /// - `InvalidArgument` if a field is malformed.
-    pub fn verify(&self, hello: &Hello, from_loopback: bool, now_ms: u64) -> Result<AcceptedPeer, Error> {
+    pub fn verify(&self, hello: &Hello, connection: &ConnectionInfo, now_ms: u64) -> Result<Peer, Error> {
         let role = PeerRole::from_number(hello.role)?;
         let client = ClientId::from_slice(&hello.client)?;
         if hello.user.len() > USER_LENGTH_MAX {
@@ -191,35 +267,82 @@ impl PeerAuthenticator {
                 hello.user.len()
             )));
         }
-        if role == PeerRole::Client {
-            if !self.allow_clients || !from_loopback {
-                return Err(Error::new(
-                    ErrorCode::Unauthenticated,
-                    "clients without credentials are accepted only in insecure mode and over loopback; provide the \
-                     cluster secret (--secret-file or OZONE_SECRET_FILE on the command line)",
-                ));
-            }
-            if !hello.cluster.is_empty() {
-                check_cluster(hello, self.secret.cluster)?;
-            }
-            return Ok(AcceptedPeer { role, client, user: hello.user.clone(), authenticated: false });
+        if role != PeerRole::Client || !hello.cluster.is_empty() {
+            check_cluster(hello, self.credentials.cluster)?;
         }
-        check_cluster(hello, self.secret.cluster)?;
+        let (user, credential) = match self.credentials.secret() {
+            None => {
+                let subject = check_certificate(role, connection)?;
+                let user = if subject.role == CertificateRole::Admin { subject.id.clone() } else { String::new() };
+                (user, PeerCredential::Certificate(subject.clone()))
+            }
+            Some(_) if role == PeerRole::Client => {
+                if !self.allow_clients || !connection.address.is_some_and(|address| address.is_loopback()) {
+                    return Err(Error::new(
+                        ErrorCode::Unauthenticated,
+                        "clients without credentials are accepted only in insecure mode and over loopback; provide the \
+                         cluster secret (--secret-file or OZONE_SECRET_FILE on the command line)",
+                    ));
+                }
+                (hello.user.clone(), PeerCredential::None)
+            }
+            Some(secret) => {
+                self.check_mac(secret, hello, role, client, now_ms)?;
+                (hello.user.clone(), PeerCredential::Secret)
+            }
+        };
+        let authenticated = credential != PeerCredential::None;
+        Ok(Peer { role, client, authenticated, user, address: connection.address, credential })
+    }
+
+    fn check_mac(
+        &self,
+        secret: &ClusterSecret,
+        hello: &Hello,
+        role: PeerRole,
+        client: ClientId,
+        now_ms: u64,
+    ) -> Result<(), Error> {
         let claims = ProofClaims {
-            cluster: self.secret.cluster,
+            cluster: secret.cluster,
             peer: client.as_bytes(),
             role,
             time_ms: hello.time_ms,
             nonce: &hello.nonce,
             context: self.service,
         };
-        self.secret.peer_key().check(&claims, &hello.mac, now_ms)?;
+        secret.peer_key().check(&claims, &hello.mac, now_ms)?;
         let nonce: [u8; NONCE_LENGTH] = hello.nonce.as_ref().try_into().map_err(|_| {
             Error::invalid(format!("invalid nonce of {} bytes; expected {NONCE_LENGTH} bytes", hello.nonce.len()))
         })?;
-        self.seen.lock().insert(nonce, now_ms)?;
-        Ok(AcceptedPeer { role, client, user: hello.user.clone(), authenticated: true })
+        self.seen.lock().insert(nonce, now_ms)
     }
+}
+
+/// Logs and audits a handshake that `service` refused. Errors that only ask the client to retry are not reported.
+pub fn report_refusal(service: &'static str, connection: &ConnectionInfo, error: &Error) {
+    static WARNINGS: RateLimit = RateLimit::every_ms(1000);
+    if error.retry != RetryClass::Never || error.code == ErrorCode::NotLeader {
+        return;
+    }
+    if let Some(suppressed) = WARNINGS.pass() {
+        tracing::warn!(service, peer = ?connection.address, %error, suppressed, "session handshake failed");
+    }
+    let role = service.split_once('.').map_or(service, |(role, _)| role);
+    let who = connection.certificate.as_ref().map_or("", |subject| &subject.id);
+    let record =
+        Record { role, who, op: "CONNECT", resource: &service, outcome: Outcome::Failure(error), request_id: "" };
+    audit_from(&record, Source { real_user: "", client: connection.address, protocol: Protocol::Native });
+}
+
+/// Returns the subject of the connection's certificate, which must allow `role`.
+fn check_certificate(role: PeerRole, connection: &ConnectionInfo) -> Result<&Subject, Error> {
+    let text = match &connection.certificate {
+        Some(subject) if subject.role.peer_role() == role => return Ok(subject),
+        Some(subject) => format!("wrong role: the certificate of {subject} does not allow connecting as {role:?}"),
+        None => "this service requires a certificate (--certificates or OZONE_CERTIFICATES on the command line)".into(),
+    };
+    Err(Error::new(ErrorCode::Unauthenticated, text))
 }
 
 /// The nonces of handshakes that have not expired yet, oldest first.
@@ -254,8 +377,13 @@ impl SeenNonces {
 mod tests {
     use super::*;
 
-    fn secret(id: u8) -> ClusterSecret {
-        ClusterSecret::new(ClusterId::from_bytes([id; 16]), [id; 32])
+    fn secret(id: u8) -> Credentials {
+        ClusterSecret::new(ClusterId::from_bytes([id; 16]), [id; 32]).into()
+    }
+
+    fn from(is_loopback: bool) -> ConnectionInfo {
+        let address = if is_loopback { [127, 0, 0, 1] } else { [192, 0, 2, 1] };
+        ConnectionInfo { address: Some(address.into()), ..ConnectionInfo::default() }
     }
 
     #[test]
@@ -266,9 +394,13 @@ mod tests {
         let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), false);
         let now = env.clock.now_ms();
         let hello = client_hello(&identity, client, "om.Sessions", &env);
-        let peer = authenticator.verify(&hello, false, now).unwrap();
+        let peer = authenticator.verify(&hello, &from(false), now).unwrap();
         assert_eq!((peer.role, peer.client, peer.authenticated), (PeerRole::Gateway, client, true));
-        assert_eq!(authenticator.verify(&hello, false, now).unwrap_err().code, ErrorCode::Unauthenticated, "replayed");
+        assert_eq!(
+            authenticator.verify(&hello, &from(false), now).unwrap_err().code,
+            ErrorCode::Unauthenticated,
+            "replayed"
+        );
 
         let response = server_hello(&hello, client, PeerRole::Om, &secret(1), "om.Sessions", &env);
         verify_server_hello(&hello, &response, &identity, client, "om.Sessions", &env).unwrap();
@@ -276,7 +408,7 @@ mod tests {
             &hello,
             client,
             PeerRole::Om,
-            &ClusterSecret::new(secret(1).cluster, [9; 32]),
+            &ClusterSecret::new(secret(1).cluster, [9; 32]).into(),
             "om.Sessions",
             &env,
         );
@@ -295,7 +427,7 @@ mod tests {
                 Hello { client: Bytes::from_static(b"x"), ..client_hello(&identity, client, "om.Sessions", &env) },
             ),
         ] {
-            assert!(authenticator.verify(&bad, true, now).is_err(), "{case}");
+            assert!(authenticator.verify(&bad, &from(true), now).is_err(), "{case}");
         }
     }
 
@@ -305,7 +437,7 @@ mod tests {
         let hello = client_hello(&Identity::User("ann".into()), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
         for (allow, loopback) in [(true, true), (true, false), (false, true), (false, false)] {
             let authenticator = PeerAuthenticator::new("om.Sessions", secret(1), allow);
-            let result = authenticator.verify(&hello, loopback, env.clock.now_ms());
+            let result = authenticator.verify(&hello, &from(loopback), env.clock.now_ms());
             assert_eq!(result.is_ok(), allow && loopback);
             assert!(result.is_ok_and(|peer| peer.user == "ann" && !peer.authenticated) == (allow && loopback));
         }
@@ -318,7 +450,7 @@ mod tests {
         for (length, is_accepted) in [(USER_LENGTH_MAX, true), (USER_LENGTH_MAX + 1, false)] {
             let hello =
                 client_hello(&Identity::User("u".repeat(length)), ClientId::from_bytes([5; 16]), "om.Sessions", &env);
-            assert_eq!(server.verify(&hello, true, env.clock.now_ms()).is_ok(), is_accepted, "{length}");
+            assert_eq!(server.verify(&hello, &from(true), env.clock.now_ms()).is_ok(), is_accepted, "{length}");
         }
     }
 

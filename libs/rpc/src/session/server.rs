@@ -5,7 +5,6 @@
 //! and no thread switch. A handler must therefore not block, and must move long work to a blocking thread.
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -19,17 +18,18 @@ use metrics::{Counter, Gauge};
 use ozone_common::env::Env;
 use ozone_common::id::ClientId;
 use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX, USER_LENGTH_MAX};
-use ozone_common::peer::{ClusterSecret, PeerRole};
+use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
 use ozone_proto::rpc::v1::{Call, CallBatch, Hello, Reply, ReplyBatch, reply};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
-use tonic::transport::server::TcpConnectInfo;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::hello::{PeerAuthenticator, server_hello};
+use super::hello::{ConnectionInfo, Peer, PeerAuthenticator, PeerCredential, report_refusal, server_hello};
+use super::user::{ReceivedProof, UserVerifier};
 use super::{BATCH_BYTES, CALL_BYTES_MAX};
+use crate::Credentials;
 use crate::status::to_status;
 
 /// LIMIT: the maximum number of request bytes being handled per session. At this limit, the server stops reading the
@@ -41,21 +41,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum length of a request ID in bytes. A longer ID is truncated.
 const REQUEST_ID_MAX: usize = 128;
-
-/// The client of a session.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Peer {
-    /// The peer's role.
-    pub role: PeerRole,
-    /// The ID of the peer's process, which changes at every restart.
-    pub client: ClientId,
-    /// Whether the peer proved that it holds the cluster secret.
-    pub authenticated: bool,
-    /// The user name that the peer claims. Empty for the cluster's roles.
-    pub user: String,
-    /// The peer's IP address, if the transport provides it.
-    pub address: Option<IpAddr>,
-}
 
 /// A call as it is passed to the handler.
 #[derive(Clone, Debug)]
@@ -94,8 +79,10 @@ pub struct SessionConfig {
     pub service: &'static str,
     /// This server's role.
     pub role: PeerRole,
-    /// The cluster's ID and secret.
-    pub secret: ClusterSecret,
+    /// This server's credentials.
+    pub credentials: Credentials,
+    /// Verifies the proofs of users. Without it, the service accepts no user's credential.
+    pub users: Option<Arc<dyn UserVerifier>>,
     /// Whether clients without credentials are accepted over loopback (insecure mode).
     pub allow_clients: bool,
     /// The clock and the random number generator.
@@ -113,18 +100,27 @@ impl SessionConfig {
     pub fn new(
         service: &'static str,
         role: PeerRole,
-        secret: ClusterSecret,
+        credentials: Credentials,
         env: Env,
         shutdown: CancellationToken,
     ) -> Self {
-        Self { service, role, secret, allow_clients: true, env, calls_max: SESSION_CALLS_MAX, shutdown }
+        Self {
+            service,
+            role,
+            credentials,
+            users: None,
+            allow_clients: true,
+            env,
+            calls_max: SESSION_CALLS_MAX,
+            shutdown,
+        }
     }
 }
 
 /// Creates the gRPC service, for use as `channel::server().add_service(service(config, handler))`.
 pub fn service(config: SessionConfig, handler: Arc<dyn CallHandler>) -> SessionsServer<SessionService> {
     let service = SessionService(Arc::new(Shared {
-        authenticator: PeerAuthenticator::new(config.service, config.secret.clone(), config.allow_clients),
+        authenticator: PeerAuthenticator::new(config.service, config.credentials.clone(), config.allow_clients),
         sessions: metrics::gauge!("ozone_rpc_sessions_open", "service" => config.service),
         calls: metrics::counter!("ozone_rpc_session_calls_total", "service" => config.service),
         batches: metrics::counter!("ozone_rpc_session_call_batches_total", "service" => config.service),
@@ -147,6 +143,55 @@ struct Shared {
     timed_out: Counter,
 }
 
+impl Shared {
+    async fn authenticate(&self, hello: &Hello, connection: &ConnectionInfo) -> Result<Peer, Error> {
+        let peer = match (&hello.proof, &self.config.users) {
+            (Some(proof), Some(users)) => {
+                let client = ClientId::from_slice(&hello.client)?;
+                let verifying = users.verify(ReceivedProof::new(proof, connection)?);
+                let user = tokio::time::timeout(HANDSHAKE_TIMEOUT, verifying).await.map_err(|_| {
+                    Error::new(ErrorCode::Unavailable, "timeout while verifying the user's credential")
+                })??;
+                Peer {
+                    role: PeerRole::Client,
+                    client,
+                    authenticated: false,
+                    user: user.name.clone(),
+                    address: connection.address,
+                    credential: PeerCredential::User(Arc::new(user)),
+                }
+            }
+            _ => self.authenticator.verify(hello, connection, self.config.env.clock.now_ms())?,
+        };
+        let client = match (&peer.credential, &hello.proof) {
+            (PeerCredential::User(_), Some(proof)) => {
+                bind_client_id(peer.client, &[b"user", peer.user.as_bytes(), &proof.id])
+            }
+            (PeerCredential::Certificate(subject), _) => {
+                bind_client_id(peer.client, &[b"certificate", subject.id.as_bytes()])
+            }
+            _ => peer.client,
+        };
+        Ok(Peer { client, ..peer })
+    }
+}
+
+/// Returns the ID by which the service knows the client that calls itself `claimed`. It depends on the principal, so
+/// nobody can reach the cached replies, grants or leases of another by claiming the same ID.
+fn bind_client_id(claimed: ClientId, principal: &[&[u8]]) -> ClientId {
+    // The first 7 bytes hold the ID's creation time and version, which the service needs.
+    const KEPT: usize = 7;
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    hash.update(claimed.as_bytes());
+    for part in principal {
+        hash.update(&(part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    let mut bytes = *claimed.as_bytes();
+    bytes[KEPT..].copy_from_slice(&hash.finish().as_ref()[KEPT..16]);
+    ClientId::from_bytes(bytes)
+}
+
 /// The gRPC service that [`service`] creates.
 pub struct SessionService(Arc<Shared>);
 
@@ -155,7 +200,7 @@ impl Sessions for SessionService {
     type OpenStream = SessionStream;
 
     async fn open(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<SessionStream>, Status> {
-        let address = request.extensions().get::<TcpConnectInfo>().and_then(|info| info.remote_addr()).map(|a| a.ip());
+        let connection = ConnectionInfo::of(&request);
         let mut inbound = request.into_inner();
         let first = tokio::select! {
             first = tokio::time::timeout(HANDSHAKE_TIMEOUT, inbound.message()) => first,
@@ -170,23 +215,15 @@ impl Sessions for SessionService {
             Err(_) => return Err(to_status(Error::new(ErrorCode::DeadlineExceeded, "handshake timeout"))),
         };
         let config = &self.0.config;
-        let loopback = address.is_some_and(|address| address.is_loopback());
-        let accepted = self.0.authenticator.verify(&hello, loopback, config.env.clock.now_ms()).map_err(|error| {
-            tracing::warn!(service = config.service, peer = ?address, error = %error, "session handshake failed");
+        let peer = self.0.authenticate(&hello, &connection).await.map_err(|error| {
+            report_refusal(config.service, &connection, &error);
             to_status(error)
         })?;
         tracing::debug!(
-            service = config.service, peer = ?address, role = ?accepted.role, client = %accepted.client,
+            service = config.service, peer = ?peer.address, role = ?peer.role, client = %peer.client,
             version = hello.version, "session opened"
         );
-        let response = server_hello(&hello, accepted.client, config.role, &config.secret, config.service, &config.env);
-        let peer = Peer {
-            role: accepted.role,
-            client: accepted.client,
-            authenticated: accepted.authenticated,
-            user: accepted.user,
-            address,
-        };
+        let response = server_hello(&hello, peer.client, config.role, &config.credentials, config.service, &config.env);
         Ok(Response::new(SessionStream::new(self.0.clone(), inbound, Arc::new(peer), response)))
     }
 }
@@ -320,7 +357,7 @@ impl SessionStream {
         if !self.peer.authenticated {
             return Err(Error::new(
                 ErrorCode::PermissionDenied,
-                "an unauthenticated client cannot act on behalf of another user",
+                "only an admin's certificate or the cluster secret allows acting on behalf of another user",
             ));
         }
         if asserted.len() > USER_LENGTH_MAX {

@@ -11,6 +11,7 @@ use ozone_common::env::Env;
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::peer::{ClusterSecret, PeerRole};
 use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_rpc::Credentials;
 use ozone_rpc::session::{
     CallHandler, CallOptions, Identity, IncomingCall, SessionClient, SessionConfig, SessionOptions, service,
 };
@@ -25,8 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 const SERVICE: &str = "om.Sessions";
 
-fn secret() -> ClusterSecret {
-    ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32])
+fn secret() -> Credentials {
+    Credentials::from(ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32]))
 }
 
 /// A fake replicated service, in which a retried call gets its original reply.
@@ -354,8 +355,8 @@ async fn outstanding_call_limits_the_sequence_span() {
 #[tokio::test]
 async fn rejects_invalid_credentials_immediately() {
     let server = serve(|_| {}).await;
-    let wrong = ClusterSecret::new(secret().cluster, [8; 32]);
-    let other = ClusterSecret::new(ClusterId::from_bytes([2; 16]), [7; 32]);
+    let wrong = Credentials::from(ClusterSecret::new(secret().cluster, [8; 32]));
+    let other = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([2; 16]), [7; 32]));
     for bad in [wrong, other] {
         let session = client(&[&server.address], Identity::Role(PeerRole::Gateway, bad));
         let started = Instant::now();

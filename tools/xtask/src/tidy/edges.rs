@@ -9,7 +9,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-telemetry", &[]),
     ("ozone-common", &["ozone-telemetry"]),
     ("ozone-proto", &["ozone-common"]),
-    ("ozone-rpc", &["ozone-common", "ozone-proto"]),
+    ("ozone-rpc", &["ozone-common", "ozone-pki", "ozone-proto"]),
     ("ozone-kvstore", &["ozone-common"]),
     ("ozone-consensus", &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-kvstore"]),
     // The OM uses ozone-iam to validate policies, so that it never stores a policy that gateways cannot parse.
@@ -32,6 +32,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-md5", &[]),
     ("ozone-gssapi", &[]),
     ("ozone-http-client", &[]),
+    ("ozone-pki", &["ozone-common"]),
     ("ozone-iam", &["ozone-common"]),
     // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
     // server.

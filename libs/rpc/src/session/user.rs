@@ -1,0 +1,118 @@
+//! Authentication of users, who have a secret but no certificate.
+//!
+//! A user sends the public part of a credential, and an HMAC of the connection's [`ChannelBinding`] under its secret
+//! part. The secret never travels, and a server that receives the proof cannot use it on another connection.
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::rpc::v1::UserProof;
+use ring::hmac;
+
+use super::hello::ConnectionInfo;
+use crate::tls::ChannelBinding;
+
+const PROOF_LABEL: &[u8] = b"ozone user proof v1";
+
+/// The kind of a user's credential. The numbers are sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u32)]
+pub enum UserMethod {
+    /// A permanent access key and its secret.
+    AccessKey = 1,
+    /// An STS session token and its secret key.
+    Session = 2,
+    /// The identifier of a delegation token and its password.
+    DelegationToken = 3,
+}
+
+/// A user's credential.
+#[derive(Clone)]
+pub struct UserCredential {
+    /// The kind of the credential.
+    pub method: UserMethod,
+    /// The public part: the access key, the session token or the delegation token's identifier.
+    pub id: Bytes,
+    /// The secret part: the secret key or the delegation token's password.
+    pub secret: Bytes,
+}
+
+impl fmt::Debug for UserCredential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "UserCredential({:?})", self.method)
+    }
+}
+
+impl UserCredential {
+    /// Returns the proof for the connection with this binding.
+    pub fn prove(&self, binding: &ChannelBinding) -> UserProof {
+        let mac =
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.secret), &message(self.method, &self.id, binding));
+        UserProof { method: self.method as u32, id: self.id.clone(), mac: Bytes::copy_from_slice(mac.as_ref()) }
+    }
+}
+
+fn message(method: UserMethod, id: &[u8], binding: &ChannelBinding) -> Vec<u8> {
+    [PROOF_LABEL, &binding.0, &(method as u32).to_be_bytes(), id].concat()
+}
+
+/// A proof that a server has received and not yet verified.
+pub struct ReceivedProof {
+    /// The kind of the credential.
+    pub method: UserMethod,
+    /// The public part of the credential, as in [`UserCredential::id`].
+    pub id: Bytes,
+    /// The connection on which the proof arrived.
+    pub connection: ConnectionInfo,
+    mac: Bytes,
+    binding: ChannelBinding,
+}
+
+impl ReceivedProof {
+    /// Combines a proof with its connection.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if the connection has no TLS or the method is unknown.
+    pub fn new(proof: &UserProof, connection: &ConnectionInfo) -> Result<Self, Error> {
+        let refuse = |text: String| Error::new(ErrorCode::Unauthenticated, text);
+        let binding = connection.binding.ok_or_else(|| refuse("a user's credential requires TLS".to_owned()))?;
+        let method = [UserMethod::AccessKey, UserMethod::Session, UserMethod::DelegationToken]
+            .into_iter()
+            .find(|method| *method as u32 == proof.method)
+            .ok_or_else(|| refuse(format!("unknown kind of credential {}", proof.method)))?;
+        Ok(Self { method, id: proof.id.clone(), connection: connection.clone(), mac: proof.mac.clone(), binding })
+    }
+
+    /// Returns whether the sender knows `secret`.
+    pub fn is_made_with(&self, secret: &[u8]) -> bool {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+        hmac::verify(&key, &message(self.method, &self.id, &self.binding), &self.mac).is_ok()
+    }
+}
+
+/// A user whose proof was verified.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct VerifiedUser {
+    /// The user's name.
+    pub name: String,
+    /// The kind of the credential.
+    pub method: UserMethod,
+    /// The permanent access key that the credential is or was made with. Empty if there is none.
+    pub access_key: String,
+    /// The groups that an identity provider asserted.
+    pub groups: Vec<String>,
+    /// The session policy as JSON. Empty means no restriction.
+    pub policy: String,
+    /// The proxy user who obtained the credential for this user. Empty if there is none.
+    pub real_user: String,
+    /// The time at which the credential expires, in milliseconds since the Unix epoch, or `u64::MAX`.
+    pub expires_ms: u64,
+}
+
+/// Verifies users' proofs for a session server.
+pub trait UserVerifier: Send + Sync + 'static {
+    /// Returns the user who made `proof`. The error `NotLeader` redirects the client, and `Unauthenticated` is final.
+    fn verify(&self, proof: ReceivedProof) -> BoxFuture<'_, Result<VerifiedUser, Error>>;
+}

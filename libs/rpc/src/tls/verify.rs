@@ -1,0 +1,213 @@
+//! Verifies a peer's certificate, and explains why one was refused.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use ozone_common::id::ClusterId;
+use ozone_common::time::Utc;
+use ozone_pki::{Certificate, CertificateRole, Fingerprint, Subject};
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
+use tokio_rustls::rustls::crypto::ring::cipher_suite::{
+    TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
+};
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::{
+    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error as TlsError, OtherError,
+    PeerIncompatible, RootCertStore, SignatureScheme,
+};
+
+use super::Trust;
+
+/// The cryptography of all connections. AES-128 comes first because it costs the least CPU per byte.
+pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
+    Arc::new(CryptoProvider { cipher_suites, ..ring::default_provider() })
+});
+
+/// Verifies the peer of one connection.
+pub(super) struct Verifier {
+    pub trust: Trust,
+    pub revoked: Arc<BTreeSet<String>>,
+    /// The cluster that the peer must belong to, if this process knows it.
+    pub cluster: Option<ClusterId>,
+    /// The role that the peer must have. A server accepts every role.
+    pub role: Option<CertificateRole>,
+    /// The subject that the peer presented. It is verified only if the handshake succeeds.
+    pub presented: OnceLock<Subject>,
+}
+
+impl std::fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Verifier")
+    }
+}
+
+fn refusal(reason: String) -> TlsError {
+    CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into()
+}
+
+impl Verifier {
+    fn roots(&self, intermediates: &[CertificateDer<'_>]) -> Result<Arc<RootCertStore>, TlsError> {
+        match &self.trust {
+            Trust::Roots(_, store) => Ok(store.clone()),
+            Trust::Pinned(fingerprint) => {
+                let root = intermediates.iter().find(|der| Fingerprint::of(der) == *fingerprint).ok_or_else(|| {
+                    refusal("its root is not the one in the join token; the token may be for another cluster".into())
+                })?;
+                let mut store = RootCertStore::empty();
+                store.add(root.clone())?;
+                Ok(Arc::new(store))
+            }
+        }
+    }
+
+    /// Records the subject of `leaf`, runs `verify_chain`, and then checks the subject.
+    fn verify(&self, leaf: &[u8], verify_chain: impl FnOnce() -> Result<(), TlsError>) -> Result<(), TlsError> {
+        let subject = Certificate::from_der(leaf).and_then(|certificate| certificate.subject());
+        let subject = subject.map(|subject| self.presented.get_or_init(|| subject));
+        verify_chain()?;
+        let subject = subject.map_err(|error| refusal(error.message))?;
+        if let Some(cluster) = self.cluster.filter(|cluster| *cluster != subject.cluster) {
+            return Err(refusal(format!("it belongs to cluster {}, but this is cluster {cluster}", subject.cluster)));
+        }
+        if let Some(role) = self.role.filter(|role| *role != subject.role) {
+            return Err(refusal(format!("it has the role {}, but the role {role} is required", subject.role)));
+        }
+        match self.revoked.contains(&subject.id) {
+            true => Err(CertificateError::Revoked.into()),
+            false => Ok(()),
+        }
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, TlsError> {
+        self.verify(leaf, || {
+            let (parsed, roots) = (ParsedCertificate::try_from(leaf)?, self.roots(intermediates)?);
+            let algorithms = PROVIDER.signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, algorithms)
+        })?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, TlsError> {
+        Err(PeerIncompatible::Tls12NotOfferedOrEnabled.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, TlsError> {
+        verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, TlsError> {
+        self.verify(leaf, || {
+            let builder = WebPkiClientVerifier::builder_with_provider(self.roots(intermediates)?, PROVIDER.clone());
+            let verifier = builder.build().map_err(|error| TlsError::General(error.to_string()))?;
+            verifier.verify_client_cert(leaf, intermediates, now).map(drop)
+        })?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, TlsError> {
+        ServerCertVerifier::verify_tls12_signature(self, message, leaf, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, TlsError> {
+        ServerCertVerifier::verify_tls13_signature(self, message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        ServerCertVerifier::supported_verify_schemes(self)
+    }
+}
+
+/// Returns why a certificate was refused, by either end. Returns `None` if `error` has another cause.
+pub(super) fn explain_refusal(error: &io::Error) -> Option<String> {
+    let date = |time: &UnixTime| Utc::from_ms(time.as_secs().saturating_mul(1000));
+    match error.get_ref()?.downcast_ref::<TlsError>()? {
+        TlsError::InvalidCertificate(error) => {
+            let reason = match error {
+                CertificateError::ExpiredContext { time, not_after } => {
+                    format!("it expired at {}, and this host's clock says {}", date(not_after), date(time))
+                }
+                CertificateError::NotValidYetContext { time, not_before } => format!(
+                    "it is not valid before {}, but this host's clock says {}; synchronize the clocks",
+                    date(not_before),
+                    date(time)
+                ),
+                CertificateError::Revoked => "it is revoked".to_owned(),
+                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                    "it was not issued by a trusted CA; the peer or the CA file may belong to another cluster"
+                        .to_owned()
+                }
+                CertificateError::Other(other) => other.to_string(),
+                other => other.to_string(),
+            };
+            Some(format!("the peer's certificate was refused: {reason}"))
+        }
+        TlsError::AlertReceived(alert) => {
+            let reason = match alert {
+                AlertDescription::CertificateExpired => "it has expired, or the clocks of the two hosts differ",
+                AlertDescription::CertificateRevoked => "it is revoked",
+                AlertDescription::UnknownCA | AlertDescription::DecryptError => "the peer does not trust its CA",
+                AlertDescription::CertificateUnknown => "it is for another cluster or role",
+                AlertDescription::BadCertificate | AlertDescription::UnsupportedCertificate => {
+                    "it is malformed, or lacks the extended key usage for clients or servers"
+                }
+                _ => return None,
+            };
+            Some(format!("the peer refused this process's certificate: {reason}"))
+        }
+        _ => None,
+    }
+}
