@@ -1,35 +1,161 @@
-//! `ozone init`: creates the ID and secret of a new cluster.
+//! `ozone init`: creates the credentials of a new cluster, or moves a cluster from a shared secret to certificates.
 
-use std::path::PathBuf;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use anyhow::{Context, Result, ensure};
 use clap::Args;
-use ozone_common::config::Sources;
+use ozone_client::pki::{CertificateRole, files};
+use ozone_cluster::invoking_user;
+use ozone_common::config::{self, Sources};
 use ozone_common::env::Env;
-use ozone_common::peer::save_secret;
-use ozone_server::{Settings, new_secret};
+use ozone_common::peer::{ClusterSecret, load_secret, save_secret};
+use ozone_server::{DEFAULT_CERTIFICATES, Holder, Issuer, Settings, new_secret};
+use serde::Deserialize;
 
 use crate::render::TEXT_OUTPUT;
 
 /// The arguments of `ozone init`.
 #[derive(Args)]
 pub struct InitArgs {
-    /// Settings file, in TOML, whose `cluster.secret_file` is the path of the file to create
+    /// Settings file, in TOML
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
+    /// User name in the first admin's certificate [default: the current user]
+    #[arg(long, value_name = "USER", conflicts_with = "shared_secret")]
+    admin: Option<String>,
+    /// Create the file `cluster.secret_file` instead of certificates; traffic between roles is then not encrypted
+    #[arg(long)]
+    shared_secret: bool,
+    /// Create the certificates for the existing cluster of `cluster.secret_file`, which keeps its ID and its data
+    #[arg(long, conflicts_with = "shared_secret")]
+    migrate: bool,
 }
 
-/// Creates the secret file. Fails if the file already exists.
-pub fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
-    let settings = Settings::load(&Sources::of_process(Some(args.config.clone())))?;
-    let path = settings.cluster.secret_file;
-    anyhow::ensure!(!path.exists(), "the secret file `{}` already exists and was not changed", path.display());
-    let secret = new_secret(&Env::system());
-    save_secret(&path, &secret)?;
+/// The settings that select a shared secret if they are written out, even with their default values.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Explicit {
+    cluster: ExplicitCluster,
+    security: ExplicitSecurity,
+}
+
+#[derive(Default, Deserialize)]
+struct ExplicitCluster {
+    certificates: Option<PathBuf>,
+    secret_file: Option<PathBuf>,
+}
+
+#[derive(Default, Deserialize)]
+struct ExplicitSecurity {
+    enabled: Option<bool>,
+}
+
+/// Runs the command. Fails if the cluster's credentials already exist.
+pub fn run(args: &InitArgs) -> Result<ExitCode> {
+    let sources = Sources::of_process(Some(args.config.clone()));
+    let (settings, explicit): (Settings, Explicit) = (Settings::load(&sources)?, config::load(&sources)?);
+    let secret_file = &settings.cluster.secret_file;
+    if args.migrate {
+        ensure!(
+            explicit.cluster.certificates.is_some(),
+            "set `cluster.certificates` on every host first, so that no role can return to the shared secret"
+        );
+        create_certificates(args, &settings, Some(&load_secret(secret_file)?))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    ensure!(
+        !secret_file.exists(),
+        "the secret file `{}` already exists and was not changed; to move its cluster to certificates, use --migrate",
+        secret_file.display()
+    );
+    let is_named = explicit.cluster.secret_file.is_some() || explicit.security.enabled == Some(false);
+    match args.shared_secret || is_named && !settings.uses_certificates() {
+        true => create_secret(&settings)?,
+        false => create_certificates(args, &settings, None)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn create_secret(settings: &Settings) -> Result<()> {
+    ensure!(!settings.uses_certificates(), "the roles would ignore a shared secret, because they use certificates");
+    let (path, secret) = (&settings.cluster.secret_file, new_secret(&Env::system()));
+    save_secret(path, &secret)?;
+    writeln!(
+        io::stderr(),
+        "warning: with a shared secret, traffic between roles is not encrypted and no node can be revoked; to use \
+         certificates, set `cluster.certificates` and run `ozone init --migrate`"
+    )?;
     TEXT_OUTPUT.line(format_args!(
         "created the secret of cluster {} in `{}`; copy this file to every machine of the cluster",
         secret.cluster,
         path.display()
     ))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
+}
+
+/// Creates the seed and the first certificate directories. `secret` is that of the cluster to migrate.
+fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&ClusterSecret>) -> Result<()> {
+    let env = Env::system();
+    let base = match &settings.cluster.certificates {
+        Some(base) => base.clone(),
+        None => std::path::absolute(&args.config)?.with_file_name(DEFAULT_CERTIFICATES),
+    };
+    if env.disk.exists(&base) {
+        let names = env.disk.list(&base).with_context(|| format!("failed to list `{}`", base.display()))?;
+        ensure!(names.is_empty(), "the certificate directory `{}` is not empty and was not changed", base.display());
+    }
+    let has_authority = settings.cluster.ca_file.is_none();
+    let mut holders = scm_holders(&base, &settings.scm.members);
+    let admin = args.admin.clone().unwrap_or_else(invoking_user);
+    if has_authority {
+        holders.push(Holder { directory: base.join("admin"), role: CertificateRole::Admin, id: admin.clone() });
+    }
+    let mut issuer = if has_authority { Issuer::generate(secret, &env)? } else { Issuer::generate_keys(secret, &env)? };
+    issuer.create(&holders, &settings.scm)?;
+
+    let verb = if secret.is_some() { "migrated" } else { "created" };
+    let mut text = format!("{verb} cluster {}, with these files in `{}`:\n", issuer.cluster, base.display());
+    let mut steps = Vec::new();
+    let scms = holders.iter().filter(|holder| holder.role == CertificateRole::Scm);
+    text.extend(scms.map(|scm| format!("  {}/: an SCM's directory, with all keys of the cluster\n", scm.id)));
+    if settings.scm.members.len() > 1 {
+        steps.push(format!("Move each SCM's directory to its host, as `{}`.", base.join("scm").display()));
+    }
+    if has_authority {
+        let roots = base.join(files::ROOTS);
+        let written = env.disk.write_atomic(&roots, issuer.roots().as_bytes());
+        written.with_context(|| format!("failed to write `{}`", roots.display()))?;
+        text += &format!("  admin/: the certificate of the admin `{admin}`, for OZONE_CERTIFICATES\n");
+        text += &format!("  {}: the root certificate, for the users' OZONE_CA_FILE\n", files::ROOTS);
+    } else {
+        let name = format!("ozone://{}/ROLE/ID", issuer.cluster);
+        steps.push(format!("Issue each role and each admin a certificate with the URI {name}."));
+    }
+    steps.push(match secret {
+        Some(_) => "Stop all roles, and start the SCMs.".to_owned(),
+        None => "On each SCM's host, run `ozone scm --config FILE --init`, and start the SCM.".to_owned(),
+    });
+    steps.push(match has_authority {
+        true => "Start each other role with a token from `ozone admin token create --role ROLE`.".to_owned(),
+        false => "Start the other roles.".to_owned(),
+    });
+    if secret.is_some() {
+        steps.push(format!("Delete `{}` from every host.", settings.cluster.secret_file.display()));
+    }
+    text += "next steps:";
+    text.extend((1..).zip(steps).map(|(number, step): (u32, String)| format!("\n  {number}. {step}")));
+    TEXT_OUTPUT.line(format_args!("{text}"))?;
+    Ok(())
+}
+
+/// Returns the SCMs of a new group. A single SCM gets the directory that it uses; several get one each to move.
+fn scm_holders(base: &Path, members: &[String]) -> Vec<Holder> {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    let ids = match members {
+        [] | [_] => vec!["scm".to_owned()],
+        _ => members.iter().map(|member| format!("scm-{}", member.replace(|c| !is_allowed(c), "-"))).collect(),
+    };
+    ids.into_iter().map(|id| Holder { directory: base.join(&id), role: CertificateRole::Scm, id }).collect()
 }

@@ -73,10 +73,13 @@ enum Command {
     /// At the first start, a default port that is in use is replaced by a free port. The exception is the S3 port: if
     /// 9878 is in use, choose another port with --s3-port.
     Dev(dev::DevArgs),
-    /// Create the ID and secret of a new cluster
+    /// Create the certificate authority and the keys of a new cluster
     ///
-    /// Writes the file that the `cluster.secret_file` setting names, and fails if that file exists. Copy the file to
-    /// every machine of the cluster.
+    /// Writes a certificate directory for each SCM and for an admin into `cluster.certificates`, and prints the next
+    /// steps. Never replaces existing files.
+    ///
+    /// Creates a shared secret instead if the settings name `cluster.secret_file` or set `security.enabled = false`,
+    /// unless they also name `cluster.certificates`.
     Init(init::InitArgs),
     /// Run an Ozone Manager (OM), which stores the namespace
     Om(role::RoleArgs),

@@ -62,6 +62,9 @@ pub struct Config {
     /// Addresses of the OMs.
     #[serde(deserialize_with = "ozone_common::config::list::om_addresses")]
     pub om_addresses: Vec<String>,
+    /// Addresses of the SCMs, from which the gateway gets its certificate and keys. Unused without certificates.
+    #[serde(deserialize_with = "ozone_common::config::list::scm_addresses")]
+    pub scm_addresses: Vec<String>,
     /// Maximum number of concurrent connections per endpoint (HTTP and HTTPS). Further connections wait to be accepted.
     pub connections_max: usize,
     /// Maximum number of concurrent requests, not counting requests that are only sending their response body. Further
@@ -164,6 +167,7 @@ impl Default for Config {
             object_ownership: ObjectOwnership::default(),
             block_public_access: true,
             om_addresses: vec!["127.0.0.1:9862".into()],
+            scm_addresses: vec!["127.0.0.1:9860".into()],
             connections_max: 16384,
             requests_max: 8192,
             memory_max: ByteSize::mib(512),

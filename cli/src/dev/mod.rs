@@ -67,6 +67,11 @@ struct StartArgs {
     /// Also serve S3 over TLS, at later starts too; the certificate is self-signed unless `s3.tls_certificate` is set
     #[arg(long)]
     tls: bool,
+    /// Use certificates and authenticate every client, at later starts too; also serve S3 and WebHDFS over TLS
+    ///
+    /// An existing cluster is migrated and keeps its data. The migration cannot be undone.
+    #[arg(long)]
+    secure: bool,
     /// Change a setting, such as `scm.stale_after=5s`, and save it in the cluster's `ozone.toml`; can be repeated
     #[arg(long, value_name = "SECTION.KEY=VALUE", value_parser = crate::role::parse_setting)]
     set: Vec<(String, String)>,
@@ -85,7 +90,7 @@ struct PortArgs {
     /// Port for S3 over HTTP [default: 9878]
     #[arg(long, value_name = "PORT")]
     s3_port: Option<u16>,
-    /// Port for S3 over HTTPS, with --tls [default: 9879]
+    /// Port for S3 over HTTPS, with --tls or --secure [default: 9879]
     #[arg(long, value_name = "PORT")]
     s3_tls_port: Option<u16>,
     /// Port for the S3 gateway's metrics and health checks [default: 19878]
@@ -97,6 +102,9 @@ struct PortArgs {
     /// Port for WebHDFS clients [default: 14000]
     #[arg(long, value_name = "PORT")]
     webhdfs_port: Option<u16>,
+    /// Port for WebHDFS over HTTPS, with --secure [default: 14001]
+    #[arg(long, value_name = "PORT")]
+    webhdfs_tls_port: Option<u16>,
     /// RPC port of the first OM; additional OMs use free ports [default: 9862]
     #[arg(long, value_name = "PORT")]
     om_port: Option<u16>,
@@ -139,12 +147,14 @@ impl StartArgs {
             scms: self.scms,
             datanodes: self.datanodes,
             tls: self.tls,
+            secure: self.secure,
             ports: Ports {
                 s3: ports.s3_port,
                 s3_tls: ports.s3_tls_port,
                 s3_http: ports.s3_http_port,
                 hdfs: ports.hdfs_port,
                 webhdfs: ports.webhdfs_port,
+                webhdfs_tls: ports.webhdfs_tls_port,
                 om: ports.om_port,
                 om_http: ports.om_http_port,
                 scm: ports.scm_port,

@@ -109,6 +109,11 @@ fn startup_summary(cluster: &Cluster, args: &StartArgs) -> String {
     let env = home.env_file();
     let tls = info.tls_endpoint.as_ref().filter(|endpoint| **endpoint != info.s3_endpoint);
     let tls = tls.map_or_else(String::new, |endpoint| format!("\x20 S3 over TLS {endpoint}\n"));
+    let line = |label: &str, value: &Option<String>| {
+        value.as_ref().map_or_else(String::new, |value| format!("\x20 {label:<11} {value}\n"))
+    };
+    let webhdfs_tls = line("swebhdfs", &info.webhdfs_tls_endpoint);
+    let certificates = line("CA file", &info.ca_file) + &line("admin cert", &info.certificates);
     format!(
         "O3 is running in {data}: OM, SCM, {datanodes} datanode{s}, S3 and HDFS gateways ({mode})\n\
          \n\
@@ -116,10 +121,12 @@ fn startup_summary(cluster: &Cluster, args: &StartArgs) -> String {
          {tls}\
          \x20 HDFS        {hdfs}\n\
          \x20 WebHDFS     {webhdfs}\n\
+         {webhdfs_tls}\
          \x20 OM          {om} (metrics and health: http://{om_status}/metrics)\n\
          \x20 SCM         {scm}\n\
          \x20 access key  {access_key}\n\
          \x20 secret key  {secret_key}\n\
+         {certificates}\
          \x20 processes   {pids}\n\
          \x20 logs        {log}\n\
          \n\

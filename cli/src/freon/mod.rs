@@ -12,10 +12,9 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::config::{self, Sources};
 use ozone_common::env::Env;
 use ozone_common::name::{BucketName, VolumeName};
-use ozone_common::peer::load_secret;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
-use ozone_server::{FillOptions, Settings, fill_om};
+use ozone_server::{FillOptions, Role, Settings, fill_om, load_credentials};
 
 use crate::connect::{ClusterArgs, Connection, Manager, block_on};
 use crate::progress::Progress;
@@ -247,7 +246,6 @@ fn run_omgen(
 ) -> Result<ExitCode> {
     let file = cluster.settings_file().context("omgen requires --config with the settings file of the OM to load")?;
     let settings = Settings::load(&Sources::of_process(Some(file)))?;
-    let secret = load_secret(&settings.cluster.secret_file)?;
     let progress = Progress::operations("omgen".to_owned(), Some(number));
     let fill = FillOptions {
         volume: target.volume,
@@ -257,7 +255,11 @@ fn run_omgen(
         threads: threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
         progress: &|written| progress.set(written),
     };
-    block_on(async { Ok(fill_om(&settings, &secret, &Env::system(), fill).await?) })?;
+    block_on(async {
+        let env = Env::system();
+        let credentials = load_credentials(Role::Om(1), &settings, None, &env).await?;
+        Ok(fill_om(&settings, &credentials, &env, fill).await?)
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -41,6 +41,7 @@ pub const CATALOG: &[(&str, &[Metric])] = &[
     ("Raft (in the OM and the SCM)", CONSENSUS),
     ("Metadata store", STORE),
     ("RPC", RPC),
+    ("Certificates (in every role)", NODE),
     ("Process", PROCESS),
 ];
 
@@ -254,6 +255,16 @@ const RPC: &[Metric] = &[
         "Data connections opened over a Unix socket to a datanode on the same host.",
     ),
     counter("ozone_rpc_data_requests_total", "Requests received on data connections."),
+];
+
+const NODE: &[Metric] = &[
+    gauge("ozone_node_certificate_expiry_timestamp_seconds", "Unix time at which the role's certificate expires.")
+        .by(&["role", "id"]),
+    gauge(
+        "ozone_node_trust_sync_timestamp_seconds",
+        "Unix time at which the role last confirmed its certificate, keys and revocations with the SCM.",
+    )
+    .by(&["role", "id"]),
 ];
 
 const PROCESS: &[Metric] = &[

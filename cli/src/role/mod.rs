@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::Args;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
-use ozone_common::peer::load_secret;
-use ozone_server::{Role, Settings, init_member, recover_group, start_role};
+use ozone_server::{
+    DEFAULT_CERTIFICATES, Role, Settings, TokenSource, init_member, load_credentials, recover_group, start_role,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::render::TEXT_OUTPUT;
@@ -43,6 +43,14 @@ pub struct RoleArgs {
     /// Join the existing group of the configured members if the data directory is empty (OM and SCM only)
     #[arg(long)]
     bootstrap: bool,
+    /// Join the cluster with this token from `ozone admin token create`, unless the role has a valid certificate
+    ///
+    /// Other users of the host can see a command line, so prefer the environment variable or --join-token-file.
+    #[arg(long, value_name = "TOKEN", env = "OZONE_JOIN_TOKEN", hide_env_values = true)]
+    join_token: Option<String>,
+    /// Read the join token from this private file, which is needed only until the role has joined
+    #[arg(long, value_name = "FILE")]
+    join_token_file: Option<PathBuf>,
 }
 
 /// Splits `section.key=value` into the setting's name and its value.
@@ -58,19 +66,17 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     ozone_server::keep_new_files_private();
     let file = Some(args.config.clone());
     let mut settings = Settings::load(&Sources { flags: args.set.clone(), ..Sources::of_process(file) })?;
-    let secret_file = &settings.cluster.secret_file;
-    let secret = load_secret(secret_file).with_context(|| {
-        format!(
-            "failed to load the cluster secret (copy it from another machine of the cluster, or create a new cluster \
-             with `ozone init --config {}`)",
-            args.config.display()
-        )
-    })?;
+    let token = args.join_token_file.clone().map(TokenSource::File);
+    let token = token.or_else(|| args.join_token.clone().filter(|text| !text.is_empty()).map(TokenSource::Text));
+    if token.is_some() && !settings.uses_certificates() {
+        settings.use_certificates(std::path::absolute(&args.config)?.with_file_name(DEFAULT_CERTIFICATES));
+    }
     if args.init || args.recover {
         let (runtime, env) = (runtime::build()?, Env::system());
+        let credentials = runtime.block_on(load_credentials(role, &settings, token.as_ref(), &env))?;
         let outcome = match args.init {
-            true => runtime.block_on(init_member(role, &settings, &secret, &env, args.force)),
-            false => runtime.block_on(recover_group(role, &settings, &secret, &env)),
+            true => runtime.block_on(init_member(role, &settings, &credentials, &env, args.force)),
+            false => runtime.block_on(recover_group(role, &settings, &credentials, &env)),
         };
         TEXT_OUTPUT.line(format_args!("{}", outcome?))?;
         return Ok(ExitCode::SUCCESS);
@@ -84,7 +90,7 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
         runtime::stop_on_signal(&shutdown)?;
         // A role that fails cancels only this child token, which distinguishes a failure from a requested shutdown.
         let stop = shutdown.child_token();
-        let running = start_role(role, settings, secret, Env::system(), stop).await?;
+        let running = start_role(role, settings, token, Env::system(), stop).await?;
         running.await.map_err(|error| anyhow::anyhow!("{role}: {error}"))?;
         anyhow::ensure!(shutdown.is_cancelled(), "{role} stopped unexpectedly; see its log for the cause");
         Ok(ExitCode::SUCCESS)

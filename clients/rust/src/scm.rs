@@ -1,10 +1,14 @@
 //! The SCM's operations, which the command line uses to administer a cluster.
 
 use ozone_common::backoff::Backoff;
+use ozone_common::env::Env;
+use ozone_common::peer::PeerRole;
 use ozone_common::{Error, RetryClass};
 use ozone_proto::consensus::v1::{Group, GroupCommand};
 use ozone_proto::scm::v1::{self as scm, ScmRequest, ScmResponse, scm_request, scm_response};
-use ozone_rpc::session::SessionClient;
+use ozone_rpc::Credentials;
+use ozone_rpc::session::{Identity, SessionClient, SessionOptions};
+use ozone_rpc::tls::Tls;
 use prost::Message;
 
 use crate::context::CallContext;
@@ -13,10 +17,21 @@ use crate::context::CallContext;
 #[derive(Clone)]
 pub struct Scm {
     pub(crate) session: SessionClient,
-    pub(crate) env: ozone_common::env::Env,
+    pub(crate) env: Env,
 }
 
 impl Scm {
+    /// Creates a client for a role that calls only the SCM. The connection is opened on the first call.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if `addresses` is empty or contains a malformed address.
+    pub fn connect(addresses: Vec<String>, credentials: &Credentials, env: Env) -> Result<Self, Error> {
+        let subject = credentials.tls().and_then(Tls::subject);
+        let role = subject.map_or(PeerRole::Gateway, |subject| subject.role.peer_role());
+        let (identity, options) = (Identity::Role(role, credentials.clone()), SessionOptions::default());
+        Ok(Self { session: SessionClient::connect("scm.Sessions", addresses, identity, env.clone(), options)?, env })
+    }
+
     async fn call(&self, ctx: &CallContext, op: scm_request::Op) -> Result<scm_response::Op, Error> {
         let request = bytes::Bytes::from(ScmRequest { op: Some(op) }.encode_to_vec());
         let options = ctx.options();

@@ -3,18 +3,22 @@
 //! [`Settings`] combines the sections of all roles into `ozone.toml`, and [`start_role`] starts one role from them. The
 //! `ozone` binary and the development cluster both start roles through this crate, the only one that imports them all.
 
+mod certificates;
 mod error;
 mod offline;
 mod paths;
 mod permissions;
 mod role;
+mod security;
 mod settings;
 mod start;
 
+pub use certificates::{Holder, Issuer, TokenSource};
 pub use error::Error;
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
 pub use ozone_om::bulk::FillOptions;
 pub use permissions::{keep_new_files_private, restrict_or_warn};
 pub use role::{Role, RoleCounts};
+pub use security::DEFAULT_CERTIFICATES;
 pub use settings::{ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, MANAGERS_MAX, Settings};
-pub use start::start_role;
+pub use start::{load_credentials, start_role};

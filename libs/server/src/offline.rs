@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ozone_client::proto::om::v1 as om;
 use ozone_client::proto::scm::v1::RollbackStatus;
-use ozone_client::{CallContext, Client, Config, Identity};
+use ozone_client::{Authentication, CallContext, Client, Config, Credentials, Identity};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::ClusterSecret;
@@ -28,10 +28,10 @@ pub fn new_secret(env: &Env) -> ClusterSecret {
 ///
 /// # Errors
 /// Returns [`Error::Role`] if the role is not an OM or an SCM, or if the directory cannot be initialized.
-pub fn found_group(role: Role, settings: &Settings, secret: &ClusterSecret, env: &Env) -> Result<(), Error> {
+pub fn found_group(role: Role, settings: &Settings, credentials: &Credentials, env: &Env) -> Result<(), Error> {
     let result = match role {
-        Role::Om(_) => ozone_om::init(&settings.om, &secret.clone().into(), env),
-        Role::Scm(_) => ozone_scm::init(&settings.scm, &secret.clone().into(), env),
+        Role::Om(_) => ozone_om::init(&settings.om, credentials, env),
+        Role::Scm(_) => ozone_scm::init(&settings.scm, credentials, env),
         Role::Datanode(_) | Role::S3g | Role::Httpfs => {
             Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize"))
         }
@@ -46,18 +46,18 @@ pub fn found_group(role: Role, settings: &Settings, secret: &ClusterSecret, env:
 pub async fn init_member(
     role: Role,
     settings: &Settings,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     force: bool,
 ) -> Result<String, Error> {
     let founding = match force {
         true => FoundingPolicy::Forced,
-        false if other_manager_knows_group(role, settings, secret, env).await? => FoundingPolicy::Forbidden,
+        false if other_manager_knows_group(role, settings, credentials, env).await? => FoundingPolicy::Forbidden,
         false => FoundingPolicy::Allowed,
     };
     let result = match role {
-        Role::Om(_) => ozone_om::init_member(&settings.om, &secret.clone().into(), env, founding).await,
-        Role::Scm(_) => ozone_scm::init_member(&settings.scm, &secret.clone().into(), env, founding).await,
+        Role::Om(_) => ozone_om::init_member(&settings.om, credentials, env, founding).await,
+        Role::Scm(_) => ozone_scm::init_member(&settings.scm, credentials, env, founding).await,
         _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize")),
     };
     result.map_err(|error| Error::role(role.to_string(), error.message))
@@ -70,12 +70,12 @@ pub async fn init_member(
 pub async fn recover_group(
     role: Role,
     settings: &Settings,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
 ) -> Result<String, Error> {
     let result = match role {
-        Role::Om(_) => ozone_om::recover(&settings.om, &secret.clone().into(), env).await,
-        Role::Scm(_) => ozone_scm::recover(&settings.scm, &secret.clone().into(), env).await,
+        Role::Om(_) => ozone_om::recover(&settings.om, credentials, env).await,
+        Role::Scm(_) => ozone_scm::recover(&settings.scm, credentials, env).await,
         _ => Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to recover")),
     };
     result.map_err(|error| Error::role(role.to_string(), error.message))
@@ -87,11 +87,11 @@ pub async fn recover_group(
 /// Returns [`Error::Role`] if the load fails. The OM's state is then unchanged.
 pub async fn fill_om(
     settings: &Settings,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
     fill: FillOptions<'_>,
 ) -> Result<(), Error> {
-    let result = ozone_om::bulk::fill(&settings.om, &secret.clone().into(), env, fill).await;
+    let result = ozone_om::bulk::fill(&settings.om, credentials, env, fill).await;
     result.map_err(|error| Error::role(Role::Om(1).to_string(), error.message))
 }
 
@@ -100,14 +100,15 @@ pub async fn fill_om(
 async fn other_manager_knows_group(
     role: Role,
     settings: &Settings,
-    secret: &ClusterSecret,
+    credentials: &Credentials,
     env: &Env,
 ) -> Result<bool, Error> {
     let oms = if settings.om.members.is_empty() { &settings.client.om_addresses } else { &settings.om.members };
-    // Authenticating with the secret ensures that a manager of another cluster at one of these addresses is ignored.
-    let config = Config::new(oms.clone(), Identity::Gateway(secret.clone()));
+    let config = Config::new(oms.clone(), Identity::User(String::new()));
     let config = Config { scm_addresses: settings.om.scm_addresses.clone(), ..config };
-    let client = Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))?;
+    // Authenticating ensures that a manager of another cluster at one of these addresses is ignored.
+    let client = Client::connect_with(config, Authentication::Role(credentials.clone()), env.clone());
+    let client = client.map_err(|error| Error::role("client", error))?;
     let context = CallContext::new("ozone-init", None, PROBE_TIMEOUT);
     let has_mark = match (role, client.scm()) {
         (Role::Om(_), Ok(scm)) => scm.rollback_status(&context, RollbackStatus {}).await.map(|scm| scm.knows_om),

@@ -24,7 +24,7 @@ pub(crate) struct Resolver {
 }
 
 /// Returns whether `path` may exist. A path that cannot be examined counts, because it may hold data.
-fn may_exist(path: &Path) -> bool {
+pub(crate) fn may_exist(path: &Path) -> bool {
     !path.symlink_metadata().is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
 }
 

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use ozone_rpc::pki::CertificateRole;
+
 /// One instance of a role. The variants are in startup order.
 ///
 /// The `Display` form, such as `om2` or `dn1`, names the instance's directory, its log file and its entry in
@@ -37,6 +39,17 @@ impl Role {
     pub fn all(counts: RoleCounts) -> impl Iterator<Item = Self> {
         let managers = (1..=counts.scms).map(Self::Scm).chain((1..=counts.oms).map(Self::Om));
         managers.chain((1..=counts.datanodes).map(Self::Datanode)).chain([Self::S3g, Self::Httpfs])
+    }
+
+    /// Returns the role that this instance's certificate must have.
+    pub const fn certificate_role(self) -> CertificateRole {
+        match self {
+            Self::Scm(_) => CertificateRole::Scm,
+            Self::Om(_) => CertificateRole::Om,
+            Self::Datanode(_) => CertificateRole::Datanode,
+            Self::S3g => CertificateRole::S3Gateway,
+            Self::Httpfs => CertificateRole::FsGateway,
+        }
     }
 
     /// Returns the `ozone` subcommand that runs this role.

@@ -10,8 +10,9 @@ use ozone_scm::observe::topology::Table;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::paths::Resolver;
+use crate::paths::{Resolver, may_exist};
 use crate::role::{Role, RoleCounts};
+use crate::security::DEFAULT_CERTIFICATES;
 
 /// LIMIT: maximum number of OMs, and of SCMs, in a development cluster.
 pub const MANAGERS_MAX: u32 = 7;
@@ -56,14 +57,26 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// Path of the file with the cluster's ID and secret, which `ozone init` creates. Every machine of the cluster
-    /// needs a copy of the same file.
+    /// Directory in which each role of this host keeps its certificate and keys, in a subdirectory such as `om`. The
+    /// roles must be able to write to it. Certificates imply `security.enabled`. If this is not set, the roles use the
+    /// directory `cluster.certificates` beside the settings file if it exists, and otherwise `secret_file`.
+    pub certificates: Option<PathBuf>,
+    /// PEM file with the root certificates of the site's own PKI, if the SCM is not to issue certificates. This file,
+    /// `certificate_file` and `key_file` can be replaced at any time, and are reloaded within seconds.
+    pub ca_file: Option<PathBuf>,
+    /// PEM file with the role's certificate from the site's own PKI, followed by its intermediate certificates.
+    pub certificate_file: Option<PathBuf>,
+    /// PEM file with the private key of `certificate_file`.
+    pub key_file: Option<PathBuf>,
+    /// Path of the file with the cluster's ID and secret, for a cluster without certificates. Every machine of such a
+    /// cluster needs a copy of the same file.
     pub secret_file: PathBuf,
 }
 
 impl Default for ClusterConfig {
     fn default() -> Self {
-        Self { secret_file: "cluster.secret".into() }
+        let secret_file = "cluster.secret".into();
+        Self { certificates: None, ca_file: None, certificate_file: None, key_file: None, secret_file }
     }
 }
 
@@ -162,12 +175,7 @@ impl Settings {
             let names = ozone_common::config::list::split_names(users.as_slice());
             *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
         }
-        let secure = settings.security.enabled;
-        settings.om.security_enabled = secure;
-        settings.scm.security_enabled = secure;
-        settings.datanode.security_enabled = secure;
-        settings.s3.security_enabled = secure;
-        settings.fs.security_enabled = secure;
+        settings.share_security();
         for limits in [&mut settings.om.limits, &mut settings.s3.limits, &mut settings.fs.limits] {
             limits.clone_from(&settings.limits);
         }
@@ -183,6 +191,10 @@ impl Settings {
         let mut resolver = Resolver { base, home, working_directory, warnings: Vec::new() };
         for (name, path) in [
             ("cluster.secret_file", Some(&mut self.cluster.secret_file)),
+            ("cluster.certificates", self.cluster.certificates.as_mut()),
+            ("cluster.ca_file", self.cluster.ca_file.as_mut()),
+            ("cluster.certificate_file", self.cluster.certificate_file.as_mut()),
+            ("cluster.key_file", self.cluster.key_file.as_mut()),
             ("om.data", Some(&mut self.om.data)),
             ("scm.data", Some(&mut self.scm.data)),
             ("datanode.data", Some(&mut self.datanode.data)),
@@ -199,6 +211,10 @@ impl Settings {
             ("s3.kms_delegation_token_file", self.s3.kms_delegation_token_file.as_mut()),
         ] {
             path.map_or(Ok(()), |path| resolver.path(name, path))?;
+        }
+        let default = resolver.base.join(DEFAULT_CERTIFICATES);
+        if self.cluster.ca_file.is_some() || file.is_some() && may_exist(&default) {
+            self.cluster.certificates.get_or_insert(default);
         }
         self.om.target_files_mut().try_for_each(|path| resolver.path("om.webhooks or om.kafka_topics", path))?;
         resolver.volumes(&mut self.datanode.volumes)?;
@@ -224,6 +240,7 @@ impl Settings {
     /// Returns [`Error::Settings`] if the table has an invalid line or encoding.
     pub fn check(&self) -> Result<Vec<String>, Error> {
         let mut warnings = [self.warnings.clone(), self.log_filter()?.warnings, self.s3.warnings()].concat();
+        warnings.extend(self.security_warnings());
         if let Some(path) = &self.scm.topology_table {
             let in_table = |message: &String| format!("scm.topology_table `{}`: {message}", path.display());
             match std::fs::read(path).map(|bytes| Table::decode(&bytes)) {
@@ -255,6 +272,7 @@ impl Settings {
     pub fn validate(&self) -> Result<(), Error> {
         let invalid = |error: ozone_common::Error| Error::Settings(error.message.to_string());
         self.log_filter()?;
+        self.validate_security()?;
         self.limits.validate().map_err(invalid)?;
         self.om.validate().map_err(invalid)?;
         self.scm.validate().map_err(invalid)?;
@@ -318,6 +336,9 @@ impl Settings {
     /// `home` is the directory of the development cluster.
     pub fn for_dev_role(&self, role: Role, home: &Path) -> Self {
         let mut settings = self.clone();
+        if let (Some(base), Role::Om(2..) | Role::Scm(2..) | Role::Datanode(2..)) = (&self.cluster.certificates, role) {
+            settings.cluster.certificates = Some(base.join(role.to_string()));
+        }
         match role {
             Role::Om(n) => settings.om = self.dev_om(n, home),
             Role::Scm(n) => settings.scm = self.dev_scm(n, home),

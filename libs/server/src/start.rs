@@ -2,52 +2,118 @@
 
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
-use ozone_common::peer::ClusterSecret;
+use ozone_common::peer::load_secret;
+use ozone_rpc::Credentials;
 use tokio_util::sync::CancellationToken;
 
+use crate::certificates::Agent;
 use crate::permissions::{data_directories, restrict_or_warn};
-use crate::{Error, Role, Settings};
+use crate::security::SHARED_SECRET_WARNING;
+use crate::{Error, Role, Settings, TokenSource};
 
 /// A future that completes when a role has stopped.
 type RoleFuture = BoxFuture<'static, Result<(), ozone_common::Error>>;
 
-/// Starts one role on the current runtime, with its section of the settings. The returned future completes when the
-/// role has stopped.
+/// Loads the credentials of a role for an operation that does not start it. A role without a valid certificate first
+/// joins the cluster with `token`.
+///
+/// # Errors
+/// Returns [`Error::Role`] if the certificate or the secret is missing or invalid, or if the join fails.
+pub async fn load_credentials(
+    role: Role,
+    settings: &Settings,
+    token: Option<&TokenSource>,
+    env: &Env,
+) -> Result<Credentials, Error> {
+    Ok(load(role, settings, token, env).await?.0)
+}
+
+/// Returns a role's credentials, and the agent that updates them if they include a certificate.
+async fn load(
+    role: Role,
+    settings: &Settings,
+    token: Option<&TokenSource>,
+    env: &Env,
+) -> Result<(Credentials, Option<Agent>), Error> {
+    if let Some(directory) = settings.certificate_directory(role) {
+        let agent = Agent::start(role, settings, &directory, token, env).await;
+        let agent = agent.map_err(|error| Error::role(role.to_string(), error.message))?;
+        return Ok((agent.credentials.clone(), Some(agent)));
+    }
+    let secret = load_secret(&settings.cluster.secret_file).map_err(|error| {
+        let advice = "copy it from another machine of the cluster, join a cluster that has certificates with \
+                      --join-token, or create a new cluster with `ozone init`";
+        Error::role(role.to_string(), format_args!("failed to load the cluster secret ({advice}): {error}"))
+    })?;
+    Ok((secret.into(), None))
+}
+
+/// Starts one role on the current runtime, with its section of the settings. A role without a valid certificate first
+/// joins the cluster with `token`. The returned future completes when the role has stopped.
 ///
 /// # Errors
 /// Returns [`Error::Role`] if the role fails to start.
 pub async fn start_role(
     role: Role,
+    mut settings: Settings,
+    token: Option<TokenSource>,
+    env: Env,
+    stop: CancellationToken,
+) -> Result<RoleFuture, Error> {
+    for warning in &settings.warnings {
+        tracing::warn!(%role, "{warning}");
+    }
+    let Some(loaded) = stop.run_until_cancelled(load(role, &settings, token.as_ref(), &env)).await else {
+        return Ok(Box::pin(std::future::ready(Ok(()))));
+    };
+    let (credentials, agent) = loaded?;
+    let Some(agent) = agent else {
+        if settings.security.enabled {
+            tracing::warn!(%role, "{SHARED_SECRET_WARNING}");
+        }
+        return start_with(role, settings, credentials, env, stop).await;
+    };
+    settings.scm.seed = agent.trust().seed.clone();
+    // The agent has its own token, because a role that is draining still needs new keys and revocations.
+    let stop_agent = CancellationToken::new();
+    let agent = tokio::spawn(stop_agent.clone().run_until_cancelled_owned(agent.run()));
+    let stop_agent = stop_agent.drop_guard();
+    let running = start_with(role, settings, credentials, env, stop).await?;
+    Ok(Box::pin(async move {
+        let outcome = running.await;
+        drop(stop_agent);
+        outcome.and(agent.await.map(drop).map_err(|panic| ozone_common::Error::internal(panic.to_string())))
+    }))
+}
+
+async fn start_with(
+    role: Role,
     settings: Settings,
-    secret: ClusterSecret,
+    credentials: Credentials,
     env: Env,
     stop: CancellationToken,
 ) -> Result<RoleFuture, Error> {
     let role_error = |error: ozone_common::Error| Error::role(role.to_string(), error.message);
-    for warning in &settings.warnings {
-        tracing::warn!(%role, "{warning}");
-    }
     let directories = data_directories(role, &settings);
     let running: RoleFuture = match role {
         Role::Om(_) => {
-            let handle = ozone_om::start(settings.om, secret.into(), env, stop).await.map_err(role_error)?;
+            let handle = ozone_om::start(settings.om, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Scm(_) => {
-            let handle = ozone_scm::start(settings.scm, secret.into(), env, stop).await.map_err(role_error)?;
+            let handle = ozone_scm::start(settings.scm, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Datanode(_) => {
-            let handle =
-                ozone_datanode::start(settings.datanode, secret.into(), env, stop).await.map_err(role_error)?;
+            let handle = ozone_datanode::start(settings.datanode, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::S3g => {
-            let handle = ozone_s3_gateway::start(settings.s3, secret.into(), env, stop).await.map_err(role_error)?;
+            let handle = ozone_s3_gateway::start(settings.s3, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
         Role::Httpfs => {
-            let handle = ozone_fs_gateway::start(settings.fs, secret.into(), env, stop).await.map_err(role_error)?;
+            let handle = ozone_fs_gateway::start(settings.fs, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
     };

@@ -24,6 +24,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role) -> std::process::Command {
     let mut command = std::process::Command::new(program);
     command.arg(role.command()).arg("--config").arg(home.settings_file());
+    // A role with a join token would switch to certificates.
+    command.env_remove("OZONE_JOIN_TOKEN");
     let mut set = |name: &str, value: &str| {
         command.arg("--set").arg(format!("{name}={value}"));
     };
@@ -32,6 +34,9 @@ pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role
     set("telemetry.log_file", &path(format!("{role}.log")));
     set("telemetry.audit_file", &path(format!("{role}-audit.log")));
     let instance = settings.for_dev_role(role, home.path());
+    if let Some(certificates) = &instance.cluster.certificates {
+        set("cluster.certificates", &certificates.to_string_lossy());
+    }
     match role {
         Role::Datanode(_) => {
             let volumes = instance.datanode.volumes.iter().map(|volume| volume.to_string().into());

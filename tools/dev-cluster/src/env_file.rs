@@ -20,6 +20,12 @@ pub struct ConnectionInfo {
     pub ca_bundle: Option<String>,
     /// The WebHDFS endpoint, such as `http://127.0.0.1:14000`.
     pub webhdfs_endpoint: String,
+    /// The HTTPS endpoint for WebHDFS, if TLS is enabled.
+    pub webhdfs_tls_endpoint: Option<String>,
+    /// The certificate directory of the admin, in a secure cluster.
+    pub certificates: Option<String>,
+    /// The file with the roots that native clients must trust, in a secure cluster.
+    pub ca_file: Option<String>,
     /// The HDFS URI, such as `hdfs://127.0.0.1:8020`.
     pub hdfs_uri: String,
     /// The OFS URI, such as `ofs://127.0.0.1:8021`.
@@ -55,7 +61,13 @@ impl ConnectionInfo {
             ("OZONE_PIDS", format!("\"{}\"", self.pids)),
             ("OZONE_DATA", shell_quote(&self.data)),
         ];
-        let tls_variables = [("OZONE_S3_TLS_ENDPOINT", &self.tls_endpoint), ("AWS_CA_BUNDLE", &self.ca_bundle)];
+        let tls_variables = [
+            ("OZONE_S3_TLS_ENDPOINT", &self.tls_endpoint),
+            ("OZONE_WEBHDFS_TLS_ENDPOINT", &self.webhdfs_tls_endpoint),
+            ("AWS_CA_BUNDLE", &self.ca_bundle),
+            ("OZONE_CERTIFICATES", &self.certificates),
+            ("OZONE_CA_FILE", &self.ca_file),
+        ];
         variables
             .extend(tls_variables.into_iter().filter_map(|(name, value)| Some((name, shell_quote(value.as_ref()?)))));
         variables
@@ -117,6 +129,9 @@ mod tests {
             tls_endpoint: Some("https://127.0.0.1:9879".into()),
             ca_bundle: Some("/tmp/a b/tls.pem".into()),
             webhdfs_endpoint: "http://127.0.0.1:14000".into(),
+            webhdfs_tls_endpoint: None,
+            certificates: None,
+            ca_file: None,
             hdfs_uri: "hdfs://127.0.0.1:8020".into(),
             ofs_uri: "ofs://127.0.0.1:8021".into(),
             om_address: "127.0.0.1:9862".into(),

@@ -4,10 +4,11 @@
 //! DIR/OZONE-DEV        contains "ozone-dev 1" and marks a cluster directory; the first file written
 //! DIR/lock             locked (flock) by every process of a running cluster
 //! DIR/pids             one line per process of the latest start: role, PID and start time
-//! DIR/cluster.secret   cluster ID and secret, mode 0600
+//! DIR/cluster.secret   cluster ID and secret, mode 0600; not in a secure cluster
+//! DIR/cluster.certificates/   the certificate directories of the roles and the admin; only in a secure cluster
 //! DIR/ozone.toml       settings, including the chosen ports
 //! DIR/cluster.env      environment variables for clients, mode 0600
-//! DIR/tls.pem, tls.key the S3 gateway's self-signed certificate and key, unless another is configured
+//! DIR/tls.pem, tls.key the gateways' self-signed certificate and key, unless another is configured
 //! DIR/log/             logs and audit logs
 //! DIR/om, scm, dn1 ... the data directory of each role
 //! ```
@@ -209,6 +210,16 @@ impl Home {
     /// Returns the path of the file with the cluster's ID and secret.
     pub fn secret_file(&self) -> PathBuf {
         self.file("cluster.secret")
+    }
+
+    /// Returns the path of `cluster.certificates` in a secure cluster.
+    pub(crate) fn certificates(&self) -> PathBuf {
+        self.file(ozone_server::DEFAULT_CERTIFICATES)
+    }
+
+    /// Returns the path of the admin's certificate directory in a secure cluster.
+    pub(crate) fn admin_certificates(&self) -> PathBuf {
+        self.certificates().join("admin")
     }
 
     /// Returns the paths of the self-signed certificate and of its private key.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ozone_common::env::Env;
-use ozone_common::peer::ClusterSecret;
 use ozone_server::{Role, Settings, start_role};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -27,17 +26,12 @@ pub(crate) struct InProcess(Vec<RoleTask>);
 
 impl InProcess {
     /// Starts all roles concurrently. If one fails to start, stops the others and returns its error.
-    pub(crate) async fn start(
-        home: &Home,
-        settings: &Settings,
-        secret: &ClusterSecret,
-        env: &Env,
-    ) -> Result<Self, Error> {
+    pub(crate) async fn start(home: &Home, settings: &Settings, env: &Env) -> Result<Self, Error> {
         let starting: Vec<_> = Role::all(settings.dev.counts())
             .map(|role| {
                 let stop = CancellationToken::new();
-                let (settings, secret, env) = (settings.for_dev_role(role, home.path()), secret.clone(), env.clone());
-                let start = tokio::spawn(start_role(role, settings, secret, env, stop.clone()));
+                let (settings, env) = (settings.for_dev_role(role, home.path()), env.clone());
+                let start = tokio::spawn(start_role(role, settings, None, env, stop.clone()));
                 (role, stop, start)
             })
             .collect();

@@ -3,14 +3,15 @@
 //!
 //! A start has three steps:
 //!
-//! 1. `prepare` takes a [`ClusterSpec`], checks the directory, reserves the ports, and writes the secret and the
-//!    settings. All validation happens before the first write.
+//! 1. `prepare` takes a [`ClusterSpec`], checks the directory, reserves the ports, and writes the credentials and
+//!    the settings. All validation happens before the first write.
 //! 2. The roles start concurrently.
 //! 3. `readiness` waits until the cluster is ready, gets the user's S3 credentials and writes `cluster.env`.
 //!
 //! [`Home`] represents the cluster's directory, and records which processes run in it.
 
 mod children;
+mod credentials;
 mod env_file;
 mod error;
 mod health;

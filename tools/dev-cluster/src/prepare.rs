@@ -1,21 +1,21 @@
-//! Prepares a start: checks the directory and the free space, reserves the ports, and writes the secret and the
-//! settings.
+//! Prepares a start: checks the directory and the free space, reserves the ports, and writes the credentials and
+//! the settings.
 //!
 //! ORDER: all validation happens before anything is written to a new directory. The lock is taken before the ports are
 //! reserved, so that a running cluster is reported as running and not as a port conflict.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
+use ozone_client::Credentials;
 use ozone_common::config::{Sources, parse};
 use ozone_common::env::Env;
-use ozone_common::peer::{ClusterSecret, load_secret, save_secret};
-use ozone_server::{Role, RoleCounts, Settings, found_group, new_secret, restrict_or_warn};
+use ozone_server::{Role, Settings, found_group, restrict_or_warn};
 
 use crate::env_file::write_private_file;
 use crate::home::{DirectoryState, Home, Lock};
 use crate::ports::{PortChoice, PortRequest, Purpose, Reservation, reserve_all};
 use crate::user::invoking_user;
-use crate::{ClusterSpec, Error};
+use crate::{ClusterSpec, Error, credentials};
 
 const SETTINGS_HEADER: &str = "\
 # The settings that this cluster used at its latest start. Changes to this file take effect at the next start.
@@ -27,7 +27,8 @@ const SETTINGS_HEADER: &str = "\
 pub(crate) struct Prepared {
     pub home: Home,
     pub settings: Settings,
-    pub secret: ClusterSecret,
+    /// The secret, or the admin's certificate.
+    pub credentials: Credentials,
     pub lock: Lock,
     /// The port reservations, which must be kept until the roles listen.
     pub reservations: Vec<Reservation>,
@@ -59,8 +60,8 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
         }
     };
     env.disk.create_dir_all(&home.log_dir()).map_err(Error::io("create", &home.log_dir()))?;
-    let secret = load_or_create_secret(&home, env)?;
-    // ORDER: after the secret is loaded, so that an exposed secret is reported instead of hidden.
+    let credentials = credentials::prepare(&home, &settings, env)?;
+    // ORDER: after the credentials are loaded, so that an exposed secret is reported instead of hidden.
     restrict_or_warn(home.path());
     restrict_or_warn(&home.log_dir());
     ensure_certificate(&home, &settings)?;
@@ -69,11 +70,11 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
         // ORDER: before the settings are saved. Once the settings file exists, an empty data directory means that the
         // manager has lost its disk.
         for role in [Role::Om(1), Role::Scm(1)] {
-            found_group(role, &settings, &secret, env)?;
+            found_group(role, &settings, &credentials, env)?;
         }
     }
     save_settings(&home, &settings)?;
-    Ok(Prepared { home, settings, secret, lock, reservations })
+    Ok(Prepared { home, settings, credentials, lock, reservations })
 }
 
 /// Applies the cluster's directory and all flags except the ports to `settings`. `is_restart` is true if the settings
@@ -116,9 +117,29 @@ fn apply_spec(settings: &mut Settings, spec: &ClusterSpec, home: &Home, is_resta
     settings.scm.data = home.file(&Role::Scm(1).to_string());
     settings.datanode.data = home.file(&Role::Datanode(1).to_string());
     settings.datanode.volumes.clear();
-    if spec.tls && settings.s3.tls_certificate.is_none() {
-        let [certificate, key] = home.certificate_files();
-        (settings.s3.tls_certificate, settings.s3.tls_key) = (Some(certificate), Some(key));
+    let [certificate, key] = home.certificate_files();
+    let Settings { s3, fs, .. } = settings;
+    if spec.tls && s3.tls_certificate.is_none() {
+        (s3.tls_certificate, s3.tls_key) = (Some(certificate.clone()), Some(key.clone()));
+    }
+    let (ports, defaults) = (&spec.ports, Settings::default());
+    for (own_certificate, own_key, bind, default_bind, plain_port) in [
+        (&mut s3.tls_certificate, &mut s3.tls_key, &mut s3.tls_bind, defaults.s3.tls_bind, ports.s3),
+        (&mut fs.tls_certificate, &mut fs.tls_key, &mut fs.tls_bind, defaults.fs.tls_bind, ports.webhdfs),
+    ] {
+        if spec.secure && own_certificate.is_none() {
+            (*own_certificate, *own_key) = (Some(certificate.clone()), Some(key.clone()));
+            // Leave the default port to the cluster that has the other default ports.
+            if *bind == default_bind && (is_restart || plain_port.is_some()) {
+                *bind = "127.0.0.1:0".into();
+            }
+        }
+    }
+    if settings.cluster.ca_file.is_some() {
+        return Err(Error::Settings("cluster.ca_file: a development cluster cannot use a site's own PKI".into()));
+    }
+    if spec.secure || settings.uses_certificates() || home.disk().exists(&home.certificates()) {
+        settings.use_certificates(home.certificates());
     }
     Ok(())
 }
@@ -162,6 +183,9 @@ fn reserve_ports<'a>(
     let fs = &mut settings.fs;
     add_request(&mut fs.rpc_bind, ports.hdfs, false, "the filesystem gateway's HDFS RPC".into(), "--hdfs-port")?;
     add_request(&mut fs.bind, ports.webhdfs, false, "WebHDFS".into(), "--webhdfs-port")?;
+    if fs.tls_certificate.is_some() {
+        add_request(&mut fs.tls_bind, ports.webhdfs_tls, false, "WebHDFS over TLS".into(), "--webhdfs-tls-port")?;
+    }
     // These listeners have no flags, because clients are told their addresses. `--hdfs-port 0` also applies to them.
     let any = ports.hdfs.filter(|port| *port == 0);
     add_request(&mut fs.ofs_bind, any, false, "the filesystem gateway's OFS RPC".into(), "--set fs.ofs_bind")?;
@@ -237,6 +261,7 @@ fn share_addresses(settings: &mut Settings) {
         &mut om.scm_addresses,
         &mut datanode.scm_addresses,
         &mut client.scm_addresses,
+        &mut s3.scm_addresses,
         &mut fs.scm_addresses,
     ] {
         addresses.clone_from(&scms);
@@ -252,35 +277,21 @@ fn resolve(bind: &str) -> Result<SocketAddr, Error> {
         .ok_or_else(|| Error::Settings(format!("listen address `{bind}` does not resolve to an IP address")))
 }
 
-/// Loads the cluster's secret. Creates a new secret only if no role has data yet, because existing data belongs to the
-/// cluster of the missing secret.
-fn load_or_create_secret(home: &Home, env: &Env) -> Result<ClusterSecret, Error> {
-    let path = home.secret_file();
-    if env.disk.exists(&path) {
-        return Ok(load_secret(&path)?);
-    }
-    let first = RoleCounts { oms: 1, scms: 1, datanodes: 1 };
-    if let Some(role) = Role::all(first).find(|role| env.disk.exists(&home.file(&role.to_string()))) {
-        return Err(Error::Settings(format!(
-            "the secret file `{}` is missing, but the existing data of {role} requires it; restore the file",
-            path.display()
-        )));
-    }
-    let secret = new_secret(env);
-    save_secret(&path, &secret)?;
-    Ok(secret)
-}
-
 /// Generates the self-signed certificate if the settings use it and it does not exist yet. Clients must be configured
 /// to trust it.
 fn ensure_certificate(home: &Home, settings: &Settings) -> Result<(), Error> {
     let [certificate, key] = home.certificate_files();
-    if settings.s3.tls_certificate.as_ref() != Some(&certificate) || home.disk().exists(&certificate) {
+    let configured = [&settings.s3.tls_certificate, &settings.fs.tls_certificate];
+    if configured.iter().all(|path| path.as_ref() != Some(&certificate)) || home.disk().exists(&certificate) {
         return Ok(());
     }
-    let host = resolve(&settings.s3.tls_bind)?.ip().to_string();
-    let names = ["localhost", "*.localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let names: Vec<_> = names.into_iter().filter(|name| *name != host).chain([host.clone()]).collect();
+    let mut names = ["localhost", "*.localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
+    for bind in [&settings.s3.tls_bind, &settings.fs.tls_bind] {
+        let host = resolve(bind)?.ip().to_string();
+        if !names.contains(&host) {
+            names.push(host);
+        }
+    }
     let generated = rcgen::generate_simple_self_signed(names)
         .map_err(|error| Error::Settings(format!("failed to generate a TLS certificate: {error}")))?;
     // ORDER: write the certificate last, so that its key exists whenever the certificate exists.
@@ -340,14 +351,14 @@ mod tests {
         .unwrap();
         assert_eq!(first.settings.dev.datanode_data_binds.len(), 2);
         assert!(first.settings.om.admins.contains(&invoking_user()));
-        let (chosen, cluster) = (first.settings.clone(), first.secret.cluster);
+        let (chosen, cluster) = (first.settings.clone(), first.credentials.cluster);
         assert!(prepare_error(&spec(data.clone())).contains("is already running"));
         drop(first);
 
         let restart = || prepare(&ClusterSpec { data: data.clone(), ..ClusterSpec::default() }, &env);
         let text = std::fs::read_to_string(data.join("ozone.toml")).unwrap();
         let second = restart().unwrap();
-        assert_eq!((&second.settings, second.secret.cluster), (&chosen, cluster));
+        assert_eq!((&second.settings, second.credentials.cluster), (&chosen, cluster));
         assert_eq!(second.settings.scm.stale_after.as_millis(), 7000);
         assert_eq!(std::fs::read_to_string(data.join("ozone.toml")).unwrap(), text, "the file must not be rewritten");
         drop(second);
@@ -393,6 +404,30 @@ mod tests {
         assert!(pair[0].contains("BEGIN CERTIFICATE") && pair[1].contains("PRIVATE KEY"));
         assert_eq!(start(false).settings.s3.tls_certificate, Some(data.join("tls.pem")), "TLS must stay enabled");
         assert_eq!(read(), pair);
+    }
+
+    #[tokio::test]
+    async fn secure_start_migrates_once_and_never_falls_back() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, env) = (root.path().join("ozone"), Env::system());
+        let start =
+            |secure, datanodes| prepare(&ClusterSpec { secure, datanodes, ..spec(data.clone()) }, &env).unwrap();
+        let cluster = start(false, None).credentials.cluster;
+        let certificates = data.join("cluster.certificates");
+        let identity = |name: &str| std::fs::read_to_string(certificates.join(name).join("identity.pem")).unwrap();
+        assert_eq!(start(true, None).credentials.cluster, cluster);
+        let before = identity("om");
+
+        let again = start(false, Some(4));
+        assert!(again.settings.om.security_enabled && again.settings.fs.tls_certificate.is_some());
+        let admin = again.credentials.tls().unwrap().subject().unwrap();
+        assert_eq!((admin.cluster, admin.id), (cluster, invoking_user()));
+        assert_eq!(identity("om"), before);
+        assert_ne!(identity("dn4/datanode"), identity("datanode"));
+        drop(again);
+
+        env.disk.remove_dir_all(&certificates).unwrap();
+        assert!(prepare_error(&spec(data.clone())).contains("is missing"));
     }
 
     #[tokio::test]

@@ -7,10 +7,9 @@ use ozone_client::proto::consensus::v1::group_command::Command;
 use ozone_client::proto::consensus::v1::{Empty, GroupCommand};
 use ozone_client::proto::om::v1::{self as om, GetSecret};
 use ozone_client::proto::scm::v1::{ListNodes, RollbackStatus};
-use ozone_client::{CallContext, Client, Config, Identity};
+use ozone_client::{Authentication, CallContext, Client, Config, Credentials, Identity, pki};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
-use ozone_common::peer::load_secret;
 use ozone_server::{Role, Settings};
 use tokio::time::Instant;
 
@@ -34,12 +33,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) async fn wait_until_ready(
     home: &Home,
     settings: &Settings,
+    credentials: &Credentials,
     env: &Env,
     check_alive: &mut (dyn FnMut() -> Result<(), Error> + Send),
 ) -> Result<(), Error> {
     let started = Instant::now();
-    let client = connect(settings, env)?;
-    let cluster = load_secret(&settings.cluster.secret_file)?.cluster;
+    let client = connect(settings, credentials, env)?;
     for role in Role::all(settings.dev.counts()) {
         let (address, status_address) = settings.addresses(role);
         let mut next_member_check = Instant::now() + MEMBER_CHECK_INTERVAL;
@@ -48,7 +47,7 @@ pub(crate) async fn wait_until_ready(
             check_alive()?;
             // ORDER: read this before querying the group, because a member that has not joined yet is also missing from
             // the group, and would be mistaken for a decommissioned one.
-            let joined = has_joined(role, home, cluster, env);
+            let joined = has_joined(role, home, credentials.cluster, env);
             // A datanode has started once it responds; its registration is awaited below.
             let is_started = matches!((role, &health), (Role::Datanode(_), Health::NotReady(_)));
             if joined && health == Health::Ready || is_started {
@@ -149,16 +148,18 @@ async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
 pub(crate) async fn write_env_file(
     home: &Home,
     settings: &Settings,
+    credentials: &Credentials,
     env: &Env,
     pids: String,
 ) -> Result<ConnectionInfo, Error> {
     let user = invoking_user();
-    let client = connect(settings, env)?;
+    let client = connect(settings, credentials, env)?;
     let context = CallContext::new("ozone-dev", Some(user.as_str().into()), READY_TIMEOUT);
     let secret = client.get_secret(&context, GetSecret { user, create: true, another: false }).await;
     client.shutdown().await;
     let secret = secret.map_err(|error| Error::role("om", error))?;
-    let s3 = &settings.s3;
+    let Settings { s3, fs, .. } = settings;
+    let webhdfs_tls_endpoint = fs.tls_certificate.as_ref().map(|_| format!("https://{}", fs.tls_bind));
     let tls_endpoint = s3.tls_certificate.as_ref().map(|_| format!("https://{}", s3.tls_bind));
     let [self_signed, _] = home.certificate_files();
     let info = ConnectionInfo {
@@ -168,7 +169,14 @@ pub(crate) async fn write_env_file(
         },
         tls_endpoint,
         ca_bundle: (s3.tls_certificate.as_ref() == Some(&self_signed)).then(|| path_text(self_signed)),
-        webhdfs_endpoint: format!("http://{}", settings.fs.bind),
+        webhdfs_endpoint: match &webhdfs_tls_endpoint {
+            Some(endpoint) if !fs.plain => endpoint.clone(),
+            _ => format!("http://{}", fs.bind),
+        },
+        webhdfs_tls_endpoint,
+        certificates: settings.uses_certificates().then(|| path_text(home.admin_certificates())),
+        // The SCM keeps its own copy of the roots up to date.
+        ca_file: settings.certificate_directory(Role::Scm(1)).map(|path| path_text(path.join(pki::files::ROOTS))),
         hdfs_uri: format!("hdfs://{}", settings.fs.rpc_bind),
         ofs_uri: format!("ofs://{}", settings.fs.ofs_bind),
         om_address: settings.client.om_addresses.join(","),
@@ -188,14 +196,17 @@ fn path_text(path: PathBuf) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn connect(settings: &Settings, env: &Env) -> Result<Client, Error> {
-    let identity = match settings.security.enabled {
-        true => Identity::Gateway(load_secret(&settings.cluster.secret_file)?),
-        false => Identity::User(invoking_user()),
-    };
+fn connect(settings: &Settings, credentials: &Credentials, env: &Env) -> Result<Client, Error> {
     let config = Config {
         scm_addresses: settings.client.scm_addresses.clone(),
-        ..Config::new(settings.client.om_addresses.clone(), identity)
+        ..Config::new(settings.client.om_addresses.clone(), Identity::User(invoking_user()))
     };
-    Client::connect(config, env.clone()).map_err(|error| Error::role("client", error))
+    let connected = match credentials.tls() {
+        Some(tls) => Client::connect_with(config, Authentication::Admin(tls.clone()), env.clone()),
+        None if settings.security.enabled => {
+            Client::connect_with(config, Authentication::Role(credentials.clone()), env.clone())
+        }
+        None => Client::connect(config, env.clone()),
+    };
+    connected.map_err(|error| Error::role("client", error))
 }

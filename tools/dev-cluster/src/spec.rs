@@ -15,6 +15,8 @@ pub struct ClusterSpec {
     pub datanodes: Option<u32>,
     /// Whether to also serve S3 over TLS. A self-signed certificate is used unless the settings name a certificate.
     pub tls: bool,
+    /// Whether to use certificates, from now on. S3 and WebHDFS are then also served over TLS.
+    pub secure: bool,
     /// The ports to listen on.
     pub ports: Ports,
     /// Settings to override, as pairs of `section.key` and value.
@@ -35,6 +37,8 @@ pub struct Ports {
     pub hdfs: Option<u16>,
     /// The port for WebHDFS clients.
     pub webhdfs: Option<u16>,
+    /// The port for WebHDFS over HTTPS.
+    pub webhdfs_tls: Option<u16>,
     /// The RPC port of the first OM. Additional OMs use free ports.
     pub om: Option<u16>,
     /// The port of the first OM's status server.
@@ -57,6 +61,7 @@ impl Ports {
         s3_http: Some(0),
         hdfs: Some(0),
         webhdfs: Some(0),
+        webhdfs_tls: Some(0),
         om: Some(0),
         om_http: Some(0),
         scm: Some(0),

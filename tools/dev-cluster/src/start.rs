@@ -49,18 +49,18 @@ impl Cluster {
         stop: &CancellationToken,
         before_start: impl FnOnce(&Home, &Settings) -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        let Prepared { home, settings, secret, lock, reservations } = prepare(spec, env)?;
+        let Prepared { home, settings, credentials, lock, reservations } = prepare(spec, env)?;
         before_start(&home, &settings)?;
         let pids = Pids(vec![("all".into(), Process::current())]);
         home.save_pids(&pids)?;
-        let roles = InProcess::start(&home, &settings, &secret, env).await?;
+        let roles = InProcess::start(&home, &settings, env).await?;
         drop(reservations);
         let startup = async {
-            readiness::wait_until_ready(&home, &settings, env, &mut || {
+            readiness::wait_until_ready(&home, &settings, &credentials, env, &mut || {
                 check_interrupted(stop).and_then(|()| roles.check())
             })
             .await?;
-            readiness::write_env_file(&home, &settings, env, pids.to_string()).await
+            readiness::write_env_file(&home, &settings, &credentials, env, pids.to_string()).await
         };
         match startup.await {
             Ok(connection_info) => {
@@ -85,17 +85,16 @@ impl Cluster {
         stop: &CancellationToken,
         program: &Path,
     ) -> Result<Self, Error> {
-        // The roles read the secret themselves.
-        let Prepared { home, settings, secret: _, lock, reservations } = prepare(spec, env)?;
+        let Prepared { home, settings, credentials, lock, reservations } = prepare(spec, env)?;
         let mut children = Children::start(program, &home, &settings, &lock)?;
         let pids = children.pids();
         let startup = async {
             home.save_pids(&pids)?;
-            readiness::wait_until_ready(&home, &settings, env, &mut || {
+            readiness::wait_until_ready(&home, &settings, &credentials, env, &mut || {
                 check_interrupted(stop).and_then(|()| children.check(&home))
             })
             .await?;
-            readiness::write_env_file(&home, &settings, env, pids.to_string()).await
+            readiness::write_env_file(&home, &settings, &credentials, env, pids.to_string()).await
         };
         match startup.await {
             // From here on, the roles' processes hold the directory's lock.

@@ -1,0 +1,244 @@
+//! Keeps a running role's certificate, roots, revocations and keys up to date.
+
+use std::path::Path;
+use std::time::Duration;
+
+use ozone_client::CallContext;
+use ozone_client::proto::scm::v1::{RenewCertificate, SyncTrust, Trust, TrustUpdate};
+use ozone_client::scm::Scm;
+use ozone_common::env::Env;
+use ozone_common::keyring::KeyRing;
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_rpc::Credentials;
+use ozone_rpc::pki::{Certificate, CertificateRole, PrivateKey};
+use ozone_rpc::tls::Tls;
+use tokio::time::{Instant, sleep};
+
+use super::directory::{Directory, TRUST};
+use super::identity::Identity;
+use super::source::Source;
+use super::{Issuer, REQUEST_TIMEOUT, STARTUP_TIMEOUT, TokenSource, blocking, trust};
+use crate::{Role, Settings};
+
+/// The range of the pause between two requests to the SCM, which chooses the pause.
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The pause after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum interval between two log messages about the same kind of failure, in milliseconds.
+const LOG_INTERVAL_MS: u64 = 30_000;
+
+/// Holds a role's credentials, and updates them from the SCM.
+pub(crate) struct Agent {
+    pub credentials: Credentials,
+    tls: Tls,
+    source: Source,
+    directory: Directory,
+    identity: Identity,
+    /// The contents of the trust file.
+    stored: Trust,
+    /// The version of the trust that is both applied and durable, or 0 until the SCM has sent one.
+    version: u64,
+    scm: Scm,
+    scm_config: ozone_scm::Config,
+    env: Env,
+}
+
+impl Agent {
+    /// Loads the credentials of `role`. A role without a certificate first joins with `token`, and a role without keys
+    /// waits for them. A role that has both does not contact the SCM.
+    pub async fn start(
+        role: Role,
+        settings: &Settings,
+        directory: &Path,
+        token: Option<&TokenSource>,
+        env: &Env,
+    ) -> Result<Self> {
+        let directory = Directory::new(directory, env);
+        let addresses = settings.scm_addresses(role);
+        let stored = directory.trust().map_err(|error| error.context("failed to load the role's keys"))?;
+        let source = Source::new(settings)?;
+        let issuer = stored.as_ref().and_then(|(cluster, trust)| Issuer::from_trust(*cluster, trust, env));
+        let (roots, identity) = source.load(role, settings, &directory, issuer.as_ref(), token, env).await?;
+        let subject = &identity.subject;
+        if let Some((cluster, _)) = stored.as_ref().filter(|(cluster, _)| *cluster != subject.cluster) {
+            let (path, other) = (directory.path().display(), subject.cluster);
+            let text = format!("the certificate is for cluster {other}, but the keys in `{path}` are for {cluster}");
+            return Err(Error::invalid(text));
+        }
+        if stored.is_none() && subject.role == CertificateRole::Scm && addresses.len() == 1 {
+            return Err(Error::invalid(format!(
+                "`{}` is missing; restore it from a backup, or create it for a new cluster with `ozone init`",
+                directory.path().join(TRUST).display()
+            )));
+        }
+        let tls = Tls::new(roots, identity.chain(), &identity.key)?;
+        let credentials = Credentials::with_certificate(tls.clone(), KeyRing::default())?;
+        let scm = Scm::connect(addresses, &credentials, env.clone())?;
+        let (has_keys, stored) = (stored.is_some(), stored.map(|(_, trust)| trust).unwrap_or_default());
+        tls.set_revoked(stored.revoked.iter().cloned().collect());
+        trust::update_ring(credentials.keys(), &stored.keys)?;
+        let (scm_config, env) = (settings.scm.clone(), env.clone());
+        let mut agent =
+            Self { credentials, tls, source, directory, identity, stored, version: 0, scm, scm_config, env };
+        if !has_keys {
+            agent.wait_for_keys().await.map_err(|error| error.context("failed to get the role's keys from the SCM"))?;
+        }
+        Ok(agent)
+    }
+
+    /// Returns the last trust that the role stored.
+    pub const fn trust(&self) -> &Trust {
+        &self.stored
+    }
+
+    async fn wait_for_keys(&mut self) -> Result<()> {
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        loop {
+            match self.sync().await {
+                Ok(_) => return Ok(()),
+                Err(error) if is_refusal(&error) || Instant::now() >= deadline => return Err(error),
+                Err(error) => tracing::warn!(%error, "waiting for the role's keys from the SCM"),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Runs until the future is dropped.
+    ///
+    /// cancel-safe: every file is replaced atomically.
+    pub async fn run(mut self) {
+        ozone_common::telemetry::install_metrics();
+        let (role, id) = (self.identity.subject.role.name(), self.identity.subject.id.clone());
+        let expiry =
+            metrics::gauge!("ozone_node_certificate_expiry_timestamp_seconds", "role" => role, "id" => id.clone());
+        let synced = metrics::gauge!("ozone_node_trust_sync_timestamp_seconds", "role" => role, "id" => id.clone());
+        let [certificate_log, sync_log] = [(); 2].map(|()| RateLimit::every_ms(LOG_INTERVAL_MS));
+        loop {
+            if let Err(error) = self.check_certificate().await
+                && certificate_log.pass().is_some()
+            {
+                tracing::error!(role, id, %error, "the role's certificate needs attention");
+            }
+            expiry.set((self.identity.certificate().not_after_ms / 1000) as f64);
+            let pause = match self.follow_scm().await {
+                Ok(pause) => {
+                    synced.set((self.env.clock.now_ms() / 1000) as f64);
+                    pause
+                }
+                Err(error) => {
+                    if sync_log.pass().is_some() {
+                        tracing::warn!(role, id, %error, "failed to update the role's certificate and keys; retrying");
+                    }
+                    RETRY_INTERVAL
+                }
+            };
+            sleep(pause.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        }
+    }
+
+    /// Replaces the certificate in the cases that need no SCM, and fails if the role is left without a valid one.
+    async fn check_certificate(&mut self) -> Result<()> {
+        let now_ms = self.env.clock.now_ms();
+        if let Source::Site(files) = self.source.clone() {
+            let (roots, identity) = blocking(move || files.read()).await?;
+            identity.check_validity(now_ms)?;
+            if identity != self.identity || roots != self.tls.roots() {
+                // Validate the files together, so that a half-finished replacement changes nothing.
+                Tls::new(roots.clone(), identity.chain(), &identity.key)?;
+                self.tls.set_identity(identity.chain(), &identity.key)?;
+                self.tls.set_roots(roots)?;
+                tracing::info!(id = identity.subject.id, "reloaded the role's certificate files");
+                self.identity = identity;
+            }
+            return Ok(());
+        }
+        let Err(error) = self.identity.check_validity(now_ms) else { return Ok(()) };
+        match Issuer::from_trust(self.credentials.cluster, &self.stored, &self.env) {
+            Some(issuer) => {
+                let identity = issuer.issue(self.identity.subject.role, &self.identity.subject.id, &self.scm_config)?;
+                self.replace_identity(identity).await
+            }
+            None => Err(error.context("if the clock is right, restart the role with a new join token")),
+        }
+    }
+
+    /// Applies the SCM's changes, and renews the certificate if it is due. Returns the pause until the next call.
+    async fn follow_scm(&mut self) -> Result<Duration> {
+        let before = self.version;
+        let update = self.sync().await?;
+        if matches!(self.source, Source::Scm) && (update.renew || self.identity.is_due(self.env.clock.now_ms())) {
+            self.renew().await.map_err(|error| error.context("failed to renew the certificate"))?;
+            // A clock that is far ahead of the SCM's makes every certificate due, which must not cause a busy loop.
+            if update.renew {
+                return Ok(Duration::ZERO);
+            }
+        }
+        // The next call acknowledges a change, and a rotation waits for that.
+        Ok(if self.version == before { Duration::from_millis(update.interval_ms.into()) } else { Duration::ZERO })
+    }
+
+    fn context() -> CallContext {
+        CallContext::new("sync-trust", None, REQUEST_TIMEOUT)
+    }
+
+    async fn sync(&mut self) -> Result<TrustUpdate> {
+        let request = SyncTrust { version: self.version, certificate: self.identity.certificate().to_pem() };
+        let mut update = self.scm.sync_trust(&Self::context(), request).await?;
+        if let Some(trust) = update.trust.take() {
+            self.apply(trust).await?;
+        }
+        Ok(update)
+    }
+
+    async fn apply(&mut self, mut trust: Trust) -> Result<()> {
+        // ORDER: a revocation takes effect even if the rest is invalid or the disk is full.
+        self.tls.set_revoked(trust.revoked.iter().cloned().collect());
+        let has_roots = matches!(self.source, Source::Scm) && !trust.roots.is_empty();
+        if has_roots {
+            self.tls.set_roots(Certificate::from_pem(&trust.roots)?)?;
+        }
+        trust::keep_data_keys(&mut trust, &self.stored);
+        trust::update_ring(self.credentials.keys(), &trust.keys)?;
+        if trust != self.stored {
+            let (directory, cluster, trust) = (self.directory.clone(), self.credentials.cluster, trust.clone());
+            blocking(move || {
+                if has_roots {
+                    directory.save_roots(&trust.roots)?;
+                }
+                directory.save_trust(cluster, &trust)
+            })
+            .await?;
+        }
+        // ORDER: the version acknowledges the keys to the SCM, so it advances only once they are durable.
+        (self.version, self.stored) = (trust.version, trust);
+        Ok(())
+    }
+
+    async fn renew(&mut self) -> Result<()> {
+        let key = PrivateKey::generate()?;
+        let request = RenewCertificate { signing_request: key.signing_request()?.into() };
+        let issued = self.scm.renew_certificate(&Self::context(), request).await?;
+        let identity = Identity::new(&issued.chain, key)?;
+        identity.check_validity(self.env.clock.now_ms())?;
+        self.replace_identity(identity).await
+    }
+
+    async fn replace_identity(&mut self, identity: Identity) -> Result<()> {
+        // ORDER: use the certificate first, which validates it and keeps a role with a full disk connected. Report it to
+        // the SCM last, because the SCM may then retire the root of the stored one.
+        self.tls.set_identity(identity.chain(), &identity.key)?;
+        let (directory, stored) = (self.directory.clone(), identity.clone());
+        blocking(move || directory.save_identity(&stored)).await?;
+        let (id, serial) = (&identity.subject.id, &identity.certificate().serial);
+        tracing::info!(id, serial, "renewed the role's certificate");
+        self.identity = identity;
+        Ok(())
+    }
+}
+
+/// Returns whether the SCM refused the role, so that a retry is pointless.
+fn is_refusal(error: &Error) -> bool {
+    matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
+}

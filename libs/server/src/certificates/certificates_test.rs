@@ -1,0 +1,172 @@
+//! Tests of certificate directories, and of what a role accepts at startup. No test reaches an SCM.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use ozone_client::proto::scm::v1::{KeyVersion, Trust};
+use ozone_common::env::{Env, ManualClock};
+use ozone_common::id::ClusterId;
+use ozone_common::keyring::{KeyRing, Purpose};
+use ozone_common::peer::{ClusterSecret, save_secret};
+use ozone_rpc::Credentials;
+use ozone_rpc::pki::BACKDATE_MS;
+use tempfile::TempDir;
+
+use super::directory::Directory;
+use super::{Holder, Issuer, TokenSource, trust};
+use crate::{Role, Settings, load_credentials};
+
+const ROLES: [Role; 5] = [Role::Scm(1), Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs];
+const START_MS: u64 = 1_800_000_000_000;
+
+fn secret() -> ClusterSecret {
+    ClusterSecret::new(ClusterId::from_bytes([1; 16]), [7; 32])
+}
+
+fn env_at(now_ms: u64) -> Env {
+    Env { clock: Arc::new(ManualClock::at(now_ms)), ..Env::system() }
+}
+
+/// A migrated cluster with a directory for each role. Its old secret file is still in place.
+struct Fixture {
+    root: TempDir,
+    settings: Settings,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let (root, mut settings) = (tempfile::tempdir().unwrap(), Settings::default());
+        settings.cluster.secret_file = root.path().join("cluster.secret");
+        save_secret(&settings.cluster.secret_file, &secret()).unwrap();
+        settings.use_certificates(root.path().to_owned());
+        let holders = ROLES.map(|role| {
+            let directory = settings.certificate_directory(role).unwrap();
+            Holder { directory, role: role.certificate_role(), id: role.to_string() }
+        });
+        Issuer::generate(Some(&secret()), &env_at(START_MS)).unwrap().create(&holders, &settings.scm).unwrap();
+        Self { root, settings }
+    }
+
+    fn directory(&self, name: &str) -> Directory {
+        Directory::new(&self.root.path().join(name), &Env::system())
+    }
+
+    async fn load(&self, role: Role, now_ms: u64) -> Result<Credentials, String> {
+        load_credentials(role, &self.settings, None, &env_at(now_ms)).await.map_err(|error| error.to_string())
+    }
+}
+
+#[tokio::test]
+async fn migration_gives_each_role_its_own_keys_and_keeps_only_the_derived_data_keys() {
+    let (fixture, derived) = (Fixture::new(), KeyRing::from_secret(&secret()));
+    for role in ROLES {
+        let credentials = fixture.load(role, START_MS).await.unwrap();
+        assert_eq!((credentials.cluster, credentials.secret().is_some()), (secret().cluster, false));
+        for purpose in Purpose::ALL {
+            let (keys, old) = (credentials.keys().all(purpose), derived.current(purpose).unwrap());
+            let is_held = role.certificate_role().key_purposes().contains(&purpose);
+            assert_eq!(!keys.is_empty(), is_held, "{role} {purpose}");
+            assert!(keys.first().is_none_or(|current| current.bytes() != old.bytes()), "{role} {purpose}");
+            let has_old = keys.iter().any(|key| key.id == 0 && key.bytes() == old.bytes());
+            assert_eq!(has_old, is_held && purpose.protects_stored_data(), "{role} {purpose}");
+        }
+        let (_, trust) = fixture.directory(role.command()).trust().unwrap().unwrap();
+        assert_eq!(trust.seed.is_some(), role == Role::Scm(1), "only an SCM may have the root's key");
+    }
+}
+
+#[tokio::test]
+async fn missing_damaged_or_misplaced_files_never_select_the_secret() {
+    type Damage = fn(&Path);
+    fn copy(root: &Path, from: &str, to: &str) {
+        std::fs::copy(root.join(from), root.join(to)).unwrap();
+    }
+    let cases: [(Damage, &str); 7] = [
+        (|root| Env::system().disk.remove_dir_all(&root.join("om")).unwrap(), "has no certificate; run `ozone admin"),
+        (|root| Env::system().disk.remove_file(&root.join("om/ca.pem")).unwrap(), "failed to read certificates"),
+        (|root| copy(root, "om/ca.pem", "om/trust"), "trust`: the file is corrupt"),
+        (|root| copy(root, "om/trust", "om/identity.pem"), "identity.pem`: "),
+        (|root| copy(root, "datanode/identity.pem", "om/identity.pem"), "is for the role datanode, not om"),
+        (
+            |root| std::fs::set_permissions(root.join("om/identity.pem"), PermissionsExt::from_mode(0o644)).unwrap(),
+            "other users can access it",
+        ),
+        (
+            |root| {
+                let other = ClusterId::from_bytes([2; 16]);
+                Directory::new(&root.join("om"), &Env::system()).save_trust(other, &Trust::default()).unwrap();
+            },
+            "the certificate is for cluster",
+        ),
+    ];
+    for (damage, cause) in cases {
+        let fixture = Fixture::new();
+        damage(fixture.root.path());
+        let error = fixture.load(Role::Om(1), START_MS).await.unwrap_err();
+        assert!(error.contains(cause), "{cause}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn only_an_scm_replaces_its_own_expired_certificate() {
+    let fixture = Fixture::new();
+    let lifetime_ms = fixture.settings.scm.certificate_lifetime.as_millis();
+    let (end_ms, before) = (START_MS + lifetime_ms, fixture.directory("om").identity().unwrap().unwrap());
+    assert!(!before.is_due(START_MS + lifetime_ms / 3 - 1) && before.is_due(START_MS + lifetime_ms / 3));
+    fixture.load(Role::Om(1), end_ms).await.unwrap();
+    let error = fixture.load(Role::Om(1), end_ms + 1).await.unwrap_err();
+    assert!(error.contains("expired at 2027-02-14") && error.contains("--join-token"), "{error}");
+    let error = fixture.load(Role::Om(1), START_MS - BACKDATE_MS - 1).await.unwrap_err();
+    assert!(error.contains("synchronize the clocks"), "{error}");
+    let (token, env) = (TokenSource::Text("o3join-truncated".into()), env_at(end_ms + 1));
+    let error = load_credentials(Role::Om(1), &fixture.settings, Some(&token), &env).await.unwrap_err().to_string();
+    assert!(error.contains("has expired") && error.contains("invalid join token"), "{error}");
+    assert_eq!(fixture.directory("om").identity().unwrap().unwrap(), before);
+
+    fixture.load(Role::Scm(1), end_ms + 1000).await.unwrap();
+    let renewed = fixture.directory("scm").identity().unwrap().unwrap();
+    assert_eq!((&*renewed.subject.id, renewed.certificate().not_after_ms), ("scm", end_ms + 1000 + lifetime_ms));
+}
+
+#[test]
+fn join_key_is_reused_until_the_join_completes() {
+    let fixture = Fixture::new();
+    let (directory, om) = (fixture.directory("new"), fixture.directory("om"));
+    let key = directory.join_key().unwrap();
+    assert_eq!(directory.join_key().unwrap(), key);
+    directory.finish_join(&om.roots().unwrap()[0].to_pem(), &om.identity().unwrap().unwrap()).unwrap();
+    assert_ne!(directory.join_key().unwrap(), key);
+}
+
+fn key(purpose: Purpose, id: u8, current: bool) -> KeyVersion {
+    KeyVersion { purpose: purpose.name().into(), id: id.into(), secret: vec![id; 32].into(), current }
+}
+
+#[test]
+fn trust_file_matches_its_description_and_detects_every_changed_byte() {
+    let stored = (secret().cluster, Trust { version: 5, revoked: vec!["dn1".into()], ..Trust::default() });
+    let text = trust::encode(stored.0, &stored.1);
+    let page = include_str!("../../../../docs/internals/formats/certificate-directory.md");
+    assert!(page.contains(&text), "{text}");
+    assert_eq!(trust::decode(&text).unwrap(), stored);
+    for position in 0..text.len() - 1 {
+        let mut changed = text.clone().into_bytes();
+        changed[position] ^= 1;
+        assert!(trust::decode(&String::from_utf8(changed).unwrap()).is_err(), "{position}");
+        assert!(trust::decode(&text[..position]).is_err(), "{position}");
+    }
+}
+
+#[test]
+fn keys_of_stored_data_survive_an_scm_that_has_lost_them() {
+    for purpose in Purpose::ALL {
+        let old = Trust { keys: vec![key(purpose, 1, false), key(purpose, 2, true)], ..Trust::default() };
+        let mut new = Trust { keys: vec![key(purpose, 1, true)], ..Trust::default() };
+        trust::keep_data_keys(&mut new, &old);
+        let restarted = KeyRing::default();
+        trust::update_ring(&restarted, &new.keys).unwrap();
+        assert_eq!(restarted.current(purpose).unwrap().id, 1);
+        assert_eq!(restarted.get(purpose, 2).is_ok(), purpose.protects_stored_data(), "{purpose}");
+    }
+}

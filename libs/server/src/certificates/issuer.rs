@@ -1,0 +1,170 @@
+//! Issues certificates without a running SCM, from the seed in an SCM's certificate directory.
+
+use std::path::{Path, PathBuf};
+
+use ozone_client::proto::scm::v1::{AuthoritySeed, KeyVersion, Trust};
+use ozone_common::Result;
+use ozone_common::env::Env;
+use ozone_common::id::ClusterId;
+use ozone_common::keyring::{KeyRing, Purpose};
+use ozone_common::peer::ClusterSecret;
+use ozone_rpc::pki::{Authority, Certificate, CertificateRole, PrivateKey, Subject};
+
+use super::directory::Directory;
+use super::identity::Identity;
+
+/// The lifetime of a cluster's first root: ten years.
+const ROOT_LIFETIME_MS: u64 = 3653 * 24 * 3_600_000;
+/// The ID of the first generated key of each purpose. ID 0 is the key that is derived from a cluster secret.
+const FIRST_KEY_ID: u32 = 1;
+
+/// A role or an admin that gets a certificate directory.
+#[derive(Clone, Debug)]
+pub struct Holder {
+    /// The certificate directory.
+    pub directory: PathBuf,
+    /// The role in the certificate.
+    pub role: CertificateRole,
+    /// The ID in the certificate.
+    pub id: String,
+}
+
+/// A cluster's certificate authority and keys, outside the SCM. All methods block on disk I/O.
+pub struct Issuer {
+    /// The cluster's ID.
+    pub cluster: ClusterId,
+    seed: AuthoritySeed,
+    env: Env,
+}
+
+impl Issuer {
+    /// Generates the keys of a cluster, without a certificate authority. If the cluster has used `secret` so far, it
+    /// keeps its ID, and the derived keys that protect its stored data remain available for decryption.
+    ///
+    /// # Errors
+    /// Fails if a key cannot be derived from `secret`.
+    pub fn generate_keys(secret: Option<&ClusterSecret>, env: &Env) -> Result<Self> {
+        let mut keys = Vec::new();
+        for purpose in Purpose::ALL {
+            let mut add = |id: u32, bytes: &[u8]| {
+                let (purpose, secret) = (purpose.name().to_owned(), bytes.to_vec().into());
+                keys.push(KeyVersion { purpose, id, secret, current: id == FIRST_KEY_ID });
+            };
+            let mut random = [0; 32];
+            env.rng.fill(&mut random);
+            add(FIRST_KEY_ID, &random);
+            if let Some(secret) = secret.filter(|_| purpose.protects_stored_data()) {
+                let derived = KeyRing::from_secret(secret).current(purpose)?;
+                add(derived.id, derived.bytes());
+            }
+        }
+        let cluster = secret.map_or_else(|| ClusterId::random(&*env.rng), |secret| secret.cluster);
+        Ok(Self { cluster, seed: AuthoritySeed { keys, ..AuthoritySeed::default() }, env: env.clone() })
+    }
+
+    /// Generates the keys as [`Self::generate_keys`] does, and a certificate authority.
+    ///
+    /// # Errors
+    /// Fails if a key cannot be generated.
+    pub fn generate(secret: Option<&ClusterSecret>, env: &Env) -> Result<Self> {
+        let mut issuer = Self::generate_keys(secret, env)?;
+        let authority = Authority::generate(issuer.cluster, env.clock.now_ms(), ROOT_LIFETIME_MS)?;
+        (issuer.seed.root, issuer.seed.root_key) = (authority.certificate.to_pem(), authority.key.to_pem());
+        Ok(issuer)
+    }
+
+    /// Loads the newest seed in the certificate directories of these SCMs. Returns `None` if none of them has one.
+    ///
+    /// # Errors
+    /// Fails if a seed is unreadable or corrupt.
+    pub fn load<'a>(directories: impl IntoIterator<Item = &'a Path>, env: &Env) -> Result<Option<Self>> {
+        let stored = directories.into_iter().map(|path| Directory::new(path, env).trust());
+        let stored = stored.collect::<Result<Vec<_>>>()?;
+        let newest = stored.into_iter().flatten().max_by_key(|(_, trust)| trust.version);
+        Ok(newest.and_then(|(cluster, trust)| Self::from_trust(cluster, &trust, env)))
+    }
+
+    /// Returns the issuer of an SCM's trust, or `None` for any other role's.
+    pub(super) fn from_trust(cluster: ClusterId, trust: &Trust, env: &Env) -> Option<Self> {
+        Some(Self { cluster, seed: trust.seed.clone()?, env: env.clone() })
+    }
+
+    /// Returns the trusted roots in PEM, or an empty string if there is no certificate authority.
+    pub fn roots(&self) -> String {
+        [self.seed.root.as_str(), self.seed.other_roots.as_str()].concat()
+    }
+
+    /// Issues a certificate with the lifetime that `config` sets for `role`.
+    pub(super) fn issue(&self, role: CertificateRole, id: &str, config: &ozone_scm::Config) -> Result<Identity> {
+        let lifetime = match role {
+            CertificateRole::Admin => config.admin_certificate_lifetime,
+            _ => config.certificate_lifetime,
+        };
+        let certificate = Certificate::from_pem(&self.seed.root)?.swap_remove(0);
+        let authority = Authority { certificate, key: PrivateKey::from_pem(&self.seed.root_key)? };
+        let subject = Subject::new(self.cluster, role, id)?;
+        let (certificate, key) = authority.issue_with_key(&subject, self.env.clock.now_ms(), lifetime.as_millis())?;
+        Identity::new(&(certificate.to_pem() + &self.seed.cross_certificates), key)
+    }
+
+    /// Returns the part of the seed that `role` may have.
+    fn trust_of(&self, role: CertificateRole) -> Trust {
+        let is_needed = |key: &&KeyVersion| role.key_purposes().iter().any(|purpose| purpose.name() == key.purpose);
+        Trust {
+            version: 0,
+            roots: self.roots(),
+            revoked: self.seed.revoked.clone(),
+            keys: self.seed.keys.iter().filter(is_needed).cloned().collect(),
+            seed: (role == CertificateRole::Scm).then(|| self.seed.clone()),
+        }
+    }
+
+    /// Writes the first certificate directories of a cluster, in the given order, and replaces their contents. Without
+    /// a certificate authority, they get only keys.
+    ///
+    /// # Errors
+    /// Fails without writing anything if an ID is invalid or repeated, and fails if a file cannot be written.
+    pub fn create(&mut self, holders: &[Holder], config: &ozone_scm::Config) -> Result<()> {
+        let mut identities = Vec::new();
+        for (index, Holder { role, id, .. }) in holders.iter().enumerate().filter(|_| !self.seed.root.is_empty()) {
+            if holders[..index].iter().any(|other| other.id == *id) {
+                return Err(ozone_common::Error::invalid(format!("two certificates would have the ID `{id}`")));
+            }
+            identities.push(self.issue(*role, id, config)?);
+        }
+        self.seed.certificates = identities.iter().map(|identity| identity.certificate().to_pem()).collect();
+        for (index, holder) in holders.iter().enumerate() {
+            let directory = Directory::new(&holder.directory, &self.env);
+            if let Some(identity) = identities.get(index) {
+                directory.save_roots(&self.roots())?;
+                directory.save_identity(identity)?;
+            }
+            if holder.role != CertificateRole::Admin {
+                directory.save_trust(self.cluster, &self.trust_of(holder.role))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the directory of a stopped role or an admin usable: replaces a certificate that is missing, due for
+    /// renewal or not from the active root, and adds the keys if there are none.
+    ///
+    /// # Errors
+    /// Fails if a file is corrupt or cannot be written.
+    pub fn refresh(&self, holder: &Holder, config: &ozone_scm::Config) -> Result<()> {
+        let (directory, now_ms) = (Directory::new(&holder.directory, &self.env), self.env.clock.now_ms());
+        let root = Certificate::from_pem(&self.seed.root)?.swap_remove(0);
+        let is_usable = |identity: Identity| {
+            let is_fresh = identity.check_validity(now_ms).is_ok() && !identity.is_due(now_ms);
+            is_fresh && identity.subject.id == holder.id && identity.certificate().issuer == root.name
+        };
+        directory.save_roots(&self.roots())?;
+        if !directory.identity()?.is_some_and(is_usable) {
+            directory.save_identity(&self.issue(holder.role, &holder.id, config)?)?;
+        }
+        if holder.role != CertificateRole::Admin && directory.trust()?.is_none() {
+            directory.save_trust(self.cluster, &self.trust_of(holder.role))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! Exchanges a join token for a certificate.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ozone_client::proto::scm::v1::enrollment_client::EnrollmentClient;
+use ozone_client::proto::scm::v1::{IssuedCertificate, JoinRequest};
+use ozone_common::peer::read_private;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_rpc::pki::{CertificateRole, JoinToken, PrivateKey};
+use ozone_rpc::tls::Tls;
+use ozone_rpc::{channel, status};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{REQUEST_TIMEOUT, STARTUP_TIMEOUT};
+
+/// The pause after no SCM has responded as the leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// LIMIT: the maximum size of a token file, in bytes.
+const TOKEN_FILE_MAX: u64 = 4096;
+
+/// Where a role finds its join token. A role that has a valid certificate does not read it.
+#[derive(Clone)]
+pub enum TokenSource {
+    /// The token's text.
+    Text(String),
+    /// A private file with the token's text.
+    File(PathBuf),
+}
+
+impl TokenSource {
+    pub(super) fn read(&self) -> Result<JoinToken> {
+        match self {
+            Self::Text(text) => text.parse(),
+            Self::File(path) => {
+                read_private(path, TOKEN_FILE_MAX).map_err(|error| Error::invalid(error.to_string()))?.parse()
+            }
+        }
+    }
+}
+
+/// Requests a certificate for `key` from the leader of the SCMs at `addresses`. An empty `id` lets the SCM choose.
+///
+/// The token's secret is sent only to an SCM whose certificate leads to the root that the token names.
+pub(super) async fn join(
+    addresses: &[String],
+    token: &JoinToken,
+    role: CertificateRole,
+    id: &str,
+    key: &PrivateKey,
+) -> Result<IssuedCertificate> {
+    let request = JoinRequest {
+        secret: token.secret.to_vec().into(),
+        signing_request: key.signing_request()?.into(),
+        role: role.name().to_owned(),
+        id: id.to_owned(),
+    };
+    let (tls, deadline) = (Tls::pinned(token.root), Instant::now() + STARTUP_TIMEOUT);
+    loop {
+        let mut failures = Vec::new();
+        let mut candidates = addresses.to_vec();
+        while let Some(address) = candidates.get(failures.len()).cloned() {
+            let error = match call(&address, &tls, request.clone()).await {
+                Ok(Ok(issued)) => return Ok(issued),
+                Ok(Err(error)) if !is_transient(&error) => return Err(error),
+                Ok(Err(error)) | Err(error) => error,
+            };
+            // The leader may have joined its group after these settings were written.
+            if candidates.len() == addresses.len() {
+                candidates.extend(error.leader.clone().filter(|leader| !addresses.contains(leader)));
+            }
+            failures.push(error);
+        }
+        // One SCM's certificate may be refused because that member alone is out of date.
+        if Instant::now() >= deadline || !failures.iter().any(is_transient) {
+            let causes: Vec<&str> = failures.iter().map(|error| error.message.as_str()).collect();
+            return Err(Error::new(ErrorCode::Unavailable, causes.join("; ")));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Calls one SCM. The outer error is a failure to connect, and the inner one is the result of the call.
+async fn call(address: &str, tls: &Tls, request: JoinRequest) -> Result<Result<IssuedCertificate>> {
+    let channel = channel::connect(address, REQUEST_TIMEOUT, Some(tls), CertificateRole::Scm).await?;
+    let response = timeout(REQUEST_TIMEOUT, EnrollmentClient::new(channel).join(request)).await;
+    let response = response.map_err(|_| Error::new(ErrorCode::Unavailable, format!("{address} did not respond")))?;
+    Ok(response.map(|response| response.into_inner()).map_err(|status| status::from_status(&status)))
+}
+
+fn is_transient(error: &Error) -> bool {
+    use ErrorCode::{DeadlineExceeded, NotLeader, Overloaded, ShuttingDown, Unavailable};
+    matches!(error.code, Unavailable | NotLeader | Overloaded | ShuttingDown | DeadlineExceeded)
+}

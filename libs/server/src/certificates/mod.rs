@@ -1,0 +1,34 @@
+//! A role's side of the cluster's certificates and keys (docs/operations/joining.md).
+//!
+//! - `directory`: the files in which a role keeps its certificate, and the keys and revocations of the SCM.
+//! - `issuer`: issues certificates without a running SCM, for `ozone init`, `ozone dev` and expired SCMs.
+//! - `join`: exchanges a join token for a certificate.
+//! - `source`: obtains the certificate with which a role starts.
+//! - `agent`: keeps a role's credentials up to date while it runs.
+
+mod agent;
+#[cfg(test)]
+mod certificates_test;
+mod directory;
+mod identity;
+mod issuer;
+mod join;
+mod source;
+mod trust;
+
+use std::time::Duration;
+
+pub(crate) use agent::Agent;
+pub use issuer::{Holder, Issuer};
+pub use join::TokenSource;
+use ozone_common::{Error, Result};
+
+/// LIMIT: how long a starting role waits for the SCM if it has no certificate or no keys yet.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of one request to the SCM.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs disk I/O on the blocking pool.
+async fn blocking<T: Send + 'static>(task: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(task).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
+}

@@ -1,0 +1,138 @@
+//! Obtains the certificate with which a role starts.
+
+use std::path::PathBuf;
+
+use ozone_common::env::Env;
+use ozone_common::{Error, Result};
+use ozone_rpc::pki::{Certificate, PrivateKey, files};
+use ozone_rpc::tls::read_certificates;
+
+use super::directory::Directory;
+use super::identity::Identity;
+use super::join::join;
+use super::{Issuer, TokenSource};
+use crate::{Role, Settings};
+
+/// The issuer of a role's certificate.
+#[derive(Clone)]
+pub(super) enum Source {
+    /// The SCM issues the certificate, and the role keeps it in its certificate directory.
+    Scm,
+    /// The site's own PKI provides files, which the role only reads.
+    Site(SiteFiles),
+}
+
+/// The files of `cluster.ca_file`, `cluster.certificate_file` and `cluster.key_file`.
+#[derive(Clone)]
+pub(super) struct SiteFiles {
+    roots: PathBuf,
+    chain: PathBuf,
+    key: PathBuf,
+}
+
+impl SiteFiles {
+    /// Returns the roots and the identity. Blocks on disk I/O.
+    pub fn read(&self) -> Result<(Vec<Certificate>, Identity)> {
+        let read = |path: &PathBuf| {
+            ozone_common::text::read_file(path, files::SIZE_MAX).map_err(|error| Error::invalid(error.to_string()))
+        };
+        let key = read(&self.key).and_then(|text| PrivateKey::from_pem(&text));
+        let key = key.map_err(|error| error.context(format_args!("cluster.key_file `{}`", self.key.display())))?;
+        let identity = read(&self.chain).and_then(|chain| Identity::new(&chain, key));
+        let identity = identity
+            .map_err(|error| error.context(format_args!("cluster.certificate_file `{}`", self.chain.display())))?;
+        Ok((read_certificates(&self.roots)?, identity))
+    }
+}
+
+impl Source {
+    pub fn new(settings: &Settings) -> Result<Self> {
+        let cluster = settings.cluster.clone();
+        match (cluster.ca_file, cluster.certificate_file, cluster.key_file) {
+            (Some(roots), Some(chain), Some(key)) => Ok(Self::Site(SiteFiles { roots, chain, key })),
+            (None, None, None) => Ok(Self::Scm),
+            _ => {
+                Err(Error::invalid("with cluster.ca_file, a role needs cluster.certificate_file and cluster.key_file"))
+            }
+        }
+    }
+
+    /// Returns the roots, and a certificate that is valid now and is for `role`. Only an SCM has an `issuer`.
+    pub async fn load(
+        &self,
+        role: Role,
+        settings: &Settings,
+        directory: &Directory,
+        issuer: Option<&Issuer>,
+        token: Option<&TokenSource>,
+        env: &Env,
+    ) -> Result<(Vec<Certificate>, Identity)> {
+        let now_ms = env.clock.now_ms();
+        if let Self::Site(files) = self {
+            let (roots, identity) = files.read()?;
+            check_role(&identity, role)?;
+            identity.check_validity(now_ms)?;
+            return Ok((roots, identity));
+        }
+        let stored = directory.identity()?;
+        stored.as_ref().map_or(Ok(()), |identity| check_role(identity, role))?;
+        let identity = match (stored, issuer, token) {
+            (Some(identity), _, _) if identity.check_validity(now_ms).is_ok() => identity,
+            (Some(invalid), Some(issuer), _) => {
+                let identity = issuer.issue(invalid.subject.role, &invalid.subject.id, &settings.scm)?;
+                directory.save_identity(&identity)?;
+                tracing::warn!(id = identity.subject.id, "the SCM's certificate was not valid; issued a new one");
+                identity
+            }
+            (Some(invalid), _, _) if token.is_none() || !invalid.is_expired(now_ms) => invalid,
+            (expired, _, Some(token)) => {
+                let joined = join_cluster(role, settings, directory, token, expired.as_ref()).await;
+                joined.map_err(|error| match &expired {
+                    Some(_) => error.context("the certificate has expired, and joining the cluster again failed"),
+                    None => error.context("failed to join the cluster"),
+                })?
+            }
+            (_, _, None) => {
+                let path = directory.path().display();
+                return Err(Error::invalid(format!("`{path}` has no certificate; {}", token_advice(role))));
+            }
+        };
+        identity.check_validity(env.clock.now_ms()).map_err(|error| match identity.is_expired(now_ms) {
+            true => Error::new(error.code, format!("{}; if the clock is right, {}", error.message, token_advice(role))),
+            false => error,
+        })?;
+        Ok((directory.roots()?, identity))
+    }
+}
+
+fn token_advice(role: Role) -> String {
+    format!("run `ozone admin token create --role {}`, and start the role with --join-token", role.command())
+}
+
+fn check_role(identity: &Identity, role: Role) -> Result<()> {
+    let (subject, required) = (&identity.subject, role.certificate_role());
+    if subject.role == required {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("the certificate of `{}` is for the role {}, not {required}", subject.id, subject.role)))
+}
+
+/// Joins the cluster and stores the certificate. A role whose certificate has `expired` keeps its ID.
+async fn join_cluster(
+    role: Role,
+    settings: &Settings,
+    directory: &Directory,
+    token: &TokenSource,
+    expired: Option<&Identity>,
+) -> Result<Identity> {
+    let token = token.read()?;
+    let (id, key) = (expired.map_or("", |identity| &identity.subject.id), directory.join_key()?);
+    let issued = join(&settings.scm_addresses(role), &token, role.certificate_role(), id, &key).await?;
+    let identity = Identity::new(&issued.chain, key)?;
+    if let Some(expired) = expired.filter(|expired| expired.subject != identity.subject) {
+        return Err(Error::invalid(format!("the SCM issued {} instead of {}", identity.subject, expired.subject)));
+    }
+    directory.finish_join(&issued.roots, &identity)?;
+    tracing::info!(subject = %identity.subject, "joined the cluster");
+    Ok(identity)
+}

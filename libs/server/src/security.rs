@@ -1,0 +1,152 @@
+//! The parts of the settings that select how roles authenticate: with certificates, or with a shared secret.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use crate::{Error, Role, Settings};
+
+/// The default of `cluster.certificates`, relative to the settings file.
+pub const DEFAULT_CERTIFICATES: &str = "cluster.certificates";
+
+/// The warning for a cluster that has `security.enabled` but no certificates.
+pub(crate) const SHARED_SECRET_WARNING: &str = "the cluster uses a shared secret, so traffic between roles is not \
+    encrypted and the secret cannot be revoked; move to certificates with `ozone init --migrate`";
+
+impl Settings {
+    /// Returns whether the roles authenticate with certificates.
+    pub const fn uses_certificates(&self) -> bool {
+        self.cluster.certificates.is_some()
+    }
+
+    /// Makes the roles authenticate with the certificates in `directory`.
+    pub fn use_certificates(&mut self, directory: PathBuf) {
+        self.cluster.certificates = Some(directory);
+        self.share_security();
+    }
+
+    /// Copies `security.enabled`, which certificates imply, to the section of each role.
+    pub(crate) fn share_security(&mut self) {
+        self.security.enabled |= self.uses_certificates();
+        let secure = self.security.enabled;
+        self.om.security_enabled = secure;
+        self.scm.security_enabled = secure;
+        self.datanode.security_enabled = secure;
+        self.s3.security_enabled = secure;
+        self.fs.security_enabled = secure;
+    }
+
+    /// Returns the certificate directory of `role`, or `None` if the cluster has no certificates.
+    pub fn certificate_directory(&self, role: Role) -> Option<PathBuf> {
+        self.cluster.certificates.as_ref().map(|base| base.join(role.command()))
+    }
+
+    /// Returns the addresses at which `role` reaches the SCMs.
+    pub(crate) fn scm_addresses(&self, role: Role) -> Vec<String> {
+        match role {
+            Role::Scm(_) if self.scm.members.is_empty() => vec![self.scm.rpc_bind.clone()],
+            Role::Scm(_) => self.scm.members.clone(),
+            Role::Om(_) => self.om.scm_addresses.clone(),
+            Role::Datanode(_) => self.datanode.scm_addresses.clone(),
+            Role::S3g => self.s3.scm_addresses.clone(),
+            Role::Httpfs => self.fs.scm_addresses.clone(),
+        }
+    }
+
+    pub(crate) fn validate_security(&self) -> Result<(), Error> {
+        let cluster = &self.cluster;
+        // `ozone init` and the tools need no certificate of a role, so `ca_file` may stand alone.
+        match (&cluster.ca_file, &cluster.certificate_file, &cluster.key_file) {
+            (_, None, None) | (Some(_), Some(_), Some(_)) => Ok(()),
+            _ => Err(Error::Settings(
+                "cluster.ca_file, cluster.certificate_file and cluster.key_file must be set together".into(),
+            )),
+        }
+    }
+
+    /// Returns a warning for a shared secret, or one for each listener that cannot start without security.
+    pub(crate) fn security_warnings(&self) -> Vec<String> {
+        if self.security.enabled {
+            return Vec::from_iter((!self.uses_certificates()).then(|| SHARED_SECRET_WARNING.to_owned()));
+        }
+        let Self { om, scm, datanode, s3, fs, .. } = self;
+        let listeners = [
+            ("om.rpc_bind", &om.rpc_bind, true),
+            ("om.http_bind", &om.http_bind, true),
+            ("scm.rpc_bind", &scm.rpc_bind, true),
+            ("scm.http_bind", &scm.http_bind, true),
+            ("datanode.data_bind", &datanode.data_bind, true),
+            ("datanode.http_bind", &datanode.http_bind, true),
+            ("s3.bind", &s3.bind, s3.plain),
+            ("s3.tls_bind", &s3.tls_bind, s3.tls_certificate.is_some()),
+            ("s3.http_bind", &s3.http_bind, true),
+            ("fs.bind", &fs.bind, fs.plain),
+            ("fs.tls_bind", &fs.tls_bind, fs.tls_certificate.is_some()),
+            ("fs.rpc_bind", &fs.rpc_bind, true),
+            ("fs.ofs_bind", &fs.ofs_bind, true),
+            ("fs.data_bind", &fs.data_bind, true),
+            ("fs.http_bind", &fs.http_bind, true),
+        ];
+        // Names are not resolved, because the settings may be meant for another machine.
+        let is_loopback = |bind: &str| {
+            bind.starts_with("localhost:") || bind.parse::<SocketAddr>().is_ok_and(|bind| bind.ip().is_loopback())
+        };
+        let public = listeners.into_iter().filter(|(_, bind, is_open)| *is_open && !is_loopback(bind));
+        let warning = |(name, bind, _)| {
+            format!(
+                "{name}: `{bind}` is not a loopback address, and a role without security refuses to listen on any \
+                 other; set `cluster.certificates`"
+            )
+        };
+        public.map(warning).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use ozone_common::config::Sources;
+    use ozone_common::env::Env;
+
+    use super::*;
+
+    fn load(directory: &Path, text: &str) -> Result<Settings, Error> {
+        let file = directory.join("ozone.toml");
+        Env::system().disk.write_atomic(&file, text.as_bytes()).unwrap();
+        Settings::load(&Sources { file: Some(file), ..Sources::default() })
+    }
+
+    #[test]
+    fn certificates_imply_security() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = |text: &str| {
+            let settings = load(root.path(), &format!("security.enabled = false\n{text}")).unwrap();
+            assert_eq!(settings.om.security_enabled, settings.uses_certificates(), "{text}");
+            settings.certificate_directory(Role::Datanode(1))
+        };
+        let default = root.path().join(DEFAULT_CERTIFICATES);
+        assert_eq!(directory(""), None);
+        assert_eq!(directory("cluster.certificates = 'missing'"), Some(root.path().join("missing/datanode")));
+        assert_eq!(directory("cluster.ca_file = 'ca.pem'"), Some(default.join("datanode")));
+        std::fs::create_dir(&default).unwrap();
+        assert_eq!(directory("cluster.secret_file = 'secret'"), Some(default.join("datanode")));
+        let error = load(root.path(), "cluster.key_file = 'key.pem'").unwrap_err().to_string();
+        assert!(error.contains("must be set together"), "{error}");
+    }
+
+    #[test]
+    fn check_reports_a_shared_secret_and_public_addresses_without_security() {
+        let root = tempfile::tempdir().unwrap();
+        for (text, expected) in [
+            ("om.rpc_bind = 'localhost:1'\nscm.rpc_bind = '[::1]:1'\ns3.tls_bind = '0.0.0.0:1'", None),
+            ("om.rpc_bind = 'h1:1'", Some("om.rpc_bind: `h1:1` is not a loopback address")),
+            ("s3.bind = '0.0.0.0:1'", Some("s3.bind: `0.0.0.0:1` is not a loopback address")),
+            ("s3.bind = '0.0.0.0:1'\nsecurity.enabled = true", Some("the cluster uses a shared secret")),
+            ("s3.bind = '0.0.0.0:1'\ncluster.certificates = 'certificates'", None),
+        ] {
+            let warnings = load(root.path(), text).unwrap().security_warnings();
+            assert_eq!(warnings.len(), usize::from(expected.is_some()), "{text}: {warnings:?}");
+            assert!(expected.is_none_or(|start| warnings[0].starts_with(start)), "{text}: {warnings:?}");
+        }
+    }
+}
