@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::program::program;
+use crate::server_user::ServerUser;
 use crate::wait::wait_until;
 
 /// LIMIT: maximum time for a killed process to exit, or for a started process to become ready.
@@ -21,13 +22,13 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 const ROLES: [&str; 11] =
     ["s3", "s3-tls", "s3-http", "hdfs", "webhdfs", "om", "om-http", "scm", "scm-http", "datanode", "datanode-http"];
 /// Settings for the filesystem gateway's other listeners, which by default take the ports after the `hdfs` port.
-const EXTRA_FS_BINDS: [&str; 3] = ["fs.ofs_bind", "fs.data_bind", "fs.http_bind"];
+const EXTRA_FS_BINDS: [&str; 4] = ["fs.ofs_bind", "fs.data_bind", "fs.http_bind", "fs.tls_bind"];
 /// Number of consecutive ports reserved for the members of one role.
 const PORTS_PER_ROLE: u16 = 12;
 /// Number of entries at the start of [`ROLES`] that have no members and take one port each.
 const SINGLE_ROLES: u16 = 5;
 /// Number of ports per cluster: the claim port, [`EXTRA_FS_BINDS`], the single roles and the roles with members.
-const PORTS_PER_CLUSTER: u16 = 4 + SINGLE_ROLES + (ROLES.len() as u16 - SINGLE_ROLES) * PORTS_PER_ROLE;
+const PORTS_PER_CLUSTER: u16 = 5 + SINGLE_ROLES + (ROLES.len() as u16 - SINGLE_ROLES) * PORTS_PER_ROLE;
 /// A port range that neither outgoing connections nor `ozone dev` use by default.
 const PORTS: std::ops::Range<u16> = 10_100..16_000;
 
@@ -48,6 +49,19 @@ fn claim_ports() -> TcpListener {
     })
 }
 
+/// How the roles of a [`Cluster`] authenticate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Security {
+    /// `ozone dev --secure`. Hadoop clients on loopback may use simple authentication, unless the test sets
+    /// `fs.simple_auth_networks=[]`.
+    #[default]
+    Certificates,
+    /// `security.enabled` with the cluster secret.
+    SharedSecret,
+    /// The default of `ozone dev`.
+    Off,
+}
+
 /// Options for starting a [`Cluster`].
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -61,6 +75,8 @@ pub struct Options {
     pub datanodes: u32,
     /// Whether to also serve S3 over TLS.
     pub tls: bool,
+    /// How the roles authenticate.
+    pub security: Security,
     /// Additional settings, each in the form `section.key=value`.
     pub set: Vec<String>,
 }
@@ -76,6 +92,7 @@ impl Options {
 /// printed first.
 pub struct Cluster {
     temp_dir: TempDir,
+    server_user: ServerUser,
     /// See [`claim_ports`].
     ports: TcpListener,
     options: Options,
@@ -131,6 +148,7 @@ impl Cluster {
         let (environment, spawned, reserved_ports) = Default::default();
         Self {
             temp_dir,
+            server_user: ServerUser::new(),
             ports: claim_ports(),
             options,
             environment,
@@ -150,6 +168,28 @@ impl Cluster {
         self.server_variables.extend(variables);
     }
 
+    /// Changes how the roles authenticate, for the next launch.
+    pub const fn set_security(&mut self, security: Security) {
+        self.options.security = security;
+    }
+
+    /// Makes the servers' user the owner of a file or a directory tree. A launch does this for [`Cluster::scratch`].
+    pub fn give_to_servers(&self, path: &Path) {
+        self.server_user.give(path);
+    }
+
+    /// Makes `command` run as the servers' user, and gives that user the files in the data directory.
+    pub fn run_as_server<'a>(&self, command: &'a mut Command) -> &'a mut Command {
+        self.server_user.give(&self.data());
+        self.server_user.apply(command);
+        command.envs(self.server_variables.iter().cloned())
+    }
+
+    /// Returns the path of a cluster secret that the tests' own user can use. The cluster must have one.
+    pub fn secret_file(&self) -> PathBuf {
+        self.server_user.borrow(&self.data().join("cluster.secret"))
+    }
+
     /// Starts a single-process cluster with the default number of datanodes.
     pub fn single() -> Self {
         Self::start(Options::default())
@@ -165,12 +205,23 @@ impl Cluster {
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "failed to start the cluster: {stderr}\n{}", self.logs());
         self.environment = source_env_file(&self.data().join("cluster.env"));
+        for name in ["OZONE_CERTIFICATES", "OZONE_SECRET_FILE"] {
+            if let Some(path) = self.environment.get_mut(name) {
+                *path = self.server_user.borrow(Path::new(path)).to_string_lossy().into_owned();
+            }
+        }
     }
 
     /// Returns the command that starts the cluster.
     pub fn start_command(&self) -> Command {
-        let mut command = Command::new(program());
+        self.server_user.give(self.scratch());
+        let mut command = self.server_user.command();
         command.args(["dev", "--detach", "--data"]).arg(self.data());
+        command.args(match self.options.security {
+            Security::Certificates => &["--secure", "--set=fs.simple_auth_networks=127.0.0.0/8"][..],
+            Security::SharedSecret => &["--set=security.enabled=true"],
+            Security::Off => &[],
+        });
         command.envs(self.server_variables.iter().cloned());
         if self.environment.is_empty() || !self.data().exists() {
             command.args(self.port_arguments());
@@ -220,7 +271,7 @@ impl Cluster {
 
     /// Returns the command `ozone dev VERB --data DIR`.
     pub fn dev(&self, verb: &str) -> Command {
-        let mut command = Command::new(program());
+        let mut command = self.server_user.command();
         command.args(["dev", verb, "--data"]).arg(self.data());
         command
     }
@@ -327,6 +378,7 @@ impl Cluster {
             .collect();
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::null());
+        self.server_user.apply(&mut command);
         command
     }
 
@@ -361,7 +413,8 @@ impl Cluster {
     /// # Panics
     /// If the process cannot be spawned.
     pub fn spawn_role(&mut self, role: &str, mut command: Command) {
-        self.spawned.insert(role.to_owned(), command.spawn().expect("failed to run ozone"));
+        let child = self.run_as_server(&mut command).spawn().expect("failed to run ozone");
+        self.spawned.insert(role.to_owned(), child);
     }
 
     /// Kills a role that was started with [`Cluster::spawn_role`], unless it has already exited.

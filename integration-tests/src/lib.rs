@@ -17,12 +17,13 @@ mod managers;
 mod program;
 mod random;
 mod rollback;
+mod server_user;
 mod skip;
 mod usage;
 mod wait;
 
 pub use clients::{aws, client_workload, python, run, sha256, shell};
-pub use cluster::{Cluster, Options, RoleInfo, wait_until_ready};
+pub use cluster::{Cluster, Options, RoleInfo, Security, wait_until_ready};
 pub use datanode_faults::{DatanodeFaults, files};
 pub use disks::Disk;
 pub use kdc::{Kdc, REALM};

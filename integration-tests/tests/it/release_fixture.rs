@@ -1,7 +1,7 @@
 //! Tests that the current build opens a cluster stored by an earlier release without losing data. See
 //! `integration-tests/fixtures/README.md`.
 
-use ozone_integration_tests::{Cluster, Options, python, root, run};
+use ozone_integration_tests::{Cluster, Options, Security, python, root, run};
 
 use crate::hadoop_metadata::check_inodes;
 use crate::repair::ok;
@@ -14,7 +14,7 @@ fn check(release: &str) {
     let fixture_settings =
         ["om.admins=['fixture']", "scm.admins=['fixture']", "om.multipart_upload_ttl=0s", "om.lease_hard_limit=36500d"];
     set.extend(fixture_settings.map(str::to_owned));
-    let mut cluster = Cluster::unstarted(Options { datanodes: 5, set, ..Options::default() });
+    let mut cluster = Cluster::unstarted(Options { datanodes: 5, set, security: Security::Off, ..Options::default() });
     let fixture = root().join("integration-tests/fixtures").join(release);
     let step = |cluster: &Cluster, verb: &str| {
         let mut script = python(cluster, "release_fixture.py");
@@ -22,6 +22,7 @@ fn check(release: &str) {
     };
     step(&cluster, "unpack");
     std::fs::copy(cluster.data().join("kms.keys"), &kms).expect("failed to copy the key file");
+    cluster.give_to_servers(keys.path());
     cluster.launch();
     ok(&cluster, "admin safemode wait");
     step(&cluster, "check");
