@@ -146,7 +146,7 @@ impl RollbackFixture {
         command.args(words[1..].iter().filter(|word| flags.is_empty() || *word != "--bootstrap")).args(flags);
         let errors = File::create(self.cluster.data().join(format!("log/{name}.stderr")))
             .expect("failed to create the log file");
-        command.stderr(errors);
+        self.cluster.run_as_server(&mut command).stderr(errors);
         command
     }
 

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::{Creation, FileSystem};
-use ozone_client::{CallContext, Client, Config, Identity, KeyReader};
+use ozone_client::{CallContext, KeyReader};
 use ozone_common::ErrorCode;
-use ozone_common::env::Env;
 use ozone_integration_tests::{Cluster, Options};
 use tokio::runtime::Runtime;
 
@@ -19,9 +18,7 @@ fn ctx() -> CallContext {
 }
 
 fn connect(cluster: &Cluster) -> FileSystem {
-    let user = Identity::User(cluster.variable("AWS_ACCESS_KEY_ID").to_owned());
-    let config = Config::new(vec![cluster.variable("OZONE_OM_ADDRESS").to_owned()], user);
-    FileSystem::new(Client::connect(config, Env::system()).unwrap(), Root::Volumes)
+    FileSystem::new(crate::native::connect(cluster), Root::Volumes)
 }
 
 /// Appends `length` bytes that depend on their position to `content`, and returns them.

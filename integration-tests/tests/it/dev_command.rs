@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ozone_integration_tests::{
-    Cluster, Options, aws, cpu_time, program, run, status_kib, wait_until, wait_until_ready,
+    Cluster, Options, Security, aws, cpu_time, program, run, status_kib, wait_until, wait_until_ready,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -196,8 +196,8 @@ fn exposed_paths(directory: &Path) -> String {
 
 #[test]
 fn secure_cluster_keeps_files_private_and_requires_admin() {
-    let set = vec!["security.enabled=true".into()];
-    let mut cluster = Cluster::start(Options { oms: 3, scms: 3, set, ..Options::processes() });
+    let security = Security::SharedSecret;
+    let mut cluster = Cluster::start(Options { oms: 3, scms: 3, security, ..Options::processes() });
     // Do not wait here: every member must have joined by the time the start command returns.
     for member in ["om2/OM", "om3/OM", "scm2/SCM", "scm3/SCM"] {
         let identity = fs::read_to_string(cluster.data().join(member)).expect("failed to read the identity file");
@@ -206,7 +206,7 @@ fn secure_cluster_keeps_files_private_and_requires_admin() {
     let secret = cluster.data().join("cluster.secret");
     let ozone = |cluster: &Cluster, line: &str| {
         let mut command = cluster.ozone(&line.split(' ').collect::<Vec<_>>());
-        command.env("OZONE_SECRET_FILE", &secret);
+        command.env("OZONE_SECRET_FILE", cluster.secret_file());
         command
     };
     assert_eq!(run(&mut ozone(&cluster, "admin datanode list --json")).matches("\"HEALTHY\"").count(), 3);

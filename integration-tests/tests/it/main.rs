@@ -28,6 +28,7 @@ mod linearizability;
 mod manager_failures;
 mod manager_restore;
 mod memory;
+mod native;
 mod notifications;
 mod object_store;
 mod ozone_commands;

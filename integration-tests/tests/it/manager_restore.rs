@@ -89,7 +89,7 @@ fn init_creates_no_second_group_and_one_member_can_recover() {
     let commands = MEMBERS.map(|role| with_flags(&cluster.command_of(role), &[]));
     let wipe_and_init = |cluster: &mut Cluster, index: usize| {
         std::fs::remove_dir_all(cluster.data().join(MEMBERS[index])).expect("failed to wipe the directory");
-        run(&mut with_flags(&commands[index], &["--init"]));
+        run(cluster.run_as_server(&mut with_flags(&commands[index], &["--init"])));
         cluster.spawn_role(MEMBERS[index], with_flags(&commands[index], &[]));
     };
     let kill_all = |cluster: &mut Cluster| MEMBERS.iter().for_each(|role| drop(cluster.kill_role(role)));
@@ -114,7 +114,7 @@ fn init_creates_no_second_group_and_one_member_can_recover() {
 
     // Two members lose their disks.
     kill_all(&mut cluster);
-    run(&mut with_flags(&commands[2], &["--recover"]));
+    run(cluster.run_as_server(&mut with_flags(&commands[2], &["--recover"])));
     cluster.spawn_role(MEMBERS[2], with_flags(&commands[2], &[]));
     (0..2).for_each(|index| wipe_and_init(&mut cluster, index));
     wait_until_healthy(&cluster);

@@ -15,8 +15,7 @@ use object_store::integration::{
 use object_store::path::Path;
 use object_store::{CopyOptions, GetOptions, ObjectStore, ObjectStoreExt, PutOptions, TagSet};
 use ozone_client::proto::om::v1::{BucketAddress, LookupKey, UpdateBucket, Versioning};
-use ozone_client::{CallContext, Client, Config, Identity};
-use ozone_common::env::Env;
+use ozone_client::{CallContext, Client};
 use ozone_integration_tests::{Cluster, run};
 use ozone_object_store::Bucket;
 
@@ -121,9 +120,7 @@ fn bucket_passes_object_store_tests() {
         let name = layout.to_lowercase().replace('_', "-");
         run(&mut cluster.ozone(&["sh", "bucket", "create", &format!("/s3v/{name}"), "-l", layout]));
         runtime.block_on(async {
-            let user = Identity::User(cluster.variable("AWS_ACCESS_KEY_ID").to_owned());
-            let config = Config::new(vec![cluster.variable("OZONE_OM_ADDRESS").to_owned()], user);
-            let client = Client::connect(config, Env::system()).unwrap();
+            let client = crate::native::connect(&cluster);
             let store: Arc<dyn ObjectStore> = Arc::new(Bucket::new(client.clone(), "s3v", name.as_str()));
             put_get_delete_list(&store).await;
             put_get_attributes(&store).await;

@@ -94,7 +94,8 @@ fn volumes(cluster: &Cluster) {
 
     // A URI may include the OM's address. An unreachable address is reported immediately.
     let om = cluster.variable("OZONE_OM_ADDRESS").to_owned();
-    let output = Command::new(program()).args(["sh", "volume", "info", &format!("o3://{om}/vol-a")]).output().unwrap();
+    let mut command = cluster.ozone(&["sh", "volume", "info", &format!("o3://{om}/vol-a")]);
+    let output = command.env_remove("OZONE_OM_ADDRESS").output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_fails(cluster, "sh volume info o3://127.0.0.1:1/vol-a", 4, "cannot reach the OM at 127.0.0.1:1");
 

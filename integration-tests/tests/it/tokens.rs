@@ -3,10 +3,10 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use ozone_integration_tests::{Cluster, Options, root, run};
+use ozone_integration_tests::{Cluster, Options, Security, root, run};
 
-fn start(setting: &str) -> Cluster {
-    Cluster::start(Options { set: vec![setting.into()], ..Options::default() })
+fn start(security: Security, set: Vec<String>) -> Cluster {
+    Cluster::start(Options { security, set, ..Options::default() })
 }
 
 /// Returns a command that runs the Java tests for a cluster in the given `mode`.
@@ -19,18 +19,18 @@ fn java_tests(cluster: &Cluster, mode: &str) -> Command {
 
 #[test]
 fn hadoop_gets_uses_renews_and_cancels_tokens() {
-    let cluster = start("fs.always_issue_tokens=true");
+    let cluster = start(Security::Off, vec!["fs.always_issue_tokens=true".into()]);
     let output = run(&mut java_tests(&cluster, "issuing"));
     assert!(output.contains("2 passed, 0 failed"), "{output}");
 }
 
 #[test]
 fn secure_cluster_accepts_token_from_command_line() {
-    let cluster = start("security.enabled=true");
+    let cluster = start(Security::SharedSecret, Vec::new());
     let file = cluster.scratch().join("alice.token");
     let token = |verb: &str, user: &str| {
         let mut command = cluster.ozone(&["sh", "token", verb, "--as", user]);
-        command.arg("--token").arg(&file).arg("--secret-file").arg(cluster.data().join("cluster.secret"));
+        command.arg("--token").arg(&file).arg("--secret-file").arg(cluster.secret_file());
         command
     };
     let stderr_of = |verb: &str, user: &str| String::from_utf8(token(verb, user).output().unwrap().stderr).unwrap();
