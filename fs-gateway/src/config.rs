@@ -43,6 +43,9 @@ pub struct Config {
     /// The filesystem's root directory: either `/VOLUME/BUCKET`, a bucket that is created if it does not exist, or `/`
     /// for all volumes. In both cases, `/.reserved/volumes` contains all volumes.
     pub root: String,
+    /// The mode that the root directory gets when its bucket is created, in octal. With 1777, every user may create
+    /// entries in it. The first user in `om.admins` owns the root.
+    pub root_mode: u32,
     /// The `data_bind` addresses of other gateways, as clients reach them. If this gateway stops responding, clients
     /// continue their reads and writes on those gateways.
     #[serde(deserialize_with = "ozone_common::config::list::gateway_addresses")]
@@ -145,6 +148,7 @@ impl Default for Config {
             data_bind: "127.0.0.1:9866".into(),
             http_bind: "127.0.0.1:14002".into(),
             root: "/s3v/hdfs".into(),
+            root_mode: 755,
             peer_gateways: Vec::new(),
             om_addresses: vec!["127.0.0.1:9862".into()],
             scm_addresses: vec!["127.0.0.1:9860".into()],
@@ -180,6 +184,7 @@ impl Config {
     pub fn validate(&self) -> Result<(), Error> {
         self.client.validate().map_err(|error| error.context("fs.client"))?;
         self.root()?;
+        self.root_mode()?;
         if self.om_addresses.is_empty() {
             return Err(Error::invalid("fs.om_addresses: must contain at least one address"));
         }
@@ -214,6 +219,16 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// Returns the permission bits of the `root_mode` setting.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the setting's digits are not an octal mode.
+    pub fn root_mode(&self) -> Result<u32, Error> {
+        let digits = self.root_mode;
+        let mode = u32::from_str_radix(&digits.to_string(), 8).ok().filter(|mode| *mode <= 0o1777);
+        mode.ok_or_else(|| Error::invalid(format!("fs.root_mode: `{digits}` is not an octal mode of at most 1777")))
     }
 
     /// Parses the `root` setting.

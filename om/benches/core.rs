@@ -41,7 +41,7 @@ impl Fixture {
             Stamp { now_ms: 1_790_000_000_000 + self.sequence, term: 1, sequence: self.sequence, layout: LAYOUT };
         let view = View::new(&*self.store, &self.overlay);
         let settings =
-            Settings { read_token_ttl_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
+            Settings { read_token_ttl_ms: 60_000, inline_max: 4096, acl_enabled: true, lease_soft_limit_ms: 60_000 };
         let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
             .expect("failed to read the store");
         effects.reply.expect("the command was rejected");
@@ -177,10 +177,7 @@ fn bench_acls_and_quotas(fixture: &mut Fixture) {
         let change = match index % 2 {
             0 => CommandRequest::from(command),
             _ => {
-                let need = RequiredAccess {
-                    target: AclTarget::Key(checked.clone(), key_name(index), None),
-                    right: Right::Create,
-                };
+                let need = RequiredAccess::new(AclTarget::Key(checked.clone(), key_name(index), None), Right::Create);
                 CommandRequest { caller: alice.clone(), acl_checks: vec![need], command }
             }
         };
@@ -245,6 +242,7 @@ fn create_bucket(fixture: &mut Fixture, name: &str, layout: Layout) -> Address {
         members: 1,
         settings: Vec::new(),
         tags: Vec::new(),
+        root_mode: None,
     }));
     address
 }

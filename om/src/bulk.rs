@@ -93,6 +93,7 @@ async fn create_bucket(config: &Config, credentials: &Credentials, env: &Env, ad
         members: 1,
         settings: Vec::new(),
         tags: Vec::new(),
+        root_mode: None,
     });
     let result = member.group.propose_internal(create.into()).await;
     stopped.cancel();

@@ -42,6 +42,8 @@ pub struct Config {
     pub admins: Vec<String>,
     /// Whether the OM enforces the ACLs of volumes, buckets and keys. If false, every user can access all of them.
     pub acl_enabled: bool,
+    /// Group whose members pass all checks of POSIX permissions, as admins do. Empty for none.
+    pub superuser_group: String,
     /// Default replication of new buckets: `RATIS/THREE`, or an erasure code such as `EC/rs-6-3-1024k`.
     pub replication: String,
     /// Time after which a block grant expires unless the writer renews it.
@@ -94,6 +96,12 @@ pub struct Config {
     /// Whether all connections must authenticate. If false, the OM binds only to loopback addresses.
     #[serde(skip)] // Copied from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The filesystem gateway's root, as `/VOLUME/BUCKET`. Only admins and gateways may create it.
+    #[serde(skip)] // Copied from `fs.root`.
+    pub filesystem_root: String,
+    /// The mode of that bucket's root directory when it is created.
+    #[serde(skip)] // Copied from `fs.root_mode`.
+    pub filesystem_root_mode: u32,
     /// The request and bandwidth limits.
     #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
     pub limits: Limits,
@@ -109,6 +117,7 @@ impl Default for Config {
             scm_addresses: vec!["127.0.0.1:9860".into()],
             admins: vec!["root".into()],
             acl_enabled: false,
+            superuser_group: String::new(),
             replication: Replication::default().to_string(),
             grant_ttl: TimeSpan::mins(10),
             pool_small_blocks: 4096,
@@ -129,6 +138,8 @@ impl Default for Config {
             trash_interval: TimeSpan::secs(0),
             beginning: StartMode::default(),
             security_enabled: false,
+            filesystem_root: String::new(),
+            filesystem_root_mode: ozone_proto::inode::DIRECTORY_MODE,
             limits: Limits::default(),
         }
     }
@@ -139,6 +150,11 @@ impl Config {
     pub fn groups_of(&self, user: &str) -> Vec<String> {
         let contains_user = |users: &&Vec<String>| users.iter().any(|member| member == user);
         self.groups.iter().filter(|(_, users)| contains_user(users)).map(|(group, _)| group.clone()).collect()
+    }
+
+    /// Returns whether one of `groups` is the superuser group.
+    pub fn is_superuser_group(&self, groups: &[String]) -> bool {
+        !self.superuser_group.is_empty() && groups.contains(&self.superuser_group)
     }
 
     /// Returns whether users must authenticate but ACLs are off, so that every user can still access all files.

@@ -57,7 +57,7 @@ pub enum Command {
     },
     /// Create a link to a bucket, in the same or another volume
     Link(LinkArgs),
-    /// Change a bucket's owner or versioning
+    /// Change a bucket's owner, versioning or permissions
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Update {
         /// Address of the bucket, as /VOLUME/BUCKET
@@ -69,6 +69,10 @@ pub enum Command {
         /// Whether to keep previous versions of overwritten and deleted keys
         #[arg(long, value_enum, group = "change")]
         versioning: Option<VersioningArg>,
+        /// Whether to enforce the owners, groups, modes and POSIX ACLs of files and directories, as HDFS does
+        #[arg(long, value_name = "BOOL", group = "change", num_args = 0..=1, require_equals = true)]
+        #[arg(default_missing_value = "true")]
+        posix_permissions: Option<bool>,
     },
     /// Change the replication of a bucket's new keys
     ///
@@ -293,9 +297,10 @@ impl Command {
                     show(&connection, output, address).await
                 })
             }
-            Self::Update { bucket, user, versioning } => {
+            Self::Update { bucket, user, versioning, posix_permissions } => {
                 let versioning = versioning.map(|versioning| versioning.to_proto() as i32);
-                update(cluster, output, &bucket, om::UpdateBucket { owner: user, versioning, ..Default::default() })
+                let change = om::UpdateBucket { owner: user, versioning, posix_permissions, ..Default::default() };
+                update(cluster, output, &bucket, change)
             }
             Self::SetQuota { bucket, quota } => set_quota(cluster, output, &bucket, quota),
             Self::ClearQuota { bucket, quota } => set_quota(cluster, output, &bucket, quota.into()),

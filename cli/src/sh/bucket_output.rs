@@ -104,7 +104,14 @@ pub fn describe(info: &om::BucketInfo, encryption_key: Option<&str>) -> String {
         ("Created", render::time(info.created_ms)),
         ("Modified", render::time(info.modified_ms)),
     ];
-    render::pairs(pairs.into_iter().chain(encryption_key.map(|key| ("Encryption key", render::name(key.as_bytes())))))
+    let permissions = (info.layout == "FILE_SYSTEM_OPTIMIZED")
+        .then(|| ("Permissions", if info.posix_permissions { "POSIX" } else { "POSIX not enforced" }.to_owned()));
+    render::pairs(
+        pairs
+            .into_iter()
+            .chain(permissions)
+            .chain(encryption_key.map(|key| ("Encryption key", render::name(key.as_bytes())))),
+    )
 }
 
 /// The JSON output for a bucket. Fields that Apache Ozone also has use its names.
@@ -121,6 +128,7 @@ pub struct BucketJson<'a> {
     link: bool,
     owner: &'a str,
     bucket_layout: &'a str,
+    posix_permissions: bool,
     replication_config: ReplicationConfig,
     /// Whether versioning is enabled.
     versioning: bool,
@@ -158,6 +166,7 @@ impl<'a> From<&'a om::BucketInfo> for BucketJson<'a> {
             link: info.source.is_some(),
             owner: &info.owner,
             bucket_layout: &info.layout,
+            posix_permissions: info.posix_permissions,
             replication_config: ReplicationConfig::from_text(&info.replication),
             versioning: info.versioning() == Versioning::Enabled,
             durability: durability(info),

@@ -5,7 +5,7 @@ use ozone_client::fs::acl::{AclChange, AclEntry, Kind};
 use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::ErrorCode;
 
-use super::Call;
+use super::{Call, READ};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     self, AclRequest, AclStatus, FsPermission, GetAclStatusResponse, RemoveXAttrRequest, SetXAttrRequest, Src, Void,
@@ -111,6 +111,7 @@ fn to_hdfs_xattr((name, value): &(String, Bytes), with_value: bool) -> Option<XA
 pub async fn get_xattrs(call: &Call, request: XAttrsRequest) -> HdfsResult<XAttrsResponse> {
     let requested = request.x_attrs.iter().map(accessible_name).collect::<HdfsResult<Vec<_>>>()?;
     let location = call.resolve(&request.src).await?;
+    call.require(&location, &request.src, READ).await?;
     let status = call.status(&location, &request.src).await?;
     if requested.iter().any(|name| !status.attributes().any(|(existing, _)| existing == name)) {
         return Err(xattr_not_found());
@@ -128,6 +129,7 @@ fn xattr_not_found() -> HdfsError {
 
 pub async fn list_xattrs(call: &Call, request: Src) -> HdfsResult<XAttrsResponse> {
     let location = call.resolve(&request.src).await?;
+    call.require(&location, &request.src, READ).await?;
     let status = call.status(&location, &request.src).await?;
     Ok(XAttrsResponse { x_attrs: status.attributes().filter_map(|row| to_hdfs_xattr(row, false)).collect() })
 }

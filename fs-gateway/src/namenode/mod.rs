@@ -38,6 +38,9 @@ const PATH_MAX: usize = PATH_LENGTH_MAX + 1000;
 
 /// The permission bits that Hadoop supports.
 const MODE_MASK: u32 = 0o1777;
+/// The bits of read and write permission.
+const READ: u32 = 4;
+const WRITE: u32 = 2;
 
 /// The context of one call: the caller, its connection and the gateway.
 pub(crate) struct Call {
@@ -125,6 +128,11 @@ impl Call {
     pub fn creation_mode(&self, masked: u32, unmasked: Option<u32>) -> (FileSystem, u32) {
         let mode = (masked | unmasked.unwrap_or(0)) & MODE_MASK;
         (self.fs.with_lease_checks().with_umask(unmasked.map_or(0, |_| MODE_MASK & !masked)), mode)
+    }
+
+    /// Fails unless the caller has the permission bits `access` on a path, or the path does not exist.
+    async fn require(&self, location: &ResolvedPath, path: &str, access: u32) -> HdfsResult<()> {
+        self.fs.check_access(&self.ctx, location, access).await.map_err(|error| HdfsError::with_path(error, path))
     }
 
     /// Returns the status of a file or directory, which must exist. For an inode path, also checks the inode ID.

@@ -5,7 +5,7 @@ use ozone_client::proto::om::v1::SetAttributes;
 use ozone_common::{Error, ErrorCode};
 
 use super::admin::check_storage_policy;
-use super::{Call, MODE_MASK};
+use super::{Call, MODE_MASK, WRITE};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     Bool, ConcatRequest, DeleteRequest, MkdirsRequest, RenameRequest, SetOwnerRequest, SetPermissionRequest,
@@ -155,6 +155,7 @@ pub async fn set_times(call: &Call, request: SetTimesRequest) -> HdfsResult<Void
 /// Changes nothing, because the bucket determines the replication. Like HDFS, returns whether the path is a file.
 pub async fn set_replication(call: &Call, request: SetReplicationRequest) -> HdfsResult<Bool> {
     let location = call.resolve_for_write("set replication for", &request.src).await?;
+    call.require(&location, &request.src, WRITE).await?;
     let status = call.fs.try_status(&call.ctx, &location).await?;
     Ok(Bool { result: status.is_some_and(|status| !status.is_directory) })
 }
@@ -163,12 +164,14 @@ pub async fn set_replication(call: &Call, request: SetReplicationRequest) -> Hdf
 pub async fn set_storage_policy(call: &Call, request: SetStoragePolicyRequest) -> HdfsResult<Void> {
     check_storage_policy(&request.policy_name)?;
     let location = call.resolve_for_write("set storage policy for", &request.src).await?;
+    call.require(&location, &request.src, WRITE).await?;
     call.status(&location, &request.src).await?;
     Ok(Void {})
 }
 
 pub async fn unset_storage_policy(call: &Call, request: Src) -> HdfsResult<Void> {
     let location = call.resolve_for_write("unset storage policy for", &request.src).await?;
+    call.require(&location, &request.src, WRITE).await?;
     call.status(&location, &request.src).await?;
     Ok(Void {})
 }

@@ -2,11 +2,10 @@
 
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::{Inode, Summary};
-use ozone_client::proto::om::v1::{AclObject, BucketAddress, CheckAccess};
 use ozone_common::ErrorCode;
 
 use super::admin::storage_policy as policy_with_id;
-use super::{Call, HOT_POLICY_ID, to_unnamed_hdfs_status};
+use super::{Call, HOT_POLICY_ID, READ, to_unnamed_hdfs_status};
 use crate::error::{HdfsError, HdfsResult};
 use crate::hadoop::{
     Bool, CheckAccessRequest, ContentSummary, ContentSummaryResponse, FileStatusResponse, GetBlockLocationsRequest,
@@ -16,9 +15,6 @@ use crate::hadoop::{
 
 /// The value that means "no quota", which is -1 in Java.
 const NO_QUOTA: u64 = u64::MAX;
-/// Bits of `mode` in `checkAccess`.
-const READ: u32 = 4;
-const WRITE: u32 = 2;
 
 /// Returns the status of a path. If the path does not exist, the response has no status and is not an error.
 pub async fn file_info(call: &Call, request: Src) -> HdfsResult<FileStatusResponse> {
@@ -122,21 +118,11 @@ pub async fn msync(_: &Call, _: Void) -> HdfsResult<Void> {
     Ok(Void {})
 }
 
-/// Checks access against the OM's native ACLs. These have no execute permission, so execute access is granted if the
-/// caller may see the path.
 pub async fn check_access(call: &Call, request: CheckAccessRequest) -> HdfsResult<Void> {
     let CheckAccessRequest { path, mode } = request;
     let location = call.resolve(&path).await?;
     call.status(&location, &path).await?;
-    let object = match location {
-        ResolvedPath::Top => None,
-        ResolvedPath::Volume(volume) => Some(AclObject { volume, ..AclObject::default() }),
-        ResolvedPath::In(BucketAddress { volume, bucket }, key) => {
-            Some(AclObject { volume, bucket, key, prefix: false })
-        }
-    };
-    let check = CheckAccess { object, read: mode & READ != 0, write: mode & WRITE != 0 };
-    call.fs.client().check_access(&call.ctx, check).await.map_err(|error| HdfsError::with_path(error, &path))?;
+    call.require(&location, &path, mode).await?;
     Ok(Void {})
 }
 
@@ -151,5 +137,6 @@ pub async fn check_exists(call: &Call, request: Src) -> HdfsResult<Void> {
 pub async fn storage_policy(call: &Call, request: Src) -> HdfsResult<GetStoragePolicyResponse> {
     let location = call.resolve(&request.src).await?;
     call.status(&location, &request.src).await?;
+    call.require(&location, &request.src, READ).await?;
     Ok(GetStoragePolicyResponse { storage_policy: policy_with_id(HOT_POLICY_ID) })
 }

@@ -9,7 +9,7 @@ use ozone_client::proto::om::v1::{
     BucketAddress, CreateSnapshot, DeleteSnapshot, ListSnapshottable, RenameSnapshot, Snapshottable, UpdateDirectory,
 };
 
-use super::{Call, to_hdfs_status};
+use super::{Call, READ, to_hdfs_status};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     CreateSnapshotRequest, CreateSnapshotResponse, RenameSnapshotRequest, SnapshotListing, SnapshotListingResponse,
@@ -110,6 +110,7 @@ pub async fn rename(call: &Call, request: RenameSnapshotRequest) -> HdfsResult<V
 pub async fn list(call: &Call, request: Src) -> HdfsResult<SnapshotListingResponse> {
     let src = request.src;
     let location = call.resolve(&src).await?;
+    call.require(&location, &src, READ).await?;
     require_snapshottable(call, &location, &src).await?;
     let snapshot_dir = location.join(b".snapshot")?;
     // LIMIT: the OM bounds the number of snapshots.

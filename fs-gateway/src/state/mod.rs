@@ -17,13 +17,13 @@ use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::status::FileStatus;
 use ozone_client::memory::Memory;
-use ozone_client::proto::om::v1::{BucketAddress, KeyFound, ResumeFile};
+use ozone_client::proto::om::v1::{BucketAddress, CreateBucket, KeyFound, ResumeFile};
 use ozone_client::read::ReadLease;
-use ozone_common::Error;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::replication::Replication;
+use ozone_common::{Error, ErrorCode};
 use ozone_gssapi::Acceptor;
 use ring::hmac;
 use tokio::sync::OnceCell;
@@ -228,15 +228,27 @@ impl Gateway {
         }
     }
 
-    /// Creates the `fs.root` bucket if it does not exist, owned by the first caller. The bucket is created on first use
+    /// Creates the `fs.root` bucket if it does not exist, owned by an admin. The bucket is created on first use
     /// so that a cluster without filesystem clients does not have it.
     pub async fn ensure_root(&self, ctx: &CallContext) -> HdfsResult<()> {
         let create = async || {
             let Root::Bucket(bucket) = self.config.root()? else { return Ok(()) };
-            let location = ResolvedPath::In(bucket, Bytes::new());
-            match self.fs.try_status(ctx, &location).await? {
-                Some(_) => Ok(()),
-                None => self.fs.make_directory(ctx, &location, 0o755, false).await,
+            // A caller who may not see the root cannot tell whether it exists.
+            match self.fs.try_status(ctx, &ResolvedPath::In(bucket.clone(), Bytes::new())).await {
+                Ok(Some(_)) => return Ok(()),
+                Err(error) if error.code != ErrorCode::PermissionDenied => return Err(error),
+                _ => {}
+            }
+            let request = CreateBucket {
+                address: Some(bucket),
+                layout: "FILE_SYSTEM_OPTIMIZED".into(),
+                create_volume: true,
+                root_mode: Some(self.config.root_mode()?),
+                ..CreateBucket::default()
+            };
+            match self.fs.client().create_bucket(ctx, request).await {
+                Err(error) if error.code != ErrorCode::BucketAlreadyExists => Err(error),
+                _ => Ok(()),
             }
         };
         match self.root_created.get_or_try_init(create).await {

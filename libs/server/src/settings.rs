@@ -180,6 +180,8 @@ impl Settings {
             limits.clone_from(&settings.limits);
         }
         settings.validate()?;
+        settings.om.filesystem_root.clone_from(&settings.fs.root);
+        settings.om.filesystem_root_mode = settings.fs.root_mode().map_err(|error| Error::Settings(error.message))?;
         Ok(settings)
     }
 

@@ -21,6 +21,7 @@ pub(crate) mod identity;
 mod keys;
 pub(crate) mod maintenance;
 mod multipart;
+pub(crate) mod permissions;
 pub(crate) mod queries;
 pub(crate) mod snapshots;
 mod transaction;
@@ -186,8 +187,8 @@ fn execute_until(
     stamp: Stamp,
     CommandRequest { caller, acl_checks, command }: CommandRequest,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
-    let authorized = acl_checks.iter().try_for_each(|check| acl::check_access(view, &caller, check));
     let mut tx = Tx::new(settings, view, stamp, caller);
+    let authorized = acl_checks.iter().try_for_each(|required| tx.check_access(required));
     tx.expiry_ms = expiry_ms.min(stamp.now_ms);
     match authorized.and_then(|()| run(&mut tx, command)).and_then(|reply| tx.finish(reply)) {
         Ok(effects) => Ok(effects),

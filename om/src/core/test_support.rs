@@ -17,7 +17,8 @@ use ozone_proto::om::v1::{OmResponse, om_response::Op};
 use prost::Message;
 
 use super::command::*;
-use super::{DirectoryCache, NamespaceView, Settings, execute_until};
+use super::permissions::{self, Extent};
+use super::{CoreError, DirectoryCache, NamespaceView, Settings, execute_until};
 use crate::tables::{LAYOUT, TABLES};
 
 pub(super) const SETTINGS: Settings =
@@ -33,6 +34,7 @@ pub(super) struct CoreFixture {
     pub sequence: u64,
     term: u64,
     pub layout: u32,
+    pub settings: Settings,
     directories: DirectoryCache,
     pub now_ms: u64,
     /// The confirmed time, which limits expiry.
@@ -49,6 +51,7 @@ impl CoreFixture {
             sequence: 0,
             term: 1,
             layout: LAYOUT,
+            settings: SETTINGS,
             directories: DirectoryCache::default(),
             now_ms: 1_000_000,
             expiry_ms: u64::MAX,
@@ -84,7 +87,7 @@ impl CoreFixture {
         self.directories.begin_command(stamp);
         let effects = execute_until(
             self.expiry_ms,
-            &SETTINGS,
+            &self.settings,
             &NamespaceView::cached(&view, &self.directories),
             stamp,
             command.into(),
@@ -130,6 +133,15 @@ impl CoreFixture {
             self.overlay.remove_applied(number, &batch);
         }
     }
+}
+
+/// Checks `required` with native ACLs enabled.
+pub(super) fn check_access(
+    view: &NamespaceView<'_>,
+    caller: &Caller,
+    required: &RequiredAccess,
+) -> Result<(), CoreError> {
+    permissions::check(view, &Settings { acl_enabled: true, ..SETTINGS }, caller, required, Extent::Whole).map(drop)
 }
 
 /// Returns a command that creates a directory and its ancestors.
@@ -191,6 +203,7 @@ pub(super) fn bucket(address: Address, owner: &str, layout: Layout) -> CreateBuc
         members: 1,
         settings: Vec::new(),
         tags: Vec::new(),
+        root_mode: None,
     }
 }
 

@@ -6,6 +6,10 @@ use bytes::Bytes;
 use ozone_kvstore::{Direction, Read, Result, Rows, Table};
 
 use super::DirectoryCache;
+use crate::tables::key::KeyRow;
+
+/// Decides from a directory's path and row whether a walk includes the directory's contents.
+pub(crate) type DirectoryFilter<'a> = &'a (dyn Fn(&[u8], &KeyRow) -> bool + Sync);
 
 /// A view of the OM's rows with an optional cache of directories and snapshot gaps.
 ///
@@ -14,6 +18,7 @@ use super::DirectoryCache;
 pub struct NamespaceView<'a> {
     rows: &'a dyn Read,
     cache: Option<&'a DirectoryCache>,
+    filter: Option<DirectoryFilter<'a>>,
 }
 
 impl<'a> NamespaceView<'a> {
@@ -22,12 +27,22 @@ impl<'a> NamespaceView<'a> {
     /// A cache must serve either committed rows or the rows of one leader, never both, because a new leader reuses
     /// the sequence numbers of uncommitted commands.
     pub fn cached(rows: &'a dyn Read, cache: &'a DirectoryCache) -> Self {
-        Self { rows, cache: Some(cache) }
+        Self { rows, cache: Some(cache), filter: None }
     }
 
     /// Creates a view that reads everything from `rows`.
     pub fn uncached(rows: &'a dyn Read) -> Self {
-        Self { rows, cache: None }
+        Self { rows, cache: None, filter: None }
+    }
+
+    /// Returns a view of the same rows in which walks skip the contents of the directories that `filter` rejects.
+    pub(crate) fn filtered<'f>(&'f self, filter: DirectoryFilter<'f>) -> NamespaceView<'f> {
+        NamespaceView { rows: self.rows, cache: self.cache, filter: Some(filter) }
+    }
+
+    /// Returns whether a walk includes the contents of the directory at `path`.
+    pub(super) fn may_enter(&self, path: &[u8], directory: &KeyRow) -> bool {
+        self.filter.is_none_or(|filter| filter(path, directory))
     }
 
     /// Returns the cache, if this view has one.

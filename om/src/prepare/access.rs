@@ -1,14 +1,17 @@
-//! Maps each operation to the native ACL permissions that it requires.
+//! Maps each operation to the native ACL permissions and the POSIX permissions that it requires.
 
 use bytes::Bytes;
 use ozone_common::acl::Right;
-use ozone_common::name::VolumeName;
+use ozone_common::limits::STAT_KEYS_MAX;
+use ozone_common::name::{POSIX_ACL, VolumeName};
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::convert::required;
 use ozone_proto::om::v1::{self as om, om_request::Op};
 
 use super::convert;
-use crate::core::command::{AclChange, AclTarget, RequiredAccess, VersionId};
+use crate::core::command::{AclChange, AclTarget, Operation, RequiredAccess, VersionId};
+use crate::core::directories::trash;
+use crate::core::permissions::{EXECUTE, READ, WRITE};
 
 /// Parses the ACL target of a request.
 pub fn acl_target(object: Option<om::AclObject>) -> Result<AclTarget, Error> {
@@ -36,41 +39,153 @@ pub fn acl_change(mode: i32, entries: &[String]) -> Result<AclChange, Error> {
     }
 }
 
-fn volume(name: &str, right: Right) -> Result<Vec<RequiredAccess>, Error> {
-    Ok(vec![RequiredAccess { target: AclTarget::Volume(VolumeName::new(name)?), right }])
+type Required = Result<Vec<RequiredAccess>, Error>;
+type Bucket = Option<om::BucketAddress>;
+
+fn volume(name: &str, right: Right) -> Required {
+    Ok(vec![RequiredAccess::new(AclTarget::Volume(VolumeName::new(name)?), right)])
 }
 
-fn bucket(address: &Option<om::BucketAddress>, right: Right) -> Result<Vec<RequiredAccess>, Error> {
-    Ok(vec![RequiredAccess { target: AclTarget::Bucket(convert::address(address.clone())?), right }])
+/// Requires `right` on a bucket. POSIX permissions cannot take its place.
+fn bucket(address: &Bucket, right: Right) -> Required {
+    Ok(vec![RequiredAccess::new(AclTarget::Bucket(convert::address(address.clone())?), right)])
 }
 
-/// Requires `right` on a key. An empty key is the bucket's root directory, which requires `right` on the bucket.
-fn key(address: &Option<om::BucketAddress>, key: &Bytes, right: Right) -> Result<Vec<RequiredAccess>, Error> {
-    version(address, key, None, right)
+/// Requires `right` on a bucket, and `operation` on a path in it.
+fn in_bucket(address: &Bucket, right: Right, path: Bytes, operation: Operation) -> Required {
+    Ok(vec![
+        RequiredAccess::new(AclTarget::Bucket(convert::address(address.clone())?), right).on_path(path, [operation]),
+    ])
+}
+
+/// Requires `right` on a bucket, and `operation` on its root directory.
+fn root(address: &Bucket, right: Right, operation: Operation) -> Required {
+    in_bucket(address, right, Bytes::new(), operation)
+}
+
+/// Requires `right` and `operation` on a key. An empty key is the bucket's root directory, which requires `right` on
+/// the bucket.
+fn key(address: &Bucket, key: &Bytes, right: Right, operation: Operation) -> Required {
+    version(address, (key, None), right, vec![operation])
 }
 
 fn version(
-    address: &Option<om::BucketAddress>,
-    key: &Bytes,
-    version: Option<VersionId>,
+    address: &Bucket,
+    (key, version): (&Bytes, Option<VersionId>),
     right: Right,
-) -> Result<Vec<RequiredAccess>, Error> {
+    operations: Vec<Operation>,
+) -> Required {
+    let address = convert::address(address.clone())?;
     let target = match convert::path(key.clone())? {
-        None => return bucket(address, right),
-        Some(key) => AclTarget::Key(convert::address(address.clone())?, key, version),
+        None => AclTarget::Bucket(address),
+        Some(key) => AclTarget::Key(address, key, version),
     };
-    Ok(vec![RequiredAccess { target, right }])
+    Ok(vec![RequiredAccess::new(target, right).on_path(key.clone(), operations)])
+}
+
+/// Requires the permissions for `operation`, which creates an entry with `attributes`.
+fn create(address: &Bucket, key: &Bytes, operation: Operation, attributes: Option<&om::Attributes>) -> Required {
+    let group = attributes.map(|attributes| &attributes.group).filter(|group| !group.is_empty());
+    let operations = [operation].into_iter().chain(group.cloned().map(Operation::SetGroup)).collect();
+    version(address, (key, None), Right::Create, operations)
+}
+
+/// Requires `right` on the target of an ACL request, and `operation` if that is a key.
+fn acl_object(object: &Option<om::AclObject>, right: Right, operation: Operation) -> Required {
+    let required = RequiredAccess::new(acl_target(object.clone())?, right);
+    let path = if let AclTarget::Key(_, key, _) = &required.target { Some(key.to_shared()) } else { None };
+    Ok(vec![match path {
+        Some(path) => required.on_path(path, [operation]),
+        None => required,
+    }])
 }
 
 /// Returns the permissions that a `CheckAccess` request tests for.
-fn access_to_check(request: &om::CheckAccess) -> Result<Vec<RequiredAccess>, Error> {
-    if request.object.is_none() {
-        return Ok(Vec::new());
-    }
-    let target = acl_target(request.object.clone())?;
+fn access_to_check(request: &om::CheckAccess) -> Required {
+    let Some(object) = &request.object else { return Ok(Vec::new()) };
+    let target = acl_target(Some(object.clone()))?;
+    let bits = [(request.read, READ), (request.write, WRITE), (request.execute, EXECUTE)];
+    let access = Operation::Access(bits.iter().filter(|(is_wanted, _)| *is_wanted).map(|(_, bit)| bit).sum());
     let read_right = if matches!(target, AclTarget::Volume(_)) { Right::List } else { Right::Read };
-    let rights = [request.read.then_some(read_right), request.write.then_some(Right::Write)];
-    Ok(rights.into_iter().flatten().map(|right| RequiredAccess { target: target.clone(), right }).collect())
+    let checks = [
+        (request.read, read_right, access.clone()),
+        (request.write, Right::Write, access.clone()),
+        (request.execute, Right::Read, access),
+        (request.delete, Right::Delete, Operation::Unlink),
+    ];
+    let required = checks.into_iter().filter(|(is_wanted, ..)| *is_wanted).map(|(_, right, operation)| {
+        let required = RequiredAccess::new(target.clone(), right);
+        if object.prefix { required } else { required.on_path(object.key.clone(), [operation]) }
+    });
+    Ok(required.collect())
+}
+
+/// Returns the operations that a `SetAttributes` request performs.
+fn attribute_changes(request: &om::SetAttributes) -> Vec<Operation> {
+    let (acl, mut names): (Vec<_>, Vec<_>) =
+        request.extended.keys().chain(&request.removed).partition(|name| *name == POSIX_ACL);
+    names.sort_unstable();
+    let mut operations = Vec::new();
+    if request.mode.is_some() || request.owner.is_some() || request.group.is_some() || !acl.is_empty() {
+        operations.push(Operation::Own);
+    }
+    operations.extend(request.owner.clone().map(Operation::SetOwner));
+    operations.extend(request.group.clone().map(Operation::SetGroup));
+    operations.extend(names.into_iter().cloned().map(Operation::ChangeAttribute));
+    if request.modified_ms.is_some() || request.accessed_ms.is_some() || operations.is_empty() {
+        operations.push(Operation::Access(WRITE));
+    }
+    // A condition reveals the value that it tests.
+    if request.if_extended.keys().any(|name| name != POSIX_ACL) {
+        operations.push(Operation::Access(READ));
+    }
+    operations
+}
+
+fn rename(request: &om::RenameKey) -> Required {
+    let om::RenameKey { bucket, from, to, replace, .. } = request;
+    let is_trash = |path: &[u8]| trash::contains(path) || trash::split(path).is_some();
+    // A superuser empties the trash, so moving a tree there requires the permissions to delete it.
+    let removal = if is_trash(to) && !is_trash(from) { Operation::Delete } else { Operation::Unlink };
+    let addition = Operation::RenameTo { replace: *replace };
+    Ok([key(bucket, from, Right::Delete, removal)?, key(bucket, to, Right::Create, addition)?].concat())
+}
+
+/// Splits a snapshot's name `DIR/NAME` into `DIR/` and `NAME`.
+fn split_snapshot_name(name: &str) -> (&str, &str) {
+    name.split_at(name.rfind('/').map_or(0, |slash| slash + 1))
+}
+
+/// Requires `right` on a bucket, and permission to read the directory of the snapshot `name`.
+fn snapshot_directory(address: &Bucket, right: Right, name: &str) -> Required {
+    in_bucket(address, right, split_snapshot_name(name).0.to_owned().into(), Operation::Access(READ))
+}
+
+/// Requires permission to read all directories on both sides of a diff.
+fn diff(request: &om::DiffSnapshots) -> Required {
+    let (directory, from) = split_snapshot_name(&request.from);
+    let side = |name: &str| {
+        let path = if name.is_empty() { directory.to_owned() } else { format!("{directory}.snapshot/{name}") };
+        in_bucket(&request.bucket, Right::Read, path.into(), Operation::ReadTree(READ))
+    };
+    Ok([side(from)?, side(&request.to)?].concat())
+}
+
+/// Returns whether the handler of a read checks [`required_access`] itself, against the rows that it returns.
+pub fn is_checked_with_read(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::LookupKey(_)
+            | Op::StatKeys(_)
+            | Op::ListKeys(_)
+            | Op::ListVersions(_)
+            | Op::ListUploads(_)
+            | Op::GetStatus(_)
+            | Op::ListStatus(_)
+            | Op::GetContentSummary(_)
+            | Op::ListSnapshottable(_)
+            | Op::DiffSnapshots(_)
+    )
 }
 
 /// Returns the permissions that an operation requires. Owner-only changes, and the individual keys of `DeleteKeys`, are
@@ -79,60 +194,83 @@ fn access_to_check(request: &om::CheckAccess) -> Result<Vec<RequiredAccess>, Err
 /// # Errors
 /// Fails if the request contains an invalid name.
 pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
+    use Operation::{Access, Create, Stat};
+    const PUT: Operation = Create { replace: true };
     match op {
         Op::CreateVolume(r) => volume(&r.volume, Right::Create),
         Op::InfoVolume(r) => volume(&r.volume, Right::Read),
         Op::DeleteVolume(r) => volume(&r.volume, Right::Delete),
         Op::ListBuckets(r) => volume(&r.volume, Right::List),
+        // Only a gateway may create a filesystem's root, which its handler checks.
+        Op::CreateBucket(r) if r.root_mode.is_some() => Ok(Vec::new()),
         Op::CreateBucket(r) => bucket(&r.address, Right::Create),
-        Op::InfoBucket(r) => bucket(&r.address, Right::Read),
+        // Writers need the bucket's replication and default encryption.
+        Op::InfoBucket(r) => root(&r.address, Right::Read, Access(EXECUTE)),
+        Op::GetSetting(r) if r.kind() == om::SettingKind::Encryption => root(&r.address, Right::Read, Access(EXECUTE)),
         Op::GetSetting(r) => bucket(&r.address, Right::Read),
         Op::DeleteBucket(r) => bucket(&r.address, Right::Delete),
-        Op::ListKeys(r) => bucket(&r.bucket, Right::List),
-        Op::ListVersions(r) => bucket(&r.bucket, Right::List),
-        Op::ListUploads(r) => bucket(&r.bucket, Right::List),
-        Op::ListSnapshots(r) => bucket(&r.bucket, Right::List),
-        Op::ListSnapshottable(r) => bucket(&r.bucket, Right::List),
-        Op::StatKeys(r) => bucket(&r.bucket, Right::List),
-        Op::InfoSnapshot(r) => bucket(&r.bucket, Right::Read),
-        Op::DiffSnapshots(r) => bucket(&r.bucket, Right::Read),
-        Op::DeleteKeys(r) => bucket(&r.bucket, Right::Read),
-        Op::CommitKey(r) => key(&r.bucket, &r.key, Right::Create),
+        Op::ListKeys(r) => in_bucket(&r.bucket, Right::List, r.prefix.clone(), Operation::ListPrefix),
+        Op::ListVersions(r) => in_bucket(&r.bucket, Right::List, r.prefix.clone(), Operation::ListPrefix),
+        Op::ListUploads(r) => root(&r.bucket, Right::List, Access(EXECUTE)),
+        Op::ListSnapshots(r) => snapshot_directory(&r.bucket, Right::List, &r.prefix),
+        Op::ListSnapshottable(r) => root(&r.bucket, Right::List, Stat),
+        Op::StatKeys(r) => {
+            root(&r.bucket, Right::List, Operation::StatAll(r.keys.iter().take(STAT_KEYS_MAX).cloned().collect()))
+        }
+        Op::InfoSnapshot(r) => snapshot_directory(&r.bucket, Right::Read, &r.name),
+        Op::DiffSnapshots(r) => diff(r),
+        Op::DeleteKeys(r) => root(&r.bucket, Right::Read, Stat),
+        Op::CommitKey(r) if r.append => key(&r.bucket, &r.key, Right::Write, Access(WRITE)),
+        Op::CommitKey(r) => {
+            let replace = !r.conditions.as_ref().is_some_and(|conditions| conditions.if_absent);
+            create(&r.bucket, &r.key, Create { replace }, r.attributes.as_ref())
+        }
         // A rewrite discards the old data even in a versioned bucket, so it also requires DELETE.
-        Op::RewriteKey(r) => {
-            Ok([key(&r.bucket, &r.key, Right::Write)?, key(&r.bucket, &r.key, Right::Delete)?].concat())
+        Op::RewriteKey(r) => Ok([
+            key(&r.bucket, &r.key, Right::Write, Access(WRITE))?,
+            key(&r.bucket, &r.key, Right::Delete, Access(WRITE))?,
+        ]
+        .concat()),
+        Op::InitiateUpload(r) => key(&r.bucket, &r.key, Right::Create, PUT),
+        Op::CreateDirectory(r) => create(&r.bucket, &r.path, Operation::MakeDirectory, r.attributes.as_ref()),
+        Op::SetTags(r) => key(&r.bucket, &r.key, Right::Write, Access(WRITE)),
+        Op::SetLock(r) => key(&r.bucket, &r.key, Right::Write, Access(WRITE)),
+        Op::SetS3Acl(r) => {
+            version(&r.bucket, (&r.key, convert::version(&r.version)?), Right::WriteAcl, vec![Operation::Share])
         }
-        Op::InitiateUpload(r) => key(&r.bucket, &r.key, Right::Create),
-        Op::CreateDirectory(r) => key(&r.bucket, &r.path, Right::Create),
-        Op::SetTags(r) => key(&r.bucket, &r.key, Right::Write),
-        Op::SetLock(r) => key(&r.bucket, &r.key, Right::Write),
-        Op::SetS3Acl(r) => version(&r.bucket, &r.key, convert::version(&r.version)?, Right::WriteAcl),
         // The response to an append includes the file's current state, so it also requires READ.
-        Op::OpenFile(r) if r.mode() == om::OpenMode::Append => {
-            Ok([key(&r.bucket, &r.path, Right::Read)?, key(&r.bucket, &r.path, Right::Write)?].concat())
+        Op::OpenFile(r) if r.mode() == om::OpenMode::Append => Ok([
+            key(&r.bucket, &r.path, Right::Write, Access(WRITE))?,
+            key(&r.bucket, &r.path, Right::Read, Operation::ReadInline)?,
+        ]
+        .concat()),
+        Op::OpenFile(r) => {
+            let replace = r.mode() == om::OpenMode::Overwrite;
+            create(&r.bucket, &r.path, Create { replace }, r.attributes.as_ref())
         }
-        Op::OpenFile(r) => key(&r.bucket, &r.path, Right::Create),
-        Op::SetAttributes(r) => key(&r.bucket, &r.path, Right::Write),
-        Op::RecoverLease(r) => key(&r.bucket, &r.path, Right::Write),
-        // The file's own ACL is checked during execution, once the lease has identified the file.
-        Op::SyncFile(r) => bucket(&r.bucket, Right::Write),
-        Op::ResumeFile(r) => bucket(&r.bucket, Right::Write),
-        Op::ListOpenFiles(om::ListOpenFiles { bucket: address @ Some(_), .. }) => bucket(address, Right::List),
-        Op::CommitPart(r) => key(&r.bucket, &r.key, Right::Write),
-        Op::CompleteUpload(r) => key(&r.bucket, &r.key, Right::Write),
-        Op::AbortUpload(r) => key(&r.bucket, &r.key, Right::Write),
-        Op::ListParts(r) => key(&r.bucket, &r.key, Right::Write),
-        Op::LookupKey(r) => version(&r.bucket, &r.key, convert::version(&r.version)?, Right::Read),
-        Op::GetStatus(r) => key(&r.bucket, &r.path, Right::Read),
-        Op::ListStatus(r) => key(&r.bucket, &r.path, Right::Read),
-        Op::GetContentSummary(r) => key(&r.bucket, &r.path, Right::Read),
-        Op::DeleteKey(r) => version(&r.bucket, &r.key, convert::version(&r.version)?, Right::Delete),
-        Op::DeletePath(r) => key(&r.bucket, &r.path, Right::Delete),
-        Op::RenameKey(r) => {
-            Ok([key(&r.bucket, &r.from, Right::Delete)?, key(&r.bucket, &r.to, Right::Create)?].concat())
+        Op::SetAttributes(r) => version(&r.bucket, (&r.path, None), Right::Write, attribute_changes(r)),
+        Op::RecoverLease(r) => key(&r.bucket, &r.path, Right::Write, Access(WRITE)),
+        // The file's own permissions are checked during execution, once the lease has identified the file.
+        Op::SyncFile(r) => root(&r.bucket, Right::Write, Stat),
+        Op::ResumeFile(r) => root(&r.bucket, Right::Write, Stat),
+        Op::ListOpenFiles(om::ListOpenFiles { bucket: address @ Some(_), .. }) => {
+            root(address, Right::List, Operation::Own)
         }
-        Op::GetAcl(r) => Ok(vec![RequiredAccess { target: acl_target(r.object.clone())?, right: Right::ReadAcl }]),
-        Op::ChangeAcl(r) => Ok(vec![RequiredAccess { target: acl_target(r.object.clone())?, right: Right::WriteAcl }]),
+        Op::CommitPart(r) => key(&r.bucket, &r.key, Right::Write, Create { replace: false }),
+        Op::CompleteUpload(r) => key(&r.bucket, &r.key, Right::Write, PUT),
+        Op::AbortUpload(r) => key(&r.bucket, &r.key, Right::Write, Create { replace: false }),
+        Op::ListParts(r) => key(&r.bucket, &r.key, Right::Write, Create { replace: false }),
+        Op::LookupKey(r) => version(&r.bucket, (&r.key, convert::version(&r.version)?), Right::Read, vec![Access(READ)]),
+        Op::GetStatus(r) => key(&r.bucket, &r.path, Right::Read, Stat),
+        Op::ListStatus(r) => key(&r.bucket, &r.path, Right::Read, Operation::List),
+        Op::GetContentSummary(r) => key(&r.bucket, &r.path, Right::Read, Operation::ReadTree(READ | EXECUTE)),
+        Op::DeleteKey(r) => {
+            version(&r.bucket, (&r.key, convert::version(&r.version)?), Right::Delete, vec![Operation::Unlink])
+        }
+        Op::DeletePath(r) => key(&r.bucket, &r.path, Right::Delete, Operation::Delete),
+        Op::RenameKey(r) => rename(r),
+        Op::GetAcl(r) => acl_object(&r.object, Right::ReadAcl, Stat),
+        Op::ChangeAcl(r) => acl_object(&r.object, Right::WriteAcl, Operation::Share),
         Op::CheckAccess(r) => access_to_check(r),
         // Restricted to owners and admins, which is checked elsewhere.
         Op::UpdateVolume(_)

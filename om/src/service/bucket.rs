@@ -1,22 +1,65 @@
 //! Handlers for volume and bucket requests.
 
 use bytes::Bytes;
-use ozone_common::Error;
 use ozone_common::name::{S3_VOLUME, VolumeName};
+use ozone_common::peer::PeerRole;
 use ozone_common::tag::BUCKET_TAGS_MAX;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::Durability;
+use ozone_proto::inode::DIRECTORY_MODE;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::setting::initial_setting;
 use super::{Context, Om, reply};
-use crate::core::command::{BucketChange, Command, CreateBucket, InlinePolicy, Layout, Quota, VolumeChange};
+use crate::core::command::{Address, BucketChange, Command, CreateBucket, InlinePolicy, Layout, Quota, VolumeChange};
 use crate::core::queries::{list, read};
 use crate::log::Log;
 use crate::prepare::convert;
 
+fn reserved(name: &str) -> Error {
+    let text = format!("{name} is reserved for the root of the filesystem (`fs.root`), and only admins may create it");
+    Error::new(ErrorCode::PermissionDenied, text)
+}
+
 impl<L: Log> Om<L> {
+    /// Returns whether `address` is the filesystem gateway's root.
+    fn is_root(&self, address: &Address) -> bool {
+        self.config.filesystem_root.trim_matches('/').split_once('/')
+            == Some((address.volume.as_str(), address.bucket.as_str()))
+    }
+
+    /// Returns whether `volume` contains the filesystem gateway's root, which the volume's owner would control.
+    fn is_root_volume(&self, volume: &VolumeName) -> bool {
+        self.config.filesystem_root.trim_matches('/').split('/').next() == Some(volume.as_str())
+    }
+
+    /// Returns the owner of a new bucket, and the mode of its root directory if it is the filesystem's root. A gateway
+    /// creates that bucket for the first admin, whoever the gateway's caller is.
+    fn new_bucket_owner(
+        &self,
+        context: &Context<'_>,
+        address: &Address,
+        owner: String,
+        root_mode: Option<u32>,
+    ) -> Result<(String, Option<u32>), Error> {
+        let identity = context.identity;
+        match root_mode {
+            Some(mode) if mode > 0o1777 => Err(Error::invalid(format!("mode {mode:o} exceeds the maximum of 1777"))),
+            Some(mode) if identity.authenticated && identity.role == PeerRole::Gateway => {
+                Ok((self.config.admins.first().cloned().unwrap_or_default(), Some(mode)))
+            }
+            Some(_) => Err(Error::new(ErrorCode::PermissionDenied, "only gateways may create a filesystem's root")),
+            None if !self.is_root(address) => Ok((context.owner(owner)?, None)),
+            None if identity.admin => Ok((context.owner(owner)?, Some(self.config.filesystem_root_mode))),
+            None => Err(reserved(&format!("bucket `{address}`"))),
+        }
+    }
+
     pub(super) async fn create_volume(&self, context: &Context<'_>, request: om::CreateVolume) -> Result<Bytes, Error> {
         let volume = VolumeName::new(request.volume)?;
+        if self.is_root_volume(&volume) && !context.identity.admin {
+            return Err(reserved(&format!("volume `/{volume}`")));
+        }
         let quota = Quota { bytes: request.quota_bytes, names: request.quota_buckets };
         let owner = context.owner(request.owner)?;
         self.propose_change(context, Command::CreateVolume { volume, owner, quota, tenant: request.tenant }).await
@@ -66,13 +109,17 @@ impl<L: Log> Om<L> {
         };
         let address = convert::address(request.address)?;
         // If ACLs are enabled, only admins may create a volume, except for the S3 volume.
-        let may_create_volume =
-            address.volume.as_str() == S3_VOLUME || context.identity.admin || !self.config.acl_enabled;
+        let may_create_volume = address.volume.as_str() == S3_VOLUME
+            || context.identity.admin
+            || request.root_mode.is_some()
+            || !self.config.acl_enabled && !self.is_root_volume(&address.volume);
+        let (owner, root_mode) = self.new_bucket_owner(context, &address, request.owner, request.root_mode)?;
+        let root_mode = root_mode.filter(|_| request.layout == Layout::FileSystemOptimized.name());
         let settings = request.settings.into_iter().map(|setting| initial_setting(&self.config, &address, setting));
         let settings = settings.collect::<Result<_, _>>()?;
         let create = CreateBucket {
             address,
-            owner: context.owner(request.owner)?,
+            owner,
             replication: self.config.bucket_replication(&request.replication)?,
             memory_durability,
             inline,
@@ -91,6 +138,7 @@ impl<L: Log> Om<L> {
             members: self.member_count(),
             settings,
             tags: convert::tags(request.tags, BUCKET_TAGS_MAX)?,
+            root_mode,
         };
         self.propose_change(context, Command::CreateBucket(create)).await
     }
@@ -118,6 +166,9 @@ impl<L: Log> Om<L> {
             tags: request.tags.map(|tags| convert::tags(tags.tags, BUCKET_TAGS_MAX)).transpose()?,
             versioning: request.versioning.map(convert::versioning).transpose()?,
             lock: request.lock.map(convert::bucket_lock).transpose()?,
+            posix_permissions: request.posix_permissions,
+            // All users could reach the filesystem's root before, so it must not become private.
+            root_mode: (request.posix_permissions == Some(true) && self.is_root(&address)).then_some(DIRECTORY_MODE),
         };
         self.propose_change(context, Command::UpdateBucket { address, caller: context.caller(), change }).await
     }

@@ -203,7 +203,13 @@ fn samples() -> Vec<Op> {
             acl: Some(om::S3Acl { grants: vec![om::S3Grant { grantee: 1, user: "bob".into(), permission: 1 }] }),
             ..Default::default()
         }),
-        Op::CheckAccess(om::CheckAccess { object: acl_object.clone(), read: true, write: true }),
+        Op::CheckAccess(om::CheckAccess {
+            object: acl_object.clone(),
+            read: true,
+            write: true,
+            execute: true,
+            delete: true,
+        }),
         Op::GetAcl(om::GetAcl { object: acl_object.clone() }),
         Op::ChangeAcl(om::ChangeAcl { object: acl_object, mode: 1, entries: vec!["group:dev:rl[DEFAULT]".into()] }),
         Op::ListVersions(om::ListVersions {

@@ -11,13 +11,14 @@ use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{Context, Om, reply};
-use crate::core::NamespaceView;
 use crate::core::command::{
     Address, Command, CommitKey, DeleteKey, LockChange, MetaChange, ObjectMetadata, RewriteKey, SetMeta,
 };
+use crate::core::permissions::{Permissions, hide_attributes};
 use crate::core::queries::list;
 use crate::core::queries::read::{self, KeyDetails};
 use crate::core::versions::version;
+use crate::core::{CoreError, NamespaceView};
 use crate::log::Log;
 use crate::prepare::convert;
 
@@ -30,6 +31,34 @@ const NONBLOCKING_PARTS_MAX: u32 = 64;
 fn retain_blocks_in_range(blocks: &mut Vec<(BlockId, Block, u64)>, offset: u64, length: u64, overhead: u64) {
     let end = if length == 0 { u64::MAX } else { offset.saturating_add(length).saturating_add(overhead) };
     blocks.retain(|(_, block, start)| *start < end && start.saturating_add(block.length) > offset);
+}
+
+/// Runs a listing of `prefix` without the directories that `permissions` hide.
+fn list_permitted<T>(
+    view: &NamespaceView<'_>,
+    permissions: Option<&Permissions<'_>>,
+    prefix: &[u8],
+    list: impl FnOnce(&NamespaceView<'_>) -> Result<T, CoreError>,
+) -> Result<T, CoreError> {
+    match permissions {
+        Some(permissions) => permissions.list(view, prefix, list),
+        None => list(view),
+    }
+}
+
+/// Describes a key for a reader with `permissions`.
+fn describe_for(
+    view: &NamespaceView<'_>,
+    permissions: Option<&Permissions<'_>>,
+    key: &KeyName,
+    found: &read::FoundKey,
+    want_data: bool,
+) -> Result<KeyDetails, CoreError> {
+    let mut details = read::describe_key(view, key, found, want_data)?;
+    if permissions.is_some() {
+        hide_attributes(&mut details.info, true);
+    }
+    Ok(details)
 }
 
 impl<L: Log> Om<L> {
@@ -79,11 +108,11 @@ impl<L: Log> Om<L> {
         self.propose_change(context, Command::RewriteKey(rewrite)).await
     }
 
-    pub(super) async fn lookup_key(&self, mut request: om::LookupKey) -> Result<Bytes, Error> {
+    pub(super) async fn lookup_key(&self, context: &Context<'_>, mut request: om::LookupKey) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.take())?;
         let key = convert::key(std::mem::take(&mut request.key))?;
         self.log.read_barrier().await?;
-        let found = self.read_key(address, key, &request).await?;
+        let found = self.read_key(context, address, key, &request).await?;
         let KeyDetails { settings_revision: settings, info, mut blocks, inline, inline_crc32c } = found;
         let encryption = info.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         let overhead = encryption.map_or(0, |encryption| encryption.overhead);
@@ -124,33 +153,42 @@ impl<L: Log> Om<L> {
 
     /// Reads a key's row. If its data or parts are in other rows, reads all rows from one snapshot, so that a
     /// concurrent overwrite cannot produce a mix of two versions.
-    async fn read_key(&self, address: Address, key: KeyName, request: &om::LookupKey) -> Result<KeyDetails, Error> {
+    async fn read_key(
+        &self,
+        context: &Context<'_>,
+        address: Address,
+        key: KeyName,
+        request: &om::LookupKey,
+    ) -> Result<KeyDetails, Error> {
         let want_data = request.want_data;
         let selector = read::KeySelector {
             content: request.content,
             version: convert::version(&request.version)?,
             include_markers: request.markers,
         };
-        let has_many_parts = {
-            let store = self.log.store();
-            let found = read::find_key(&NamespaceView::cached(&*store, &self.directories), &address, &key, selector)?;
-            if !found.spans_rows(want_data) {
-                return Ok(read::describe_key(&*store, &key, &found, want_data)?);
-            }
-            found.row.etag_parts > NONBLOCKING_PARTS_MAX
-        };
-        let read = move |view: &NamespaceView<'_>| {
+        let (details, has_many_parts) = self.read_checked(context, |view, permissions| {
             let found = read::find_key(view, &address, &key, selector)?;
-            read::describe_key(view, &key, &found, want_data)
+            let has_many_parts = found.row.etag_parts > NONBLOCKING_PARTS_MAX;
+            // Only an admin's view is not a snapshot.
+            let is_complete = !found.spans_rows(want_data) || !has_many_parts && !context.identity.admin;
+            let details = is_complete.then(|| describe_for(view, permissions, &key, &found, want_data));
+            Ok((details.transpose()?, has_many_parts))
+        })?;
+        if let Some(details) = details {
+            return Ok(details);
+        }
+        let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
+            let found = read::find_key(view, &address, &key, selector)?;
+            describe_for(view, permissions, &key, &found, want_data)
         };
         if has_many_parts {
-            self.read_blocking(read).await
+            self.read_blocking_checked(context, read).await
         } else {
-            Ok(read(&NamespaceView::cached(&*self.log.store().snapshot(), &self.directories))?)
+            Ok(read(&NamespaceView::cached(&*self.log.store().snapshot(), &self.directories), None)?)
         }
     }
 
-    pub(super) async fn stat_keys(&self, request: om::StatKeys) -> Result<Bytes, Error> {
+    pub(super) async fn stat_keys(&self, context: &Context<'_>, request: om::StatKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
         if request.keys.len() > STAT_KEYS_MAX {
             return Err(Error::invalid(format!(
@@ -159,20 +197,28 @@ impl<L: Log> Om<L> {
             )));
         }
         let keys = request.keys.into_iter().map(convert::key).collect::<Result<Vec<_>, _>>()?;
-        let stats = self.read_blocking(move |view| read::stat_keys(view, &address, &keys)).await?;
+        let stats = self.read_blocking_checked(context, move |view, _| read::stat_keys(view, &address, &keys)).await?;
         Ok(reply(Op::KeyStats(stats)))
     }
 
-    pub(super) async fn list_keys(&self, request: om::ListKeys) -> Result<Bytes, Error> {
+    pub(super) async fn list_keys(&self, context: &Context<'_>, request: om::ListKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
         // Encode the page on the blocking thread too, because encoding takes too long for a runtime thread.
-        self.read_blocking(move |view| Ok(reply(Op::Keys(list::keys(view, &address, &request)?)))).await
+        self.read_blocking_checked(context, move |view, permissions| {
+            let page = list_permitted(view, permissions, &request.prefix, |view| list::keys(view, &address, &request))?;
+            Ok(reply(Op::Keys(page)))
+        })
+        .await
     }
 
-    pub(super) async fn list_versions(&self, request: om::ListVersions) -> Result<Bytes, Error> {
+    pub(super) async fn list_versions(&self, context: &Context<'_>, request: om::ListVersions) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_blocking(move |view| version::list(view, &address, &request)).await?;
-        Ok(reply(Op::Versions(page)))
+        self.read_blocking_checked(context, move |view, permissions| {
+            let page =
+                list_permitted(view, permissions, &request.prefix, |view| version::list(view, &address, &request))?;
+            Ok(reply(Op::Versions(page)))
+        })
+        .await
     }
 
     pub(super) async fn set_tags(&self, context: &Context<'_>, request: om::SetTags) -> Result<Bytes, Error> {

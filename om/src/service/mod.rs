@@ -18,6 +18,7 @@ mod multipart;
 #[cfg(test)]
 mod notification_test;
 mod rate_limit;
+mod read_check;
 mod read_lease;
 #[cfg(test)]
 mod rollback_test;
@@ -97,6 +98,8 @@ pub(crate) struct Context<'a> {
     pub required_access: Vec<RequiredAccess>,
     /// The groups that the calling user belongs to.
     pub groups: Vec<String>,
+    /// Whether the user is in `om.superuser_group`.
+    pub superuser: bool,
 }
 
 impl Context<'_> {
@@ -117,6 +120,8 @@ impl Context<'_> {
             groups: self.groups.clone(),
             admin: *admin,
             gateway_authorized: *judged,
+            policy_allows: false,
+            superuser: self.superuser,
             origin: self.identity.origin.clone(),
         }
     }
@@ -220,7 +225,7 @@ impl<L: Log> Om<L> {
             Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
         };
-        if action.changes() {
+        if action.changes() || Outcome::from(&result).is_denial() {
             write_audit_record(&identity, action, &resource, Outcome::from(&result), &call);
         }
         if let Some(op) = self.metrics.op(action) {
@@ -246,44 +251,19 @@ impl<L: Log> Om<L> {
         resource: &Resource,
         op: om_request::Op,
     ) -> Result<Bytes, Error> {
+        let groups = self.config.groups_of(&identity.user);
         let context = Context {
             call,
             identity,
-            required_access: self.required_access(&op)?,
-            groups: self.config.groups_of(&identity.user),
+            required_access: access::required_access(&op)?,
+            superuser: self.config.is_superuser_group(&groups),
+            groups,
         };
-        let allowed = match authorize(identity, action, resource) {
-            Ok(()) if !action.changes() => self.check_read_acls(&context).await,
-            result => result,
-        };
-        if let Err(error) = allowed {
-            if !action.changes() {
-                write_audit_record(identity, action, resource, Outcome::Failure(&error), call);
-            }
-            return Err(error);
+        authorize(identity, action, resource)?;
+        if !action.changes() && !access::is_checked_with_read(&op) {
+            self.check_read_acls(&context).await?;
         }
         self.dispatch(&context, op).await
-    }
-
-    /// Returns the ACL permissions that an operation requires, or none if ACLs are disabled.
-    fn required_access(&self, op: &om_request::Op) -> Result<Vec<RequiredAccess>, Error> {
-        if self.config.acl_enabled { access::required_access(op) } else { Ok(Vec::new()) }
-    }
-
-    /// Checks the ACLs for a read. For a write, the core checks the ACLs when it executes the command.
-    async fn check_read_acls(&self, context: &Context<'_>) -> Result<(), Error> {
-        if context.required_access.is_empty() || context.identity.admin {
-            return Ok(());
-        }
-        self.log.read_barrier().await?;
-        let (store, caller) = (self.log.store(), context.caller());
-        Ok(context.required_access.iter().try_for_each(|required| {
-            crate::core::identity::acl::check_access(
-                &NamespaceView::cached(&*store, &self.directories),
-                &caller,
-                required,
-            )
-        })?)
     }
 
     async fn dispatch(&self, context: &Context<'_>, op: om_request::Op) -> Result<Bytes, Error> {
@@ -291,11 +271,11 @@ impl<L: Log> Om<L> {
         match op {
             Op::CommitKey(request) => self.commit_key(context, request).await,
             Op::RewriteKey(request) => self.rewrite_key(context, request).await,
-            Op::LookupKey(request) => self.lookup_key(request).await,
+            Op::LookupKey(request) => self.lookup_key(context, request).await,
             Op::RenewRead(request) => self.renew_read(request).await,
-            Op::StatKeys(request) => self.stat_keys(request).await,
-            Op::ListKeys(request) => self.list_keys(request).await,
-            Op::ListVersions(request) => self.list_versions(request).await,
+            Op::StatKeys(request) => self.stat_keys(context, request).await,
+            Op::ListKeys(request) => self.list_keys(context, request).await,
+            Op::ListVersions(request) => self.list_versions(context, request).await,
             Op::SetTags(request) => self.set_tags(context, request).await,
             Op::SetLock(request) => self.set_lock(context, request).await,
             Op::SetS3Acl(request) => self.set_s3_acl(context, request).await,
@@ -309,7 +289,7 @@ impl<L: Log> Om<L> {
             Op::UpdateDirectory(request) => self.update_directory(context, request).await,
             Op::RenameKey(request) => self.rename_key(context, request).await,
             Op::DeletePath(request) => self.delete_path(context, request).await,
-            Op::GetStatus(request) => self.get_status(request).await,
+            Op::GetStatus(request) => self.get_status(context, request).await,
             Op::LookupInode(request) => self.lookup_inode(context, request).await,
             Op::SetAttributes(request) => self.set_attributes(context, request).await,
             Op::OpenFile(request) => self.open_file(context, request).await,
@@ -318,22 +298,22 @@ impl<L: Log> Om<L> {
             Op::RecoverLease(request) => self.recover_lease(context, request).await,
             Op::RenewLease(request) => self.renew_lease(context, request).await,
             Op::ListOpenFiles(request) => self.list_open_files(context, request).await,
-            Op::ListStatus(request) => self.list_status(request).await,
-            Op::GetContentSummary(request) => self.content_summary(request).await,
+            Op::ListStatus(request) => self.list_status(context, request).await,
+            Op::GetContentSummary(request) => self.content_summary(context, request).await,
             Op::CreateSnapshot(request) => self.create_snapshot(context, request).await,
             Op::DeleteSnapshot(request) => self.delete_snapshot(context, request).await,
             Op::RenameSnapshot(request) => self.rename_snapshot(context, request).await,
             Op::InfoSnapshot(request) => self.info_snapshot(request).await,
             Op::ListSnapshots(request) => self.list_snapshots(request).await,
-            Op::ListSnapshottable(request) => self.list_snapshottable(request).await,
-            Op::DiffSnapshots(request) => self.diff_snapshots(request).await,
+            Op::ListSnapshottable(request) => self.list_snapshottable(context, request).await,
+            Op::DiffSnapshots(request) => self.diff_snapshots(context, request).await,
             Op::GetAcl(request) => self.get_acl(request).await,
             Op::ChangeAcl(request) => self.change_acl(context, request).await,
             Op::CheckAccess(request) => self.check_access(context, &request),
             Op::InitiateUpload(request) => self.initiate_upload(context, request).await,
             Op::CommitPart(request) => self.commit_part(context, request).await,
             Op::ListParts(request) => self.list_parts(request).await,
-            Op::ListUploads(request) => self.list_uploads(request).await,
+            Op::ListUploads(request) => self.list_uploads(context, request).await,
             Op::CompleteUpload(request) => self.complete_upload(context, request).await,
             Op::AbortUpload(request) => self.abort_upload(context, request).await,
             Op::CreateVolume(request) => self.create_volume(context, request).await,

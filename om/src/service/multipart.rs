@@ -54,9 +54,13 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::Parts(page)))
     }
 
-    pub(super) async fn list_uploads(&self, request: om::ListUploads) -> Result<Bytes, Error> {
+    pub(super) async fn list_uploads(&self, context: &Context<'_>, request: om::ListUploads) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_blocking(move |view| list::uploads(view, &address, &request)).await?;
+        let page = self
+            .read_blocking_checked(context, move |view, permissions| {
+                list::uploads(view, &address, &request, permissions)
+            })
+            .await?;
         Ok(reply(Op::Uploads(page)))
     }
 

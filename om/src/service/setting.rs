@@ -77,8 +77,9 @@ impl<L: Log> Om<L> {
             _ => setting::all(&*view, BucketId(info.id))?,
         };
         let owner = setting::owner(&*view, &address)?;
-        let acl_enabled = self.config.acl_enabled;
-        Ok(reply(Op::BucketFound(om::BucketFound { info: Some(info), settings, owner, has_lists: acl_enabled })))
+        let is_shared = info.posix_permissions && crate::core::find_bucket(&*view, &address)?.is_shared();
+        let has_lists = self.config.acl_enabled || is_shared;
+        Ok(reply(Op::BucketFound(om::BucketFound { info: Some(info), settings, owner, has_lists })))
     }
 }
 

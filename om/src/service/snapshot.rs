@@ -72,15 +72,31 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::Snapshots(page)))
     }
 
-    pub(super) async fn list_snapshottable(&self, request: om::ListSnapshottable) -> Result<Bytes, Error> {
+    pub(super) async fn list_snapshottable(
+        &self,
+        context: &Context<'_>,
+        request: om::ListSnapshottable,
+    ) -> Result<Bytes, Error> {
         let (address, start) = (convert::address(request.bucket)?, DirectoryId(request.start));
-        let page = self.read_blocking(move |view| snapshottable::list(view, &address, start)).await?;
-        Ok(reply(Op::Snapshottable(page)))
+        self.read_blocking_checked(context, move |view, permissions| {
+            let mut page = snapshottable::list(view, &address, start)?;
+            // As in HDFS, users see only their own directories.
+            if let Some(permissions) = permissions {
+                page.directories
+                    .retain(|found| found.info.as_ref().is_some_and(|info| permissions.is_user(&info.owner)));
+            }
+            Ok(reply(Op::Snapshottable(page)))
+        })
+        .await
     }
 
-    pub(super) async fn diff_snapshots(&self, request: om::DiffSnapshots) -> Result<Bytes, Error> {
+    pub(super) async fn diff_snapshots(
+        &self,
+        context: &Context<'_>,
+        request: om::DiffSnapshots,
+    ) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket.clone())?;
-        let page = self.read_blocking(move |view| snapshot::diff(view, &address, &request)).await?;
+        let page = self.read_blocking_checked(context, move |view, _| snapshot::diff(view, &address, &request)).await?;
         Ok(reply(Op::SnapshotDiff(page)))
     }
 }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Read;
 use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
 
 use super::{Context, Om, reply};
@@ -11,7 +10,7 @@ use crate::core::NamespaceView;
 use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::directories::{inodes, stat};
 use crate::log::Log;
-use crate::prepare::convert;
+use crate::prepare::{access, convert};
 
 impl<L: Log> Om<L> {
     pub(super) async fn create_directory(
@@ -52,6 +51,7 @@ impl<L: Log> Om<L> {
             if_to: convert::conditions(request.if_to)?,
             call_id: request.call,
         };
+        self.check_whole_tree(context).await?;
         self.propose_change(context, Command::Rename(rename)).await
     }
 
@@ -59,6 +59,9 @@ impl<L: Log> Om<L> {
         let (address, path) = (convert::address(request.bucket)?, convert::key(request.path)?);
         let to_trash = request.to_trash && self.config.trash_interval.as_millis() != 0;
         let (recursive, if_closed_at) = (request.recursive, request.if_closed_at);
+        if recursive {
+            self.check_whole_tree(context).await?;
+        }
         self.propose_change(context, Command::DeletePath { address, path, recursive, to_trash, if_closed_at }).await
     }
 
@@ -70,16 +73,23 @@ impl<L: Log> Om<L> {
         self.propose_change(context, Command::SetAttributes(convert::attributes(request)?)).await
     }
 
-    pub(super) async fn get_status(&self, request: om::GetStatus) -> Result<Bytes, Error> {
+    pub(super) async fn get_status(&self, context: &Context<'_>, request: om::GetStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.log.read_barrier().await?;
-        let store = self.log.store();
-        let status =
-            |rows: &dyn Read| stat::status(&NamespaceView::cached(rows, &self.directories), &address, path.as_ref());
+        let mut info = self.read_checked(context, |view, permissions| {
+            let mut info = stat::status(view, &address, path.as_ref())?;
+            if let Some(permissions) = permissions {
+                permissions.redact(view, path.as_ref().map_or(&[], |path| path.as_bytes()), &mut info)?;
+            }
+            Ok(info)
+        })?;
         // The status of a directory, or of an entry in a snapshot, comes from several rows that must be consistent.
         let in_snapshot = path.as_ref().is_some_and(|path| split_snapshot(path.as_bytes()).is_some());
-        let file = if in_snapshot { None } else { Some(status(&*store)?).filter(|info| !info.is_directory) };
-        let info = file.map_or_else(|| status(&*store.snapshot()), Ok)?;
+        if context.identity.admin && (info.is_directory || in_snapshot) {
+            let store = self.log.store();
+            info =
+                stat::status(&NamespaceView::cached(&*store.snapshot(), &self.directories), &address, path.as_ref())?;
+        }
         Ok(reply(Op::KeyFound(om::KeyFound { info: Some(info), ..om::KeyFound::default() })))
     }
 
@@ -89,7 +99,7 @@ impl<L: Log> Om<L> {
         let status =
             om_request::Op::GetStatus(om::GetStatus { bucket: found.bucket.clone(), path: found.path.clone() });
         let context =
-            Context { required_access: self.required_access(&status)?, groups: context.groups.clone(), ..*context };
+            Context { required_access: access::required_access(&status)?, groups: context.groups.clone(), ..*context };
         self.check_read_acls(&context).await.map_err(|error| match error.code {
             // Inode IDs are easy to guess, so the error must not reveal the path.
             ErrorCode::PermissionDenied => {
@@ -100,22 +110,22 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::InodeFound(found)))
     }
 
-    pub(super) async fn list_status(&self, request: om::ListStatus) -> Result<Bytes, Error> {
+    pub(super) async fn list_status(&self, context: &Context<'_>, request: om::ListStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         let (after, limit) = (request.start_after, request.limit);
-        let list = move |view: &NamespaceView<'_>| stat::list(view, &address, path.as_ref(), &after, limit);
-        Ok(reply(Op::Keys(self.read_blocking(list).await?)))
+        let page = self
+            .read_blocking_checked(context, move |view, _| stat::list(view, &address, path.as_ref(), &after, limit));
+        Ok(reply(Op::Keys(page.await?)))
     }
 
-    pub(super) async fn content_summary(&self, request: om::GetContentSummary) -> Result<Bytes, Error> {
+    pub(super) async fn content_summary(
+        &self,
+        context: &Context<'_>,
+        request: om::GetContentSummary,
+    ) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
-        self.log.read_barrier().await?;
-        // Read from a snapshot, so that the row and its usage counters are consistent.
-        let summary = stat::summary(
-            &NamespaceView::cached(&*self.log.store().snapshot(), &self.directories),
-            &address,
-            path.as_ref(),
-        )?;
+        let summary =
+            self.read_blocking_checked(context, move |view, _| stat::summary(view, &address, path.as_ref())).await?;
         Ok(reply(Op::ContentSummary(summary)))
     }
 }

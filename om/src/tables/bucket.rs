@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–33 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–34 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -156,6 +156,9 @@ pub struct BucketRow {
     /// While the bucket is being indexed, the key of the last row of the table `key` that was added to the index.
     #[prost(bytes = "bytes", tag = "33")]
     pub index_cursor: Bytes,
+    /// Whether the OM enforces the owners, groups, modes and POSIX ACLs of this FSO bucket's entries.
+    #[prost(bool, tag = "34")]
+    pub posix_permissions: bool,
 }
 
 impl BucketRow {
@@ -166,6 +169,11 @@ impl BucketRow {
             attributes: self.root_attributes.clone(),
             ..KeyRow::default()
         }
+    }
+
+    /// Returns whether POSIX permissions alone can give a user access, which they do once the root has a mode.
+    pub fn is_shared(&self) -> bool {
+        self.posix_permissions && self.root_attributes.as_ref().is_some_and(|attributes| attributes.mode != 0)
     }
 
     /// Returns the bucket's layout.

@@ -454,6 +454,11 @@ impl KeyRow {
         self.directory != 0 || self.generation == 0
     }
 
+    /// Returns whether the entry has a mode of its own, rather than the default for its type.
+    pub fn has_mode(&self) -> bool {
+        self.attributes.as_ref().is_some_and(|attributes| attributes.mode != 0)
+    }
+
     /// Returns the inode id of a stored file or directory.
     pub const fn inode(&self) -> u64 {
         match (self.directory, self.inode) {

@@ -38,6 +38,8 @@ use prost::Message;
 pub const LAYOUT: u32 = 2;
 /// The first layout version with rows in the table [`inode`]. Earlier builds stop at a write to an unknown table.
 pub const INODE_LAYOUT: u32 = 2;
+/// The first layout version in which all members enforce POSIX permissions.
+pub const POSIX_LAYOUT: u32 = 2;
 /// The first layout version with [`past::PastRow::replaced_slices`]. Earlier builds would never free those blocks.
 pub const REPLACED_SLICES_LAYOUT: u32 = 2;
 

@@ -1,9 +1,7 @@
 //! POSIX ACLs, as in HDFS.
 //!
-//! O3 stores and returns these ACLs but does not enforce them. Access is controlled by the native ACLs that `ozone sh
-//! bucket addacl` sets.
-//!
-//! The OM applies a directory's default ACL to new entries, so it reads the stored text too.
+//! The OM enforces these ACLs in a bucket with POSIX permissions, and applies a directory's default ACL to new entries,
+//! so it reads the stored text too.
 //!
 //! As in POSIX.1e draft 17, a file with entries for named users or groups has a *mask*, which limits the permissions of
 //! those entries and of the file's group. The middle permission bits then hold the mask, and the file's group has its

@@ -6,6 +6,7 @@
 //! Methods return the errors of the underlying OM operations, and each protocol translates them for its clients.
 //! [`FileSystem::move_to`] implements the rules of Hadoop's legacy rename, which returns `false` instead of an error.
 
+mod access;
 pub mod acl;
 mod bucket_cache;
 pub mod checksum;

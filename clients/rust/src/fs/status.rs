@@ -23,7 +23,7 @@ pub struct FileStatus {
     /// Access time, in milliseconds since the Unix epoch. Reads do not change it. Until it is set explicitly, it is
     /// the time of the last write for a file, and 0 for a directory.
     pub accessed_ms: u64,
-    /// Permission bits. They are stored but not enforced.
+    /// Permission bits. The OM enforces them in a bucket with POSIX permissions.
     pub mode: u32,
     /// The name of the owning user.
     pub owner: String,

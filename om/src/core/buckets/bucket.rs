@@ -15,9 +15,11 @@ use crate::core::transaction::{Tx, empty_response, find_bucket_or_link, volume_n
 use crate::core::versions::{object_lock, version};
 use crate::core::{CoreError, ShardMap};
 use crate::tables::bucket::{self, BucketRow, Layout, LinkRow, Versioning};
+use crate::tables::key::AttributesRow;
 use crate::tables::meta::{self, GlobalCounter};
 use crate::tables::usage::UsageRow;
-use crate::tables::{self, encode, event, key, lifecycle, setting};
+use crate::tables::volume::VolumeRow;
+use crate::tables::{self, POSIX_LAYOUT, encode, event, key, lifecycle, setting};
 
 /// Creates a bucket, and also its volume if that is missing and `create_volume` is set.
 pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreError> {
@@ -27,6 +29,9 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         Some(row) => row,
         // The S3 volume has no owner, because its owner would control the buckets of all users.
         None if volume_name.as_str() == S3_VOLUME && create.create_volume => volume::new_row(tx, volume_name, ""),
+        None if create.create_volume && create.root_mode.is_some() => {
+            VolumeRow { acl: acl::for_filesystem_volume(), ..volume::new_row(tx, volume_name, &create.owner) }
+        }
         None if create.create_volume => volume::new_row(tx, volume_name, &create.owner),
         None => return Err(volume_not_found(volume_name.as_str()).into()),
     };
@@ -63,6 +68,10 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
             InlinePolicy::Never => 2,
         },
         layout: create.layout as u32,
+        posix_permissions: create.layout == Layout::FileSystemOptimized
+            && create.source.is_none()
+            && tx.stamp.layout >= POSIX_LAYOUT,
+        root_attributes: create.root_mode.map(|mode| AttributesRow { mode: mode + 1, ..AttributesRow::default() }),
         is_indexed: create.layout == Layout::FileSystemOptimized && tx.has_inode_index(),
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
@@ -124,6 +133,15 @@ pub(crate) fn update(
     }
     row.lock = change.lock.or(row.lock);
     object_lock::check_bucket(&row)?;
+    if let Some(is_enforced) = change.posix_permissions {
+        if is_enforced {
+            check_supports_posix(tx, &row, address)?;
+        }
+        row.posix_permissions = is_enforced;
+    }
+    if let Some(mode) = change.root_mode.filter(|_| !row.root().has_mode()) {
+        row.root_attributes.get_or_insert_default().mode = mode + 1;
+    }
     if let Some(tags) = change.tags {
         row.tags = tags;
     }
@@ -134,6 +152,17 @@ pub(crate) fn update(
     let (volume, name) = (address.volume.as_str(), address.bucket.as_str());
     tx.put_bucket(&row)?;
     Ok(Op::Bucket(read::bucket_info(volume, name, &row, &used, 0)))
+}
+
+fn check_supports_posix(tx: &Tx<'_>, row: &BucketRow, address: &Address) -> Result<(), Error> {
+    let reason = if row.layout() == Layout::ObjectStore {
+        "it has layout OBJECT_STORE, which has no directories".to_owned()
+    } else if tx.stamp.layout < POSIX_LAYOUT {
+        format!("they need layout version {POSIX_LAYOUT}; run `ozone admin om finalizeupgrade`")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorCode::NotSupported, format!("cannot enforce POSIX permissions in `{address}`: {reason}")))
 }
 
 /// Deletes an empty bucket, together with its prefix ACLs and settings. Its events are still delivered.

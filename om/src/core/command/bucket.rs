@@ -73,6 +73,10 @@ pub struct BucketChange {
     pub tags: Option<Vec<Pair>>,
     /// Enables object lock, with this default retention for new keys.
     pub lock: Option<BucketLockRow>,
+    /// Whether to enforce POSIX permissions.
+    pub posix_permissions: Option<bool>,
+    /// The mode to give the root directory, unless it has one.
+    pub root_mode: Option<u32>,
 }
 
 /// Arguments of [`Command::CreateBucket`](super::Command::CreateBucket).
@@ -104,4 +108,6 @@ pub struct CreateBucket {
     pub settings: Vec<(SettingKind, Bytes)>,
     /// The bucket's tags, sorted by name.
     pub tags: Vec<Pair>,
+    /// The mode of the root directory, if the bucket is the root of a filesystem that all users share.
+    pub root_mode: Option<u32>,
 }

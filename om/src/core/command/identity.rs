@@ -15,6 +15,10 @@ pub struct Caller {
     pub admin: bool,
     /// Whether a gateway has already authorized the request under S3's access rules.
     pub gateway_authorized: bool,
+    /// Whether the OM has found that a policy allows the request.
+    pub policy_allows: bool,
+    /// Whether the user is in `om.superuser_group`, and so passes all checks of POSIX permissions.
+    pub superuser: bool,
     /// The origin of the request.
     pub origin: Origin,
 }
@@ -31,12 +35,17 @@ pub struct Origin {
 }
 
 impl Caller {
-    /// Checks that the caller is an admin, is `owner`, or was authorized by an S3 gateway.
+    /// Returns whether a policy, an S3 ACL or S3's ownership allows the request.
+    pub fn is_allowed_by_policy(&self) -> bool {
+        self.gateway_authorized || self.policy_allows
+    }
+
+    /// Checks that the caller is an admin, is `owner`, or is allowed by a policy.
     ///
     /// # Errors
     /// `PermissionDenied` otherwise. The message names `resource`.
     pub fn require_owner(&self, owner: &str, resource: impl std::fmt::Display) -> Result<(), Error> {
-        if self.admin || self.gateway_authorized || !self.user.is_empty() && self.user == owner {
+        if self.admin || self.is_allowed_by_policy() || !self.user.is_empty() && self.user == owner {
             return Ok(());
         }
         let text = format!("user `{}` may not change {resource}: it is owned by `{owner}`", self.user);

@@ -28,8 +28,9 @@ pub use self::key::{
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
-pub use super::identity::acl::{AclChange, AclTarget, RequiredAccess};
+pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::delegation::TokenChange;
+pub use super::permissions::{Operation, RequiredAccess};
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::EventType;
 pub use crate::tables::identity::IdentityKind;
@@ -408,7 +409,7 @@ pub enum Command {
 pub struct CommandRequest {
     /// The user on whose behalf the command runs.
     pub caller: Caller,
-    /// The permissions to check when the command executes. Empty if native ACLs are disabled.
+    /// The permissions to check when the command executes.
     pub acl_checks: Vec<RequiredAccess>,
     /// The command to execute.
     pub command: Command,

@@ -5,7 +5,8 @@
 //! - Otherwise the default ACL becomes the entry's ACL, limited by the requested mode *before* the umask. A directory
 //!   also gets the default ACL itself.
 //!
-//! A request without a mode, such as any request over S3, acts like a process with the umask 022.
+//! A request without a mode, such as any request over S3, acts like a process with the umask 022. In a bucket with
+//! POSIX permissions, its entry stores no mode unless it inherits a default ACL (see [`crate::core::permissions`]).
 
 use std::sync::Arc;
 
@@ -14,8 +15,9 @@ use ozone_common::name::POSIX_ACL;
 use ozone_proto::inode::{DIRECTORY_MODE, FILE_MODE};
 
 use super::path::Directory;
+use crate::core::transaction::Tx;
 use crate::tables::bucket::BucketRow;
-use crate::tables::key::{AttributesRow, ExtendedRow};
+use crate::tables::key::{AttributesRow, ExtendedRow, KeyRow};
 
 /// The owner's write and execute bits, which a missing parent always gets so that the path can be completed.
 const OWNER_WRITE_EXECUTE: u32 = 0o300;
@@ -33,6 +35,57 @@ pub struct NewAttributes {
     pub unmasked_mode: Option<u32>,
 }
 
+impl NewAttributes {
+    /// Returns a request for `mode` alone.
+    pub(crate) fn with_mode(mode: u32) -> Self {
+        Self { requested: AttributesRow { mode: mode + 1, ..AttributesRow::default() }, unmasked_mode: None }
+    }
+}
+
+/// The kind of entry for which missing parents are created.
+#[derive(Clone, Copy)]
+pub(crate) enum NewEntry<'a> {
+    /// An entry whose request has no mode, such as an S3 object.
+    Object,
+    /// A file whose request has a mode.
+    File,
+    /// A directory with these attributes.
+    Directory(&'a NewAttributes),
+}
+
+impl NewEntry<'_> {
+    /// Returns the kind of a file that is requested with `attributes`.
+    pub fn of_file(attributes: Option<&NewAttributes>) -> Self {
+        if attributes.is_some_and(|new| new.requested.mode != 0) { Self::File } else { Self::Object }
+    }
+}
+
+impl Tx<'_> {
+    /// Returns the owner and the attributes to store for an object that is committed in one step. `owner` is the owner
+    /// in a bucket without POSIX permissions.
+    ///
+    /// An object without a mode keeps the permissions of the file that it replaces, so that an overwrite does not
+    /// disclose a private file. In a shared bucket it belongs to its writer, who may have no other access to it.
+    pub fn ownership_of_object(
+        &self,
+        bucket: &BucketRow,
+        ancestors: &[Arc<Directory>],
+        existing: Option<&KeyRow>,
+        (owner, new): (String, Option<NewAttributes>),
+    ) -> (String, Option<AttributesRow>) {
+        if bucket.posix_permissions
+            && matches!(NewEntry::of_file(new.as_ref()), NewEntry::Object)
+            && let Some(KeyRow { owner, attributes: Some(old), .. }) = existing.filter(|row| row.has_mode())
+        {
+            let extended = old.extended.iter().filter(|attribute| attribute.name == POSIX_ACL).cloned().collect();
+            let kept = AttributesRow { mode: old.mode, group: old.group.clone(), extended, ..AttributesRow::default() };
+            return (owner.clone(), Some(kept));
+        }
+        let is_writers = bucket.is_shared() && !self.caller.user.is_empty();
+        (if is_writers { self.owner_for_new_row(bucket) } else { owner }, for_file(bucket, ancestors, new))
+    }
+}
+
 /// Returns the attributes of the innermost of `ancestors`, or of the bucket's root if there is none.
 fn parent_attributes<'a>(bucket: &'a BucketRow, ancestors: &'a [Arc<Directory>]) -> Option<&'a AttributesRow> {
     ancestors.last().map_or(&bucket.root_attributes, |parent| &parent.row.attributes).as_ref()
@@ -44,7 +97,7 @@ pub(crate) fn for_file(
     ancestors: &[Arc<Directory>],
     new: Option<NewAttributes>,
 ) -> Option<AttributesRow> {
-    inherit(parent_attributes(bucket, ancestors), false, new.unwrap_or_default())
+    inherit(parent_attributes(bucket, ancestors), false, new.unwrap_or_default(), bucket.posix_permissions)
 }
 
 /// Returns the attributes to store for a new directory.
@@ -53,16 +106,17 @@ pub(crate) fn for_directory(
     ancestors: &[Arc<Directory>],
     new: Option<NewAttributes>,
 ) -> Option<AttributesRow> {
-    inherit(parent_attributes(bucket, ancestors), true, new.unwrap_or_default())
+    inherit(parent_attributes(bucket, ancestors), true, new.unwrap_or_default(), bucket.posix_permissions)
 }
 
-/// Returns the request with which to create the missing parents below `ancestors`. They get the mode of `directory`,
-/// if that is the request of a mkdir, and otherwise the mode of the innermost existing directory.
-pub(crate) fn parent_request(
-    bucket: &BucketRow,
-    ancestors: &[Arc<Directory>],
-    directory: Option<&NewAttributes>,
-) -> NewAttributes {
+/// Returns the request with which to create the missing parents below `ancestors`. They get the mode of a new
+/// directory, and otherwise the mode of the innermost existing directory.
+pub(crate) fn parent_request(bucket: &BucketRow, ancestors: &[Arc<Directory>], entry: NewEntry<'_>) -> NewAttributes {
+    let directory = match entry {
+        NewEntry::Object if bucket.posix_permissions => return NewAttributes::default(),
+        NewEntry::Object | NewEntry::File => None,
+        NewEntry::Directory(directory) => Some(directory),
+    };
     let requested_mode = directory.and_then(|directory| directory.requested.mode.checked_sub(1));
     let existing_mode = || parent_attributes(bucket, ancestors)?.mode.checked_sub(1);
     let mode = requested_mode.or_else(existing_mode).unwrap_or(DIRECTORY_MODE) & PERMISSIONS | OWNER_WRITE_EXECUTE;
@@ -72,11 +126,17 @@ pub(crate) fn parent_request(
     }
 }
 
-fn inherit(parent: Option<&AttributesRow>, is_directory: bool, new: NewAttributes) -> Option<AttributesRow> {
+/// `is_enforced` says whether the bucket has POSIX permissions, where a chosen mode differs from an equal default.
+fn inherit(
+    parent: Option<&AttributesRow>,
+    is_directory: bool,
+    new: NewAttributes,
+    is_enforced: bool,
+) -> Option<AttributesRow> {
     let NewAttributes { requested: mut row, unmasked_mode } = new;
     let (default_mode, default_unmasked) = if is_directory { (DIRECTORY_MODE, 0o777) } else { (FILE_MODE, 0o666) };
     let requested_mode = row.mode.checked_sub(1);
-    let mut mode = requested_mode.unwrap_or(default_mode);
+    let mut mode = requested_mode;
     if let Some(parent) = parent {
         if row.group.is_empty() {
             row.group.clone_from(&parent.group);
@@ -84,14 +144,14 @@ fn inherit(parent: Option<&AttributesRow>, is_directory: bool, new: NewAttribute
         let acl = parent.extended.iter().find(|attribute| attribute.name == POSIX_ACL);
         let unmasked_mode = unmasked_mode.or(requested_mode).unwrap_or(default_unmasked);
         if let Some((acl_mode, entries)) = acl.and_then(|acl| inherit_acl(&acl.value, is_directory, unmasked_mode)) {
-            mode = acl_mode;
+            mode = Some(acl_mode);
             if !entries.is_empty() {
                 row.extended.push(ExtendedRow { name: POSIX_ACL.to_owned(), value: Bytes::from(entries) });
             }
         }
     }
     // Omit the default mode to keep rows small.
-    row.mode = if mode == default_mode { 0 } else { mode + 1 };
+    row.mode = mode.filter(|mode| is_enforced || *mode != default_mode).map_or(0, |mode| mode + 1);
     (row != AttributesRow::default()).then_some(row)
 }
 
@@ -146,7 +206,7 @@ mod tests {
             let parent = AttributesRow { group: "dev".into(), extended, ..AttributesRow::default() };
             let requested = AttributesRow { mode: masked.map_or(0, |mode| mode + 1), ..AttributesRow::default() };
             let new = NewAttributes { requested, unmasked_mode: unmasked };
-            let row = inherit(Some(&parent), is_directory, new).unwrap();
+            let row = inherit(Some(&parent), is_directory, new, false).unwrap();
             let actual_mode = row.mode.checked_sub(1).unwrap_or(if is_directory { DIRECTORY_MODE } else { FILE_MODE });
             let actual_entries = row.extended.first().map_or_else(Bytes::new, |acl| acl.value.clone());
             assert_eq!(
@@ -160,6 +220,6 @@ mod tests {
     #[test]
     fn default_attributes_take_no_space() {
         let requested = AttributesRow { mode: FILE_MODE + 1, ..AttributesRow::default() };
-        assert_eq!(inherit(None, false, NewAttributes { requested, unmasked_mode: Some(0o666) }), None);
+        assert_eq!(inherit(None, false, NewAttributes { requested, unmasked_mode: Some(0o666) }, false), None);
     }
 }

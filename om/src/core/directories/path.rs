@@ -16,7 +16,8 @@ use ozone_common::name::KeyName;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
 
-use super::inherit::{self, NewAttributes};
+use super::inherit::{self, NewAttributes, NewEntry};
+use super::trash;
 use crate::core::identity::acl;
 use crate::core::snapshots::history::{AsOf, directory_path, row_at};
 use crate::core::snapshots::snapshot::check_name;
@@ -216,17 +217,7 @@ impl Tx<'_> {
         bucket: &BucketRow,
         key: &KeyName,
         implicit: bool,
-    ) -> Result<(EntryLocation, Option<KeyRow>), CoreError> {
-        self.prepare_location_with(bucket, key, implicit, None)
-    }
-
-    /// Like [`Self::prepare_location`], but missing ancestors take their mode from `mkdir`, if that is set.
-    pub fn prepare_location_with(
-        &mut self,
-        bucket: &BucketRow,
-        key: &KeyName,
-        implicit: bool,
-        mkdir: Option<&NewAttributes>,
+        entry: NewEntry<'_>,
     ) -> Result<(EntryLocation, Option<KeyRow>), CoreError> {
         let id = BucketId(bucket.id);
         check_name(bucket, key.as_bytes())?;
@@ -245,8 +236,11 @@ impl Tx<'_> {
                 return Err(not_a_directory(key, part));
             }
             let name = child_row_name(parent, part, true);
-            let request = inherit::parent_request(bucket, &ancestors[..existing_depth], mkdir);
-            let row = KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request)) };
+            let request = inherit::parent_request(bucket, &ancestors[..existing_depth], entry);
+            let mut row = KeyRow { implicit, ..self.new_directory(bucket, &ancestors, Some(request)) };
+            if bucket.posix_permissions && trash::contains(key.as_bytes()) {
+                trash::protect_new_directory(bucket, &ancestors, &mut row);
+            }
             let location = EntryLocation { name, ancestors };
             self.create_entry(id, &location, &row)?;
             ancestors = location.ancestors;

@@ -10,11 +10,10 @@ use super::stat;
 use crate::core::command::{
     AclChange, AclTarget, Address, Caller, Command, CommandRequest, Layout, Rename, RequiredAccess, UpdateDirectory,
 };
-use crate::core::identity::acl;
 use crate::core::invariants;
 use crate::core::queries::{list, read};
 use crate::core::snapshots::{snapshot, snapshottable};
-use crate::core::test_support::{CoreFixture, address, bucket, delete, directory, name, put};
+use crate::core::test_support::{CoreFixture, address, bucket, check_access, delete, directory, name, put};
 
 fn test_address() -> Address {
     address(&("vol".into(), "buc".into()))
@@ -276,8 +275,7 @@ fn snapshot_paths_do_not_bypass_acls() {
     assert_succeeds(fixture, create_snapshot("d/s1"));
     for rest in ["", "/s1", "/s1/open", "/s1/private", "/s1/secret/f"] {
         let object = AclTarget::Key(test_address(), name(format!("d/.snapshot{rest}").as_bytes()), None);
-        let outcome =
-            acl::check_access(&fixture.view(), &user("bob"), &RequiredAccess { target: object, right: Right::Read });
+        let outcome = check_access(&fixture.view(), &user("bob"), &RequiredAccess::new(object, Right::Read));
         assert_eq!(outcome.is_ok(), rest == "/s1/open", "{rest}");
     }
 }
@@ -304,10 +302,9 @@ fn trash_paths_do_not_bypass_prefix_acls() {
     files.retain(|path| !path.ends_with('/'));
     assert_eq!(files.len(), 3);
     for path in files {
-        let permission =
-            RequiredAccess { target: AclTarget::Key(test_address(), name(path.as_bytes()), None), right: Right::Read };
+        let permission = RequiredAccess::new(AclTarget::Key(test_address(), name(path.as_bytes()), None), Right::Read);
         let allowed = ["alice", "bob", "carol"]
-            .map(|user_name| acl::check_access(&fixture.view(), &user(user_name), &permission).is_ok());
+            .map(|user_name| check_access(&fixture.view(), &user(user_name), &permission).is_ok());
         assert_eq!(allowed, [true, false, !path.ends_with("/c")], "{path}");
     }
 }

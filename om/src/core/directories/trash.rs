@@ -7,6 +7,7 @@
 //! ```
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use ozone_common::id::BucketId;
 use ozone_common::limits::KEY_LENGTH_MAX;
@@ -17,15 +18,18 @@ use ozone_common::{Error, ErrorCode};
 use ozone_consensus::group::GroupTime;
 use ozone_kvstore::{Direction, Read};
 
-use super::path::Entry;
+use super::inherit::{self, NewAttributes, NewEntry};
+use super::path::{Directory, Entry};
 use super::stat;
 use super::tree::find_file_or_directory;
 use crate::core::command::{Address, Command, Rename};
+use crate::core::identity::acl::owner_of;
 use crate::core::maintenance::time_repair::SLACK_MS;
 use crate::core::transaction::Tx;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::decode;
+use crate::tables::key::KeyRow;
 
 const TRASH: &str = ".Trash";
 const CURRENT: &str = "Current";
@@ -47,6 +51,22 @@ pub(crate) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = path.splitn(4, |byte| *byte == b'/');
     let (home, old) = (parts.nth(1)?, parts.nth(1)?);
     contains(path).then_some((home, old))
+}
+
+/// Sets the permissions of a missing parent in the trash of a bucket with POSIX permissions.
+///
+/// `.Trash` is for all users, so it belongs to the bucket's owner and gets the root's mode with the sticky bit. A user's
+/// directory in it is private, because a deleted file leaves the directories that protected it.
+pub(crate) fn protect_new_directory(bucket: &BucketRow, ancestors: &[Arc<Directory>], row: &mut KeyRow) {
+    let mode = match ancestors.len() {
+        0 => {
+            row.owner.clear();
+            bucket.root_attributes.as_ref().and_then(|root| root.mode.checked_sub(1)).map(|mode| mode | 0o1000)
+        }
+        1 => Some(0o700),
+        _ => return,
+    };
+    row.attributes = inherit::for_directory(bucket, ancestors, mode.map(NewAttributes::with_mode));
 }
 
 /// Moves a file or directory to the caller's trash and returns its new path.
@@ -88,7 +108,13 @@ pub(crate) fn move_to_trash(
     let target = KeyName::new(target)?;
     // The move can create directories in the trash, but a quota must never prevent a delete.
     tx.enforces_quotas = false;
-    let (location, existing) = tx.prepare_location(bucket, &target, false)?;
+    let (location, existing) = tx.prepare_location(bucket, &target, false, NewEntry::File)?;
+    if let Some(home) = location.ancestors.get(1).filter(|_| bucket.posix_permissions)
+        && ![tx.caller.user.as_str(), bucket.owner.as_str()].contains(&owner_of(&home.row, bucket))
+    {
+        let text = format!("cannot move to the trash: `{TRASH}/{user}` belongs to `{}`", owner_of(&home.row, bucket));
+        return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+    }
     if existing.is_some() {
         return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{target}` already exists in the trash")).into());
     }

@@ -8,6 +8,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::inherit::NewEntry;
 use super::path::{
     Entry, EntryLocation, Path, child_row_name, find, innermost, require_ancestors, resolve_directories,
 };
@@ -82,7 +83,8 @@ pub(crate) fn create_directory(
     if !name.ends_with(b"/") {
         name.push(b'/');
     }
-    let (location, existing) = tx.prepare_location_with(&bucket, &KeyName::new(name)?, false, attributes.as_ref())?;
+    let entry = attributes.as_ref().map_or(NewEntry::Object, NewEntry::Directory);
+    let (location, existing) = tx.prepare_location(&bucket, &KeyName::new(name)?, false, entry)?;
     match existing {
         None => {
             let row = tx.new_directory(&bucket, &location.ancestors, attributes);
@@ -117,7 +119,9 @@ pub struct UpdateDirectory {
 pub(crate) fn update_directory(tx: &mut Tx<'_>, update: &UpdateDirectory) -> Result<Op, CoreError> {
     let UpdateDirectory { address, path, .. } = update;
     let bucket = tx.bucket(address)?;
-    tx.caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
+    if !(bucket.posix_permissions && tx.caller.superuser) {
+        tx.caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
+    }
     require_fso_layout(&bucket, address)?;
     check_writable(&bucket, path.as_bytes())?;
     let Entry { location, row } =

@@ -37,7 +37,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, set: SetAttributes) -> Result<Op, CoreError> 
             find_file_or_directory(tx.view, &bucket, key.as_bytes(), None)?.ok_or_else(|| key_not_found(key))?
         }
     };
-    if tx.settings.acl_enabled && !tx.caller.admin {
+    if tx.settings.acl_enabled && !tx.caller.admin && !bucket.posix_permissions {
         let is_owner = tx.caller.user == if entry.row.owner.is_empty() { &*bucket.owner } else { &*entry.row.owner };
         if owner.is_some() || set.group.is_some() && !is_owner {
             let text = format!("user `{}` may not change the owner or group of `{path}`", tx.caller.user);

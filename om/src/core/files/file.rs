@@ -19,13 +19,14 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use crate::core::command::{AclTarget, Address, Data, OpenFile, OpenMode, RequiredAccess, SyncFile};
-use crate::core::directories::inherit;
+use crate::core::command::{AclTarget, Address, Data, OpenFile, OpenMode, Operation, RequiredAccess, SyncFile};
+use crate::core::directories::inherit::{self, NewEntry};
 use crate::core::directories::path::{Entry, find, path_of, require_ancestors};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::grants::claim::claim;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::key::{AppendedBlocks, StoredData};
+use crate::core::permissions::hide_attributes;
 use crate::core::queries::list::page_limit;
 use crate::core::queries::read::key_info;
 use crate::core::transaction::{Tx, empty_response};
@@ -71,7 +72,8 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             if require_parent {
                 require_ancestors(tx.view, &bucket, &path)?;
             }
-            let (location, existing) = tx.prepare_location(&bucket, &path, true)?;
+            let (location, existing) =
+                tx.prepare_location(&bucket, &path, true, NewEntry::of_file(metadata.attributes.as_ref()))?;
             if bucket.layout() == Layout::FileSystemOptimized && location.name.ends_with(b"/") {
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory path")).into());
             }
@@ -116,7 +118,12 @@ fn is_opened_by(view: &dyn Read, bucket: BucketId, row: &KeyRow, call_id: u64) -
 /// Builds the response that describes an open file to its writer.
 fn file_opened_response(tx: &Tx<'_>, bucket: &BucketRow, path: &KeyName, row: &KeyRow) -> Result<Op, CoreError> {
     let (inline, inline_crc32c) = value::get(tx.view, BucketId(bucket.id), row)?.unzip();
-    let info = Some(key_info(path.to_shared(), row, bucket, true));
+    let mut info = key_info(path.to_shared(), row, bucket, true);
+    if bucket.posix_permissions && !tx.caller.admin && !tx.caller.superuser {
+        // A writer need not be a reader.
+        hide_attributes(&mut info, false);
+    }
+    let info = Some(info);
     // Do not let the writer copy blocks for a merge that would be rejected.
     let can_merge = tx.stamp.layout >= REPLACED_SLICES_LAYOUT || bucket.last_snapshot < row.generation;
     let blocks = if can_merge { row.blocks()? } else { Vec::new() };
@@ -145,16 +152,19 @@ fn find_open_file(
     Ok((row, KeyName::new(path)?, entry))
 }
 
+/// Returns the permission to write to an open file.
+fn write_access(address: &Address, path: &KeyName) -> RequiredAccess {
+    RequiredAccess::new(AclTarget::Key(address.clone(), path.clone(), None), Right::Write)
+        .on_path(path.to_shared(), [Operation::WriteOpenFile])
+}
+
 /// Adds data to an open file, and closes the file if the request says so.
 pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&sync.address)?;
     let id = BucketId(bucket.id);
     version::require_unversioned(&bucket, "an open file", "write the whole key in one commit")?;
     let (open, path, Entry { location, row: old_row }) = find_open_file(tx.view, &bucket, sync.lease)?;
-    tx.check_access(&RequiredAccess {
-        target: AclTarget::Key(sync.address.clone(), path.clone(), None),
-        right: Right::Write,
-    })?;
+    tx.check_access(&write_access(&sync.address, &path))?;
     if (1..open.epoch).contains(&sync.epoch) {
         return Err(Error::new(ErrorCode::StaleEpoch, "the writer resumed the file through another gateway").into());
     }
@@ -248,10 +258,7 @@ pub(crate) fn resume(
 ) -> Result<Op, CoreError> {
     let bucket = tx.bucket(address)?;
     let (open, path, entry) = find_open_file(tx.view, &bucket, lease)?;
-    tx.check_access(&RequiredAccess {
-        target: AclTarget::Key(address.clone(), path.clone(), None),
-        right: Right::Write,
-    })?;
+    tx.check_access(&write_access(address, &path))?;
     if open.holder != holder {
         return Err(Error::new(ErrorCode::LeaseEnded, format!("`{holder}` does not hold lease {lease}")).into());
     }

@@ -7,9 +7,9 @@
 //!   bucket   READ on the volume, and the requested permission on the bucket
 //!   key      READ on the volume;
 //!            READ (for writes: WRITE) on the bucket and on the longest prefix that has an ACL;
-//!            except for writes, the requested permission on the key
+//!            the requested permission on the key if it exists; WRITE to replace it
 //! ```
-//! A request that the S3 gateway has authorized skips the ACLs of the bucket and key. It must still pass the volume's
+//! A request that a policy allows skips the ACLs of the bucket and key. It must still pass the volume's
 //! ACL, so that a bucket owner cannot override an admin's decision about the whole volume.
 //!
 //! Admins have all permissions. Owners have all permissions on their volume or bucket and everything in it. Renaming or
@@ -28,7 +28,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::tenant;
 use crate::core::buckets::link;
-use crate::core::command::{Address, Caller, VersionId};
+use crate::core::command::{Address, Caller, RequiredAccess, VersionId};
 use crate::core::directories::path::Directory;
 use crate::core::directories::{trash, tree};
 use crate::core::keys::condition::key_not_found;
@@ -67,15 +67,6 @@ impl std::fmt::Display for AclTarget {
     }
 }
 
-/// A permission that an operation requires on a target.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RequiredAccess {
-    /// The resource that the operation accesses.
-    pub target: AclTarget,
-    /// The required permission.
-    pub right: Right,
-}
-
 /// A change to an ACL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AclChange {
@@ -87,7 +78,8 @@ pub enum AclChange {
     Set(Vec<Entry>),
 }
 
-fn is_owner(caller: &Caller, owner: &str) -> bool {
+/// Returns whether the caller is the user `owner`. An anonymous caller owns nothing.
+pub(crate) fn is_owner(caller: &Caller, owner: &str) -> bool {
     !caller.user.is_empty() && caller.user == owner
 }
 
@@ -111,127 +103,159 @@ fn volume_allows(
     Ok(is_tenant_right && tenant::tenant_of(&caller.user) == Some(name) && tenant::role(view, caller, name)? != 0)
 }
 
-fn denied(caller: &Caller, right: Right, target: &AclTarget) -> CoreError {
+/// Returns the error for a missing permission.
+pub(crate) fn denied(caller: &Caller, right: Right, target: &AclTarget) -> CoreError {
     Error::new(ErrorCode::PermissionDenied, format!("user `{}` lacks permission {right} on {target}", caller.user))
         .into()
 }
 
-/// Checks that the caller has the required access. The check passes if the target does not exist, so that the operation
-/// itself reports the missing target.
+/// The bucket that contains the target of a request, after any links.
+pub(crate) struct ReachedBucket {
+    address: Address,
+    pub bucket: BucketRow,
+    /// Whether the caller owns the bucket's volume.
+    owns_volume: bool,
+}
+
+/// Finds the bucket of a target. If `is_enabled`, also checks the ACLs of the volumes and links on the way. Returns
+/// `None` if nothing remains to be checked: the target is a volume or a new bucket, or its bucket does not exist.
 ///
 /// # Errors
 /// `PermissionDenied`, which names the missing permission and its target.
-pub(crate) fn check_access(
+pub(crate) fn reach_bucket(
     view: &NamespaceView<'_>,
     caller: &Caller,
     required: &RequiredAccess,
-) -> Result<(), CoreError> {
-    if caller.admin {
-        return Ok(());
-    }
+    is_enabled: bool,
+) -> Result<Option<ReachedBucket>, CoreError> {
     let right = required.right;
-    let address = match &required.target {
+    let mut address = match &required.target {
+        AclTarget::Volume(_) if !is_enabled => return Ok(None),
         AclTarget::Volume(name) => {
-            return match volume::get(view, name.as_str())? {
-                None if right == Right::Create => Err(denied(caller, right, &required.target)),
-                Some(row) if !volume_allows(view, caller, name.as_str(), &row, right)? => {
-                    Err(denied(caller, right, &required.target))
-                }
-                _ => Ok(()),
+            let is_allowed = match volume::get(view, name.as_str())? {
+                None => right != Right::Create,
+                Some(row) => volume_allows(view, caller, name.as_str(), &row, right)?,
             };
+            return if is_allowed { Ok(None) } else { Err(denied(caller, right, &required.target)) };
         }
-        AclTarget::Bucket(address) | AclTarget::Key(address, ..) | AclTarget::Prefix(address, _) => address,
+        AclTarget::Bucket(address) | AclTarget::Key(address, ..) | AclTarget::Prefix(address, _) => address.clone(),
     };
-    let Some(volume) = volume::get(view, address.volume.as_str())? else { return Ok(()) };
-    let volume_right = match (&required.target, right) {
-        (AclTarget::Bucket(_), Right::Create) => Right::Write,
-        _ => Right::Read,
-    };
-    if !volume_allows(view, caller, address.volume.as_str(), &volume, volume_right)? {
-        return Err(denied(caller, volume_right, &AclTarget::Volume(address.volume.clone())));
-    }
-    let Some(bucket) = bucket::get(view, address.volume.as_str(), address.bucket.as_str())? else { return Ok(()) };
-    let owns_volume = is_owner(caller, &volume.owner);
+    let is_bucket = matches!(required.target, AclTarget::Bucket(_));
+    let creates_bucket = is_bucket && right == Right::Create;
     // On a bucket link, these permissions apply to the link itself. All others apply to the bucket that it points to.
-    let applies_to_link = matches!(right, Right::Create | Right::Delete | Right::ReadAcl | Right::WriteAcl);
-    if let Some(link_target) = link::target(&bucket)?
-        && !(applies_to_link && matches!(required.target, AclTarget::Bucket(_)))
-    {
-        if !caller.gateway_authorized
+    let applies_to_link = is_bucket && matches!(right, Right::Delete | Right::ReadAcl | Right::WriteAcl);
+    loop {
+        let mut owns_volume = false;
+        if is_enabled {
+            let Some(volume) = volume::get(view, address.volume.as_str())? else { return Ok(None) };
+            let volume_right = if creates_bucket { Right::Write } else { Right::Read };
+            if !volume_allows(view, caller, address.volume.as_str(), &volume, volume_right)? {
+                return Err(denied(caller, volume_right, &AclTarget::Volume(address.volume)));
+            }
+            owns_volume = is_owner(caller, &volume.owner);
+        }
+        let bucket = bucket::get(view, address.volume.as_str(), address.bucket.as_str())?;
+        let Some(bucket) = bucket.filter(|_| !creates_bucket) else { return Ok(None) };
+        let Some(link_target) = link::target(&bucket)?.filter(|_| !applies_to_link) else {
+            return Ok(Some(ReachedBucket { address, bucket, owns_volume }));
+        };
+        if is_enabled
+            && !caller.is_allowed_by_policy()
             && !owns_volume
             && !has_permission(caller, &bucket.owner, &bucket.acl, Right::Read)
         {
-            return Err(denied(caller, Right::Read, &AclTarget::Bucket(address.clone())));
+            return Err(denied(caller, Right::Read, &AclTarget::Bucket(address)));
         }
-        let object = match &required.target {
-            AclTarget::Key(_, key, version) => AclTarget::Key(link_target, key.clone(), *version),
-            AclTarget::Prefix(_, prefix) => AclTarget::Prefix(link_target, prefix.clone()),
-            _ => AclTarget::Bucket(link_target),
-        };
-        return match link::follow(view, address) {
-            Ok(_) => check_access(view, caller, &RequiredAccess { target: object, right }),
+        match link::follow(view, &address) {
+            Ok(_) => address = link_target,
             // The link is dangling or part of a cycle.
-            Err(CoreError::Rejected(_)) => Ok(()),
-            Err(stop) => Err(stop),
+            Err(CoreError::Rejected(_)) => return Ok(None),
+            Err(stop) => return Err(stop),
+        }
+    }
+}
+
+/// Returns the permission that access to a key or prefix requires on the bucket and on the enclosing prefix.
+fn parent_right(right: Right) -> Right {
+    if matches!(right, Right::Create | Right::Write) { Right::Write } else { Right::Read }
+}
+
+impl ReachedBucket {
+    /// Checks the ACLs of the bucket, and of the prefix or key in it.
+    ///
+    /// # Errors
+    /// `PermissionDenied`, which names the missing permission and its target.
+    pub fn check(&self, view: &NamespaceView<'_>, caller: &Caller, required: &RequiredAccess) -> Result<(), CoreError> {
+        let (Self { address, bucket, owns_volume }, right) = (self, required.right);
+        // A volume's owner owns the buckets in the volume, but not the targets of its links.
+        if *owns_volume || caller.is_allowed_by_policy() || is_owner(caller, &bucket.owner) {
+            return Ok(());
+        }
+        let check_bucket = |right| match has_permission(caller, &bucket.owner, &bucket.acl, right) {
+            true => Ok(()),
+            false => Err(denied(caller, right, &AclTarget::Bucket(address.clone()))),
         };
-    }
-    // A volume's owner owns the buckets in the volume, but not the targets of its links, which were checked above.
-    if owns_volume || caller.gateway_authorized {
-        return Ok(());
-    }
-    let check_bucket = |right| match has_permission(caller, &bucket.owner, &bucket.acl, right) {
-        true => Ok(()),
-        false => Err(denied(caller, right, &AclTarget::Bucket(address.clone()))),
-    };
-    let is_write = matches!(right, Right::Create | Right::Write);
-    let parent_right = if is_write { Right::Write } else { Right::Read };
-    match &required.target {
-        AclTarget::Volume(_) => Ok(()),
-        AclTarget::Bucket(_) if right == Right::Create => Ok(()),
-        AclTarget::Bucket(_) => check_bucket(right),
-        _ if is_owner(caller, &bucket.owner) => Ok(()),
-        AclTarget::Prefix(_, prefix) => {
-            check_bucket(parent_right)?;
-            match acl::get(view, BucketId(bucket.id), prefix.as_bytes())? {
-                Some(row) if !has_permission(caller, &row.owner, &row.acl, right) => {
-                    Err(denied(caller, right, &required.target))
+        match &required.target {
+            AclTarget::Volume(_) | AclTarget::Bucket(_) => check_bucket(right),
+            AclTarget::Prefix(_, prefix) => {
+                check_bucket(parent_right(right))?;
+                match acl::get(view, BucketId(bucket.id), prefix.as_bytes())? {
+                    Some(row) if !has_permission(caller, &row.owner, &row.acl, right) => {
+                        Err(denied(caller, right, &required.target))
+                    }
+                    Some(_) => Ok(()),
+                    // Creating a prefix ACL can lock other users out, so it requires the same permission on the bucket.
+                    None => check_bucket(right),
                 }
-                Some(_) => Ok(()),
-                // Creating a prefix ACL can lock other users out, so it requires the same permission on the bucket.
-                None => check_bucket(right),
+            }
+            AclTarget::Key(_, key, version) => {
+                check_bucket(parent_right(right))?;
+                if !prefix_allows(view, caller, bucket, key, *version, parent_right(right))? {
+                    return Err(denied(caller, parent_right(right), &required.target));
+                }
+                let Some(row) = find_row(view, bucket, key, *version)? else { return Ok(()) };
+                let right = match right {
+                    // Creating an existing directory changes nothing in it.
+                    Right::Create if row.directory != 0 => return Ok(()),
+                    Right::Create => Right::Write,
+                    right => right,
+                };
+                match has_permission(caller, owner_of(&row, bucket), &row.acl, right) {
+                    true => Ok(()),
+                    false => Err(denied(caller, right, &required.target)),
+                }
             }
         }
-        AclTarget::Key(_, key, version) => {
-            check_bucket(parent_right)?;
-            if !prefix_allows(view, caller, &bucket, key, *version, parent_right)? {
-                return Err(denied(caller, parent_right, &required.target));
-            }
-            if is_write {
-                return Ok(());
-            }
-            match find_row(view, &bucket, key, *version)? {
-                Some(row) if !has_permission(caller, owner_of(&row, &bucket), &row.acl, right) => {
-                    Err(denied(caller, right, &required.target))
-                }
-                _ => Ok(()),
-            }
+    }
+
+    /// Returns whether POSIX permissions may allow a request that the ACLs do not allow. A prefix ACL still restricts
+    /// its keys, and so does the ACL of a bucket that is not shared.
+    pub fn admits(
+        &self,
+        view: &NamespaceView<'_>,
+        caller: &Caller,
+        required: &RequiredAccess,
+    ) -> Result<bool, CoreError> {
+        let (bucket, right) = (&self.bucket, parent_right(required.right));
+        if !bucket.is_shared() && !has_permission(caller, &bucket.owner, &bucket.acl, right) {
+            return Ok(false);
+        }
+        match &required.target {
+            AclTarget::Key(_, key, version) => prefix_allows(view, caller, bucket, key, *version, right),
+            _ => Ok(true),
         }
     }
 }
 
 impl Tx<'_> {
-    /// Checks access to a target that is known only while the command executes. Passes if ACLs are disabled.
-    pub fn check_access(&self, required: &RequiredAccess) -> Result<(), CoreError> {
-        if self.settings.acl_enabled { check_access(self.view, &self.caller, required) } else { Ok(()) }
-    }
-
     /// Returns the owner to store in a new row: the caller, or an empty string if the caller owns the bucket.
     pub fn owner_for_new_row(&self, bucket: &BucketRow) -> String {
         if self.caller.user == bucket.owner { String::new() } else { self.caller.user.clone() }
     }
 }
 
-fn owner_of<'a>(row: &'a KeyRow, bucket: &'a BucketRow) -> &'a str {
+/// Returns the user who owns a key or directory.
+pub(crate) fn owner_of<'a>(row: &'a KeyRow, bucket: &'a BucketRow) -> &'a str {
     if row.owner.is_empty() { &bucket.owner } else { &row.owner }
 }
 
@@ -338,6 +362,11 @@ pub(crate) fn for_new_bucket(volume: &VolumeRow, is_link: bool) -> Vec<AclRow> {
         return vec![AclRow::from(&Entry { subject: Subject::World, rights, scope: Scope::Access })];
     }
     inherited_entries(&volume.acl, false)
+}
+
+/// Returns the ACL of a volume that is created for the filesystem's root, which all users must be able to reach.
+pub(crate) fn for_filesystem_volume() -> Vec<AclRow> {
+    vec![AclRow::from(&Entry { subject: Subject::World, rights: Right::Read.into(), scope: Scope::Access })]
 }
 
 /// Returns the initial ACL of a new directory, inherited from its parent directory or, at the top level, the bucket.

@@ -7,9 +7,9 @@ use ozone_common::acl::{Entry, Right};
 use ozone_common::id::BucketId;
 use ozone_proto::om::v1::{self as om, om_request::Op, om_response::Op as Reply};
 
-use super::acl::{check_access, get};
+use super::acl::get;
 use crate::core::command::*;
-use crate::core::test_support::{CoreFixture, address, bucket, name, put};
+use crate::core::test_support::{CoreFixture, address, bucket, check_access, name, put};
 use crate::core::transaction::find_bucket;
 use crate::prepare::access::required_access;
 use crate::tables::key;
@@ -43,7 +43,7 @@ fn permission_table() -> Vec<(&'static str, Op)> {
     };
     let change = |object| Op::ChangeAcl(om::ChangeAcl { object, mode: 1, entries: Vec::new() });
     let read = |object| Op::GetAcl(om::GetAcl { object });
-    let check = |object, read, write| Op::CheckAccess(om::CheckAccess { object, read, write });
+    let check = |object, read, write| Op::CheckAccess(om::CheckAccess { object, read, write, ..Default::default() });
     vec![
         ("Vr", Op::InfoVolume(om::InfoVolume { volume: volume.clone() })),
         ("Vl", Op::ListBuckets(om::ListBuckets { volume: volume.clone(), ..Default::default() })),
@@ -58,7 +58,7 @@ fn permission_table() -> Vec<(&'static str, Op)> {
         ("VrBl", Op::ListKeys(om::ListKeys { bucket: address.clone(), ..Default::default() })),
         ("VrBrPx", read(acl(&bucket, b"a/", true))),
         ("VrBrPy", change(acl(&bucket, b"a/", true))),
-        ("VrBwPw", Op::CommitKey(om::CommitKey { bucket: address.clone(), key: key.clone(), ..Default::default() })),
+        ("VrBwPwKw", Op::CommitKey(om::CommitKey { bucket: address.clone(), key: key.clone(), ..Default::default() })),
         ("VrBrPrKr", Op::LookupKey(om::LookupKey { bucket: address.clone(), key: key.clone(), ..Default::default() })),
         ("VrBrPrKd", Op::DeleteKey(om::DeleteKey { bucket: address.clone(), key: key.clone(), ..Default::default() })),
         ("VrBrPrKx", read(acl(&bucket, b"a/b", false))),
@@ -67,7 +67,7 @@ fn permission_table() -> Vec<(&'static str, Op)> {
         ("Vw", check(acl("", b"", false), false, true)),
         ("VrBrw", check(acl(&bucket, b"", false), true, true)),
         ("VrBrPrKr", check(acl(&bucket, b"a/b", false), true, false)),
-        ("VrBwPw", check(acl(&bucket, b"a/b", false), false, true)),
+        ("VrBwPwKw", check(acl(&bucket, b"a/b", false), false, true)),
         (
             "VrBrwPrwKd",
             Op::RenameKey(om::RenameKey { bucket: address, from: key, to: "a/c".into(), ..Default::default() }),
@@ -293,7 +293,7 @@ fn indirect_paths_do_not_bypass_acls() {
     fixture.run(Command::CreateSnapshot { address: ledger.clone(), caller: caller("alice"), name: snapshot }).unwrap();
     fixture.apply(0);
     let can_access = |user: &str, address: &Address, key: &[u8], right| {
-        let required = RequiredAccess { target: AclTarget::Key(address.clone(), name(key), None), right };
+        let required = RequiredAccess::new(AclTarget::Key(address.clone(), name(key), None), right);
         check_access(&fixture.view(), &caller(user), &required).is_ok()
     };
     for (user, address, key, right, allowed) in [

@@ -17,9 +17,12 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 use super::condition::key_not_found;
 use crate::core::CoreError;
 use crate::core::buckets::replication;
-use crate::core::command::{AclTarget, Address, CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, RequiredAccess};
+use crate::core::command::{
+    AclTarget, Address, CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, Operation, RequiredAccess,
+};
+use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{Entry, EntryLocation, find_object};
-use crate::core::directories::{inherit, tree};
+use crate::core::directories::tree;
 use crate::core::grants::claim::{BLOCKS_PER_COMMIT_MAX, claim};
 use crate::core::multipart::checksum::combine_checksums;
 use crate::core::queries::read;
@@ -44,7 +47,8 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
     if commit.append {
         return append(tx, &bucket, commit);
     }
-    let (location, existing) = tx.prepare_location(&bucket, &commit.key, true)?;
+    let (location, existing) =
+        tx.prepare_location(&bucket, &commit.key, true, NewEntry::of_file(commit.metadata.attributes.as_ref()))?;
     commit.conditions.check(&commit.key, existing.as_ref().filter(|row| !row.implicit))?;
     object_lock::check_new(&bucket, commit.metadata.meta.as_ref(), tx.stamp.now_ms)?;
     if let Some(assigned) = commit.metadata.assigned_id
@@ -74,6 +78,9 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
     };
     let StoredData { slices, inline_copies, inline_crc32c } =
         tx.store_data(&bucket, replication, commit.holder, commit.data, commit.length, commit.members)?;
+    let owner = if commit.owner == bucket.owner { String::new() } else { commit.owner };
+    let (owner, attributes) =
+        tx.ownership_of_object(&bucket, &location.ancestors, existing.as_ref(), (owner, commit.metadata.attributes));
     let row = KeyRow {
         generation: tx.stamp.sequence,
         modified_ms: tx.stamp.now_ms,
@@ -83,13 +90,13 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
         slices,
         content_type: commit.metadata.content_type,
         meta: commit.metadata.meta,
-        attributes: inherit::for_file(&bucket, &location.ancestors, commit.metadata.attributes),
+        attributes,
         checksum: commit.metadata.checksum,
         inline_replicas: inline_copies,
         inline_crc32c,
         assigned_id: commit.metadata.assigned_id,
         upload: Bytes::new(),
-        owner: if commit.owner == bucket.owner { String::new() } else { commit.owner },
+        owner,
         replication: key::replication_number(replication),
         ..KeyRow::default()
     };
@@ -306,10 +313,9 @@ pub(crate) fn delete_many(
         let outcome = match item {
             Err(error) => Err(error),
             Ok((key, version)) => {
-                let permission = RequiredAccess {
-                    target: AclTarget::Key(address.clone(), key.clone(), version),
-                    right: Right::Delete,
-                };
+                let permission =
+                    RequiredAccess::new(AclTarget::Key(address.clone(), key.clone(), version), Right::Delete)
+                        .on_path(key.to_shared(), [Operation::Unlink]);
                 match (tx.check_access(&permission), requested_version(&bucket, version)) {
                     (Err(CoreError::Rejected(error)), _) => Err(error),
                     (Err(stop), _) => return Err(stop),

@@ -81,7 +81,7 @@ impl Test {
                     );
                 }
             }
-            let listed = list::uploads(&self.store, &bucket_address, &om::ListUploads::default()).unwrap();
+            let listed = list::uploads(&self.view(), &bucket_address, &om::ListUploads::default(), None).unwrap();
             let ids: BTreeSet<String> = listed.uploads.into_iter().map(|upload| upload.upload).collect();
             assert_eq!(ids, bucket.uploads.keys().map(UploadId::to_string).collect());
         }

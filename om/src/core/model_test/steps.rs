@@ -127,6 +127,7 @@ impl Test {
             members: 1,
             settings: Vec::new(),
             tags: Vec::new(),
+            root_mode: None,
         }));
         if self.expect("create bucket", &outcome, expected) {
             self.model.volumes.insert(path.0.clone());

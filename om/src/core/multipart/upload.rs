@@ -15,7 +15,7 @@ use ozone_proto::om::v1::{self as om, CompletedPart, om_response::Op};
 use super::checksum;
 use crate::core::CoreError;
 use crate::core::command::{Address, CommitPart, CompleteUpload, InitiateUpload};
-use crate::core::directories::inherit;
+use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{Path, find_object};
 use crate::core::grants::claim::claim;
 use crate::core::snapshots::snapshot::check_name;
@@ -132,7 +132,7 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
             _ => Err(upload_not_found(complete.upload).into()),
         };
     };
-    let (location, existing) = tx.prepare_location(&bucket_row, &complete.key, true)?;
+    let (location, existing) = tx.prepare_location(&bucket_row, &complete.key, true, NewEntry::Object)?;
     complete.conditions.check(&complete.key, existing.as_ref())?;
     check_order(&complete.parts)?;
     let (parts, unused) = select_parts(tx, bucket, &complete)?;
@@ -162,6 +162,9 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     let id = complete.upload.into();
     let is_available =
         assigned_id::is_available(tx.view, &bucket_row, (&location.name, existing.as_ref()), tx.stamp.sequence, id)?;
+    let owner = if uses_bucket_owner { String::new() } else { upload.owner };
+    let (owner, attributes) =
+        tx.ownership_of_object(&bucket_row, &location.ancestors, existing.as_ref(), (owner, None));
     let row = KeyRow {
         generation: tx.stamp.sequence,
         assigned_id: is_available.then_some(id),
@@ -172,9 +175,9 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
         content_type: upload.content_type,
         meta,
         checksum: key_checksum,
-        attributes: inherit::for_file(&bucket_row, &location.ancestors, None),
+        attributes,
         upload: Bytes::copy_from_slice(&complete.upload.0),
-        owner: if uses_bucket_owner { String::new() } else { upload.owner },
+        owner,
         replication: key::replication_number(replication.unwrap_or_else(|| bucket_row.initial_replication())),
         ..KeyRow::default()
     };

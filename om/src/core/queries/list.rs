@@ -19,6 +19,7 @@ use super::walk::Walk;
 use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::multipart::upload::upload_not_found;
+use crate::core::permissions::Permissions;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, volume_not_found};
 use crate::core::{CoreError, NamespaceView};
@@ -89,6 +90,8 @@ struct Scan<'a> {
     row_prefix: &'a dyn Fn(&[u8]) -> Vec<u8>,
     /// Extracts the name from a row key.
     name: &'a dyn Fn(&[u8]) -> ozone_kvstore::Result<Bytes>,
+    /// Returns whether the row with this name and value is listed.
+    is_visible: &'a dyn Fn(&[u8], &Bytes) -> Result<bool, CoreError>,
 }
 
 impl Scan<'_> {
@@ -112,6 +115,9 @@ impl Scan<'_> {
             for row in scan_from(self.view, self.table, &key_prefix, bound)? {
                 let (row_key, row_value) = row?;
                 let name = (self.name)(&row_key)?;
+                if !(self.is_visible)(&name, &row_value)? {
+                    continue;
+                }
                 match common_prefix(&name, prefix, delimiter) {
                     Some(common) => {
                         let common = name.slice(..common.len());
@@ -228,16 +234,21 @@ pub(crate) fn keys(
     Ok(page)
 }
 
-/// Returns one page of the multipart uploads in progress.
+/// Returns one page of the multipart uploads in progress, as far as `permissions` let the caller see them.
 pub(crate) fn uploads(
-    view: &dyn Read,
+    view: &NamespaceView<'_>,
     address: &Address,
     request: &om::ListUploads,
+    permissions: Option<&Permissions<'_>>,
 ) -> Result<om::UploadList, CoreError> {
     let id = BucketId(find_bucket(view, address)?.id);
     let row_prefix = |prefix: &[u8]| upload::prefix(id, prefix);
     let name = |row_key: &[u8]| upload::split(row_key).map(|(_, name, _)| name);
-    let scan = Scan { view, table: upload::TABLE, row_prefix: &row_prefix, name: &name };
+    let is_visible = |key: &[u8], value: &Bytes| -> Result<bool, CoreError> {
+        let Some(permissions) = permissions else { return Ok(true) };
+        permissions.may_see_upload(view, key, &decode::<UploadRow>(upload::TABLE, value.clone())?.owner)
+    };
+    let scan = Scan { view, table: upload::TABLE, row_prefix: &row_prefix, name: &name, is_visible: &is_visible };
     let marker = &request.key_marker;
     let from = match scan.after_common(&request.prefix, &request.delimiter, marker) {
         Some(from) => from,

@@ -76,10 +76,10 @@ proptest! {
             actual.sort_by(|a, b| a.1.cmp(&b.1));
             prop_assert_eq!(&actual, &expected);
             prop_assert_eq!(page.truncated, truncated);
-            let uploads = list::uploads(&view, &address(&path), &om::ListUploads {
+            let uploads = list::uploads(&NamespaceView::uncached(&view), &address(&path), &om::ListUploads {
                 prefix: prefix.clone().into(), delimiter: delimiter.clone().into(), key_marker: start.clone().into(),
                 upload_marker: String::new(), limit: limit as u32, bucket: None,
-            }).unwrap();
+            }, None).unwrap();
             prop_assert_eq!(uploads.uploads.len(), page.keys.len());
             prop_assert_eq!(uploads.uploads.iter().map(|u| &u.key).collect::<Vec<_>>(), page.keys.iter().map(|k| &k.key).collect::<Vec<_>>());
             prop_assert_eq!(&uploads.common_prefixes, &page.common_prefixes);

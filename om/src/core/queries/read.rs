@@ -94,6 +94,7 @@ pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow
         source: None,
         inline_max,
         settings: row.settings_revision,
+        posix_permissions: row.posix_permissions,
         lock: row.lock.map(|BucketLockRow { mode, days, years }| om::BucketLock { mode, days, years }),
     }
 }

@@ -72,6 +72,9 @@ impl<'a> Walk<'a> {
             let Some(row) = row_at(view, id, &child_row_name(directory, name, false), as_of)? else { return Ok(walk) };
             directory = DirectoryId(row.directory);
             offset += name.len();
+            if !view.may_enter(&path[..offset], &row) {
+                return Ok(walk);
+            }
         }
     }
 
@@ -117,7 +120,9 @@ impl<'a> Walk<'a> {
             let path = [&level.path[..], &name[prefix.len()..]].concat();
             if row.directory != 0 {
                 let id = DirectoryId(row.directory);
-                self.levels.push(Level { id, path: path.clone(), from: Bound::Unbounded, rows: None });
+                let rows: Option<Entries<'a>> =
+                    if self.view.may_enter(&path, &row) { None } else { Some(Box::new(std::iter::empty())) };
+                self.levels.push(Level { id, path: path.clone(), from: Bound::Unbounded, rows });
             }
             return Ok(Some((path.into(), row)));
         }

@@ -78,9 +78,9 @@ impl Snapshottable {
     }
 
     /// Checks that the caller may create, rename and delete this directory's snapshots. The directory's owner, the
-    /// bucket's owner and admins may.
+    /// bucket's owner, superusers and admins may.
     pub fn require_owner(&self, caller: &Caller, bucket: &BucketRow, address: &Address) -> Result<(), Error> {
-        if !caller.user.is_empty() && caller.user == self.row.owner {
+        if !caller.user.is_empty() && caller.user == self.row.owner || bucket.posix_permissions && caller.superuser {
             return Ok(());
         }
         caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))

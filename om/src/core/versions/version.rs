@@ -71,7 +71,8 @@ pub(crate) fn find(
 
 impl Tx<'_> {
     /// Stores `row` as the key's latest version. An overwrite keeps the existing ACL. Over S3 the writer becomes the
-    /// owner. So does the writer of a file, as in HDFS, unless ownership grants rights. Otherwise the owner is kept.
+    /// owner. So does the writer of a file, as in HDFS, unless only ownership grants rights. Otherwise the owner is
+    /// kept.
     pub fn put_key(
         &mut self,
         bucket: &BucketRow,
@@ -79,7 +80,9 @@ impl Tx<'_> {
         existing: Option<&KeyRow>,
         row: KeyRow,
     ) -> Result<om::KeyCommitted, CoreError> {
-        let changes_owner = self.caller.gateway_authorized || row.lease != 0 && !self.settings.acl_enabled;
+        let changes_owner = self.caller.gateway_authorized
+            || row.lease != 0 && !self.settings.acl_enabled
+            || bucket.posix_permissions && row.has_mode();
         let (owner, acl) = match existing {
             Some(existing) if changes_owner => (row.owner.clone(), existing.acl.clone()),
             Some(existing) => (existing.owner.clone(), existing.acl.clone()),

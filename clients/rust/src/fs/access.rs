@@ -1,0 +1,37 @@
+//! Asks the OM whether the caller has a permission, without using it.
+
+use ozone_common::Error;
+use ozone_proto::om::v1 as om;
+
+use super::FileSystem;
+use super::path::ResolvedPath;
+use crate::context::CallContext;
+
+impl FileSystem {
+    /// Checks that the caller has the permission bits `access` on a file or directory: 4 for read, 2 for write and 1
+    /// for execute. Does not check that the path exists.
+    ///
+    /// # Errors
+    /// `PermissionDenied` if a policy, a native ACL or the POSIX permissions deny the access.
+    pub async fn check_access(&self, ctx: &CallContext, location: &ResolvedPath, access: u32) -> Result<(), Error> {
+        let (read, write, execute) = (access & 4 != 0, access & 2 != 0, access & 1 != 0);
+        let request = om::CheckAccess { object: acl_object(location), read, write, execute, delete: false };
+        self.client.check_access(ctx, request).await.map(drop)
+    }
+
+    /// Checks that the caller may read and delete a file.
+    pub(super) async fn check_consumable(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<(), Error> {
+        let request = om::CheckAccess { object: acl_object(location), read: true, delete: true, ..Default::default() };
+        self.client.check_access(ctx, request).await.map(drop)
+    }
+}
+
+fn acl_object(location: &ResolvedPath) -> Option<om::AclObject> {
+    match location.clone() {
+        ResolvedPath::Top => None,
+        ResolvedPath::Volume(volume) => Some(om::AclObject { volume, ..om::AclObject::default() }),
+        ResolvedPath::In(om::BucketAddress { volume, bucket }, key) => {
+            Some(om::AclObject { volume, bucket, key, prefix: false })
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Decides whether a caller may access a volume, bucket or entry, once policies have been evaluated.
+//!
+//! ```text
+//!   admin ────────────────────────────────────────────────────────────────▶ allowed
+//!   native ACLs of the volume and of bucket links, if enabled ─ deny ─────▶ denied
+//!   bucket without POSIX permissions ─────────────────────────────────────▶ a policy or the native ACLs decide
+//!   bucket with POSIX permissions
+//!     entry that has a mode ──────────────────────────────────────────────▶ the rules of HDFS decide
+//!     entry without a mode, and the root ─ the caller has a grant ────────▶ allowed
+//!                                        └ otherwise ─────────────────────▶ its default mode decides
+//! ```
+//! An entry has a mode if a filesystem client created it or changed its mode, or if it inherited a default ACL. A
+//! *grant* is a permission from outside the directory tree: a policy, a native ACL, or ownership of the bucket. So an
+//! object store's users work as in any other bucket, and no grant overrides a mode that an owner has chosen.
+//!
+//! A bucket is *shared* once its root has a mode. Until then, a cluster with native ACLs enabled ignores what default
+//! modes give to the group and to others, and admits only users that have a grant or a native ACL on the bucket.
+
+mod mode;
+mod posix;
+mod resolve;
+mod subtree;
+
+use bytes::Bytes;
+use ozone_common::acl::Right;
+
+pub(crate) use self::mode::{EXECUTE, READ, WRITE};
+pub use self::posix::Operation;
+pub(crate) use self::posix::{Permissions, hide_attributes};
+use super::command::{AclTarget, Caller};
+use super::identity::acl;
+use super::transaction::Tx;
+use super::{CoreError, NamespaceView, Settings};
+
+/// The permissions that an operation requires on one target.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RequiredAccess {
+    /// The resource whose native ACL applies.
+    pub target: AclTarget,
+    /// The required permission in the native ACL.
+    pub right: Right,
+    /// The path and the operations that POSIX permissions must allow on it. If `None`, modes give no access, so a
+    /// bucket with POSIX permissions requires a grant.
+    pub posix: Option<(Bytes, Vec<Operation>)>,
+}
+
+impl RequiredAccess {
+    /// Requires `right` on `target`.
+    pub fn new(target: AclTarget, right: Right) -> Self {
+        Self { target, right, posix: None }
+    }
+
+    /// Adds the operations that POSIX permissions must allow on `path`. An empty path is the bucket's root.
+    #[must_use]
+    pub fn on_path(self, path: Bytes, operations: impl Into<Vec<Operation>>) -> Self {
+        Self { posix: Some((path, operations.into())), ..self }
+    }
+
+    /// Returns whether a change needs permissions on the directories below its path.
+    pub(crate) fn covers_tree(&self) -> bool {
+        self.posix.as_ref().is_some_and(|(_, operations)| operations.contains(&Operation::Delete))
+    }
+}
+
+/// How much of a directory tree a check examines.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Extent {
+    /// The whole tree. This can take long, so it needs a blocking thread.
+    Whole,
+    /// A limited number of entries, because the check delays all other commands. The service checks the whole tree
+    /// before it proposes a command.
+    Limited,
+}
+
+/// Checks that the caller has the required access. The check passes if the target does not exist, so that the operation
+/// itself reports the missing target.
+///
+/// Returns the caller's permissions in the bucket if they restrict what a read may return.
+///
+/// # Errors
+/// `PermissionDenied`, which names the missing permission and its target, or an error about an impossible path.
+pub(crate) fn check<'a>(
+    view: &NamespaceView<'_>,
+    settings: &Settings,
+    caller: &'a Caller,
+    required: &RequiredAccess,
+    extent: Extent,
+) -> Result<Option<Permissions<'a>>, CoreError> {
+    if caller.admin {
+        return Ok(None);
+    }
+    let Some(reached) = acl::reach_bucket(view, caller, required, settings.acl_enabled)? else { return Ok(None) };
+    let native = if settings.acl_enabled { Some(reached.check(view, caller, required)) } else { None };
+    if !reached.bucket.posix_permissions {
+        return native.unwrap_or(Ok(())).map(|()| None);
+    }
+    if caller.superuser {
+        return Ok(None);
+    }
+    let is_private = !reached.bucket.is_shared() && settings.acl_enabled;
+    let denial = match native {
+        Some(Ok(())) => None,
+        Some(Err(CoreError::Rejected(error))) => Some(error.into()),
+        Some(Err(stop)) => return Err(stop),
+        None if caller.is_allowed_by_policy() || acl::is_owner(caller, &reached.bucket.owner) => None,
+        None => Some(acl::denied(caller, required.right, &required.target)),
+    };
+    let has_grant = denial.is_none();
+    if let Some(denial) = denial
+        && (required.posix.is_none() || settings.acl_enabled && !reached.admits(view, caller, required)?)
+    {
+        return Err(denial);
+    }
+    let permissions = Permissions { caller, bucket: reached.bucket, has_grant, is_private };
+    if let Some((path, operations)) = &required.posix {
+        permissions.check(view, path, operations, extent)?;
+    }
+    Ok(Some(permissions))
+}
+
+impl Tx<'_> {
+    /// Checks access to a target that is known only while the command executes.
+    pub fn check_access(&self, required: &RequiredAccess) -> Result<(), CoreError> {
+        check(self.view, self.settings, &self.caller, required, Extent::Limited).map(drop)
+    }
+}

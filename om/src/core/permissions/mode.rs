@@ -1,0 +1,117 @@
+//! Evaluates the owner, group, mode and POSIX ACL of one file or directory.
+
+use std::fmt;
+
+use ozone_common::name::POSIX_ACL;
+use ozone_proto::inode::{DIRECTORY_MODE, FILE_MODE};
+
+use crate::core::command::Caller;
+use crate::core::identity::acl::{is_owner, owner_of};
+use crate::tables::bucket::BucketRow;
+use crate::tables::key::KeyRow;
+
+/// Permission to read a file or to list a directory.
+pub(crate) const READ: u32 = 4;
+/// Permission to write a file or to change a directory's entries.
+pub(crate) const WRITE: u32 = 2;
+/// Permission to look up names in a directory.
+pub(crate) const EXECUTE: u32 = 1;
+/// In a directory with this mode bit, only the owners of the directory and of an entry may remove that entry.
+const STICKY: u32 = 0o1000;
+/// The group of an entry that has none, as clients show it.
+const DEFAULT_GROUP: &str = "supergroup";
+
+/// The attributes that decide who may access an entry.
+pub(super) struct Inode<'a> {
+    owner: &'a str,
+    group: &'a str,
+    mode: u32,
+    is_directory: bool,
+    /// The stored ACL: all entries except the ones that the mode represents.
+    acl: &'a [u8],
+}
+
+impl<'a> Inode<'a> {
+    pub fn new(bucket: &'a BucketRow, row: &'a KeyRow) -> Self {
+        let (attributes, is_directory) = (row.attributes.as_ref(), row.is_directory());
+        let acl = attributes.and_then(|row| row.extended.iter().find(|attribute| attribute.name == POSIX_ACL));
+        let default_mode = if is_directory { DIRECTORY_MODE } else { FILE_MODE };
+        Self {
+            owner: owner_of(row, bucket),
+            group: attributes.map(|row| row.group.as_str()).filter(|name| !name.is_empty()).unwrap_or(DEFAULT_GROUP),
+            mode: attributes.and_then(|row| row.mode.checked_sub(1)).unwrap_or(default_mode),
+            is_directory,
+            acl: acl.map_or(&[], |acl| &acl.value[..]),
+        }
+    }
+
+    pub fn is_owned_by(&self, caller: &Caller) -> bool {
+        is_owner(caller, self.owner)
+    }
+
+    pub fn is_sticky(&self) -> bool {
+        self.is_directory && self.mode & STICKY != 0
+    }
+
+    /// Returns whether the caller has all permissions in `wanted`.
+    ///
+    /// The first class that matches the caller decides: the owner, a named user, the groups, and others. Among the
+    /// groups, one entry must have all permissions.
+    pub fn allows(&self, caller: &Caller, wanted: u32) -> bool {
+        let covers = |bits: u32| bits & wanted == wanted;
+        if self.is_owned_by(caller) {
+            return covers(self.mode >> 6);
+        }
+        let is_member = |group: &[u8]| caller.groups.iter().any(|name| name.as_bytes() == group);
+        // With access entries, these bits are the mask, and the owning group has its own entry.
+        let group_bits = self.mode >> 3;
+        let (mut has_entries, mut groups_allow) = (false, None);
+        for (kind, name, bits) in access_entries(self.acl) {
+            has_entries = true;
+            match kind {
+                b"user" if !name.is_empty() && name == caller.user.as_bytes() => return covers(bits & group_bits),
+                b"group" if is_member(if name.is_empty() { self.group.as_bytes() } else { name }) => {
+                    groups_allow = Some(groups_allow == Some(true) || covers(bits & group_bits));
+                }
+                _ => {}
+            }
+        }
+        if !has_entries && is_member(self.group.as_bytes()) {
+            return covers(group_bits);
+        }
+        groups_allow.unwrap_or_else(|| covers(self.mode))
+    }
+}
+
+/// Returns the kind, name and permission bits of each access entry in a stored ACL.
+fn access_entries(acl: &[u8]) -> impl Iterator<Item = (&[u8], &[u8], u32)> {
+    acl.split(|byte| *byte == b',').filter_map(|entry| {
+        let mut fields = entry.split(|byte| *byte == b':');
+        let (kind, name, letters) = (fields.next()?, fields.next()?, fields.next()?);
+        let bits = [(b'r', READ), (b'w', WRITE), (b'x', EXECUTE)].into_iter();
+        let bits = bits.filter(|(letter, _)| letters.contains(letter)).map(|(_, bit)| bit).sum::<u32>();
+        (kind != b"default").then_some((kind, name, bits))
+    })
+}
+
+/// Formats the attributes as HDFS does in a denial, such as `alice:staff:drwxr-x---`.
+impl fmt::Display for Inode<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}:{}", self.owner, self.group, if self.is_directory { 'd' } else { '-' })?;
+        for (index, letter) in "rwxrwxrwx".chars().enumerate() {
+            let letter = match (self.mode & (0o400 >> index) != 0, index == 8 && self.mode & STICKY != 0) {
+                (true, true) => 't',
+                (false, true) => 'T',
+                (true, false) => letter,
+                (false, false) => '-',
+            };
+            write!(f, "{letter}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns HDFS's name for a set of permissions.
+pub(super) fn access_name(bits: u32) -> &'static str {
+    ["NONE", "EXECUTE", "WRITE", "WRITE_EXECUTE", "READ", "READ_EXECUTE", "READ_WRITE", "ALL"][(bits & 7) as usize]
+}

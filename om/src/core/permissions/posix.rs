@@ -1,0 +1,327 @@
+//! The permissions that HDFS requires for each operation. Denials have HDFS's messages, because clients match on them.
+
+use bytes::Bytes;
+use ozone_common::name::{POSIX_ACL, split_snapshot};
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1 as om;
+
+use super::Extent;
+use super::mode::{EXECUTE, Inode, READ, WRITE, access_name};
+use super::resolve::Resolved;
+use super::subtree::TreeAccess;
+use crate::core::command::Caller;
+use crate::core::identity::acl::is_owner;
+use crate::core::snapshots::snapshot;
+use crate::core::{CoreError, NamespaceView};
+use crate::tables::bucket::BucketRow;
+use crate::tables::key::KeyRow;
+
+/// The only namespace of extended attributes that users other than superusers may use.
+const USER_NAMESPACE: &str = "user.";
+
+/// An operation on a path. Unless stated otherwise, it also requires execute permission on each ancestor.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// Reads the entry's status.
+    Stat,
+    /// Reads the status of each of these paths instead.
+    StatAll(Vec<Bytes>),
+    /// Requires these permission bits on the entry.
+    Access(u32),
+    /// Receives the data of an inline file, which an append needs. A gateway does not pass it on to its client.
+    ReadInline,
+    /// Lists a directory, or reads the status of a file.
+    List,
+    /// Lists the keys that start with the path, which need not end at a whole component.
+    ListPrefix,
+    /// Requires these permission bits on the directory and on each directory below it.
+    ReadTree(u32),
+    /// Creates a file or directory marker, with its missing ancestors.
+    Create {
+        /// Whether an existing file is overwritten.
+        replace: bool,
+    },
+    /// Creates a directory with its missing ancestors, unless it exists.
+    MakeDirectory,
+    /// Writes to a file that is already open. As in HDFS, the ancestors' permissions no longer matter.
+    WriteOpenFile,
+    /// Removes the entry from its directory.
+    Unlink,
+    /// Removes the entry and everything below it.
+    Delete,
+    /// Moves an entry to the path.
+    RenameTo {
+        /// Whether an existing entry is replaced.
+        replace: bool,
+    },
+    /// Changes the entry's mode, POSIX ACL, owner or group.
+    Own,
+    /// Changes the entry's native ACL or S3 ACL.
+    Share,
+    /// Makes this user the entry's owner.
+    SetOwner(String),
+    /// Gives the entry this group.
+    SetGroup(String),
+    /// Sets or removes the extended attribute with this name.
+    ChangeAttribute(String),
+}
+
+/// The permissions of a caller who is not a superuser, in a bucket with POSIX permissions.
+pub(crate) struct Permissions<'a> {
+    pub(super) caller: &'a Caller,
+    pub(super) bucket: BucketRow,
+    /// Whether a policy, a native ACL or ownership of the bucket allows the request.
+    pub(super) has_grant: bool,
+    /// Whether default modes give only execute permission to users other than the owner.
+    pub(super) is_private: bool,
+}
+
+fn denied(text: String) -> CoreError {
+    Error::new(ErrorCode::PermissionDenied, text).into()
+}
+
+/// Returns the directory whose entries a listing of `prefix` reveals.
+fn listed_directory(prefix: &[u8]) -> &[u8] {
+    match split_snapshot(prefix) {
+        Some((_, [_, ..], [])) => prefix,
+        _ => &prefix[..prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)],
+    }
+}
+
+impl Permissions<'_> {
+    pub(super) fn inode<'r>(&'r self, row: &'r KeyRow) -> Inode<'r> {
+        Inode::new(&self.bucket, row)
+    }
+
+    /// Returns whether the caller's grant takes the place of the entry's mode. A grant is a permission on the bucket,
+    /// so it also covers the root, except that the owner is bound by the mode that she gave it.
+    fn is_covered_by_grant(&self, row: &KeyRow) -> bool {
+        let is_root = row.generation == 0;
+        self.has_grant && (!row.has_mode() || is_root && !is_owner(self.caller, &self.bucket.owner))
+    }
+
+    /// Returns whether the entry's own attributes give the caller the permissions `wanted`.
+    pub(super) fn mode_allows(&self, row: &KeyRow, wanted: u32) -> bool {
+        let inode = self.inode(row);
+        let is_withheld = self.is_private && !row.has_mode() && wanted != EXECUTE && !inode.is_owned_by(self.caller);
+        !is_withheld && inode.allows(self.caller, wanted)
+    }
+
+    fn allows(&self, row: &KeyRow, wanted: u32) -> bool {
+        self.is_covered_by_grant(row) || self.mode_allows(row, wanted)
+    }
+
+    /// Runs a listing of `prefix` on a view that omits the contents of the directories that the caller may not list.
+    pub(crate) fn list<T>(
+        &self,
+        view: &NamespaceView<'_>,
+        prefix: &[u8],
+        list: impl FnOnce(&NamespaceView<'_>) -> Result<T, CoreError>,
+    ) -> Result<T, CoreError> {
+        let prefix = match snapshot::resolve(view, &self.bucket, prefix) {
+            Ok(resolved) => resolved.path,
+            Err(CoreError::Rejected(_)) => prefix.into(),
+            Err(stop) => return Err(stop),
+        };
+        // The directories on the way to the prefix were checked with the request.
+        let filter = |path: &[u8], row: &KeyRow| prefix.starts_with(path) || self.allows(row, READ | EXECUTE);
+        list(&view.filtered(&filter))
+    }
+
+    /// Returns whether the caller may see a multipart upload that `initiator` started for `key`.
+    pub(crate) fn may_see_upload(
+        &self,
+        view: &NamespaceView<'_>,
+        key: &[u8],
+        initiator: &str,
+    ) -> Result<bool, CoreError> {
+        if is_owner(self.caller, initiator) || !self.has_grant {
+            return Ok(is_owner(self.caller, initiator));
+        }
+        match self.check(view, key, &[Operation::ListPrefix], Extent::Limited) {
+            Err(CoreError::Rejected(_)) => Ok(false),
+            checked => checked.map(|()| true),
+        }
+    }
+
+    /// Returns whether the caller is the user `owner`.
+    pub(crate) fn is_user(&self, owner: &str) -> bool {
+        is_owner(self.caller, owner)
+    }
+
+    /// Removes from the status of `path` what only its readers, or only superusers, may see.
+    pub(crate) fn redact(
+        &self,
+        view: &NamespaceView<'_>,
+        path: &[u8],
+        info: &mut om::KeyInfo,
+    ) -> Result<(), CoreError> {
+        let has_attributes = info.attributes.as_ref().is_some_and(|attributes| !attributes.extended.is_empty());
+        if !has_attributes && info.meta.as_ref().is_none_or(|meta| *meta == om::ObjectMeta::default()) {
+            return Ok(());
+        }
+        let may_read = Resolved::new(view, &self.bucket, path)?.entry.is_some_and(|row| self.allows(&row, READ));
+        hide_attributes(info, may_read);
+        Ok(())
+    }
+
+    /// Checks that the caller may perform all `operations` on `path`.
+    pub(super) fn check(
+        &self,
+        view: &NamespaceView<'_>,
+        path: &[u8],
+        operations: &[Operation],
+        extent: Extent,
+    ) -> Result<(), CoreError> {
+        let resolved = match operations {
+            [Operation::ListPrefix] => match Resolved::new(view, &self.bucket, listed_directory(path)) {
+                // No key starts with a malformed path.
+                Err(CoreError::Rejected(_)) => return Ok(()),
+                resolved => resolved?,
+            },
+            _ => Resolved::new(view, &self.bucket, path)?,
+        };
+        if operations != [Operation::WriteOpenFile] {
+            for (depth, directory) in resolved.ancestors.iter().enumerate() {
+                self.require(&directory.row, EXECUTE, || resolved.display(depth))?;
+            }
+        }
+        operations.iter().try_for_each(|operation| self.check_operation(view, path, &resolved, operation, extent))
+    }
+
+    fn check_operation(
+        &self,
+        view: &NamespaceView<'_>,
+        path: &[u8],
+        resolved: &Resolved<'_>,
+        operation: &Operation,
+        extent: Extent,
+    ) -> Result<(), CoreError> {
+        let (user, here) = (&self.caller.user, || resolved.display_entry());
+        match (operation, &resolved.entry) {
+            (Operation::StatAll(paths), _) => {
+                paths.iter().try_for_each(|path| self.check(view, path, &[Operation::Stat], extent))
+            }
+            (Operation::Access(bits), Some(row)) => self.require(row, *bits, here),
+            (Operation::ReadInline, Some(row)) if row.inline_replicas != 0 && self.caller.direct => {
+                self.require(row, READ, here)
+            }
+            (Operation::List | Operation::ListPrefix, Some(row)) if row.is_directory() => {
+                self.require(row, READ | EXECUTE, here)
+            }
+            (Operation::ReadTree(bits), Some(_)) => self.check_tree(view, resolved, TreeAccess::Read(*bits), extent),
+            (Operation::Create { replace }, entry) => {
+                self.check_new_entry(resolved)?;
+                let replaced = entry.as_ref().filter(|row| *replace && row.is_directory() == path.ends_with(b"/"));
+                replaced.map_or(Ok(()), |row| self.require(row, WRITE, here))
+            }
+            (Operation::MakeDirectory | Operation::RenameTo { .. }, None) => self.check_new_entry(resolved),
+            // HDFS ignores the sticky bit here, which would let any user replace another's file in `/tmp`.
+            (Operation::RenameTo { replace: true }, Some(_)) => self.check_unlink(resolved),
+            // A rename to an existing directory fails, and Hadoop's clients then move the source into that directory.
+            (Operation::RenameTo { .. }, Some(row)) if !row.is_directory() => self.check_new_entry(resolved),
+            (Operation::WriteOpenFile, Some(row)) if !self.inode(row).is_owned_by(self.caller) => {
+                self.require(row, WRITE, here)
+            }
+            (Operation::Unlink, _) => self.check_unlink(resolved),
+            (Operation::Delete, _) => {
+                self.check_unlink(resolved)?;
+                self.check_tree(view, resolved, TreeAccess::Delete, extent)
+            }
+            (Operation::Own, Some(row)) if row.has_mode() || !is_owner(self.caller, &self.bucket.owner) => {
+                self.require_owner(row, resolved)
+            }
+            (Operation::Share, Some(row)) if !self.is_covered_by_grant(row) => self.require_owner(row, resolved),
+            (Operation::SetOwner(owner), _) if owner != user => {
+                Err(denied(format!("User {user} is not a super user (non-super user cannot change owner).")))
+            }
+            (Operation::SetGroup(group), _) if !self.caller.groups.contains(group) => {
+                Err(denied(format!("User {user} does not belong to {group}")))
+            }
+            (Operation::ChangeAttribute(name), _) if !name.starts_with(USER_NAMESPACE) => {
+                Err(denied(format!("User doesn't have permission for xattr: {name}")))
+            }
+            (Operation::ChangeAttribute(_), Some(row)) => match self.inode(row).is_sticky() {
+                true => self.require_owner(row, resolved),
+                false => self.require(row, WRITE, here),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the caller has the permissions `wanted` on the entry at `path`.
+    pub(super) fn require(&self, row: &KeyRow, wanted: u32, path: impl FnOnce() -> String) -> Result<(), CoreError> {
+        if self.allows(row, wanted) { Ok(()) } else { Err(self.denial(row, wanted, &path())) }
+    }
+
+    fn denial(&self, row: &KeyRow, wanted: u32, path: &str) -> CoreError {
+        let (user, access, inode) = (&self.caller.user, access_name(wanted), self.inode(row));
+        let hint = match inode.allows(self.caller, wanted) {
+            true => " (the bucket is private until its owner sets the mode of its root)",
+            false => "",
+        };
+        denied(format!("Permission denied: user={user}, access={access}, inode=\"{path}\":{inode}{hint}"))
+    }
+
+    fn require_owner(&self, row: &KeyRow, resolved: &Resolved<'_>) -> Result<(), CoreError> {
+        if self.inode(row).is_owned_by(self.caller) {
+            return Ok(());
+        }
+        let (user, path) = (&self.caller.user, resolved.display_entry());
+        Err(denied(format!("Permission denied. user={user} is not the owner of inode={path}")))
+    }
+
+    /// Checks that the caller may add an entry to the innermost existing ancestor.
+    fn check_new_entry(&self, resolved: &Resolved<'_>) -> Result<(), CoreError> {
+        let Some(ancestor) = resolved.ancestors.last() else { return Ok(()) };
+        let checked = self.require(&ancestor.row, WRITE, || resolved.display_ancestor());
+        if checked.is_err() && resolved.is_below_file {
+            let text = format!("`{}` is a file, not a directory", resolved.display(resolved.ancestors.len()));
+            return Err(Error::new(ErrorCode::NotADirectory, text).into());
+        }
+        checked
+    }
+
+    fn check_unlink(&self, resolved: &Resolved<'_>) -> Result<(), CoreError> {
+        let Some(parent) = resolved.parent() else { return Ok(()) };
+        match &resolved.entry {
+            Some(row) => self.check_removal(parent, row, || (resolved.display_ancestor(), resolved.display_entry())),
+            None => self.require(parent, WRITE, || resolved.display_ancestor()),
+        }
+    }
+
+    /// Checks that the caller may remove `entry` from `parent`. `paths` returns the paths of the two.
+    ///
+    /// A grant does not remove another user's entry that has a mode, because it could not overwrite that entry either.
+    pub(super) fn check_removal(
+        &self,
+        parent: &KeyRow,
+        entry: &KeyRow,
+        paths: impl FnOnce() -> (String, String),
+    ) -> Result<(), CoreError> {
+        let (directory, inode) = (self.inode(parent), self.inode(entry));
+        let owns_entry = inode.is_owned_by(self.caller);
+        if self.is_covered_by_grant(parent) && (owns_entry || !entry.has_mode()) {
+            return Ok(());
+        }
+        if directory.is_sticky() && !owns_entry && !directory.is_owned_by(self.caller) {
+            let (user, (parent, path)) = (&self.caller.user, paths());
+            return Err(denied(format!(
+                "Permission denied by sticky bit: user={user}, path=\"{path}\":{inode}, parent=\"{parent}\":{directory}"
+            )));
+        }
+        if self.mode_allows(parent, WRITE) { Ok(()) } else { Err(self.denial(parent, WRITE, &paths().0)) }
+    }
+}
+
+/// Removes the extended attributes that only superusers may see. Unless the caller `may_read` the entry, also removes
+/// the user's attributes and the object's metadata.
+pub(crate) fn hide_attributes(info: &mut om::KeyInfo, may_read: bool) {
+    if let Some(attributes) = &mut info.attributes {
+        let is_public = |name: &str| name == POSIX_ACL || name == ozone_proto::inode::SNAPSHOTTABLE;
+        attributes.extended.retain(|name, _| is_public(name) || may_read && name.starts_with(USER_NAMESPACE));
+    }
+    if let Some(meta) = info.meta.as_mut().filter(|_| !may_read) {
+        *meta = om::ObjectMeta { encryption: meta.encryption.take(), ..om::ObjectMeta::default() };
+    }
+}

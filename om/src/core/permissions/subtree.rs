@@ -1,0 +1,87 @@
+//! Checks the directories below a path, for recursive deletes, content summaries and snapshot diffs.
+//!
+//! The usage counters show whether a directory has subdirectories, so most directories that contain only files are not
+//! scanned.
+
+use std::ops::Bound;
+
+use ozone_common::id::{BucketId, DirectoryId};
+
+use super::mode::{EXECUTE, READ, WRITE};
+use super::resolve::Resolved;
+use super::{Extent, Permissions};
+use crate::core::directories::path::child_row_name;
+use crate::core::snapshots::history::entries;
+use crate::core::{CoreError, NamespaceView};
+use crate::tables::usage;
+
+/// LIMIT: maximum number of entries that a command examines. Entries beyond it are checked only by the service, just
+/// before the command.
+pub(super) const COMMAND_ENTRIES_MAX: usize = if cfg!(test) { 100 } else { 4_096 };
+
+/// The access to a directory tree.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TreeAccess {
+    /// Requires these permission bits on each directory.
+    Read(u32),
+    /// Requires all permissions on each directory that is not empty, and honors sticky bits.
+    Delete,
+}
+
+impl Permissions<'_> {
+    /// Checks the directory at a path and all directories below it. Passes for any other path.
+    pub(super) fn check_tree(
+        &self,
+        view: &NamespaceView<'_>,
+        resolved: &Resolved<'_>,
+        access: TreeAccess,
+        extent: Extent,
+    ) -> Result<(), CoreError> {
+        let Some(top) = resolved.entry.as_ref().filter(|row| row.is_directory()) else { return Ok(()) };
+        let bucket = BucketId(self.bucket.id);
+        let mut budget = if extent == Extent::Limited { COMMAND_ENTRIES_MAX } else { usize::MAX };
+        // Holds one scan per level, so that the memory does not depend on the number of subdirectories.
+        let mut levels = Vec::new();
+        let mut next = Some((resolved.display_entry(), top.clone()));
+        loop {
+            if let Some((path, row)) = next.take() {
+                let id = DirectoryId(row.directory);
+                // Snapshots do not preserve the counters.
+                let contents = if resolved.as_of.is_none() { Some(usage::get(view, bucket, id)?) } else { None };
+                let checks_entries = match access {
+                    TreeAccess::Read(bits) => self.require(&row, bits, || path.clone()).map(|()| false)?,
+                    TreeAccess::Delete if contents.is_some_and(|contents| contents.is_empty()) => false,
+                    TreeAccess::Delete => {
+                        self.require(&row, READ | WRITE | EXECUTE, || path.clone())?;
+                        let inode = self.inode(&row);
+                        !self.mode_allows(&row, WRITE) || inode.is_sticky() && !inode.is_owned_by(self.caller)
+                    }
+                };
+                if checks_entries || contents.is_none_or(|contents| contents.directories != 0) {
+                    let prefix = child_row_name(id, b"", false);
+                    let scan = entries(view, bucket, &prefix, Bound::Unbounded, resolved.as_of)?;
+                    levels.push((path, row, checks_entries, scan));
+                }
+            }
+            let Some((path, parent, checks_entries, scan)) = levels.last_mut() else { return Ok(()) };
+            let Some((name, row)) = scan.next().transpose()? else {
+                levels.pop();
+                continue;
+            };
+            let child_path = || {
+                let name = String::from_utf8_lossy(name.get(size_of::<DirectoryId>()..).unwrap_or_default());
+                format!("{}/{}", path.trim_end_matches('/'), name.trim_end_matches('/'))
+            };
+            if *checks_entries {
+                self.check_removal(parent, &row, || (path.clone(), child_path()))?;
+            }
+            budget -= 1;
+            if budget == 0 {
+                return Ok(());
+            }
+            if row.directory != 0 {
+                next = Some((child_path(), row));
+            }
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Checks the permissions of a read. For a write, the core checks them when it executes the command.
+
+use ozone_common::Error;
+use ozone_kvstore::Read;
+
+use super::{Context, Om};
+use crate::core::command::{Caller, RequiredAccess};
+use crate::core::permissions::{self, Extent, Permissions};
+use crate::core::{CoreError, NamespaceView, Settings};
+use crate::log::Log;
+
+/// Everything that is needed to check a call on another thread.
+pub(super) struct ReadCheck {
+    settings: Settings,
+    caller: Caller,
+    required: Vec<RequiredAccess>,
+}
+
+impl ReadCheck {
+    /// Checks the call against `view`. Returns the caller's POSIX permissions if they restrict the result.
+    pub fn run(&mut self, view: &NamespaceView<'_>) -> Result<Option<Permissions<'_>>, CoreError> {
+        let mut found = None;
+        for required in &self.required {
+            found = permissions::check(view, &self.settings, &self.caller, required, Extent::Whole)?;
+        }
+        Ok(found)
+    }
+}
+
+impl<L: Log> Om<L> {
+    fn read_check(&self, context: &Context<'_>) -> ReadCheck {
+        ReadCheck {
+            settings: self.config.settings(),
+            caller: context.caller(),
+            required: context.required_access.clone(),
+        }
+    }
+
+    /// Checks a read before its handler runs.
+    pub(super) async fn check_read_acls(&self, context: &Context<'_>) -> Result<(), Error> {
+        if context.required_access.is_empty() || context.identity.admin {
+            return Ok(());
+        }
+        self.log.read_barrier().await?;
+        self.read_checked(context, |_, _| Ok(()))
+    }
+
+    /// Checks a call and runs a short `read` on the same rows, so that no change comes between the two. The caller must
+    /// have passed a read barrier. An admin's view is not a snapshot, because her permissions depend on no entry.
+    pub(super) fn read_checked<T>(
+        &self,
+        context: &Context<'_>,
+        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError>,
+    ) -> Result<T, Error> {
+        let store = self.log.store();
+        let snapshot = (!context.identity.admin).then(|| store.snapshot());
+        let rows: &dyn Read = match &snapshot {
+            Some(snapshot) => &**snapshot,
+            None => &*store,
+        };
+        let (view, mut check) = (NamespaceView::cached(rows, &self.directories), self.read_check(context));
+        let permissions = check.run(&view)?;
+        Ok(read(&view, permissions.as_ref())?)
+    }
+
+    /// Like [`Om::read_blocking`], but first checks the call against the same snapshot.
+    pub(super) async fn read_blocking_checked<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
+    ) -> Result<T, Error> {
+        let mut check = self.read_check(context);
+        self.read_blocking(move |view| {
+            let permissions = check.run(view)?;
+            read(view, permissions.as_ref())
+        })
+        .await
+    }
+
+    /// Checks all directories that a change affects, because its command examines only a limited number of them.
+    pub(super) async fn check_whole_tree(&self, context: &Context<'_>) -> Result<(), Error> {
+        if context.identity.admin || !context.required_access.iter().any(RequiredAccess::covers_tree) {
+            return Ok(());
+        }
+        self.read_blocking_checked(context, |_, _| Ok(())).await
+    }
+}
