@@ -60,6 +60,7 @@ fn samples() -> Vec<Op> {
             lock: Some(om::BucketLock { mode: 1, days: 1, years: 0 }),
             settings: vec![om::Setting { kind: 1, document: Some("\x0a\x00".into()) }],
             tags: Default::default(),
+            root_mode: None,
         }),
         Op::InfoBucket(om::InfoBucket { address: address() }),
         Op::ListBuckets(om::ListBuckets { volume, prefix: "p".into(), limit: 10, ..Default::default() }),
@@ -180,6 +181,7 @@ fn samples() -> Vec<Op> {
             versioning: Some(1),
             tags: None,
             lock: Some(om::BucketLock::default()),
+            posix_permissions: Some(true),
         }),
         Op::SetLock(om::SetLock {
             bucket: address(),
