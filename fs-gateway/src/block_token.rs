@@ -2,12 +2,17 @@
 //! without shared state.
 //!
 //! An HDFS client passes the token from the NameNode to a DataNode and never parses it. The token is signed with
-//! HMAC-SHA-256 under a key that all gateways of the cluster share.
+//! HMAC-SHA-256 under a key that all gateways of the cluster share. The signature is the token's password.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use ozone_client::proto::om::v1::BucketAddress;
+use ozone_common::delegation::verify_secret;
+use ozone_common::keyring::{Key, KeyRing, Purpose};
 use ozone_common::{Error, ErrorCode};
 use prost::Message;
+use ring::digest::{SHA256, digest};
 use ring::hmac;
 
 use crate::hadoop::Token;
@@ -17,7 +22,17 @@ pub(crate) const TOKEN_TTL_MS: u64 = 10 * 3_600_000;
 /// The token's kind. No client knows this kind, so no client tries to parse the token.
 const KIND: &str = "ozone-block";
 
-/// The signed contents of an HDFS block token. Tags 1–12 and 20 are in use.
+/// The place of the claims in a token.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Layout {
+    /// The identifier is the claims. Gateways of all releases can read this layout.
+    Inline,
+    /// The identifier contains only a digest of the claims, which are in the `service` field. A SASL handshake sends the
+    /// identifier unencrypted and limits its size, so this layout hides the path and allows any length.
+    Detached,
+}
+
+/// The signed contents of an HDFS block token.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct BlockClaims {
     #[prost(string, tag = "1")]
@@ -55,6 +70,21 @@ pub(crate) struct BlockClaims {
     /// For writes: `host:port` of the standby gateway in the pipeline, or empty if there is no standby.
     #[prost(string, tag = "12")]
     pub standby: String,
+    /// The proxy user that acted for `user`, or empty.
+    #[prost(string, tag = "13")]
+    pub real_user: String,
+    /// The IP address of the client to which the token was issued.
+    #[prost(string, tag = "14")]
+    pub client_address: String,
+    /// Whether the token was issued over a transport that policies treat as secure.
+    #[prost(bool, tag = "15")]
+    pub is_secure_transport: bool,
+    /// The ID of the signing key.
+    #[prost(uint32, tag = "16")]
+    pub key_id: u32,
+    /// In the identifier of a [`Layout::Detached`] token: the SHA-256 of the claims.
+    #[prost(bytes = "bytes", tag = "17")]
+    pub detached_digest: Bytes,
     /// For reads: the file's inode ID, by which it is found after a rename.
     #[prost(uint64, tag = "20")]
     pub inode: u64,
@@ -81,52 +111,132 @@ impl BlockClaims {
     }
 
     /// Signs the claims and returns the token that is sent to the client.
-    pub fn sign(&self, key: &hmac::Key) -> Token {
-        let identifier = Bytes::from(self.encode_to_vec());
-        let password = Bytes::copy_from_slice(hmac::sign(key, &identifier).as_ref());
-        Token { identifier, password, kind: KIND.into(), service: String::new() }
+    pub fn sign(self, key: &Key, layout: Layout) -> Token {
+        let (claims, service) = match layout {
+            Layout::Inline => (self, String::new()),
+            Layout::Detached => {
+                let encoded = self.encode_to_vec();
+                let detached_digest = Bytes::copy_from_slice(digest(&SHA256, &encoded).as_ref());
+                let header = Self { expires_ms: self.expires_ms, detached_digest, ..Self::default() };
+                (header, BASE64_STANDARD.encode(encoded))
+            }
+        };
+        let identifier = Bytes::from(Self { key_id: key.id, ..claims }.encode_to_vec());
+        Token { password: signature(key, &identifier), identifier, kind: KIND.into(), service }
     }
 
     /// Verifies a token that a client presents and returns its claims.
     ///
     /// # Errors
     /// `InvalidToken` if the token is missing, has an invalid signature, is malformed or has expired.
-    pub fn verify(token: Option<&Token>, key: &hmac::Key, now_ms: u64) -> Result<Self, Error> {
-        let invalid = |reason: &str| Error::new(ErrorCode::InvalidToken, format!("the block token {reason}"));
+    pub fn verify(token: Option<&Token>, keys: &KeyRing, now_ms: u64) -> Result<Self, Error> {
         let token = token.ok_or_else(|| invalid("is missing"))?;
-        if hmac::verify(key, &token.identifier, &token.password).is_err() {
+        let (claims, key) = Self::read_identifier(&token.identifier, keys, now_ms)?;
+        if hmac::verify(key.hmac(), &token.identifier, &token.password).is_err() {
             return Err(invalid("has an invalid signature or is from another cluster"));
         }
-        let claims =
-            Self::decode(token.identifier.clone()).map_err(|error| invalid(&format!("is malformed: {error}")))?;
+        if claims.detached_digest.is_empty() {
+            return Ok(claims);
+        }
+        let encoded = BASE64_STANDARD.decode(&token.service).map_err(malformed)?;
+        verify_secret(&claims.detached_digest, digest(&SHA256, &encoded).as_ref())
+            .map_err(|_| invalid("has claims that its signature does not cover"))?;
+        Self::decode(encoded.as_slice()).map_err(malformed)
+    }
+
+    /// Returns the password that the holder of a token with this identifier must know.
+    ///
+    /// # Errors
+    /// `InvalidToken` if the identifier is malformed, names an unknown key or has expired.
+    pub fn password(identifier: &[u8], keys: &KeyRing, now_ms: u64) -> Result<Bytes, Error> {
+        Self::read_identifier(identifier, keys, now_ms).map(|(_, key)| signature(&key, identifier))
+    }
+
+    /// Returns the unverified contents of an identifier, and the key that it names.
+    fn read_identifier(identifier: &[u8], keys: &KeyRing, now_ms: u64) -> Result<(Self, Key), Error> {
+        let claims = Self::decode(identifier).map_err(malformed)?;
         if claims.expires_ms < now_ms {
             return Err(invalid("has expired"));
         }
-        Ok(claims)
+        let key = keys.get(Purpose::HdfsToken, claims.key_id);
+        Ok((claims, key.map_err(|_| invalid("was signed with an unknown or retired key"))?))
     }
+}
+
+fn signature(key: &Key, identifier: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(hmac::sign(key.hmac(), identifier).as_ref())
+}
+
+fn invalid(reason: &str) -> Error {
+    Error::new(ErrorCode::InvalidToken, format!("the block token {reason}"))
+}
+
+fn malformed(error: impl std::fmt::Display) -> Error {
+    invalid(&format!("is malformed: {error}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const LAYOUTS: [Layout; 2] = [Layout::Inline, Layout::Detached];
+
+    fn key(id: u32) -> Key {
+        Key::new(id, [id as u8; 32])
+    }
+
+    fn ring(keys: Vec<Key>) -> KeyRing {
+        let ring = KeyRing::default();
+        ring.update(Purpose::HdfsToken, keys[0].id, keys).unwrap();
+        ring
+    }
+
+    fn claims() -> BlockClaims {
+        BlockClaims { path: "secret/plan".into(), start: 7, expires_ms: 100, ..BlockClaims::default() }
+    }
+
+    fn verify(token: &Token, keys: &KeyRing, now_ms: u64) -> Result<u64, ErrorCode> {
+        BlockClaims::verify(Some(token), keys, now_ms).map(|claims| claims.start).map_err(|error| error.code)
+    }
+
     #[test]
     fn rejects_tampered_and_expired_tokens() {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, b"one");
-        let claims = BlockClaims { volume: "v".into(), start: 7, expires_ms: 100, ..BlockClaims::default() };
-        let token = claims.sign(&key);
-        let verify = |token: &Token, key: &hmac::Key, now| {
-            BlockClaims::verify(Some(token), key, now).map_err(|error| error.code)
-        };
-        assert_eq!(verify(&token, &key, 100), Ok(claims));
-        assert_eq!(verify(&token, &key, 101), Err(ErrorCode::InvalidToken));
-        assert_eq!(verify(&token, &hmac::Key::new(hmac::HMAC_SHA256, b"two"), 1), Err(ErrorCode::InvalidToken));
-        for index in 0..token.identifier.len() {
-            let mut identifier = token.identifier.to_vec();
-            identifier[index] ^= 1;
-            let forged = Token { identifier: identifier.into(), ..token.clone() };
-            assert_eq!(verify(&forged, &key, 1), Err(ErrorCode::InvalidToken));
+        let keys = ring(vec![key(0)]);
+        for layout in LAYOUTS {
+            let token = claims().sign(&key(0), layout);
+            assert_eq!(BlockClaims::verify(Some(&token), &keys, 100).unwrap(), claims());
+            assert_eq!(verify(&token, &keys, 101), Err(ErrorCode::InvalidToken));
+            assert_eq!(verify(&token, &ring(vec![Key::new(0, [9; 32])]), 1), Err(ErrorCode::InvalidToken));
+            for index in 0..token.identifier.len() {
+                let mut identifier = token.identifier.to_vec();
+                identifier[index] ^= 1;
+                let forged = Token { identifier: identifier.into(), ..token.clone() };
+                assert_eq!(verify(&forged, &keys, 1), Err(ErrorCode::InvalidToken));
+            }
         }
-        assert!(BlockClaims::verify(None, &key, 1).is_err());
+        let service = BlockClaims { start: 8, ..claims() }.sign(&key(0), Layout::Detached).service;
+        let forged = Token { service, ..claims().sign(&key(0), Layout::Detached) };
+        assert_eq!(verify(&forged, &keys, 1), Err(ErrorCode::InvalidToken));
+        assert!(BlockClaims::verify(None, &keys, 1).is_err());
+    }
+
+    #[test]
+    fn a_token_is_valid_until_its_key_leaves_the_ring() {
+        for layout in LAYOUTS {
+            let token = claims().sign(&key(1), layout);
+            let rotated = ring(vec![key(2), key(1)]);
+            assert_eq!(verify(&token, &rotated, 1), Ok(7));
+            assert_eq!(BlockClaims::password(&token.identifier, &rotated, 1).unwrap(), token.password);
+            assert_eq!(verify(&token, &ring(vec![key(3), key(2)]), 1), Err(ErrorCode::InvalidToken));
+        }
+    }
+
+    #[test]
+    fn the_identifier_of_a_handshake_is_short_hides_the_path_and_grants_nothing() {
+        let claims = BlockClaims { path: "secret/".repeat(1100).into(), ..claims() };
+        let token = claims.sign(&key(0), Layout::Detached);
+        assert!(token.identifier.len() < 64 && !String::from_utf8_lossy(&token.identifier).contains("secret"));
+        let observed = Token { password: Bytes::new(), ..token };
+        assert_eq!(verify(&observed, &ring(vec![key(0)]), 1), Err(ErrorCode::InvalidToken));
     }
 }

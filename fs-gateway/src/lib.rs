@@ -21,7 +21,7 @@
 //! | `namenode` | The `ClientProtocol` operations, which both `rpc` and `webhdfs` call |
 //! | `auth` | The authenticated caller, delegation tokens and proxy users |
 //! | `state` | The state that all connections share: client, memory budgets, caches, topology and standby buffers |
-//! | `message`, `block_token` | Memory limits for single messages; block tokens |
+//! | `message`, `block_token`, `sasl` | Memory limits for single messages; block tokens; SASL mechanisms |
 //! | `config`, `error` | Settings; Hadoop's exceptions |
 //! | `protection`, `hadoop` | Hadoop's protection levels; the generated protobuf types |
 
@@ -36,6 +36,7 @@ mod message;
 mod namenode;
 mod protection;
 mod rpc;
+mod sasl;
 mod server;
 mod state;
 mod webhdfs;

@@ -74,7 +74,8 @@ pub async fn start(
     let http = bind(&config.http_bind).await?;
     let (address, rpc_address) = (listener::local_address(&web)?, listener::local_address(&rpc)?);
     let data_address = listener::local_address(&data)?;
-    let (key, cluster) = (*credentials.keys().current(Purpose::HdfsToken)?.bytes(), credentials.cluster);
+    let (keys, cluster) = (credentials.keys().clone(), credentials.cluster);
+    keys.current(Purpose::HdfsToken)?;
     let client = ozone_client::Config {
         tuning: config.client.clone(),
         cache_max: config.cache_max,
@@ -83,7 +84,7 @@ pub async fn start(
     };
     let fs =
         FileSystem::new(Client::connect_with(client, Authentication::Role(credentials), env.clone())?, config.root()?);
-    let gateway = Gateway::new(fs, env, config, key, kerberos, cluster, data_address.port());
+    let gateway = Gateway::new(fs, env, config, keys, kerberos, cluster, data_address.port());
 
     let tasks = TaskTracker::new();
     let context = (&tasks, &gateway, &shutdown);

@@ -68,7 +68,7 @@ async fn await_length(gateway: &Gateway, claims: &BlockClaims, client: &str, len
             // The first gateway may already have received the whole block and closed the file.
             Err(error) if error.code == ErrorCode::LeaseEnded => {
                 let location = ResolvedPath::In(claims.address(), claims.path.clone());
-                let status = gateway.fs.status(&gateway.context(&claims.user), &location).await?;
+                let status = gateway.fs.status(&gateway.block_context(claims), &location).await?;
                 return if status.last_lease == claims.lease && status.length >= length { Ok(()) } else { Err(error) };
             }
             Err(error) => return Err(error),

@@ -1,9 +1,10 @@
 //! HDFS's data transfer protocol, version 28. In this protocol the gateway acts as a DataNode.
 //!
 //! A connection carries one operation at a time. A block read ends with the client's read status, and a block write
-//! ends with the acknowledgement of the last packet.
+//! ends with the acknowledgement of the last packet. A SASL handshake (`handshake.rs`) may precede the first operation.
 
 mod fan_out;
+mod handshake;
 mod packet;
 mod pending_acks;
 mod read;
@@ -11,6 +12,7 @@ mod standby;
 mod write;
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +27,14 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use self::handshake::{Handshake, MAGIC};
+use crate::auth::{self, Origin, Protocol};
 use crate::block_token::BlockClaims;
 use crate::config::MESSAGE_TIMEOUT_MAX;
 use crate::hadoop::{BaseHeader, BlockOpResponse, PipelineAck};
+use crate::protection::Protection;
+use crate::sasl::level_names;
+use crate::sasl::stream::{ProtectedReader, ProtectedWriter};
 use crate::state::Gateway;
 
 const VERSION: u16 = 28;
@@ -55,8 +62,11 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A data transfer connection to a client or to another gateway.
 struct Connection {
-    read: BufReader<OwnedReadHalf>,
-    write: Paced<StallLimit<OwnedWriteHalf>>,
+    read: BufReader<ProtectedReader<OwnedReadHalf>>,
+    write: ProtectedWriter<Paced<StallLimit<OwnedWriteHalf>>>,
+    peer: IpAddr,
+    /// The level that a handshake negotiated, if there was one.
+    protection: Option<Protection>,
     pacing: Arc<Pacing>,
     /// Time within which the peer must finish sending or receiving a message.
     stall_timeout: Duration,
@@ -94,6 +104,15 @@ async fn serve_operations(
         let mut header = [0; 3];
         let waiting = shutdown.run_until_cancelled(timeout(IDLE_TIMEOUT, connection.read.read_exact(&mut header)));
         let Some(Ok(Ok(_))) = waiting.await else { return Ok(()) };
+        if header == MAGIC[..3] && connection.protection.is_none() {
+            accept_handshake(&mut connection, gateway).await?;
+            continue;
+        }
+        let required = &gateway.config.data_transfer_protection;
+        if connection.protection.is_none() && !required.is_empty() {
+            let text = format!("the gateway requires dfs.data.transfer.protection={}", level_names(required));
+            return connection.send_error(&Error::new(ErrorCode::Unauthenticated, text)).await;
+        }
         let [high, low, operation] = header;
         let version = u16::from_be_bytes([high, low]);
         if version != VERSION {
@@ -128,10 +147,25 @@ async fn serve_operations(
     }
 }
 
+/// Performs the SASL handshake, of whose [`MAGIC`] all bytes but the last were read.
+async fn accept_handshake(connection: &mut Connection, gateway: &Gateway) -> io::Result<()> {
+    if timeout(IDLE_TIMEOUT, connection.read.read_u8()).await?? != MAGIC[3] {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the SASL handshake has an invalid magic number"));
+    }
+    let required = gateway.config.data_transfer_protection.as_slice();
+    let levels = if required.is_empty() { &Protection::ALL[..] } else { required };
+    let password_of = |identifier: &[u8]| BlockClaims::password(identifier, &gateway.keys, gateway.env.clock.now_ms());
+    let Err(error) = gateway.handshake().accept(connection, levels, password_of).await else { return Ok(()) };
+    connection.audit_refusal(&error);
+    handshake::send_refusal(connection, &error).await?;
+    Err(io::Error::other(error))
+}
+
 /// Buffers write data as the standby of another gateway. If that gateway dies, keeps the data for the client's pipeline
 /// recovery.
 async fn serve_standby(mut connection: Connection, gateway: &Gateway) -> io::Result<()> {
-    let claims = gateway.verify_write_token(&connection.receive().await?).map_err(io::Error::other)?;
+    let claims = gateway.verify_write_token(&connection.receive().await?);
+    let claims = claims.inspect_err(|error| connection.audit_refusal(error)).map_err(io::Error::other)?;
     if claims.standby.is_empty() {
         return Err(io::Error::other("standby request rejected: the block token names no standby"));
     }
@@ -145,9 +179,13 @@ async fn serve_standby(mut connection: Connection, gateway: &Gateway) -> io::Res
 }
 
 impl Gateway {
+    fn handshake(&self) -> Handshake {
+        Handshake { rng: self.env.rng.clone(), memory: self.message_memory.clone() }
+    }
+
     /// Verifies the block token in a request header and returns its claims.
     fn verify_block_token(&self, header: &BaseHeader) -> Result<BlockClaims, Error> {
-        BlockClaims::verify(header.token.as_ref(), &self.block_token_key, self.env.clock.now_ms())
+        BlockClaims::verify(header.token.as_ref(), &self.keys, self.env.clock.now_ms())
     }
 
     fn verify_write_token(&self, header: &BaseHeader) -> Result<BlockClaims, Error> {
@@ -161,15 +199,28 @@ impl Gateway {
 impl Connection {
     fn new(stream: TcpStream, stall_timeout: Duration) -> io::Result<Self> {
         ozone_rpc::socket::tune(&stream)?;
+        let peer = stream.peer_addr()?.ip();
         let (read, write) = stream.into_split();
         let pacing = Pacing::new();
         let write = Paced::new(StallLimit::for_socket(write, stall_timeout, pacing.clone()), pacing.clone());
-        Ok(Self { read: BufReader::new(read), write, pacing, stall_timeout })
+        let (read, write) = (ProtectedReader::buffered(read), ProtectedWriter::new(write));
+        Ok(Self { read, write, peer, protection: None, pacing, stall_timeout })
+    }
+
+    /// Audits that the peer failed to authenticate.
+    fn audit_refusal(&self, error: &Error) {
+        let is_encrypted = self.protection == Some(Protection::Privacy);
+        let origin = Origin { address: self.peer, protocol: Protocol::Hdfs, is_encrypted };
+        auth::audit_refusal(origin, "", &error.clone().into());
     }
 
     /// Reads a message that the peer must send without delay.
     async fn receive<M: Message + Default>(&mut self) -> io::Result<M> {
-        match timeout(self.stall_timeout.min(MESSAGE_TIMEOUT_MAX), read_message(&mut self.read)).await {
+        self.receive_at_most(REQUEST_MAX).await
+    }
+
+    async fn receive_at_most<M: Message + Default>(&mut self, size_max: usize) -> io::Result<M> {
+        match timeout(self.stall_timeout.min(MESSAGE_TIMEOUT_MAX), read_at_most(&mut self.read, size_max)).await {
             Ok(read) => read,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a complete message")),
         }
@@ -207,6 +258,9 @@ impl Connection {
     /// Sends the error response of a failed operation.
     async fn send_error(&mut self, error: &Error) -> io::Result<()> {
         tracing::debug!(%error, "data transfer operation failed");
+        if matches!(error.code, ErrorCode::InvalidToken | ErrorCode::Unauthenticated) {
+            self.audit_refusal(error);
+        }
         let status = match error.code {
             ErrorCode::InvalidToken => ERROR_ACCESS_TOKEN,
             ErrorCode::InvalidArgument => ERROR_INVALID,
@@ -220,6 +274,10 @@ impl Connection {
 
 /// Reads a protobuf message that is prefixed with its length as a varint.
 async fn read_message<M: Message + Default>(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<M> {
+    read_at_most(reader, REQUEST_MAX).await
+}
+
+async fn read_at_most<M: Message + Default>(reader: &mut (impl AsyncRead + Unpin), size_max: usize) -> io::Result<M> {
     let malformed = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
     let mut length = 0;
     for shift in (0..35).step_by(7) {
@@ -229,8 +287,8 @@ async fn read_message<M: Message + Default>(reader: &mut (impl AsyncRead + Unpin
             break;
         }
     }
-    if length > REQUEST_MAX {
-        return Err(malformed(format!("a request of {length} bytes exceeds the maximum of {REQUEST_MAX}")));
+    if length > size_max {
+        return Err(malformed(format!("a request of {length} bytes exceeds the maximum of {size_max}")));
     }
     let mut bytes = vec![0; length];
     reader.read_exact(&mut bytes).await?;

@@ -53,7 +53,7 @@ async fn open(
     }
     let is_sequential = range.end == claims.length && range.end - range.start > SEQUENTIAL_MIN;
     let range = claims.start + range.start..claims.start + range.end;
-    let (client, ctx, address) = (gateway.fs.client(), gateway.context(&claims.user), claims.address());
+    let (client, ctx, address) = (gateway.fs.client(), gateway.block_context(&claims), claims.address());
     let cache_key =
         (claims.user.clone(), claims.volume.clone(), claims.bucket.clone(), claims.path.clone(), claims.content);
     let running = gateway.downloads.get(&cache_key).and_then(|download| download.upgrade());

@@ -18,9 +18,11 @@ use bytes::Bytes;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::handshake::Handshake;
 use super::packet::{self, CHECKSUM};
 use super::{Connection, STAND_BY, SUCCESS, VERSION, WRITER_IDLE_TIMEOUT};
 use crate::hadoop::{BaseHeader, PacketHeader, PipelineAck};
+use crate::protection::Protection;
 use crate::state::standby_buffers::{BlockBuffer, Chunk};
 
 /// LIMIT: maximum number of bytes that a standby buffers for one file. At this size the writing gateway syncs the file.
@@ -36,6 +38,7 @@ pub(super) const RETENTION: Duration = Duration::from_secs(120);
 pub(super) struct Standby {
     address: String,
     block: BaseHeader,
+    protection: Option<(Handshake, Protection)>,
     unsent: Vec<Chunk>,
     /// The connection, which is open only while the standby has buffered data.
     connection: Option<Connection>,
@@ -43,7 +46,12 @@ pub(super) struct Standby {
 
 impl Standby {
     pub fn new(address: String, block: BaseHeader) -> Self {
-        Self { address, block, unsent: Vec::new(), connection: None }
+        Self { address, block, protection: None, unsent: Vec::new(), connection: None }
+    }
+
+    /// Protects the copies of the data at `level`, which is that of the client's own connection.
+    pub fn protect(&mut self, handshake: Handshake, level: Protection) {
+        self.protection = Some((handshake, level));
     }
 
     /// Queues received data for the next [`Self::replicate`].
@@ -72,6 +80,9 @@ impl Standby {
     async fn connect(&self) -> io::Result<Connection> {
         let mut connection =
             Connection::new(timeout(STANDBY_TIMEOUT, TcpStream::connect(&self.address)).await??, STANDBY_TIMEOUT)?;
+        if let (Some((handshake, level)), Some(token)) = (&self.protection, &self.block.token) {
+            handshake.initiate(&mut connection, token, *level).await.map_err(io::Error::other)?;
+        }
         let [high, low] = VERSION.to_be_bytes();
         connection.send(&[high, low, STAND_BY][..]).await?;
         connection.send_message(&self.block).await?;

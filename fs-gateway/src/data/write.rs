@@ -122,7 +122,7 @@ pub(super) async fn write_block(
         BlockOpResponse { status: SUCCESS, first_bad_link: Some(String::new()), ..BlockOpResponse::default() };
     if client == ClientKind::FanOut
         && request.stage == NEW_BLOCK
-        && gateway.topology.is_this_gateway(&claims.standby, connection.read.get_ref().local_addr()?.ip())
+        && gateway.topology.is_this_gateway(&claims.standby, connection.read.get_ref().get_ref().local_addr()?.ip())
     {
         connection.send_message(&response).await?;
         fan_out::acknowledge_copies(connection, gateway, &request, &claims).await?;
@@ -134,6 +134,9 @@ pub(super) async fn write_block(
     };
     connection.send_message(&response).await?;
     let Some(mut block) = block else { return Ok(ConnectionAction::Close) };
+    if let (Some(standby), Some(level)) = (&mut block.standby, connection.protection) {
+        standby.protect(gateway.handshake(), level);
+    }
     let lease = block.writer.lease();
     let mut pending = PendingAcks::new(client);
     let outcome = match receive_packets(connection, gateway, &request, &mut block, &mut pending).await {
@@ -227,7 +230,7 @@ impl OpenBlock {
         let received = file.length.checked_sub(claims.start).ok_or_else(|| {
             Error::invalid(format!("block offset {} is beyond the file's length of {}", claims.start, file.length))
         })?;
-        let ctx = gateway.context(&claims.user);
+        let ctx = gateway.block_context(claims);
         let bucket = with_replication(gateway.fs.bucket(&ctx, &claims.address()).await?, file.replication);
         let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, claims.lease, file.length);
         writer.set_epoch(claims.epoch());

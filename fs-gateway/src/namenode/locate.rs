@@ -86,6 +86,9 @@ impl Call {
             path,
             start,
             user: self.user.to_string(),
+            real_user: self.caller.real_user.as_deref().unwrap_or_default().to_owned(),
+            client_address: self.caller.origin.address.to_string(),
+            is_secure_transport: self.caller.origin.is_encrypted,
             expires_ms: self.gateway.env.clock.now_ms() + TOKEN_TTL_MS,
             ..BlockClaims::default()
         }
@@ -113,7 +116,7 @@ impl Call {
             storage_ids: datanodes.iter().map(|datanode| format!("DS-{}", datanode.id.datanode_uuid)).collect(),
             locs: datanodes,
             corrupt: false,
-            block_token: claims.sign(&self.gateway.block_token_key),
+            block_token: self.gateway.sign_block_token(claims),
         }
     }
 }

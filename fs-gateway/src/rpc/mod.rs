@@ -2,12 +2,13 @@
 //! sends each response when it is ready.
 //!
 //! ```text
-//!   hrpc 9 CLASS AUTH ──▶ [SASL: sasl.rs] ──▶ connection context (user, protocol) ──▶ calls ──▶ namenode::METHODS
+//!   hrpc 9 CLASS AUTH ──▶ [SASL: login.rs] ──▶ connection context (user, protocol) ──▶ calls ──▶ namenode::METHODS
 //! ```
+//! If SASL negotiates `integrity` or `privacy`, all later frames are wrapped (`wrapped.rs`).
 
-mod digest;
 mod frame;
-mod sasl;
+mod login;
+mod wrapped;
 
 use std::io;
 use std::sync::Arc;
@@ -25,13 +26,16 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::frame::FrameError;
-use self::sasl::SaslServer;
+use self::login::{Login, Reaction};
+use self::wrapped::{WrappedRequests, wrap_response};
 use crate::auth::Caller;
 use crate::error::HdfsError;
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{IpcConnectionContext, RequestHeader, RpcRequestHeader, RpcResponseHeader};
 use crate::message::{UNRESERVED_MAX, charge_response};
 use crate::namenode::{self, Call};
+use crate::sasl::stream::{Incoming, ProtectedReader, TokenReader};
+use crate::sasl::{SecurityLayer, Wrap};
 use crate::state::topology::ConnectionAddresses;
 use crate::state::{Gateway, RetryCacheKey};
 
@@ -62,8 +66,13 @@ const CLIENT_ID_BYTES: usize = 16;
 /// Time for which a connection may be idle. Clients close unused connections sooner than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The queue of encoded responses that wait to be written to the connection.
-type ResponseSender = mpsc::Sender<Bytes>;
+/// An entry in the queue of a connection's writer.
+enum Queued {
+    /// An encoded response.
+    Response(Bytes),
+    /// The layer that wraps all later responses.
+    Protect(Box<dyn Wrap>),
+}
 
 /// The state of an authenticated connection.
 struct Session {
@@ -102,7 +111,7 @@ async fn serve_connection(
     let stall_timeout = gateway.config.message_timeout();
     let writing = send_responses(write, queued, stall_timeout);
     let reading = async {
-        let calls = receive_calls(BufReader::new(read), addresses, gateway, fs, responses);
+        let calls = receive_calls(ProtectedReader::buffered(read), addresses, gateway, fs, responses);
         shutdown.run_until_cancelled(calls).await;
         Ok(())
     };
@@ -113,14 +122,24 @@ async fn serve_connection(
 
 async fn send_responses(
     stream: OwnedWriteHalf,
-    mut responses: mpsc::Receiver<Bytes>,
+    mut responses: mpsc::Receiver<Queued>,
     stall_timeout: Duration,
 ) -> io::Result<()> {
     // Buffer the writes, so that responses that are ready together, such as those of one commit, are sent together.
     let mut stream = BufWriter::new(stream);
-    while let Some(response) = responses.recv().await {
+    let mut layer: Option<Box<dyn Wrap>> = None;
+    while let Some(queued) = responses.recv().await {
         let writing = async {
-            stream.write_all(&response).await?;
+            match queued {
+                Queued::Protect(negotiated) => layer = Some(negotiated),
+                Queued::Response(response) => match &mut layer {
+                    Some(layer) => {
+                        let wrapped = wrap_response(layer.as_mut(), &response)?;
+                        stream.write_all(&wrapped).await?;
+                    }
+                    None => stream.write_all(&response).await?,
+                },
+            }
             if responses.is_empty() { stream.flush().await } else { Ok(()) }
         };
         match timeout(stall_timeout, writing).await {
@@ -134,11 +153,11 @@ async fn send_responses(
 }
 
 async fn receive_calls(
-    mut stream: BufReader<OwnedReadHalf>,
+    mut stream: BufReader<ProtectedReader<OwnedReadHalf>>,
     addresses: ConnectionAddresses,
     gateway: Arc<Gateway>,
     fs: FileSystem,
-    responses: ResponseSender,
+    responses: mpsc::Sender<Queued>,
 ) {
     let fatal = async |call: i32, detail: u32, class: &str, message: String| {
         tracing::debug!(message, "closing a Hadoop RPC connection after a fatal error");
@@ -152,7 +171,7 @@ async fn receive_calls(
             ..Default::default()
         };
         // The send fails only if the client has disconnected.
-        responses.send(frame::encode(&header, &[])).await.ok();
+        responses.send(Queued::Response(frame::encode(&header, &[]))).await.ok();
     };
     let stall_timeout = gateway.config.message_timeout();
     let mut connection_header = [0; 7];
@@ -164,7 +183,7 @@ async fn receive_calls(
         [b'G', b'E', b'T', b' ', ..] => {
             let text = "HTTP/1.1 404 Not Found\r\nContent-type: text/plain\r\n\r\n\
                         This is the Hadoop RPC port, not an HTTP port. WebHDFS uses a separate port.\r\n";
-            responses.send(Bytes::from_static(text.as_bytes())).await.ok();
+            responses.send(Queued::Response(Bytes::from_static(text.as_bytes()))).await.ok();
             return;
         }
         [b'h', b'r', b'p', b'c', VERSION, _, 0 | SASL] => {}
@@ -183,7 +202,7 @@ async fn receive_calls(
     }
     let call_permits = Arc::new(Semaphore::new(CALLS_MAX));
     let mut session: Option<Arc<Session>> = None;
-    let mut login = SaslServer::new(gateway.clone(), addresses.client);
+    let mut login = Login::new(gateway.clone(), addresses.client);
     loop {
         // LIMIT: an unauthenticated client may neither stay idle nor reserve any of the gateway's memory.
         let read_timeout = if session.is_some() { IDLE_TIMEOUT } else { stall_timeout };
@@ -208,24 +227,22 @@ async fn receive_calls(
         }
         match header.call_id {
             PING_CALL if session.is_some() => {}
-            SASL_CALL => match login.step(frame).await {
-                Ok(Some(sasl)) => {
-                    let response = frame::encode(&success_header(&header), &sasl.encode_length_delimited_to_vec());
-                    if responses.send(response).await.is_err() {
-                        return;
+            SASL_CALL if session.is_none() => match login.step(frame).await {
+                Ok(reaction) => {
+                    if let Err(error) = react(reaction, &header, &mut stream, &responses, &gateway).await {
+                        return fatal(SASL_CALL, UNAUTHORIZED, "java.io.IOException", error.to_string()).await;
                     }
                 }
-                Ok(None) => {}
                 Err(error) => return fatal(SASL_CALL, UNAUTHORIZED, error.exception.class(), error.message).await,
             },
-            CONTEXT_CALL if session.is_some() => {
+            SASL_CALL | CONTEXT_CALL if session.is_some() => {
                 let text = "the connection context was already received".to_owned();
                 return fatal(NO_CALL, INVALID_HEADER, "java.io.IOException", text).await;
             }
             CONTEXT_CALL => match frame::decode_next::<IpcConnectionContext>(&mut frame) {
                 Ok(IpcConnectionContext { user_info, protocol }) => {
                     let user = user_info.and_then(|info| info.effective_user).unwrap_or_default();
-                    let caller = match login.user(&user) {
+                    let caller = match login.caller(&user).await {
                         Ok(identity) => identity,
                         Err(error) => {
                             return fatal(NO_CALL, UNAUTHORIZED, error.exception.class(), error.message).await;
@@ -258,12 +275,36 @@ async fn receive_calls(
                     let response = charge_response(response, &gateway.message_memory).unwrap_or_else(|error| {
                         error_response(&header, Some(1), error.exception.class(), error.message)
                     });
-                    responses.send(response).await.ok();
+                    responses.send(Queued::Response(response)).await.ok();
                     drop((permit, memory));
                 });
             }
         }
     }
+}
+
+/// Sends the response to a SASL message, and then protects the connection if the handshake negotiated that.
+async fn react(
+    reaction: Reaction,
+    request: &RpcRequestHeader,
+    stream: &mut BufReader<ProtectedReader<OwnedReadHalf>>,
+    responses: &mpsc::Sender<Queued>,
+    gateway: &Gateway,
+) -> io::Result<()> {
+    let mut queued = Vec::new();
+    if let Some(response) = reaction.response {
+        let body = response.encode_length_delimited_to_vec();
+        queued.push(Queued::Response(frame::encode(&success_header(request), &body)));
+    }
+    if let Some(SecurityLayer { sender, receiver }) = reaction.layer {
+        let requests = TokenReader::new(Box::new(WrappedRequests(receiver)), gateway.message_memory.clone());
+        ProtectedReader::protect(stream, Incoming::Wrapped(requests))?;
+        queued.push(Queued::Protect(sender));
+    }
+    for entry in queued {
+        responses.send(entry).await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+    }
+    Ok(())
 }
 
 fn success_header(header: &RpcRequestHeader) -> RpcResponseHeader {

@@ -22,10 +22,11 @@ use ozone_client::read::ReadLease;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
+use ozone_common::keyring::{KeyRing, Purpose};
 use ozone_common::replication::Replication;
+use ozone_common::telemetry::Protocol;
 use ozone_common::{Error, ErrorCode};
 use ozone_gssapi::Acceptor;
-use ring::hmac;
 use tokio::sync::OnceCell;
 
 use self::fifo_cache::FifoCache;
@@ -34,9 +35,10 @@ use self::pending_creates::PendingCreates;
 use self::renames::RenameLog;
 use self::standby_buffers::StandbyBuffers;
 use self::topology::Topology;
-use crate::block_token::BlockClaims;
+use crate::block_token::{BlockClaims, Layout};
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
+use crate::hadoop::Token;
 
 /// Maximum memory in bytes that one read or write stream uses: the data that `ozone_client` keeps in flight with its
 /// default tuning.
@@ -98,8 +100,8 @@ pub(crate) struct Gateway {
     pub message_memory: Memory,
     /// The data that this gateway buffers as the standby of other gateways.
     pub standby_buffers: StandbyBuffers,
-    /// The key that signs block tokens. All gateways of a cluster have the same key.
-    pub block_token_key: hmac::Key,
+    /// The keys that all gateways of a cluster share. It always has a current [`Purpose::HdfsToken`] key.
+    pub keys: KeyRing,
     /// Verifies Kerberos tickets, if `fs.kerberos.keytab` is set.
     pub kerberos: Option<Acceptor>,
     /// The block pool ID, which identifies the cluster to HDFS clients.
@@ -137,7 +139,7 @@ impl Gateway {
         fs: FileSystem,
         env: Env,
         config: Config,
-        key: [u8; 32],
+        keys: KeyRing,
         kerberos: Option<Acceptor>,
         cluster: ClusterId,
         data_port: u16,
@@ -158,7 +160,7 @@ impl Gateway {
             standby_buffers: StandbyBuffers::new(config.standby_memory_max),
             topology: Topology::new(data_port, &config.peer_gateways),
             config,
-            block_token_key: hmac::Key::new(hmac::HMAC_SHA256, &key),
+            keys,
             kerberos,
             block_pool_id: format!("BP-{cluster}"),
             open_files: FifoCache::new(FILES_MAX),
@@ -207,7 +209,7 @@ impl Gateway {
     /// from epochs before `epoch`.
     pub async fn resume(&self, claims: &BlockClaims, client: &str, epoch: u64) -> Result<OpenFile, Error> {
         let request = ResumeFile { bucket: Some(claims.address()), lease: claims.lease, holder: client.into(), epoch };
-        let opened = self.fs.client().resume_file(&self.context(&claims.user), request).await?;
+        let opened = self.fs.client().resume_file(&self.block_context(claims), request).await?;
         Ok((&FileStatus::from(opened.info.unwrap_or_default())).into())
     }
 
@@ -215,6 +217,22 @@ impl Gateway {
     pub fn context(&self, user: &str) -> CallContext {
         let id = format!("fs-{:x}", self.next_request_id.fetch_add(1, Ordering::Relaxed));
         CallContext::new(id, Some(user.into()), self.config.request_timeout.duration())
+    }
+
+    /// Creates the context for one call on behalf of the client to which a block token was issued.
+    pub fn block_context(&self, claims: &BlockClaims) -> CallContext {
+        let mut ctx = self.context(&claims.user).with_protocol(Protocol::Hdfs, claims.is_secure_transport);
+        if let Ok(address) = claims.client_address.parse() {
+            ctx = ctx.with_origin(address, "");
+        }
+        if claims.real_user.is_empty() { ctx } else { ctx.with_real_user(&claims.real_user) }
+    }
+
+    /// Issues a block token under the current key.
+    pub fn sign_block_token(&self, claims: BlockClaims) -> Token {
+        let key = self.keys.current(Purpose::HdfsToken).expect("startup found a key, and an update cannot remove all");
+        claims
+            .sign(&key, if self.config.data_transfer_protection.is_empty() { Layout::Inline } else { Layout::Detached })
     }
 
     /// Fails if this gateway is in safe mode.

@@ -32,7 +32,7 @@ const CRATES: &[(&str, Layers)] = &[
         &[
             &["protection", "hadoop"],
             &["config", "error"],
-            &["message", "block_token"],
+            &["message", "block_token", "sasl"],
             &["state"],
             &["auth"],
             &["namenode"],
