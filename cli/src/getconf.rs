@@ -71,7 +71,8 @@ impl Getconf {
 /// Returns the text of a setting. The items of a list are separated by commas.
 fn find(settings: &Settings, key: &str) -> Result<String> {
     let name = OZONE_KEYS.iter().find(|(ozone, _)| *ozone == key).map_or(key, |(_, name)| name);
-    let all = serde_json::to_value(settings)?;
+    let mut all = serde_json::to_value(settings)?;
+    all["om"]["acl_enabled"] = settings.om.enforces_acls().into();
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     match name.split('.').try_fold(&all, |section, part| section.get(part)) {
         Some(Value::Array(items)) => Ok(items.iter().map(text).collect::<Vec<_>>().join(",")),

@@ -40,8 +40,13 @@ pub struct Config {
     /// Users with administrator privileges, which allow every operation.
     #[serde(deserialize_with = "ozone_common::config::list::names")]
     pub admins: Vec<String>,
-    /// Whether the OM enforces the ACLs of volumes, buckets and keys. If false, every user can access all of them.
-    pub acl_enabled: bool,
+    /// Whether the OM enforces the ACLs of volumes, buckets and keys. If false, every user can access all of them,
+    /// unless a policy has a `Deny`. If unset, ACLs are enforced whenever security is enabled.
+    pub acl_enabled: Option<bool>,
+    /// Whether a user's groups include those in the operating system of the OM's host, such as LDAP groups through SSSD.
+    pub os_groups: bool,
+    /// Whether the audit log also records reads that were allowed.
+    pub audit_reads: bool,
     /// Group whose members pass all checks of POSIX permissions, as admins do. Empty for none.
     pub superuser_group: String,
     /// Default replication of new buckets: `RATIS/THREE`, or an erasure code such as `EC/rs-6-3-1024k`.
@@ -80,7 +85,7 @@ pub struct Config {
     /// `timeout`.
     #[serde(with = "targets::by_name")]
     pub kafka_topics: BTreeMap<String, KafkaTopic>,
-    /// The users of each group that ACLs refer to, such as `dev = ["alice", "bob"]`.
+    /// The users of each group that ACLs and policies refer to, such as `dev = ["alice", "bob"]`.
     pub groups: BTreeMap<String, Vec<String>>,
     /// Time without a lease renewal after which another writer may append to an open file.
     pub lease_soft_limit: TimeSpan,
@@ -116,7 +121,9 @@ impl Default for Config {
             members: Vec::new(),
             scm_addresses: vec!["127.0.0.1:9860".into()],
             admins: vec!["root".into()],
-            acl_enabled: false,
+            acl_enabled: None,
+            os_groups: true,
+            audit_reads: false,
             superuser_group: String::new(),
             replication: Replication::default().to_string(),
             grant_ttl: TimeSpan::mins(10),
@@ -157,9 +164,14 @@ impl Config {
         !self.superuser_group.is_empty() && groups.contains(&self.superuser_group)
     }
 
+    /// Returns whether the OM enforces native ACLs.
+    pub fn enforces_acls(&self) -> bool {
+        self.acl_enabled.unwrap_or(self.security_enabled)
+    }
+
     /// Returns whether users must authenticate but ACLs are off, so that every user can still access all files.
     pub(crate) fn is_secured_without_acls(&self) -> bool {
-        self.security_enabled && !self.acl_enabled
+        self.security_enabled && !self.enforces_acls()
     }
 
     /// Returns the paths of the notification targets' certificate and credential files.
@@ -173,7 +185,7 @@ impl Config {
         Settings {
             read_token_ttl_ms: self.read_token_ttl.as_millis(),
             inline_max: u32::try_from(self.inline_max.get()).unwrap_or(u32::MAX),
-            acl_enabled: self.acl_enabled,
+            acl_enabled: self.enforces_acls(),
             lease_soft_limit_ms: self.lease_soft_limit.as_millis(),
         }
     }
@@ -258,7 +270,7 @@ mod tests {
     #[test]
     fn detects_security_without_acls() {
         for (security_enabled, acl_enabled, expected) in
-            [(false, false, false), (true, false, true), (true, true, false)]
+            [(false, None, false), (true, None, false), (true, Some(false), true), (true, Some(true), false)]
         {
             let config = Config { security_enabled, acl_enabled, ..Config::default() };
             assert_eq!(config.is_secured_without_acls(), expected);

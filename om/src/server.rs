@@ -83,8 +83,8 @@ pub async fn start(
     notify::check_files(&config, &env).await?;
     if config.is_secured_without_acls() {
         tracing::warn!(
-            "`security.enabled` is set but `om.acl_enabled` is not: any holder of a delegation token can read, \
-             change and delete all files"
+            "security is enabled but `om.acl_enabled` is false: every authenticated user can read, change and delete \
+             all files, unless a policy or a file's mode denies it"
         );
     }
     // ORDER: install the recorder before any component creates its metric handles.

@@ -59,6 +59,8 @@ pub struct Config {
     pub object_ownership: ObjectOwnership,
     /// Whether new buckets block public access, as in S3, until their owner removes the block.
     pub block_public_access: bool,
+    /// Whether the audit log also records read requests that were allowed.
+    pub audit_reads: bool,
     /// Addresses of the OMs.
     #[serde(deserialize_with = "ozone_common::config::list::om_addresses")]
     pub om_addresses: Vec<String>,
@@ -166,6 +168,7 @@ impl Default for Config {
             proxy_protocol: false,
             object_ownership: ObjectOwnership::default(),
             block_public_access: true,
+            audit_reads: false,
             om_addresses: vec!["127.0.0.1:9862".into()],
             scm_addresses: vec!["127.0.0.1:9860".into()],
             connections_max: 16384,

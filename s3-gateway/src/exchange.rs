@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use ozone_common::ErrorCode;
 use ozone_common::env::Rng;
 use ozone_common::name::{BucketName, S3_VOLUME};
-use ozone_common::telemetry::{Outcome, Record, audit_with_client};
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 
 use crate::access_log::{LogEntry, LoggedHeaders, redacted_uri};
 use crate::auth::{AuthMethod, RequestHead, VerifiedIdentity};
@@ -96,9 +96,7 @@ pub(crate) async fn handle_request<B: Backend>(
     let cross_origin = CrossOrigin::from_request(&parts.method, &parts.headers);
     let mut info = RequestInfo { cross_origin, ..RequestInfo::default() };
     let outcome = serve(&gateway, parts, incoming, forwarded, &id, &mut info).await;
-    if let Err(error) = &outcome {
-        audit_failure(&info, &uri, &id, peer.client, error);
-    }
+    audit_request(&info, &uri, &id, peer.client, outcome.as_ref().err(), gateway.config.audit_reads);
     let error_code = outcome.as_ref().err().map(|error| error.code.name());
     let mut response = outcome.unwrap_or_else(|error| match info.is_sts {
         false => {
@@ -365,28 +363,34 @@ fn error_response(error: S3Error, resource: &str, id: &str, is_head: bool) -> Re
     response
 }
 
-/// Writes an audit record if a mutating request failed or any request was denied. Successful changes are in the OM's
-/// audit log, under the same request ID.
-fn audit_failure(info: &RequestInfo, uri: &Uri, id: &str, client: IpAddr, error: &S3Error) {
-    let denial = denial_code(error);
-    if !info.op.is_some_and(Op::is_mutating) && denial.is_none() {
+/// Writes an audit record if a mutating request failed or any request was denied, and for every read if `audit_reads`
+/// is set. Successful changes are in the OM's audit log, under the same request ID.
+fn audit_request(info: &RequestInfo, uri: &Uri, id: &str, client: IpAddr, error: Option<&S3Error>, audit_reads: bool) {
+    let is_change = info.op.is_some_and(Op::is_mutating);
+    // An STS request writes its own record if it succeeds.
+    let is_audited_read = audit_reads && !is_change && !info.is_sts && (info.op.is_some() || info.bucket.is_some());
+    let denial = error.and_then(denial_code);
+    if !(is_audited_read || denial.is_some() || is_change && error.is_some()) {
         return;
     }
-    let code = denial.or(error.cause.as_ref().map(|cause| cause.code)).unwrap_or(match error.code {
-        S3Code::NotImplemented => ErrorCode::NotSupported,
-        code if code.status().is_server_error() => ErrorCode::Internal,
-        _ => ErrorCode::InvalidArgument,
+    let cause = error.map(|error| {
+        let code = denial.or(error.cause.as_ref().map(|cause| cause.code)).unwrap_or(match error.code {
+            S3Code::NotImplemented => ErrorCode::NotSupported,
+            code if code.status().is_server_error() => ErrorCode::Internal,
+            _ => ErrorCode::InvalidArgument,
+        });
+        ozone_common::Error::new(code, error.to_string())
     });
-    let cause = ozone_common::Error::new(code, error.to_string());
     let record = Record {
         role: "s3g",
         who: info.identity.as_ref().map_or("", |identity| identity.user()),
-        op: info.op.map_or("Authenticate", Op::name),
+        // Websites and CORS preflights have no S3 operation.
+        op: info.op.map_or(if error.is_some() { "Authenticate" } else { "WebRequest" }, Op::name),
         resource: &uri.path(),
-        outcome: Outcome::Failure(&cause),
+        outcome: cause.as_ref().map_or(Outcome::Success, Outcome::Failure),
         request_id: id,
     };
-    audit_with_client(&record, Some(client));
+    audit_from(&record, Source { client: Some(client), protocol: Protocol::S3, ..Source::default() });
 }
 
 /// Returns the audit log's error code for an authentication or authorization failure, or `None` for other errors.

@@ -519,6 +519,8 @@ operations! {
     accept_rollback: AcceptRollback => Status(om::StatusReply);
     /// Returns the user that the OM has authenticated, with the user's groups.
     get_caller: GetCaller => Caller(om::CallerInfo);
+    /// Returns the groups of a user, and whether the user is an admin. Only gateways may call this.
+    describe_user: DescribeUser => Caller(om::CallerInfo);
     /// Returns the total size of the datanodes' disks.
     get_capacity: GetCapacity => Capacity(om::Capacity);
     /// Returns the OM's status.

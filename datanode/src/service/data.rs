@@ -12,7 +12,7 @@ use metrics::Gauge;
 use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::{FRAME_HEADER_MAX, SMALL_BLOCK_MAX};
-use ozone_common::telemetry::{Outcome, Record, audit};
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 use ozone_common::token::Operations;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1 as common;
@@ -382,14 +382,21 @@ impl PendingCall {
                 | ErrorCode::BlockNotFound
         );
         if error.code == ErrorCode::InvalidToken || is_write && is_invalid {
-            audit(&Record {
-                role: "datanode",
-                who: &self.peer.client.to_string(),
-                op: self.op.name(),
-                resource: &format_args!("block {} from {}", RawBlockId(self.block), self.peer.origin),
-                outcome: Outcome::Failure(&error),
-                request_id: &self.request_id,
-            });
+            let client = match self.peer.origin {
+                ozone_rpc::data::Origin::Network(address) => Some(address.ip()),
+                ozone_rpc::data::Origin::Local { .. } => None,
+            };
+            audit_from(
+                &Record {
+                    role: "datanode",
+                    who: &self.peer.client.to_string(),
+                    op: self.op.name(),
+                    resource: &format_args!("block {} from {}", RawBlockId(self.block), self.peer.origin),
+                    outcome: Outcome::Failure(&error),
+                    request_id: &self.request_id,
+                },
+                Source { client, protocol: Protocol::Block, ..Source::default() },
+            );
         }
         self.reply.fail(error);
     }

@@ -145,6 +145,20 @@ impl fmt::Debug for KeyName {
     }
 }
 
+/// Splits a trash path into `USER` and the original `PATH`, which may be empty.
+///
+/// Accepts `.Trash/USER/CHECKPOINT/PATH`, and `user/USER/.Trash/CHECKPOINT/PATH`, which `hdfs://` clients use.
+pub fn split_trash(path: &[u8]) -> Option<(&[u8], &[u8])> {
+    let is_slash = |byte: &u8| *byte == b'/';
+    if let Some(rest) = path.strip_prefix(b"user/") {
+        let mut parts = rest.splitn(4, is_slash);
+        let (home, trash, original) = (parts.next()?, parts.next()?, parts.nth(1)?);
+        return (trash == b".Trash").then_some((home, original));
+    }
+    let mut parts = path.strip_prefix(b".Trash/")?.splitn(3, is_slash);
+    Some((parts.next()?, parts.nth(1)?))
+}
+
 /// Returns the name of a user's directory in the trash.
 pub fn trash_home(user: &str) -> String {
     match user {

@@ -128,7 +128,7 @@ pub struct Rules<'a> {
 }
 
 /// The rule that determined a decision.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
     /// The requester owns the resource or is an admin.
     Owner,
@@ -245,6 +245,20 @@ pub fn authorize(request: &AccessRequest<'_>, rules: &Rules<'_>) -> Decision {
         (None, Some(PolicyOutcome::Allow)) => Decision::Allowed(Reason::IdentityPolicy),
         (None, Some(_)) if !requester.is_admin => Decision::Denied(Reason::IdentityPolicy),
         (None, _) => Decision::Allowed(Reason::Owner),
+    }
+}
+
+/// Returns the kind of policy that has a matching `Deny`, if any. Unlike [`authorize`], this tells a `Deny` from the
+/// lack of an `Allow`. It makes no exception for an owner who manages the bucket policy.
+pub fn explicit_deny(request: &AccessRequest<'_>, rules: &Rules<'_>) -> Option<Reason> {
+    let AccessRequest { requester, action, resource, context } = *request;
+    let denies = |policy: &Policy| policy.evaluate(requester.user, action, resource, context) == PolicyOutcome::Deny;
+    if rules.identity.is_some_and(|policies| policies.iter().any(denies)) {
+        Some(Reason::IdentityPolicy)
+    } else if rules.session.is_some_and(denies) {
+        Some(Reason::SessionPolicy)
+    } else {
+        rules.bucket.and_then(|bucket| bucket.policy).is_some_and(denies).then_some(Reason::BucketPolicy)
     }
 }
 

@@ -127,6 +127,34 @@ impl Pattern {
         }
     }
 
+    /// Returns whether the pattern matches either all texts that are longer than `prefix` and start with it, or none of
+    /// them. The result may be false although that holds, but is never true unless it holds.
+    pub fn is_uniform_below(&self, prefix: &[u8], context: &dyn RequestContext) -> bool {
+        let Some(tokens) = self.tokens(context) else { return true };
+        let literal = |token: &Token| if let Token::Byte(byte) = token { Some(*byte) } else { None };
+        let head: Vec<u8> = tokens.iter().map_while(literal).collect();
+        if !prefix.starts_with(&head) {
+            return !head.starts_with(prefix);
+        }
+        let matches_all = tokens.last() == Some(&Token::AnySequence) && match_tokens(&tokens, prefix, Case::Sensitive);
+        matches_all || head.len() == tokens.len()
+    }
+
+    /// Returns one text that the pattern matches, or `None` if a variable has no value.
+    pub fn example(&self, context: &dyn RequestContext) -> Option<Vec<u8>> {
+        let byte = |token: Token| if let Token::Byte(byte) = token { byte } else { b'x' };
+        Some(self.tokens(context)?.into_iter().map(byte).collect())
+    }
+
+    fn tokens(&self, context: &dyn RequestContext) -> Option<Vec<Token>> {
+        match self {
+            Self::Exact(literal) => Some(tokenize(literal, false)),
+            Self::Prefix(prefix) => Some([tokenize(prefix, false), vec![Token::AnySequence]].concat()),
+            Self::Tokens(tokens) => Some(tokens.clone()),
+            Self::Template(parts) => expand_template(parts, context),
+        }
+    }
+
     /// Returns whether the pattern has no wildcards or variables, and so matches a single fixed string.
     pub fn is_literal(&self) -> bool {
         matches!(self, Self::Exact(_))
@@ -184,6 +212,22 @@ mod tests {
     use super::*;
 
     const FULL_SYNTAX: Syntax = Syntax { wildcards: true, variables: true };
+
+    proptest! {
+        #[test]
+        fn uniform_patterns_treat_all_longer_texts_alike(
+            pattern in "[ab/*?]{0,5}", prefix in "[ab/]{0,3}", one in "[ab/]{1,3}", other in "[ab/]{1,3}",
+        ) {
+            let context = crate::EmptyContext;
+            let pattern = Pattern::parse(&pattern, FULL_SYNTAX).unwrap();
+            let matches = |text: &[u8]| pattern.matches(text, Case::Sensitive, &context);
+            prop_assert!(matches(&pattern.example(&context).unwrap()));
+            if pattern.is_uniform_below(prefix.as_bytes(), &context) {
+                let (one, other) = (format!("{prefix}{one}"), format!("{prefix}{other}"));
+                prop_assert_eq!(matches(one.as_bytes()), matches(other.as_bytes()));
+            }
+        }
+    }
 
     /// A naive recursive matcher that serves as the reference.
     fn reference_matches(pattern: &[u8], text: &[u8]) -> bool {

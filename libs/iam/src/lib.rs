@@ -17,6 +17,7 @@
 
 mod acl;
 mod action;
+mod alias;
 mod authorize;
 mod condition;
 mod date;
@@ -27,13 +28,17 @@ mod glob;
 mod matrix_test;
 mod policy;
 mod principal;
+mod stored;
 
 pub use acl::{Acl, CannedAcl, GRANTS_MAX, Grant, Grantee, Permission};
 pub use action::Action;
+pub use alias::{Aliases, may_contain_trash};
 pub use authorize::{
     AccessRequest, Bucket, Decision, Object, Ownership, PublicAccessBlock, Reason, Requester, Rules, authorize,
+    explicit_deny,
 };
 pub use condition::{ConditionKey, EmptyContext, RequestContext};
 pub use form::FormPolicy;
-pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError};
+pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements};
 pub use principal::{federated_prefix, is_federated_name};
+pub use stored::{BucketAccess, acl_from_om, stored_identity_policy};

@@ -1,6 +1,7 @@
 //! Validates policy documents and compiles them into statements that are fast to evaluate.
 
 use crate::action::{Action, ActionSet};
+use crate::authorize::AccessRequest;
 use crate::condition::{Condition, RequestContext};
 use crate::document::{self, Document, Effect, OneOrMany, Scalar};
 use crate::glob::{Case, Pattern, Syntax, matches};
@@ -44,6 +45,15 @@ pub(crate) enum PolicyOutcome {
     /// No statement applies, which is an implicit deny.
     NoMatch,
     Allow,
+    Deny,
+}
+
+/// A selection of a policy's statements.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Statements {
+    /// All statements.
+    All,
+    /// The statements whose effect is `Deny`.
     Deny,
 }
 
@@ -117,6 +127,31 @@ impl Policy {
     /// Returns whether a decision can depend on the object's existing tags.
     pub const fn needs_existing_tags(&self) -> bool {
         self.needs_existing_tags
+    }
+
+    /// Returns whether the selected statements treat all resources below `request.resource` alike, so that one of these
+    /// resources can stand for a whole directory.
+    pub fn is_uniform_below(&self, request: &AccessRequest<'_>, selection: Statements) -> bool {
+        let AccessRequest { requester, action, resource, context } = *request;
+        let is_selected = |statement: &&Statement| selection == Statements::All || statement.effect == Effect::Deny;
+        let is_relevant =
+            |statement: &&Statement| statement.actions.contains(action) && statement.names(requester.user);
+        self.statements.iter().filter(is_selected).filter(is_relevant).all(|statement| {
+            !statement.conditions.iter().any(Condition::uses_existing_tags)
+                && statement.patterns().iter().all(|pattern| pattern.is_uniform_below(resource, context))
+        })
+    }
+
+    /// Returns one key for each object resource in the statements that apply to `user`. Evaluating these keys finds the
+    /// parts of a bucket to which the user has access.
+    pub fn example_keys(&self, user: &str, context: &dyn RequestContext) -> Vec<Vec<u8>> {
+        let key = |pattern: &Pattern| {
+            let mut resource = pattern.example(context)?;
+            let slash = resource.iter().position(|byte| *byte == b'/')?;
+            Some(resource.split_off(slash + 1))
+        };
+        let statements = self.statements.iter().filter(|statement| statement.names(user));
+        statements.flat_map(Statement::patterns).filter_map(key).collect()
     }
 
     /// Evaluates the policy for `user`, which is empty for an anonymous requester. A `Deny` overrides every `Allow`.
@@ -228,11 +263,21 @@ impl Statement {
         })
     }
 
+    /// Returns whether the statement's principal includes `user`.
+    fn names(&self, user: &str) -> bool {
+        self.principals.as_ref().is_none_or(|principals| principals.contains(user) != self.not_principal)
+    }
+
+    fn patterns(&self) -> &[Pattern] {
+        let (Resources::Include(patterns) | Resources::Exclude(patterns)) = &self.resources;
+        patterns
+    }
+
     fn applies(&self, user: &str, action: Action, resource: &[u8], context: &dyn RequestContext) -> bool {
         let matches_any =
             |patterns: &[Pattern]| patterns.iter().any(|pattern| pattern.matches(resource, Case::Sensitive, context));
         self.actions.contains(action)
-            && self.principals.as_ref().is_none_or(|principals| principals.contains(user) != self.not_principal)
+            && self.names(user)
             && match &self.resources {
                 Resources::Include(patterns) => matches_any(patterns),
                 Resources::Exclude(patterns) => !matches_any(patterns),

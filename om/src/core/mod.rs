@@ -185,10 +185,11 @@ fn execute_until(
     settings: &Settings,
     view: &NamespaceView<'_>,
     stamp: Stamp,
-    CommandRequest { caller, acl_checks, command }: CommandRequest,
+    CommandRequest { mut caller, acl_checks, command }: CommandRequest,
 ) -> ozone_kvstore::Result<Effects<Hint>> {
+    let allowed = caller.apply_policies(view, stamp.term, None);
     let mut tx = Tx::new(settings, view, stamp, caller);
-    let authorized = acl_checks.iter().try_for_each(|required| tx.check_access(required));
+    let authorized = allowed.and_then(|()| acl_checks.iter().try_for_each(|required| tx.check_access(required)));
     tx.expiry_ms = expiry_ms.min(stamp.now_ms);
     match authorized.and_then(|()| run(&mut tx, command)).and_then(|reply| tx.finish(reply)) {
         Ok(effects) => Ok(effects),
@@ -203,12 +204,18 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::DeleteVolume { volume } => volume::delete(tx, &volume),
         Command::CreateBucket(create) => bucket::create(tx, &create),
         Command::UpdateVolume { volume, caller, change } => volume::update(tx, &volume, &caller, change),
-        Command::UpdateBucket { address, caller, change } => bucket::update(tx, &address, &caller, change),
+        Command::UpdateBucket { address, mut caller, change } => {
+            caller.policy_allows |= tx.caller.policy_allows;
+            bucket::update(tx, &address, &caller, change)
+        }
         Command::SetBucketReplication { address, replication, members } => {
             replication::set(tx, &address, replication, members)
         }
         Command::DeleteBucket { address } => bucket::delete(tx, &address),
-        Command::PutSetting { address, caller, kind, document } => setting::put(tx, &address, &caller, kind, document),
+        Command::PutSetting { address, mut caller, kind, document } => {
+            caller.policy_allows |= tx.caller.policy_allows;
+            setting::put(tx, &address, &caller, kind, document)
+        }
         Command::AcquireGrant(acquire) => grant::acquire(tx, acquire),
         Command::RenewGrant { holder, grant, ttl_ms } => grant::renew(tx, holder, grant, ttl_ms),
         Command::ReleaseGrant { holder, grant } => grant::release(tx, holder, grant),

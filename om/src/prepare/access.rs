@@ -310,6 +310,7 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::ListPolicies(_)
         | Op::ChangeIdentity(_)
         | Op::LookupBucket(_)
+        | Op::DescribeUser(_)
         | Op::Status(_)
         | Op::GetShardMap(_)
         | Op::AddShard(_)

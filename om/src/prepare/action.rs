@@ -179,6 +179,8 @@ actions! {
     ListIdentities = "LIST_IDENTITIES", false;
     /// Change a user's assignment, role or secret in a tenant.
     ChangeTenantUser = "CHANGE_TENANT_USER", true;
+    /// Get the groups of a user, for a gateway.
+    DescribeUser = "DESCRIBE_USER", false;
     /// Get the OM's status.
     Status = "STATUS", false;
     /// Describe the caller's own identity.
@@ -338,6 +340,7 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::Status(_) | Op::RollbackStatus(_) => (Action::Status, Resource::Cluster),
         Op::GetCaller(_) => (Action::GetCaller, Resource::Cluster),
         Op::GetCapacity(_) => (Action::GetCapacity, Resource::Cluster),
+        Op::DescribeUser(r) => (Action::DescribeUser, Resource::Identity(r.user.clone())),
         Op::GetShardMap(_) => (Action::GetShardMap, Resource::Cluster),
         Op::AcceptRollback(_) => (Action::AcceptRollback, Resource::Cluster),
         Op::AddShard(_) => (Action::AddShard, Resource::Cluster),

@@ -1,66 +1,99 @@
-//! The first authorization check for every request, based on the caller's role and user.
+//! The first authorization check for every request: which kinds of process and credential may call each operation.
 //!
-//! Only a secret's user or an admin can get, set or revoke the secret. Only authenticated gateways can look up secrets
-//! to verify signatures, or buckets to authorize requests. Access to volumes, buckets and keys is checked separately
-//! against native ACLs ([`super::access`]), if ACLs are enabled.
+//! Access to a particular volume, bucket or key is checked afterwards, against policies ([`super::policy`]), and against
+//! native ACLs and modes ([`super::access`]).
 
-use ozone_common::id::ClientId;
-use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode};
-use ozone_proto::om::v1::CallOrigin;
-use ozone_rpc::session::IncomingCall;
 
 use super::action::{Action, Resource};
-use crate::core::command::Origin;
+use super::identity::{CredentialKind, Identity, PeerKind};
 
-/// The identity of a request's caller.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Identity {
-    /// The id of the calling process, which changes when the process restarts.
-    pub client: ClientId,
-    /// The role of the calling process.
-    pub role: PeerRole,
-    /// Whether the process authenticated with the cluster secret.
-    pub authenticated: bool,
-    /// The user on whose behalf the call is made, or empty if the call is anonymous.
-    pub user: String,
-    /// Whether the user is a cluster admin.
-    pub admin: bool,
-    /// Whether a gateway has already authorized this call under S3's access rules.
-    pub gateway_authorized: bool,
-    /// The origin of the call.
-    pub origin: Origin,
+/// The callers that may perform an action.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rule {
+    /// Any client or gateway, even without a user.
+    Process,
+    /// Like `Process`, and also an SCM, which asks for the OM's status before it initializes itself.
+    Status,
+    /// Any user, or an anonymous call that an S3 gateway has authorized. Policies, ACLs and modes then decide.
+    Data,
+    /// Any user, except through an S3 gateway.
+    User,
+    /// Like `User`, but not with a session policy, which has no way to allow the action.
+    Unrestricted,
+    /// Like `Unrestricted`, but not with a delegation token.
+    RenewToken,
+    /// Like `User`, but only with a permanent credential, because the action creates a credential that outlives it.
+    IssueToken,
+    /// A user's own client with a permanent credential. The operation checks the user's role in the tenant.
+    TenantSecret,
+    /// Like `TenantSecret`, but only for the secret's user and for admins.
+    Secret,
+    /// An admin's own client, except with a delegation token.
+    Admin,
+    /// S3 gateways.
+    S3Gateway,
+    /// Filesystem gateways.
+    FsGateway,
+    /// All gateways.
+    Gateway,
 }
 
-impl Identity {
-    /// Returns the identity of a call. The session layer has already decided which user names to trust: a client's own
-    /// name on loopback in insecure mode, and the name of a user that an authenticated gateway vouches for.
-    ///
-    /// `gateway_authorized` is the flag in the request, and is trusted only from an authenticated gateway. Such a
-    /// gateway could also act as an admin, so trusting the flag gives it no additional privilege.
-    pub fn from_call(call: &IncomingCall, gateway_authorized: bool, admins: &[String]) -> Self {
-        let authenticated = call.peer.authenticated;
-        // An unauthenticated client can act only as its session's user, regardless of the user in the call.
-        let user = if authenticated { call.user.clone() } else { call.peer.user.clone() };
-        let admin = !user.is_empty() && admins.contains(&user);
-        let gateway_authorized = gateway_authorized && authenticated && call.peer.role == PeerRole::Gateway;
-        Self {
-            client: call.peer.client,
-            role: call.peer.role,
-            authenticated,
-            user,
-            admin,
-            gateway_authorized,
-            origin: origin(call, None),
-        }
+/// Returns the rule of an action. The match is exhaustive, so a new action does not compile until it has a rule.
+pub const fn rule(action: Action) -> Rule {
+    use Action as A;
+    match action {
+        // Grants belong to a process, and the block tokens in a `RenewRead` are its authorization.
+        A::AcquireGrant | A::RenewGrant | A::ReleaseGrant | A::ReportFailedWrite | A::RenewRead => Rule::Process,
+        A::DescribeGroup => Rule::Process,
+        A::Status | A::GetShardMap => Rule::Status,
+        A::CreateBucket | A::InfoBucket | A::ListBuckets | A::UpdateBucket | A::DeleteBucket => Rule::Data,
+        A::PutSetting | A::GetSetting => Rule::Data,
+        A::CommitKey | A::LookupKey | A::StatKeys | A::ListKeys | A::ListVersions | A::RenameKey => Rule::Data,
+        A::SetTags | A::SetLock | A::SetS3Acl | A::DeleteKey | A::DeleteKeys => Rule::Data,
+        A::InitiateUpload | A::CommitPart | A::CompleteUpload | A::AbortUpload => Rule::Data,
+        A::ListParts | A::ListUploads => Rule::Data,
+        A::InfoVolume | A::ListVolumes | A::SetBucketReplication | A::RewriteKey => Rule::User,
+        A::CreateDirectory | A::UpdateDirectory | A::DeletePath | A::SetAttributes => Rule::User,
+        A::GetStatus | A::LookupInode | A::ListStatus | A::GetContentSummary => Rule::User,
+        A::OpenFile | A::SyncFile | A::ResumeFile | A::RecoverLease | A::RenewLease | A::ListOpenFiles => Rule::User,
+        A::CreateSnapshot | A::DeleteSnapshot | A::RenameSnapshot | A::InfoSnapshot => Rule::User,
+        A::ListSnapshots | A::DiffSnapshots | A::ListSnapshottable => Rule::User,
+        A::GetAcl | A::ChangeAcl | A::CheckAccess | A::GetCaller | A::GetCapacity => Rule::User,
+        A::CreateVolume | A::UpdateVolume | A::DeleteVolume | A::ListIdentities | A::CancelToken => Rule::Unrestricted,
+        A::RenewToken => Rule::RenewToken,
+        A::IssueToken => Rule::IssueToken,
+        A::ChangeTenantUser => Rule::TenantSecret,
+        A::GetSecret | A::SetSecret | A::RevokeSecret => Rule::Secret,
+        A::PutPolicy | A::ListPolicies | A::ChangeIdentity => Rule::Admin,
+        A::ChangeGroup | A::AddShard | A::AcceptRollback => Rule::Admin,
+        A::LookupSecret => Rule::S3Gateway,
+        A::LookupToken => Rule::FsGateway,
+        A::LookupBucket | A::DescribeUser => Rule::Gateway,
     }
 }
 
-/// Returns the origin of a call. Only an authenticated gateway can name a client other than itself.
-pub fn origin(call: &IncomingCall, claimed: Option<CallOrigin>) -> Origin {
-    let is_gateway = call.peer.authenticated && call.peer.role == PeerRole::Gateway;
-    let CallOrigin { address, gateway, .. } = claimed.filter(|_| is_gateway).unwrap_or_default();
-    Origin { address: address.parse().ok().or(call.peer.address), request_id: call.request_id.clone(), gateway }
+impl Rule {
+    /// Returns the kinds of process that may call, other than holders of the cluster secret, and their description.
+    const fn peers(self) -> (&'static [PeerKind], &'static str) {
+        use PeerKind::{Client, FsGateway, S3Gateway, Scm};
+        match self {
+            Self::Process | Self::Data => (&[Client, S3Gateway, FsGateway], "clients and authenticated gateways"),
+            Self::Status => (&[Client, S3Gateway, FsGateway, Scm], "clients, authenticated gateways and SCMs"),
+            Self::User | Self::Unrestricted | Self::RenewToken | Self::IssueToken => {
+                (&[Client, FsGateway], "clients and filesystem gateways")
+            }
+            Self::TenantSecret | Self::Secret | Self::Admin => (&[Client], "clients"),
+            Self::S3Gateway => (&[S3Gateway], "S3 gateways"),
+            Self::FsGateway => (&[FsGateway], "filesystem gateways"),
+            Self::Gateway => (&[S3Gateway, FsGateway], "gateways"),
+        }
+    }
+
+    /// Returns whether the call is made for a user, and not for the calling process itself.
+    pub const fn is_for_user(self) -> bool {
+        !matches!(self, Self::Process | Self::Status | Self::S3Gateway | Self::FsGateway | Self::Gateway)
+    }
 }
 
 /// Checks that `identity` may perform `action` on `resource`.
@@ -69,160 +102,39 @@ pub fn origin(call: &IncomingCall, claimed: Option<CallOrigin>) -> Origin {
 /// `PermissionDenied` if it may not, or `Unauthenticated` if the action requires a user and the call has none.
 pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Result<(), Error> {
     let denied = |reason: &str| {
-        Err(Error::new(
-            ErrorCode::PermissionDenied,
-            format!("user `{}` may not {} {resource}: {reason}", identity.user, action.name()),
-        ))
+        let text = format!("user `{}` may not {} {resource}: {reason}", identity.user, action.name());
+        Err(Error::new(ErrorCode::PermissionDenied, text))
     };
-    match identity.role {
-        PeerRole::Client => {}
-        PeerRole::Gateway if identity.authenticated => {}
-        _ => return denied("only clients and authenticated gateways may call the OM"),
+    let rule = match (action, resource) {
+        (Action::ChangeAcl, Resource::Volume(_)) => Rule::Unrestricted,
+        _ => rule(action),
+    };
+    let (peers, description) = rule.peers();
+    if identity.peer != PeerKind::SecretHolder && !peers.contains(&identity.peer) {
+        return denied(&format!("only {description} are allowed"));
     }
-    match action {
-        Action::LookupSecret | Action::LookupBucket | Action::LookupToken
-            if identity.role == PeerRole::Gateway && identity.authenticated =>
-        {
+    if rule.is_for_user() && identity.user.is_empty() && !(rule == Rule::Data && identity.gateway_authorized) {
+        let text = format!("{} {resource}: the request must have an authenticated user", action.name());
+        return Err(Error::new(ErrorCode::Unauthenticated, text));
+    }
+    let is_restricted = !identity.session_policy.is_empty();
+    let is_own_secret = matches!(resource, Resource::Secret(user) if *user == identity.user);
+    match rule {
+        Rule::Process | Rule::Status | Rule::Data | Rule::User => Ok(()),
+        Rule::S3Gateway | Rule::FsGateway | Rule::Gateway => Ok(()),
+        // S3's rules cover none of the remaining operations.
+        _ if identity.gateway_authorized => denied("S3 requests are not allowed"),
+        _ if is_restricted => denied("a session with a session policy is not allowed"),
+        Rule::RenewToken | Rule::Admin if identity.credential == CredentialKind::DelegationToken => {
+            denied("a delegation token is not allowed")
+        }
+        Rule::IssueToken | Rule::TenantSecret | Rule::Secret if identity.credential != CredentialKind::Permanent => {
+            denied("a session or a delegation token cannot obtain or change other credentials")
+        }
+        Rule::Admin if !identity.admin => denied("only admins are allowed"),
+        Rule::Secret if !identity.admin && !is_own_secret => denied("only the secret's user and admins are allowed"),
+        Rule::Unrestricted | Rule::RenewToken | Rule::IssueToken | Rule::TenantSecret | Rule::Secret | Rule::Admin => {
             Ok(())
-        }
-        Action::LookupSecret | Action::LookupBucket | Action::LookupToken => denied("only gateways are allowed"),
-        // Grants belong to a process and not to a user, and reading the OM's status needs no user.
-        Action::AcquireGrant
-        | Action::RenewGrant
-        | Action::ReleaseGrant
-        | Action::ReportFailedWrite
-        | Action::DescribeGroup
-        | Action::GetShardMap
-        | Action::Status => Ok(()),
-        // The block tokens in the request are its authorization.
-        Action::RenewRead => Ok(()),
-        // An anonymous call is allowed only if a gateway has authorized it under S3's access rules.
-        _ if identity.user.is_empty() && !identity.gateway_authorized => Err(Error::new(
-            ErrorCode::Unauthenticated,
-            format!("{} {resource}: the request must have an authenticated user", action.name()),
-        )),
-        Action::ChangeGroup
-        | Action::AddShard
-        | Action::AcceptRollback
-        | Action::PutPolicy
-        | Action::ListPolicies
-        | Action::ChangeIdentity
-            if !identity.admin =>
-        {
-            denied("only admins are allowed")
-        }
-        Action::GetSecret | Action::SetSecret | Action::RevokeSecret => match resource {
-            Resource::Secret(user) if identity.admin || *user == identity.user => Ok(()),
-            _ => denied("only the secret's user and admins are allowed"),
-        },
-        _ => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
-    use ozone_rpc::session::Peer;
-    use tokio::time::Instant;
-
-    use super::*;
-
-    fn identity(role: PeerRole, authenticated: bool, user: &str) -> Identity {
-        let client = ClientId::from_bytes([1; 16]);
-        Identity {
-            client,
-            role,
-            authenticated,
-            user: user.into(),
-            admin: user == "root",
-            gateway_authorized: false,
-            origin: Origin::default(),
-        }
-    }
-
-    #[test]
-    fn trusts_authorization_only_from_authenticated_gateways() {
-        let call = |role, authenticated| IncomingCall {
-            peer: Arc::new(Peer {
-                credential: ozone_rpc::session::PeerCredential::None,
-                role,
-                authenticated,
-                client: ClientId::from_bytes([1; 16]),
-                user: "alice".into(),
-                address: None,
-            }),
-            sequence: 1,
-            lowest_unanswered: 1,
-            deadline: Instant::now(),
-            request_id: String::new(),
-            user: String::new(),
-            request: Bytes::new(),
-        };
-        for role in [PeerRole::Client, PeerRole::Gateway, PeerRole::Datanode, PeerRole::Om, PeerRole::Scm] {
-            for authenticated in [false, true] {
-                let trusted = Identity::from_call(&call(role, authenticated), true, &[]).gateway_authorized;
-                assert_eq!(trusted, authenticated && role == PeerRole::Gateway, "{role:?} {authenticated}");
-                assert!(!Identity::from_call(&call(role, authenticated), false, &[]).gateway_authorized);
-            }
-        }
-        let anonymous = Identity::from_call(&call(PeerRole::Gateway, true), true, &[]);
-        let bucket = Resource::Bucket("s3v".into(), "photos".into());
-        assert!(authorize(&anonymous, Action::LookupKey, &bucket).is_ok());
-        assert!(
-            authorize(&Identity { gateway_authorized: false, ..anonymous.clone() }, Action::LookupKey, &bucket)
-                .is_err()
-        );
-        for action in [
-            Action::GetSecret,
-            Action::RevokeSecret,
-            Action::ChangeGroup,
-            Action::AddShard,
-            Action::PutPolicy,
-            Action::ChangeIdentity,
-        ] {
-            assert!(authorize(&anonymous, action, &Resource::Secret("alice".into())).is_err(), "{action:?}");
-        }
-    }
-
-    #[test]
-    fn authorizes_by_role_user_and_action() {
-        let alice = Resource::Secret("alice".into());
-        let bucket = Resource::Bucket("s3v".into(), "photos".into());
-        let (client, gateway) = (PeerRole::Client, PeerRole::Gateway);
-        for (caller, action, resource, allowed) in [
-            (identity(client, false, "alice"), Action::CommitKey, &bucket, true),
-            (identity(client, false, ""), Action::CommitKey, &bucket, false),
-            (identity(client, false, ""), Action::Status, &Resource::Cluster, true),
-            (identity(gateway, true, "alice"), Action::DeleteKey, &bucket, true),
-            (identity(gateway, false, "alice"), Action::DeleteKey, &bucket, false),
-            (identity(gateway, true, ""), Action::DeleteKey, &bucket, false),
-            (identity(gateway, true, ""), Action::AcquireGrant, &Resource::Cluster, true),
-            (identity(gateway, true, ""), Action::LookupSecret, &Resource::Cluster, true),
-            (identity(gateway, false, ""), Action::LookupSecret, &Resource::Cluster, false),
-            (identity(client, false, "root"), Action::LookupSecret, &Resource::Cluster, false),
-            (identity(gateway, true, ""), Action::LookupToken, &Resource::Cluster, true),
-            (identity(client, false, "root"), Action::LookupToken, &Resource::Cluster, false),
-            (identity(gateway, true, ""), Action::IssueToken, &Resource::Cluster, false),
-            (identity(gateway, true, ""), Action::LookupBucket, &bucket, true),
-            (identity(client, false, "root"), Action::LookupBucket, &bucket, false),
-            (identity(client, false, "alice"), Action::GetSecret, &alice, true),
-            (identity(client, false, "bob"), Action::GetSecret, &alice, false),
-            (identity(client, false, "root"), Action::GetSecret, &alice, true),
-            (identity(client, false, "alice"), Action::SetSecret, &alice, true),
-            (identity(client, false, "bob"), Action::SetSecret, &alice, false),
-            (identity(client, false, "bob"), Action::RevokeSecret, &alice, false),
-            (identity(client, false, "bob"), Action::DescribeGroup, &Resource::Cluster, true),
-            (identity(client, false, "bob"), Action::ChangeGroup, &Resource::Cluster, false),
-            (identity(client, false, "root"), Action::ChangeGroup, &Resource::Cluster, true),
-            (identity(client, false, "bob"), Action::AddShard, &Resource::Cluster, false),
-            (identity(client, false, "bob"), Action::ChangeIdentity, &Resource::Identity("bob".into()), false),
-            (identity(client, false, "root"), Action::ChangeIdentity, &Resource::Identity("bob".into()), true),
-            (identity(PeerRole::Datanode, true, "root"), Action::CommitKey, &bucket, false),
-            (identity(PeerRole::Scm, true, "root"), Action::Status, &Resource::Cluster, false),
-        ] {
-            assert_eq!(authorize(&caller, action, resource).is_ok(), allowed, "{caller:?} {action:?} {resource}");
         }
     }
 }

@@ -5,3 +5,7 @@ pub mod access;
 pub mod action;
 pub mod authorize;
 pub mod convert;
+pub mod identity;
+pub mod os_groups;
+pub mod policy;
+pub mod principal;

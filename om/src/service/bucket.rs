@@ -112,7 +112,7 @@ impl<L: Log> Om<L> {
         let may_create_volume = address.volume.as_str() == S3_VOLUME
             || context.identity.admin
             || request.root_mode.is_some()
-            || !self.config.acl_enabled && !self.is_root_volume(&address.volume);
+            || !self.config.enforces_acls() && !self.is_root_volume(&address.volume);
         let (owner, root_mode) = self.new_bucket_owner(context, &address, request.owner, request.root_mode)?;
         let root_mode = root_mode.filter(|_| request.layout == Layout::FileSystemOptimized.name());
         let settings = request.settings.into_iter().map(|setting| initial_setting(&self.config, &address, setting));

@@ -6,6 +6,9 @@
 
 mod acl;
 mod authentication;
+mod authorization;
+#[cfg(test)]
+mod authorization_test;
 mod bucket;
 mod delegation;
 mod file;
@@ -17,6 +20,8 @@ mod key;
 mod multipart;
 #[cfg(test)]
 mod notification_test;
+#[cfg(test)]
+mod policy_test;
 mod rate_limit;
 mod read_check;
 mod read_lease;
@@ -43,7 +48,7 @@ use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::keyring::KeyRing;
 use ozone_common::limits::USER_LENGTH_MAX;
-use ozone_common::telemetry::{Outcome, Record, audit_with_client};
+use ozone_common::telemetry::Outcome;
 use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::group::GroupTime;
@@ -59,13 +64,14 @@ use crate::blocks::read_leases::ReadLeases;
 use crate::blocks::scm_client::Scm;
 use crate::blocks::tokens::TokenIssuer;
 use crate::config::Config;
-use crate::core::command::{Caller, Command, CommandRequest, RequiredAccess};
+use crate::core::command::{Caller, Command, CommandRequest, Policies, RequiredAccess};
 use crate::core::{DirectoryCache, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
 use crate::prepare::access;
 use crate::prepare::action::{self, Action, Resource};
-use crate::prepare::authorize::{Identity, authorize, origin};
+use crate::prepare::authorize::authorize;
+use crate::prepare::identity::Identity;
 use crate::rollback::{Fence, MarkedScm};
 
 /// The state of a running OM, shared by the request handlers and the background loops.
@@ -82,6 +88,7 @@ pub(crate) struct Om<L> {
     /// The versioned keys of this OM.
     pub keys: KeyRing,
     read_leases: ReadLeases,
+    authorizer: authorization::Caches,
     limiter: Limiter,
     directories: Arc<DirectoryCache>,
     pub metrics: Metrics,
@@ -100,6 +107,8 @@ pub(crate) struct Context<'a> {
     pub groups: Vec<String>,
     /// Whether the user is in `om.superuser_group`.
     pub superuser: bool,
+    /// The check of S3's access rules.
+    pub policies: Policies,
 }
 
 impl Context<'_> {
@@ -122,6 +131,7 @@ impl Context<'_> {
             gateway_authorized: *judged,
             policy_allows: false,
             superuser: self.superuser,
+            policies: self.policies.clone(),
             origin: self.identity.origin.clone(),
         }
     }
@@ -168,6 +178,7 @@ impl<L: Log> Om<L> {
         let leader_term = Some(log.state()).filter(|state| state.leader).map(|state| state.term);
         let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leader_term, env.clock.boot());
         Self {
+            authorizer: authorization::Caches::new(&env),
             limiter: Limiter::new(&config.limits, env.clock.clone()),
             log,
             cluster,
@@ -216,8 +227,7 @@ impl<L: Log> Om<L> {
             Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
         })?;
         let (action, resource) = action::classify(&op);
-        let origin = origin(&call, request.origin);
-        let identity = Identity { origin, ..Identity::from_call(&call, request.judged, &self.config.admins) };
+        let identity = Identity::from_call(&call, request.judged, request.origin, &self.config.admins);
         let result = match self
             .check_shard_map(request.shard_map_version)
             .and_then(|()| self.check_rate(&identity, action, &resource))
@@ -225,9 +235,7 @@ impl<L: Log> Om<L> {
             Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
         };
-        if action.changes() || Outcome::from(&result).is_denial() {
-            write_audit_record(&identity, action, &resource, Outcome::from(&result), &call);
-        }
+        self.audit(&identity, action, &resource, Outcome::from(&result));
         if let Some(op) = self.metrics.op(action) {
             if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);
             op.seconds.record(self.env.clock.boot().saturating_sub(started).as_secs_f64());
@@ -251,18 +259,12 @@ impl<L: Log> Om<L> {
         resource: &Resource,
         op: om_request::Op,
     ) -> Result<Bytes, Error> {
-        let groups = self.config.groups_of(&identity.user);
-        let context = Context {
-            call,
-            identity,
-            required_access: access::required_access(&op)?,
-            superuser: self.config.is_superuser_group(&groups),
-            groups,
-        };
         authorize(identity, action, resource)?;
+        let context = self.context(call, identity, action, &op).await?;
         if !action.changes() && !access::is_checked_with_read(&op) {
             self.check_read_acls(&context).await?;
         }
+        let _invalidation = self.invalidate_principals_after(action);
         self.dispatch(&context, op).await
     }
 
@@ -343,6 +345,7 @@ impl<L: Log> Om<L> {
             Op::ChangeIdentity(request) => self.change_identity(context, request).await,
             Op::ListIdentities(request) => self.list_identities(context, request).await,
             Op::ChangeTenantUser(request) => self.change_tenant_user(context, request).await,
+            Op::DescribeUser(request) => self.describe_user(request).await,
             Op::Status(_) => self.status().await,
             Op::AcceptRollback(_) => {
                 self.accept_rollback().await?;
@@ -415,16 +418,4 @@ fn decode_reply(bytes: Bytes) -> Result<om_response::Op, Error> {
     let reply = OmResponse::decode(bytes)
         .map_err(|error| Error::internal(format!("failed to decode the command's reply: {error}")))?;
     reply.op.ok_or_else(|| Error::internal("the command's reply is empty"))
-}
-
-fn write_audit_record(
-    identity: &Identity,
-    action: Action,
-    resource: &Resource,
-    outcome: Outcome<'_>,
-    call: &IncomingCall,
-) {
-    let request_id = &call.request_id;
-    let record = Record { role: "om", who: &identity.user, op: action.name(), resource, outcome, request_id };
-    audit_with_client(&record, identity.origin.address);
 }

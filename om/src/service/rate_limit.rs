@@ -5,7 +5,7 @@ use ozone_common::peer::PeerRole;
 
 use super::Om;
 use crate::prepare::action::{Action, Resource};
-use crate::prepare::authorize::Identity;
+use crate::prepare::identity::Identity;
 
 impl<L> Om<L> {
     /// Counts a call against the limits of its user and bucket.

@@ -19,6 +19,7 @@ pub(super) struct ReadCheck {
 impl ReadCheck {
     /// Checks the call against `view`. Returns the caller's POSIX permissions if they restrict the result.
     pub fn run(&mut self, view: &NamespaceView<'_>) -> Result<Option<Permissions<'_>>, CoreError> {
+        self.caller.apply_policies(view, 0, None)?;
         let mut found = None;
         for required in &self.required {
             found = permissions::check(view, &self.settings, &self.caller, required, Extent::Whole)?;
@@ -38,7 +39,7 @@ impl<L: Log> Om<L> {
 
     /// Checks a read before its handler runs.
     pub(super) async fn check_read_acls(&self, context: &Context<'_>) -> Result<(), Error> {
-        if context.required_access.is_empty() || context.identity.admin {
+        if context.policies.is_empty() && (context.required_access.is_empty() || context.identity.admin) {
             return Ok(());
         }
         self.log.read_barrier().await?;

@@ -70,7 +70,7 @@ impl<L: Log> Om<L> {
             }
         };
         let row = tables::identity::get(&*view, IdentityKind::User, &secret.user).map_err(store_error)?;
-        let groups = [request.groups, self.config.groups_of(&secret.user)].concat();
+        let groups = self.external_groups(&secret.user, &request.groups).await?;
         secret.policies = policy::documents(&*view, &row, &groups).map_err(store_error)?;
         if row.role != 0 {
             secret.role = row.role as i32;

@@ -78,7 +78,7 @@ impl<L: Log> Om<L> {
         };
         let owner = setting::owner(&*view, &address)?;
         let is_shared = info.posix_permissions && crate::core::find_bucket(&*view, &address)?.is_shared();
-        let has_lists = self.config.acl_enabled || is_shared;
+        let has_lists = self.config.enforces_acls() || is_shared;
         Ok(reply(Op::BucketFound(om::BucketFound { info: Some(info), settings, owner, has_lists })))
     }
 }

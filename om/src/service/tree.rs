@@ -10,7 +10,8 @@ use crate::core::NamespaceView;
 use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::directories::{inodes, stat};
 use crate::log::Log;
-use crate::prepare::{access, convert};
+use crate::prepare::action::Action;
+use crate::prepare::convert;
 
 impl<L: Log> Om<L> {
     pub(super) async fn create_directory(
@@ -98,8 +99,7 @@ impl<L: Log> Om<L> {
         let found = self.read_blocking(move |view| inodes::lookup(view, inode)).await?;
         let status =
             om_request::Op::GetStatus(om::GetStatus { bucket: found.bucket.clone(), path: found.path.clone() });
-        let context =
-            Context { required_access: access::required_access(&status)?, groups: context.groups.clone(), ..*context };
+        let context = self.context(context.call, context.identity, Action::GetStatus, &status).await?;
         self.check_read_acls(&context).await.map_err(|error| match error.code {
             // Inode IDs are easy to guess, so the error must not reveal the path.
             ErrorCode::PermissionDenied => {

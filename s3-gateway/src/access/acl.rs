@@ -191,32 +191,10 @@ pub(crate) fn acl_to_om(acl: &Acl) -> om::S3Acl {
     om::S3Acl { grants: acl.grants.iter().map(grant).collect() }
 }
 
-/// Converts an ACL from the OM's format. Drops grants whose grantee or permission is unknown to this version.
-pub(crate) fn acl_from_om(acl: &om::S3Acl) -> Acl {
-    let grant = |grant: &om::S3Grant| {
-        let grantee = match grant.grantee() {
-            om::S3Grantee::User if !grant.user.is_empty() => Grantee::User(grant.user.clone()),
-            om::S3Grantee::AllUsers => Grantee::AllUsers,
-            om::S3Grantee::AuthenticatedUsers => Grantee::AuthenticatedUsers,
-            om::S3Grantee::LogDelivery => Grantee::LogDelivery,
-            om::S3Grantee::Unspecified | om::S3Grantee::User => return None,
-        };
-        let permission = match grant.permission() {
-            om::S3Permission::Read => Permission::Read,
-            om::S3Permission::Write => Permission::Write,
-            om::S3Permission::ReadAcp => Permission::ReadAcp,
-            om::S3Permission::WriteAcp => Permission::WriteAcp,
-            om::S3Permission::FullControl => Permission::FullControl,
-            om::S3Permission::Unspecified => return None,
-        };
-        Some(Grant { grantee, permission })
-    };
-    Acl { grants: acl.grants.iter().filter_map(grant).collect() }
-}
-
 #[cfg(test)]
 mod tests {
     use http::{HeaderName, HeaderValue};
+    use ozone_iam::acl_from_om;
 
     use super::*;
     use crate::xml::document;

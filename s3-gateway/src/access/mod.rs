@@ -6,94 +6,13 @@ mod action;
 mod request_context;
 
 use ozone_client::proto::om::v1::{self as om, SettingKind};
-use ozone_iam::{Acl, Bucket, Ownership, Policy, PublicAccessBlock};
+use ozone_iam::{Acl, Ownership, PublicAccessBlock};
+pub(crate) use ozone_iam::{BucketAccess, acl_from_om};
 use prost::Message;
 
-pub(crate) use self::acl::{RequestedAcl, acl_from_document, acl_from_headers, acl_from_om, acl_to_om, write_acl};
+pub(crate) use self::acl::{RequestedAcl, acl_from_document, acl_from_headers, acl_to_om, write_acl};
 pub(crate) use self::action::{action, is_authorized_after_body, reads_object};
 pub(crate) use self::request_context::S3RequestContext;
-
-/// A policy that denies everything. It stands in for a bucket policy that cannot be parsed, so that the only possible
-/// operation is to replace that policy. It is simple enough that no later version can misread it.
-const DENY_ALL_POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"}}"#;
-
-/// A bucket's access control settings.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct BucketAccess {
-    /// The bucket policy, if one is set.
-    pub policy: Option<Policy>,
-    /// The bucket ACL, if one is set.
-    pub acl: Option<Acl>,
-    /// The public access block. `None` if it was deleted.
-    pub public_access_block: Option<PublicAccessBlock>,
-    /// The ownership controls. `None` if they were deleted, in which case the writer of an object owns it.
-    pub ownership: Option<Ownership>,
-}
-
-/// The defaults are those of a new S3 bucket: ACLs are disabled and all public access is blocked. Buckets that were not
-/// created through S3 are therefore private too.
-impl Default for BucketAccess {
-    fn default() -> Self {
-        let block =
-            PublicAccessBlock { block_acls: true, ignore_acls: true, block_policy: true, restrict_public: true };
-        Self {
-            policy: None,
-            acl: None,
-            public_access_block: Some(block),
-            ownership: Some(Ownership::BucketOwnerEnforced),
-        }
-    }
-}
-
-impl BucketAccess {
-    /// Parses and sets the bucket policy. A policy that this version cannot parse denies all access to the bucket, but
-    /// can still be replaced.
-    pub fn set_policy(&mut self, bucket: &str, document: &[u8]) {
-        let text = String::from_utf8_lossy(document);
-        let policy = Policy::parse_bucket_policy(&text, bucket).unwrap_or_else(|error| {
-            tracing::error!(bucket, %error, "failed to parse bucket policy; denying access until it is replaced");
-            Policy::parse_bucket_policy(DENY_ALL_POLICY, bucket).expect("the deny-all policy is valid")
-        });
-        self.policy = Some(policy);
-    }
-
-    /// Sets the bucket ACL.
-    pub fn set_acl(&mut self, acl: &om::S3Acl) {
-        self.acl = Some(acl_from_om(acl));
-    }
-
-    /// Sets or removes the public access block.
-    pub fn set_public_access_block(&mut self, block: &om::PublicAccessBlock) {
-        self.public_access_block = (!block.removed).then_some(PublicAccessBlock {
-            block_acls: block.block_public_acls,
-            ignore_acls: block.ignore_public_acls,
-            block_policy: block.block_public_policy,
-            restrict_public: block.restrict_public_buckets,
-        });
-    }
-
-    /// Sets or removes the ownership controls.
-    pub fn set_ownership(&mut self, controls: &om::OwnershipControls) {
-        self.ownership = match controls.ownership() {
-            om::ObjectOwnership::BucketOwnerEnforced => Some(Ownership::BucketOwnerEnforced),
-            om::ObjectOwnership::BucketOwnerPreferred => Some(Ownership::BucketOwnerPreferred),
-            om::ObjectOwnership::ObjectWriter => Some(Ownership::ObjectWriter),
-            om::ObjectOwnership::Removed => None,
-        };
-    }
-
-    /// Returns the settings in the form that `ozone-iam` evaluates, for a bucket owned by `owner`.
-    pub fn rules<'a>(&'a self, owner: &'a str) -> Bucket<'a> {
-        Bucket {
-            owner,
-            policy: self.policy.as_ref(),
-            acl: self.acl.as_ref(),
-            public_access_block: self.public_access_block.unwrap_or_default(),
-            ownership: self.ownership.unwrap_or(Ownership::ObjectWriter),
-            is_cross_account: false,
-        }
-    }
-}
 
 /// Encodes a public access block as an OM bucket setting. `None` records that the block was deleted.
 pub(crate) fn public_access_block_setting(block: Option<PublicAccessBlock>) -> om::Setting {
@@ -132,7 +51,7 @@ fn encode_setting(kind: SettingKind, document: &impl Message) -> om::Setting {
 
 #[cfg(test)]
 mod tests {
-    use ozone_iam::CannedAcl;
+    use ozone_iam::{CannedAcl, Policy};
 
     use super::*;
     use crate::op::Settings;
@@ -161,6 +80,7 @@ mod tests {
     #[test]
     fn unparsable_policy_denies_all_access() {
         let policy = om::Setting { kind: SettingKind::Policy as i32, document: Some("{}".into()) };
-        assert_eq!(read_access(&[policy]).policy, Some(Policy::parse_bucket_policy(DENY_ALL_POLICY, "b").unwrap()));
+        let deny_all = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"}}"#;
+        assert_eq!(read_access(&[policy]).policy, Some(Policy::parse_bucket_policy(deny_all, "b").unwrap()));
     }
 }

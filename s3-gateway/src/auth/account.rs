@@ -6,10 +6,6 @@ use ozone_client::proto::om::v1::{Secret, TenantRole};
 use ozone_common::name::S3_VOLUME;
 use ozone_iam::Policy;
 
-/// A policy that denies everything. It stands in for an identity policy that cannot be parsed, and is simple enough
-/// that no later version can misread it.
-const DENY_ALL_POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*"}}"#;
-
 /// A user's name, volume, roles and identity policies.
 #[derive(Debug)]
 pub(crate) struct Account {
@@ -74,12 +70,7 @@ impl Account {
         {
             return previous.clone();
         }
-        let parse_policy = |document: &String| {
-            Policy::parse_identity_policy(document).unwrap_or_else(|error| {
-                tracing::error!(user = response.user, %error, "failed to parse identity policy; denying all access");
-                Policy::parse_identity_policy(DENY_ALL_POLICY).expect("the deny-all policy is valid")
-            })
-        };
+        let parse_policy = |document: &String| ozone_iam::stored_identity_policy(&response.user, document);
         // A federated user has no secret key and no default permissions, so without policies they have no access.
         let has_default_permissions = response.policies.is_empty() && !response.secret_key.is_empty();
         Arc::new(Self {
@@ -96,6 +87,8 @@ impl Account {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const DENY_ALL_POLICY: &str = r#"{"Statement": {"Effect": "Deny", "Action": "*", "Resource": "*"}}"#;
 
     #[test]
     fn builds_account_from_om_response_and_reuses_unchanged() {

@@ -11,9 +11,8 @@
 
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
-use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
-use ozone_iam::{AccessRequest, Action, Decision, Object, Reason, Requester, Rules};
+use ozone_iam::{AccessRequest, Action, Aliases, Decision, Object, Reason, Requester, Rules};
 
 use super::backend::Backend;
 use super::lock::requests_governance_bypass;
@@ -66,13 +65,9 @@ fn resource(bucket: &str, key: &[u8]) -> Vec<u8> {
     [bucket.as_bytes(), b"/", key].concat()
 }
 
-/// Maps a path inside a snapshot to the corresponding live path: `dir/.snapshot/NAME/key` becomes `dir/key`. Returns
-/// `None` if the path is not inside a snapshot.
-fn live_path_of_snapshot(bucket: Option<&Bucket>, path: &[u8]) -> Option<Vec<u8>> {
-    let (directory, name, rest) = split_snapshot(path)?;
-    // An `OBJECT_STORE` bucket has no directories, so only the bucket itself can have snapshots.
-    let is_ordinary_key = !directory.is_empty() && bucket.is_some_and(|bucket| bucket.layout == "OBJECT_STORE");
-    (!name.is_empty() && !is_ordinary_key).then(|| [directory, rest].concat())
+/// Allows a request unless a policy has a matching `Deny`.
+fn unless_denied(request: &AccessRequest<'_>, rules: &Rules<'_>) -> Decision {
+    ozone_iam::explicit_deny(request, rules).map_or(Decision::Allowed(Reason::Owner), Decision::Denied)
 }
 
 /// Returns the more restrictive of two decisions.
@@ -109,10 +104,10 @@ impl<B: Backend> Gateway<B> {
             Some(slash) => (&resource[..=slash], Some(&resource[slash + 1..])),
             None => (resource, None),
         };
-        let live_path = key
-            .or(prefix)
-            .or_else(|| request.query.bytes("prefix"))
-            .and_then(|path| live_path_of_snapshot(bucket, path));
+        let has_directories = bucket.is_none_or(|bucket| bucket.layout != "OBJECT_STORE");
+        let path = key.or(prefix).or_else(|| request.query.bytes("prefix"));
+        let Aliases { live: live_path, originals } =
+            path.map(|path| Aliases::of(path, action, has_directories)).unwrap_or_default();
         // Ignore an ACL stored in a snapshot, because it may have been revoked since.
         let acl = meta.and_then(|meta| meta.acl.as_ref()).filter(|_| live_path.is_none()).map(acl_from_om);
         let object = object.map(|info| Object { owner: &info.owner, acl: acl.as_ref() });
@@ -132,19 +127,18 @@ impl<B: Backend> Gateway<B> {
             Requester { user: &account.user, is_admin: account.is_admin || account.is_tenant_admin && is_same_tenant };
         let (identity, session) = (account.policies.as_deref(), request.identity.session_policy());
         let rules = Rules { bucket, object: object.or(upload), identity, session };
-        let decide = |resource: &[u8], context: &S3RequestContext<'_>| {
-            ozone_iam::authorize(&AccessRequest { requester: principal, action, resource, context }, &rules)
+        let access = AccessRequest { requester: principal, action, resource, context: &context };
+        // An alias replaces the key of an object request, and the prefix of a listing.
+        let on_alias = |alias: &[u8], evaluate: fn(&AccessRequest<'_>, &Rules<'_>) -> Decision| match key {
+            Some(_) => evaluate(&AccessRequest { resource: &[bucket_prefix, alias].concat(), ..access }, &rules),
+            None => {
+                let context = S3RequestContext { prefix: Some(alias), ..context };
+                evaluate(&AccessRequest { context: &context, ..access }, &rules)
+            }
         };
-        let decision = decide(resource, &context);
-        match live_path.as_deref() {
-            None => decision,
-            Some(live_path) if key.is_some() => {
-                stricter(decision, decide(&[bucket_prefix, live_path].concat(), &context))
-            }
-            Some(live_path) => {
-                stricter(decision, decide(resource, &S3RequestContext { prefix: Some(live_path), ..context }))
-            }
-        }
+        let live = live_path.iter().map(|alias| on_alias(alias, ozone_iam::authorize));
+        let trashed = originals.iter().map(|alias| on_alias(alias, unless_denied));
+        live.chain(trashed).fold(ozone_iam::authorize(&access, &rules), stricter)
     }
 
     /// Authorizes an action on a bucket or on a resource in it.

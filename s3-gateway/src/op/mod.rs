@@ -78,6 +78,7 @@ use ozone_client::memory::Reservation;
 use ozone_client::proto::om::v1::{self as om, BucketAddress, SettingKind};
 use ozone_common::Error;
 use ozone_common::name::{BucketName, KeyName, S3_VOLUME};
+use ozone_common::telemetry::Protocol;
 use ozone_iam::Action;
 
 pub(crate) use self::authorize::Admission;
@@ -177,7 +178,7 @@ impl Request {
     fn call_context(&self, admission: Admission, timeout: Duration) -> CallContext {
         // A request that has not been authorized carries no user, so the cluster rejects its calls.
         let user = (admission != Admission::None).then(|| self.identity.user().clone());
-        let ctx = CallContext::new(self.id.clone(), user, timeout);
+        let ctx = CallContext::new(self.id.clone(), user, timeout).with_protocol(Protocol::S3, self.peer.secure);
         if admission == Admission::ByS3Rules { ctx.authorized() } else { ctx }
     }
 }
@@ -221,10 +222,10 @@ impl<B: Backend> Gateway<B> {
         self.ctx_with(request, request.admission)
     }
 
-    /// Returns the context for calls under `admission`. For a change, it names the client, for bucket notifications.
+    /// Returns the context for calls under `admission`. It names the client, for the audit log and bucket
+    /// notifications.
     fn ctx_with(&self, request: &Request, admission: Admission) -> CallContext {
-        let ctx = request.call_context(admission, self.timeout());
-        if request.op.is_mutating() { ctx.with_origin(request.peer.client, self.request_ids.gateway_id()) } else { ctx }
+        request.call_context(admission, self.timeout()).with_origin(request.peer.client, self.request_ids.gateway_id())
     }
 
     /// Returns a reference to the request's target object.

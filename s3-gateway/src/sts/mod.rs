@@ -15,7 +15,7 @@ mod oidc_test;
 
 use std::net::IpAddr;
 
-use ozone_common::telemetry::{Outcome, Record, audit_with_client};
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 use ozone_iam::Policy;
 
 #[cfg(test)]
@@ -171,9 +171,9 @@ fn success_response(root: &'static str, result: &'static str, id: &str, fill: im
 /// Writes an audit record that links a temporary access key to its user, so that later requests can be traced.
 fn audit_session(user: &str, op: &'static str, credentials: &Credentials, request_id: &str, client: IpAddr) {
     let resource = &credentials.access_key;
-    audit_with_client(
+    audit_from(
         &Record { role: "s3g", who: user, op, resource, outcome: Outcome::Success, request_id },
-        Some(client),
+        Source { client: Some(client), protocol: Protocol::S3, ..Source::default() },
     );
 }
 

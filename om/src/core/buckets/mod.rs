@@ -1,7 +1,7 @@
 //! Volumes and buckets: creation, properties, links, quotas, settings and shard assignment.
 
 pub(super) mod bucket;
-pub(super) mod link;
+pub(crate) mod link;
 pub(super) mod quota;
 pub(super) mod replication;
 pub(crate) mod setting;

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use ozone_common::{Error, ErrorCode};
 
+use super::Policies;
+
 /// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Caller {
@@ -19,6 +21,8 @@ pub struct Caller {
     pub policy_allows: bool,
     /// Whether the user is in `om.superuser_group`, and so passes all checks of POSIX permissions.
     pub superuser: bool,
+    /// The check of S3's access rules, unless an S3 gateway has evaluated them.
+    pub policies: Policies,
     /// The origin of the request.
     pub origin: Origin,
 }

@@ -9,6 +9,7 @@ mod grant;
 mod identity;
 mod key;
 mod multipart;
+mod policies;
 mod reserved_space;
 
 use bytes::Bytes;
@@ -26,6 +27,8 @@ pub use self::key::{
     CommitKey, Conditions, Data, DeleteKey, KeyAndVersion, LockChange, MetaChange, ObjectMetadata, RewriteKey, SetMeta,
 };
 pub use self::multipart::{CommitPart, CompleteUpload, InitiateUpload};
+pub use self::policies::Policies;
+pub(crate) use self::policies::PolicyCheck;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
 pub use super::identity::acl::{AclChange, AclTarget};

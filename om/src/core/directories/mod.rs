@@ -9,7 +9,7 @@ pub(super) mod path;
 pub(crate) mod stat;
 pub(super) mod times;
 pub(crate) mod trash;
-pub(super) mod tree;
+pub(crate) mod tree;
 
 #[cfg(test)]
 mod metadata_test;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use ozone_common::id::BucketId;
 use ozone_common::limits::KEY_LENGTH_MAX;
+pub(crate) use ozone_common::name::split_trash as split;
 use ozone_common::name::trash_home;
 use ozone_common::name::{BucketName, KeyName, VolumeName};
 use ozone_common::time::Utc;
@@ -37,20 +38,6 @@ const CURRENT: &str = "Current";
 /// Returns whether `path` is the trash directory or is inside it. Deletes of such paths are permanent.
 pub(crate) fn contains(path: &[u8]) -> bool {
     path.split(|byte| *byte == b'/').next() == Some(TRASH.as_bytes())
-}
-
-/// Splits a trash path into `USER` and the original `PATH`, which may be empty.
-///
-/// Accepts `.Trash/USER/CHECKPOINT/PATH`, and `user/USER/.Trash/CHECKPOINT/PATH`, which `hdfs://` clients use.
-pub(crate) fn split(path: &[u8]) -> Option<(&[u8], &[u8])> {
-    if let Some(rest) = path.strip_prefix(b"user/") {
-        let mut parts = rest.splitn(4, |byte| *byte == b'/');
-        let (home, trash, old) = (parts.next()?, parts.next()?, parts.nth(1)?);
-        return (trash == TRASH.as_bytes()).then_some((home, old));
-    }
-    let mut parts = path.splitn(4, |byte| *byte == b'/');
-    let (home, old) = (parts.nth(1)?, parts.nth(1)?);
-    contains(path).then_some((home, old))
 }
 
 /// Sets the permissions of a missing parent in the trash of a bucket with POSIX permissions.

@@ -137,7 +137,7 @@ fn file_opened_response(tx: &Tx<'_>, bucket: &BucketRow, path: &KeyName, row: &K
 /// # Errors
 /// - `LeaseEnded` if the file was closed, replaced or deleted.
 /// - `KeyNotFound` if an ancestor directory was deleted.
-fn find_open_file(
+pub(crate) fn find_open_file(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     lease: u64,

@@ -316,7 +316,8 @@ pub(crate) fn delete_many(
                 let permission =
                     RequiredAccess::new(AclTarget::Key(address.clone(), key.clone(), version), Right::Delete)
                         .on_path(key.to_shared(), [Operation::Unlink]);
-                match (tx.check_access(&permission), requested_version(&bucket, version)) {
+                let allowed = tx.caller.apply_policies(tx.view, tx.stamp.term, Some(index));
+                match (allowed.and_then(|()| tx.check_access(&permission)), requested_version(&bucket, version)) {
                     (Err(CoreError::Rejected(error)), _) => Err(error),
                     (Err(stop), _) => return Err(stop),
                     (Ok(()), Some(version)) => {

@@ -12,7 +12,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-rpc", &["ozone-common", "ozone-pki", "ozone-proto"]),
     ("ozone-kvstore", &["ozone-common"]),
     ("ozone-consensus", &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-kvstore"]),
-    // The OM uses ozone-iam to validate policies, so that it never stores a policy that gateways cannot parse.
+    // The OM uses ozone-iam to validate policies, and to evaluate them for every protocol other than S3.
     (
         "ozone-om",
         &[
@@ -33,7 +33,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-gssapi", &[]),
     ("ozone-http-client", &[]),
     ("ozone-pki", &["ozone-common"]),
-    ("ozone-iam", &["ozone-common"]),
+    ("ozone-iam", &["ozone-common", "ozone-proto"]),
     // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
     // server.
     ("ozone-fs-gateway", &["ozone-common", "ozone-gssapi", "ozone-rpc", "ozone-client", "ozone-md5"]),

@@ -1,0 +1,165 @@
+//! Determines on whose behalf a call is made, from the peer's credential and the claims that it may make.
+
+use ozone_common::id::ClientId;
+use ozone_common::peer::PeerRole;
+use ozone_common::telemetry::Protocol;
+use ozone_proto::om::v1::CallOrigin;
+use ozone_rpc::pki::CertificateRole;
+use ozone_rpc::session::{IncomingCall, Peer, PeerCredential, UserMethod};
+
+use crate::core::command::Origin;
+
+/// The kind of process that makes a call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PeerKind {
+    /// A user's or an admin's own client.
+    Client,
+    /// An S3 gateway with a certificate.
+    S3Gateway,
+    /// A filesystem gateway with a certificate.
+    FsGateway,
+    /// A gateway or a command-line tool with the cluster secret. The secret does not tell them apart.
+    SecretHolder,
+    /// An SCM with a certificate.
+    Scm,
+    /// Another role, or a process that has not proved the role that it claims.
+    Other,
+}
+
+impl PeerKind {
+    fn of(peer: &Peer) -> Self {
+        match (peer.certificate().map(|subject| subject.role), peer.role) {
+            (Some(CertificateRole::Admin), _) | (None, PeerRole::Client) => Self::Client,
+            (Some(CertificateRole::S3Gateway), _) => Self::S3Gateway,
+            (Some(CertificateRole::FsGateway), _) => Self::FsGateway,
+            (Some(CertificateRole::Scm), _) => Self::Scm,
+            (None, PeerRole::Gateway) if peer.authenticated => Self::SecretHolder,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// The kind of credential with which the user authenticated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CredentialKind {
+    /// An access key, a certificate, the cluster secret or a Kerberos ticket, or nothing in insecure mode.
+    Permanent,
+    /// An STS session.
+    Session,
+    /// A delegation token.
+    DelegationToken,
+}
+
+/// The identity of a request's caller.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Identity {
+    /// The id of the calling process, which changes when the process restarts.
+    pub client: ClientId,
+    /// The role of the calling process.
+    pub role: PeerRole,
+    /// The kind of the calling process.
+    pub peer: PeerKind,
+    /// Whether the process may act for other users.
+    pub authenticated: bool,
+    /// The user on whose behalf the call is made, or empty if the call is anonymous.
+    pub user: String,
+    /// The authenticated user who acts as `user`, or empty.
+    pub real_user: String,
+    /// Whether the call has an admin's privileges. A session with a policy never has them.
+    pub admin: bool,
+    /// Whether the user is an admin, even if a session policy restricts this call.
+    pub is_admin_user: bool,
+    /// Whether an S3 gateway has found that S3's access rules allow this call.
+    pub gateway_authorized: bool,
+    /// The kind of the user's credential.
+    pub credential: CredentialKind,
+    /// The groups that an identity provider asserted.
+    pub asserted_groups: Vec<String>,
+    /// The policy that restricts the user's session, or empty.
+    pub session_policy: String,
+    /// The protocol that the user's client speaks.
+    pub protocol: Protocol,
+    /// Whether the connection of the user's client is encrypted.
+    pub is_encrypted: bool,
+    /// The origin of the call.
+    pub origin: Origin,
+}
+
+impl Identity {
+    /// Returns the identity of a call. The session layer has already decided which user names to trust.
+    ///
+    /// `gateway_authorized` and `claimed` are fields of the request. The first is trusted only from an S3 gateway, and
+    /// the second only from a gateway.
+    pub fn from_call(
+        call: &IncomingCall,
+        gateway_authorized: bool,
+        claimed: Option<CallOrigin>,
+        admins: &[String],
+    ) -> Self {
+        let (peer, kind) = (&*call.peer, PeerKind::of(&call.peer));
+        // An unauthenticated client can act only as its session's user, regardless of the user in the call.
+        let user = if peer.authenticated { call.user.clone() } else { peer.user.clone() };
+        let is_gateway = matches!(kind, PeerKind::S3Gateway | PeerKind::FsGateway | PeerKind::SecretHolder);
+        let client = claimed.filter(|_| is_gateway).unwrap_or_else(|| own_origin(peer, kind, &user));
+        let serves_s3 = matches!(kind, PeerKind::S3Gateway | PeerKind::SecretHolder);
+        let has_admin_certificate =
+            peer.certificate().is_some_and(|subject| subject.role == CertificateRole::Admin && subject.id == user);
+        let is_admin_user = has_admin_certificate || !user.is_empty() && admins.contains(&user);
+        Self {
+            client: peer.client,
+            role: peer.role,
+            peer: kind,
+            authenticated: peer.authenticated,
+            user,
+            real_user: client.real_user,
+            admin: is_admin_user && client.session_policy.is_empty(),
+            is_admin_user,
+            gateway_authorized: gateway_authorized && serves_s3,
+            credential: match (client.delegation_token, client.session) {
+                (true, _) => CredentialKind::DelegationToken,
+                (false, true) => CredentialKind::Session,
+                (false, false) => CredentialKind::Permanent,
+            },
+            asserted_groups: client.groups,
+            session_policy: client.session_policy,
+            protocol: match Protocol::from_name(&client.protocol) {
+                Protocol::S3 if serves_s3 => Protocol::S3,
+                protocol @ (Protocol::Hdfs | Protocol::WebHdfs) => protocol,
+                _ => Protocol::Native,
+            },
+            is_encrypted: client.encrypted,
+            origin: Origin {
+                address: client.address.parse().ok().or(peer.address),
+                request_id: call.request_id.clone(),
+                gateway: client.gateway,
+            },
+        }
+    }
+
+    /// Returns whether an S3 gateway has evaluated the policies for this call. It forwards only calls that no policy
+    /// refuses.
+    pub fn has_passed_policies(&self) -> bool {
+        self.gateway_authorized || self.protocol == Protocol::S3
+    }
+}
+
+/// Describes a peer that is the user's client itself.
+fn own_origin(peer: &Peer, kind: PeerKind, user: &str) -> CallOrigin {
+    match &peer.credential {
+        PeerCredential::None | PeerCredential::Secret => CallOrigin::default(),
+        PeerCredential::Certificate(subject) => {
+            let acts_as_another = kind == PeerKind::Client && subject.id != user;
+            let real_user = if acts_as_another { subject.id.clone() } else { String::new() };
+            CallOrigin { real_user, encrypted: true, ..CallOrigin::default() }
+        }
+        PeerCredential::User(verified) => CallOrigin {
+            encrypted: true,
+            real_user: verified.real_user.clone(),
+            groups: verified.groups.clone(),
+            session_policy: verified.policy.clone(),
+            session: verified.method == UserMethod::Session,
+            delegation_token: verified.method == UserMethod::DelegationToken,
+            ..CallOrigin::default()
+        },
+    }
+}

@@ -1,0 +1,82 @@
+//! Evaluates S3's access rules for the calls that no S3 gateway has evaluated: those over HDFS, WebHDFS and the native
+//! API.
+//!
+//! [`needs`] translates a request into the S3 actions that have the same effect, and [`evaluate`] decides each of them
+//! with `ozone-iam`. The core runs the check on the rows that the command then changes, so a concurrent rename or a
+//! replaced link cannot separate the decision from its object.
+
+mod bucket_cache;
+mod context;
+mod evaluate;
+mod needs;
+
+use std::sync::Arc;
+
+use ozone_common::Error;
+use ozone_proto::om::v1::om_request::Op;
+
+pub(crate) use self::bucket_cache::BucketRulesCache;
+pub(crate) use self::context::Subject;
+use self::evaluate::{Evaluator, Verdict};
+use self::needs::{Need, Needs};
+use crate::core::command::{Policies, PolicyCheck};
+use crate::core::{CoreError, NamespaceView};
+
+/// The S3 actions of one request, and everything other than rows that their evaluation needs.
+struct Check {
+    needs: Needs,
+    subject: Subject,
+    buckets: Arc<BucketRulesCache>,
+    /// Whether a user with identity policies needs an `Allow`. Otherwise only a `Deny` or a session policy refuses.
+    requires_allow: bool,
+}
+
+/// Returns the check of the policies for `op`.
+///
+/// # Errors
+/// Fails if the request contains an invalid name.
+pub(crate) fn check_for(
+    op: &Op,
+    subject: Subject,
+    buckets: &Arc<BucketRulesCache>,
+    requires_allow: bool,
+) -> Result<Policies, Error> {
+    let check = |needs| Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow });
+    Ok(needs::of(op)?.map(check).unwrap_or_default())
+}
+
+impl Check {
+    /// Returns whether the rules allow all of `needs`, and fails if they refuse one.
+    fn decide(&self, evaluator: &Evaluator<'_>, needs: &[Need]) -> Result<bool, CoreError> {
+        let mut allows = !needs.is_empty();
+        for need in needs {
+            let verdict = evaluator.evaluate(need)?;
+            if let Some(reason) = verdict.refusal().filter(|_| self.requires_allow || verdict != Verdict::Unmatched) {
+                return Err(evaluator.refuse(need, &reason).into());
+            }
+            allows &= verdict == Verdict::Allowed;
+        }
+        Ok(allows)
+    }
+}
+
+impl PolicyCheck for Check {
+    fn allows(&self, view: &NamespaceView<'_>, term: u64, item: Option<usize>) -> Result<bool, CoreError> {
+        let Some(evaluator) = Evaluator::new(view, term, &self.subject, &self.needs, &self.buckets)? else {
+            return Ok(false);
+        };
+        if let Some(index) = item {
+            return self.decide(&evaluator, self.needs.items.get(index).map_or(&[][..], Vec::as_slice));
+        }
+        self.decide(&evaluator, &self.needs.vetoes)?;
+        // A batch is admitted if one of its keys is. Each key is then decided separately.
+        for needs in &self.needs.items {
+            match self.decide(&evaluator, needs) {
+                Ok(true) => return Ok(true),
+                Ok(false) | Err(CoreError::Rejected(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.decide(&evaluator, &self.needs.grants)
+    }
+}

@@ -1,0 +1,125 @@
+//! Gathers what the authorization of a call needs, and writes the audit log.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::Error;
+use ozone_common::env::Env;
+use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
+use ozone_proto::om::v1::{self as om, om_request, om_response};
+use ozone_rpc::session::IncomingCall;
+
+use super::{Context, Om, reply};
+use crate::core::command::Policies;
+use crate::log::Log;
+use crate::prepare::access;
+use crate::prepare::action::{Action, Resource};
+use crate::prepare::authorize::{Rule, rule};
+use crate::prepare::identity::Identity;
+use crate::prepare::os_groups::{self, OsGroups};
+use crate::prepare::policy::{self, BucketRulesCache, Subject};
+use crate::prepare::principal::{Principal, PrincipalCache};
+
+/// The cached inputs of authorization.
+pub(super) struct Caches {
+    pub os_groups: OsGroups,
+    principals: PrincipalCache,
+    buckets: Arc<BucketRulesCache>,
+}
+
+impl Caches {
+    pub fn new(env: &Env) -> Self {
+        let os_groups = OsGroups::new(env.clock.clone(), os_groups::from_system);
+        Self { os_groups, principals: PrincipalCache::default(), buckets: Arc::default() }
+    }
+}
+
+/// Discards the cached principals when it is dropped, which includes the cancellation of a call.
+pub(super) struct Invalidation<'a>(&'a PrincipalCache);
+
+impl Drop for Invalidation<'_> {
+    fn drop(&mut self) {
+        self.0.invalidate();
+    }
+}
+
+impl<L: Log> Om<L> {
+    /// Returns the context of a call that has passed `authorize`.
+    pub(super) async fn context<'a>(
+        &self,
+        call: &'a IncomingCall,
+        identity: &'a Identity,
+        action: Action,
+        op: &om_request::Op,
+    ) -> Result<Context<'a>, Error> {
+        let (required_access, policies) = (access::required_access(op)?, Policies::default());
+        let context = Context { call, identity, required_access, groups: Vec::new(), superuser: false, policies };
+        // Administration must work without a leader and without the user database.
+        if identity.user.is_empty() || !matches!(rule(action), Rule::Data | Rule::User | Rule::Unrestricted) {
+            return Ok(context);
+        }
+        let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
+        // A session policy cancels a superuser's privileges, as it does an admin's.
+        let superuser = self.config.is_superuser_group(&principal.groups) && identity.session_policy.is_empty();
+        let context = Context { groups: principal.groups.clone(), superuser, ..context };
+        if identity.has_passed_policies() {
+            return Ok(context);
+        }
+        let session = Some(identity.session_policy.as_str()).filter(|document| !document.is_empty());
+        let subject = Subject {
+            principal,
+            is_admin: identity.is_admin_user,
+            session: session.map(|document| self.authorizer.principals.session_policy(&identity.user, document)),
+            address: identity.origin.address,
+            is_encrypted: identity.is_encrypted,
+            now_ms: self.env.clock.now_ms(),
+        };
+        let policies = policy::check_for(op, subject, &self.authorizer.buckets, self.config.enforces_acls())?;
+        Ok(Context { policies, ..context })
+    }
+
+    async fn principal(&self, user: &str, asserted_groups: &[String]) -> Result<Arc<Principal>, Error> {
+        let load = async {
+            let groups = self.external_groups(user, asserted_groups).await?;
+            self.log.read_barrier().await?;
+            Principal::read(&*self.log.store().snapshot(), user, groups).map_err(|error| crate::error::store(&error))
+        };
+        self.authorizer.principals.get((user, asserted_groups), self.env.clock.boot(), load).await
+    }
+
+    /// Returns the groups of a user that the OM does not store: those that an identity provider asserted, those in
+    /// `om.groups`, and those of the operating system.
+    pub(super) async fn external_groups(&self, user: &str, asserted: &[String]) -> Result<Vec<String>, Error> {
+        let mut groups = [asserted.to_vec(), self.config.groups_of(user)].concat();
+        // The users of tenants and of identity providers have no account in the operating system.
+        if self.config.os_groups && !user.contains(['$', ':']) {
+            groups.extend(self.authorizer.os_groups.get(user).await?);
+        }
+        Ok(groups)
+    }
+
+    /// Returns a guard that must live until `action` has been applied, if the action can change a user's permissions.
+    pub(super) fn invalidate_principals_after(&self, action: Action) -> Option<Invalidation<'_>> {
+        matches!(action, Action::PutPolicy | Action::ChangeIdentity | Action::ChangeTenantUser)
+            .then(|| Invalidation(&self.authorizer.principals))
+    }
+
+    pub(super) async fn describe_user(&self, request: om::DescribeUser) -> Result<Bytes, Error> {
+        let user = request.user;
+        crate::prepare::convert::name(&user, "a user")?;
+        let groups = self.principal(&user, &[]).await?.groups.clone();
+        let admin = self.config.admins.contains(&user);
+        Ok(reply(om_response::Op::Caller(om::CallerInfo { user, groups, admin, ..Default::default() })))
+    }
+
+    /// Writes the audit record of a change or a denial, and of a user's read if `om.audit_reads` is set.
+    pub(super) fn audit(&self, identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>) {
+        if !(action.changes() || outcome.is_denial() || self.config.audit_reads && rule(action).is_for_user()) {
+            return;
+        }
+        let Identity { user, real_user, origin, protocol, .. } = identity;
+        let request_id = &origin.request_id;
+        let record = Record { role: "om", who: user, op: action.name(), resource, outcome, request_id };
+        audit_from(&record, Source { real_user, client: origin.address, protocol: *protocol });
+    }
+}

@@ -1,0 +1,376 @@
+//! Tests that S3's access rules hold for calls that no S3 gateway has evaluated.
+
+use bytes::Bytes;
+use ozone_common::config::TimeSpan;
+use ozone_common::{Error, ErrorCode};
+use ozone_proto::om::v1::{self as om, OmRequest, SettingKind, om_request::Op, om_response::Op as Reply};
+use ozone_rpc::pki::CertificateRole;
+use ozone_rpc::session::{Peer, UserMethod};
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::authorization_test::{certified, verified};
+use super::service_test::{ServiceFixture, client, setup};
+use crate::prepare::os_groups::OsGroups;
+
+/// An OM with alice's filesystem bucket `/s3v/lake`, which contains `open/a`, `data/b` and `data/secret/pay`.
+struct Lake(ServiceFixture);
+
+fn at(volume: &str, bucket: &str) -> Option<om::BucketAddress> {
+    Some(om::BucketAddress { volume: volume.into(), bucket: bucket.into() })
+}
+
+fn lake() -> Option<om::BucketAddress> {
+    at("s3v", "lake")
+}
+
+fn bytes(text: &str) -> Bytes {
+    text.to_owned().into()
+}
+
+fn get_in(bucket: Option<om::BucketAddress>, key: &str) -> Op {
+    Op::LookupKey(om::LookupKey { bucket, key: bytes(key), want_data: true, ..Default::default() })
+}
+
+fn get(key: &str) -> Op {
+    get_in(lake(), key)
+}
+
+fn put_with(key: &str, meta: om::ObjectMeta) -> Op {
+    Op::CommitKey(om::CommitKey { bucket: lake(), key: bytes(key), meta: Some(meta), ..Default::default() })
+}
+
+fn put(key: &str) -> Op {
+    put_with(key, om::ObjectMeta::default())
+}
+
+fn remove(path: &str, to_trash: bool) -> Op {
+    Op::DeletePath(om::DeletePath { bucket: lake(), path: bytes(path), recursive: true, to_trash, if_closed_at: 0 })
+}
+
+fn rename(from: &str, to: &str) -> Op {
+    Op::RenameKey(om::RenameKey { bucket: lake(), from: bytes(from), to: bytes(to), ..Default::default() })
+}
+
+fn status(path: &str) -> Op {
+    Op::GetStatus(om::GetStatus { bucket: lake(), path: bytes(path) })
+}
+
+fn list(path: &str) -> Op {
+    Op::ListStatus(om::ListStatus { bucket: lake(), path: bytes(path), ..Default::default() })
+}
+
+fn setting(kind: SettingKind, document: Vec<u8>) -> Op {
+    Op::PutSetting(om::PutSetting { address: lake(), kind: kind as i32, document: Some(document.into()) })
+}
+
+fn statement(effect: &str, action: &str, resource: &str) -> Value {
+    json!({"Effect": effect, "Action": format!("s3:{action}"), "Resource": format!("arn:aws:s3:::{resource}")})
+}
+
+fn document(statements: &[Value]) -> String {
+    json!({"Version": "2012-10-17", "Statement": statements}).to_string()
+}
+
+fn is_allowed(outcome: Result<Reply, Error>) -> bool {
+    match outcome {
+        Ok(_) => true,
+        Err(error) if error.code == ErrorCode::PermissionDenied => false,
+        Err(error) => panic!("unexpected error: {error}"),
+    }
+}
+
+impl Lake {
+    async fn new(acl_enabled: bool) -> Self {
+        let this = Self(setup(1000, |config| {
+            config.acl_enabled = Some(acl_enabled);
+            config.os_groups = false;
+            config.trash_interval = TimeSpan::hours(1);
+            config.groups.insert("configured".into(), vec!["bob".into()]);
+        }));
+        this.create(lake(), None).await;
+        for key in ["open/a", "data/b", "data/secret/pay"] {
+            this.run("alice", put(key)).await.unwrap();
+        }
+        this
+    }
+
+    async fn create(&self, address: Option<om::BucketAddress>, source: Option<om::BucketAddress>) {
+        let layout = if source.is_none() { "FILE_SYSTEM_OPTIMIZED" } else { "" }.to_owned();
+        let owner = "alice".to_owned();
+        let create = om::CreateBucket { address, source, owner, layout, create_volume: true, ..Default::default() };
+        self.run("root", Op::CreateBucket(create)).await.unwrap();
+    }
+
+    async fn send(&self, peer: Peer, user: &str, origin: Option<om::CallOrigin>, op: Op) -> Result<Reply, Error> {
+        self.0.call_as(peer, self.0.sequence(), user, OmRequest { origin, op: Some(op), ..Default::default() }).await
+    }
+
+    async fn run(&self, user: &str, op: Op) -> Result<Reply, Error> {
+        self.send(client(1, user), user, None, op).await
+    }
+
+    /// Runs the operations in order as `user`, and checks whether each is allowed.
+    async fn expect(&self, user: &str, cases: impl IntoIterator<Item = (Op, bool)>) {
+        for (op, expected) in cases {
+            let outcome = self.run(user, op.clone()).await;
+            assert_eq!(is_allowed(outcome.clone()), expected, "{user}: {op:?}: {outcome:?}");
+        }
+    }
+
+    /// Sets a bucket policy whose statements apply to bob.
+    async fn bucket_policy(&self, mut statements: Vec<Value>) {
+        statements.iter_mut().for_each(|statement| statement["Principal"] = json!({"AWS": "bob"}));
+        self.run("alice", setting(SettingKind::Policy, document(&statements).into_bytes())).await.unwrap();
+    }
+
+    async fn change_identity(&self, name: &str, group: bool, change: om::IdentityChange, what: &str) {
+        let change = om::ChangeIdentity { name: name.into(), group, change: change as i32, what: what.into() };
+        self.run("root", Op::ChangeIdentity(change)).await.unwrap();
+    }
+
+    async fn attach(&self, name: &str, group: bool, statements: &[Value]) {
+        let policy = om::PutPolicy { name: name.into(), document: Some(document(statements)) };
+        self.run("root", Op::PutPolicy(policy)).await.unwrap();
+        self.change_identity(name, group, om::IdentityChange::AttachPolicy, name).await;
+    }
+
+    async fn world_acl(&self, volume: &str, bucket: &str, entry: &str) {
+        let object = Some(om::AclObject { volume: volume.into(), bucket: bucket.into(), ..Default::default() });
+        let change = om::ChangeAcl { object, mode: om::AclMode::Add as i32, entries: vec![entry.into()] };
+        self.run("root", Op::ChangeAcl(change)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_deny_holds_on_every_path_to_an_object() {
+    for acl_enabled in [false, true] {
+        let lake = Lake::new(acl_enabled).await;
+        let allow = [statement("Allow", "*", "lake"), statement("Allow", "*", "lake/*")];
+        lake.bucket_policy([&allow[..], &[statement("Deny", "*", "lake/data/secret/pay")]].concat()).await;
+        lake.create(at("s3v", "link"), self::lake()).await;
+        let snapshot = om::CreateSnapshot { bucket: self::lake(), name: "s".into() };
+        lake.run("alice", Op::CreateSnapshot(snapshot)).await.unwrap();
+        let Ok(Reply::KeyFound(found)) = lake.run("alice", status("data/secret/pay")).await else { panic!() };
+        let inode = Op::LookupInode(om::LookupInode { inode: found.info.unwrap().inode });
+        let (path, mode) = (bytes("data/secret/pay"), om::OpenMode::Append as i32);
+        let append = om::OpenFile { bucket: self::lake(), path, mode, holder: "h".into(), ..Default::default() };
+        let denied = [
+            get("data/secret/pay"),
+            get_in(at("s3v", "link"), "data/secret/pay"),
+            get(".snapshot/s/data/secret/pay"),
+            inode,
+            Op::OpenFile(append),
+            status("data/secret/pay/"),
+            put("data/secret/pay"),
+            remove("data/secret/pay/", false),
+            remove("data", false),
+            remove("data/secret", true),
+            rename("data/secret/pay", "open/pay"),
+            rename("data", "open/data"),
+        ];
+        lake.expect("bob", denied.map(|op| (op, false))).await;
+        let allowed = [get("data/b"), get(".snapshot/s/data/b"), rename("open", "moved"), remove("moved", false)];
+        lake.expect("bob", allowed.map(|op| (op, true))).await;
+
+        // The second delete collides with the first in the trash, and gets a numeric suffix.
+        for _ in 0..2 {
+            let Ok(Reply::PathDeleted(deleted)) = lake.run("alice", remove("data", true)).await else { panic!() };
+            let trashed = format!("{}secret/pay", String::from_utf8_lossy(&deleted.trash));
+            lake.expect("alice", [(get(&trashed), true), (put("data/secret/pay"), true)]).await;
+            lake.expect("bob", [(get(&trashed), false), (rename(".Trash", "out"), false)]).await;
+        }
+        // A move must not create the denied path either.
+        lake.expect("alice", [(rename("data", "old"), true)]).await;
+        lake.expect("bob", [(rename("old", "data"), false), (rename("old", "new"), true)]).await;
+        lake.0.check_invariants();
+    }
+}
+
+#[tokio::test]
+async fn an_allow_grants_without_a_native_acl_and_only_what_it_names() {
+    for as_identity_policy in [false, true] {
+        let lake = Lake::new(true).await;
+        let info = || Op::InfoBucket(om::InfoBucket { address: self::lake() });
+        lake.expect("bob", [(info(), false), (get("open/a"), false)]).await;
+        let mut listing = statement("Allow", "ListBucket", "lake");
+        listing["Condition"] = json!({"StringLike": {"s3:prefix": "home/${aws:username}/*"}});
+        let statements = vec![listing, statement("Allow", "*Object", "lake/home/${aws:username}/*")];
+        match as_identity_policy {
+            true => lake.attach("bob", false, &statements).await,
+            false => lake.bucket_policy(statements).await,
+        }
+        let cases = [
+            (info(), true),
+            (put("home/bob/x/1"), true),
+            (status("home"), true),
+            (list("home/bob"), true),
+            (rename("home/bob/x", "home/bob/y"), true),
+            (get("home/bob/y/1"), true),
+            (list("home"), false),
+            (status("data"), false),
+            (get("open/a"), false),
+            (put("home/carol/1"), false),
+            (rename("home/bob/y", "open/y"), false),
+            (remove("home", false), false),
+            (setting(SettingKind::Cors, Vec::new()), false),
+            (remove("home/bob/y", false), true),
+        ];
+        lake.expect("bob", cases).await;
+    }
+}
+
+#[tokio::test]
+async fn a_batch_delete_decides_each_key() {
+    let lake = Lake::new(true).await;
+    let statements = [("Allow", "lake/data/*"), ("Deny", "lake/data/secret/*")];
+    lake.bucket_policy(statements.map(|(effect, resource)| statement(effect, "DeleteObject", resource)).into()).await;
+    let keys = ["data/secret/pay", "data/b", "open/a"].map(bytes).into();
+    let delete = om::DeleteKeys { bucket: self::lake(), keys, ..Default::default() };
+    let Ok(Reply::Deleted(reply)) = lake.run("bob", Op::DeleteKeys(delete)).await else { panic!() };
+    assert_eq!(reply.errors.iter().map(|error| error.code != 0).collect::<Vec<_>>(), [true, false, true]);
+    lake.expect("alice", [(get("data/secret/pay"), true), (get("open/a"), true)]).await;
+}
+
+#[tokio::test]
+async fn a_large_directory_needs_uniform_policies() {
+    let lake = Lake::new(false).await;
+    for number in 0..100 {
+        lake.run("alice", put(&format!("many/{number}"))).await.unwrap();
+    }
+    lake.bucket_policy(vec![statement("Deny", "*", "lake/*.key")]).await;
+    lake.expect("bob", [(rename("many", "more"), true), (put("more/100"), true)]).await;
+    let error = lake.run("bob", remove("more", false)).await.unwrap_err();
+    assert!(error.message.contains("more than 100 entries"), "{error}");
+    lake.bucket_policy(vec![statement("Deny", "*", "lake/data/*")]).await;
+    lake.expect("bob", [(remove("more", false), true)]).await;
+}
+
+#[tokio::test]
+async fn versions_and_the_governance_bypass_are_separate_actions() {
+    let lake = Lake::new(false).await;
+    let denied = ["*Version", "BypassGovernanceRetention"];
+    lake.bucket_policy(denied.map(|action| statement("Deny", action, "lake/*")).into()).await;
+    let delete = |version: &str, bypass_governance| {
+        let (bucket, key, version) = (self::lake(), bytes("open/a"), version.into());
+        Op::DeleteKey(om::DeleteKey { bucket, key, version, bypass_governance, ..Default::default() })
+    };
+    let read =
+        om::LookupKey { bucket: self::lake(), key: bytes("open/a"), version: "null".into(), ..Default::default() };
+    let denied = [Op::LookupKey(read), delete("null", false), delete("", true)];
+    lake.expect("bob", denied.map(|op| (op, false))).await;
+    lake.expect("bob", [(get("open/a"), true), (delete("", false), true)]).await;
+}
+
+#[tokio::test]
+async fn conditions_see_the_gateways_client_and_the_objects_tags() {
+    let lake = Lake::new(false).await;
+    let deny = |condition: Value| {
+        let mut deny = statement("Deny", "GetObject", "lake/*");
+        deny["Condition"] = condition;
+        deny
+    };
+    lake.bucket_policy(vec![
+        deny(json!({"Bool": {"aws:SecureTransport": "false"}})),
+        deny(json!({"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}})),
+        deny(json!({"StringEquals": {"s3:ExistingObjectTag/class": "secret"}})),
+    ])
+    .await;
+    let meta = om::ObjectMeta { tags: [("class".into(), "secret".into())].into(), ..Default::default() };
+    lake.run("alice", put_with("open/tagged", meta)).await.unwrap();
+    for (address, encrypted, key, expected) in [
+        ("192.0.2.7", true, "open/a", true),
+        ("192.0.2.7", false, "open/a", false),
+        ("198.51.100.7", true, "open/a", false),
+        ("192.0.2.7", true, "open/tagged", false),
+    ] {
+        let origin = om::CallOrigin { address: address.into(), encrypted, ..Default::default() };
+        let gateway = certified(CertificateRole::FsGateway, "fs");
+        assert_eq!(is_allowed(lake.send(gateway, "bob", Some(origin.clone()), get(key)).await), expected, "{origin:?}");
+        assert!(!is_allowed(lake.send(client(1, "bob"), "bob", Some(origin), get(key)).await));
+    }
+}
+
+#[tokio::test]
+async fn a_deny_applies_to_the_groups_of_every_source() {
+    let mut lake = Lake::new(false).await;
+    lake.0.om.config.os_groups = true;
+    lake.0.om.authorizer.os_groups = OsGroups::new(lake.0.clock.clone(), |user| match user {
+        "dave" => Ok(vec!["system".into()]),
+        "erin" => Err(std::io::Error::other("the directory is down")),
+        _ => Ok(Vec::new()),
+    });
+    lake.change_identity("stored", true, om::IdentityChange::AddUser, "carol").await;
+    let key = |name| verified(name, UserMethod::AccessKey, &[], "");
+    for (group, peer) in [
+        ("configured", key("bob")),
+        ("stored", key("carol")),
+        ("system", key("dave")),
+        ("oidc:asserted", verified("oidc:fay", UserMethod::Session, &["oidc:asserted"], "")),
+    ] {
+        let send = |op| lake.send(peer.clone(), &peer.user, None, op);
+        let Ok(Reply::Caller(caller)) = send(Op::GetCaller(om::GetCaller {})).await else { panic!() };
+        assert_eq!(caller.groups, [group]);
+        assert!(is_allowed(send(get("open/a")).await), "{group}");
+        lake.attach(group, true, &[statement("Deny", "GetObject", "*")]).await;
+        assert!(!is_allowed(send(get("open/a")).await), "{group}");
+    }
+    assert_eq!(lake.run("erin", get("open/a")).await.unwrap_err().code, ErrorCode::Unavailable);
+}
+
+#[tokio::test]
+async fn a_session_policy_restricts_even_an_admin() {
+    let lake = Lake::new(true).await;
+    let policy = document(&[statement("Allow", "GetObject", "lake/open/*")]);
+    let snapshot = Op::CreateSnapshot(om::CreateSnapshot { bucket: self::lake(), name: "s".into() });
+    let volume = Op::DeleteVolume(om::DeleteVolume { volume: "s3v".into() });
+    let cases = [(get("open/a"), true), (get("data/b"), false), (put("open/b"), false)];
+    for (op, expected) in cases.into_iter().chain([(snapshot, false), (volume, false)]) {
+        for user in ["root", "alice"] {
+            let session = verified(user, UserMethod::Session, &[], &policy);
+            assert_eq!(is_allowed(lake.send(session, user, None, op.clone()).await), expected, "{user}: {op:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn identity_policies_grant_and_confine_only_in_the_users_s3_volume() {
+    let lake = Lake::new(true).await;
+    lake.create(at("team", "lake"), None).await;
+    let write = om::CommitKey { bucket: at("team", "lake"), key: bytes("a"), ..Default::default() };
+    lake.world_acl("team", "", "world::r").await;
+    lake.attach("bob", false, &[statement("Allow", "PutObject", "lake/*")]).await;
+    lake.expect("bob", [(put("a"), true), (Op::CommitKey(write.clone()), false)]).await;
+    for volume in ["s3v", "team"] {
+        lake.world_acl(volume, "lake", "world::rwl").await;
+    }
+    let list_in = |volume| Op::ListKeys(om::ListKeys { bucket: at(volume, "lake"), ..Default::default() });
+    lake.expect("bob", [(Op::CommitKey(write), true), (list_in("team"), true), (list_in("s3v"), false)]).await;
+    lake.expect("carol", [(list_in("s3v"), true)]).await;
+    lake.expect("oidc:fay", [(list_in("team"), false), (list_in("s3v"), false)]).await;
+}
+
+#[tokio::test]
+async fn s3_acls_grant_unless_the_public_access_block_forbids_it() {
+    let lake = Lake::new(true).await;
+    let with_acl = |key: &str, grantee: om::S3Grantee, user: &str| {
+        let permission = om::S3Permission::Read as i32;
+        let grants = vec![om::S3Grant { grantee: grantee as i32, user: user.into(), permission }];
+        put_with(key, om::ObjectMeta { acl: Some(om::S3Acl { grants }), ..Default::default() })
+    };
+    let ownership = om::OwnershipControls { ownership: om::ObjectOwnership::ObjectWriter as i32 };
+    let block = |block: om::PublicAccessBlock| setting(SettingKind::PublicAccessBlock, block.encode_to_vec());
+    let public = || with_acl("public", om::S3Grantee::AllUsers, "");
+    let mut everyone = statement("Allow", "GetObject", "lake/*");
+    everyone["Principal"] = "*".into();
+    let public_policy = setting(SettingKind::Policy, document(&[everyone]).into_bytes());
+    let shared = with_acl("shared", om::S3Grantee::User, "bob");
+    lake.expect("alice", [(shared, true), (public(), false), (public_policy, false)]).await;
+    lake.expect("bob", [(get("shared"), false)]).await;
+    let enable_acls = setting(SettingKind::OwnershipControls, ownership.encode_to_vec());
+    lake.expect("alice", [(enable_acls, true), (block(Default::default()), true), (public(), true)]).await;
+    lake.expect("bob", [(get("shared"), true), (get("public"), true), (get("open/a"), false)]).await;
+    let ignore = om::PublicAccessBlock { ignore_public_acls: true, ..Default::default() };
+    lake.expect("alice", [(block(ignore), true)]).await;
+    lake.expect("bob", [(get("shared"), true), (get("public"), false)]).await;
+}
