@@ -12,6 +12,7 @@ use ozone_common::env::Env;
 use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::install_metrics;
 use ozone_gssapi::Acceptor;
+use ozone_rpc::https::{Certificate, HTTP_1};
 use ozone_rpc::listener;
 use ozone_rpc::startup::wait_for_shutdown;
 use tokio::net::{TcpListener, TcpStream};
@@ -24,7 +25,7 @@ use crate::{data, rpc, webhdfs};
 
 /// A running gateway.
 pub struct Handle {
-    address: SocketAddr,
+    address: Option<SocketAddr>,
     rpc_address: SocketAddr,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -32,8 +33,8 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Returns the address of the WebHDFS endpoint.
-    pub const fn address(&self) -> SocketAddr {
+    /// Returns the address of the WebHDFS endpoint without TLS, or `None` if `fs.plain` is false.
+    pub const fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
@@ -56,7 +57,7 @@ impl Handle {
 /// Starts a gateway for the cluster that `credentials` belong to. The cluster does not have to be reachable.
 ///
 /// # Errors
-/// Fails if a setting is invalid or an address cannot be bound.
+/// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
 pub async fn start(
     config: Config,
     credentials: Credentials,
@@ -69,10 +70,20 @@ pub async fn start(
     install_metrics();
     let secure = config.security_enabled;
     let bind = async |address: &str| listener::bind(address, secure).await;
-    let (web, rpc) = (bind(&config.bind).await?, bind(&config.rpc_bind).await?);
+    let web = if config.plain { Some(bind(&config.bind).await?) } else { None };
+    let https = match (&config.tls_certificate, &config.tls_key) {
+        (Some(chain), Some(key)) => {
+            let certificate = Certificate::load(env.disk.clone(), "fs", chain, key, &[HTTP_1])?;
+            Some((bind(&config.tls_bind).await?, Arc::new(certificate)))
+        }
+        _ => None,
+    };
+    let rpc = bind(&config.rpc_bind).await?;
     let (ofs, data) = (bind(&config.ofs_bind).await?, bind(&config.data_bind).await?);
     let http = bind(&config.http_bind).await?;
-    let (address, rpc_address) = (listener::local_address(&web)?, listener::local_address(&rpc)?);
+    let address = web.as_ref().map(listener::local_address).transpose()?;
+    let tls_address = https.as_ref().map(|(https, _)| listener::local_address(https)).transpose()?;
+    let rpc_address = listener::local_address(&rpc)?;
     let data_address = listener::local_address(&data)?;
     let (keys, cluster) = (credentials.keys().clone(), credentials.cluster);
     keys.current(Purpose::HdfsToken)?;
@@ -89,9 +100,20 @@ pub async fn start(
     let tasks = TaskTracker::new();
     let context = (&tasks, &gateway, &shutdown);
     let router = webhdfs::router(gateway.clone());
-    listen(context, web, "WebHDFS", move |stream, gateway, shutdown| {
-        webhdfs::serve(stream, router.clone(), gateway, shutdown)
-    });
+    let listen_web = |listener: TcpListener, certificate: Option<Arc<Certificate>>| {
+        let router = router.clone();
+        listen(context, listener, "WebHDFS", move |stream, gateway, shutdown| {
+            webhdfs::serve(stream, certificate.clone(), router.clone(), gateway, shutdown)
+        });
+    };
+    if let Some(web) = web {
+        listen_web(web, None);
+    }
+    if let Some((https, certificate)) = https {
+        let broken = metrics::gauge!("ozone_fs_certificate_broken");
+        tasks.spawn(certificate.clone().reload_periodically(broken, shutdown.clone()));
+        listen_web(https, Some(certificate));
+    }
     listen(context, rpc, "HDFS", rpc::serve);
     listen(context, ofs, "ofs", rpc::serve_volumes);
     listen(context, data, "HDFS data", data::serve);
@@ -99,7 +121,7 @@ pub async fn start(
     let refresh_topology = async move { topology::refresh_loop(&shared.topology, shared.fs.client()).await };
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh_topology));
     tasks.spawn(health::serve(http, gateway.fs.client().clone(), shutdown.clone()));
-    tracing::info!(%address, %rpc_address, %data_address, "filesystem gateway started");
+    tracing::info!(?address, ?tls_address, %rpc_address, %data_address, "filesystem gateway started");
     Ok(Handle { address, rpc_address, tasks, shutdown, gateway })
 }
 

@@ -61,6 +61,7 @@ const S3_GATEWAY: &[Metric] = &[
 
 const FILESYSTEM_GATEWAY: &[Metric] = &[
     histogram("ozone_fs_rpc_seconds", "Duration of Hadoop RPC calls.").by(&["method"]),
+    gauge("ozone_fs_certificate_broken", "1 if the TLS certificate files cannot be reloaded."),
     counter("ozone_fs_memory_waits_total", "Times that a transfer had to wait for buffer memory (`fs.memory_max`)."),
     counter("ozone_fs_message_memory_waits_total", "Times that a large RPC message had to wait for memory."),
     counter(

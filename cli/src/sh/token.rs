@@ -8,7 +8,9 @@ use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::Error;
-use ozone_common::delegation::{HDFS_KIND, Identifier, Token, WEBHDFS_KIND, decode_credentials, encode_credentials};
+use ozone_common::delegation::{
+    HDFS_KIND, Identifier, SWEBHDFS_KIND, Token, WEBHDFS_KIND, decode_credentials, encode_credentials,
+};
 use ozone_common::peer::write_private;
 use serde_json::json;
 
@@ -22,7 +24,7 @@ pub enum Command {
     ///
     /// The token is valid for 24 hours. To use it, set HADOOP_TOKEN_FILE_LOCATION to the file's path.
     Get {
-        /// Gateway URIs as clients use them: hdfs://, ofs:// or webhdfs://, followed by HOST:PORT or a name service
+        /// Gateway URIs as clients use them: hdfs://, ofs:// or [s]webhdfs://, with HOST:PORT or a name service
         #[arg(required = true, value_name = "URI")]
         gateways: Vec<String>,
         /// User who may renew the token, or '' to forbid renewal [default: the token's owner]
@@ -104,7 +106,7 @@ impl TokenFile {
             decode_credentials(&std::fs::read(&self.path).with_context(error_context)?).with_context(error_context)?;
         tokens
             .into_iter()
-            .find(|token| token.kind == HDFS_KIND || token.kind == WEBHDFS_KIND)
+            .find(|token| [HDFS_KIND, WEBHDFS_KIND, SWEBHDFS_KIND].contains(&token.kind.as_str()))
             .with_context(error_context)
     }
 
@@ -120,6 +122,7 @@ fn print(output: Output, token: &Token) -> Result<()> {
     let fields = [
         ("owner", render::name(identifier.owner.as_bytes())),
         ("renewer", render::name(identifier.renewer.as_bytes())),
+        ("realUser", render::name(Identifier::real_user(&token.identifier)?.as_bytes())),
         ("issueDate", render::time(identifier.issued_ms)),
         ("maxDate", render::time(identifier.expires_max_ms)),
         ("urlString", token.to_url_string()),
@@ -137,7 +140,12 @@ fn services(gateways: &[String]) -> Result<Services> {
         let (kind, scheme, rest) = match uri.split_once("://") {
             Some(("hdfs" | "ofs", rest)) => (HDFS_KIND, "hdfs", rest),
             Some(("webhdfs" | "http", rest)) => (WEBHDFS_KIND, "webhdfs", rest),
-            _ => return Err(Error::invalid(format!("invalid URI `{uri}`: expected hdfs, ofs or webhdfs")).into()),
+            Some(("swebhdfs" | "https", rest)) => (SWEBHDFS_KIND, "swebhdfs", rest),
+            _ => {
+                return Err(
+                    Error::invalid(format!("invalid URI `{uri}`: expected hdfs, ofs, webhdfs or swebhdfs")).into()
+                );
+            }
         };
         let authority = rest.split('/').next().unwrap_or_default();
         if authority.contains(':') {
@@ -161,6 +169,7 @@ mod tests {
         for (uri, kind, service) in [
             ("ofs://10.0.0.1:8021/vol1", HDFS_KIND, "10.0.0.1:8021"),
             ("hdfs://lake", HDFS_KIND, "ha-hdfs:lake"),
+            ("swebhdfs://lake", SWEBHDFS_KIND, "ha-swebhdfs:lake"),
             ("http://10.0.0.1:14000", WEBHDFS_KIND, "10.0.0.1:14000"),
         ] {
             assert_eq!(services(&[uri.to_owned()]).unwrap(), Services::from([(kind, service.to_owned())]));

@@ -108,8 +108,10 @@ impl Memory {
 }
 
 impl Flow {
-    /// Applies a gateway's bandwidth limits: [`Flow::receive`] and [`Flow::poll_send`] then wait for them.
+    /// Applies a gateway's bandwidth limits: [`Flow::receive`] and [`Flow::poll_send`] then wait for them, and
+    /// for earlier transfers to be paid for.
     pub fn set_throttle(&mut self, throttle: Throttle) {
+        self.pause = throttle.charge(0).map(|pause| Box::pin(sleep(pause)));
         self.throttle = throttle;
     }
 

@@ -13,10 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_client::CallContext;
-use ozone_client::proto::om::v1::LookupToken;
+use ozone_client::proto::om::v1::{DescribeUser, LookupToken, UserDescription};
 use ozone_common::delegation::Identifier;
 use ozone_common::limits::USER_LENGTH_MAX;
-use ozone_common::telemetry::{Outcome, Record, audit_with_client};
+pub(crate) use ozone_common::telemetry::Protocol;
+use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
 
 use crate::config::Config;
@@ -32,14 +33,6 @@ pub(crate) enum AuthMethod {
     Kerberos,
     /// The client presented a valid delegation token.
     Token,
-}
-
-/// The protocol that a client uses.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Protocol {
-    /// Hadoop RPC and the data transfer protocol.
-    Hdfs,
-    WebHdfs,
 }
 
 /// The connection on which a client calls.
@@ -60,25 +53,38 @@ pub(crate) struct Caller {
     pub real_user: Option<Arc<str>>,
     pub method: AuthMethod,
     pub origin: Origin,
-    pub is_admin: bool,
 }
 
 impl Caller {
     /// Accepts the name that a client without credentials claims, if SIMPLE authentication is allowed for the client.
     pub fn simple(config: &Config, origin: Origin, user: &str) -> HdfsResult<Self> {
         check_simple_allowed(config, origin.address)?;
-        Ok(Self { user: checked_name(user)?, real_user: None, method: AuthMethod::Simple, origin, is_admin: false })
+        Ok(Self { user: checked_name(user)?, real_user: None, method: AuthMethod::Simple, origin })
     }
 
     /// Returns the caller for a verified Kerberos principal that `auth_to_local` maps to `user`.
     pub fn kerberos(origin: Origin, user: &str) -> HdfsResult<Self> {
-        Ok(Self { user: checked_name(user)?, real_user: None, method: AuthMethod::Kerberos, origin, is_admin: false })
+        Ok(Self { user: checked_name(user)?, real_user: None, method: AuthMethod::Kerberos, origin })
+    }
+
+    /// Returns whether the caller may administer the gateway. An unverified client could claim to be an admin anyway.
+    pub async fn is_admin(&self, gateway: &Gateway) -> HdfsResult<bool> {
+        Ok(self.method == AuthMethod::Simple || describe_user(gateway, &self.user).await?.admin)
     }
 
     /// Creates the context for one call to the cluster on behalf of this caller.
     pub fn context(&self, gateway: &Gateway) -> CallContext {
-        gateway.context(&self.user).with_origin(self.origin.address, "")
+        let Origin { address, protocol, is_encrypted } = self.origin;
+        let mut ctx = gateway.context(&self.user).with_origin(address, "").with_protocol(protocol, is_encrypted);
+        if let Some(real_user) = &self.real_user {
+            ctx = ctx.with_real_user(real_user);
+        }
+        if self.method == AuthMethod::Token { ctx.with_delegation_token() } else { ctx }
     }
+}
+
+async fn describe_user(gateway: &Gateway, user: &str) -> HdfsResult<UserDescription> {
+    Ok(gateway.fs.client().describe_user(&gateway.context(""), DescribeUser { user: user.to_owned() }).await?)
 }
 
 fn checked_name(user: &str) -> HdfsResult<Arc<str>> {
@@ -102,11 +108,14 @@ pub(crate) fn check_simple_allowed(config: &Config, peer: IpAddr) -> HdfsResult<
 
 /// Writes the audit record of a client that failed to authenticate. `user` is the name that it claimed, if any.
 pub(crate) fn audit_refusal(origin: Origin, user: &str, error: &HdfsError) {
-    let error = Error::new(ErrorCode::Unauthenticated, error.message.clone());
+    // The credentials could not be checked if the OM is unavailable, which is not a denial.
+    let code =
+        if error.exception == Exception::Retriable { ErrorCode::Unavailable } else { ErrorCode::Unauthenticated };
+    let error = Error::new(code, error.message.clone());
     let who = &user[..user.floor_char_boundary(USER_LENGTH_MAX)];
     let outcome = Outcome::Failure(&error);
     let record = Record { role: "fs", who, op: "AUTHENTICATE", resource: &"", outcome, request_id: "" };
-    audit_with_client(&record, Some(origin.address));
+    audit_from(&record, Source { real_user: "", client: Some(origin.address), protocol: origin.protocol });
 }
 
 /// Returns the first component of a Kerberos principal, for a name that is claimed and not verified.
@@ -119,21 +128,22 @@ pub(crate) struct ValidToken {
     pub identifier: Bytes,
     pub password: Bytes,
     owner: Arc<str>,
-    is_admin: bool,
+    real_user: Option<Arc<str>>,
 }
 
 impl ValidToken {
     /// Returns the caller for a client that has proved that it holds this token.
     pub fn caller(&self, origin: Origin) -> Caller {
-        Caller { user: self.owner.clone(), real_user: None, method: AuthMethod::Token, origin, is_admin: self.is_admin }
+        Caller { user: self.owner.clone(), real_user: self.real_user.clone(), method: AuthMethod::Token, origin }
     }
 }
 
 /// Looks up a delegation token in the OM by its identifier.
 pub(crate) async fn lookup_token(gateway: &Gateway, identifier: Bytes) -> HdfsResult<ValidToken> {
     let owner = Identifier::decode(&identifier)?.owner.into();
+    let real_user = Some(Identifier::real_user(&identifier)?).filter(|name| !name.is_empty()).map(Arc::from);
     let found = gateway.fs.client().lookup_token(&gateway.context(""), LookupToken { identifier }).await?;
-    Ok(ValidToken { identifier: found.identifier, password: found.password, owner, is_admin: found.admin })
+    Ok(ValidToken { identifier: found.identifier, password: found.password, owner, real_user })
 }
 
 #[cfg(test)]

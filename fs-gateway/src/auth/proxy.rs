@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use ozone_rpc::address_range::AddressRange;
 
-use super::{AuthMethod, Caller, checked_name};
-use crate::config::is_host_name;
+use super::{AuthMethod, Caller, checked_name, describe_user};
+use crate::config::{ProxyUser, is_host_name};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::state::Gateway;
 
@@ -28,11 +28,22 @@ impl Caller {
         if !matches_host(&rule.hosts, self.origin.address).await {
             return Err(refuse(&format!("{} is not one of the proxy user's hosts", self.origin.address)));
         }
-        if !rule.users.iter().any(|name| name == "*" || **name == *user) {
+        if !matches_user(gateway, rule, &user).await? {
             return Err(refuse("the user is not in the proxy user's users or groups"));
         }
         Ok(Self { real_user: Some(self.user), user, ..self })
     }
+}
+
+/// Returns whether a proxy user's rule names `user` or one of the user's groups.
+async fn matches_user(gateway: &Gateway, rule: &ProxyUser, user: &str) -> HdfsResult<bool> {
+    if rule.users.iter().any(|name| name == user) || rule.users.iter().chain(&rule.groups).any(|name| name == "*") {
+        return Ok(true);
+    }
+    if rule.groups.is_empty() {
+        return Ok(false);
+    }
+    Ok(describe_user(gateway, user).await?.groups.iter().any(|group| rule.groups.contains(group)))
 }
 
 /// Returns whether `address` is one of `hosts`. A name that cannot be resolved matches nothing.
@@ -52,4 +63,22 @@ async fn matches_host(hosts: &[String], address: IpAddr) -> bool {
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn hosts_match_by_wildcard_range_or_name() {
+        for (host, address, expected) in [
+            ("*", "192.0.2.1", true),
+            ("192.0.2.0/24", "::ffff:192.0.2.1", true),
+            ("192.0.2.2", "192.0.2.1", false),
+            ("localhost", "127.0.0.1", true),
+            ("localhost", "192.0.2.1", false),
+        ] {
+            assert_eq!(matches_host(&[host.to_owned()], address.parse().unwrap()).await, expected, "{host} {address}");
+        }
+    }
 }

@@ -156,7 +156,11 @@ pub(super) async fn read_block(
     let OpReadBlock { header, offset, len, .. } = request;
     let block = header.base_header;
     let opening = async {
-        let flow = gateway.memory.flow(STREAM_MEMORY.min(len)).await?;
+        let mut flow = gateway.memory.flow(STREAM_MEMORY.min(len)).await?;
+        if gateway.limiter.is_enabled() {
+            let claims = gateway.verify_block_token(&block)?;
+            flow.set_throttle(gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket));
+        }
         Ok((flow, open(gateway, &block, Some(offset..offset.saturating_add(len))).await?))
     };
     let (mut flow, (mut reader, mut download)) = match opening.await {

@@ -13,6 +13,7 @@ use ozone_client::memory::Memory;
 use ozone_client::write::with_replication;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::rate_limit::Throttle;
 use tokio::io::AsyncBufReadExt;
 use tokio::time::{Instant, timeout};
 
@@ -49,6 +50,8 @@ struct OpenBlock {
     /// a log that is synced after each record needs little memory.
     flow: Option<Flow>,
     standby: Option<Standby>,
+    /// The bandwidth limits. They are not part of `flow`, because a client that flushes often has no flow.
+    throttle: Throttle,
 }
 
 /// Admits a write as a transfer. Returns `None` if too many transfers are open.
@@ -201,6 +204,9 @@ async fn receive_packets(
             let bytes_per_checksum = request.requested_checksum.bytes_per_checksum as usize;
             pending.add(header.seqno, packet.data.len(), bytes_per_checksum, Instant::now());
             packet.verify(&request.requested_checksum)?;
+            if let Some(pause) = block.throttle.charge(packet.data.len()) {
+                block.wait(tokio::time::sleep(pause)).await?;
+            }
             block.append(gateway, packet.offset(), packet.data).await.map_err(io::Error::other)?;
             if header.last_packet_in_block {
                 return Ok(header.sync_block());
@@ -235,7 +241,8 @@ impl OpenBlock {
         let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, claims.lease, file.length);
         writer.set_epoch(claims.epoch());
         writer.set_holder(holder.to_owned());
-        Ok(Self { writer, size: file.block_size, received, unsynced: 0, flow: None, standby: None })
+        let throttle = gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket);
+        Ok(Self { throttle, writer, size: file.block_size, received, unsynced: 0, flow: None, standby: None })
     }
 
     /// Appends the data at `offset`, skipping bytes that the block already has. After a flush, a client resends its

@@ -9,7 +9,6 @@ use ozone_client::proto::scm::v1::{ListNodes, ReplicationStatus};
 use ozone_common::replication::Replication;
 
 use super::{Call, HOT_POLICY_ID};
-use crate::auth::AuthMethod;
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     BlockStatsResponse, BlockStoragePolicy, Bool, EncryptionZonesResponse, FsServerDefaults, GetDatanodeReportRequest,
@@ -149,7 +148,7 @@ pub async fn storage_policies(_: &Call, _: Void) -> HdfsResult<GetStoragePolicie
 
 /// Enters, leaves or queries safe mode. Safe mode applies only to this gateway, which then rejects all modifications.
 pub async fn set_safe_mode(call: &Call, request: SetSafeModeRequest) -> HdfsResult<Bool> {
-    if request.action != GET && call.caller.method != AuthMethod::Simple && !call.caller.is_admin {
+    if request.action != GET && !call.caller.is_admin(&call.gateway).await? {
         let text = format!("only admins may enter or leave safe mode, and user `{}` is not an admin", call.user);
         return Err(HdfsError::new(Exception::AccessControl, text));
     }

@@ -4,7 +4,7 @@ use ozone_client::proto::om::v1::{CancelToken, IssueToken, RenewToken};
 use ozone_common::delegation::HDFS_KIND;
 
 use super::Call;
-use crate::auth::{AuthMethod, short_name};
+use crate::auth::{AuthMethod, audit_refusal, short_name};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::{
     GetDelegationTokenRequest, GetDelegationTokenResponse, RenewDelegationTokenResponse, Token, TokenRequest, Void,
@@ -12,11 +12,17 @@ use crate::hadoop::{
 
 pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> HdfsResult<GetDelegationTokenResponse> {
     let config = &call.gateway.config;
-    if !config.security_enabled && !config.always_issue_tokens {
+    let is_issuing = match call.caller.method {
+        AuthMethod::Kerberos => true,
+        AuthMethod::Token => config.security_enabled,
+        // A token would let a client from `fs.simple_auth_networks` keep its claimed name on any other network.
+        AuthMethod::Simple => false,
+    };
+    if !is_issuing && !config.always_issue_tokens {
         return Ok(GetDelegationTokenResponse { token: None });
     }
     reject_token_auth(call, "issued")?;
-    let request = IssueToken { renewer: short_name(&request.renewer).into() };
+    let request = IssueToken { renewer: renewer_name(call, &request.renewer)? };
     let issued = call.fs.client().issue_token(&call.ctx, request).await?;
     // The client sets the service to the address under which it knows this gateway.
     let (kind, service) = (HDFS_KIND.into(), String::new());
@@ -37,13 +43,25 @@ pub async fn cancel(call: &Call, request: TokenRequest) -> HdfsResult<Void> {
     Ok(Void {})
 }
 
+/// Returns the user that a renewer authenticates as. YARN names its ResourceManager by its principal.
+fn renewer_name(call: &Call, renewer: &str) -> HdfsResult<String> {
+    match &call.gateway.kerberos {
+        Some(acceptor) if !renewer.is_empty() => acceptor
+            .user_name(renewer)
+            .map_err(|error| HdfsError::new(Exception::IllegalArgument, format!("invalid renewer: {error}"))),
+        _ => Ok(short_name(renewer).to_owned()),
+    }
+}
+
 /// Rejects a caller that authenticated with a token, so that a stolen token cannot be used to extend access.
 fn reject_token_auth(call: &Call, action: &str) -> HdfsResult<()> {
     match call.caller.method {
         AuthMethod::Simple | AuthMethod::Kerberos => Ok(()),
         AuthMethod::Token => {
             let text = format!("a delegation token cannot be {action} for a client that authenticated by token");
-            Err(HdfsError::new(Exception::AccessControl, text))
+            let error = HdfsError::new(Exception::AccessControl, text);
+            audit_refusal(call.caller.origin, &call.user, &error);
+            Err(error)
         }
     }
 }

@@ -11,7 +11,8 @@ pub(crate) mod snapshot;
 pub(crate) mod snapshot_diff;
 mod write;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -19,9 +20,11 @@ use futures::future::BoxFuture;
 use ozone_client::CallContext;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::{FileSystem, Inode};
+use ozone_client::proto::om::v1::BucketAddress;
 use ozone_common::Error;
 use ozone_common::limits::PATH_LENGTH_MAX;
 use ozone_common::name::split_snapshot;
+use ozone_rpc::rate_limit::{Subject, Throttle};
 use prost::Message;
 
 use crate::auth::Caller;
@@ -35,6 +38,10 @@ use crate::state::topology::ConnectionAddresses;
 /// LIMIT: maximum length in bytes of a path in a request, including volume, bucket and snapshot names. Responses repeat
 /// the path, some of them once per entry.
 const PATH_MAX: usize = PATH_LENGTH_MAX + 1000;
+
+/// LIMIT: time for which a call waits for a request limit before it is refused. Waiting is preferred, because Hadoop's
+/// client retries a `RetriableException` only if it is configured for high availability.
+const LIMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The permission bits that Hadoop supports.
 const MODE_MASK: u32 = 0o1777;
@@ -54,17 +61,55 @@ pub(crate) struct Call {
     pub addresses: ConnectionAddresses,
     /// Identifies the call across retries, at any gateway. 0 if the call is read-only or the client sent no client ID.
     pub id: u64,
+    /// The first bucket that the call resolved a path in. The call counts against the limits of this bucket.
+    bucket: OnceLock<BucketAddress>,
 }
 
 impl Call {
     /// Starts a call of an authenticated client.
     pub fn new(gateway: Arc<Gateway>, fs: FileSystem, caller: Caller, addresses: ConnectionAddresses, id: u64) -> Self {
-        Self { ctx: caller.context(&gateway), user: caller.user.clone(), gateway, fs, caller, addresses, id }
+        Self {
+            ctx: caller.context(&gateway),
+            user: caller.user.clone(),
+            gateway,
+            fs,
+            caller,
+            addresses,
+            id,
+            bucket: OnceLock::new(),
+        }
+    }
+
+    /// Counts a call of `method` against its user's request limit, and waits for its turn.
+    pub async fn admit(&self, method: &str) -> HdfsResult<()> {
+        // A writer that cannot renew its lease would lose files that it was allowed to create.
+        if method != "renewLease" {
+            self.gateway.limiter.admit_within(Subject::User(&self.user), LIMIT_WAIT_MAX).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the throttle for the data of the path that the call has resolved.
+    pub fn throttle(&self) -> Throttle {
+        let throttle =
+            |bucket: &BucketAddress| self.gateway.limiter.throttle(&self.user, &bucket.volume, &bucket.bucket);
+        self.bucket.get().map(throttle).unwrap_or_default()
     }
 
     /// Resolves a path. The entry of an inode path can be replaced at any time, so a caller that gets its status must
     /// check it with [`Self::check_inode`].
     pub async fn resolve(&self, path: &str) -> HdfsResult<ResolvedPath> {
+        let location = self.find(path).await?;
+        if let ResolvedPath::In(bucket, _) = &location
+            && self.gateway.limiter.is_enabled()
+            && self.bucket.set(bucket.clone()).is_ok()
+        {
+            self.gateway.limiter.admit_within(Subject::Bucket(&bucket.volume, &bucket.bucket), LIMIT_WAIT_MAX).await?;
+        }
+        Ok(location)
+    }
+
+    async fn find(&self, path: &str) -> HdfsResult<ResolvedPath> {
         if path.len() > PATH_MAX {
             let text = format!("Invalid path name of {} bytes: the maximum is {PATH_MAX}", path.len());
             return Err(HdfsError::new(Exception::InvalidPath, text));

@@ -370,6 +370,7 @@ async fn handle_call(
         let call = Call::new(gateway.clone(), fs.clone(), caller.clone(), *addresses, id);
         let started = Instant::now();
         let outcome = async {
+            call.admit(method.name).await?;
             gateway.ensure_root(&call.ctx).await?;
             (method.run)(call, frame).await
         }

@@ -27,6 +27,7 @@ use ozone_common::replication::Replication;
 use ozone_common::telemetry::Protocol;
 use ozone_common::{Error, ErrorCode};
 use ozone_gssapi::Acceptor;
+use ozone_rpc::rate_limit::Limiter;
 use tokio::sync::OnceCell;
 
 use self::fifo_cache::FifoCache;
@@ -104,6 +105,8 @@ pub(crate) struct Gateway {
     pub keys: KeyRing,
     /// Verifies Kerberos tickets, if `fs.kerberos.keytab` is set.
     pub kerberos: Option<Acceptor>,
+    /// Limits the requests and the bandwidth of each user and bucket.
+    pub limiter: Limiter,
     /// The block pool ID, which identifies the cluster to HDFS clients.
     pub block_pool_id: String,
     /// The gateways that are reported to clients as DataNodes.
@@ -145,6 +148,7 @@ impl Gateway {
         data_port: u16,
     ) -> Arc<Self> {
         Arc::new(Self {
+            limiter: Limiter::new(&config.limits, env.clock.clone()),
             fs,
             env,
             memory: Memory::new(

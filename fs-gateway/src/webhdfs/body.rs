@@ -17,7 +17,9 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::parameters::without_noredirect;
+use super::signed::{SIGNATURE_PARAMETER, Signer, Target};
 use super::{Reply, WebRequest};
+use crate::auth::AuthMethod;
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::hadoop::Src;
 use crate::namenode::query;
@@ -68,14 +70,27 @@ impl WebRequest {
     /// Admits the request's body as a transfer, which reserves its memory.
     async fn upload_flow(&self) -> HdfsResult<Flow> {
         let length = self.body.lock().size_hint().exact();
-        Ok(self.call.gateway.memory.flow(STREAM_MEMORY.min(length.unwrap_or(STREAM_MEMORY))).await?)
+        self.flow(length.unwrap_or(STREAM_MEMORY)).await
+    }
+
+    /// Admits a transfer of `length` bytes, which reserves its memory and paces it by the bandwidth limits.
+    async fn flow(&self, length: u64) -> HdfsResult<Flow> {
+        let mut flow = self.call.gateway.memory.flow(STREAM_MEMORY.min(length)).await?;
+        flow.set_throttle(self.call.throttle());
+        Ok(flow)
     }
 
     /// Redirects the client to the request's URL with `suffix` appended. With `noredirect=true`, returns that URL as
     /// JSON.
     fn redirect(&self, suffix: &str) -> HdfsResult<Reply> {
         let url = without_noredirect(&self.url);
-        let target = format!("{url}{suffix}");
+        let mut target = format!("{url}{suffix}");
+        // A signed URL is not signed again, because its holder could then extend it forever.
+        if self.call.caller.method == AuthMethod::Kerberos && self.parameters.text(SIGNATURE_PARAMETER).is_none() {
+            let allowed = Target { operation: &self.operation, path: &self.path };
+            let signature = Signer::new(&self.call.gateway).url_signature(&self.call.caller, allowed)?;
+            target = format!("{target}&{SIGNATURE_PARAMETER}={signature}");
+        }
         match self.parameters.flag("noredirect")? {
             true => Ok(Reply::Json(json!({ "Location": target }))),
             false => Ok(Reply::Redirect(target)),
@@ -89,7 +104,7 @@ pub(super) async fn open(req: WebRequest) -> HdfsResult<Reply> {
     }
     let offset = req.parameters.value("offset")?.unwrap_or(0);
     let (_, reader) = req.reader(offset, req.parameters.value("length")?).await?;
-    let flow = req.call.gateway.memory.flow(STREAM_MEMORY.min(reader.as_ref().map_or(0, KeyReader::remaining))).await?;
+    let flow = req.flow(reader.as_ref().map_or(0, KeyReader::remaining)).await?;
     Ok(Reply::FileData(FileBody(reader, Box::new(flow))))
 }
 

@@ -1,5 +1,5 @@
-//! Protects against cross-site requests. Any web page can make a browser send requests from loopback, so SIMPLE
-//! authentication is not allowed for such requests.
+//! Protects against cross-site requests. Any web page can make a browser send requests from loopback, with the
+//! user's cookies and Kerberos tickets. Such requests are therefore allowed only with a delegation token.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,8 @@ pub(super) fn reject_web_pages(headers: &HeaderMap) -> HdfsResult<()> {
         None => is_browser(headers) && !has_fixed_host(headers),
     };
     if is_from_page || headers.contains_key(header::ORIGIN) {
-        let text = "a web page needs a delegation token; in a browser, enter a URL with `localhost` or an IP address";
+        let text =
+            "a web page needs a delegation token; in a browser, enter a URL with `https`, `localhost` or an IP address";
         return Err(HdfsError::new(Exception::AccessControl, text));
     }
     Ok(())

@@ -1,40 +1,24 @@
-//! Authentication of WebHDFS requests, and the operations on delegation tokens.
+//! The operations on delegation tokens.
 
-use ozone_common::delegation::{Token, WEBHDFS_KIND, verify_secret};
+use ozone_common::delegation::{SWEBHDFS_KIND, Token, WEBHDFS_KIND};
 use serde_json::json;
 
 use super::parameters::Parameters;
 use super::{Reply, WebRequest};
-use crate::auth::{self, Caller, Origin};
 use crate::error::HdfsResult;
 use crate::hadoop::{self, GetDelegationTokenRequest, TokenRequest};
 use crate::namenode::delegation;
-use crate::state::Gateway;
-
-/// The user of a request that names no user, as in HDFS.
-const DEFAULT_USER: &str = "dr.who";
-
-/// Authenticates a request and returns its user. If the request has a delegation token, `user.name` is ignored.
-pub(super) async fn authenticate(gateway: &Gateway, origin: Origin, parameters: &Parameters) -> HdfsResult<Caller> {
-    let Some(text) = parameters.text("delegation").filter(|text| !text.is_empty()) else {
-        let user = parameters.text("user.name").filter(|user| !user.is_empty()).unwrap_or(DEFAULT_USER);
-        return Caller::simple(&gateway.config, origin, user);
-    };
-    let presented = Token::from_url_string(text)?;
-    let valid = auth::lookup_token(gateway, presented.identifier).await?;
-    verify_secret(&valid.password, &presented.password)?;
-    Ok(valid.caller(origin))
-}
 
 pub(super) async fn get(req: WebRequest) -> HdfsResult<Reply> {
     let renewer = req.parameters.text("renewer").unwrap_or(&*req.call.user).to_owned();
     let Some(issued) = delegation::get(&req.call, GetDelegationTokenRequest { renewer }).await?.token else {
         return Ok(Reply::Json(json!({ "Token": null })));
     };
+    let kind = if req.call.caller.origin.is_encrypted { SWEBHDFS_KIND } else { WEBHDFS_KIND };
     let token = Token {
         identifier: issued.identifier,
         password: issued.password,
-        kind: req.parameters.text("kind").unwrap_or(WEBHDFS_KIND).into(),
+        kind: req.parameters.text("kind").unwrap_or(kind).into(),
         service: req.parameters.text("service").unwrap_or_default().into(),
     };
     Ok(Reply::Json(json!({ "Token": { "urlString": token.to_url_string() } })))

@@ -8,8 +8,10 @@ mod body;
 mod browser;
 mod delegation;
 mod json;
+mod login;
 mod operation;
 mod parameters;
+mod signed;
 mod trash;
 
 use std::io;
@@ -28,18 +30,22 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use ozone_rpc::https::Certificate;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use self::body::FileBody;
+use self::login::{Login, LoginResponse};
 #[cfg(test)]
 pub(crate) use self::operation::OPERATIONS;
 use self::parameters::Parameters;
-use crate::auth::{AuthMethod, Origin, Protocol};
+use self::signed::Target;
+use crate::auth::{Origin, Protocol};
 use crate::error::{Exception, HdfsError, HdfsResult};
 use crate::message::charge_response;
 use crate::namenode::Call;
@@ -61,12 +67,21 @@ const BUFFER_MAX: usize = 256 << 10;
 /// An authenticated WebHDFS request.
 pub(crate) struct WebRequest {
     pub call: Call,
+    /// The name of the operation, in uppercase.
+    pub operation: String,
     pub path: String,
     pub parameters: Parameters,
     /// The request's full URL, from which redirects are built.
     pub url: String,
     /// The mutex only makes this type `Sync`, which `Body` is not. Operations borrow the request across awaits.
     pub body: Mutex<Body>,
+}
+
+/// The connection on which a request arrived.
+#[derive(Clone, Copy)]
+struct Connection {
+    addresses: ConnectionAddresses,
+    is_encrypted: bool,
 }
 
 /// The result of a successful operation.
@@ -97,25 +112,45 @@ fn routes<S: Clone + Send + Sync + 'static>(operations: MethodRouter<S>) -> Rout
         .fallback(handle_unknown_path)
 }
 
-/// Serves one connection until the client closes it or the gateway shuts down.
-///
-/// This function drives the connection itself, because `axum::serve` has no header timeout, buffer limit or
-/// per-connection task scope, which [`Pacing`] needs.
+/// Serves one connection, with TLS if there is a `certificate`, until the client closes it or the gateway shuts down.
 pub(crate) async fn serve(
     stream: TcpStream,
+    certificate: Option<Arc<Certificate>>,
     router: Router,
     gateway: Arc<Gateway>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     ozone_rpc::socket::tune(&stream)?;
-    let addresses = ConnectionAddresses::from_stream(&stream)?;
+    let connection =
+        Connection { addresses: ConnectionAddresses::from_stream(&stream)?, is_encrypted: certificate.is_some() };
     let (read, write) = stream.into_split();
     let pacing = Pacing::new();
     let write = StallLimit::for_socket(write, gateway.config.stall_timeout.duration(), pacing.clone());
-    let stream = Paced::new(tokio::io::join(read, write), pacing.clone());
+    let stream = tokio::io::join(read, write);
+    let Some(certificate) = certificate else { return serve_http(stream, connection, router, pacing, shutdown).await };
+    // The futures are boxed, so that connections without TLS do not pay for its state.
+    let handshake =
+        tokio::time::timeout(gateway.config.message_timeout(), Box::pin(certificate.acceptor().accept(stream)));
+    let Some(accepted) = shutdown.run_until_cancelled(handshake).await else { return Ok(()) };
+    let stream = Box::new(accepted??);
+    Box::pin(serve_http(stream, connection, router, pacing, shutdown)).await
+}
+
+/// Serves the requests of a connection.
+///
+/// This function drives the connection itself, because `axum::serve` has no header timeout, buffer limit or
+/// per-connection task scope, which [`Pacing`] needs.
+async fn serve_http(
+    stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+    connection: Connection,
+    router: Router,
+    pacing: Arc<Pacing>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let stream = Paced::new(stream, pacing.clone());
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(addresses);
+        request.extensions_mut().insert(connection);
         router.call(request)
     });
     let connection = http1::Builder::new()
@@ -137,11 +172,12 @@ pub(crate) async fn serve(
 
 async fn handle_operation(
     State(gateway): State<Arc<Gateway>>,
-    Extension(addresses): Extension<ConnectionAddresses>,
+    Extension(connection): Extension<Connection>,
     request: Request,
 ) -> Response {
     let method = request.method().clone();
-    let result = dispatch(gateway.clone(), addresses, request).await.and_then(|reply| {
+    let mut login = LoginResponse::default();
+    let result = dispatch(gateway.clone(), connection, request, &mut login).await.and_then(|reply| {
         Ok(match reply {
             Reply::Json(value) => response(
                 StatusCode::OK,
@@ -156,7 +192,12 @@ async fn handle_operation(
             Reply::FileData(body) => response(StatusCode::OK, OCTET_STREAM, None, Body::new(body)),
         })
     });
-    result.unwrap_or_else(|error| error_response(&method, &error))
+    let mut response = result.unwrap_or_else(|error| error_response(&method, &error));
+    if login.is_challenge {
+        *response.status_mut() = StatusCode::UNAUTHORIZED;
+    }
+    response.headers_mut().extend(login.headers);
+    response
 }
 
 async fn handle_unknown_path(method: Method, uri: Uri) -> Response {
@@ -201,26 +242,37 @@ fn remote_exception_json(error: &HdfsError) -> Value {
     json!({ "RemoteException": { "exception": name, "javaClassName": class, "message": error.message } })
 }
 
-async fn dispatch(gateway: Arc<Gateway>, addresses: ConnectionAddresses, request: Request) -> HdfsResult<Reply> {
+async fn dispatch(
+    gateway: Arc<Gateway>,
+    connection: Connection,
+    request: Request,
+    login_response: &mut LoginResponse,
+) -> HdfsResult<Reply> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().strip_prefix(PREFIX).ok_or_else(|| unknown_path(&head.uri))?;
     let path = parameters::path(path)?;
     let parameters = Parameters::parse(head.uri.query().unwrap_or_default())?;
     let name = parameters.text("op").unwrap_or_default().to_ascii_uppercase();
-    let handler = operation::find(&head.method, &name).ok_or_else(|| operation::lookup_error(&head.method, &name))?;
-    let origin = Origin { address: addresses.client, protocol: Protocol::WebHdfs, is_encrypted: false };
-    let caller = delegation::authenticate(&gateway, origin, &parameters).await?;
-    if caller.method == AuthMethod::Simple {
-        browser::reject_web_pages(&head.headers)?;
+    let Connection { addresses, is_encrypted } = connection;
+    let origin = Origin { address: addresses.client, protocol: Protocol::WebHdfs, is_encrypted };
+    let target = Target { operation: &name, path: &path };
+    let login = Login { gateway: &gateway, origin, headers: &head.headers, parameters: &parameters, target };
+    if head.method == Method::OPTIONS && gateway.kerberos.is_some() {
+        // Hadoop's `KerberosAuthenticator` obtains its cookie with this method.
+        return login.authenticate(login_response).await.map(|_| Reply::Empty);
     }
+    let handler = operation::find(&head.method, &name).ok_or_else(|| operation::lookup_error(&head.method, &name))?;
+    let caller = login.act_as(login.authenticate(login_response).await?).await?;
     let call = Call::new(gateway.clone(), gateway.fs.clone(), caller, addresses, 0);
+    call.admit(&name).await?;
     call.gateway.ensure_root(&call.ctx).await?;
     if head.method == Method::GET {
         call.gateway.pending_creates.wait(&(call.user.clone(), path.clone())).await;
     }
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let url = parameters::ascii_url(&format!("http://{host}{}", head.uri));
-    handler(WebRequest { call, path, parameters, url, body: Mutex::new(body) }).await
+    let scheme = if is_encrypted { "https" } else { "http" };
+    let url = parameters::ascii_url(&format!("{scheme}://{host}{}", head.uri));
+    handler(WebRequest { call, operation: name, path, parameters, url, body: Mutex::new(body) }).await
 }
 
 /// Returns whether `method` is the HTTP method that [`operation::OPERATIONS`] calls `name`.

@@ -50,7 +50,10 @@ impl Parameters {
     pub fn parse(query: &str) -> HdfsResult<Self> {
         let pair = |pair: &str| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Ok((decode(name)?.to_ascii_lowercase(), decode(&value.replace('+', " "))?))
+            let name = decode(name)?.to_ascii_lowercase();
+            // The error omits the value, which may be a token.
+            let value = decode(&value.replace('+', " ")).map_err(|_| Self::invalid_value(&name, "not valid UTF-8"))?;
+            Ok((name, value))
         };
         Ok(Self(query.split('&').filter(|pair| !pair.is_empty()).map(pair).collect::<HdfsResult<_>>()?))
     }

@@ -86,6 +86,10 @@ impl Scope {
         Self { requests, bandwidth, overrides, usage: Mutex::new(LruCache::sparse(TRACKED_MAX)) }
     }
 
+    fn has_limits(&self) -> bool {
+        self.requests != 0 || self.bandwidth != 0 || !self.overrides.is_empty()
+    }
+
     fn usage(&self, key: u64) -> Arc<Mutex<Usage>> {
         self.usage.lock().get_or_insert(key, Arc::default).clone()
     }
@@ -103,6 +107,11 @@ impl Limiter {
         });
         let buckets = Scope::new(limits.bucket_requests, limits.bucket_bandwidth.get(), buckets.collect());
         Self { clock, hasher, users, buckets }
+    }
+
+    /// Returns whether any limit is set.
+    pub fn is_enabled(&self) -> bool {
+        self.users.has_limits() || self.buckets.has_limits()
     }
 
     /// Counts a request that cannot wait. A request that its user's limit refuses does not count against the bucket.
@@ -152,7 +161,7 @@ impl Limiter {
             Subject::User(_) => &self.users,
             Subject::Bucket(..) => &self.buckets,
         };
-        if scope.requests == 0 && scope.bandwidth == 0 && scope.overrides.is_empty() {
+        if !scope.has_limits() {
             return None;
         }
         let key = self.hasher.hash_one(subject);
