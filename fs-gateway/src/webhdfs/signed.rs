@@ -69,15 +69,14 @@ impl<'a> Signer<'a> {
         let names = [&caller.user, caller.real_user.as_ref().unwrap_or(&caller.user)];
         let [user, authenticated] = names.map(|name| utf8_percent_encode(name, NON_ALPHANUMERIC));
         let claims = format!("u={user}&p={authenticated}&t=kerberos&e={}", self.now_ms + ttl_ms);
-        let key = hmac::Key::new(hmac::HMAC_SHA256, self.keys.current(Purpose::HdfsToken)?.bytes());
-        Ok(format!("{claims}&s={}", hex::encode(hmac::sign(&key, &signed_bytes(&claims, target)))))
+        let key = self.keys.current(Purpose::HdfsToken)?;
+        Ok(format!("{claims}&s={}", hex::encode(hmac::sign(key.hmac(), &signed_bytes(&claims, target)))))
     }
 
     fn verify(&self, text: &str, target: Option<Target<'_>>, origin: Origin) -> Result<Caller, &'static str> {
         let (claims, mac) = text.rsplit_once("&s=").ok_or(MALFORMED)?;
         let (signed, mac) = (signed_bytes(claims, target), hex::decode(mac).map_err(|_| MALFORMED)?);
-        let is_signed_by = |key: &[u8]| hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &signed, &mac).is_ok();
-        if !self.keys.all(Purpose::HdfsToken).iter().any(|key| is_signed_by(key.bytes())) {
+        if !self.keys.all(Purpose::HdfsToken).iter().any(|key| hmac::verify(key.hmac(), &signed, &mac).is_ok()) {
             return Err("was not issued by this cluster for this request");
         }
         let field = |prefix: &str| {

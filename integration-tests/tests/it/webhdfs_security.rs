@@ -45,7 +45,6 @@ impl Site {
         let mut cluster = Cluster::unstarted(Options { tls: true, set, ..Options::default() });
         let tls_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         for setting in [
-            "security.enabled=true".to_owned(),
             format!("fs.tls_bind={tls_address}"),
             format!("fs.tls_certificate={}", cluster.data().join("tls.pem").display()),
             format!("fs.tls_key={}", cluster.data().join("tls.key").display()),
@@ -59,6 +58,7 @@ impl Site {
         ] {
             cluster.set(setting);
         }
+        cluster.give_to_servers(&keytab);
         cluster.set_variables(kdc.environment());
         cluster.launch();
         let http = cluster.variable("OZONE_WEBHDFS_ENDPOINT").replace("127.0.0.1", "localhost");
@@ -99,7 +99,7 @@ const PUT: [&str; 2] = ["-X", "PUT"];
 
 #[test]
 fn curl_authenticates_with_kerberos_cookies_and_tokens() {
-    let site = Site::start(&["telemetry.log_filter=info,ozone_fs_gateway=trace"]);
+    let site = Site::start(&["fs.simple_auth_networks=[]", "telemetry.log_filter=info,ozone_fs_gateway=trace"]);
     let alice = site.kdc.kinit("alice");
     let mut secrets = Vec::new();
     for (name, endpoint) in [("plain", &site.http), ("tls", &site.https)] {
