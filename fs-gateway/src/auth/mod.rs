@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_client::CallContext;
-use ozone_client::proto::om::v1::{DescribeUser, LookupToken, UserDescription};
+use ozone_client::proto::om::v1::{CallerInfo, DescribeUser, LookupToken};
 use ozone_common::delegation::Identifier;
 use ozone_common::limits::USER_LENGTH_MAX;
 pub(crate) use ozone_common::telemetry::Protocol;
@@ -83,7 +83,7 @@ impl Caller {
     }
 }
 
-async fn describe_user(gateway: &Gateway, user: &str) -> HdfsResult<UserDescription> {
+async fn describe_user(gateway: &Gateway, user: &str) -> HdfsResult<CallerInfo> {
     Ok(gateway.fs.client().describe_user(&gateway.context(""), DescribeUser { user: user.to_owned() }).await?)
 }
 
