@@ -1,17 +1,19 @@
-//! Connects a command to a cluster: resolves the manager addresses, the user and the timeout.
+//! Connects a command to a cluster: resolves the manager addresses, the [credential](crate::credential) and the timeout.
 //!
 //! The addresses come from the first of these sources that has them: the command's argument (`o3://host:port/...`), the
 //! flags, the environment, the `[client]` section of the settings file, and the default ports on localhost.
 //! A [service ID](crate::service) stands for the configured addresses.
 
 use std::future::Future;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use clap::Args;
-use ozone_client::{CallContext, Client, Config, Identity};
+use ozone_client::credentials::Source;
+use ozone_client::proto::om::v1::GetCaller;
+use ozone_client::{CallContext, Client, Config, Identity, UserCredential};
 use ozone_cluster::invoking_user;
 use ozone_common::config::{Sources, TimeSpan, load};
 use ozone_common::env::Env;
@@ -22,6 +24,7 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+use crate::credential::{CredentialArgs, Selected};
 use crate::exit::{Interrupted, Usage};
 use crate::service::ServiceIds;
 use crate::{address, runtime};
@@ -51,13 +54,15 @@ pub struct ClusterArgs {
     /// Settings file from which to read the `[client]` section
     #[arg(long, global = true, env = "OZONE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// User to run the command as [default: the current user]
+    /// User to run the command as [default: the credential's user, or the current user]
     // The field is not named `user`, because a subcommand's argument with that name would shadow it.
     #[arg(long = "as", global = true, env = "OZONE_USER", value_name = "USER")]
     acting_user: Option<String>,
-    /// File with the cluster secret, which allows acting as any user; required if `security.enabled` is set
+    /// File with the cluster secret, which allows acting as any user, if the cluster has no certificates
     #[arg(long, global = true, env = "OZONE_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    credential: CredentialArgs,
     /// Timeout for each request, such as 500ms, 30s or 5min; a whole transfer may take longer
     #[arg(long, global = true, value_name = "DURATION", default_value = "30s")]
     timeout: TimeSpan,
@@ -79,8 +84,11 @@ fn parse_om_host(text: &str) -> Result<String, &'static str> {
 pub struct Connection {
     /// The cluster client.
     pub client: Client,
-    /// The user that each call acts for. Set only if the session authenticates with the cluster secret.
+    /// The user that each call acts for, or `None` for the credential's own user.
     user: Option<Arc<str>>,
+    /// The credential, if the cluster has certificates.
+    credential: Option<Arc<Selected>>,
+    has_secret: bool,
     env: Env,
     timeout: Duration,
 }
@@ -95,6 +103,34 @@ impl Connection {
     /// Returns the timeout for one operation.
     pub fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// Returns the name of the user that the command runs as.
+    ///
+    /// # Errors
+    /// Fails if only the OM knows the name, and the request fails.
+    pub async fn user(&self) -> Result<String> {
+        match &self.user {
+            Some(user) => Ok(user.to_string()),
+            None => Ok(self.client.get_caller(&self.context(), GetCaller {}).await?.user),
+        }
+    }
+
+    /// Returns `name`, or the user that the command runs as if it is `None`.
+    ///
+    /// # Errors
+    /// See [`Self::user`].
+    pub async fn user_or_own(&self, name: Option<String>) -> Result<String> {
+        match name {
+            Some(name) => Ok(name),
+            None => self.user().await,
+        }
+    }
+
+    /// Returns the kind of the credential and its source.
+    pub fn credential_source(&self) -> &str {
+        let without_certificates = if self.has_secret { "the cluster secret" } else { "none" };
+        self.credential.as_ref().map_or(without_certificates, |selected| selected.description.as_str())
     }
 }
 
@@ -130,8 +166,17 @@ impl ClusterArgs {
     {
         let settings = self.settings()?;
         let service_ids = ServiceIds::new(&settings);
-        let config = self.config_for(settings, manager, om)?;
+        let ca_setting = settings.ca_file.clone();
+        let mut config = self.config_for(settings, manager, om)?;
         self.check_addresses(manager, &config)?;
+        let credential = self.credential.select(ca_setting.as_deref())?.map(Arc::new);
+        if manager == Manager::Scm && credential.as_deref().is_some_and(Selected::is_user) {
+            let text = "this command requires an admin's certificate; use --certificates or OZONE_CERTIFICATES";
+            return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+        }
+        if let Some(path) = self.secret_file.as_ref().filter(|_| credential.is_none()) {
+            config.identity = Identity::Gateway(load_secret(path)?);
+        }
         let (role, addresses) = manager.select(&config);
         if let Some(id) = self.service_id.as_ref().filter(|_| service_ids.is_empty()) {
             eprintln!(
@@ -149,15 +194,30 @@ impl ClusterArgs {
                 None => error,
             })?;
             let env = Env::system();
-            let client = Client::connect(config, env.clone())?;
-            let user = self.secret_file.is_some().then(|| Arc::from(self.user()));
-            let connection = Connection { client: client.clone(), user, env, timeout: self.timeout.duration() };
+            let (client, user) = match &credential {
+                Some(selected) => {
+                    let client = Client::connect_with(config, selected.authentication.clone(), env.clone())?;
+                    (client, self.acting_user.clone())
+                }
+                None => (Client::connect(config, env.clone())?, Some(self.claimed_user())),
+            };
+            let connection = Connection {
+                client: user.as_ref().map_or_else(|| client.clone(), |user| client.acting_as(user)),
+                user: user.map(Arc::from),
+                credential: credential.clone(),
+                has_secret: self.secret_file.is_some(),
+                env,
+                timeout: self.timeout(),
+            };
             let outcome = command(connection).await;
             // Block IDs that are not released in time expire with their grant.
             if timeout(SHUTDOWN_TIMEOUT, client.shutdown()).await.is_err() {
                 tracing::debug!("timed out releasing unused block IDs; they expire with their grant");
             }
-            outcome
+            match &credential {
+                Some(selected) => outcome.map_err(|error| selected.explain(error)),
+                None => outcome,
+            }
         })
     }
 
@@ -184,8 +244,32 @@ impl ClusterArgs {
         self.config.clone()
     }
 
-    /// Returns the user to run the command as.
-    pub fn user(&self) -> String {
+    /// Returns the directory with an admin's certificate, if one was given.
+    pub fn certificates(&self) -> Option<&Path> {
+        self.credential.certificates()
+    }
+
+    /// Returns the file with the cluster's root certificates, if one was given.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid.
+    pub fn ca_file(&self) -> Result<Option<PathBuf>> {
+        Ok(self.credential.ca_file(self.settings()?.ca_file.as_deref()))
+    }
+
+    /// Returns options that authenticate as the user of `credential`, whatever the flags and variables select.
+    pub fn with_credential(mut self, credential: UserCredential, source: Source) -> Self {
+        self.credential.choose(credential, source);
+        Self { acting_user: None, ..self }
+    }
+
+    /// Returns the timeout for one request.
+    pub fn timeout(&self) -> Duration {
+        self.timeout.duration()
+    }
+
+    /// Returns the user to run the command as in a cluster without certificates.
+    fn claimed_user(&self) -> String {
         self.acting_user.clone().unwrap_or_else(invoking_user)
     }
 
@@ -208,7 +292,7 @@ impl ClusterArgs {
             Manager::Om => (settings.om_addresses.clone(), ClientConfig::default().om_addresses),
             Manager::Scm => (settings.scm_addresses.clone(), ClientConfig::default().scm_addresses),
         };
-        let mut config = self.config_from(settings, manager)?;
+        let mut config = self.config_from(settings, manager);
         if let Some(host) = om_host.or(self.service_host.as_deref()) {
             config.om_addresses = vec![address::with_om_port(host)];
         }
@@ -230,26 +314,23 @@ impl ClusterArgs {
     /// Returns the client's configuration from the flags, the environment and the settings file.
     ///
     /// # Errors
-    /// Fails if the settings or the secret cannot be read, or the service ID is unknown.
+    /// Fails if the settings cannot be read, or the service ID is unknown.
     pub fn config(&self) -> Result<Config> {
         self.config_for(self.settings()?, Manager::Om, None)
     }
 
-    fn config_from(&self, settings: ClientConfig, manager: Manager) -> Result<Config> {
+    fn config_from(&self, settings: ClientConfig, manager: Manager) -> Config {
         // An empty variable counts as unset only for the other manager, so that it never selects the default cluster.
         let flags_or = |flags: &[String], settings: Vec<String>, owner: Manager| -> Vec<String> {
             let is_unset = flags.iter().all(|flag| owner != manager && flag.trim().is_empty());
             if is_unset { settings } else { flags.iter().map(|flag| flag.trim().to_owned()).collect() }
         };
-        let identity = match &self.secret_file {
-            Some(path) => Identity::Gateway(load_secret(path)?),
-            None => Identity::User(self.user()),
-        };
-        Ok(Config {
+        let identity = Identity::User(self.claimed_user());
+        Config {
             scm_addresses: flags_or(&self.scm, settings.scm_addresses, Manager::Scm),
             tuning: settings.tuning,
             ..Config::new(flags_or(&self.om, settings.om_addresses, Manager::Om), identity)
-        })
+        }
     }
 
     fn settings(&self) -> Result<ClientConfig> {

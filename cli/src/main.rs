@@ -12,12 +12,14 @@ mod completion;
 mod config;
 mod confirm;
 mod connect;
+mod credential;
 mod dev;
 mod exit;
 mod freon;
 mod fs;
 mod getconf;
 mod init;
+mod login;
 mod progress;
 #[cfg(test)]
 mod reference;
@@ -91,6 +93,15 @@ enum Command {
     S3g(role::RoleArgs),
     /// Run a filesystem gateway, which serves HDFS and WebHDFS clients
     Httpfs(role::RoleArgs),
+    /// Exchange an OpenID Connect token or a Kerberos ticket for a session
+    ///
+    /// Saves the session in OZONE_SESSION_FILE, by default ~/.config/ozone/session. Later commands use it unless an
+    /// option or a variable selects another credential.
+    Login(login::Login),
+    /// Remove the session that `ozone login` saved, and cancel it if it is a delegation token
+    Logout(login::Logout),
+    /// Print the user that commands run as, and the credential that they use
+    Whoami(login::Whoami),
     /// Manage volumes, buckets and keys
     #[command(alias = "shell")]
     Sh(sh::Shell),
@@ -132,6 +143,9 @@ impl Command {
             Self::Datanode(args) => role::run(Role::Datanode(1), &args),
             Self::S3g(args) => role::run(Role::S3g, &args),
             Self::Httpfs(args) => role::run(Role::Httpfs, &args),
+            Self::Login(login) => login.run(),
+            Self::Logout(logout) => logout.run(),
+            Self::Whoami(whoami) => whoami.run(),
             Self::Sh(shell) => shell.run(),
             Self::Fs(fs) => fs.run(),
             Self::Admin(admin) => admin.run(),

@@ -21,6 +21,7 @@ mod prepare;
 mod rollback;
 #[cfg(test)]
 mod scale_test;
+mod secret_cipher;
 mod server;
 mod service;
 pub mod tables;

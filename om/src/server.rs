@@ -19,7 +19,9 @@ use ozone_rpc::{channel, grpc, listener, status_http};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::background::{Wakers, grant_expiry, housekeeping, inode_index, key_purge, lifecycle, notify, reclaim, time};
+use crate::background::{
+    Wakers, grant_expiry, housekeeping, inode_index, key_purge, lifecycle, notify, reclaim, reencrypt, time,
+};
 use crate::blocks::scm_client::{Scm, ScmClient};
 use crate::config::Config;
 use crate::core::Core;
@@ -192,6 +194,7 @@ pub(crate) async fn serve<L: Log>(
         SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, credentials.clone(), env.clone(), shutdown.clone());
     sessions.allow_clients = !config.security_enabled;
     let om = Arc::new(Om::new(log, config, credentials.cluster, credentials.keys().clone(), env, scm));
+    sessions.users = Some(om.clone());
     let tasks = om.tasks.clone();
     let routes = members.into_iter().fold(grpc::Routes::new(service(sessions, om.clone())), grpc::Routes::add_service);
     spawn_grpc_server(
@@ -210,6 +213,7 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(notify::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(housekeeping::run_loop(om.clone(), wakers, shutdown.clone()));
     tasks.spawn(inode_index::run_loop(om.clone(), shutdown.clone()));
+    tasks.spawn(reencrypt::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(lifecycle::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(time::run_loop(om.clone(), shutdown.clone()));
     let cluster = om.cluster;

@@ -43,7 +43,8 @@ impl Server {
         let clock = Arc::new(ManualClock::at(NOW_MS));
         let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
         let keyring = Keyring::new([8; 32], None, env.rng.clone());
-        let gateway = Gateway::new(backend.clone(), env, config, lookup(), [7; 32], [6; 32], keyring).unwrap();
+        let gateway =
+            Gateway::new(backend.clone(), env, config, lookup(), [7; 32], crate::auth::test_keys(6), keyring).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();

@@ -6,6 +6,7 @@ use ozone_client::Client;
 use ozone_client::memory::Memory;
 use ozone_common::Error;
 use ozone_common::env::Env;
+use ozone_common::keyring::KeyRing;
 use ozone_md5::Pool;
 use ozone_rpc::rate_limit::Limiter;
 use ring::hmac;
@@ -73,7 +74,7 @@ impl<B> Gateway<B> {
         config: Config,
         lookup: SecretFetcher,
         token_key: [u8; 32],
-        session_key: [u8; 32],
+        session_keys: KeyRing,
         keyring: Keyring,
     ) -> Result<Arc<Self>, Error> {
         let secret_ttl = config.secret_cache_ttl.duration();
@@ -83,7 +84,7 @@ impl<B> Gateway<B> {
                 env.clock.clone(),
                 SignatureRules::from_config(&config),
                 secret_ttl,
-                session_key,
+                session_keys,
             ),
             oidc_providers: OidcProviders::new(&config, &env)?,
             request_ids: RequestIds::new(&*env.rng),

@@ -96,7 +96,7 @@ pub async fn start(
     let tls_address = tls.as_ref().map(listener::local_address).transpose()?;
     let http_address = listener::local_address(&http)?;
     let token_key = listing_token_key(&credentials);
-    let session_key = *credentials.keys().current(Purpose::Session)?.bytes();
+    let session_keys = credentials.keys().clone();
     let master_key = *credentials.keys().current(Purpose::ObjectEncryption)?.bytes();
     let keyring = Keyring::new(master_key, find_kms(&config, &env)?, env.rng.clone());
     let client = ozone_client::Config {
@@ -105,7 +105,7 @@ pub async fn start(
     };
     let client = Client::connect_with(client, Authentication::Role(credentials), env.clone())?;
     let fetch_secret = secret_fetcher(client.clone(), config.request_timeout.duration());
-    let gateway = Gateway::new(client, env, config, fetch_secret, token_key, session_key, keyring)?;
+    let gateway = Gateway::new(client, env, config, fetch_secret, token_key, session_keys, keyring)?;
 
     let tasks = TaskTracker::new();
     if let Some(plain) = plain {

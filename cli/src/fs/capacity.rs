@@ -4,18 +4,15 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use ozone_client::proto::scm::v1::ListNodes;
+use ozone_client::proto::om::v1::{Capacity, GetCapacity};
 
 use super::{FsShell, address, visit};
 use crate::render::{self, Column};
 
 /// Prints one line for each of `paths`. All paths are in the same filesystem, which is the whole cluster.
 pub async fn show(shell: &FsShell, paths: &[String], human: bool) -> Result<ExitCode> {
-    let nodes = shell.fs.client().scm()?.list_nodes(&shell.context(), ListNodes::default()).await?.nodes;
-    let live = nodes.iter().filter(|node| node.health != "DEAD");
-    let disks = live.flat_map(|node| &node.volumes).filter(|disk| !disk.failed);
-    let (size, used, available) =
-        disks.fold((0, 0, 0), |sum, disk| (sum.0 + disk.capacity, sum.1 + disk.used, sum.2 + disk.available));
+    let Capacity { total: size, used, available } =
+        shell.fs.client().get_capacity(&shell.context(), GetCapacity {}).await?;
     let mut rows = Vec::new();
     let code = visit::each(shell, paths, false, async |item| {
         let origin = Some(address::split(&item.path).0).filter(|origin| !origin.is_empty()).unwrap_or("ofs:///");

@@ -262,8 +262,6 @@ enum Command {
 struct FsShell {
     connection: Connection,
     fs: FileSystem,
-    /// The user who runs the command.
-    user: String,
     service_ids: ServiceIds,
 }
 
@@ -366,10 +364,10 @@ impl Fs {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let Self { command, cluster } = self;
-        let (user, service_ids) = (cluster.user(), cluster.service_ids()?);
+        let service_ids = cluster.service_ids()?;
         cluster.run(Manager::Om, None, async |connection| {
             let fs = FileSystem::new(connection.client.clone(), Root::Volumes).with_umask(UMASK);
-            command.run(&FsShell { connection, fs, user, service_ids }).await
+            command.run(&FsShell { connection, fs, service_ids }).await
         })
     }
 }
@@ -440,7 +438,9 @@ impl Command {
                     shell.remove_matches(path, recursive, force, skip_trash).await?;
                 }
             }
-            Self::Expunge { immediate, scope } => trash::expunge(shell, &shell.user, &scope, immediate).await?,
+            Self::Expunge { immediate, scope } => {
+                trash::expunge(shell, &shell.connection.user().await?, &scope, immediate).await?
+            }
             Self::Rmdir { paths } => {
                 for path in &globs::expand(shell, &paths).await? {
                     let location = shell.resolve(path)?;

@@ -103,42 +103,33 @@ impl S3 {
     pub fn run(self) -> Result<ExitCode> {
         let output = self.output;
         let result = match self.command {
-            Command::Getsecret { user, export } => {
-                let user = user.unwrap_or_else(|| self.cluster.user());
-                self.cluster.run(Manager::Om, None, async |connection| {
-                    let get = om::GetSecret { user, create: true, another: false };
-                    show_secret(output, &connection.client.get_secret(&connection.context(), get).await?, export)
-                })
-            }
-            Command::Setsecret { user, secret, export } => {
-                let set = om::SetSecret { user: user.unwrap_or_else(|| self.cluster.user()), secret_key: secret };
-                self.cluster.run(Manager::Om, None, async |connection| {
-                    show_secret(output, &connection.client.set_secret(&connection.context(), set).await?, export)
-                })
-            }
-            Command::Revokesecret { user, y: _ } => {
-                let user = user.unwrap_or_else(|| self.cluster.user());
-                self.cluster.run(Manager::Om, None, async |connection| {
-                    connection
-                        .client
-                        .revoke_secret(
-                            &connection.context(),
-                            om::RevokeSecret { user: user.clone(), ..Default::default() },
-                        )
-                        .await?;
-                    Ok(output.line(format_args!("secret of user {} revoked", render::name(user.as_bytes())))?)
-                })
-            }
+            Command::Getsecret { user, export } => self.cluster.run(Manager::Om, None, async |connection| {
+                let user = connection.user_or_own(user).await?;
+                let get = om::GetSecret { user, create: true, another: false };
+                show_secret(output, &connection.client.get_secret(&connection.context(), get).await?, export)
+            }),
+            Command::Setsecret { user, secret, export } => self.cluster.run(Manager::Om, None, async |connection| {
+                let set = om::SetSecret { user: connection.user_or_own(user).await?, secret_key: secret };
+                show_secret(output, &connection.client.set_secret(&connection.context(), set).await?, export)
+            }),
+            Command::Revokesecret { user, y: _ } => self.cluster.run(Manager::Om, None, async |connection| {
+                let user = connection.user_or_own(user).await?;
+                connection
+                    .client
+                    .revoke_secret(&connection.context(), om::RevokeSecret { user: user.clone(), ..Default::default() })
+                    .await?;
+                Ok(output.line(format_args!("secret of user {} revoked", render::name(user.as_bytes())))?)
+            }),
             Command::AccessKey(AccessKey::Create { user, export }) => {
-                let user = user.unwrap_or_else(|| self.cluster.user());
                 self.cluster.run(Manager::Om, None, async |connection| {
+                    let user = connection.user_or_own(user).await?;
                     let get = om::GetSecret { user, create: true, another: true };
                     show_secret(output, &connection.client.get_secret(&connection.context(), get).await?, export)
                 })
             }
             Command::AccessKey(AccessKey::Delete { access_key, user }) => {
-                let user = user.unwrap_or_else(|| self.cluster.user());
                 self.cluster.run(Manager::Om, None, async |connection| {
+                    let user = connection.user_or_own(user).await?;
                     let revoke = om::RevokeSecret { user, access_key: access_key.clone() };
                     connection.client.revoke_secret(&connection.context(), revoke).await?;
                     let name = render::name(access_key.as_bytes());

@@ -55,8 +55,8 @@ impl Command {
         match self {
             Self::Get { gateways, renewer, file } => {
                 let services = services(&gateways)?;
-                let request = om::IssueToken { renewer: renewer.unwrap_or_else(|| cluster.user()) };
                 let issued = cluster.run(Manager::Om, None, |connection| async move {
+                    let request = om::IssueToken { renewer: connection.user_or_own(renewer).await? };
                     Ok(connection.client.issue_token(&connection.context(), request).await?)
                 })?;
                 file.write(&issued, services)?;

@@ -25,6 +25,8 @@ use crate::write::WriteBudgets;
 #[derive(Clone)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
+    /// The user of the calls to the OM whose context names none.
+    pub(crate) user: Option<Arc<str>>,
 }
 
 pub(crate) struct Inner {
@@ -122,7 +124,21 @@ impl Client {
             env,
             shard_map: AtomicU64::new(0),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Self { inner: Arc::new(inner), user: None })
+    }
+
+    /// Returns a handle whose calls to the OM run as `user`, unless their [`CallContext`](crate::CallContext) names
+    /// another. The OM accepts this only from admins and gateways. The handle shares this client's connections.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # fn example(admin: &ozone_client::Client) {
+    /// let alice = admin.acting_as("alice");
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn acting_as(&self, user: &str) -> Self {
+        Self { inner: self.inner.clone(), user: Some(user.into()) }
     }
 
     /// Returns the client for the SCM's operations.

@@ -36,6 +36,28 @@ pub enum Authentication {
     Role(Credentials),
 }
 
+impl Authentication {
+    /// Authenticates as an ordinary user, with the first [credential](crate::credentials) that this process has.
+    /// `ca_file` contains the cluster's root certificates. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if there is no credential, and `InvalidArgument` if a file is unreadable or invalid.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(config: ozone_client::Config) -> Result<(), ozone_common::Error> {
+    /// use ozone_client::{Authentication, Client};
+    ///
+    /// let authentication = Authentication::from_environment("/etc/ozone/ca.pem".as_ref())?;
+    /// let client = Client::connect_with(config, authentication, ozone_common::env::Env::system())?;
+    /// # Ok(()) }
+    /// ```
+    pub fn from_environment(ca_file: &std::path::Path) -> Result<Self, Error> {
+        let tls = Tls::client(ozone_rpc::tls::read_certificates(ca_file)?)?;
+        Ok(Self::User { tls, credential: crate::credentials::Sources::of_process().load()?.credential })
+    }
+}
+
 /// The configuration of a [`Client`](crate::Client).
 ///
 /// # Examples

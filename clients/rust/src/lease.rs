@@ -551,7 +551,7 @@ async fn run_grant_renewal(inner: Weak<Inner>) {
     loop {
         tokio::time::sleep(TICK).await;
         let Some(inner) = inner.upgrade() else { return };
-        let client = Client { inner };
+        let client = Client { inner, user: None };
         let due = client.inner.leases.take_due_grants(Instant::now());
         let renew_or_release = |(key, grant, should_renew)| client.renew_or_release(key, grant, should_renew);
         futures::stream::iter(due).for_each_concurrent(CALLS_MAX, renew_or_release).await;

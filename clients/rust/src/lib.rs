@@ -72,6 +72,7 @@ mod address;
 pub mod client;
 pub mod config;
 pub mod context;
+pub mod credentials;
 pub mod exclude;
 pub mod flow;
 pub mod fs;

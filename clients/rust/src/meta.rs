@@ -122,7 +122,9 @@ impl Client {
     }
 
     async fn send(&self, ctx: &CallContext, request: &OmRequest) -> Result<om_response::Op, Error> {
-        let response = self.inner.om.call(request.encode_to_vec().into(), &ctx.options()).await?;
+        let mut options = ctx.options();
+        options.user = options.user.or_else(|| self.user.clone());
+        let response = self.inner.om.call(request.encode_to_vec().into(), &options).await?;
         let response = OmResponse::decode(response)
             .map_err(|error| Error::internal(format!("failed to decode the OM's response: {error}")))?;
         let op = response.op.ok_or_else(|| Error::internal("the OM's response is empty"))?;

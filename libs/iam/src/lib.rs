@@ -28,6 +28,7 @@ mod glob;
 mod matrix_test;
 mod policy;
 mod principal;
+pub mod session;
 mod stored;
 
 pub use acl::{Acl, CannedAcl, GRANTS_MAX, Grant, Grantee, Permission};

@@ -21,6 +21,7 @@ mod client_state;
 pub mod hello;
 pub mod server;
 pub mod user;
+mod user_sessions;
 
 pub use client::{CallOptions, SessionClient, SessionOptions};
 pub use hello::{ConnectionInfo, Identity, Peer, PeerCredential};

@@ -93,6 +93,9 @@ pub struct ClientConfig {
     /// Names for this cluster, which commands accept in `--service-id` and `o3://NAME/`, as Apache Ozone does.
     #[serde(deserialize_with = "ozone_common::config::list::names")]
     pub service_ids: Vec<String>,
+    /// File with the cluster's root certificates. If it is set, commands connect over TLS with the user's access key,
+    /// session or delegation token.
+    pub ca_file: Option<PathBuf>,
     /// Buffer sizes and timeouts for the tools' reads from and writes to datanodes.
     pub tuning: Tuning,
 }
@@ -100,7 +103,7 @@ pub struct ClientConfig {
 impl Default for ClientConfig {
     fn default() -> Self {
         let (om_addresses, scm_addresses) = (vec!["127.0.0.1:9862".into()], vec!["127.0.0.1:9860".into()]);
-        Self { om_addresses, scm_addresses, service_ids: Vec::new(), tuning: Tuning::default() }
+        Self { om_addresses, scm_addresses, service_ids: Vec::new(), ca_file: None, tuning: Tuning::default() }
     }
 }
 

@@ -11,6 +11,7 @@ pub mod key_purge;
 pub mod lifecycle;
 pub mod notify;
 pub mod reclaim;
+pub mod reencrypt;
 pub mod time;
 
 use std::time::Duration;

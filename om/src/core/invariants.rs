@@ -20,6 +20,7 @@
 //! - *Settings*: every setting belongs to a bucket whose row is marked as having settings.
 //! - *Events*: a delivery queue exists if it has events, and its length matches a recount.
 //! - *Tokens*: every delegation token is counted and appears exactly once in the expiry index.
+//! - *Users*: the per-user counters of grants and open files match a recount.
 //! - *Identities*: both the user and the group record a membership, and every policy counts its attachments.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_usage(view)?;
     checker.check_volumes_and_buckets(view)?;
     checker.check_leases(view)?;
+    checker.check_user_counters(view)?;
     checker.check_inodes(view)?;
     checker.check_identities(view)?;
     checker.check_tokens(view)?;
@@ -303,6 +305,32 @@ impl Checker {
             }
             self.check_content(view, bucket, &name, &row)?;
         }
+        Ok(())
+    }
+
+    fn check_user_counters(&mut self, view: &dyn Read) -> Result<()> {
+        let mut recount = BTreeMap::<Vec<u8>, u64>::new();
+        let mut add = |counter: meta::UserCounter, user: String| {
+            if !user.is_empty() {
+                *recount.entry(counter.key(&user)).or_default() += 1;
+            }
+        };
+        for (_, value) in rows(view, grant::TABLE)? {
+            add(meta::UserCounter::Grants, decode::<GrantRow>(grant::TABLE, value)?.user);
+        }
+        for (_, value) in rows(view, open::TABLE)? {
+            add(meta::UserCounter::OpenFiles, decode::<OpenRow>(open::TABLE, value)?.user);
+        }
+        let prefixes = [meta::UserCounter::Grants, meta::UserCounter::OpenFiles].map(|counter| counter.key(""));
+        for (key, value) in rows(view, meta::TABLE)? {
+            if prefixes.iter().any(|prefix| key.starts_with(prefix))
+                && recount.remove(&key[..]).is_none_or(|count| value[..] != count.to_be_bytes())
+            {
+                self.violations.push(format!("counter {} is wrong", String::from_utf8_lossy(&key)));
+            }
+        }
+        let missing = recount.into_keys().map(|key| format!("counter {} is missing", String::from_utf8_lossy(&key)));
+        self.violations.extend(missing);
         Ok(())
     }
 

@@ -237,6 +237,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
             secret::create_access_key(tx, &user, &access_key, new_secret)
         }
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),
+        Command::ReencryptSecrets { rows } => identity::stored_secret::replace(tx, rows),
         Command::Token(change) => delegation::change(tx, change),
         Command::PutPolicy { name, document } => policy::put_policy(tx, &name, document),
         Command::ChangeIdentity { kind, name, change } => policy::change(tx, kind, &name, &change),

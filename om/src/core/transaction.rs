@@ -19,11 +19,13 @@ use super::buckets::quota::{self, BucketQuota};
 use super::command::{Address, Caller};
 use super::directories::path::{Directory, Entry, EntryLocation};
 use super::files::file::LeaseHolders;
+use super::grants::per_user::UserCounts;
 use super::snapshots::history::Removal;
 use super::{CoreError, Hint, NamespaceView, Settings};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::deleted::{self, BlockSpan, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::key::{self, KeyRow, Slice};
+use crate::tables::meta;
 use crate::tables::open;
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::volume;
@@ -54,6 +56,8 @@ pub(crate) struct Tx<'a> {
     updated_buckets: BTreeMap<BucketId, BucketRow>,
     /// The lease holders that this command has read or updated.
     pub(super) holders: LeaseHolders,
+    /// The per-user counters that this command has updated.
+    pub(super) user_counts: UserCounts,
     /// Number of rows that this command has written to the snapshot change journal.
     pub(super) journal_entries: u32,
     /// Number of events that this command has queued.
@@ -126,6 +130,7 @@ impl<'a> Tx<'a> {
             buckets: BTreeMap::new(),
             updated_buckets: BTreeMap::new(),
             holders: LeaseHolders::new(),
+            user_counts: UserCounts::new(),
             journal_entries: 0,
             queued_events: 0,
             is_expiry: false,
@@ -383,6 +388,9 @@ impl<'a> Tx<'a> {
                 0 => self.batch.delete(open::HOLDERS, name.clone().into_bytes()),
                 _ => self.batch.put(open::HOLDERS, name.clone().into_bytes(), encode(row)),
             }
+        }
+        for ((counter, user), count) in &self.user_counts {
+            meta::put_for_user(&mut self.batch, *counter, user, *count);
         }
         let reply = OmResponse { op: Some(reply) }.encode_to_vec();
         Ok(Effects { rows: self.batch, reply: Ok(reply.into()), hints: self.hints })

@@ -1,13 +1,155 @@
-//! Authenticates users who connect to the OM directly.
+//! Authenticates users who connect to the OM directly, with an access key, an STS session or a delegation token.
+//!
+//! The session layer repeats the verification every second, so a session ends when its credential does.
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use ozone_common::delegation::Identifier;
+use ozone_common::limits::USER_LENGTH_MAX;
+use ozone_common::time::Utc;
+use ozone_common::{Error, ErrorCode};
+use ozone_iam::session::SessionKey;
 use ozone_proto::om::v1::{self as om, om_response::Op};
+use ozone_rpc::session::{PeerCredential, ReceivedProof, UserMethod, UserVerifier, VerifiedUser};
 
-use super::{Context, reply};
+use super::{Context, Om, reply};
+use crate::core::describe_secret;
+use crate::core::identity::delegation;
+use crate::log::Log;
+use crate::tables;
+
+fn refusal(message: impl Into<String>) -> Error {
+    Error::new(ErrorCode::Unauthenticated, message.into())
+}
+
+/// Returns a user whose credential has no groups, policy or expiry.
+fn user(name: String, method: UserMethod) -> VerifiedUser {
+    VerifiedUser {
+        name,
+        method,
+        access_key: String::new(),
+        groups: Vec::new(),
+        policy: String::new(),
+        real_user: String::new(),
+        expires_ms: u64::MAX,
+    }
+}
+
+impl<L: Log> UserVerifier for Om<L> {
+    fn verify(&self, proof: ReceivedProof) -> BoxFuture<'_, Result<VerifiedUser, Error>> {
+        async move {
+            // The read is linearizable, so no credential is accepted after its revocation was acknowledged.
+            self.log.read_barrier().await?;
+            match proof.method {
+                UserMethod::AccessKey => self.verify_access_key(&proof),
+                UserMethod::Session => self.verify_session(&proof),
+                UserMethod::DelegationToken => self.verify_delegation_token(&proof),
+            }
+        }
+        .boxed()
+    }
+}
+
+impl<L: Log> Om<L> {
+    fn verify_access_key(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
+        let access_key = std::str::from_utf8(&proof.id).ok().filter(|key| key.len() <= USER_LENGTH_MAX);
+        let access_key = access_key.ok_or_else(|| refusal("the access key is malformed"))?;
+        let Some((name, secret)) = self.find_secret(access_key)? else {
+            return Err(refusal(format!("access key `{}` is unknown or was revoked", access_key.escape_debug())));
+        };
+        if !proof.is_made_with(secret.as_bytes()) {
+            return Err(refusal(format!("the secret of access key `{access_key}` is wrong or was replaced")));
+        }
+        Ok(VerifiedUser { access_key: access_key.to_owned(), ..user(name, proof.method) })
+    }
+
+    fn verify_session(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
+        let (key, claims) = SessionKey::open(&self.keys, &proof.id)
+            .ok_or_else(|| refusal("the session token is malformed, too old, or not from this cluster"))?;
+        let (access_key, secret) = key.derive_credentials(&proof.id);
+        if !proof.is_made_with(secret.as_bytes()) {
+            return Err(refusal(format!("the secret of session `{access_key}` is wrong")));
+        }
+        if self.now_ms() >= claims.expires_ms {
+            return Err(refusal(format!("session `{access_key}` expired at {}", Utc::from_ms(claims.expires_ms))));
+        }
+        let name = if claims.federated_user.is_empty() {
+            let parent = self.find_secret(&claims.access_key)?;
+            let parent = parent.filter(|(name, secret)| key.is_parent_unchanged(&claims, name, secret.as_bytes()));
+            let revoked = || refusal(format!("the key that created session `{access_key}` was revoked or replaced"));
+            parent.ok_or_else(revoked)?.0
+        } else {
+            claims.federated_user
+        };
+        Ok(VerifiedUser {
+            access_key: claims.access_key,
+            groups: claims.groups,
+            policy: claims.policy,
+            expires_ms: claims.expires_ms,
+            ..user(name, proof.method)
+        })
+    }
+
+    fn verify_delegation_token(&self, proof: &ReceivedProof) -> Result<VerifiedUser, Error> {
+        let found = delegation::find(&*self.log.store(), &proof.id, self.now_ms()).map_err(Error::from);
+        let (token, row) = found
+            .map_err(|error| if error.code == ErrorCode::InvalidToken { refusal(error.message) } else { error })?;
+        if !proof.is_made_with(&self.secrets.reveal(row.password, &row.encrypted)?) {
+            return Err(refusal(format!("the password of {token} is wrong")));
+        }
+        let real_user = Identifier::real_user(&proof.id)?;
+        Ok(VerifiedUser { real_user, expires_ms: row.expires_ms, ..user(token.owner, proof.method) })
+    }
+
+    /// Returns the user and the secret of an access key.
+    fn find_secret(&self, access_key: &str) -> Result<Option<(String, String)>, Error> {
+        let row = tables::secret::get(&*self.log.store(), access_key).map_err(|error| crate::error::store(&error))?;
+        let Some(secret) = row.map(|row| describe_secret(access_key, row, false)) else { return Ok(None) };
+        Ok(Some((secret.user, self.secrets.reveal_text(secret.secret_key, &secret.encrypted_secret)?)))
+    }
+}
+
+impl Context<'_> {
+    /// Returns the user if the caller connected with a user's own credential.
+    fn verified_user(&self) -> Option<&VerifiedUser> {
+        match &self.call.peer.credential {
+            PeerCredential::User(user) => Some(user),
+            _ => None,
+        }
+    }
+
+    /// Returns the caller's name, unless the caller is a gateway, has an admin's certificate or has no credential.
+    pub(super) fn direct_user(&self) -> Option<&str> {
+        self.verified_user().map(|user| user.name.as_str())
+    }
+
+    /// Returns the name under which a writer's leases are stored. A direct user's writers are qualified with the user's
+    /// name, so that no user can renew or resume the leases of another.
+    pub(super) fn lease_holder(&self, writer: String) -> String {
+        match self.direct_user() {
+            Some(user) => format!("{}@{user}", writer.replace('@', "%40")),
+            None => writer,
+        }
+    }
+
+    /// Keeps a direct user from creating an object in the name of the bucket's owner, which only an S3 gateway decides.
+    /// The flag is cleared rather than refused, because a client that copies an object also copies its metadata.
+    pub(super) fn clear_owner_override(&self, meta: &mut Option<om::ObjectMeta>) {
+        if let Some(meta) = meta.as_mut().filter(|_| self.direct_user().is_some()) {
+            meta.is_bucket_owners = false;
+        }
+    }
+}
 
 /// Returns the response to `GetCaller`.
 pub(super) fn describe_caller(context: &Context<'_>) -> Bytes {
-    let caller = context.caller();
-    let info = om::CallerInfo { user: caller.user, groups: caller.groups, admin: caller.admin, ..Default::default() };
-    reply(Op::Caller(info))
+    let (caller, verified) = (context.caller(), context.verified_user());
+    reply(Op::Caller(om::CallerInfo {
+        user: caller.user,
+        groups: caller.groups,
+        admin: caller.admin,
+        expires_ms: verified.map(|user| user.expires_ms).filter(|time| *time != u64::MAX).unwrap_or(0),
+        real_user: verified.map(|user| user.real_user.clone()).unwrap_or_default(),
+    }))
 }

@@ -5,11 +5,10 @@ use ozone_common::Error;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::secret::check_name;
-use super::{Context, Om, reply};
+use super::{Context, Om};
 use crate::core::command::{Command, TokenChange};
 use crate::core::identity::delegation;
 use crate::log::Log;
-use crate::tables::delegation::TokenRow;
 
 impl<L: Log> Om<L> {
     pub(super) async fn issue_token(&self, context: &Context<'_>, request: om::IssueToken) -> Result<Bytes, Error> {
@@ -17,11 +16,12 @@ impl<L: Log> Om<L> {
         let renewer = if request.renewer.is_empty() { String::new() } else { check_name(request.renewer, "renewer")? };
         let mut password = vec![0; 32];
         self.env.rng.fill(&mut password);
-        self.propose_change(context, Command::Token(TokenChange::Issue { renewer, password: password.into() })).await
+        let password = self.secrets.protect(Bytes::from(password))?;
+        self.propose_with_secret(context, Command::Token(TokenChange::Issue { renewer, password })).await
     }
 
     pub(super) async fn renew_token(&self, context: &Context<'_>, request: om::RenewToken) -> Result<Bytes, Error> {
-        self.propose_change(context, Command::Token(TokenChange::Renew(request))).await
+        self.propose_with_secret(context, Command::Token(TokenChange::Renew(request))).await
     }
 
     pub(super) async fn cancel_token(&self, context: &Context<'_>, request: om::CancelToken) -> Result<Bytes, Error> {
@@ -33,14 +33,7 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         let (store, identifier) = (self.log.store(), request.identifier);
         let (token, row) = delegation::find(&*store, &identifier, self.now_ms())?;
-        let TokenRow { password, expires_ms } = row;
         let admin = self.config.admins.contains(&token.owner);
-        Ok(reply(Op::DelegationToken(om::DelegationToken {
-            identifier,
-            password,
-            expires_ms,
-            admin,
-            ..Default::default()
-        })))
+        self.reveal(Op::DelegationToken(om::DelegationToken { admin, ..delegation::describe(identifier, row) }))
     }
 }

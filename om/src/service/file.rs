@@ -27,7 +27,7 @@ impl<L: Log> Om<L> {
         let open = OpenFile {
             address: convert::address(request.bucket)?,
             path: convert::key(request.path)?,
-            holder: request.holder,
+            holder: context.lease_holder(request.holder),
             mode,
             metadata: ObjectMetadata { content_type, meta, attributes, replication, ..ObjectMetadata::default() },
             require_parent: request.only_last,
@@ -68,6 +68,7 @@ impl<L: Log> Om<L> {
     pub(super) async fn resume_file(&self, context: &Context<'_>, request: om::ResumeFile) -> Result<Bytes, Error> {
         let om::ResumeFile { bucket, lease, holder, epoch } = request;
         convert::name(&holder, "a writer")?;
+        let holder = context.lease_holder(holder);
         self.propose_change(context, Command::ResumeFile { address: convert::address(bucket)?, lease, holder, epoch })
             .await
     }
@@ -79,7 +80,7 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn renew_lease(&self, context: &Context<'_>, request: om::RenewLease) -> Result<Bytes, Error> {
         convert::name(&request.holder, "a writer")?;
-        self.propose_change(context, Command::RenewLease { holder: request.holder }).await
+        self.propose_change(context, Command::RenewLease { holder: context.lease_holder(request.holder) }).await
     }
 
     pub(super) async fn list_open_files(

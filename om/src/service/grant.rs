@@ -1,6 +1,9 @@
 //! Handlers for block grant requests. The log stores neither tokens nor datanode addresses, so the handlers add them to
 //! the response.
 
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, GrantId};
 use ozone_common::limits::BLOCK_LENGTH_MAX;
@@ -9,6 +12,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::convert::{container_id, datanode_id};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
+use parking_lot::Mutex;
 
 use super::{Context, Om, decode_reply, reply};
 use crate::blocks::grant_pool::BlockRequest;
@@ -21,6 +25,30 @@ use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
 
 /// LIMIT: maximum number of datanodes that a request may exclude or report as failed.
 const NODES_MAX: usize = 64;
+/// LIMIT: failures that one user who connects directly may report per [`REPORT_WINDOW`]. Each closes a container and
+/// causes a repair. All reports about the same epoch of a container count as one.
+const USER_REPORTS_MAX: usize = 256;
+const REPORT_WINDOW: Duration = Duration::from_secs(60);
+
+/// The end of the current window, and the containers and epochs for which each user has reported a failure in it.
+#[derive(Default)]
+pub(super) struct FailureReports(Mutex<(Duration, HashMap<String, HashSet<(ContainerId, u32)>>)>);
+
+impl FailureReports {
+    fn admit(&self, user: &str, failure: (ContainerId, u32), now: Duration) -> Result<(), Error> {
+        let mut window = self.0.lock();
+        if now >= window.0 {
+            *window = (now + REPORT_WINDOW, HashMap::new());
+        }
+        let reported = window.1.entry(user.to_owned()).or_default();
+        if reported.len() >= USER_REPORTS_MAX && !reported.contains(&failure) {
+            let text = format!("user `{user}` has reported {USER_REPORTS_MAX} failed writes within a minute");
+            return Err(Error::new(ErrorCode::Overloaded, text));
+        }
+        reported.insert(failure);
+        Ok(())
+    }
+}
 
 impl<L: Log> Om<L> {
     pub(super) async fn acquire_grant(&self, context: &Context<'_>, request: om::AcquireGrant) -> Result<Bytes, Error> {
@@ -131,6 +159,9 @@ impl<L: Log> Om<L> {
         let id = GrantId(request.grant);
         // Only a writer with a grant in this container may report a failure.
         self.get_caller_grant(context, id, container).await?;
+        if let Some(user) = context.direct_user() {
+            self.failure_reports.admit(user, (container, request.epoch), self.env.clock.boot())?;
+        }
         let op = scm_request::Op::ReportFailedReplicas(scm::ReportFailedReplicas {
             container: container.get(),
             epoch: request.epoch,
@@ -189,4 +220,19 @@ fn check_nodes(nodes: &[Bytes]) -> Result<(), Error> {
         return Err(Error::invalid(format!("list of {} datanodes exceeds the maximum of {NODES_MAX}", nodes.len())));
     }
     nodes.iter().try_for_each(|node| datanode_id(node).map(drop))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_the_distinct_failure_reports_of_each_user() {
+        let reports = FailureReports::default();
+        let admit = |user, container, now| reports.admit(user, (ContainerId::new(container).unwrap(), 1), now).is_ok();
+        let (over, start) = (USER_REPORTS_MAX as u64 + 1, Duration::ZERO);
+        assert!((1..over).all(|container| admit("alice", container, start)));
+        let later = [("alice", over, start), ("alice", 1, start), ("bob", over, start), ("alice", over, REPORT_WINDOW)];
+        assert_eq!(later.map(|(user, container, now)| admit(user, container, now)), [false, true, true, true]);
+    }
 }

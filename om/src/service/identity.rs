@@ -113,17 +113,16 @@ impl<L: Log> Om<L> {
             Ok(TenantUserChange::AssignUser) => TenantChange::Assign,
             Ok(TenantUserChange::RevokeUser) => TenantChange::Revoke,
             Ok(TenantUserChange::GetTenantSecret) => TenantChange::Secret,
-            Ok(TenantUserChange::SetTenantSecret) => TenantChange::SetSecret(check_secret(secret_key)?),
+            Ok(TenantUserChange::SetTenantSecret) => {
+                TenantChange::SetSecret(self.secrets.protect(check_secret(secret_key)?)?)
+            }
             Ok(TenantUserChange::AssignAdmin) => TenantChange::Role(TenantRole::TenantAdmin as u32),
             Ok(TenantUserChange::AssignDelegatedAdmin) => TenantChange::Role(TenantRole::TenantDelegatedAdmin as u32),
             Ok(TenantUserChange::RevokeAdmin) => TenantChange::Role(TenantRole::TenantUser as u32),
             _ => return Err(Error::invalid(format!("unknown tenant user change {change}"))),
         };
-        self.propose_change(
-            context,
-            Command::ChangeTenantUser { tenant, user, change, new_secret: self.generate_secret() },
-        )
-        .await
+        let new_secret = self.generate_secret()?;
+        self.propose_with_secret(context, Command::ChangeTenantUser { tenant, user, change, new_secret }).await
     }
 }
 

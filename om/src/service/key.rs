@@ -62,7 +62,8 @@ fn describe_for(
 }
 
 impl<L: Log> Om<L> {
-    pub(super) async fn commit_key(&self, context: &Context<'_>, request: om::CommitKey) -> Result<Bytes, Error> {
+    pub(super) async fn commit_key(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<Bytes, Error> {
+        context.clear_owner_override(&mut request.meta);
         self.pool.record(&request.blocks);
         let encryption = request.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), request.length)?;

@@ -73,6 +73,7 @@ use crate::prepare::action::{self, Action, Resource};
 use crate::prepare::authorize::authorize;
 use crate::prepare::identity::Identity;
 use crate::rollback::{Fence, MarkedScm};
+use crate::secret_cipher::SecretCipher;
 
 /// The state of a running OM, shared by the request handlers and the background loops.
 pub(crate) struct Om<L> {
@@ -87,6 +88,8 @@ pub(crate) struct Om<L> {
     pub tokens: TokenIssuer,
     /// The versioned keys of this OM.
     pub keys: KeyRing,
+    pub secrets: SecretCipher,
+    failure_reports: grant::FailureReports,
     read_leases: ReadLeases,
     authorizer: authorization::Caches,
     limiter: Limiter,
@@ -132,6 +135,7 @@ impl Context<'_> {
             policy_allows: false,
             superuser: self.superuser,
             policies: self.policies.clone(),
+            direct: self.direct_user().is_some(),
             origin: self.identity.origin.clone(),
         }
     }
@@ -179,6 +183,8 @@ impl<L: Log> Om<L> {
         let read_leases = ReadLeases::new(config.read_token_ttl.duration(), leader_term, env.clock.boot());
         Self {
             authorizer: authorization::Caches::new(&env),
+            secrets: SecretCipher::new(keys.clone(), env.rng.clone()),
+            failure_reports: grant::FailureReports::default(),
             limiter: Limiter::new(&config.limits, env.clock.clone()),
             log,
             cluster,
@@ -274,7 +280,7 @@ impl<L: Log> Om<L> {
             Op::CommitKey(request) => self.commit_key(context, request).await,
             Op::RewriteKey(request) => self.rewrite_key(context, request).await,
             Op::LookupKey(request) => self.lookup_key(context, request).await,
-            Op::RenewRead(request) => self.renew_read(request).await,
+            Op::RenewRead(request) => self.renew_read(context, request).await,
             Op::StatKeys(request) => self.stat_keys(context, request).await,
             Op::ListKeys(request) => self.list_keys(context, request).await,
             Op::ListVersions(request) => self.list_versions(context, request).await,

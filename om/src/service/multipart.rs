@@ -14,8 +14,9 @@ impl<L: Log> Om<L> {
     pub(super) async fn initiate_upload(
         &self,
         context: &Context<'_>,
-        request: om::InitiateUpload,
+        mut request: om::InitiateUpload,
     ) -> Result<Bytes, Error> {
+        context.clear_owner_override(&mut request.meta);
         let initiate = InitiateUpload {
             address: convert::address(request.bucket)?,
             key: convert::key(request.key)?,

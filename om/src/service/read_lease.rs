@@ -7,7 +7,7 @@ use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::convert::{block_id, required};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Om, reply};
+use super::{Context, Om, reply};
 use crate::background::Step;
 use crate::background::key_purge::Plan;
 use crate::core::command::Command;
@@ -19,7 +19,7 @@ const RENEWED_MAX: usize = 2048;
 const DEFERRED_MAX: usize = 50_000;
 
 impl<L: Log> Om<L> {
-    pub(super) async fn renew_read(&self, request: om::RenewRead) -> Result<Bytes, Error> {
+    pub(super) async fn renew_read(&self, context: &Context<'_>, request: om::RenewRead) -> Result<Bytes, Error> {
         if request.blocks.len() > RENEWED_MAX {
             let count = request.blocks.len();
             return Err(Error::invalid(format!(
@@ -33,7 +33,7 @@ impl<L: Log> Om<L> {
         // Without `locate`, one request serves many readers, and one expired lease must not fail the others.
         let blocks: Vec<_> =
             if request.locate { checked.collect::<Result<_, _>>()? } else { checked.flatten().collect() };
-        self.read_leases.renew(blocks.iter().map(|(id, ..)| id.get()), self.env.clock.boot())?;
+        self.read_leases.renew(blocks.iter().map(|(id, ..)| id.get()), context.direct_user(), self.env.clock.boot())?;
         let mut renewed = om::ReadRenewed { life_ms: self.read_leases.ttl().as_millis() as u64, blocks: Vec::new() };
         if request.locate {
             let containers: Vec<ContainerId> = blocks.iter().map(|(id, ..)| id.container()).collect();

@@ -1,12 +1,14 @@
 //! Handlers for S3 secret requests.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
-use super::{Context, Om, reply};
-use crate::core::command::{Command, IdentityKind};
+use super::{Context, Om, decode_reply, reply};
+use crate::core::command::{Command, IdentityKind, NewSecret};
 use crate::core::describe_secret;
 use crate::core::identity::{policy, tenant};
 use crate::log::Log;
@@ -17,22 +19,44 @@ const SECRET_LENGTH: std::ops::RangeInclusive<usize> = 8..=128;
 
 impl<L: Log> Om<L> {
     /// Generates a random secret key of 64 hexadecimal digits.
-    pub(super) fn generate_secret(&self) -> String {
+    pub(super) fn generate_secret(&self) -> Result<NewSecret, Error> {
         let mut random = [0; 32];
         self.env.rng.fill(&mut random);
-        random.iter().map(|byte| format!("{byte:02x}")).collect()
+        self.secrets.protect(random.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    }
+
+    /// Proposes a command whose reply can contain a secret or a token's password, and decrypts the reply.
+    pub(super) async fn propose_with_secret(&self, context: &Context<'_>, command: Command) -> Result<Bytes, Error> {
+        self.reveal(decode_reply(self.propose_change(context, command).await?)?)
+    }
+
+    /// Encodes a response, after decrypting its secret or password.
+    pub(super) fn reveal(&self, mut response: Op) -> Result<Bytes, Error> {
+        match &mut response {
+            Op::Secret(om::Secret { secret_key, encrypted_secret, .. }) => {
+                *secret_key = self.secrets.reveal_text(take(secret_key), &take(encrypted_secret))?;
+            }
+            Op::DelegationToken(om::DelegationToken { password, encrypted_password, .. }) => {
+                *password = self.secrets.reveal(take(password), &take(encrypted_password))?;
+            }
+            _ => {}
+        }
+        Ok(reply(response))
     }
 
     pub(super) async fn get_secret(&self, context: &Context<'_>, request: om::GetSecret) -> Result<Bytes, Error> {
-        let (user, new_secret) = (check_name(request.user, "user")?, self.generate_secret());
+        let (user, new_secret) = (check_name(request.user, "user")?, self.generate_secret()?);
         if !request.another {
             if let Err(fence_error) = self.admit_change().await {
                 // An existing secret can still be read.
                 let existing =
                     self.propose_unfenced(context, Command::GetSecret { user, create: false, new_secret }).await;
-                return existing.map_err(|error| if request.create { fence_error } else { error });
+                let existing = existing.map_err(|error| if request.create { fence_error } else { error })?;
+                return self.reveal(decode_reply(existing)?);
             }
-            return self.propose_change(context, Command::GetSecret { user, create: request.create, new_secret }).await;
+            return self
+                .propose_with_secret(context, Command::GetSecret { user, create: request.create, new_secret })
+                .await;
         }
         // Access keys have 20 characters, as in AWS, because some clients check the length.
         const DIGITS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
@@ -40,12 +64,13 @@ impl<L: Log> Om<L> {
         self.env.rng.fill(&mut random);
         let digits = random.iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)]));
         let access_key = ['O', 'Z'].into_iter().chain(digits).collect();
-        self.propose_change(context, Command::CreateAccessKey { user, access_key, new_secret }).await
+        self.propose_with_secret(context, Command::CreateAccessKey { user, access_key, new_secret }).await
     }
 
     pub(super) async fn set_secret(&self, context: &Context<'_>, request: om::SetSecret) -> Result<Bytes, Error> {
         let (user, secret_key) = (check_name(request.user, "user")?, check_secret(request.secret_key)?);
-        self.propose_change(context, Command::SetSecret { user, secret_key }).await
+        self.propose_with_secret(context, Command::SetSecret { user, secret_key: self.secrets.protect(secret_key)? })
+            .await
     }
 
     pub(super) async fn revoke_secret(&self, context: &Context<'_>, request: om::RevokeSecret) -> Result<Bytes, Error> {
@@ -76,7 +101,7 @@ impl<L: Log> Om<L> {
             secret.role = row.role as i32;
             secret.tenant = tenant::tenant_of(&secret.user).unwrap_or_default().to_owned();
         }
-        Ok(reply(Op::Secret(secret)))
+        self.reveal(Op::Secret(secret))
     }
 }
 

@@ -11,16 +11,27 @@ pub const TABLE: Table = Table("token");
 /// The index of tokens by expiry time.
 pub const EXPIRIES: Table = Table("token_expiry");
 
-/// A delegation token. The password is stored in plaintext because DIGEST-MD5 needs it. Tags 1–2 in use.
+/// A delegation token. The password is recoverable because DIGEST-MD5 needs it. Tags 1–4 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TokenRow {
-    /// The token's random password.
+    /// The token's random password in plaintext, in a row of layout version 1.
     #[prost(bytes = "bytes", tag = "1")]
     pub password: Bytes,
     /// Expiry time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub expires_ms: u64,
+    /// The encrypted password, which replaces `password`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub encrypted: Bytes,
+    /// The [`password_digest`] of an encrypted password, with which the core verifies a password without a key.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub digest: Bytes,
+}
+
+/// Returns the SHA-256 of a password. It does not reveal the password, which has 256 random bits.
+pub fn password_digest(password: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(ring::digest::digest(&ring::digest::SHA256, password).as_ref())
 }
 
 impl std::fmt::Debug for TokenRow {
@@ -57,6 +68,9 @@ mod tests {
 
     #[test]
     fn matches_documented_example() {
-        crate::tables::test_support::check_example(&TokenRow { password: "pw".into(), expires_ms: 1000 }, "token");
+        crate::tables::test_support::check_example(
+            &TokenRow { password: "pw".into(), expires_ms: 1000, ..TokenRow::default() },
+            "token",
+        );
     }
 }

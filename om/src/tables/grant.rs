@@ -16,7 +16,7 @@ pub const USED: Table = Table("grant_used");
 /// Maximum number of blocks in a grant.
 pub const BLOCKS_MAX: u32 = 1024;
 
-/// A live grant. Tags 1–5 in use.
+/// A live grant. Tags 1–6 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GrantRow {
     /// The writer's 16-byte client id, which changes when its process restarts.
@@ -34,6 +34,9 @@ pub struct GrantRow {
     /// The granted blocks, with at most one range per container.
     #[prost(message, repeated, tag = "5")]
     pub ranges: Vec<GrantRange>,
+    /// The user that the grant counts against, if the writer is a user who connected directly.
+    #[prost(string, tag = "6")]
+    pub user: String,
 }
 
 /// Consecutive granted blocks of one container. Tags 1–5 in use.
@@ -161,6 +164,7 @@ mod tests {
             expires_ms: 600_000,
             max_block_length: 1 << 20,
             replication: 3,
+            user: String::new(),
             ranges: vec![
                 GrantRange { container: 7, first_local: 100, count: 60, epoch: 1, epoch_increase: 0 },
                 GrantRange { container: 9, first_local: 0, count: 10, epoch: 2, epoch_increase: 3 },

@@ -1,6 +1,7 @@
 //! Cluster-wide counters.
 //!
-//! `meta`: `shards`, `buckets`, `grants`, `snapshots` or `tokens` → a big-endian `u64`.
+//! `meta`: `shards`, `buckets`, `grants`, `snapshots` or `tokens` → a big-endian `u64`. The per-user counters
+//! `user_grants/NAME` and `user_files/NAME` have the same form.
 
 use ozone_kvstore::{Batch, Read, Result, Table};
 
@@ -34,9 +35,46 @@ impl GlobalCounter {
     }
 }
 
+/// A counter of one user who connects directly.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum UserCounter {
+    /// Number of live grants.
+    Grants,
+    /// Number of open files.
+    OpenFiles,
+}
+
+impl UserCounter {
+    /// Returns the row key of the counter of `user`.
+    pub fn key(self, user: &str) -> Vec<u8> {
+        let prefix = match self {
+            Self::Grants => "user_grants/",
+            Self::OpenFiles => "user_files/",
+        };
+        [prefix, user].concat().into_bytes()
+    }
+}
+
+/// Reads a user's counter. A missing row reads as 0.
+pub fn get_for_user(view: &dyn Read, counter: UserCounter, user: &str) -> Result<u64> {
+    get_count(view, &counter.key(user))
+}
+
+/// Sets a user's counter, or deletes its row if `value` is 0.
+pub fn put_for_user(batch: &mut Batch, counter: UserCounter, user: &str, value: u64) {
+    match value {
+        0 => batch.delete(TABLE, counter.key(user)),
+        _ => batch.put(TABLE, counter.key(user), value.to_be_bytes().to_vec()),
+    }
+}
+
 /// Reads a counter. A missing row reads as 0.
 pub fn get(view: &dyn Read, counter: GlobalCounter) -> Result<u64> {
-    match view.get(TABLE, counter.key())? {
+    get_count(view, counter.key())
+}
+
+fn get_count(view: &dyn Read, key: &[u8]) -> Result<u64> {
+    match view.get(TABLE, key)? {
         None => Ok(0),
         Some(value) => value
             .as_ref()

@@ -42,6 +42,8 @@ pub const INODE_LAYOUT: u32 = 2;
 pub const POSIX_LAYOUT: u32 = 2;
 /// The first layout version with [`past::PastRow::replaced_slices`]. Earlier builds would never free those blocks.
 pub const REPLACED_SLICES_LAYOUT: u32 = 2;
+/// The first layout version with encrypted secrets and token passwords, which earlier builds would read as empty.
+pub const ENCRYPTED_SECRETS_LAYOUT: u32 = 2;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[

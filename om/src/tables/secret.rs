@@ -10,11 +10,11 @@ use ozone_kvstore::{Read, Result, Table};
 /// The table of S3 secrets.
 pub const TABLE: Table = Table("secret");
 
-/// The secret of an access key. It is stored in plaintext because verifying signatures needs it. Tags 1–3 in use.
+/// The secret of an access key. Tags 1–4 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SecretRow {
-    /// The secret key. A generated secret has 64 hexadecimal digits.
+    /// The secret key in plaintext, in a row of layout version 1. A generated secret has 64 hexadecimal digits.
     #[prost(string, tag = "1")]
     pub secret_key: String,
     /// Creation time, in milliseconds since the Unix epoch.
@@ -23,6 +23,9 @@ pub struct SecretRow {
     /// The user that owns the access key. Empty if the access key is the user name.
     #[prost(string, tag = "3")]
     pub user: String,
+    /// The encrypted secret key, which replaces `secret_key`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub encrypted: bytes::Bytes,
 }
 
 impl std::fmt::Debug for SecretRow {
@@ -42,7 +45,7 @@ mod tests {
 
     #[test]
     fn matches_documented_example_and_hides_secret_from_debug() {
-        let row = SecretRow { secret_key: "00ff".into(), created_ms: 1000, user: String::new() };
+        let row = SecretRow { secret_key: "00ff".into(), created_ms: 1000, ..SecretRow::default() };
         crate::tables::test_support::check_example(&row, "secret");
         assert!(!format!("{row:?}").contains("00ff"));
     }

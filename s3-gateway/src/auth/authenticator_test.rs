@@ -20,7 +20,7 @@ fn new_authenticator() -> Authenticator {
         Arc::new(ManualClock::at(NOW_MS)),
         SignatureRules::from_config(&Config::default()),
         Duration::from_secs(10),
-        [6; 32],
+        crate::auth::test_keys(6),
     )
 }
 
@@ -468,7 +468,8 @@ async fn session_ends_on_expiry_or_parent_secret_change() {
     assert_eq!(issued.user, "alice");
     // Tokens from release 0.1.0 name no user.
     for (user, expected) in [("", Ok("alice".to_owned())), ("bob", Err(S3Code::InvalidToken))] {
-        let other = authenticator.sessions.issue(&SessionClaims { user: user.into(), ..issued.clone() }, &rng);
+        let key = ozone_iam::session::SessionKey::current(&crate::auth::test_keys(6)).unwrap();
+        let other = key.issue(&SessionClaims { user: user.into(), ..issued.clone() }, &rng);
         assert_eq!(resolve_user(&authenticator, &other.access_key, &other.token, NOW_MS).await, expected);
     }
 
@@ -482,7 +483,7 @@ async fn session_ends_on_expiry_or_parent_secret_change() {
         clock,
         SignatureRules::from_config(&Config::default()),
         Duration::from_secs(10),
-        [6; 32],
+        crate::auth::test_keys(6),
     );
     assert_eq!(
         resolve_user(&after_rotation, access_key, token, NOW_MS).await,

@@ -28,6 +28,7 @@ use std::time::Duration;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use ozone_common::env::{Clock, Rng};
+use ozone_common::keyring::KeyRing;
 use ozone_iam::Policy;
 use ring::digest;
 
@@ -35,6 +36,8 @@ pub(crate) use self::account::Account;
 pub(crate) use self::secret_cache::SecretFetcher;
 use self::secret_cache::{Secret, SecretCache};
 use self::session::Sessions;
+#[cfg(test)]
+pub(crate) use self::session::test_keys;
 pub(crate) use self::session::{Credentials, Session, SessionClaims};
 use crate::body::{CONTENT_SHA256, ChunkVerifier, HashHeader};
 use crate::config::Config;
@@ -238,16 +241,16 @@ pub(crate) struct Authenticator {
 
 impl Authenticator {
     /// Creates an authenticator. Secrets are cached for `secret_cache_ttl`, and session tokens are encrypted with
-    /// `session_key`.
+    /// `session_keys`.
     pub fn new(
         lookup: SecretFetcher,
         clock: Arc<dyn Clock>,
         rules: SignatureRules,
         secret_cache_ttl: Duration,
-        session_key: [u8; 32],
+        session_keys: KeyRing,
     ) -> Self {
         let secrets = SecretCache::new(lookup, clock, secret_cache_ttl);
-        Self { secrets, sessions: Sessions::new(session_key), rules }
+        Self { secrets, sessions: Sessions::new(session_keys), rules }
     }
 
     /// Returns whether a user with this name has S3 credentials.
@@ -281,8 +284,7 @@ impl Authenticator {
         }
         let entry = if claims.federated_user.is_empty() {
             let parent = self.secrets.get(&claims.access_key).await?;
-            let is_same_user = claims.user.is_empty() || *claims.user == *parent.account.user;
-            if !is_same_user || self.sessions.secret_mac(&parent.secret) != claims.secret_mac {
+            if !session.key.is_parent_unchanged(claims, &parent.account.user, parent.secret.bytes()) {
                 let message = "the secret key that created the security token has been revoked";
                 return Err(S3Error::new(S3Code::InvalidToken, message));
             }
@@ -308,13 +310,9 @@ impl Authenticator {
             return Err(S3Error::new(S3Code::AccessDenied, "temporary credentials cannot be used to create a session"));
         }
         let entry = self.secrets.get(&caller.access_key).await?;
-        let claims = SessionClaims {
-            access_key: caller.access_key.clone(),
-            secret_mac: self.sessions.secret_mac(&entry.secret),
-            user: caller.identity.user().to_string(),
-            ..claims
-        };
-        Ok(self.sessions.issue(&claims, rng))
+        let claims =
+            SessionClaims { access_key: caller.access_key.clone(), user: caller.identity.user().to_string(), ..claims };
+        self.sessions.issue(&claims, Some(&entry.secret), rng)
     }
 
     /// Issues temporary credentials to a federated user, who was authenticated by an external identity provider.
@@ -328,7 +326,7 @@ impl Authenticator {
                 format!("no policy is attached to user `{}` or to any of their groups", claims.federated_user);
             return Err(S3Error::new(S3Code::AccessDenied, message));
         }
-        Ok(self.sessions.issue(claims, rng))
+        self.sessions.issue(claims, None, rng)
     }
 
     /// Verifies the signature of an STS request, including its body.

@@ -208,7 +208,9 @@ impl Fixture {
             };
             async { found }.boxed()
         });
-        let gateway = Gateway::new(backend.clone(), env.clone(), config, lookup, [7; 32], [6; 32], keyring).unwrap();
+        let gateway =
+            Gateway::new(backend.clone(), env.clone(), config, lookup, [7; 32], crate::auth::test_keys(6), keyring)
+                .unwrap();
         let fixture = Self { gateway, backend };
         fixture.send(call("PUT", "/bucket")).await.ok();
         fixture

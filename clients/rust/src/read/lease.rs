@@ -157,7 +157,7 @@ async fn run_lease_renewal(inner: Weak<Inner>, leases: Arc<ReadLeases>) {
         if timeout_at(wakes_at, leases.wake_earlier.notified()).await.is_ok() {
             continue;
         }
-        let Some(client) = inner.upgrade().map(|inner| Client { inner }) else { return };
+        let Some(client) = inner.upgrade().map(|inner| Client { inner, user: None }) else { return };
         renew_due(&client, &leases).await;
         let mut state = leases.state.lock();
         let Some(due) = state.leases.values().map(|(due, _)| *due).min() else {

@@ -28,7 +28,7 @@ async fn run_lease_renewal(inner: Weak<Inner>, holder: String, stop: Cancellatio
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RENEWAL_INTERVAL) => {}
         }
-        let Some(client) = inner.upgrade().map(|inner| Client { inner }) else { return };
+        let Some(client) = inner.upgrade().map(|inner| Client { inner, user: None }) else { return };
         let request = om::RenewLease { holder: holder.clone() };
         if let Err(error) =
             client.renew_lease(&CallContext::new("lease renewal", None, RENEWAL_INTERVAL), request).await

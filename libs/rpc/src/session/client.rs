@@ -107,6 +107,8 @@ enum StreamEnd {
     Redirect { leader: Option<String>, progress: bool },
     /// The stream could not be opened, or failed later.
     Failed { error: Error, progress: bool },
+    /// The leader refused the user's credential. The other members would only redirect to the leader.
+    Refused(Error),
     /// The server closed the stream cleanly or is shutting down.
     Closed { progress: bool },
     /// The server has evicted this client ID's session.
@@ -368,6 +370,13 @@ impl Shared {
                     // died.
                     unreachable.push(address);
                 }
+                StreamEnd::Refused(error) => {
+                    self.fail_all(&error);
+                    // The next call tries the same member, after a pause that keeps a busy client from flooding it.
+                    hint = Some(address);
+                    tokio::time::sleep(self.backoff(Duration::ZERO)).await;
+                    continue;
+                }
                 StreamEnd::Closed { .. } => {
                     let error = Error::new(ErrorCode::Unavailable, format!("{address} closed the session"));
                     self.state.lock().last_error = Some(error);
@@ -424,6 +433,7 @@ impl Shared {
         let failed = |error: Error| StreamEnd::Failed { error, progress: false };
         let timeout = self.connect_timeout(rounds);
         let with_server = |error: Error| error.context(format_args!("{} at {address}", self.service));
+        let mut is_server_trusted = false;
         let opening = async {
             // Errors of the connection attempt already name the address.
             let endpoint = match self.addresses.len() {
@@ -431,16 +441,21 @@ impl Shared {
                 _ => channel::member_endpoint(address, timeout)?,
             };
             let (channel, binding) = channel::open(address, endpoint, self.identity.tls(), self.server_role).await?;
+            is_server_trusted = true;
             self.open(channel, binding).await.map_err(with_server)
         };
         let connected = match tokio::time::timeout(timeout, opening).await {
             Ok(connected) => connected,
             Err(_) => Err(with_server(Error::new(ErrorCode::Unavailable, "connection or handshake timeout"))),
         };
+        let is_user = matches!(self.identity, Identity::Credential(..));
         let mut inbound = match connected {
             Ok(inbound) => inbound,
             Err(error) if error.code == ErrorCode::NotLeader => {
                 return StreamEnd::Redirect { leader: error.leader, progress: false };
+            }
+            Err(error) if error.code == ErrorCode::Unauthenticated && is_server_trusted && is_user => {
+                return StreamEnd::Refused(error);
             }
             Err(error) => return failed(error),
         };

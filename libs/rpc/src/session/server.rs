@@ -24,10 +24,12 @@ use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
 use ozone_proto::rpc::v1::{Call, CallBatch, Hello, Reply, ReplyBatch, reply};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::hello::{ConnectionInfo, Peer, PeerAuthenticator, PeerCredential, report_refusal, server_hello};
 use super::user::{ReceivedProof, UserVerifier};
+use super::user_sessions::UserSessions;
 use super::{BATCH_BYTES, CALL_BYTES_MAX};
 use crate::Credentials;
 use crate::status::to_status;
@@ -126,16 +128,21 @@ pub fn service(config: SessionConfig, handler: Arc<dyn CallHandler>) -> Sessions
         batches: metrics::counter!("ozone_rpc_session_call_batches_total", "service" => config.service),
         refused: metrics::counter!("ozone_rpc_session_calls_refused_total", "service" => config.service),
         timed_out: metrics::counter!("ozone_rpc_session_calls_late_total", "service" => config.service),
+        user_sessions: UserSessions::default(),
         config,
         handler,
     }));
     SessionsServer::new(service).max_decoding_message_size(RPC_MESSAGE_MAX).max_encoding_message_size(RPC_MESSAGE_MAX)
 }
 
+/// A task that ends when the credential of a user's session stops being valid.
+type Watch = AbortOnDropHandle<()>;
+
 struct Shared {
     config: SessionConfig,
     handler: Arc<dyn CallHandler>,
     authenticator: PeerAuthenticator,
+    user_sessions: UserSessions,
     sessions: Gauge,
     calls: Counter,
     batches: Counter,
@@ -144,14 +151,18 @@ struct Shared {
 }
 
 impl Shared {
-    async fn authenticate(&self, hello: &Hello, connection: &ConnectionInfo) -> Result<Peer, Error> {
+    /// Returns the peer and, for a user, the task that runs for as long as the credential is valid.
+    async fn authenticate(&self, hello: &Hello, connection: &ConnectionInfo) -> Result<(Peer, Option<Watch>), Error> {
+        let mut watch = None;
         let peer = match (&hello.proof, &self.config.users) {
             (Some(proof), Some(users)) => {
                 let client = ClientId::from_slice(&hello.client)?;
-                let verifying = users.verify(ReceivedProof::new(proof, connection)?);
+                let proof = ReceivedProof::new(proof, connection)?;
+                let verifying = users.verify(proof.clone());
                 let user = tokio::time::timeout(HANDSHAKE_TIMEOUT, verifying).await.map_err(|_| {
                     Error::new(ErrorCode::Unavailable, "timeout while verifying the user's credential")
                 })??;
+                watch = Some(self.user_sessions.admit(&user.name, Instant::now())?.watch(users.clone(), proof));
                 Peer {
                     role: PeerRole::Client,
                     client,
@@ -172,7 +183,7 @@ impl Shared {
             }
             _ => peer.client,
         };
-        Ok(Peer { client, ..peer })
+        Ok((Peer { client, ..peer }, watch))
     }
 }
 
@@ -215,7 +226,7 @@ impl Sessions for SessionService {
             Err(_) => return Err(to_status(Error::new(ErrorCode::DeadlineExceeded, "handshake timeout"))),
         };
         let config = &self.0.config;
-        let peer = self.0.authenticate(&hello, &connection).await.map_err(|error| {
+        let (peer, watch) = self.0.authenticate(&hello, &connection).await.map_err(|error| {
             report_refusal(config.service, &connection, &error);
             to_status(error)
         })?;
@@ -224,7 +235,7 @@ impl Sessions for SessionService {
             version = hello.version, "session opened"
         );
         let response = server_hello(&hello, peer.client, config.role, &config.credentials, config.service, &config.env);
-        Ok(Response::new(SessionStream::new(self.0.clone(), inbound, Arc::new(peer), response)))
+        Ok(Response::new(SessionStream::new(self.0.clone(), inbound, Arc::new(peer), watch, response)))
     }
 }
 
@@ -241,6 +252,7 @@ pub struct SessionStream {
     inbound: Streaming<CallBatch>,
     inbound_ended: bool,
     peer: Arc<Peer>,
+    watch: Option<Watch>,
     hello: Option<Hello>,
     lowest_unanswered: u64,
     running: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
@@ -254,7 +266,13 @@ pub struct SessionStream {
 }
 
 impl SessionStream {
-    fn new(shared: Arc<Shared>, inbound: Streaming<CallBatch>, peer: Arc<Peer>, hello: Hello) -> Self {
+    fn new(
+        shared: Arc<Shared>,
+        inbound: Streaming<CallBatch>,
+        peer: Arc<Peer>,
+        watch: Option<Watch>,
+        hello: Hello,
+    ) -> Self {
         shared.sessions.increment(1.0);
         let stopping = Box::pin(shared.config.shutdown.clone().cancelled_owned());
         Self {
@@ -262,6 +280,7 @@ impl SessionStream {
             inbound,
             inbound_ended: false,
             peer,
+            watch,
             hello: Some(hello),
             lowest_unanswered: 0,
             running: FuturesUnordered::new(),
@@ -432,6 +451,9 @@ impl Stream for SessionStream {
         let this = self.get_mut();
         if let Some(hello) = this.hello.take() {
             return Poll::Ready(Some(Ok(ReplyBatch { hello: Some(hello), replies: Vec::new() })));
+        }
+        if this.watch.as_mut().is_some_and(|watch| watch.is_finished() || watch.poll_unpin(cx).is_ready()) {
+            return Poll::Ready(None);
         }
         let is_drained = this.poll_shutdown(cx);
         loop {

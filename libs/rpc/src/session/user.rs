@@ -59,6 +59,7 @@ fn message(method: UserMethod, id: &[u8], binding: &ChannelBinding) -> Vec<u8> {
 }
 
 /// A proof that a server has received and not yet verified.
+#[derive(Clone)]
 pub struct ReceivedProof {
     /// The kind of the credential.
     pub method: UserMethod,
@@ -114,5 +115,7 @@ pub struct VerifiedUser {
 /// Verifies users' proofs for a session server.
 pub trait UserVerifier: Send + Sync + 'static {
     /// Returns the user who made `proof`. The error `NotLeader` redirects the client, and `Unauthenticated` is final.
+    ///
+    /// The server verifies the proof of an open session again every second, and ends the session at any error.
     fn verify(&self, proof: ReceivedProof) -> BoxFuture<'_, Result<VerifiedUser, Error>>;
 }

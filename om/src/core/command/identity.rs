@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ozone_common::{Error, ErrorCode};
 
-use super::Policies;
+use super::{NewSecret, Policies};
 
 /// The user on whose behalf a command runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -23,6 +23,9 @@ pub struct Caller {
     pub superuser: bool,
     /// The check of S3's access rules, unless an S3 gateway has evaluated them.
     pub policies: Policies,
+    /// Whether the user connected with the user's own credentials, rather than through a gateway or as an admin with a
+    /// certificate.
+    pub direct: bool,
     /// The origin of the request.
     pub origin: Origin,
 }
@@ -80,7 +83,7 @@ pub enum TenantChange {
     /// Returns the user's secret, creating one if the user has none.
     Secret,
     /// Sets the user's secret to this value.
-    SetSecret(String),
+    SetSecret(NewSecret),
     /// Sets the user's role in the tenant (see `IdentityRow::role`).
     Role(u32),
 }

@@ -33,6 +33,7 @@ pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
 pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::delegation::TokenChange;
+pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
 pub use super::permissions::{Operation, RequiredAccess};
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::EventType;
@@ -178,14 +179,14 @@ pub enum Command {
         /// Whether to create a secret if the user has none.
         create: bool,
         /// The random secret to store if one is created.
-        new_secret: String,
+        new_secret: NewSecret,
     },
     /// Sets a user's S3 secret.
     SetSecret {
         /// The user who owns the secret.
         user: String,
         /// The new secret.
-        secret_key: String,
+        secret_key: NewSecret,
     },
     /// Creates an additional access key for a user.
     CreateAccessKey {
@@ -194,7 +195,7 @@ pub enum Command {
         /// The new access key.
         access_key: String,
         /// The random secret for the new access key.
-        new_secret: String,
+        new_secret: NewSecret,
     },
     /// Revokes one or all of a user's secrets.
     RevokeSecret {
@@ -202,6 +203,12 @@ pub enum Command {
         user: String,
         /// The access key whose secret is revoked. If empty, all of the user's secrets are revoked.
         access_key: String,
+    },
+    /// Replaces secrets and token passwords with their encryption under the current key. Fails with `NotSupported`
+    /// unless the layout version has encrypted secrets.
+    ReencryptSecrets {
+        /// The rows to replace.
+        rows: Vec<ReencryptedRow>,
     },
     /// Issues, renews or cancels a delegation token.
     Token(TokenChange),
@@ -230,7 +237,7 @@ pub enum Command {
         /// The change to apply.
         change: TenantChange,
         /// The random secret to store if the change creates one.
-        new_secret: String,
+        new_secret: NewSecret,
     },
     /// Removes a range of rows from `deleted` after the SCM has accepted their blocks for deletion.
     Purged {

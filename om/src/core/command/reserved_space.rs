@@ -49,6 +49,7 @@ impl Command {
             | Self::GetSecret { .. }
             | Self::SetSecret { .. }
             | Self::CreateAccessKey { .. }
+            | Self::ReencryptSecrets { .. }
             | Self::Token(TokenChange::Issue { .. } | TokenChange::Renew(_))
             | Self::PutPolicy { document: Some(_), .. }
             | Self::ChangeIdentity { .. }

@@ -34,6 +34,7 @@ use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::key::{self, KeyRow};
+use crate::tables::meta::UserCounter;
 use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::{REPLACED_SLICES_LAYOUT, corrupt, decode, encode, value};
 
@@ -102,8 +103,8 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             (location.name, row)
         }
     };
-    let opened =
-        OpenRow { name: Bytes::copy_from_slice(&name), holder, opened_ms: tx.stamp.now_ms, call: call_id, epoch: 0 };
+    let (name, user) = (Bytes::copy_from_slice(&name), tx.charge_user(UserCounter::OpenFiles)?);
+    let opened = OpenRow { name, holder, opened_ms: tx.stamp.now_ms, call: call_id, epoch: 0, user };
     tx.lease_holder(&opened.holder)?.files += 1;
     tx.renew_leases(&opened.holder)?;
     tx.batch.put(open::TABLE, open::key(id, row.lease), encode(&opened));
@@ -158,6 +159,15 @@ fn write_access(address: &Address, path: &KeyName) -> RequiredAccess {
         .on_path(path.to_shared(), [Operation::WriteOpenFile])
 }
 
+/// Checks that a lease belongs to the caller. Lease IDs are public, so they do not identify the writer.
+fn require_lease_user(tx: &Tx<'_>, open: &OpenRow, lease: u64) -> Result<(), Error> {
+    if open.user == tx.direct_user() {
+        return Ok(());
+    }
+    let message = format!("user `{}` may not use lease {lease}: another writer holds it", tx.caller.user);
+    Err(Error::new(ErrorCode::PermissionDenied, message))
+}
+
 /// Adds data to an open file, and closes the file if the request says so.
 pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&sync.address)?;
@@ -165,6 +175,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     version::require_unversioned(&bucket, "an open file", "write the whole key in one commit")?;
     let (open, path, Entry { location, row: old_row }) = find_open_file(tx.view, &bucket, sync.lease)?;
     tx.check_access(&write_access(&sync.address, &path))?;
+    require_lease_user(tx, &open, sync.lease)?;
     if (1..open.epoch).contains(&sync.epoch) {
         return Err(Error::new(ErrorCode::StaleEpoch, "the writer resumed the file through another gateway").into());
     }
@@ -259,6 +270,7 @@ pub(crate) fn resume(
     let bucket = tx.bucket(address)?;
     let (open, path, entry) = find_open_file(tx.view, &bucket, lease)?;
     tx.check_access(&write_access(address, &path))?;
+    require_lease_user(tx, &open, lease)?;
     if open.holder != holder {
         return Err(Error::new(ErrorCode::LeaseEnded, format!("`{holder}` does not hold lease {lease}")).into());
     }
@@ -376,6 +388,7 @@ impl Tx<'_> {
         }
         let Some(row) = open::get(self.view, bucket, lease)? else { return Ok(()) };
         self.batch.delete(open::TABLE, open::key(bucket, lease));
+        self.refund_user(UserCounter::OpenFiles, &row.user)?;
         let holder = self.lease_holder(&row.holder)?;
         holder.files = holder.files.saturating_sub(1);
         Ok(())

@@ -21,7 +21,7 @@ use crate::core::{CoreError, Hint};
 use crate::tables::deleted::BlockSpan;
 use crate::tables::encode;
 use crate::tables::grant::{self, BLOCKS_MAX, GrantRow};
-use crate::tables::meta::{self, GlobalCounter};
+use crate::tables::meta::{self, GlobalCounter, UserCounter};
 
 /// LIMIT: live grants of all writers. Writers release exhausted grants, so the count is proportional to the number of
 /// uploads in progress.
@@ -33,7 +33,8 @@ pub(crate) fn grant_expired(grant: GrantId) -> Error {
     Error::new(ErrorCode::GrantExpired, format!("grant {grant} has expired or belongs to another writer"))
 }
 
-/// Returns the row of a grant that `holder` holds, or `GrantExpired` if there is no such grant.
+/// Returns the row of a grant that `holder` holds, or `GrantExpired` if there is no such grant. A user's client ID is
+/// derived from the user's name, so no user can present the ID of another user's client.
 pub(crate) fn get_held(tx: &Tx<'_>, grant: GrantId, holder: ClientId) -> Result<GrantRow, CoreError> {
     match grant::get(tx.view, grant)? {
         Some(row) if row.holder == holder.as_bytes().as_slice() => Ok(row),
@@ -44,6 +45,7 @@ pub(crate) fn get_held(tx: &Tx<'_>, grant: GrantId, holder: ClientId) -> Result<
 /// Creates a grant for the block ranges in the command.
 pub(crate) fn acquire(tx: &mut Tx<'_>, acquire: AcquireGrant) -> Result<Op, CoreError> {
     let row = GrantRow {
+        user: tx.charge_user(UserCounter::Grants)?,
         holder: acquire.holder.as_bytes().to_vec().into(),
         expires_ms: tx.stamp.now_ms.saturating_add(acquire.ttl_ms),
         max_block_length: acquire.max_block_length,
@@ -175,6 +177,7 @@ fn end_grants(tx: &mut Tx<'_>, grants: &[(GrantId, GrantRow)]) -> Result<(), Cor
             }
         }
         tx.free(spans);
+        tx.refund_user(UserCounter::Grants, &row.user)?;
         grant::remove(&mut tx.batch, *id, row);
     }
     let live_count = meta::get(tx.view, GlobalCounter::Grants)?;

@@ -2,3 +2,4 @@
 
 pub(super) mod claim;
 pub(super) mod grant;
+pub(super) mod per_user;

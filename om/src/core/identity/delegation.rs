@@ -11,6 +11,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::stored_secret::NewSecret;
 use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
 use crate::tables::delegation::{self as rows, TokenRow};
@@ -36,7 +37,7 @@ pub enum TokenChange {
         /// The user that may renew the token. If empty, the token cannot be renewed.
         renewer: String,
         /// The token's random password.
-        password: Bytes,
+        password: NewSecret<Bytes>,
     },
     /// Extends a token by one renewal interval.
     Renew(om::RenewToken),
@@ -52,7 +53,7 @@ pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, CoreErr
     }
 }
 
-fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, CoreError> {
+fn issue(tx: &mut Tx<'_>, renewer: String, password: NewSecret<Bytes>) -> Result<Op, CoreError> {
     check_user_limit(tx)?;
     let removed = remove_expired(tx)?;
     let count = meta::get(tx.view, GlobalCounter::Tokens)?.saturating_sub(removed);
@@ -68,7 +69,11 @@ fn issue(tx: &mut Tx<'_>, renewer: String, password: Bytes) -> Result<Op, CoreEr
         expires_max_ms: tx.stamp.now_ms + LIFETIME_MAX_MS,
         sequence: tx.stamp.sequence % (1 << 31),
     };
-    Ok(begin_interval(tx, &token, token.encode(), password))
+    let digest = rows::password_digest(&password.plain);
+    let (password, encrypted) = password.into_fields(tx.stamp.layout);
+    let digest = if encrypted.is_empty() { Bytes::new() } else { digest };
+    let row = TokenRow { password, encrypted, digest, expires_ms: 0 };
+    Ok(begin_interval(tx, &token, token.encode(), row))
 }
 
 /// Fails if the caller has the maximum number of valid tokens. An identifier begins with its owner, so the caller's
@@ -89,15 +94,15 @@ fn check_user_limit(tx: &Tx<'_>) -> Result<(), CoreError> {
 
 fn renew(tx: &mut Tx<'_>, request: om::RenewToken) -> Result<Op, CoreError> {
     let (token, row) = find(tx.view, &request.identifier, tx.stamp.now_ms)?;
-    verify_secret(&row.password, &request.password)?;
+    verify_password(&row, &request.password)?;
     require_caller(tx, &[&token.renewer], "only its renewer may renew a token")?;
     rows::delete(&mut tx.batch, &request.identifier, row.expires_ms);
-    Ok(begin_interval(tx, &token, request.identifier, row.password))
+    Ok(begin_interval(tx, &token, request.identifier, row))
 }
 
 fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, CoreError> {
     let (token, row) = find(tx.view, &request.identifier, tx.stamp.now_ms)?;
-    verify_secret(&row.password, &request.password)?;
+    verify_password(&row, &request.password)?;
     require_caller(tx, &[&token.owner, &token.renewer], "only its owner or renewer may cancel a token")?;
     rows::delete(&mut tx.batch, &request.identifier, row.expires_ms);
     let count = meta::get(tx.view, GlobalCounter::Tokens)?;
@@ -114,6 +119,13 @@ pub(crate) fn find(view: &dyn Read, identifier: &[u8], now_ms: u64) -> Result<(I
     }
 }
 
+fn verify_password(row: &TokenRow, provided: &[u8]) -> Result<(), Error> {
+    match row.encrypted.is_empty() {
+        true => verify_secret(&row.password, provided),
+        false => verify_secret(&row.digest, &rows::password_digest(provided)),
+    }
+}
+
 fn require_caller(tx: &Tx<'_>, allowed: &[&String], rule: &str) -> Result<(), Error> {
     let user = &tx.caller.user;
     match !user.is_empty() && allowed.contains(&user) {
@@ -123,10 +135,17 @@ fn require_caller(tx: &Tx<'_>, allowed: &[&String], rule: &str) -> Result<(), Er
 }
 
 /// Stores a token as valid for one renewal interval from now, and returns it as the reply.
-fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, identifier: Bytes, password: Bytes) -> Op {
+fn begin_interval(tx: &mut Tx<'_>, token: &Identifier, identifier: Bytes, row: TokenRow) -> Op {
     let expires_ms = token.expires_max_ms.min(tx.stamp.now_ms + RENEW_INTERVAL_MS);
-    rows::put(&mut tx.batch, &identifier, &TokenRow { password: password.clone(), expires_ms });
-    Op::DelegationToken(om::DelegationToken { identifier, password, expires_ms, ..Default::default() })
+    let row = TokenRow { expires_ms, ..row };
+    rows::put(&mut tx.batch, &identifier, &row);
+    Op::DelegationToken(describe(identifier, row))
+}
+
+/// Converts a token to its wire form, in which the service must still decrypt its password.
+pub(crate) fn describe(identifier: Bytes, row: TokenRow) -> om::DelegationToken {
+    let TokenRow { password, encrypted: encrypted_password, expires_ms, .. } = row;
+    om::DelegationToken { identifier, password, encrypted_password, expires_ms, ..Default::default() }
 }
 
 /// Removes up to [`SWEEP_MAX`] expired tokens, oldest first, and returns how many were removed.

@@ -4,6 +4,7 @@ pub(crate) mod acl;
 pub(crate) mod delegation;
 pub(crate) mod policy;
 pub(super) mod secret;
+pub(super) mod stored_secret;
 pub(crate) mod tenant;
 
 #[cfg(test)]

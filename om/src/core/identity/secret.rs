@@ -3,6 +3,7 @@
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
+use super::stored_secret::NewSecret;
 use super::{policy, tenant};
 use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
@@ -17,15 +18,16 @@ fn secret_not_found(user: &str) -> Error {
     Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no S3 secret"))
 }
 
-fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: String) -> Op {
+fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret) -> Op {
     let user = if user == access_key { String::new() } else { user.to_owned() };
-    let row = SecretRow { secret_key, created_ms: tx.stamp.now_ms, user };
+    let (secret_key, encrypted) = secret_key.into_fields(tx.stamp.layout);
+    let row = SecretRow { secret_key, encrypted, created_ms: tx.stamp.now_ms, user };
     tx.batch.put(secret::TABLE, access_key.as_bytes().to_vec(), encode(&row));
     Op::Secret(describe(access_key, row, true))
 }
 
 /// Returns a user's secret. If the user has none and `create` is set, stores and returns `new_secret`.
-pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: String) -> Result<Op, CoreError> {
+pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: NewSecret) -> Result<Op, CoreError> {
     match secret::get(tx.view, user)? {
         Some(row) => Ok(Op::Secret(describe(user, row, false))),
         None if create => {
@@ -37,12 +39,12 @@ pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: String)
 }
 
 /// Sets a user's secret, replacing any existing one.
-pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: String) -> Op {
+pub(crate) fn set(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Op {
     put(tx, user, user, secret_key)
 }
 
 /// Sets a secret that the caller chose for the access key that equals the user's name.
-pub(crate) fn set_chosen(tx: &mut Tx<'_>, user: &str, secret_key: String) -> Result<Op, CoreError> {
+pub(crate) fn set_chosen(tx: &mut Tx<'_>, user: &str, secret_key: NewSecret) -> Result<Op, CoreError> {
     tenant::require_assigned(tx.view, user)?;
     if secret::get(tx.view, user)?.is_some_and(|row| !row.user.is_empty()) {
         let text = format!("`{user}` is an additional access key, whose secret cannot be changed; create a new key");
@@ -56,7 +58,7 @@ pub(crate) fn create_access_key(
     tx: &mut Tx<'_>,
     user: &str,
     access_key: &str,
-    secret_key: String,
+    secret_key: NewSecret,
 ) -> Result<Op, CoreError> {
     tenant::require_assigned(tx.view, user)?;
     if secret::get(tx.view, access_key)?.is_some() {
@@ -99,10 +101,17 @@ pub(crate) fn reply_without_secret(user: String) -> Op {
     Op::Secret(om::Secret { access_key: user.clone(), user, ..om::Secret::default() })
 }
 
-/// Converts a secret to its wire form.
+/// Converts a secret to its wire form, in which the service must still decrypt it.
 pub(crate) fn describe(access_key: &str, row: SecretRow, created: bool) -> om::Secret {
     let user = if row.user.is_empty() { access_key.to_owned() } else { row.user };
-    om::Secret { access_key: access_key.to_owned(), secret_key: row.secret_key, user, created, ..om::Secret::default() }
+    om::Secret {
+        access_key: access_key.to_owned(),
+        secret_key: row.secret_key,
+        encrypted_secret: row.encrypted,
+        user,
+        created,
+        ..om::Secret::default()
+    }
 }
 
 #[cfg(test)]
@@ -132,7 +141,7 @@ mod tests {
         let create_key = |access_key: &str| Command::CreateAccessKey {
             user: "bob".into(),
             access_key: access_key.into(),
-            new_secret: format!("secret of {access_key}"),
+            new_secret: format!("secret of {access_key}").as_str().into(),
         };
         let revoke = |access_key: &str| Command::RevokeSecret { user: "bob".into(), access_key: access_key.into() };
         assert_eq!(fixture.run(revoke("")).err(), Some(ErrorCode::SecretNotFound));

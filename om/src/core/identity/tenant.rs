@@ -10,7 +10,7 @@ use ozone_proto::om::v1::{TenantRole, om_response::Op};
 
 use super::{policy, secret};
 use crate::core::CoreError;
-use crate::core::command::{Caller, TenantChange};
+use crate::core::command::{Caller, NewSecret, TenantChange};
 use crate::core::transaction::Tx;
 use crate::tables::identity::{self as rows, IdentityKind, IdentityRow};
 use crate::tables::{decode, volume};
@@ -74,7 +74,7 @@ pub(crate) fn change(
     tenant: &VolumeName,
     user: &str,
     change: TenantChange,
-    new_secret: String,
+    new_secret: NewSecret,
 ) -> Result<Op, CoreError> {
     if !is_tenant(tx.view, tenant.as_str())? {
         return Err(Error::new(ErrorCode::TenantNotFound, format!("tenant `{tenant}` does not exist")).into());
@@ -150,7 +150,8 @@ mod tests {
         change: TenantChange,
     ) -> Result<Secret, ErrorCode> {
         let fresh = format!("secret{}", fixture.sequence);
-        let command = Command::ChangeTenantUser { tenant: acme(), user: user.into(), change, new_secret: fresh };
+        let command =
+            Command::ChangeTenantUser { tenant: acme(), user: user.into(), change, new_secret: fresh.as_str().into() };
         match fixture.run(as_user(caller, command))? {
             Op::Secret(secret) => Ok(secret),
             other => panic!("{other:?}"),

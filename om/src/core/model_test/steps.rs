@@ -503,7 +503,8 @@ impl Test {
         }
         let (create, new_secret) = (self.one_in(2), format!("{:016x}", self.rng.next_u64()));
         let expected = (existing.is_none() && !create).then_some(ErrorCode::SecretNotFound);
-        let outcome = self.run(Command::GetSecret { user: user.clone(), create, new_secret: new_secret.clone() });
+        let outcome =
+            self.run(Command::GetSecret { user: user.clone(), create, new_secret: new_secret.as_str().into() });
         if self.expect("secret", &outcome, expected) {
             let Ok(Reply::Secret(reply)) = outcome else { panic!("{outcome:?}") };
             assert_eq!(reply.created, existing.is_none());

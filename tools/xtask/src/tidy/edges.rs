@@ -58,7 +58,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("ozone-integration-tests", &["ozone-common", "ozone-client", "ozone-object-store"]),
-    ("ozone-cli", &["ozone-bench", "ozone-cluster", "ozone-common", "ozone-client", "ozone-server"]),
+    (
+        "ozone-cli",
+        &[
+            "ozone-bench",
+            "ozone-cluster",
+            "ozone-common",
+            "ozone-client",
+            "ozone-server",
+            "ozone-gssapi",
+            "ozone-http-client",
+        ],
+    ),
     (SHARED_DEV_DEPENDENCY, &[]),
     ("xtask", &[]),
 ];

@@ -1,0 +1,120 @@
+//! Limits the sessions of each user, and ends a session when its credential stops being valid.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::{Error, ErrorCode};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::user::{ReceivedProof, UserVerifier};
+
+/// LIMIT: open sessions per user at one server. A client process has one.
+const OPEN_MAX: usize = 4096;
+/// LIMIT: sessions that a user may open per [`WINDOW`]. A group stores the replies of 131,072 sessions and evicts none
+/// that was active in the last minute, so one user must not be able to fill that table.
+const OPENED_MAX: usize = 32_768;
+const WINDOW: Duration = Duration::from_secs(60);
+/// Interval at which the credential of an open session is verified again.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The numbers of the users' sessions.
+#[derive(Default)]
+pub(super) struct UserSessions(Arc<Mutex<Counts>>);
+
+#[derive(Default)]
+struct Counts {
+    open: HashMap<String, usize>,
+    /// The sessions opened in the current window, which ends at `window_end`.
+    opened: HashMap<String, usize>,
+    window_end: Option<Instant>,
+}
+
+/// One open session of a user.
+pub(super) struct Slot {
+    counts: Arc<Mutex<Counts>>,
+    user: String,
+}
+
+impl UserSessions {
+    /// Counts a new session of `user` until the slot is dropped.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user has reached a limit.
+    pub fn admit(&self, user: &str, now: Instant) -> Result<Slot, Error> {
+        let mut counts = self.0.lock();
+        if counts.window_end.is_none_or(|end| now >= end) {
+            (counts.opened, counts.window_end) = (HashMap::new(), Some(now + WINDOW));
+        }
+        let refuse = |text| Err(Error::new(ErrorCode::Overloaded, format!("user `{user}` has {text}; retry later")));
+        if counts.open.get(user).is_some_and(|count| *count >= OPEN_MAX) {
+            return refuse(format!("the maximum of {OPEN_MAX} open sessions"));
+        }
+        if counts.opened.get(user).is_some_and(|count| *count >= OPENED_MAX) {
+            return refuse(format!("opened the maximum of {OPENED_MAX} sessions within a minute"));
+        }
+        *counts.open.entry(user.to_owned()).or_default() += 1;
+        *counts.opened.entry(user.to_owned()).or_default() += 1;
+        Ok(Slot { counts: self.0.clone(), user: user.to_owned() })
+    }
+}
+
+impl Slot {
+    /// Starts a task that holds the slot for as long as `proof` authenticates its user. The session must end when the
+    /// task does. The client then reconnects, and the handshake reports the cause or redirects it to the leader.
+    ///
+    /// The check runs in a task because a client can stop the polling of its stream by not reading the replies.
+    pub fn watch(self, verifier: Arc<dyn UserVerifier>, proof: ReceivedProof) -> AbortOnDropHandle<()> {
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let slot = self;
+            loop {
+                tokio::time::sleep(VERIFY_INTERVAL).await;
+                match verifier.verify(proof.clone()).await {
+                    Ok(user) if user.name == slot.user => {}
+                    outcome => {
+                        let error = outcome.err().map(tracing::field::display);
+                        tracing::debug!(user = slot.user, error, "ending a session that cannot be verified any more");
+                        return;
+                    }
+                }
+            }
+        }))
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut counts = self.counts.lock();
+        match counts.open.get_mut(&self.user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.open.remove(&self.user)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_the_open_sessions_of_each_user() {
+        let (sessions, now) = (UserSessions::default(), Instant::now());
+        let mut slots: Vec<Slot> = (0..OPEN_MAX).map(|_| sessions.admit("alice", now).unwrap()).collect();
+        assert_eq!(sessions.admit("alice", now + WINDOW).err().map(|error| error.code), Some(ErrorCode::Overloaded));
+        assert!(sessions.admit("bob", now).is_ok());
+        slots.pop();
+        assert!(sessions.admit("alice", now).is_ok());
+        slots.clear();
+        assert!(sessions.0.lock().open.is_empty());
+    }
+
+    #[test]
+    fn limits_the_new_sessions_of_each_user_per_minute() {
+        let (sessions, now) = (UserSessions::default(), Instant::now());
+        assert_eq!((0..=OPENED_MAX).filter(|_| sessions.admit("alice", now).is_ok()).count(), OPENED_MAX);
+        assert!(sessions.admit("bob", now).is_ok());
+        assert!(sessions.admit("alice", now + WINDOW).is_ok());
+    }
+}

@@ -1,0 +1,120 @@
+//! Encrypts the secrets and token passwords that are stored in plaintext or under an earlier key.
+//!
+//! The leader scans both tables once per term and after each key rotation, as soon as the upgrade is finalized.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Direction, Read, Table};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::{Step, run};
+use crate::core::CoreError;
+use crate::core::command::{Command, ReencryptedRow};
+use crate::log::Log;
+use crate::secret_cipher::{SecretCipher, key_id};
+use crate::service::Om;
+use crate::tables::delegation::{self, TokenRow};
+use crate::tables::secret::{self, SecretRow};
+use crate::tables::{decode, encode};
+
+/// LIMIT: maximum number of rows that one step reads and rewrites.
+const ROWS_MAX: usize = 256;
+/// Interval at which a member checks for a new term, key or layout version, in milliseconds.
+const POLL_MS: u64 = 1000;
+
+/// The progress of one scan.
+#[derive(Clone)]
+pub(crate) struct Scan {
+    /// The leader's term and the current key's ID when the scan began.
+    began: (u64, u32),
+    /// The table being scanned and the last key that was read. `None` once the scan is complete.
+    cursor: Option<(Table, Bytes)>,
+}
+
+/// Runs the loop until `shutdown` is cancelled.
+pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+    let scan = Mutex::default();
+    run("secret encryption", &Notify::new(), shutdown, || step(&om, &scan)).await;
+}
+
+pub(crate) async fn step<L: Log>(om: &Om<L>, scan: &Mutex<Option<Scan>>) -> Result<Step, Error> {
+    let state = om.log.state();
+    if !state.leader {
+        return Ok(Step::After(POLL_MS));
+    }
+    let began = (state.term, om.secrets.current_key_id()?);
+    let current = scan.lock().clone().filter(|scan| scan.began == began);
+    if current.as_ref().is_some_and(|scan| scan.cursor.is_none()) || !om.can_run_background_work().await {
+        return Ok(Step::After(POLL_MS));
+    }
+    let cursor = match current.and_then(|scan| scan.cursor) {
+        // ORDER: the reply waits for all earlier commands, so the scan sees every row of the previous layout.
+        None => match om.log.propose_internal(Command::ReencryptSecrets { rows: Vec::new() }).await {
+            Ok(_) => Some((secret::TABLE, Bytes::new())),
+            Err(error) if error.code == ErrorCode::NotSupported => return Ok(Step::After(POLL_MS)),
+            Err(error) => return Err(error),
+        },
+        Some((table, after)) => {
+            let cipher = om.secrets.clone();
+            let (rows, last) = om.read_blocking(move |view| plan(view, &cipher, table, &after)).await?;
+            if !rows.is_empty() {
+                tracing::info!(table = table.0, rows = rows.len(), key = began.1, "encrypting stored secrets");
+                om.log.propose_internal(Command::ReencryptSecrets { rows }).await?;
+            }
+            match last {
+                Some(key) => Some((table, key)),
+                None => (table == secret::TABLE).then(|| (delegation::TABLE, Bytes::new())),
+            }
+        }
+    };
+    *scan.lock() = Some(Scan { began, cursor });
+    Ok(Step::Again)
+}
+
+/// Returns the new values of the next rows, and the key to resume after unless the table ends there.
+fn plan(
+    view: &dyn Read,
+    cipher: &SecretCipher,
+    table: Table,
+    after: &[u8],
+) -> Result<(Vec<ReencryptedRow>, Option<Bytes>), CoreError> {
+    let (current, mut rows) = (cipher.current_key_id()?, Vec::new());
+    for (index, entry) in view.scan(table, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)?.enumerate() {
+        let (key, before) = entry?;
+        match reencrypt(cipher, current, table, before.clone()) {
+            Ok(Some(after)) => rows.push(ReencryptedRow { table, key: key.clone(), before, after }),
+            Ok(None) => {}
+            // One unreadable secret must not leave the following ones in plaintext.
+            Err(CoreError::Rejected(error)) => tracing::warn!(%error, table = table.0, "failed to re-encrypt a secret"),
+            Err(error) => return Err(error),
+        }
+        if index + 1 == ROWS_MAX {
+            return Ok((rows, Some(key)));
+        }
+    }
+    Ok((rows, None))
+}
+
+/// Returns a row's new value, unless the key `current` already encrypts its secret.
+fn reencrypt(cipher: &SecretCipher, current: u32, table: Table, value: Bytes) -> Result<Option<Bytes>, CoreError> {
+    if table == secret::TABLE {
+        let row: SecretRow = decode(table, value)?;
+        if key_id(&row.encrypted) == Some(current) {
+            return Ok(None);
+        }
+        let encrypted = cipher.encrypt(&cipher.reveal(row.secret_key.clone().into(), &row.encrypted)?)?;
+        return Ok(Some(encode(&SecretRow { secret_key: String::new(), encrypted, ..row })));
+    }
+    let row: TokenRow = decode(table, value)?;
+    if key_id(&row.encrypted) == Some(current) {
+        return Ok(None);
+    }
+    let password = cipher.reveal(row.password.clone(), &row.encrypted)?;
+    let (encrypted, digest) = (cipher.encrypt(&password)?, delegation::password_digest(&password));
+    Ok(Some(encode(&TokenRow { password: Bytes::new(), encrypted, digest, ..row })))
+}

@@ -1,0 +1,133 @@
+//! The forms in which S3 secrets and token passwords are stored.
+//!
+//! The core holds no keys. The service encrypts a secret before it proposes a command, and decrypts the reply, so
+//! neither the rows nor the stored replies contain the plaintext.
+
+use bytes::Bytes;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Table;
+use ozone_proto::om::v1::om_response::Op;
+
+use crate::core::CoreError;
+use crate::core::transaction::{Tx, empty_response};
+use crate::tables::ENCRYPTED_SECRETS_LAYOUT;
+
+/// A new secret in both of the forms that a layout version can require.
+#[derive(Clone, PartialEq, Eq)]
+pub struct NewSecret<T = String> {
+    /// The secret itself.
+    pub plain: T,
+    /// The encrypted secret. It is absent only in the tests of the core, which have no keys.
+    encrypted: Option<Bytes>,
+}
+
+impl<T: Default> NewSecret<T> {
+    /// Combines a secret with its encrypted form.
+    pub const fn new(plain: T, encrypted: Bytes) -> Self {
+        Self { plain, encrypted: Some(encrypted) }
+    }
+
+    /// Returns the plaintext field and the encrypted field of a row. One of them is empty.
+    pub(super) fn into_fields(self, layout: u32) -> (T, Bytes) {
+        match self.encrypted {
+            Some(encrypted) if layout >= ENCRYPTED_SECRETS_LAYOUT => (T::default(), encrypted),
+            _ => (self.plain, Bytes::new()),
+        }
+    }
+}
+
+#[cfg(test)]
+impl<'a, T: From<&'a str>> From<&'a str> for NewSecret<T> {
+    fn from(plain: &'a str) -> Self {
+        Self { plain: plain.into(), encrypted: None }
+    }
+}
+
+impl<T> std::fmt::Debug for NewSecret<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("NewSecret(..)")
+    }
+}
+
+/// A row whose secret was encrypted with the current key.
+#[derive(Clone)]
+pub struct ReencryptedRow {
+    /// The table of secrets or of tokens.
+    pub table: Table,
+    /// The row's key.
+    pub key: Bytes,
+    /// The value from which `after` was computed.
+    pub before: Bytes,
+    /// The new value.
+    pub after: Bytes,
+}
+
+impl std::fmt::Debug for ReencryptedRow {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ReencryptedRow({})", self.table.0)
+    }
+}
+
+/// Stores re-encrypted rows. A row that has changed in the meantime is skipped, so that a revoked or replaced secret
+/// never returns.
+pub(crate) fn replace(tx: &mut Tx<'_>, rows: Vec<ReencryptedRow>) -> Result<Op, CoreError> {
+    if tx.stamp.layout < ENCRYPTED_SECRETS_LAYOUT {
+        return Err(Error::new(ErrorCode::NotSupported, "secrets are encrypted once the upgrade is finalized").into());
+    }
+    for ReencryptedRow { table, key, before, after } in rows {
+        if tx.view.get(table, &key)? == Some(before) {
+            tx.batch.put(table, key, after);
+        }
+    }
+    Ok(empty_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_kvstore::Read;
+
+    use super::*;
+    use crate::core::command::Command;
+    use crate::core::test_support::CoreFixture;
+    use crate::tables::secret;
+
+    #[test]
+    fn stores_plaintext_only_until_the_upgrade_is_finalized() {
+        let mut fixture = CoreFixture::new(1);
+        for (layout, plain, encrypted) in [(1, "plain", ""), (ENCRYPTED_SECRETS_LAYOUT, "", "encrypted")] {
+            fixture.layout = layout;
+            let secret_key = NewSecret::new("plain".to_owned(), "encrypted".into());
+            fixture.run(Command::SetSecret { user: "bob".into(), secret_key }).unwrap();
+            let is_refused = fixture.run(Command::ReencryptSecrets { rows: Vec::new() }).is_err();
+            fixture.apply(0);
+            let row = secret::get(&fixture.store, "bob").unwrap().unwrap();
+            assert_eq!((&*row.secret_key, &*row.encrypted, is_refused), (plain, encrypted.as_bytes(), layout == 1));
+        }
+    }
+
+    #[test]
+    fn reencryption_does_not_restore_a_replaced_or_revoked_secret() {
+        let mut fixture = CoreFixture::new(1);
+        let set = |user: &str, secret: &str| Command::SetSecret { user: user.into(), secret_key: secret.into() };
+        let users = ["kept", "replaced", "revoked"];
+        let values = |fixture: &mut CoreFixture| {
+            fixture.apply(0);
+            users.map(|user| fixture.store.get(secret::TABLE, user.as_bytes()).unwrap())
+        };
+        for user in users {
+            fixture.run(set(user, "old")).unwrap();
+        }
+        let rows = users.into_iter().zip(values(&mut fixture)).map(|(user, before)| ReencryptedRow {
+            table: secret::TABLE,
+            key: user.into(),
+            before: before.unwrap(),
+            after: "reencrypted".into(),
+        });
+        let rows = rows.collect();
+        fixture.run(set("replaced", "new")).unwrap();
+        fixture.run(Command::RevokeSecret { user: "revoked".into(), access_key: String::new() }).unwrap();
+        let [_, replaced, _] = values(&mut fixture);
+        fixture.run(Command::ReencryptSecrets { rows }).unwrap();
+        assert_eq!(values(&mut fixture), [Some("reencrypted".into()), replaced, None]);
+    }
+}
