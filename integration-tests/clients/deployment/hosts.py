@@ -45,10 +45,10 @@ http_bind = "{address}:9874"
 members = {oms}
 scm_addresses = {scms}
 admins = ["ozone"]
-acl_enabled = true
 
 [datanode]
 host = "{address}"
+local = false
 data_bind = "{address}:9859"
 http_bind = "{address}:9882"
 scm_addresses = {scms}
@@ -97,14 +97,15 @@ def fails(command: Sequence[str | Path], cause: str, **variables: str) -> None:
     assert done.returncode != 0 and cause in done.stderr, f"{command}: expected `{cause}`\n{done.stdout}{done.stderr}"
 
 
-def s3_client(endpoint: str, keys: dict[str, str], verify: str | None = None) -> Any:
-    """Returns an S3 client that never retries."""
+def aws_client(service: str, endpoint: str, keys: dict[str, str], verify: str | None = None) -> Any:
+    """Returns a client that never retries."""
     return boto3.client(
-        "s3",
+        service,
         endpoint_url=endpoint,
         region_name="us-east-1",
         aws_access_key_id=keys["AWS_ACCESS_KEY_ID"],
         aws_secret_access_key=keys["AWS_SECRET_ACCESS_KEY"],
+        aws_session_token=keys.get("AWS_SESSION_TOKEN"),
         verify=verify,
         config=Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"}, proxies={}),
     )
@@ -204,6 +205,35 @@ class Deployment:
             run(host.role(role, "--init"), **variables)
         for host in self.managers:
             host.start(role)
+
+    def start_with_tokens(self) -> list[str]:
+        """Starts a new cluster after `init`, with the gateways on the first host. Returns the used join tokens."""
+        self.found("scm")
+        tokens = {role: self.token(role) for role in ("s3g", "httpfs")}
+        tokens["om"] = self.token("om", f"--uses {len(self.managers)}")
+        tokens["datanode"] = self.token("datanode", f"--uses {len(self.hosts)}")
+        self.found("om", OZONE_JOIN_TOKEN=tokens["om"])
+        for host in self.hosts:
+            host.start("datanode", OZONE_JOIN_TOKEN=tokens["datanode"])
+        self.first.start("s3g", "--join-token", tokens["s3g"])
+        token_file = self.first.directory / "token"
+        token_file.touch(0o600)
+        token_file.write_text(tokens["httpfs"] + "\n")
+        self.first.start("httpfs", "--join-token-file", token_file)
+        self.wait_until_ready()
+        return list(tokens.values())
+
+    def start_with_secret(self) -> None:
+        """Starts a new cluster after `init_shared_secret`."""
+        self.found("scm")
+        self.found("om")
+        for host in self.hosts:
+            host.start("datanode")
+        self.first.start("s3g")
+        self.wait_until_ready()
+
+    def s3(self, keys: dict[str, str]) -> Any:
+        return aws_client("s3", f"http://{self.first.address}:9878", keys)
 
     def wait_until_ready(self) -> None:
         for host in self.hosts:

@@ -9,6 +9,7 @@ mod aws_cli;
 mod boto3;
 mod client_workloads;
 mod decommission;
+mod deployment;
 mod dev_command;
 mod docs;
 mod encryption;
