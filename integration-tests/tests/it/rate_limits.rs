@@ -19,11 +19,8 @@ fn limited(cluster: &Cluster, scope: &str, action: &str) -> u64 {
 
 #[test]
 fn every_protocol_limits_only_the_named_users_and_buckets() {
-    let set = [
-        "fs.simple_auth_networks=127.0.0.1",
-        "limits.users={eager={requests=1}, bulk={bandwidth='256KiB'}}",
-        "limits.buckets={'/s3v/hot'={requests=1}}",
-    ];
+    let set =
+        ["limits.users={eager={requests=1}, bulk={bandwidth='256KiB'}}", "limits.buckets={'/s3v/hot'={requests=1}}"];
     let cluster = Cluster::start(Options { set: set.map(String::from).into(), ..Options::default() });
     let s3 = |user: &str, path: &str, arguments: &[&str]| {
         let secret = run(&mut cluster.ozone(&["s3", "getsecret", "-u", user, "--json"]));

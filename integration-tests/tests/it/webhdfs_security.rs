@@ -1,8 +1,7 @@
 //! Tests who a WebHDFS caller is: SPNEGO against a real KDC, TLS, cookies, proxy users and delegation tokens.
 
 use std::fs;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use ozone_integration_tests::{Cluster, Kdc, Options, eventually, root, run};
@@ -42,12 +41,8 @@ impl Site {
         let kdc = Kdc::start();
         let keytab = kdc.keytab("gateway", &["nn/localhost", "HTTP/localhost"]);
         let set = settings.iter().map(|setting| (*setting).to_owned()).collect();
-        let mut cluster = Cluster::unstarted(Options { tls: true, set, ..Options::default() });
-        let tls_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let mut cluster = Cluster::unstarted(Options { set, ..Options::default() });
         for setting in [
-            format!("fs.tls_bind={tls_address}"),
-            format!("fs.tls_certificate={}", cluster.data().join("tls.pem").display()),
-            format!("fs.tls_key={}", cluster.data().join("tls.key").display()),
             format!("fs.kerberos.keytab={}", keytab.display()),
             "fs.kerberos.principal=nn/localhost@O3.TEST".to_owned(),
             "fs.kerberos.auth_to_local=['RULE:[2:$1@$0](rm@O3.TEST)s/.*/yarn/', 'DEFAULT']".to_owned(),
@@ -61,12 +56,13 @@ impl Site {
         cluster.give_to_servers(&keytab);
         cluster.set_variables(kdc.environment());
         cluster.launch();
-        let http = cluster.variable("OZONE_WEBHDFS_ENDPOINT").replace("127.0.0.1", "localhost");
-        Self { cluster, kdc, http, https: format!("https://localhost:{}", tls_address.port()) }
+        let [http, https] = ["OZONE_WEBHDFS_ENDPOINT", "OZONE_WEBHDFS_TLS_ENDPOINT"]
+            .map(|name| cluster.variable(name).replace("127.0.0.1", "localhost"));
+        Self { cluster, kdc, http, https }
     }
 
-    fn certificate(&self) -> PathBuf {
-        self.cluster.data().join("tls.pem")
+    fn certificate(&self) -> &str {
+        self.cluster.variable("AWS_CA_BUNDLE")
     }
 
     /// Sends a request to `url`, or to a path over HTTPS. With a ticket cache, curl uses SPNEGO.
