@@ -17,7 +17,8 @@ impl<L: Log> Om<L> {
         let mut password = vec![0; 32];
         self.env.rng.fill(&mut password);
         let password = self.secrets.protect(Bytes::from(password))?;
-        self.propose_with_secret(context, Command::Token(TokenChange::Issue { renewer, password })).await
+        let real_user = context.identity.real_user.clone();
+        self.propose_with_secret(context, Command::Token(TokenChange::Issue { renewer, real_user, password })).await
     }
 
     pub(super) async fn renew_token(&self, context: &Context<'_>, request: om::RenewToken) -> Result<Bytes, Error> {

@@ -36,6 +36,8 @@ pub enum TokenChange {
     Issue {
         /// The user that may renew the token. If empty, the token cannot be renewed.
         renewer: String,
+        /// The proxy user that acts for the caller, or empty.
+        real_user: String,
         /// The token's random password.
         password: NewSecret<Bytes>,
     },
@@ -47,13 +49,13 @@ pub enum TokenChange {
 
 pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, CoreError> {
     match change {
-        TokenChange::Issue { renewer, password } => issue(tx, renewer, password),
+        TokenChange::Issue { renewer, real_user, password } => issue(tx, renewer, &real_user, password),
         TokenChange::Renew(request) => renew(tx, request),
         TokenChange::Cancel(request) => cancel(tx, &request),
     }
 }
 
-fn issue(tx: &mut Tx<'_>, renewer: String, password: NewSecret<Bytes>) -> Result<Op, CoreError> {
+fn issue(tx: &mut Tx<'_>, renewer: String, real_user: &str, password: NewSecret<Bytes>) -> Result<Op, CoreError> {
     check_user_limit(tx)?;
     let removed = remove_expired(tx)?;
     let count = meta::get(tx.view, GlobalCounter::Tokens)?.saturating_sub(removed);
@@ -73,7 +75,7 @@ fn issue(tx: &mut Tx<'_>, renewer: String, password: NewSecret<Bytes>) -> Result
     let (password, encrypted) = password.into_fields(tx.stamp.layout);
     let digest = if encrypted.is_empty() { Bytes::new() } else { digest };
     let row = TokenRow { password, encrypted, digest, expires_ms: 0 };
-    Ok(begin_interval(tx, &token, token.encode(), row))
+    Ok(begin_interval(tx, &token, token.encode_with_real_user(real_user), row))
 }
 
 /// Fails if the caller has the maximum number of valid tokens. An identifier begins with its owner, so the caller's
@@ -180,7 +182,11 @@ mod tests {
     }
 
     fn issue_token(fixture: &mut CoreFixture, renewer: &str) -> Result<om::DelegationToken, ErrorCode> {
-        run(fixture, "alice", TokenChange::Issue { renewer: renewer.into(), password: "pw".into() })
+        run(
+            fixture,
+            "alice",
+            TokenChange::Issue { renewer: renewer.into(), real_user: "hue".into(), password: "pw".into() },
+        )
     }
 
     fn renewal(token: &om::DelegationToken) -> TokenChange {
@@ -228,6 +234,7 @@ mod tests {
         for _ in 0..7 {
             fixture.now_ms += RENEW_INTERVAL_MS - 1;
             let renewed = run(fixture, "yarn", renewal(&active)).unwrap();
+            assert_eq!(Identifier::real_user(&renewed.identifier).unwrap(), "hue");
             assert_eq!(renewed.expires_ms, end_ms.min(fixture.now_ms + RENEW_INTERVAL_MS));
         }
         assert_eq!(run(fixture, "yarn", renewal(&idle)).err(), Some(ErrorCode::InvalidToken));
@@ -251,7 +258,12 @@ mod tests {
         let last = issue_token(fixture, "").unwrap();
         assert_eq!(issue_token(fixture, "").err(), Some(ErrorCode::LimitExceeded));
         for other in ["alic", "alice2"] {
-            run(fixture, other, TokenChange::Issue { renewer: String::new(), password: "pw".into() }).unwrap();
+            run(
+                fixture,
+                other,
+                TokenChange::Issue { renewer: String::new(), real_user: String::new(), password: "pw".into() },
+            )
+            .unwrap();
         }
         run(fixture, "alice", cancellation(&last)).unwrap();
         issue_token(fixture, "").unwrap();
