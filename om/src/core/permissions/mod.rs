@@ -21,6 +21,13 @@ mod posix;
 mod resolve;
 mod subtree;
 
+#[cfg(test)]
+mod grant_test;
+#[cfg(test)]
+mod model_test;
+#[cfg(test)]
+mod test_support;
+
 use bytes::Bytes;
 use ozone_common::acl::Right;
 

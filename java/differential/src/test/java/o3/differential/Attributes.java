@@ -18,10 +18,10 @@ import org.apache.hadoop.fs.permission.FsPermission;
 record Attributes(Generator g) {
   private static final List<String> ACL_KEYS =
       List.of("user:", "user:bob", "user:carol", "group:", "group:staff", "mask:", "other:");
-  private static final List<String> XATTRS = List.of("user.a", "user.a", "user.A", "user.b c", "system.a");
+  private static final List<String> XATTRS = List.of("user.a", "user.a", "user.A", "user.b c", "system.a", "trusted.a");
 
   void register() {
-    g.add(3, this::setPermission);
+    g.add(8, this::setPermission);
     g.add(3, this::setOwner);
     g.add(3, this::setTimes);
     g.add(6, this::changeAcl);

@@ -40,7 +40,8 @@ record Changes(Generator g) {
   }
 
   static FsPermission permission(Generator g) {
-    return new FsPermission(g.pick(List.of(0777, 0777, 0755, 0750, 0644, 0600, 0500, 0, 01777)).shortValue());
+    List<Integer> modes = List.of(0777, 0777, 0777, 0775, 0755, 0750, 0733, 0711, 0666, 0644, 0600, 0500, 0, 01777);
+    return new FsPermission(g.pick(modes).shortValue());
   }
 
   private Step mkdirs() {

@@ -59,8 +59,13 @@ final class Generator {
     return step;
   }
 
+  /** Returns the user of a step. The superuser makes the changes that open and close paths to the others. */
+  private String user() {
+    return chance(20) ? Target.SUPERUSER : pick(Target.USERS);
+  }
+
   Step change(String operation, List<String> paths, Object arguments, Step.Action action) {
-    return new Step(pick(Target.USERS), operation, paths, arguments.toString(), true, action);
+    return new Step(user(), operation, paths, arguments.toString(), true, action);
   }
 
   /** Returns a change that only an administrator may make. */
@@ -69,7 +74,7 @@ final class Generator {
   }
 
   Step query(String operation, List<String> paths, Object arguments, Step.Action action) {
-    return new Step(pick(Target.USERS), operation, paths, arguments.toString(), false, action);
+    return new Step(user(), operation, paths, arguments.toString(), false, action);
   }
 
   <T> T pick(List<T> values) {

@@ -26,7 +26,7 @@ final class Observation {
   static final Field EXCEPTION = new Field("", "exception");
 
   final Map<Field, String> values = new LinkedHashMap<>();
-  /** The exception's message. It is reported, but not compared. */
+  /** The exception's message. It is compared only for a denial. */
   String message = "";
   private final Client client;
 
@@ -45,6 +45,14 @@ final class Observation {
   void fail(Exception e) {
     values.put(EXCEPTION, e instanceof RemoteException remote ? remote.getClassName() : e.getClass().getName());
     message = String.valueOf(e.getMessage()).lines().findFirst().orElse("");
+    if (isDenial()) {
+      put("", "denial", message);
+    }
+  }
+
+  /** Returns whether permissions made the call fail. */
+  boolean isDenial() {
+    return message.startsWith("Permission denied") || message.startsWith("User ");
   }
 
   /** Returns the class of the exception, or {@code none}. */

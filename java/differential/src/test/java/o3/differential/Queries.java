@@ -31,7 +31,6 @@ record Queries(Generator g) {
   void register(boolean isWeb) {
     add(3, "getFileStatus", (c, path, out) -> out.status(c.fs().getFileStatus(c.path(path))));
     add(1, "getFileLinkStatus", (c, path, out) -> out.status(c.fs().getFileLinkStatus(c.path(path))));
-    add(1, "access", (c, path, out) -> c.fs().access(c.path(path), FsAction.READ));
     add(2, "listStatus", (c, path, out) -> out.listing(List.of(c.fs().listStatus(c.path(path)))));
     add(2, "listStatusIterator",
         (c, path, out) -> out.listing(RemoteIterators.toList(c.fs().listStatusIterator(c.path(path)))));
@@ -42,6 +41,7 @@ record Queries(Generator g) {
     add(1, "getStoragePolicy", (c, path, out) -> out.result(c.fs().getStoragePolicy(c.path(path))));
     add(1, "getErasureCodingPolicy", (c, path, out) -> out.result(
         c.isWeb() ? c.web().getErasureCodingPolicy(c.path(path)) : c.rpc().getErasureCodingPolicy(c.path(path))));
+    g.add(4, this::access);
     g.add(2, this::listAfter);
     g.add(2, this::glob);
     g.add(4, this::read);
@@ -71,6 +71,12 @@ record Queries(Generator g) {
     out.put(path, "erasureCodingPolicy", summary.getErasureCodingPolicy());
     out.put(path, "snapshotUsage", List.of(summary.getSnapshotLength(), summary.getSnapshotFileCount(),
         summary.getSnapshotDirectoryCount(), summary.getSnapshotSpaceConsumed()));
+  }
+
+  private Step access() {
+    String path = g.any();
+    FsAction action = g.pick(List.of(FsAction.values()));
+    return g.query("access", List.of(path), action, (c, out) -> c.fs().access(c.path(path), action));
   }
 
   /** Resumes a listing from any name, as a client does whose previous page ended there. */

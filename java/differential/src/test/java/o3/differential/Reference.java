@@ -29,8 +29,8 @@ final class Reference implements AutoCloseable {
     // The NameNode's HTTP server would warn about every POST.
     LogManager.getLogManager().reset();
     Configuration conf = new HdfsConfiguration();
-    // O3 does not enforce permissions, so all users are superusers. It does not record reads either.
-    conf.set("hadoop.user.group.static.mapping.overrides", String.join("=supergroup;", Target.USERS) + "=supergroup");
+    conf.set("hadoop.user.group.static.mapping.overrides", Target.GROUPS);
+    // O3 does not record reads.
     conf.setLong("dfs.namenode.accesstime.precision", 0);
     // Small blocks and pages, so that small files and directories have several.
     conf.setLong("dfs.namenode.fs-limits.min-block-size", 512);

@@ -36,7 +36,7 @@ final class Session implements AutoCloseable {
     FileSystem fs = target.connection(Target.SUPERUSER);
     fs.mkdirs(new Path(root));
     fs.setPermission(new Path(root), new FsPermission((short) 0777));
-    fs.setOwner(new Path(root), Target.SUPERUSER, "supergroup");
+    fs.setOwner(new Path(root), "alice", "staff");
   }
 
   Client client(String user) throws IOException, InterruptedException {

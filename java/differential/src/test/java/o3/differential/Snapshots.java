@@ -55,21 +55,21 @@ record Snapshots(Generator g) {
     String path = directory();
     String name = g.pick(Generator.SNAPSHOTS);
     // In HDFS, a file that was open goes on growing in the snapshot, so there is no fixed content to compare.
-    return g.run.hasWriters() ? null : g.admin("createSnapshot", List.of(path), name,
+    return g.run.hasWriters() ? null : g.change("createSnapshot", List.of(path), name,
         (c, out) -> out.result(c.relative(c.fs().createSnapshot(c.path(path), name))));
   }
 
   private Step delete() {
     String path = directory();
     String name = g.pick(Generator.SNAPSHOTS);
-    return g.admin("deleteSnapshot", List.of(path), name, (c, out) -> c.fs().deleteSnapshot(c.path(path), name));
+    return g.change("deleteSnapshot", List.of(path), name, (c, out) -> c.fs().deleteSnapshot(c.path(path), name));
   }
 
   private Step rename() {
     String path = directory();
     String from = g.pick(Generator.SNAPSHOTS);
     String to = g.pick(Generator.SNAPSHOTS);
-    return g.admin("renameSnapshot", List.of(path), from + " " + to,
+    return g.change("renameSnapshot", List.of(path), from + " " + to,
         (c, out) -> c.fs().renameSnapshot(c.path(path), from, to));
   }
 
@@ -105,9 +105,8 @@ record Snapshots(Generator g) {
     });
   }
 
-  /** HDFS lists only a user's own directories, so the superuser makes this call. */
   private Step listSnapshottable() {
-    return new Step(Target.SUPERUSER, "getSnapshottableDirListing", List.of(), "", false, (c, out) -> {
+    return g.query("getSnapshottableDirListing", List.of(), "", (c, out) -> {
       SnapshottableDirectoryStatus[] found =
           c.isWeb() ? c.web().getSnapshottableDirectoryList() : c.rpc().getSnapshottableDirListing();
       for (SnapshottableDirectoryStatus directory : found == null ? new SnapshottableDirectoryStatus[0] : found) {

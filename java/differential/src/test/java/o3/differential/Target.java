@@ -11,10 +11,12 @@ import org.apache.hadoop.fs.Path;
 
 /** One of the two filesystems under one scheme, with a connection for each user. */
 class Target implements AutoCloseable {
-  /** Administers both filesystems and reads their trees. HDFS runs as this user, who must own O3's bucket. */
+  /** Administers both filesystems and reads their trees. HDFS runs as this user, who must be an admin of O3. */
   static final String SUPERUSER = System.getProperty("user.name");
   /** The users that run steps. Each has its own client, so they compete for leases. */
-  static final List<String> USERS = List.of("alice", "bob");
+  static final List<String> USERS = List.of("alice", "bob", "carol");
+  /** The groups of these users, in the syntax of HDFS. The cluster must have the same. */
+  static final String GROUPS = "alice=staff,wheel;bob=staff;carol=guests";
 
   final URI uri;
   private final Map<String, FileSystem> connections = new HashMap<>();
