@@ -16,6 +16,8 @@ use crate::tables::switch::{BackgroundService, Switch};
 pub enum Command {
     /// Stores high-water marks, or accepts a rollback.
     Marks(super::marks::MarkChange),
+    /// Changes certificates, join tokens, roots or keys.
+    Security(super::security::SecurityChange),
     /// Allocates block IDs.
     AllocateBlocks(AllocateBlocks),
     /// Records that replicas failed during a write. The container's next epoch and its surviving members are logged

@@ -13,6 +13,7 @@ pub mod deletion_log;
 pub mod marks;
 mod node;
 pub mod packing;
+pub mod security;
 
 #[cfg(test)]
 mod model_test;
@@ -89,8 +90,8 @@ impl Outcome {
 /// # Errors
 /// Fails only if the view cannot be read.
 pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
-    // Storing a mark must not create a new mark, and datanodes still register while the SCM is behind a mark.
-    let advances_timeline = !matches!(command, Command::Marks(_) | Command::RegisterNode { .. });
+    // Storing a mark must not create a new mark, and nodes still register and renew while the SCM is behind a mark.
+    let advances_timeline = !matches!(command, Command::Marks(_) | Command::RegisterNode { .. } | Command::Security(_));
     let mut outcome = dispatch(view, stamp, command)?;
     if advances_timeline && !outcome.rows.is_empty() {
         TIMELINE.advance(view, stamp, &mut outcome.rows)?;
@@ -101,6 +102,7 @@ pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcom
 fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     match command {
         Command::Marks(change) => marks::apply_change(view, stamp, change),
+        Command::Security(change) => security::apply_change(view, stamp, change),
         Command::AllocateBlocks(request) => allocate::allocate_blocks(view, stamp, request),
         Command::ReportFailedReplicas { container, epoch, failed } => {
             container::report_failed_replicas(view, container, epoch, &failed)

@@ -1,0 +1,229 @@
+//! Join tokens, and the certificates and revocations of nodes and admins.
+
+use bytes::Bytes;
+use ozone_common::id::DatanodeId;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+
+use super::{Enrollee, Failure, Revoke, Transaction};
+use crate::tables::security::{Binding, Holder, NamedRow, Revocation, Stage, Token};
+
+/// LIMIT: the maximum number of certificate IDs on record.
+pub const HOLDERS_MAX: usize = 32_768;
+/// LIMIT: the maximum number of revoked IDs. Every node holds all of them.
+pub const REVOCATIONS_MAX: usize = 32_768;
+/// LIMIT: the maximum number of join tokens, including used and expired ones that are still on record.
+pub const TOKENS_MAX: usize = 10_000;
+/// How long the record of an expired certificate or join token is kept, so that a refusal can name its cause.
+pub const EXPIRED_RETENTION_MS: u64 = 24 * 3_600_000;
+
+/// Returns the join token whose secret has this hash, if it can still be used.
+///
+/// # Errors
+/// `Unauthenticated` if the token is unknown, expired or used up.
+pub fn usable_token(view: &dyn Read, hash: &[u8], now_ms: u64) -> Result<Token, Failure> {
+    let name = Token::name(hash);
+    let cause = match Token::get(view, &name)?.filter(|token| token.hash[..] == *hash) {
+        None => "is unknown: it was revoked, has expired, or belongs to another cluster",
+        Some(token) if token.used >= token.uses => "has already been used",
+        Some(token) if token.expires_ms <= now_ms => "has expired",
+        Some(token) => return Ok(token),
+    };
+    let text = format!("join token {name} {cause}; create another with `ozone admin token create`");
+    Err(Error::new(ErrorCode::Unauthenticated, text).into())
+}
+
+/// Checks that a certificate ID has not been revoked.
+///
+/// # Errors
+/// `Unauthenticated` if it has.
+pub fn require_unrevoked(view: &dyn Read, id: &str) -> Result<(), Failure> {
+    if Revocation::get(view, id)?.is_none() {
+        return Ok(());
+    }
+    let text = format!("certificate ID `{id}` has been revoked; its holder must join again under another ID");
+    Err(Error::new(ErrorCode::Unauthenticated, text).into())
+}
+
+fn require_role(id: &str, holder: &Holder, role: &str) -> Result<(), Failure> {
+    if holder.role == role {
+        return Ok(());
+    }
+    let text = format!("certificate ID `{id}` belongs to the role {}, not {role}", holder.role);
+    Err(Error::new(ErrorCode::PermissionDenied, text).into())
+}
+
+impl Transaction<'_> {
+    fn require_space<R: NamedRow>(&self, maximum: usize, description: &str) -> Result<(), Failure> {
+        if R::count(self.view)? < maximum {
+            return Ok(());
+        }
+        Err(Error::new(ErrorCode::LimitExceeded, format!("the SCM has the maximum of {maximum} {description}")).into())
+    }
+
+    /// Returns the record of an ID that may hold a certificate for `role`, or `None` if there is space for a new one.
+    fn holder(&self, id: &str, role: &str) -> Result<Option<Holder>, Failure> {
+        require_unrevoked(self.view, id)?;
+        let holder = Holder::get(self.view, id)?;
+        match &holder {
+            Some(holder) => require_role(id, holder, role)?,
+            None => self.require_space::<Holder>(HOLDERS_MAX, "certificate IDs")?,
+        }
+        Ok(holder)
+    }
+
+    /// Rejects a signature by a root that has been replaced since, because that root may be retired at any time.
+    pub(super) fn require_active_root(&self, fingerprint: &str) -> Result<(), Failure> {
+        if self.secrets.root(Stage::Active).is_some_and(|root| root.fingerprint == fingerprint) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorCode::Overloaded, "the root was replaced during the request; retry").into())
+    }
+
+    pub(super) fn create_token(&mut self, token: &Token) -> Result<(), Failure> {
+        require_unrevoked(self.view, &token.created_by)?;
+        self.require_active_root(&token.root)?;
+        self.require_space::<Token>(TOKENS_MAX, "join tokens")?;
+        if !token.id.is_empty() {
+            self.holder(&token.id, &token.role)?;
+        }
+        token.put(&mut self.rows, &Token::name(&token.hash));
+        Ok(())
+    }
+
+    pub(super) fn delete_token(&mut self, name: &str) -> Result<(), Failure> {
+        if Token::get(self.view, name)?.is_none() {
+            // The argument may be a token's secret, so the message must not repeat it.
+            let text = "no join token has this name; `ozone admin token list` shows the names";
+            return Err(Error::new(ErrorCode::EntityNotFound, text).into());
+        }
+        Token::delete(&mut self.rows, name);
+        Ok(())
+    }
+
+    pub(super) fn enroll(&mut self, enrollee: Enrollee, token_hash: Option<Bytes>) -> Result<(), Failure> {
+        let Enrollee { id, role, certificate } = enrollee;
+        let is_valid = |holder: &Holder| holder.certificates(self.now_ms).any(|issued| self.secrets.trusts(issued));
+        let current = Holder::get(self.view, &id)?.filter(is_valid);
+        let hash = token_hash.clone().unwrap_or_default();
+        let is_retry = |holder: &Holder| {
+            holder.role == role && holder.token_hash == hash && holder.latest.public_key == certificate.public_key
+        };
+        if current.as_ref().is_some_and(is_retry) {
+            return require_unrevoked(self.view, &id);
+        }
+        // ORDER: check the token first, so that a caller without one learns nothing about the ID.
+        if token_hash.is_some() {
+            let token = usable_token(self.view, &hash, self.now_ms)?;
+            let name = Token::name(&hash);
+            let denied = |text| Err(Error::new(ErrorCode::PermissionDenied, text).into());
+            if token.role != role {
+                return denied(format!("join token {name} is for the role {}, not {role}", token.role));
+            }
+            if !token.id.is_empty() && token.id != id {
+                return denied(format!("join token {name} is for the ID `{}`, not `{id}`", token.id));
+            }
+            Token { used: token.used + 1, ..token }.put(&mut self.rows, &name);
+        }
+        self.holder(&id, &role)?;
+        if current.is_some() {
+            let text = format!("certificate ID `{id}` is in use: it has a valid certificate; choose another ID");
+            return Err(Error::new(ErrorCode::EntityInUse, text).into());
+        }
+        self.require_active_root(&certificate.root)?;
+        Holder { role, latest: certificate, previous: None, token_hash: hash }.put(&mut self.rows, &id);
+        Ok(())
+    }
+
+    pub(super) fn renew(&mut self, Enrollee { id, role, certificate }: Enrollee) -> Result<(), Failure> {
+        let before = self.holder(&id, &role)?;
+        self.require_active_root(&certificate.root)?;
+        // If the response to an earlier renewal was lost, the holder still uses the certificate from before that one.
+        let previous = before.map(|before| before.previous.unwrap_or(before.latest));
+        Holder { role, latest: certificate, previous, token_hash: Bytes::new() }.put(&mut self.rows, &id);
+        Ok(())
+    }
+
+    pub(super) fn report(&mut self, Enrollee { id, role, certificate }: Enrollee) -> Result<(), Failure> {
+        let before = self.holder(&id, &role)?;
+        let is_latest = |holder: &Holder| {
+            holder.latest == certificate || holder.latest.not_before_ms < certificate.not_before_ms
+        };
+        if self.secrets.trusts(&certificate) && before.as_ref().is_none_or(is_latest) {
+            let token_hash = before.as_ref().map(|before| before.token_hash.clone()).unwrap_or_default();
+            let after = Holder { role, latest: certificate, previous: None, token_hash };
+            if before.as_ref() != Some(&after) {
+                after.put(&mut self.rows, &id);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn revoke(&mut self, Revoke { id, role, by, quorum, keys, root }: Revoke) -> Result<(), Failure> {
+        // These two checks leave at least one admin, even if two admins revoke each other at the same time.
+        require_unrevoked(self.view, &by)?;
+        if by == id {
+            let text = format!("`{id}` cannot revoke itself; issue a certificate for another admin, and use that one");
+            return Err(Error::invalid(text).into());
+        }
+        if Revocation::get(self.view, &id)?.is_some() {
+            return Ok(());
+        }
+        if let Some(holder) = Holder::get(self.view, &id)? {
+            require_role(&id, &holder, &role)?;
+        }
+        if let Some((running, needed)) = quorum {
+            let mut remaining = 0;
+            for other in running.iter().filter(|other| **other != id) {
+                remaining += usize::from(Revocation::get(self.view, other)?.is_none());
+            }
+            if remaining < needed {
+                return Err(Error::invalid(format!(
+                    "revoking `{id}` would leave {remaining} running SCMs, but their group needs {needed}; start or \
+                     add other SCMs first"
+                ))
+                .into());
+            }
+        }
+        self.require_space::<Revocation>(REVOCATIONS_MAX, "revoked IDs")?;
+        // A revoked admin must not come back with a token that she created earlier.
+        for (name, _) in Token::all(self.view)?.iter().filter(|(_, token)| token.created_by == id) {
+            Token::delete(&mut self.rows, name);
+        }
+        Revocation { role, revoked_ms: self.now_ms }.put(&mut self.rows, &id);
+        self.has_revoked = true;
+        self.publish_keys(keys)?;
+        root.map_or(Ok(()), |(root, signed_by)| self.publish_root(root, &signed_by))
+    }
+
+    pub(super) fn bind(&mut self, node: DatanodeId, id: String) -> Result<(), Failure> {
+        require_unrevoked(self.view, &id)?;
+        match Binding::current(self.view, node)? {
+            Some(owner) if owner.id == id => {}
+            Some(Binding { id: owner }) => {
+                let text = format!(
+                    "datanode {node} belongs to certificate ID `{owner}`, not `{id}`; if its host has joined again, \
+                     run `ozone admin cert revoke {owner} --role datanode`"
+                );
+                return Err(Error::new(ErrorCode::PermissionDenied, text).into());
+            }
+            None => Binding { id }.put(&mut self.rows, &node.to_string()),
+        }
+        Ok(())
+    }
+
+    pub(super) fn prune(&mut self) -> Result<(), Failure> {
+        let cutoff_ms = self.now_ms.saturating_sub(EXPIRED_RETENTION_MS);
+        for (id, holder) in Holder::all(self.view)? {
+            if holder.certificates(cutoff_ms).next().is_none() {
+                Holder::delete(&mut self.rows, &id);
+            }
+        }
+        for (name, token) in Token::all(self.view)? {
+            if token.expires_ms <= cutoff_ms {
+                Token::delete(&mut self.rows, &name);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,178 @@
+//! The import and the rotation of roots and keys.
+//!
+//! ```text
+//! publish ─▶ Pending ──(the nodes have it)──▶ Active ──(its successor is activated)──▶ Replaced ─▶ dropped
+//! ```
+
+use bytes::Bytes;
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
+
+use super::{Enrollee, Failure, Seed, Transaction};
+use crate::tables::security::{Holder, KeyVersion, NamedRow, Revocation, Root, Stage, Token};
+
+/// LIMIT: the number of keys of one purpose at which rotations are refused. A revocation still adds a key.
+pub const KEYS_MAX: usize = 1024;
+/// LIMIT: the number of active and replaced roots at which rotations are refused. A certificate's chain has enough
+/// cross-certificates to lead to each of them.
+pub const ROOTS_MAX: usize = 4;
+
+/// Selects the replaced roots to retire.
+#[derive(Clone, Debug)]
+pub enum Retire {
+    /// The roots on which no valid certificate or usable join token depends.
+    Unused,
+    /// All of them. The change is rejected if a valid certificate depends on one.
+    All,
+    /// All of them. The change is rejected only if the certificate of one of these IDs depends on one.
+    Forced {
+        /// The IDs that must keep their access.
+        protected: Vec<String>,
+    },
+}
+
+/// Returns the unrevoked IDs that may be using an unexpired certificate from `root`.
+///
+/// # Errors
+/// Fails if the view cannot be read.
+pub fn dependents(view: &dyn Read, root: &Root, now_ms: u64) -> ozone_kvstore::Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for (id, holder) in Holder::all(view)? {
+        let depends = holder.certificates(now_ms).any(|issued| issued.root == root.fingerprint);
+        if depends && Revocation::get(view, &id)?.is_none() {
+            ids.push(id);
+        }
+    }
+    Ok(ids)
+}
+
+impl Transaction<'_> {
+    pub(super) fn import(&mut self, Seed { roots, keys, revoked, holders }: Seed) -> Result<(), Failure> {
+        let (since_ms, version) = (self.now_ms, self.version);
+        let before = self.secrets.clone();
+        if before.keys.is_empty() {
+            self.secrets.roots = roots.into_iter().map(|root| Root { since_ms, version, ..root }).collect();
+            for Enrollee { id, role, certificate } in holders {
+                Holder { role, latest: certificate, previous: None, token_hash: Bytes::new() }.put(&mut self.rows, &id);
+            }
+        }
+        for key in keys {
+            let mut key = KeyVersion { since_ms, version, ..key };
+            if before.key(&key.purpose, Stage::Active).is_some() {
+                if !key.permanent || self.has_key(&key) {
+                    continue;
+                }
+                key.set_stage(Stage::Replaced);
+            }
+            self.secrets.keys.push(key);
+        }
+        for id in revoked {
+            if Revocation::get(self.view, &id)?.is_none() {
+                Revocation { role: String::new(), revoked_ms: since_ms }.put(&mut self.rows, &id);
+                self.has_revoked = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn has_key(&self, key: &KeyVersion) -> bool {
+        self.secrets.keys.iter().any(|other| other.purpose == key.purpose && other.id == key.id)
+    }
+
+    pub(super) fn rotate_keys(&mut self, keys: Vec<KeyVersion>) -> Result<(), Failure> {
+        for KeyVersion { purpose, .. } in &keys {
+            if self.secrets.keys.iter().filter(|key| key.purpose == *purpose).count() >= KEYS_MAX {
+                let text = format!("cannot rotate the {purpose} key: the SCM has the maximum of {KEYS_MAX} versions");
+                return Err(Error::new(ErrorCode::LimitExceeded, text).into());
+            }
+        }
+        self.publish_keys(keys)
+    }
+
+    pub(super) fn publish_keys(&mut self, keys: Vec<KeyVersion>) -> Result<(), Failure> {
+        for key in keys {
+            if self.has_key(&key) {
+                return Err(Error::new(ErrorCode::Overloaded, "the new key's random ID is in use; retry").into());
+            }
+            // A revoked node may know the pending key, so that key must never become active. It has signed nothing.
+            self.secrets.keys.retain(|other| other.purpose != key.purpose || other.stage() != Stage::Pending);
+            let (stage, since_ms, version) = (Stage::Pending.into(), self.now_ms, self.version);
+            self.secrets.keys.push(KeyVersion { stage, since_ms, version, ..key });
+        }
+        Ok(())
+    }
+
+    pub(super) fn rotate_root(&mut self, root: Root, signed_by: &str) -> Result<(), Failure> {
+        if self.secrets.roots.iter().filter(|root| root.stage() != Stage::Pending).count() >= ROOTS_MAX {
+            let text = format!("the cluster trusts the maximum of {ROOTS_MAX} roots; run `ozone admin cert retire-ca`");
+            return Err(Error::new(ErrorCode::LimitExceeded, text).into());
+        }
+        self.publish_root(root, signed_by)
+    }
+
+    pub(super) fn publish_root(&mut self, root: Root, signed_by: &str) -> Result<(), Failure> {
+        self.require_active_root(signed_by)?;
+        self.secrets.roots.retain(|other| other.stage() != Stage::Pending);
+        let (stage, since_ms, version) = (Stage::Pending.into(), self.now_ms, self.version);
+        self.secrets.roots.push(Root { stage, since_ms, version, ..root });
+        Ok(())
+    }
+
+    pub(super) fn activate_key(&mut self, purpose: &str, id: u32) {
+        if self.secrets.key(purpose, Stage::Pending).is_none_or(|key| key.id != id) {
+            return;
+        }
+        for key in self.secrets.keys.iter_mut().filter(|key| key.purpose == purpose && key.stage() != Stage::Replaced) {
+            key.set_stage(if key.id == id { Stage::Active } else { Stage::Replaced });
+            key.since_ms = self.now_ms;
+        }
+    }
+
+    pub(super) fn activate_root(&mut self, fingerprint: &str) {
+        if self.secrets.root(Stage::Pending).is_none_or(|root| root.fingerprint != fingerprint) {
+            return;
+        }
+        for root in self.secrets.roots.iter_mut().filter(|root| root.stage() != Stage::Replaced) {
+            root.since_ms = self.now_ms;
+            if root.fingerprint == fingerprint {
+                root.set_stage(Stage::Active);
+            } else {
+                root.set_stage(Stage::Replaced);
+                root.private_key.clear();
+            }
+        }
+    }
+
+    pub(super) fn drop_keys(&mut self, keys: &[(String, u32)]) {
+        let is_named = |key: &KeyVersion| keys.iter().any(|(purpose, id)| *purpose == key.purpose && *id == key.id);
+        self.secrets.keys.retain(|key| key.permanent || key.stage() != Stage::Replaced || !is_named(key));
+    }
+
+    pub(super) fn retire_roots(&mut self, retire: &Retire) -> Result<(), Failure> {
+        let replaced: Vec<Root> = self.secrets.roots.iter().filter(|r| r.stage() == Stage::Replaced).cloned().collect();
+        for root in replaced {
+            let mut ids = dependents(self.view, &root, self.now_ms)?;
+            let mut tokens = Token::all(self.view)?;
+            tokens.retain(|(_, token)| token.root == root.fingerprint && token.is_usable(self.now_ms));
+            let advice = match retire {
+                Retire::Unused if ids.is_empty() && tokens.is_empty() => "",
+                Retire::Unused => continue,
+                Retire::All => "renew or revoke them, or pass --force to lock them out",
+                Retire::Forced { protected } => {
+                    ids.retain(|id| protected.contains(id));
+                    "running SCMs and the calling admin must renew first"
+                }
+            };
+            if !ids.is_empty() {
+                let (count, some) = (ids.len(), ids[..ids.len().min(10)].join(", "));
+                let text = format!("valid certificates depend on a replaced root ({count}: {some}); {advice}");
+                return Err(Error::new(ErrorCode::EntityInUse, text).into());
+            }
+            for (name, _) in &tokens {
+                Token::delete(&mut self.rows, name);
+            }
+            self.secrets.roots.retain(|other| other.fingerprint != root.fingerprint);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,126 @@
+//! Issues, renews and revokes certificates.
+
+use bytes::Bytes;
+use ozone_common::id::DatanodeId;
+use ozone_common::keyring::Purpose;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_proto::scm::v1::{IssueCertificate, IssuedCertificate, JoinRequest, RenewCertificate, RevokeCertificate};
+use ozone_rpc::pki::{CertificateRole, SigningRequest, Subject};
+
+use super::{active_root, authority, generate_key, issued, read, roots_pem, rotation, secrets, submit, tokens, trust};
+use crate::core::security::holders::usable_token;
+use crate::core::security::{Enrollee, Revoke, SecurityChange};
+use crate::scm::Scm;
+use crate::tables::security::{Holder, Issued, NamedRow, Revocation, Secrets, Stage, Token};
+
+/// Exchanges a join token for a certificate, and returns it with its subject.
+pub(crate) async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, IssuedCertificate)> {
+    active_root(&secrets(scm)?)?;
+    let hash = tokens::hash(&request.secret);
+    // A token that is no longer usable still serves the retry of a join that succeeded.
+    let token = read(scm, |view| match Token::get(view, &Token::name(&hash))? {
+        Some(token) if token.hash == hash => Ok(token),
+        _ => usable_token(view, &hash, scm.now_ms()),
+    })?;
+    let (role, key) = (request.role.parse::<CertificateRole>()?, SigningRequest::from_der(&request.signing_request)?);
+    let id = match (request.id.as_str(), token.id.as_str()) {
+        ("", "") => format!("{role}-{}", Token::name(&tokens::hash(key.public_key()))),
+        ("", id) | (id, _) => id.to_owned(),
+    };
+    let subject = Subject::new(scm.cluster, role, &id)?;
+    let certificate = enroll(scm, &subject, &key, lifetime_ms(scm, role), Some(hash)).await?;
+    Ok((subject, certificate))
+}
+
+/// Issues the certificate of an admin.
+pub(crate) async fn issue(scm: &Scm, request: &IssueCertificate) -> Result<IssuedCertificate> {
+    let subject = Subject::new(scm.cluster, CertificateRole::Admin, &request.id)?;
+    let lifetime_ms = match request.lifetime_ms {
+        0 => lifetime_ms(scm, subject.role),
+        1..1000 => return Err(Error::invalid("the lifetime of a certificate must be at least 1s")),
+        lifetime_ms => lifetime_ms,
+    };
+    enroll(scm, &subject, &SigningRequest::from_der(&request.signing_request)?, lifetime_ms, None).await
+}
+
+async fn enroll(
+    scm: &Scm,
+    subject: &Subject,
+    key: &SigningRequest,
+    lifetime_ms: u64,
+    token_hash: Option<Bytes>,
+) -> Result<IssuedCertificate> {
+    let enrollee = sign(scm, subject, key, lifetime_ms)?;
+    submit(scm, SecurityChange::Enroll { enrollee, token_hash }).await?;
+    // A retry gets the certificate of the first attempt, which is the one on record.
+    let (holder, secrets) = read(scm, |view| Ok((Holder::get(view, &subject.id)?, Secrets::read(view)?)))?;
+    let holder = holder.ok_or_else(|| Error::internal(format!("the certificate of {subject} was not recorded")))?;
+    Ok(with_chain(&holder.latest, &secrets))
+}
+
+/// Issues another certificate for the caller.
+pub(crate) async fn renew(scm: &Scm, caller: &Subject, request: &RenewCertificate) -> Result<IssuedCertificate> {
+    let key = SigningRequest::from_der(&request.signing_request)?;
+    let enrollee = sign(scm, caller, &key, lifetime_ms(scm, caller.role))?;
+    let certificate = enrollee.certificate.clone();
+    submit(scm, SecurityChange::Renew(enrollee)).await?;
+    Ok(with_chain(&certificate, &secrets(scm)?))
+}
+
+fn lifetime_ms(scm: &Scm, role: CertificateRole) -> u64 {
+    match role {
+        CertificateRole::Admin => scm.config.admin_certificate_lifetime.as_millis(),
+        _ => scm.config.certificate_lifetime.as_millis(),
+    }
+}
+
+fn sign(scm: &Scm, subject: &Subject, key: &SigningRequest, lifetime_ms: u64) -> Result<Enrollee> {
+    let secrets = secrets(scm)?;
+    let root = active_root(&secrets)?;
+    // Peers check the validity against their clocks, so this is the machine's time and not the group's.
+    let certificate = authority(root)?.issue(subject, key, scm.env.clock.now_ms(), lifetime_ms)?;
+    let certificate = issued(&certificate, std::slice::from_ref(root))?;
+    Ok(Enrollee { id: subject.id.clone(), role: subject.role.name().to_owned(), certificate })
+}
+
+fn with_chain(certificate: &Issued, secrets: &Secrets) -> IssuedCertificate {
+    let root = secrets.roots.iter().find(|root| root.fingerprint == certificate.root);
+    let cross_certificates = root.map(|root| root.cross_certificates.concat()).unwrap_or_default();
+    IssuedCertificate { chain: format!("{}{cross_certificates}", certificate.pem), roots: roots_pem(secrets) }
+}
+
+/// Revokes an ID, and starts to replace the secrets that its holder has.
+pub(crate) async fn revoke(scm: &Scm, caller: &Subject, request: &RevokeCertificate) -> Result<()> {
+    let id = &Subject::new(scm.cluster, CertificateRole::Admin, &request.id)?.id;
+    let (holder, revocation) = read(scm, |view| Ok((Holder::get(view, id)?, Revocation::get(view, id)?)))?;
+    if revocation.is_some() {
+        return Ok(());
+    }
+    let role: CertificateRole = match holder {
+        _ if !request.role.is_empty() => request.role.parse()?,
+        Some(holder) => holder.role.parse()?,
+        None => {
+            let text = format!("the SCM has no record of certificate ID `{id}`; to revoke it anyway, give its --role");
+            return Err(Error::new(ErrorCode::EntityNotFound, text));
+        }
+    };
+    let (mut purposes, mut quorum, mut root) = (role.key_purposes().to_vec(), None, None);
+    if role == CertificateRole::Scm {
+        // An SCM holds every key, and the root's private key.
+        purposes = Purpose::ALL.to_vec();
+        quorum = Some((trust::running_scms(scm)?, scm.log.status().voters as usize / 2 + 1));
+        root = secrets(scm)?.root(Stage::Active).map(|active| rotation::successor(scm, active)).transpose()?;
+    }
+    let keys = purposes.into_iter().map(|purpose| generate_key(&scm.env, purpose)).collect();
+    let revoke = Revoke { id: id.clone(), role: role.name().to_owned(), by: caller.id.clone(), quorum, keys, root };
+    submit(scm, SecurityChange::Revoke(Box::new(revoke))).await
+}
+
+/// Binds a datanode to the certificate ID with which it registers.
+///
+/// # Errors
+/// `PermissionDenied` if the datanode is bound to another ID that has not been revoked.
+pub(crate) async fn bind(scm: &Scm, node: DatanodeId, id: &str) -> Result<()> {
+    scm.log.read_barrier().await?;
+    submit(scm, SecurityChange::Bind { node, id: id.to_owned() }).await
+}

@@ -1,0 +1,80 @@
+//! Creates, lists and revokes join tokens.
+
+use bytes::Bytes;
+use ozone_common::{Error, Result};
+use ozone_proto::scm::v1::{CreateJoinToken, CreatedJoinToken, JoinTokenInfo, JoinTokenList};
+use ozone_rpc::pki::{CertificateRole, JoinToken, Subject};
+use ring::digest::{SHA256, digest};
+
+use super::{active_root, read, secrets, submit};
+use crate::core::security::SecurityChange;
+use crate::scm::Scm;
+use crate::tables::security::{NamedRow, Token};
+
+/// LIMIT: the maximum lifetime of a join token.
+pub(super) const TTL_MAX_MS: u64 = 30 * 24 * 3_600_000;
+/// LIMIT: the maximum number of nodes that join with one token.
+pub(super) const USES_MAX: u32 = 10_000;
+
+/// Returns the hash by which the SCM knows a token's secret.
+pub(crate) fn hash(secret: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(digest(&SHA256, secret).as_ref())
+}
+
+/// Creates a token. If the response is lost, the token is unusable, because its secret is stored nowhere.
+pub(crate) async fn create(scm: &Scm, caller: &Subject, request: &CreateJoinToken) -> Result<CreatedJoinToken> {
+    let role: CertificateRole = request.role.parse()?;
+    if !(1..=TTL_MAX_MS).contains(&request.ttl_ms) {
+        return Err(Error::invalid("the TTL of a join token must be greater than 0 and at most 30 days"));
+    }
+    if !(1..=USES_MAX).contains(&request.uses) {
+        return Err(Error::invalid(format!("the number of uses of a join token must be between 1 and {USES_MAX}")));
+    }
+    if !request.id.is_empty() {
+        Subject::new(scm.cluster, role, &request.id)?;
+    }
+    let root = active_root(&secrets(scm)?)?.fingerprint.clone();
+    let mut token = JoinToken { root: root.parse()?, secret: [0; 32] };
+    scm.env.rng.fill(&mut token.secret);
+    let row = Token {
+        hash: hash(&token.secret),
+        role: request.role.clone(),
+        id: request.id.clone(),
+        expires_ms: scm.now_ms().saturating_add(request.ttl_ms),
+        uses: request.uses,
+        used: 0,
+        created_by: caller.id.clone(),
+        root,
+    };
+    submit(scm, SecurityChange::CreateToken(row.clone())).await?;
+    Ok(CreatedJoinToken { token: token.expose(), info: Some(info(row, scm.now_ms())) })
+}
+
+pub(crate) fn list(scm: &Scm) -> Result<JoinTokenList> {
+    let (rows, now_ms) = (read(scm, |view| Ok(Token::all(view)?))?, scm.now_ms());
+    Ok(JoinTokenList { tokens: rows.into_iter().map(|(_, row)| info(row, now_ms)).collect() })
+}
+
+pub(crate) async fn revoke(scm: &Scm, name: &str) -> Result<()> {
+    submit(scm, SecurityChange::DeleteToken(name_of(name))).await
+}
+
+/// Returns the name of the token that an admin identified by its name or its whole text. Any other text may be part of
+/// a secret, and yields `-`.
+pub(crate) fn name_of(text: &str) -> String {
+    match text.parse::<JoinToken>() {
+        Ok(token) => Token::name(&hash(&token.secret)),
+        Err(_) if text.len() == 16 => text.to_owned(),
+        Err(_) => "-".to_owned(),
+    }
+}
+
+fn info(row: Token, now_ms: u64) -> JoinTokenInfo {
+    let state = match row.is_usable(now_ms) {
+        true => "VALID",
+        false if row.used >= row.uses => "USED",
+        false => "EXPIRED",
+    };
+    let Token { hash, role, id, expires_ms, uses, used, created_by, root: _ } = row;
+    JoinTokenInfo { name: Token::name(&hash), role, id, expires_ms, uses, used, created_by, state: state.to_owned() }
+}

@@ -1,0 +1,51 @@
+//! The enrollment service, which is the only one that a client without a certificate may call.
+
+use std::sync::Arc;
+
+use ozone_common::Result;
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
+use ozone_proto::scm::v1::enrollment_server::{Enrollment, EnrollmentServer};
+use ozone_proto::scm::v1::{IssuedCertificate, JoinRequest};
+use ozone_rpc::pki::Subject;
+use ozone_rpc::status::to_status;
+use tonic::{Request, Response, Status};
+
+use crate::scm::Scm;
+use crate::security::{self, certificates, tokens};
+use crate::tables::security::Token;
+
+/// LIMIT: the maximum size of a join request, in bytes.
+pub(crate) const REQUEST_BYTES_MAX: usize = 8192;
+
+/// The gRPC service for joining nodes.
+pub(crate) struct EnrollmentService(Arc<Scm>);
+
+pub(crate) fn service(scm: Arc<Scm>) -> EnrollmentServer<EnrollmentService> {
+    EnrollmentServer::new(EnrollmentService(scm)).max_decoding_message_size(REQUEST_BYTES_MAX)
+}
+
+#[tonic::async_trait]
+impl Enrollment for EnrollmentService {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<IssuedCertificate>, Status> {
+        let client = request.remote_addr().map(|address| address.ip());
+        let request = request.into_inner();
+        self.0.require_leader().await.map_err(to_status)?;
+        let outcome = join(&self.0, &request).await;
+        let role: String = request.role.chars().take(16).collect();
+        let record = Record {
+            role: "scm",
+            who: outcome.as_ref().map_or("", |(subject, _)| &subject.id),
+            op: "JOIN",
+            resource: &format!("{} token {}", role, Token::name(&tokens::hash(&request.secret))),
+            outcome: Outcome::from(&outcome),
+            request_id: "",
+        };
+        audit_from(&record, Source { real_user: "", client, protocol: Protocol::Native });
+        outcome.map(|(_, certificate)| Response::new(certificate)).map_err(to_status)
+    }
+}
+
+async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, IssuedCertificate)> {
+    security::prepare(scm).await?;
+    certificates::join(scm, request).await
+}
