@@ -10,6 +10,8 @@
 //! The SCM's decisions (containers, members, epochs, block ids and deletes) are replicated state in `tables/`, and only
 //! `core/` changes them. Its observations (datanode health, replicas and free space) are soft state, which is rebuilt
 //! from reports after every start. docs/internals/containers.md describes the life cycle of a container.
+//!
+//! In a cluster with certificates, `security/` also issues them and rotates the keys of all roles.
 
 #[cfg(feature = "test-util")]
 pub mod bulk;
@@ -24,6 +26,7 @@ pub mod observe;
 pub mod plan;
 mod rollback;
 mod scm;
+mod security;
 pub mod server;
 mod service;
 pub mod tables;

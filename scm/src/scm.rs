@@ -27,6 +27,7 @@ use crate::observe::topology::Topology;
 use crate::plan::placement::{Candidate, InsufficientDatanodes, select_usable};
 use crate::plan::safemode::{self, Rule, Thresholds};
 use crate::rollback::Witnesses;
+use crate::security::Security;
 use crate::tables::container;
 use crate::tables::node::{self, Node};
 use crate::tables::operational_state;
@@ -63,6 +64,7 @@ pub(crate) struct Scm {
     pub log: SharedLog,
     pub leadership: Leadership,
     pub witnesses: Witnesses,
+    pub security: Security,
     pub wakeups: Arc<Wakeups>,
     /// Hold this lock only briefly, and never across an await.
     pub observed: Mutex<ObservedState>,
@@ -123,6 +125,7 @@ impl Scm {
             safe_mode: SafeMode::new(thresholds, expected),
         };
         let scm = Arc::new(Self {
+            security: Security::new(&config, cluster)?,
             config,
             cluster,
             env,
@@ -142,6 +145,17 @@ impl Scm {
         });
         scm.update_safe_mode();
         Ok(scm)
+    }
+
+    /// Checks that this member is the leader.
+    ///
+    /// # Errors
+    /// `NotLeader`, with the leader's address if it is known.
+    pub(crate) async fn require_leader(&self) -> Result<()> {
+        match self.log.status().leader {
+            true => Ok(()),
+            false => self.log.leader().await?.require_local(),
+        }
     }
 
     /// Returns a datanode's `host:port` for a log line or an error, or "unknown" if the datanode has no record.

@@ -26,7 +26,9 @@ use crate::leadership;
 use crate::log::{SharedLog, Wakeups};
 use crate::rollback;
 use crate::scm::Scm;
+use crate::security::rotation;
 use crate::service::calls::RequestHandler;
+use crate::service::enrollment;
 use crate::service::heartbeat::{self, HeartbeatService};
 use crate::tables::{LAYOUT, TABLES};
 
@@ -198,6 +200,13 @@ pub(crate) async fn serve(
             .max_decoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX)
             .max_encoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX),
     );
+    let routes = match tls {
+        Some(_) => {
+            tasks.spawn(rotation::run(scm.clone(), shutdown.clone()));
+            routes.add_service(enrollment::service(scm.clone()))
+        }
+        None => routes,
+    };
     let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
     spawn_grpc_server("SCM", &tasks, listeners.service, channel::high_fan_in_server(), routes, tls, shutdown.clone());
     tasks.spawn(leadership::run(scm.clone(), shutdown.clone()));

@@ -1,16 +1,20 @@
 //! `ozone admin`: commands with which operators inspect and manage the cluster.
 
 mod balancer;
+mod cert;
 mod container;
 mod datanode;
 mod group;
+mod key;
 mod managers;
 mod open_files;
 mod pipeline;
 mod replication;
 mod rollback;
+mod rotation;
 mod safemode;
 mod time;
+mod token;
 
 use std::process::ExitCode;
 
@@ -75,6 +79,15 @@ enum Command {
     /// Inspect or accept a rollback, in which a role started on older state
     #[command(subcommand)]
     Rollback(rollback::Command),
+    /// List, issue and revoke certificates, and rotate the certificate authority
+    #[command(subcommand)]
+    Cert(cert::Command),
+    /// Create, list and revoke the join tokens with which new nodes get their certificates
+    #[command(subcommand)]
+    Token(token::Command),
+    /// List and rotate the keys that sign tokens and encrypt secrets and objects
+    #[command(subcommand)]
+    Key(key::Command),
     /// Inspect and manage the Ozone Manager (OM) group, which stores the namespace
     #[command(subcommand)]
     Om(managers::Om),
@@ -98,6 +111,9 @@ impl Admin {
             Command::ReplicationManager(command) => command.run(&self.cluster, output),
             Command::ContainerBalancer(command) => command.run(&self.cluster, output),
             Command::Rollback(command) => command.run(&self.cluster, output),
+            Command::Cert(command) => command.run(&self.cluster, output),
+            Command::Token(command) => command.run(&self.cluster, output),
+            Command::Key(command) => command.run(&self.cluster, output),
             Command::Om(command) => command.run(&self.cluster, output),
             Command::Scm(command) => command.run(&self.cluster, output),
         };

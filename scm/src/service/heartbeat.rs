@@ -1,8 +1,9 @@
 //! The heartbeat service. Each datanode has one stream, on which it sends reports and receives commands.
 //!
-//! The first report registers the datanode. It proves that the datanode has the cluster secret, and identifies the
-//! incarnation of its process. The datanode's record is logged before the datanode is used, so that the SCM has an
-//! address for every container member after a restart.
+//! The first report registers the datanode. It identifies the incarnation of the datanode's process and, in a cluster
+//! without certificates, proves that the datanode has the cluster secret. The datanode's record is logged before the
+//! datanode is used, so that the SCM has an address for every container member after a restart. With certificates, a
+//! datanode's ID is bound to the certificate ID that registered it first.
 //!
 //! A datanode keeps a stream to every member of the group. The leader logs the record. A follower accepts the datanode
 //! once its own tables contain this incarnation, and asks the datanode to retry if that takes too long. All members
@@ -15,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_common::peer::PeerRole;
-use ozone_common::telemetry::{Outcome, Record, audit};
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::{datanode_id, required};
 use ozone_proto::rpc::v1::Hello;
@@ -37,7 +38,9 @@ use crate::execute::queue::{COMMANDS_MAX, Outgoing};
 use crate::observe::full_report::ReportRange;
 use crate::rollback;
 use crate::scm::{Scm, storage_error};
+use crate::security::certificates;
 use crate::tables::node::{self, Node};
+use crate::tables::security::Binding;
 use crate::tables::sequence::Sequence;
 
 /// The service name that the MAC of a registration is bound to.
@@ -101,7 +104,7 @@ async fn serve(
             let _ = queue.send(Err(to_status(error))).await;
             return;
         }
-        Err(error) => return reject(&queue, &first, error).await,
+        Err(error) => return reject(&queue, connection, &first, error).await,
     };
     let _open = StreamGuard { scm, node, stream };
     let response = Registered {
@@ -158,24 +161,23 @@ async fn send(queue: &mpsc::Sender<Outgoing>, scm: &Scm, command: node_command::
     let _ = queue.send(Ok(NodeCommand { term: scm.log.status().term, command: Some(command) })).await;
 }
 
-async fn reject(queue: &mpsc::Sender<Outgoing>, first: &NodeReport, error: Error) {
+async fn reject(queue: &mpsc::Sender<Outgoing>, connection: &ConnectionInfo, first: &NodeReport, error: Error) {
     let register = first.register.as_ref();
     let address = register.and_then(|r| r.address.as_ref()).map(|a| format!("{}:{}", a.host, a.data_port));
     let address = address.unwrap_or_default();
     tracing::warn!(?address, %error, "rejected a datanode's registration");
-    audit(&Record {
-        role: "scm",
-        who: "datanode",
-        op: "REGISTER",
-        resource: &address,
-        outcome: Outcome::Failure(&error),
-        request_id: "",
-    });
+    audit_registration(connection, &address, Outcome::Failure(&error));
     let refused = Refused { reason: error.to_string() };
     let command = NodeCommand { term: 0, command: Some(node_command::Command::Refused(refused)) };
     // These sends fail only if the datanode has already disconnected, which is the goal of the rejection.
     let _ = queue.send(Ok(command)).await;
     let _ = queue.send(Err(to_status(error))).await;
+}
+
+fn audit_registration(connection: &ConnectionInfo, resource: &str, outcome: Outcome<'_>) {
+    let who = connection.certificate.as_ref().map_or("datanode", |subject| &subject.id);
+    let record = Record { role: "scm", who, op: "REGISTER", resource: &resource, outcome, request_id: "" };
+    audit_from(&record, Source { real_user: "", client: connection.address, protocol: Protocol::Native });
 }
 
 /// Authenticates a datanode and waits until its record is logged. Returns the datanode's id and the stream's number.
@@ -190,7 +192,7 @@ async fn register(
         .as_ref()
         .ok_or_else(|| Error::invalid("the first report of a heartbeat stream must contain a registration"))?;
     let node = parse_registration(scm, authenticator, connection, register)?;
-    wait_until_recorded(scm, &node).await?;
+    wait_until_recorded(scm, connection, &node).await?;
     let stream = {
         let topology = scm.topology.lock();
         let mut observed = scm.observed.lock();
@@ -208,19 +210,22 @@ async fn register(
 ///
 /// # Errors
 /// - `InvalidArgument` if another live process has this id.
+/// - `PermissionDenied` if the id is bound to another certificate.
 /// - `Unavailable` after [`RECORD_TIMEOUT`]. The datanode should retry.
-async fn wait_until_recorded(scm: &Scm, node: &Node) -> Result<()> {
+async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, node: &Node) -> Result<()> {
     let deadline = Instant::now() + RECORD_TIMEOUT;
     let [mut pause, pause_max] = POLL_DELAYS;
     loop {
         let stored = node::get(&*scm.log.store(), node.id).map_err(storage_error)?;
-        if stored.is_some_and(|stored| Node { registered_ms: stored.registered_ms, ..node.clone() } == stored) {
+        if stored.is_some_and(|stored| Node { registered_ms: stored.registered_ms, ..node.clone() } == stored)
+            && is_bound(scm, connection, node.id)?
+        {
             return Ok(());
         }
         let mut timeout_error =
             Error::new(ErrorCode::Unavailable, "the SCM's leader has not registered this datanode yet");
         if scm.log.status().leader {
-            match log_record(scm, node).await {
+            match log_record(scm, connection, node).await {
                 // This member lost its leadership, so the new leader will log the record.
                 Err(error) if matches!(error.code, ErrorCode::NotLeader | ErrorCode::Unavailable) => {
                     timeout_error = Error::new(ErrorCode::Unavailable, error.message);
@@ -236,19 +241,22 @@ async fn wait_until_recorded(scm: &Scm, node: &Node) -> Result<()> {
     }
 }
 
-async fn log_record(scm: &Scm, node: &Node) -> Result<()> {
+/// Returns whether the datanode is bound to the connection's certificate ID, or the connection has no certificate.
+fn is_bound(scm: &Scm, connection: &ConnectionInfo, node: DatanodeId) -> Result<bool> {
+    let Some(subject) = &connection.certificate else { return Ok(true) };
+    let binding = Binding::current(&*scm.log.store(), node).map_err(storage_error)?;
+    Ok(binding.is_some_and(|binding| binding.id == subject.id))
+}
+
+async fn log_record(scm: &Scm, connection: &ConnectionInfo, node: &Node) -> Result<()> {
+    if let Some(subject) = &connection.certificate {
+        certificates::bind(scm, node.id, &subject.id).await?;
+    }
     let window = scm.config.heartbeat.duration() * DUPLICATE_HEARTBEATS;
     let check = scm.observed.lock().nodes.check_duplicate(node.id, node.incarnation, scm.env.clock.boot(), window);
     check.map_err(|duplicate| Error::invalid(duplicate.to_string()))?;
     scm.log.propose(None, Command::RegisterNode { node: node.clone() }).await?;
-    audit(&Record {
-        role: "scm",
-        who: "datanode",
-        op: "REGISTER",
-        resource: &format_args!("{} {}:{}", node.id, node.host, node.data_port),
-        outcome: Outcome::Success,
-        request_id: "",
-    });
+    audit_registration(connection, &format!("{} {}:{}", node.id, node.host, node.data_port), Outcome::Success);
     Ok(())
 }
 

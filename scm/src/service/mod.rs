@@ -1,9 +1,14 @@
-//! The SCM's RPC services: datanode heartbeats, and calls from the OM and admins. They decode, authorize and respond.
+//! The SCM's RPC services: datanode heartbeats, enrollment, and calls from other roles and admins. They decode,
+//! authorize and respond.
 
 pub mod admin;
 mod allocate;
+mod authorize;
+#[cfg(test)]
+mod authorize_test;
 pub mod block;
 pub mod calls;
+pub mod enrollment;
 #[cfg(test)]
 mod full_report_test;
 #[cfg(test)]
@@ -12,3 +17,4 @@ pub mod heartbeat;
 mod locate;
 mod nodes;
 pub mod repair_control;
+mod security;
