@@ -158,7 +158,7 @@ pub(crate) fn register(address: NodeAddress, incarnation: u8, secret: &Credentia
         http_port: 9,
         time_ms,
         nonce: Bytes::copy_from_slice(&nonce),
-        mac: secret.secret().unwrap().peer_key().prove(&claims).into(),
+        mac: ozone_rpc::session::hello::prove(secret, &claims),
         version: "0.1.0".into(),
         incarnation: vec![incarnation; 16].into(),
         address: Some(address),

@@ -122,7 +122,8 @@ impl Command {
                 }
                 Self::Ca => {
                     let roots = roots(&rotation::status(&connection).await?)?;
-                    Ok(output.show(&roots, || roots.iter().rev().map(|root| root.certificate.pem.as_str()).collect())?)
+                    Ok(output
+                        .show(&roots, || roots.iter().rev().map(|root| root.certificate.pem.as_str()).collect())?)
                 }
                 Self::Roots => show_roots(output, &rotation::status(&connection).await?),
                 Self::RotateCa { wait } => {
@@ -188,7 +189,8 @@ fn store(directory: &Path, key: &PrivateKey, issued: &scm::IssuedCertificate) ->
 
 fn show_stored(output: Output, certificate: &Certificate, directory: &Path) -> Result<()> {
     let (id, json) = (certificate.subject()?.id, CertificateJson::from(certificate));
-    let text = format!("Wrote the certificate of `{id}` to `{}`. It expires at {}.", directory.display(), json.not_after);
+    let text =
+        format!("Wrote the certificate of `{id}` to `{}`. It expires at {}.", directory.display(), json.not_after);
     Ok(output.show(&json, || text)?)
 }
 
@@ -332,6 +334,7 @@ fn show_roots(output: Output, report: &scm::SecurityReport) -> Result<()> {
         let root = short(&certificate.fingerprint).to_owned();
         vec![root, state.clone(), certificate.not_after.clone(), certificates.to_string()]
     });
-    let columns = [Column::Text("ROOT"), Column::Text("STATE"), Column::Text("EXPIRES"), Column::Number("CERTIFICATES")];
+    let columns =
+        [Column::Text("ROOT"), Column::Text("STATE"), Column::Text("EXPIRES"), Column::Number("CERTIFICATES")];
     Ok(output.show(&roots, || rotation::with_progress(render::table(&columns, rows), report))?)
 }

@@ -49,7 +49,8 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         let Self::Rotate { purposes, all, wait, drop_old, yes } = self else {
-            return cluster.run(Manager::Scm, None, async |connection| show(output, &rotation::status(&connection).await?));
+            return cluster
+                .run(Manager::Scm, None, async |connection| show(output, &rotation::status(&connection).await?));
         };
         let purposes = if all { Purpose::ALL.to_vec() } else { purposes };
         let droppable = purposes.iter().filter(|purpose| !purpose.protects_stored_data());

@@ -56,7 +56,8 @@ impl Command {
                     let (role, id) = (role.to_string(), id.unwrap_or_default());
                     let request = CreateJoinToken { role, ttl_ms: ttl.as_millis(), uses, id };
                     let created = scm.create_join_token(&context, request).await?;
-                    let json = TokenJson { token: Some(created.token.clone()), ..created.info.unwrap_or_default().into() };
+                    let json =
+                        TokenJson { token: Some(created.token.clone()), ..created.info.unwrap_or_default().into() };
                     output.show(&json, || created.token)?;
                 }
                 Self::List => {

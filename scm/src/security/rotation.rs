@@ -228,7 +228,8 @@ pub(crate) async fn drop_keys(scm: &Scm, purposes: &[String]) -> Result<()> {
         if purpose.protects_stored_data() {
             return Err(Error::invalid(format!("{purpose} keys protect stored data, so they are never dropped")));
         }
-        let replaced = secrets.keys.iter().filter(|key| key.purpose == purpose.name() && key.stage() == Stage::Replaced);
+        let replaced =
+            secrets.keys.iter().filter(|key| key.purpose == purpose.name() && key.stage() == Stage::Replaced);
         keys.extend(replaced.map(|key| (key.purpose.clone(), key.id)));
     }
     submit(scm, SecurityChange::DropKeys(keys)).await

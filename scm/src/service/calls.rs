@@ -45,10 +45,7 @@ impl RequestHandler {
             self.0.require_leader().await?;
         }
         let is_read = required == RequiredCaller::Anyone
-            || matches!(
-                op,
-                Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_)
-            );
+            || matches!(op, Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_));
         // The OM compares marks several times a second, which would fill the audit log.
         let is_routine = matches!(op, Op::CompareMarks(_));
         let resource = security::resource(&op);

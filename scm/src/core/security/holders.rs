@@ -146,9 +146,8 @@ impl Transaction<'_> {
 
     pub(super) fn report(&mut self, Enrollee { id, role, certificate }: Enrollee) -> Result<(), Failure> {
         let before = self.holder(&id, &role)?;
-        let is_latest = |holder: &Holder| {
-            holder.latest == certificate || holder.latest.not_before_ms < certificate.not_before_ms
-        };
+        let is_latest =
+            |holder: &Holder| holder.latest == certificate || holder.latest.not_before_ms < certificate.not_before_ms;
         if self.secrets.trusts(&certificate) && before.as_ref().is_none_or(is_latest) {
             let token_hash = before.as_ref().map(|before| before.token_hash.clone()).unwrap_or_default();
             let after = Holder { role, latest: certificate, previous: None, token_hash };
