@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::{Outcome, RateLimit, Record, audit};
@@ -86,9 +87,9 @@ pub(super) fn plan(situation: &Situation<'_>) -> Vec<Step> {
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
     let warnings = RateLimit::every_ms(60_000);
     let ticks = async {
-        for count in 0.. {
+        for count in 0u64.. {
             if scm.leadership.current().is_some()
-                && let Err(error) = tick(&scm, count % SWEEP_TICKS == 0).await
+                && let Err(error) = tick(&scm, count.is_multiple_of(SWEEP_TICKS)).await
                 && let Some(suppressed) = warnings.pass()
             {
                 tracing::warn!(%error, suppressed, "failed to rotate keys and roots");
@@ -163,7 +164,8 @@ async fn sweep(scm: &Scm, before: &Secrets, nodes: &[LiveNode]) -> Result<()> {
         }
     }
     let now = scm.env.clock.boot();
-    scm.security.polls.lock().retain(|_, poll| now.saturating_sub(poll.at).as_millis() < EXPIRED_RETENTION_MS.into());
+    let retention = Duration::from_millis(EXPIRED_RETENTION_MS);
+    scm.security.polls.lock().retain(|_, poll| now.saturating_sub(poll.at) < retention);
     submit(scm, SecurityChange::Prune).await
 }
 

@@ -70,7 +70,7 @@ async fn join_spends_a_token_once_and_names_the_cause_of_each_refusal() {
         (&token, "datanode", "dn1", ErrorCode::EntityInUse, "is in use"),
         (&token, "datanode", "gone", ErrorCode::Unauthenticated, "has been revoked"),
         (&token, "datanode", "a/b", ErrorCode::InvalidArgument, "invalid certificate ID"),
-        (&token, "datanode", &"x".repeat(REQUEST_BYTES_MAX), ErrorCode::TooLarge, "too large"),
+        (&token, "datanode", "x".repeat(REQUEST_BYTES_MAX).as_str(), ErrorCode::TooLarge, "too large"),
         (&fixed, "om", "om2", ErrorCode::PermissionDenied, "is for the ID `om1`"),
     ] {
         assert_refused(cluster.join(token, role, id, &new_key()).await, code, cause);
