@@ -5,9 +5,10 @@
 //! reserved, so that a running cluster is reported as running and not as a port conflict.
 
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
 
 use ozone_client::Credentials;
-use ozone_common::config::{Sources, parse};
+use ozone_common::config::{Sources, load, parse};
 use ozone_common::env::Env;
 use ozone_server::{Role, Settings, found_group, restrict_or_warn};
 
@@ -46,7 +47,7 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
     let file = Some(home.settings_file()).filter(|path| env.disk.exists(path));
     let is_restart = file.is_some();
     let is_initialized = is_restart && lock.is_some();
-    let mut settings = Settings::load(&Sources { flags: spec.set.clone(), ..Sources::of_process(file) })?;
+    let mut settings = load_settings(file, spec)?;
     apply_spec(&mut settings, spec, &home, is_restart)?;
     let reservations = reserve_ports(&mut settings, spec, is_restart, env)?;
     share_addresses(&mut settings);
@@ -75,6 +76,17 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
     }
     save_settings(&home, &settings)?;
     Ok(Prepared { home, settings, credentials, lock, reservations })
+}
+
+/// Loads the saved settings, the environment and the flags. Unless one of them sets `fs.root_mode`, every user may write
+/// to the HDFS root.
+fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec) -> Result<Settings, Error> {
+    let sources = Sources { flags: spec.set.clone(), ..Sources::of_process(file) };
+    let (mut settings, named) = (Settings::load(&sources)?, load::<toml::Table>(&sources)?);
+    if named.get("fs").and_then(|fs| fs.get("root_mode")).is_none() {
+        settings.fs.root_mode = 1777;
+    }
+    Ok(settings)
 }
 
 /// Applies the cluster's directory and all flags except the ports to `settings`. `is_restart` is true if the settings
@@ -320,7 +332,6 @@ fn save_settings(home: &Home, settings: &Settings) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
-    use std::path::PathBuf;
 
     use super::*;
     use crate::Ports;
@@ -350,6 +361,7 @@ mod tests {
         )
         .unwrap();
         assert_eq!(first.settings.dev.datanode_data_binds.len(), 2);
+        assert_eq!(first.settings.fs.root_mode, 1777);
         assert!(first.settings.om.admins.contains(&invoking_user()));
         let (chosen, cluster) = (first.settings.clone(), first.credentials.cluster);
         assert!(prepare_error(&spec(data.clone())).contains("is already running"));
