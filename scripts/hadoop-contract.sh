@@ -1,12 +1,22 @@
 #!/usr/bin/env bash
 # Holds Hadoop's own tests of filesystems against a cluster: `scripts/hadoop-contract.sh URI [SUITE,SUITE]`, all suites where none is named (java/contract).
 # URI is `$OZONE_HDFS_URI`, or `$OZONE_OFS_URI/VOLUME/BUCKET` of a bucket that is there. Needs a JDK (17 or later) and Maven. Prints failures and how many tests ran.
+# With `--kerberos CORE_SITE_XML` before URI, the client uses those properties, `$KRB5_CONFIG` and `$KRB5CCNAME`.
 set -uo pipefail
-[ $# -ge 1 ] || { sed -n '2,3p' "$0" >&2; exit 2; }
+site=
+if [ "${1:-}" = --kerberos ] && [ $# -ge 2 ]; then
+    site=$2
+    shift 2
+fi
+[ $# -ge 1 ] || { sed -n '2,4p' "$0" >&2; exit 2; }
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 suites=${2:-*}
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
+if [ -n "$site" ]; then
+    install -D "$site" "$out/contract/test-classes/core-site.xml" || exit 2
+    export JAVA_TOOL_OPTIONS="-Djava.security.krb5.conf=${KRB5_CONFIG:-/etc/krb5.conf} ${JAVA_TOOL_OPTIONS:-}"
+fi
 mvn -q -B -Dstyle.color=never -f "$root/java" -Dout="$out" -Duri="$1" -Dtest="$(sed 's/\([^,]*\)/\1Test/g' <<<"$suites")" \
     -Dsurefire.failIfNoSpecifiedTests=false test >"$out/log" 2>&1
 status=$?

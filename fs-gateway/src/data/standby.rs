@@ -124,16 +124,27 @@ pub(super) async fn receive_into(buffer: &BlockBuffer<'_>, connection: &mut Conn
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use ozone_client::memory::Memory;
     use ozone_common::config::ByteSize;
+    use ozone_common::env::SystemRng;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 
     use super::*;
     use crate::block_token::BlockClaims;
+    use crate::hadoop::Token;
     use crate::state::standby_buffers::StandbyBuffers;
 
     /// Runs `writer` against a standby. Returns whether the standby finished without an error, and its buffered data.
-    async fn run_with_standby(memory_max: ByteSize, writer: impl AsyncFnOnce(Standby)) -> (bool, Vec<Chunk>) {
+    async fn run_with_standby(
+        memory_max: ByteSize,
+        protection: Option<Protection>,
+        writer: impl AsyncFnOnce(Standby),
+    ) -> (bool, Vec<Chunk>) {
+        let memory = Memory::new(memory_max, STANDBY_TIMEOUT, metrics::Counter::noop());
+        let handshake = Handshake { rng: Arc::new(SystemRng), memory };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (buffers, claims) = (StandbyBuffers::new(memory_max), BlockClaims::default());
         let earlier = buffers.begin(&claims);
@@ -141,11 +152,20 @@ mod tests {
         drop(earlier);
         let serving = async {
             let mut connection = Connection::new(listener.accept().await.unwrap().0, STANDBY_TIMEOUT).unwrap();
+            if let Some(level) = protection {
+                connection.read.read_exact(&mut [0; 4]).await.unwrap();
+                handshake.accept(&mut connection, &[level], |_| Ok("password".into())).await.unwrap();
+            }
             connection.read.read_exact(&mut [0; 3]).await.unwrap();
             connection.receive::<BaseHeader>().await.unwrap();
             receive_into(&buffer, &mut connection).await.is_ok()
         };
-        let standby = Standby::new(listener.local_addr().unwrap().to_string(), BaseHeader::default());
+        let token = Some(Token { password: "password".into(), ..Token::default() });
+        let block = BaseHeader { token, ..BaseHeader::default() };
+        let mut standby = Standby::new(listener.local_addr().unwrap().to_string(), block);
+        if let Some(level) = protection {
+            standby.protect(handshake.clone(), level);
+        }
         let (is_released, ()) = tokio::join!(serving, writer(standby));
         assert!(buffers.take(&BlockClaims { user: "another".into(), ..BlockClaims::default() }).is_empty());
         (is_released, buffers.take(&claims).into_iter().map(|(chunk, _)| chunk).collect())
@@ -161,10 +181,12 @@ mod tests {
                 standby.replicate().await.unwrap();
             }
         };
-        assert_eq!(
-            run_with_standby(ByteSize::mib(1), dies).await,
-            (false, vec![(7, "one".into()), (10, "two".into())])
-        );
+        for protection in Protection::ALL.map(Some).into_iter().chain([None]) {
+            assert_eq!(
+                run_with_standby(ByteSize::mib(1), protection, dies).await,
+                (false, vec![(7, "one".into()), (10, "two".into())])
+            );
+        }
     }
 
     #[tokio::test]
@@ -173,6 +195,6 @@ mod tests {
             (0..3).for_each(|n| standby.add(n << 12, vec![0; 1 << 12].into()));
             standby.replicate().await.unwrap_err();
         };
-        assert!(run_with_standby(ByteSize(8 << 10), overflows).await.0);
+        assert!(run_with_standby(ByteSize(8 << 10), None, overflows).await.0);
     }
 }

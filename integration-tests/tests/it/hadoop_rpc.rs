@@ -24,12 +24,12 @@ fn delimited(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a length-delimited protobuf field.
-fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
     [vec![(number << 3) | 2], delimited(bytes)].concat()
 }
 
 /// Encodes an RPC frame: the header for call `id`, followed by `parts`.
-fn frame(id: i8, parts: &[Vec<u8>]) -> Vec<u8> {
+pub(crate) fn frame(id: i8, parts: &[Vec<u8>]) -> Vec<u8> {
     let zigzag = ((id << 1) ^ (id >> 7)) as u8;
     let mut body = delimited(&[vec![0x08, 2, 0x18, zigzag], field(4, &[7; 16])].concat());
     body.extend(parts.iter().flat_map(|part| delimited(part)));
@@ -40,7 +40,7 @@ fn after_header(bytes: &[u8]) -> Vec<u8> {
     [CONNECTION_HEADER, bytes].concat()
 }
 
-fn context(user: &[u8]) -> Vec<u8> {
+pub(crate) fn context(user: &[u8]) -> Vec<u8> {
     frame(-3, &[[field(2, &field(1, user)), field(3, PROTOCOL)].concat()])
 }
 

@@ -23,6 +23,7 @@ mod hadoop_metadata;
 mod hadoop_rpc;
 mod hadoop_writers;
 mod hdfs_clients;
+mod kerberos;
 mod kill_all;
 mod kill_one_datanode;
 mod linearizability;

@@ -57,7 +57,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-client",
         ],
     ),
-    ("ozone-integration-tests", &["ozone-common", "ozone-client", "ozone-object-store"]),
+    ("ozone-integration-tests", &["ozone-common", "ozone-client", "ozone-gssapi", "ozone-object-store"]),
     (
         "ozone-cli",
         &[
