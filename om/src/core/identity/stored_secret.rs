@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::Table;
+use ozone_kvstore::{Read, Table};
 use ozone_proto::om::v1::om_response::Op;
 
 use crate::core::CoreError;
@@ -84,8 +84,6 @@ pub(crate) fn replace(tx: &mut Tx<'_>, rows: Vec<ReencryptedRow>) -> Result<Op, 
 
 #[cfg(test)]
 mod tests {
-    use ozone_kvstore::Read;
-
     use super::*;
     use crate::core::command::Command;
     use crate::core::test_support::CoreFixture;
