@@ -7,6 +7,7 @@ mod acl;
 mod appends;
 mod aws_cli;
 mod boto3;
+mod certificates;
 mod client_workloads;
 mod decommission;
 mod deployment;

@@ -39,7 +39,8 @@ fn parse_roots(seed: &AuthoritySeed) -> Result<Vec<Root>> {
     }
     let others = list(&seed.other_roots)?;
     let others = others.iter().filter(|other| **other != certificate);
-    let mut roots: Vec<Root> = others.map(|other| root_row(other, Stage::Replaced)).collect();
+    let mut roots: Vec<Root> =
+        others.map(|other| Root { is_untracked: true, ..root_row(other, Stage::Replaced) }).collect();
     roots.push(Root {
         private_key: key.to_pem(),
         cross_certificates: list(&seed.cross_certificates)?.iter().map(Certificate::to_pem).collect(),

@@ -111,6 +111,17 @@ mod tests {
         let switch = Switch { enabled: true, threshold: Some(0.25) };
         assert_eq!(switch.encode(), example("switch value"), "{}", hex(&switch.encode()));
         assert_eq!(Switch::decode(&example("switch value")).unwrap(), switch);
+        let key = security::KeyVersion {
+            purpose: "session".into(),
+            id: 7,
+            secret: vec![0xaa; 2].into(),
+            permanent: false,
+            stage: security::Stage::Pending.into(),
+            since_ms: 1,
+            version: 5,
+        };
+        let secrets = security::Secrets { roots: Vec::new(), keys: vec![key] };
+        assert_eq!(prost::Message::encode_to_vec(&secrets), example("security/secrets value"));
         let [id, packed, next] = [258, 300, 301].map(|id| ContainerId::new(id).unwrap());
         let packing = Packing {
             container: id,

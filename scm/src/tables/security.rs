@@ -57,6 +57,10 @@ pub struct Root {
     /// When the root is due for rotation.
     #[prost(uint64, tag = "8")]
     pub rotate_ms: u64,
+    /// Whether the root was already replaced when it was imported. The SCM then has no record of its certificates, and
+    /// only an admin retires it.
+    #[prost(bool, tag = "9")]
+    pub is_untracked: bool,
 }
 
 /// One version of the key of a purpose.

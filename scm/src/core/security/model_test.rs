@@ -177,6 +177,17 @@ fn expiry_ends_a_token_and_frees_an_id() {
 }
 
 #[test]
+fn only_an_admin_retires_a_root_with_unknown_certificates() {
+    let fixture = Fixture { store: MemStore::new(Arc::new(MemDisk::new()), &TABLES), now_ms: 1 };
+    let replaced = Root { stage: Stage::Replaced.into(), is_untracked: true, ..root(0) };
+    fixture.run(SecurityChange::Import(Seed { roots: vec![replaced, root(1)], ..Seed::default() })).unwrap();
+    for (retire, remaining) in [(Retire::Unused, 2), (Retire::All, 1)] {
+        fixture.run(SecurityChange::RetireRoots(retire)).unwrap();
+        assert_eq!(fixture.secrets().roots.len(), remaining);
+    }
+}
+
+#[test]
 fn concurrent_revocations_keep_a_quorum() {
     let fixture = Fixture::new();
     let revoke = |id: &str| {

@@ -155,7 +155,7 @@ impl Transaction<'_> {
             let mut tokens = Token::all(self.view)?;
             tokens.retain(|(_, token)| token.root == root.fingerprint && token.is_usable(self.now_ms));
             let advice = match retire {
-                Retire::Unused if ids.is_empty() && tokens.is_empty() => "",
+                Retire::Unused if ids.is_empty() && tokens.is_empty() && !root.is_untracked => "",
                 Retire::Unused => continue,
                 Retire::All => "renew or revoke them, or pass --force to lock them out",
                 Retire::Forced { protected } => {
