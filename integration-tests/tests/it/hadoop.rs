@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use ozone_integration_tests::{Cluster, root, run};
+use ozone_integration_tests::{Cluster, Options, root, run};
 
 #[test]
 fn passes_hadoop_contract_tests() {
@@ -24,7 +24,8 @@ fn passes_hadoop_contract_tests() {
 
 #[test]
 fn random_operations_give_same_results_as_hdfs() {
-    let cluster = Cluster::single();
+    let set = vec!["om.groups={staff=['alice','bob'],wheel=['alice'],guests=['carol']}".into()];
+    let cluster = Cluster::start(Options { set, ..Options::default() });
     let webhdfs = cluster.variable("OZONE_WEBHDFS_ENDPOINT").replace("http://", "webhdfs://");
     // Odd seeds use snapshots, and even seeds use name quotas.
     let (seeds, steps) = if std::env::var_os("OZONE_TEST_LONG").is_some() { (1..=20, "200") } else { (1..=2, "100") };

@@ -37,6 +37,7 @@ mod object_store;
 mod ozone_commands;
 mod packed;
 mod placement;
+mod posix_permissions;
 mod racks;
 mod rate_limits;
 mod release_fixture;

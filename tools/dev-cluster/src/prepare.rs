@@ -84,7 +84,7 @@ fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec) -> Result<Settings, 
     let sources = Sources { flags: spec.set.clone(), ..Sources::of_process(file) };
     let (mut settings, named) = (Settings::load(&sources)?, load::<toml::Table>(&sources)?);
     if named.get("fs").and_then(|fs| fs.get("root_mode")).is_none() {
-        settings.fs.root_mode = 1777;
+        (settings.fs.root_mode, settings.om.filesystem_root_mode) = (1777, 0o1777);
     }
     Ok(settings)
 }
