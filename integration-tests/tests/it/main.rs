@@ -5,6 +5,7 @@
 
 mod acl;
 mod appends;
+mod authorization;
 mod aws_cli;
 mod boto3;
 mod certificates;
