@@ -24,6 +24,7 @@ const FILES: &[&str] = &[
 const SECRET_MESSAGES: &[&str] = &[
     ".ozone.scm.v1.AuthoritySeed",
     ".ozone.scm.v1.CreatedJoinToken",
+    ".ozone.om.v1.Segment",
     ".ozone.scm.v1.JoinRequest",
     ".ozone.scm.v1.KeyVersion",
 ];

@@ -88,6 +88,9 @@ pub(crate) struct BlockClaims {
     /// For reads: the file's inode ID, by which it is found after a rename.
     #[prost(uint64, tag = "20")]
     pub inode: u64,
+    /// For writes: whether the file is encrypted.
+    #[prost(bool, tag = "30")]
+    pub is_encrypted: bool,
 }
 
 impl BlockClaims {

@@ -107,6 +107,9 @@ pub struct Config {
     /// The mode of that bucket's root directory when it is created.
     #[serde(skip)] // Copied from `fs.root_mode`.
     pub filesystem_root_mode: u32,
+    /// The source of the master keys of SSE-KMS.
+    #[serde(skip)] // Copied from the `s3.kms*` settings.
+    pub kms: ozone_kms::Settings,
     /// The request and bandwidth limits.
     #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
     pub limits: Limits,
@@ -147,6 +150,7 @@ impl Default for Config {
             security_enabled: false,
             filesystem_root: String::new(),
             filesystem_root_mode: ozone_proto::inode::DIRECTORY_MODE,
+            kms: ozone_kms::Settings::default(),
             limits: Limits::default(),
         }
     }

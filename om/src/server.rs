@@ -176,7 +176,7 @@ async fn open_member_on(
 /// Starts the service and the background loops on an open log. `close` runs after all other tasks have stopped.
 ///
 /// # Errors
-/// Fails if the local address of a listener cannot be read.
+/// Fails if the local address of a listener cannot be read, or if the KMS settings cannot be used.
 pub(crate) async fn serve<L: Log>(
     config: Config,
     credentials: Credentials,
@@ -193,7 +193,8 @@ pub(crate) async fn serve<L: Log>(
     let mut sessions =
         SessionConfig::new(SESSIONS_SERVICE, PeerRole::Om, credentials.clone(), env.clone(), shutdown.clone());
     sessions.allow_clients = !config.security_enabled;
-    let om = Arc::new(Om::new(log, config, credentials.cluster, credentials.keys().clone(), env, scm));
+    let kms = ozone_kms::find(&config.kms, &env)?;
+    let om = Arc::new(Om::new(log, config, credentials.cluster, credentials.keys().clone(), env, scm).with_kms(kms));
     sessions.users = Some(om.clone());
     let tasks = om.tasks.clone();
     let routes = members.into_iter().fold(grpc::Routes::new(service(sessions, om.clone())), grpc::Routes::add_service);

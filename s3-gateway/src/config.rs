@@ -7,10 +7,11 @@ use ozone_client::Tuning;
 use ozone_common::Error;
 use ozone_common::config::{ByteSize, TimeSpan};
 use ozone_common::replication::Replication;
+pub use ozone_kms::Impersonation as KmsImpersonation;
+use ozone_kms::Source as KmsSource;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
-use crate::encryption::KmsSource;
 use crate::object_meta::{STANDARD, STORAGE_CLASSES};
 use crate::proxy::AddressRange;
 use crate::sts::Oidc;
@@ -85,7 +86,8 @@ pub struct Config {
     /// How long secret keys are cached. A revoked key keeps working for up to this long.
     pub secret_cache_ttl: TimeSpan,
     /// Source of the SSE-KMS master keys: `file:/PATH` for a key file, or `https://HOST:PORT/kms` or
-    /// `http://HOST:PORT/kms` for a Hadoop-compatible KMS. If empty, SSE-KMS is disabled.
+    /// `http://HOST:PORT/kms` for a Hadoop-compatible KMS. If empty, SSE-KMS is disabled. The OM reads this and the
+    /// other `kms_*` settings too, to serve the protocols other than S3.
     pub kms: String,
     /// PEM file with CA certificates that are trusted for the KMS, in addition to the system's.
     pub kms_ca_file: Option<PathBuf>,
@@ -135,19 +137,6 @@ pub enum ObjectOwnership {
     BucketOwnerPreferred,
     /// The writer owns an object.
     ObjectWriter,
-}
-
-/// Determines whether requests to a Hadoop KMS name the S3 user.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum KmsImpersonation {
-    /// Like `Always`, unless the gateway has no credentials and the KMS does not accept it as a proxy user.
-    #[default]
-    Auto,
-    /// Every request names the S3 user.
-    Always,
-    /// Every request is the gateway's own.
-    Never,
 }
 
 impl Default for Config {
@@ -208,9 +197,22 @@ impl Config {
         self.storage_classes.get(class).map(|text| Replication::parse_requested(text)).transpose()
     }
 
+    /// Returns the settings of the KMS, which the gateway shares with the OM.
+    pub fn kms_settings(&self) -> ozone_kms::Settings {
+        ozone_kms::Settings {
+            location: self.kms.clone(),
+            ca_file: self.kms_ca_file.clone(),
+            client_certificate: self.kms_client_certificate.clone(),
+            client_key: self.kms_client_key.clone(),
+            bearer_token_file: self.kms_bearer_token_file.clone(),
+            delegation_token_file: self.kms_delegation_token_file.clone(),
+            impersonation: self.kms_impersonation,
+        }
+    }
+
     /// Returns a message for each valid setting that weakens security.
     pub fn warnings(&self) -> Vec<String> {
-        let kms = KmsSource::from_config(self).ok().flatten().map(|source| source.warnings());
+        let kms = KmsSource::new(&self.kms_settings()).ok().flatten().map(|source| source.warnings());
         [kms.unwrap_or_default(), self.oidc_warnings()].concat()
     }
 
@@ -260,7 +262,7 @@ impl Config {
                 return Err(Error::invalid(format!("s3.{name}: must be at least 1")));
             }
         }
-        KmsSource::from_config(self)?;
+        KmsSource::new(&self.kms_settings())?;
         self.validate_oidc()?;
         if self.memory_max < ByteSize::mib(16) {
             return Err(Error::invalid(

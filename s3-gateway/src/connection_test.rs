@@ -42,7 +42,7 @@ impl Server {
         backend.state.lock().now_ms = NOW_MS;
         let clock = Arc::new(ManualClock::at(NOW_MS));
         let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
-        let keyring = Keyring::new([8; 32], None, env.rng.clone());
+        let keyring = Keyring::for_test(None, env.rng.clone());
         let gateway =
             Gateway::new(backend.clone(), env, config, lookup(), [7; 32], crate::auth::test_keys(6), keyring).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -8,7 +8,6 @@ use futures::FutureExt;
 use ozone_client::{Authentication, CallContext, Client, Credentials, Identity, health};
 use ozone_common::Error;
 use ozone_common::env::Env;
-use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::install_metrics;
 use ozone_rpc::listener;
 use ozone_rpc::startup::wait_for_shutdown;
@@ -18,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::auth::SecretFetcher;
 use crate::config::Config;
 use crate::connection;
-use crate::encryption::{Keyring, find_kms};
+use crate::encryption::Keyring;
 use crate::gateway::Gateway;
 use crate::tls::load_certificate;
 
@@ -97,8 +96,8 @@ pub async fn start(
     let http_address = listener::local_address(&http)?;
     let token_key = listing_token_key(&credentials);
     let session_keys = credentials.keys().clone();
-    let master_key = *credentials.keys().current(Purpose::ObjectEncryption)?.bytes();
-    let keyring = Keyring::new(master_key, find_kms(&config, &env)?, env.rng.clone());
+    let kms = ozone_kms::find(&config.kms_settings(), &env)?;
+    let keyring = Keyring::new(credentials.keys().clone(), kms, env.rng.clone());
     let client = ozone_client::Config {
         tuning: config.client.clone(),
         ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))

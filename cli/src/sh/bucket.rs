@@ -42,7 +42,7 @@ pub enum Command {
         user: Option<String>,
         #[command(flatten)]
         quota: NewQuota,
-        /// KMS key with which the S3 gateway encrypts new objects; other clients do not encrypt
+        /// KMS key with which new keys are encrypted
         #[arg(short = 'k', long, value_name = "KEY", value_parser = encryption::parse_key_name)]
         bucketkey: Option<String>,
         /// Only `false` is supported; accepted for compatibility with Apache Ozone
@@ -85,10 +85,9 @@ pub enum Command {
         #[command(flatten)]
         replication: ReplicationArgs,
     },
-    /// Set the KMS key with which the S3 gateway encrypts a bucket's new objects
+    /// Set the KMS key with which a bucket's new keys are encrypted
     ///
-    /// This sets the bucket's default encryption to SSE-KMS. Existing objects are not changed, and clients that do not
-    /// use S3 store data unencrypted.
+    /// This sets the bucket's default encryption to SSE-KMS, for every protocol. Existing keys are not changed.
     SetEncryptionKey {
         /// Address of the bucket, as /VOLUME/BUCKET
         #[arg(value_parser = address::parser())]
@@ -242,10 +241,9 @@ impl Command {
             Self::Acl(command) => command.run(ObjectKind::Bucket, cluster, output),
             Self::Create { bucket, layout, replication, durability, inline, user, quota, bucketkey, enforcegdpr } => {
                 if enforcegdpr == Some(true) {
-                    let text = "--enforcegdpr is not supported: use --bucketkey, and write the bucket over S3";
+                    let text = "--enforcegdpr is not supported: use --bucketkey";
                     return Err(Usage(text.into()).into());
                 }
-                let is_encrypted = bucketkey.is_some();
                 let address = bucket.require_bucket()?;
                 let is_s3_volume = address.volume == S3_VOLUME;
                 let default = if is_s3_volume { "OBJECT_STORE" } else { "FILE_SYSTEM_OPTIMIZED" };
@@ -265,9 +263,6 @@ impl Command {
                 };
                 with_om(cluster, &bucket, async |connection| {
                     let info = connection.client.create_bucket(&connection.context(), request).await?;
-                    if is_encrypted {
-                        encryption::warn_s3_only();
-                    }
                     Ok(output.show(&BucketJson::from(&info), || format!("bucket {} created", path(&info)))?)
                 })
             }
@@ -293,7 +288,6 @@ impl Command {
                     let om::Setting { kind, document } = encryption::setting(key, current);
                     let request = om::PutSetting { address: Some(address.clone()), kind, document };
                     connection.client.put_setting(&connection.context(), request).await?;
-                    encryption::warn_s3_only();
                     show(&connection, output, address).await
                 })
             }

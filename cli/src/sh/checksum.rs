@@ -2,9 +2,10 @@
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
+use ozone_client::KeyReader;
 use ozone_client::fs::checksum::FileChecksum;
 use ozone_client::write::stored_crc32c;
-use ozone_common::{Error, ErrorCode};
+use ozone_common::checksum::{crc32c, crc32c_combine};
 use serde::Serialize;
 
 use super::get::lookup_request;
@@ -55,20 +56,16 @@ impl ChecksumArgs {
         with_om(cluster, &self.key, async |connection| {
             let found = connection.client.lookup_key(&connection.context(), lookup_request(&bucket, key, true)).await?;
             let info = found.info.clone().unwrap_or_default();
-            if info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
-                let text = format!("key `{key}` is encrypted: its checksum is available only over S3");
-                return Err(Error::new(ErrorCode::NotSupported, text).into());
-            }
+            let is_encrypted = info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some());
             let data_size = info.length;
+            let reader = || connection.client.reader(&connection.context(), &bucket, &found, 0..data_size);
             let FileChecksum { algorithm, bytes } = match self.combine_mode {
-                CombineMode::CompositeCrc => FileChecksum {
-                    algorithm: "COMPOSITE-CRC32C".into(),
-                    bytes: stored_crc32c(&found).to_be_bytes().into(),
-                },
-                CombineMode::Md5Md5Crc => {
-                    let reader = connection.client.reader(&connection.context(), &bucket, &found, 0..data_size)?;
-                    FileChecksum::read(&info.into(), Some(reader)).await?
+                CombineMode::CompositeCrc => {
+                    // The stored checksums of an encrypted key are those of its ciphertext.
+                    let crc = if is_encrypted { read_crc32c(reader()?).await? } else { stored_crc32c(&found) };
+                    FileChecksum { algorithm: "COMPOSITE-CRC32C".into(), bytes: crc.to_be_bytes().into() }
                 }
+                CombineMode::Md5Md5Crc => FileChecksum::read(&info.into(), Some(reader()?)).await?,
             };
             let (name, name_hex) = render::json_name(key.as_bytes());
             let (volume_name, bucket_name, checksum) = (&*bucket.volume, &*bucket.bucket, hex::encode_upper(bytes));
@@ -77,4 +74,12 @@ impl ChecksumArgs {
             Ok(output.show(&json, || format!("{path}\t{}\t{}", json.algorithm, json.checksum))?)
         })
     }
+}
+
+async fn read_crc32c(mut reader: KeyReader) -> Result<u32> {
+    let mut crc = 0;
+    while let Some(bytes) = reader.next().await? {
+        crc = crc32c_combine(crc, crc32c(&bytes), bytes.len() as u64);
+    }
+    Ok(crc)
 }

@@ -1,5 +1,4 @@
-//! A bucket's encryption key. Apache Ozone's bucket key corresponds to S3's default encryption with SSE-KMS, which only
-//! the S3 gateway applies.
+//! A bucket's encryption key. Apache Ozone's bucket key corresponds to S3's default encryption with SSE-KMS.
 
 use anyhow::{Context, Result};
 use ozone_client::proto::om::v1::{self as om, SettingKind};
@@ -31,12 +30,4 @@ pub async fn fetch(connection: &Connection, bucket: &om::BucketInfo) -> Result<O
     let request = om::GetSetting { address: bucket.address.clone(), kind: SettingKind::Encryption as i32 };
     let document = connection.client.get_setting(&connection.context(), request).await?.document;
     document.map(om::DefaultEncryption::decode).transpose().context("the bucket's default encryption is malformed")
-}
-
-/// Warns that a bucket's encryption does not apply to native clients. In Apache Ozone it does.
-pub fn warn_s3_only() {
-    eprintln!(
-        "warning: the bucket's encryption applies only to writes over S3; `ozone sh`, `ozone fs` and Hadoop clients \
-         store data unencrypted"
-    );
 }

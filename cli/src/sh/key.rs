@@ -303,7 +303,8 @@ fn cp(
     let om = if from.om.is_some() { &from } else { &to };
     with_om(cluster, om, async |connection| {
         let download = KeyDownload::new(&connection, &from_bucket, from_key).await?;
-        let meta = download.info.meta.clone().unwrap_or_default();
+        // The copy gets the encryption of its own bucket.
+        let meta = om::ObjectMeta { encryption: None, ..download.info.meta.clone().unwrap_or_default() };
         let conditions = preconditions.conditions();
         let to = Destination { bucket, key: key.clone(), meta, conditions, replication };
         let name = to.to_string();

@@ -10,7 +10,6 @@ use ozone_client::write::with_replication;
 use ozone_client::{CallContext, Written};
 use ozone_common::name::KeyName;
 
-use super::encryption;
 use super::file::read_ahead;
 use super::get::KeyDownload;
 use super::replication::ReplicationArgs;
@@ -128,9 +127,6 @@ pub async fn copy(connection: &Connection, mut from: KeyDownload, mut to: Destin
 /// Returns the bucket properties to write with, and records a requested replication in the key's metadata.
 async fn prepare_destination(connection: &Connection, ctx: &CallContext, to: &mut Destination) -> Result<BucketInfo> {
     let info = connection.client.info_bucket(ctx, om::InfoBucket { address: Some(to.bucket.clone()) }).await?;
-    if encryption::fetch(connection, &info).await?.is_some_and(|default| !default.algorithm.is_empty()) {
-        encryption::warn_s3_only();
-    }
     let requested = to.replication.in_bucket(info.replication.parse()?)?;
     to.meta.replication = requested.map(|replication| replication.to_string()).unwrap_or_default();
     Ok(with_replication(info, requested))

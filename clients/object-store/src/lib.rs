@@ -337,7 +337,10 @@ impl ObjectStore for Bucket {
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         let meta = meta::to_om_meta(&options.attributes, &options.tags)?;
-        Ok(Box::new(Upload::new(self.clone(), self.bucket_info().await?, location.clone(), meta)))
+        let info = self.bucket_info().await?;
+        let encryption = self.client.new_encryption(&self.context(), &info).await;
+        let meta = om::ObjectMeta { encryption: encryption.map_err(|error| key_error(error, location))?, ..meta };
+        Ok(Box::new(Upload::new(self.clone(), info, location.clone(), meta)))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {

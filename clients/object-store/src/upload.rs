@@ -41,15 +41,9 @@ impl Upload {
             );
             return Err(generic_error(ozone_common::Error::invalid(text)));
         }
-        let mut commit = om::CommitKey { meta: Some(self.meta.clone()), ..om::CommitKey::default() };
-        for written in parts.values() {
-            commit.length += written.length;
-            commit.blocks.extend(written.blocks.iter().copied());
-            commit.grants.extend(&written.grants);
-        }
-        commit.grants.sort_unstable();
-        commit.grants.dedup();
-        Ok(commit)
+        let commit = om::CommitKey { meta: Some(self.meta.clone()), ..om::CommitKey::default() };
+        // The parts themselves keep their grants alive.
+        Ok(Written::join(parts.values()).map_err(generic_error)?.into_commit(commit).0)
     }
 }
 
@@ -65,10 +59,11 @@ impl MultipartUpload for Upload {
         let (number, parts) = (self.parts_started, self.parts.clone());
         self.parts_started += 1;
         let (bucket, info, location) = (self.bucket.clone(), self.info.clone(), self.location.clone());
+        let encryption = self.meta.encryption.clone();
         async move {
-            let writer = bucket.client.writer(&bucket.context(), &info, Some(data.content_length() as u64));
+            let length = Some(data.content_length() as u64);
+            let writer = bucket.client.part_writer(&bucket.context(), &info, encryption.as_ref(), length);
             let mut writer = writer.map_err(generic_error)?;
-            writer.use_blocks();
             for chunk in data {
                 writer.write(chunk).await.map_err(|error| key_error(error, &location))?;
             }

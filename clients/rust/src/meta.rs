@@ -429,12 +429,10 @@ operations! {
     lookup_inode: LookupInode => InodeFound(om::InodeFound);
     /// Changes the mode, owner, group, times or extended attributes of a file or directory.
     set_attributes: SetAttributes => Empty(om::Empty);
-    /// Opens a file for writing and takes its lease. [`Client::file_writer`] also handles the syncs and lease renewals.
-    open_file: OpenFile => FileOpened(om::FileOpened);
+    /// Returns keys that encrypt new data. Writers call this automatically.
+    issue_segment_keys: IssueSegmentKeys => SegmentKeys(om::SegmentKeys);
     /// Appends written data to an open file, and optionally closes the file.
     sync_file: SyncFile => KeyCommitted(om::KeyCommitted);
-    /// Returns the current state of an open file, and fences writers of earlier epochs so that they cannot append.
-    resume_file: ResumeFile => FileOpened(om::FileOpened);
     /// Closes a file and ends its lease, even if another writer holds the lease.
     recover_lease: RecoverLease => Empty(om::Empty);
     /// Renews the leases of all files that a writer has open.

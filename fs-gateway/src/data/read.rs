@@ -12,7 +12,7 @@ use ozone_client::flow::Flow;
 use ozone_client::fs::checksum::{BYTES_PER_CRC, BlockChecksum};
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::{KeyFound, LookupKey};
-use ozone_client::read::is_fresh;
+use ozone_client::read::{covers, is_fresh};
 use ozone_client::{CallContext, KeyReader};
 use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
@@ -138,13 +138,6 @@ async fn wait_for_client(connection: &mut Connection, flow: &mut Flow, reader: &
         writable.map(Ok)
     })
     .await
-}
-
-/// Returns whether `found` has the locations of all bytes in `range`.
-fn covers(found: &KeyFound, range: &Range<u64>) -> bool {
-    let (Some(first), Some(last)) = (found.blocks.first(), found.blocks.last()) else { return found.is_inline };
-    let end = last.offset + last.block.as_ref().map_or(0, |block| block.length);
-    first.offset <= range.start && range.end <= end
 }
 
 /// Handles `READ_BLOCK`: sends a range of a block to the client.

@@ -70,7 +70,12 @@ async fn open(
     match request.stage {
         NEW_BLOCK if !claims.is_recovery() => {
             let replication = Replication::from_number(claims.replication).ok().filter(|_| claims.replication != 0);
-            let file = OpenFile { length: claims.start, block_size: claims.block_size, replication };
+            let file = OpenFile {
+                length: claims.start,
+                block_size: claims.block_size,
+                replication,
+                is_encrypted: claims.is_encrypted,
+            };
             let block = OpenBlock::for_append(file, gateway, claims, &header.client_name).await?;
             let standby = (!claims.standby.is_empty() && client.recovers_pipeline())
                 .then(|| Standby::new(claims.standby.clone(), header.base_header.clone()));
@@ -239,6 +244,7 @@ impl OpenBlock {
         let ctx = gateway.block_context(claims);
         let bucket = with_replication(gateway.fs.bucket(&ctx, &claims.address()).await?, file.replication);
         let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, claims.lease, file.length);
+        writer.set_encrypted(file.is_encrypted);
         writer.set_epoch(claims.epoch());
         writer.set_holder(holder.to_owned());
         let throttle = gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket);

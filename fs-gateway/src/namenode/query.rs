@@ -56,6 +56,8 @@ pub async fn block_locations(call: &Call, request: GetBlockLocationsRequest) -> 
         .locate(&call.ctx, &location, offset, length)
         .await
         .map_err(|error| HdfsError::with_path(error, &src))?;
+    // A later failure of the read itself would reach the user only as a missing block.
+    ozone_client::read::check_readable(&found).map_err(|error| HdfsError::with_path(error, &src))?;
     let info = found.info.clone().unwrap_or_default();
     let status = Inode::from(info.clone());
     call.check_inode(&src, &status)?;

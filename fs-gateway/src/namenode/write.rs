@@ -62,7 +62,7 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
     if let ResolvedPath::In(bucket, _) = location {
         call.gateway
             .open_files
-            .put(status.lease, (bucket, state::OpenFile { length: 0, block_size, replication: status.kept }));
+            .put(status.lease, (bucket, state::OpenFile { length: 0, block_size, ..(&*status).into() }));
     }
     Ok(FileStatusResponse { fs: Some(open_file_status(&status)) })
 }
@@ -97,6 +97,7 @@ pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendRes
         let bucket = with_replication(fs.bucket(&call.ctx, &bucket).await?, status.kept);
         let length = if opened.inline.is_empty() { status.length } else { 0 };
         let mut writer = fs.client().leased_writer(&call.ctx, bucket, status.lease, length);
+        writer.set_encrypted(status.is_encrypted);
         if opened.inline.is_empty() {
             writer.merge_last_blocks(&opened).await;
             return Ok(());
@@ -193,6 +194,7 @@ pub async fn add_block(call: &Call, request: AddBlockRequest) -> HdfsResult<Loca
     let claims = BlockClaims {
         lease,
         block_size: file.block_size,
+        is_encrypted: file.is_encrypted,
         replication: file.replication.map_or(0, Replication::number),
         standby: datanodes.get(1).map(|standby| standby.id.datanode_uuid.clone()).unwrap_or_default(),
         ..call.block_claims(&location, start)

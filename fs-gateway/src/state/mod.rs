@@ -64,11 +64,18 @@ pub(crate) struct OpenFile {
     pub block_size: u64,
     /// The file's replication, or `None` to use the bucket's.
     pub replication: Option<Replication>,
+    /// Whether the file is encrypted.
+    pub is_encrypted: bool,
 }
 
 impl From<&FileStatus> for OpenFile {
     fn from(status: &FileStatus) -> Self {
-        Self { length: status.length, block_size: status.block_size, replication: status.kept }
+        Self {
+            length: status.length,
+            block_size: status.block_size,
+            replication: status.kept,
+            is_encrypted: status.is_encrypted,
+        }
     }
 }
 

@@ -179,6 +179,7 @@ impl Settings {
             *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
         }
         settings.share_security();
+        settings.om.kms = settings.s3.kms_settings();
         for limits in [&mut settings.om.limits, &mut settings.s3.limits, &mut settings.fs.limits] {
             limits.clone_from(&settings.limits);
         }

@@ -51,6 +51,7 @@ use files::{attributes, file};
 use grants::grant;
 pub(crate) use identity::secret::describe as describe_secret;
 use identity::{acl, delegation, policy, secret, tenant};
+pub(crate) use keys::encryption;
 use keys::{key, metadata, rewrite};
 use maintenance::{purge, rollback, time_repair};
 pub(crate) use multipart::checksum::value_length as checksum_length;

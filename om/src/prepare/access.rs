@@ -207,6 +207,8 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         // Writers need the bucket's replication and default encryption.
         Op::InfoBucket(r) => root(&r.address, Right::Read, Access(EXECUTE)),
         Op::GetSetting(r) if r.kind() == om::SettingKind::Encryption => root(&r.address, Right::Read, Access(EXECUTE)),
+        // The keys protect only data that does not exist yet, and its commit is authorized separately.
+        Op::IssueSegmentKeys(r) => root(&r.bucket, Right::Read, Access(EXECUTE)),
         Op::GetSetting(r) => bucket(&r.address, Right::Read),
         Op::DeleteBucket(r) => bucket(&r.address, Right::Delete),
         Op::ListKeys(r) => in_bucket(&r.bucket, Right::List, r.prefix.clone(), Operation::ListPrefix),

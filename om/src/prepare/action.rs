@@ -73,6 +73,8 @@ actions! {
     RewriteKey = "REWRITE_KEY", true;
     /// Look up a key.
     LookupKey = "LOOKUP_KEY", false;
+    /// Issue keys with which a writer encrypts new data.
+    IssueSegmentKeys = "ISSUE_SEGMENT_KEYS", false;
     /// Look up several keys.
     StatKeys = "STAT_KEYS", false;
     /// List keys.
@@ -274,6 +276,7 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::SetBucketReplication(r) => (Action::SetBucketReplication, bucket(&r.address)),
         Op::DeleteBucket(r) => (Action::DeleteBucket, bucket(&r.address)),
         Op::PutSetting(r) => (Action::PutSetting, bucket(&r.address)),
+        Op::IssueSegmentKeys(r) => (Action::IssueSegmentKeys, bucket(&r.bucket)),
         Op::GetSetting(r) => (Action::GetSetting, bucket(&r.address)),
         Op::LookupBucket(r) => (Action::LookupBucket, bucket(&r.address)),
         Op::AcquireGrant(_) => (Action::AcquireGrant, Resource::Cluster),

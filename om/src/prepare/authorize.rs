@@ -59,6 +59,7 @@ pub const fn rule(action: Action) -> Rule {
         A::OpenFile | A::SyncFile | A::ResumeFile | A::RecoverLease | A::RenewLease | A::ListOpenFiles => Rule::User,
         A::CreateSnapshot | A::DeleteSnapshot | A::RenameSnapshot | A::InfoSnapshot => Rule::User,
         A::ListSnapshots | A::DiffSnapshots | A::ListSnapshottable => Rule::User,
+        A::IssueSegmentKeys => Rule::User,
         A::GetAcl | A::ChangeAcl | A::CheckAccess | A::GetCaller | A::GetCapacity => Rule::User,
         A::CreateVolume | A::UpdateVolume | A::DeleteVolume | A::ListIdentities | A::CancelToken => Rule::Unrestricted,
         A::RenewToken => Rule::RenewToken,

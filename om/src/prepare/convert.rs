@@ -154,13 +154,16 @@ fn check_metadata(meta: &om::ObjectMeta) -> Result<(), Error> {
         let message = format!("headers of {headers} bytes exceed the maximum of {HEADERS_MAX} bytes");
         return Err(Error::new(ErrorCode::MetadataTooLarge, message));
     }
-    if let Some(om::Encryption { key, wrapped, context, salt, .. }) = &meta.encryption {
-        self::salt(salt.clone())?;
-        let size = key.len() + wrapped.len() + context.len();
-        if size > ENCRYPTION_MAX {
-            let message = format!("encryption metadata of {size} bytes exceeds the maximum of {ENCRYPTION_MAX} bytes");
-            return Err(Error::new(ErrorCode::MetadataTooLarge, message));
-        }
+    meta.encryption.as_ref().map_or(Ok(()), check_encryption)
+}
+
+/// Validates the sizes of an object's encryption metadata.
+pub fn check_encryption(encryption: &om::Encryption) -> Result<(), Error> {
+    salt(encryption.salt.clone())?;
+    let size = encryption.key.len() + encryption.wrapped.len() + encryption.context.len();
+    if size > ENCRYPTION_MAX {
+        let message = format!("encryption metadata of {size} bytes exceeds the maximum of {ENCRYPTION_MAX} bytes");
+        return Err(Error::new(ErrorCode::MetadataTooLarge, message));
     }
     Ok(())
 }

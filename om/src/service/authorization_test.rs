@@ -135,7 +135,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "InfoVolume ListVolumes SetBucketReplication RewriteKey CreateDirectory UpdateDirectory DeletePath \
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
          RenewLease ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots \
-         DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity",
+         DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys",
     ),
     ("nuorcisptSAFNKJC", "Status GetShardMap"),
     ("uorcistFK", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken"),

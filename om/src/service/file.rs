@@ -20,12 +20,17 @@ impl<L: Log> Om<L> {
         };
         convert::name(&request.holder, "a writer")?;
         if request.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
-            return Err(Error::invalid("encryption is not supported for files that are readable while being written"));
+            return Err(Error::invalid("an open file cannot choose its encryption: it gets the bucket's default"));
         }
-        let ObjectMetadata { content_type, meta, replication, .. } = convert::object_metadata(request.meta)?;
+        let address = convert::address(request.bucket)?;
+        let mut meta = request.meta.unwrap_or_default();
+        if mode != OpenMode::Append {
+            meta.encryption = Box::pin(self.new_file_encryption(context, &address)).await?;
+        }
+        let ObjectMetadata { content_type, meta, replication, .. } = convert::object_metadata(Some(meta))?;
         let attributes = convert::new_attributes(request.attributes)?;
         let open = OpenFile {
-            address: convert::address(request.bucket)?,
+            address,
             path: convert::key(request.path)?,
             holder: context.lease_holder(request.holder),
             mode,
@@ -42,7 +47,9 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn sync_file(&self, context: &Context<'_>, request: om::SyncFile) -> Result<Bytes, Error> {
         self.pool.record(&request.blocks);
+        let segments = request.segment.map(|segment| self.checked_segments(vec![segment], request.length));
         let sync = SyncFile {
+            segment: segments.transpose()?.and_then(|mut segments| segments.pop()),
             holder: context.identity.client,
             address: convert::address(request.bucket)?,
             lease: request.lease,

@@ -63,6 +63,7 @@ fn samples() -> Vec<Op> {
             root_mode: None,
         }),
         Op::InfoBucket(om::InfoBucket { address: address() }),
+        Op::IssueSegmentKeys(om::IssueSegmentKeys { bucket: address(), count: 2, ..Default::default() }),
         Op::ListBuckets(om::ListBuckets { volume, prefix: "p".into(), limit: 10, ..Default::default() }),
         Op::SetBucketReplication(om::SetBucketReplication { address: address(), replication: "RATIS/ONE".into() }),
         Op::DeleteBucket(om::DeleteBucket { address: address() }),

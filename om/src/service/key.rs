@@ -7,6 +7,7 @@ use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 use ozone_common::tag::OBJECT_TAGS_MAX;
 use ozone_common::{Error, ErrorCode};
+use ozone_encryption::{FRAME_LEN, segment};
 use ozone_proto::common::v1::{Block, LocatedBlock};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
@@ -27,9 +28,12 @@ use crate::prepare::convert;
 const NONBLOCKING_PARTS_MAX: u32 = 64;
 
 /// Removes the blocks that do not overlap the requested range. A `length` of 0 means to the end of the object. In an
-/// encrypted object, a byte is stored up to `overhead` bytes after its plaintext offset.
+/// encrypted object, a byte is stored up to `overhead` bytes after its plaintext offset, and a reader needs its whole
+/// frame.
 fn retain_blocks_in_range(blocks: &mut Vec<(BlockId, Block, u64)>, offset: u64, length: u64, overhead: u64) {
-    let end = if length == 0 { u64::MAX } else { offset.saturating_add(length).saturating_add(overhead) };
+    let frame = if overhead == 0 { 0 } else { FRAME_LEN as u64 };
+    let end = range_end(offset, length).saturating_add(overhead).saturating_add(frame);
+    let offset = offset.saturating_sub(frame);
     blocks.retain(|(_, block, start)| *start < end && start.saturating_add(block.length) > offset);
 }
 
@@ -61,6 +65,10 @@ fn describe_for(
     Ok(details)
 }
 
+fn range_end(offset: u64, length: u64) -> u64 {
+    if length == 0 { u64::MAX } else { offset.saturating_add(length) }
+}
+
 impl<L: Log> Om<L> {
     pub(super) async fn commit_key(&self, context: &Context<'_>, mut request: om::CommitKey) -> Result<Bytes, Error> {
         context.clear_owner_override(&mut request.meta);
@@ -68,7 +76,7 @@ impl<L: Log> Om<L> {
         let encryption = request.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         convert::overhead(encryption.map_or(0, |encryption| encryption.overhead), request.length)?;
         let is_bucket_owners = request.meta.as_ref().is_some_and(|meta| meta.is_bucket_owners);
-        let commit = CommitKey {
+        let mut commit = CommitKey {
             holder: context.identity.client,
             owner: if is_bucket_owners { String::new() } else { context.owner(String::new())? },
             address: convert::address(request.bucket)?,
@@ -92,6 +100,8 @@ impl<L: Log> Om<L> {
             conditions: convert::conditions(request.conditions)?,
             members: self.member_count(),
         };
+        let meta = &mut commit.metadata.meta;
+        self.apply_segments(context, meta, request.segments, request.length, request.is_plaintext)?;
         self.propose_change(context, Command::CommitKey(commit)).await
     }
 
@@ -114,11 +124,18 @@ impl<L: Log> Om<L> {
         let key = convert::key(std::mem::take(&mut request.key))?;
         self.log.read_barrier().await?;
         let found = self.read_key(context, address, key, &request).await?;
-        let KeyDetails { settings_revision: settings, info, mut blocks, inline, inline_crc32c } = found;
+        let KeyDetails { settings_revision: settings, info, mut blocks, inline, inline_crc32c, segments } = found;
         let encryption = info.meta.as_ref().and_then(|meta| meta.encryption.as_ref());
         let overhead = encryption.map_or(0, |encryption| encryption.overhead);
         retain_blocks_in_range(&mut blocks, request.data_offset, request.data_length, overhead);
-        let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, ..Default::default() };
+        let mut response = om::KeyFound { info: Some(info), settings, inline_crc32c, segments, ..Default::default() };
+        if request.want_data && response.segments.is_empty() {
+            response.segments = segment::list(&response);
+        }
+        if !response.segments.is_empty() && !request.omit_keys {
+            let range = request.data_offset..range_end(request.data_offset, request.data_length);
+            Box::pin(self.add_segment_keys(context, &mut response, range)).await;
+        }
         if let Some(bytes) = inline {
             response.inline = bytes;
             response.is_inline = true;

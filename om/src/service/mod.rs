@@ -11,6 +11,7 @@ mod authorization;
 mod authorization_test;
 mod bucket;
 mod delegation;
+mod encryption;
 mod file;
 #[cfg(test)]
 mod fuzz_test;
@@ -90,6 +91,8 @@ pub(crate) struct Om<L> {
     pub keys: KeyRing,
     pub secrets: SecretCipher,
     failure_reports: grant::FailureReports,
+    /// The source of the master keys of SSE-KMS.
+    kms: Option<Arc<dyn ozone_kms::Kms>>,
     read_leases: ReadLeases,
     authorizer: authorization::Caches,
     limiter: Limiter,
@@ -195,6 +198,7 @@ impl<L: Log> Om<L> {
             locations,
             tokens,
             keys,
+            kms: None,
             read_leases,
             directories: Arc::default(),
             metrics,
@@ -280,6 +284,7 @@ impl<L: Log> Om<L> {
             Op::CommitKey(request) => self.commit_key(context, request).await,
             Op::RewriteKey(request) => self.rewrite_key(context, request).await,
             Op::LookupKey(request) => self.lookup_key(context, request).await,
+            Op::IssueSegmentKeys(request) => self.issue_segment_keys(context, request).await,
             Op::RenewRead(request) => self.renew_read(context, request).await,
             Op::StatKeys(request) => self.stat_keys(context, request).await,
             Op::ListKeys(request) => self.list_keys(context, request).await,

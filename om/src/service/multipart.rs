@@ -29,6 +29,7 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn commit_part(&self, context: &Context<'_>, request: om::CommitPart) -> Result<Bytes, Error> {
         self.pool.record(&request.blocks);
+        self.check_part_segment(context, &request)?;
         let part = CommitPart {
             holder: context.identity.client,
             address: convert::address(request.bucket)?,

@@ -232,7 +232,7 @@ pub struct MetaRow {
     pub lock: Option<LockRow>,
 }
 
-/// An object's server-side encryption parameters. Tags 1–7 in use, as on the wire.
+/// An object's server-side encryption parameters. Tags 1–9 in use, the first eight as on the wire.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct EncryptionRow {
     /// The holder of the key that wraps the data key: 1 = the cluster (SSE-S3), 2 = a KMS (SSE-KMS), 3 = the client
@@ -248,7 +248,7 @@ pub struct EncryptionRow {
     /// The KMS encryption context.
     #[prost(string, tag = "4")]
     pub context: String,
-    /// The salt from which the data's encryption key is derived. Each part of a multipart object has its own salt.
+    /// The salt of an object that has one segment. Empty if it has several, or has parts with their own salts.
     #[prost(bytes = "bytes", tag = "5")]
     pub salt: Bytes,
     /// Number of stored bytes that encryption added.
@@ -257,6 +257,23 @@ pub struct EncryptionRow {
     /// Whether an S3 Bucket Key was requested.
     #[prost(bool, tag = "7")]
     pub bucket_key: bool,
+    /// For SSE-S3, the ID of the cluster's key that wraps the data key.
+    #[prost(uint32, tag = "8")]
+    pub master_key_id: u32,
+    /// The object's segments in order, if it has several and is not a multipart object.
+    #[prost(message, repeated, tag = "9")]
+    pub segments: Vec<SegmentRow>,
+}
+
+/// A range of an encrypted object that has its own key. Tags 1–2 in use.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct SegmentRow {
+    /// Length of the plaintext in bytes.
+    #[prost(uint64, tag = "1")]
+    pub length: u64,
+    /// The salt from which the segment's key is derived.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub salt: Bytes,
 }
 
 /// A header, user metadata entry or tag. Tags 1–2 in use.
@@ -387,15 +404,15 @@ pub fn unpack_meta(content_type: u32, meta: Option<&MetaRow>, full: bool) -> om:
 
 impl From<om::Encryption> for EncryptionRow {
     fn from(wire: om::Encryption) -> Self {
-        let om::Encryption { kind, key, wrapped, context, salt, overhead, bucket_key } = wire;
-        Self { kind, key, wrapped, context, salt, overhead, bucket_key }
+        let om::Encryption { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id } = wire;
+        Self { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id, segments: Vec::new() }
     }
 }
 
 impl From<EncryptionRow> for om::Encryption {
     fn from(row: EncryptionRow) -> Self {
-        let EncryptionRow { kind, key, wrapped, context, salt, overhead, bucket_key } = row;
-        Self { kind, key, wrapped, context, salt, overhead, bucket_key }
+        let EncryptionRow { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id, segments: _ } = row;
+        Self { kind, key, wrapped, context, salt, overhead, bucket_key, master_key_id }
     }
 }
 

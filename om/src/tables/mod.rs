@@ -44,6 +44,8 @@ pub const POSIX_LAYOUT: u32 = 2;
 pub const REPLACED_SLICES_LAYOUT: u32 = 2;
 /// The first layout version with encrypted secrets and token passwords, which earlier builds would read as empty.
 pub const ENCRYPTED_SECRETS_LAYOUT: u32 = 2;
+/// The first layout version with [`key::EncryptionRow::segments`]. Earlier builds would drop them from a changed row.
+pub const SEGMENTS_LAYOUT: u32 = 2;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[

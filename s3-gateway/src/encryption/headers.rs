@@ -7,9 +7,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::{HeaderMap, HeaderValue};
 use ozone_client::proto::om::v1 as om;
+use ozone_encryption::{SSE_C, SSE_KMS, SSE_S3};
+use ozone_kms::DEFAULT_KEY as DEFAULT_KMS_KEY;
 use ozone_md5::md5;
 
-use super::keys::{SSE_C, SSE_KMS, SSE_S3};
 use crate::error::{S3Code, S3Error, S3Result};
 
 const ALGORITHM: &str = "x-amz-server-side-encryption";
@@ -21,8 +22,6 @@ const CUSTOMER_KEY: &str = "x-amz-server-side-encryption-customer-key";
 /// The header that contains the SSE-C key of a copy's source.
 const SOURCE_KEY: &str = "x-amz-copy-source-server-side-encryption-customer-key";
 const CUSTOMER_KEY_MD5: &str = "x-amz-server-side-encryption-customer-key-md5";
-/// The KMS key that is used if a request specifies none.
-const DEFAULT_KMS_KEY: &str = "aws/s3";
 
 /// A key that the client provides with each request (SSE-C).
 #[derive(Clone, PartialEq, Eq)]

@@ -6,17 +6,12 @@ use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::Error;
 use ozone_common::env::Rng;
+use ozone_common::keyring::KeyRing;
+use ozone_encryption::{DataKey, FrameEncryptor, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, wrap};
+use ozone_kms::{Kms, KmsError};
 
-use super::frame::{FrameEncryptor, FrameKey, SALT_LEN};
 use super::headers::{CustomerKey, EncryptionMode};
-use super::kms::{Kms, KmsError};
-use super::wrap::{self, DataKey};
 use crate::error::{S3Code, S3Error, S3Result};
-
-// The values of `om::Encryption::kind`.
-pub const SSE_S3: u32 = 1;
-pub const SSE_KMS: u32 = 2;
-pub const SSE_C: u32 = 3;
 
 /// The key material that encrypts and decrypts one object or multipart upload.
 #[derive(Debug)]
@@ -36,16 +31,23 @@ impl EncryptionKey {
 
 /// The master keys that this gateway can use.
 pub(crate) struct Keyring {
-    /// The SSE-S3 master key, which is the same on all gateways of the cluster.
-    cluster_key: [u8; 32],
+    /// The versions of the SSE-S3 master key, which are the same on all OMs and S3 gateways.
+    cluster_keys: KeyRing,
     kms: Option<Arc<dyn Kms>>,
     rng: Arc<dyn Rng>,
 }
 
 impl Keyring {
-    /// Creates a keyring from the cluster's master key and the configured KMS, if any.
-    pub fn new(cluster_key: [u8; 32], kms: Option<Arc<dyn Kms>>, rng: Arc<dyn Rng>) -> Self {
-        Self { cluster_key, kms, rng }
+    /// Creates a keyring from the cluster's master keys and the configured KMS, if any.
+    pub fn new(cluster_keys: KeyRing, kms: Option<Arc<dyn Kms>>, rng: Arc<dyn Rng>) -> Self {
+        Self { cluster_keys, kms, rng }
+    }
+
+    /// Creates a keyring with a fixed master key.
+    #[cfg(test)]
+    pub fn for_test(kms: Option<Arc<dyn Kms>>, rng: Arc<dyn Rng>) -> Self {
+        let secret = ozone_common::peer::ClusterSecret::new(ozone_common::id::ClusterId::from_bytes([8; 16]), [8; 32]);
+        Self::new(KeyRing::from_secret(&secret), kms, rng)
     }
 
     fn kms(&self) -> S3Result<&dyn Kms> {
@@ -54,9 +56,7 @@ impl Keyring {
 
     /// Generates a random salt for a new object or part.
     pub fn generate_salt(&self) -> Bytes {
-        let mut salt = [0; SALT_LEN];
-        self.rng.fill(&mut salt);
-        Bytes::copy_from_slice(&salt)
+        ozone_encryption::generate_salt(&*self.rng)
     }
 
     /// Generates a data key for a new object that `user` writes.
@@ -66,7 +66,8 @@ impl Keyring {
     pub async fn generate_key(&self, user: &str, mode: EncryptionMode) -> S3Result<EncryptionKey> {
         let (kind, (data_key, wrapped), key, context) = match mode {
             EncryptionMode::Cluster => {
-                (SSE_S3, wrap::generate_key(&self.cluster_key, &*self.rng), String::new(), String::new())
+                let (data_key, encryption) = cluster_key::generate(&self.cluster_keys, &*self.rng)?;
+                return Ok(EncryptionKey { data_key, encryption });
             }
             EncryptionMode::Kms { key, context } => {
                 (SSE_KMS, self.kms()?.generate_key(user, &key).await?, key, context)
@@ -109,13 +110,13 @@ impl Keyring {
         Self::check_customer_key(encryption, customer)?;
         let Some(encryption) = encryption else { return Ok(None) };
         let data_key = match (encryption.kind, customer) {
-            (SSE_S3, _) => wrap::unwrap(&self.cluster_key, &encryption.wrapped),
+            (SSE_S3, _) => Some(cluster_key::unwrap(&self.cluster_keys, encryption)?),
             (SSE_KMS, _) => Some(self.kms()?.unwrap_key(user, &encryption.key, &encryption.wrapped).await?),
             (SSE_C, Some(customer)) => wrap::unwrap(&customer.key, &encryption.wrapped),
             _ => None,
         };
         let data_key = data_key.ok_or_else(|| {
-            S3Error::from(Error::internal("failed to unwrap an object's data key; the cluster secret may have changed"))
+            S3Error::from(Error::internal("failed to unwrap an object's data key: its kind of encryption is unknown"))
         })?;
         Ok(Some(EncryptionKey { data_key, encryption: encryption.clone() }))
     }

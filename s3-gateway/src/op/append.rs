@@ -71,6 +71,7 @@ impl<B: Backend> Gateway<B> {
             bucket: Some(object.address()),
             key: object.key.clone(),
             want_data: true,
+            omit_keys: true,
             ..Default::default()
         };
         let found = match self.client.lookup_key(&object.ctx, lookup).await {

@@ -58,7 +58,7 @@ macro_rules! backend {
             ) -> impl Future<Output = Result<(), Error>> + Send {
                 std::future::ready(Ok(()))
             }
-            /// See `Client::writer`.
+            /// See `Client::stored_writer`.
             fn writer(
                 &self,
                 ctx: &CallContext,
@@ -101,7 +101,7 @@ macro_rules! backend {
                 bucket: &om::BucketInfo,
                 size_hint: Option<u64>,
             ) -> Result<KeyWriter, Error> {
-                Client::writer(self, ctx, bucket, size_hint)
+                Client::stored_writer(self, ctx, bucket, size_hint)
             }
             fn reader(
                 &self,

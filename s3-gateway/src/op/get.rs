@@ -174,12 +174,12 @@ impl<B: Backend> Gateway<B> {
         range: Range<u64>,
         lock: Option<&EncryptionKey>,
     ) -> Result<PlaintextReader<B::Reader>, Error> {
-        match (lock, &found.info) {
-            (Some(lock), Some(info)) => {
+        match lock {
+            Some(lock) => {
                 let stored = as_stored(found.clone());
-                PlaintextReader::decrypting(info, lock, range, |range| self.client.reader(ctx, bucket, &stored, range))
+                PlaintextReader::decrypting(found, lock, range, |range| self.client.reader(ctx, bucket, &stored, range))
             }
-            _ => self.client.reader(ctx, bucket, found, range).map(PlaintextReader::Plain),
+            None => self.client.reader(ctx, bucket, found, range).map(PlaintextReader::Plain),
         }
     }
 

@@ -195,8 +195,8 @@ impl<B: Backend> Gateway<B> {
     /// Commits written data as a key, or appends it to an existing key.
     ///
     /// # Errors
-    /// The OM's errors. `ServiceUnavailable` if the bucket was deleted and recreated in the meantime; the client's
-    /// retry then uses the new bucket.
+    /// The OM's errors. `ServiceUnavailable` if the bucket was recreated or got a default encryption in the meantime;
+    /// the client's retry then uses the new settings.
     pub(super) async fn commit(
         &self,
         object: &ObjectRef,

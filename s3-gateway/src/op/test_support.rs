@@ -23,7 +23,7 @@ use crate::auth::{Account, VerifiedIdentity};
 use crate::body::{Body, BodyClaims, ContentHash, HashHeader};
 use crate::config::Config;
 use crate::connection::Peer;
-use crate::encryption::{Keyring, find_kms};
+use crate::encryption::Keyring;
 use crate::error::S3Result;
 use crate::gateway::Gateway;
 use crate::response::Response;
@@ -196,8 +196,8 @@ impl Fixture {
         let backend = FakeBackend::default();
         backend.state.lock().now_ms = NOW_MS;
         let env = Env { clock, rng: Arc::new(SeededRng::new(1)), disk: Arc::new(MemDisk::default()) };
-        let kms = find_kms(&config, &env).unwrap();
-        let keyring = Keyring::new([8; 32], kms, env.rng.clone());
+        let kms = ozone_kms::find(&config.kms_settings(), &env).unwrap();
+        let keyring = Keyring::for_test(kms, env.rng.clone());
         // Every user exists except `nobody`.
         let lookup = Box::new(|om::LookupSecret { access_key: user, .. }| {
             let found = match &*user {

@@ -29,7 +29,7 @@ pub(super) fn parse_url(text: &str) -> Option<Uri> {
 }
 
 /// Returns whether a URL names this machine as `localhost` or by a loopback address.
-pub(crate) fn is_loopback(url: &Uri) -> bool {
+fn is_loopback(url: &Uri) -> bool {
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }

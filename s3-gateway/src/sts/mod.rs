@@ -21,7 +21,6 @@ use ozone_iam::Policy;
 #[cfg(test)]
 pub(crate) use self::claims::GROUPS_MAX;
 pub use self::config::Oidc;
-pub(crate) use self::fetch::is_loopback;
 pub(crate) use self::oidc::OidcProviders;
 use crate::auth::{Credentials, RequestHead, Session, SessionClaims, VerifiedIdentity};
 use crate::body::{Body, BodyClaims, ContentHash, HashHeader, NetworkBody};

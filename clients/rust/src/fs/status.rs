@@ -45,7 +45,7 @@ pub struct FileStatus {
     /// The lease of the writer that last opened the file, even if the file is closed now. It is 0 if no writer has
     /// opened the file, and in listings.
     pub last_lease: u64,
-    /// Whether the file is encrypted, in which case it can be read only over S3.
+    /// Whether the file is stored encrypted. It is `false` in listings.
     pub is_encrypted: bool,
     /// The extended attributes. Names include their namespace, as in `user.color`. A listing includes only the name of
     /// the attribute that stores the ACL.

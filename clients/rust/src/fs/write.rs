@@ -191,7 +191,9 @@ impl FileSystem {
                 "cannot create the file: its parent directory does not exist",
             ));
         }
-        self.client.writer(ctx, &self.bucket(ctx, &address).await?, None)
+        // A cached bucket could lack a new default encryption, and the OM would then reject the commit.
+        let bucket = self.client.info_bucket(ctx, om::InfoBucket { address: Some(address) }).await?;
+        self.client.writer(ctx, &bucket, None)
     }
 
     /// Commits the data of a writer from [`FileSystem::begin`], which makes the file visible.

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,9 +15,11 @@ use futures::future::BoxFuture;
 use ozone_common::checksum::{crc32c, crc32c_combine, windows};
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_encryption::FrameDecryptor;
 use ozone_proto::om::v1::{BucketAddress, KeyFound, KeyInfo, LookupKey};
 use tokio::time::timeout_at;
 
+use super::decrypt::{self, LastSegment};
 use super::fetch::{BlockSource, Fetch, VerifiedChunk, block_name};
 use super::lease::{ReadLease, overlaps};
 use super::stripe::StripeFetch;
@@ -101,9 +103,9 @@ impl RangeRead {
 
 /// Streams a range of one generation of a key. Created by [`Client::reader`].
 ///
-/// The reader verifies checksums, reads ahead, and fails over between replicas. Once it has returned its first bytes,
-/// it can read to the end even if the key is overwritten or deleted, for at most `om.read_lease_max`. Dropping the
-/// reader cancels the remaining reads.
+/// The reader verifies checksums, decrypts, reads ahead, and fails over between replicas. Once it has returned its
+/// first bytes, it can read to the end even if the key is overwritten or deleted, for at most `om.read_lease_max`.
+/// Dropping the reader cancels the remaining reads.
 pub struct KeyReader {
     client: Client,
     ctx: CallContext,
@@ -112,6 +114,9 @@ pub struct KeyReader {
     content: u64,
     /// The version id in a versioned bucket, with which the key can be looked up after it is overwritten.
     version: String,
+    /// Present for an encrypted key. The offsets in the other fields count stored bytes.
+    decryptor: Option<Box<FrameDecryptor>>,
+    last_segment: Option<LastSegment>,
     sources: Vec<Arc<BlockSource>>,
     inline: Bytes,
     /// Offset in the key of the first byte after `current`.
@@ -160,7 +165,7 @@ impl Client {
     /// `want_data` set.
     ///
     /// # Errors
-    /// - `NotSupported` if the key is encrypted and `found` was not converted with [`as_stored`].
+    /// - The errors of [`check_readable`](super::check_readable), if the key is encrypted.
     /// - `InvalidArgument` if the range extends past the end of the key.
     /// - `Internal` if the blocks in `found` do not cover the range.
     ///
@@ -224,12 +229,10 @@ impl Client {
         range: Range<u64>,
     ) -> Result<KeyReader, Error> {
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
-        if info.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
-            return Err(Error::new(ErrorCode::NotSupported, "the key is encrypted: it can be read only over S3"));
-        }
         if range.start > range.end || range.end > info.length {
             return Err(Error::invalid(format!("invalid range {range:?} for a key of {} bytes", info.length)));
         }
+        let (decryptor, range) = decrypt::plan(found, range)?;
         let mut reader = KeyReader {
             client: self.clone(),
             ctx: ctx.clone(),
@@ -237,6 +240,8 @@ impl Client {
             key: info.key.clone(),
             content: info.content,
             version: info.version.clone(),
+            decryptor,
+            last_segment: LastSegment::find(found, range.end),
             sources: Vec::new(),
             inline: Bytes::new(),
             position: range.start,
@@ -286,7 +291,7 @@ impl KeyReader {
     /// # Errors
     /// The same as [`KeyReader::next`].
     pub async fn next_summed(&mut self) -> Result<Option<(Bytes, Vec<u32>)>, Error> {
-        self.windows = Some(Vec::new());
+        self.windows = self.decryptor.is_none().then(Vec::new);
         let Some(bytes) = self.next().await? else { return Ok(None) };
         let crcs = self.windows.take().filter(|crcs| !crcs.is_empty()).unwrap_or_else(|| windows(&bytes));
         Ok(Some((bytes, crcs)))
@@ -294,7 +299,10 @@ impl KeyReader {
 
     /// Returns the number of bytes that are left to read.
     pub fn remaining(&self) -> u64 {
-        self.end - self.position + (self.current.bytes.len() - self.current.returned) as u64
+        match &self.decryptor {
+            Some(decryptor) => decryptor.remaining(),
+            None => self.end - self.position + (self.current.bytes.len() - self.current.returned) as u64,
+        }
     }
 
     /// Limits the read-ahead to about `bytes`, and returns at most 256 KiB at a time from now on. If the limit shrinks,
@@ -302,6 +310,9 @@ impl KeyReader {
     pub fn set_window(&mut self, bytes: u64) {
         if self.window.replace(bytes).is_none_or(|before| before <= bytes) {
             return;
+        }
+        if let Some(decryptor) = &mut self.decryptor {
+            decryptor.shrink();
         }
         let CurrentChunk { bytes, returned, before, .. } = std::mem::take(&mut self.current);
         if returned < bytes.len() {
@@ -323,6 +334,20 @@ impl KeyReader {
     /// # Errors
     /// The same as [`KeyReader::next`].
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
+        while let Some(decryptor) = &mut self.decryptor {
+            let bytes = decryptor.decrypt_next()?;
+            if bytes.is_some() || decryptor.remaining() == 0 {
+                return Poll::Ready(Ok(bytes));
+            }
+            let fragment = ready!(self.poll_stored(cx))?;
+            if let Some(decryptor) = &mut self.decryptor {
+                decryptor.push(fragment)?;
+            }
+        }
+        self.poll_stored(cx)
+    }
+
+    fn poll_stored(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
         loop {
             if !self.current.bytes.is_empty() {
                 return Poll::Ready(Ok(Some(self.next_slice())));
@@ -450,7 +475,7 @@ impl KeyReader {
             && !found.is_inline
             && (self.lease.is_some() || self.end - self.position > UNLEASED_MAX)
         {
-            self.lease = Some(self.client.lease(found, self.position..self.end));
+            self.lease = Some(self.client.lease_stored(found, self.position..self.end));
         }
     }
 
@@ -504,14 +529,19 @@ impl KeyReader {
             data_length: self.end - self.position,
             version: self.version.clone(),
             markers: false,
+            omit_keys: true,
         };
         // Before the first byte the caller can start again with the key's new content.
         let lease = self.lease.clone().filter(|_| self.has_started || self.is_lease_shared);
-        let (remaining, content) = (self.position..self.end, self.content);
+        let (remaining, content, last_segment) = (self.position..self.end, self.content, self.last_segment.clone());
         self.refreshing = Some(
             async move {
                 tokio::time::sleep(pause).await;
-                let (error, lease) = match (client.lookup_key(&ctx, request).await, lease) {
+                let found = match (client.lookup_key(&ctx, request).await, last_segment) {
+                    (Ok(found), Some(segment)) => segment.require(found),
+                    (found, _) => found,
+                };
+                let (error, lease) = match (found, lease) {
                     (Err(error), Some(lease)) => (error, lease),
                     (found, _) => return found.map(|found| RefreshedLocations { found, is_leased: false }),
                 };

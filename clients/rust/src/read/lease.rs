@@ -83,6 +83,11 @@ impl Client {
     /// An ordinary reader leases its own range. The tokens in `found` must not have expired, and renewal needs a Tokio
     /// runtime.
     pub fn lease(&self, found: &KeyFound, range: Range<u64>) -> Arc<ReadLease> {
+        self.lease_stored(found, super::decrypt::stored_range(found, &range))
+    }
+
+    /// Like [`Client::lease`], for a range of the stored bytes.
+    pub(super) fn lease_stored(&self, found: &KeyFound, range: Range<u64>) -> Arc<ReadLease> {
         let blocks: Arc<[LocatedBlock]> =
             found.blocks.iter().filter(|block| overlaps(block, &range)).map(to_leased_block).collect();
         let expires_ms =

@@ -8,19 +8,21 @@
 //! ```
 //!
 //! The client verifies the CRC32C of every checksum window. On a mismatch it reports the corrupt replica to its
-//! datanode and reads from another replica.
+//! datanode and reads from another replica. It then decrypts the data of an encrypted key.
 //!
 //! If all replicas of a block fail or its token expires, the reader looks up the same generation of the key again. If
 //! the key was overwritten or deleted, the reader locates its blocks through its [`ReadLease`].
 
 pub(crate) mod cache;
 pub(crate) mod copy;
+pub(crate) mod decrypt;
 mod fetch;
 mod key_reader;
 pub(crate) mod latency;
 pub(crate) mod lease;
 pub(crate) mod stripe;
 
+pub use decrypt::{check_readable, covers};
 pub(crate) use fetch::BlockSource;
 pub use key_reader::{KeyReader, as_stored, is_fresh};
 pub use lease::ReadLease;

@@ -10,11 +10,13 @@ use ozone_proto::om::v1 as om;
 use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::encrypt::FileKeys;
 use super::merge::{self, Schedule};
 use super::tail::Tail;
 use super::{KeyWriter, Written};
 use crate::client::{Client, Inner};
 use crate::context::CallContext;
+use crate::read::decrypt::encryption_of;
 
 /// Timeout of each step. The file itself can stay open indefinitely.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,6 +73,7 @@ pub struct FileWriter {
     epoch: u64,
     /// The id passed to [`FileWriter::close_concat`], or 0.
     concat: u64,
+    keys: FileKeys,
     writer: Option<KeyWriter>,
     is_narrow: bool,
     tail: Tail,
@@ -162,6 +165,7 @@ impl Client {
         let replication = (!info.replication.is_empty()).then(|| info.replication.parse()).transpose()?;
         let mut writer = self.leased_writer(ctx, with_replication(bucket, replication), info.lease, synced);
         (writer.inline, writer.renewal, writer.holder) = (opened.inline.clone(), Some(renewal), Some(holder));
+        writer.set_encrypted(encryption_of(info).is_some());
         writer.merge_last_blocks(&opened).await;
         Ok(writer)
     }
@@ -172,6 +176,7 @@ impl Client {
         FileWriter {
             client: self.clone(),
             ctx: ctx.clone(),
+            keys: FileKeys::new(lease, bucket.is_encrypted),
             bucket,
             lease,
             synced: length,
@@ -220,6 +225,12 @@ impl FileWriter {
         self.epoch = epoch;
     }
 
+    /// States whether the file is encrypted, before the first write of a [`Client::leased_writer`]. Without this, the
+    /// writer encrypts only in a bucket with default encryption, and the OM rejects its syncs of other encrypted files.
+    pub fn set_encrypted(&mut self, is_encrypted: bool) {
+        self.keys = FileKeys::new(self.lease, is_encrypted);
+    }
+
     /// Names the holder of the lease, which lets the writer merge the stored blocks of a file that is synced often.
     pub fn set_holder(&mut self, holder: String) {
         self.holder = Some(holder);
@@ -241,9 +252,8 @@ impl FileWriter {
             return Ok(());
         };
         let lengths = &opened.last_block_lengths;
-        let Some((count, written)) = merge::copy(&self.client, &self.ctx, &self.bucket, info, lengths).await? else {
-            return Ok(());
-        };
+        let copied = merge::copy(&self.client, &self.ctx, &self.bucket, &mut self.keys, info, lengths).await?;
+        let Some((count, written)) = copied else { return Ok(()) };
         // ORDER: clear the tail first, because a commit that fails or is cancelled may still replace its blocks.
         self.tail.clear();
         let replaced = (count, written.length);
@@ -297,11 +307,15 @@ impl FileWriter {
         self.end_call(outcome)
     }
 
+    async fn new_writer(&mut self) -> Result<KeyWriter, Error> {
+        self.keys.writer(&self.client, &self.ctx.renewed(STEP_TIMEOUT), &self.bucket, None).await
+    }
+
     async fn write_inner(&mut self, bytes: Bytes) -> Result<(), Error> {
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
             None => {
-                let mut writer = self.client.writer(&self.ctx.renewed(STEP_TIMEOUT), &self.bucket, None)?;
+                let mut writer = self.new_writer().await?;
                 writer.set_narrow(self.is_narrow).await?;
                 writer
             }
@@ -370,7 +384,7 @@ impl FileWriter {
     }
 
     async fn write_merged_block(&mut self, fragments: &[Bytes]) -> Result<Written, Error> {
-        let mut writer = self.client.writer(&self.ctx.renewed(STEP_TIMEOUT), &self.bucket, None)?;
+        let mut writer = self.new_writer().await?;
         writer.use_blocks();
         for fragment in fragments {
             writer.write(fragment.clone()).await?;
@@ -417,12 +431,16 @@ impl FileWriter {
     ) -> Result<(), Error> {
         let (replaces, replaced_length) = replaced_tail.unwrap_or_default();
         let offset = self.synced - replaced_length;
-        let Written { length, blocks, grants, inline, crc32c, hold: _hold } = written.unwrap_or_default();
+        let written = written.unwrap_or_default();
+        let stored_length = written.stored_length();
+        // `hold` keeps the grants alive until the sync returns.
+        let Written { length, blocks, grants, inline, crc32c, hold } = written;
         let request = om::SyncFile {
             bucket: self.bucket.address.clone(),
             lease: self.lease,
             offset,
-            length,
+            length: stored_length,
+            segment: hold.content.segments().first().cloned(),
             blocks,
             grants,
             is_inline: inline.is_some(),

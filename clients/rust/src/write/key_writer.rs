@@ -2,7 +2,7 @@
 //!
 //! A writer first buffers up to 1 MiB. After that it holds one chunk that is being filled and two windows of chunks in
 //! flight: one for the block that is being finished and one for the next. A narrow writer ([`KeyWriter::set_narrow`])
-//! holds 128 KiB.
+//! holds 128 KiB. A writer that encrypts also holds one frame of 64 KiB.
 
 use std::time::Duration;
 
@@ -12,15 +12,16 @@ use ozone_common::limits::{BYTES_PER_CHECKSUM, OBJECT_LENGTH_MAX, SMALL_BLOCK_MA
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::common::v1::{Block, Durability};
-use ozone_proto::om::v1::{self as om, BucketInfo};
+use ozone_proto::om::v1::BucketInfo;
 use ozone_rpc::data::Payload;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::block_writer::{BlockWriter, ChunkOutcome};
+use super::encrypt::{Cipher, Content};
 use super::shard_writer::ShardWriter;
-use super::small;
 use super::staging::Staging;
+use super::{Written, small};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::GrantHold;
@@ -31,59 +32,6 @@ const CHUNK_NARROW: usize = 128 << 10;
 /// A narrow writer extends or ends a block that has not grown for this long. A datanode whose container is closing
 /// discards an open block after 90 s without growth.
 const BLOCK_IDLE_MAX: Duration = Duration::from_secs(20);
-
-/// The result of [`KeyWriter::finish`]: data that is ready to be committed.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Written {
-    /// Total length in bytes.
-    pub length: u64,
-    /// The blocks that contain the data, in order.
-    pub blocks: Vec<Block>,
-    /// The ids of the grants that the blocks belong to.
-    pub grants: Vec<u64>,
-    /// The data itself, if it is small enough to be stored inline in the commit. `blocks` is then empty.
-    pub inline: Option<Bytes>,
-    /// CRC32C of all bytes.
-    pub crc32c: u32,
-    /// Keeps the grants alive. Keep it until the commit returns, or the blocks may be freed first.
-    pub hold: Hold,
-}
-
-impl Written {
-    /// Fills in the data fields of `request`, in which the caller has set the bucket, key and metadata.
-    ///
-    /// Keep the returned [`Hold`] until [`Client::commit_key`] returns. Bind it to a name such as `_hold`, because `_`
-    /// drops it immediately.
-    pub fn into_commit(self, request: om::CommitKey) -> (om::CommitKey, Hold) {
-        let Self { length, blocks, grants, inline, crc32c, hold } = self;
-        let inline_crc32c = inline.is_some().then_some(crc32c);
-        let (is_inline, inline) = (inline.is_some(), inline.unwrap_or_default());
-        (om::CommitKey { length, blocks, grants, is_inline, inline, inline_crc32c, ..request }, hold)
-    }
-}
-
-/// Keeps the grants of uncommitted blocks alive until it is dropped.
-#[derive(Default)]
-pub struct Hold(Vec<GrantHold>);
-
-impl Clone for Hold {
-    fn clone(&self) -> Self {
-        Self(self.0.iter().map(GrantHold::share).collect())
-    }
-}
-
-impl PartialEq for Hold {
-    /// Always returns `true`, so that holds do not affect the comparison of [`Written`] values.
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl std::fmt::Debug for Hold {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Hold({})", self.0.len())
-    }
-}
 
 /// An open block that is written in chunks.
 enum LargeBlock {
@@ -139,6 +87,8 @@ pub struct KeyWriter {
     replication: Replication,
     durability: Durability,
     inline_max: usize,
+    cipher: Cipher,
+    /// The number of bytes to store, after encryption.
     length: u64,
     /// The first bytes, which are buffered until they exceed the size of one frame.
     initial_buffer: Payload,
@@ -160,7 +110,8 @@ pub struct KeyWriter {
 }
 
 impl Client {
-    /// Creates a writer for a key or part in `bucket`, whose properties come from [`Client::info_bucket`].
+    /// Creates a writer for a key in `bucket`, whose properties come from [`Client::info_bucket`]. If the bucket has a
+    /// default encryption, the writer encrypts the data.
     ///
     /// `size_hint` is the expected length, if known. If it exceeds 1 MiB, the writer starts to stream immediately
     /// instead of buffering the first 1 MiB. The hint need not be exact.
@@ -191,6 +142,16 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn writer(&self, ctx: &CallContext, bucket: &BucketInfo, size_hint: Option<u64>) -> Result<KeyWriter, Error> {
+        self.writer_with_cipher(ctx, bucket, size_hint, Cipher::for_bucket(bucket))
+    }
+
+    pub(super) fn writer_with_cipher(
+        &self,
+        ctx: &CallContext,
+        bucket: &BucketInfo,
+        size_hint: Option<u64>,
+        cipher: Cipher,
+    ) -> Result<KeyWriter, Error> {
         let durability = Durability::try_from(bucket.durability)
             .map_err(|_| Error::invalid(format!("the bucket has an unknown durability: {}", bucket.durability)))?;
         Ok(KeyWriter {
@@ -199,6 +160,7 @@ impl Client {
             replication: bucket.replication.parse()?,
             durability,
             inline_max: usize::try_from(bucket.inline_max).unwrap_or(0),
+            cipher,
             length: 0,
             initial_buffer: Payload::default(),
             streaming: size_hint.is_some_and(|size| size > SMALL_BLOCK_MAX as u64),
@@ -262,8 +224,20 @@ impl KeyWriter {
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
         self.check_usable()?;
         self.is_writing = true;
-        let outcome = self.write_inner(bytes).await;
+        let outcome = match self.cipher {
+            Cipher::Off(_) => self.write_inner(bytes).await,
+            _ => Box::pin(self.write_encrypted(bytes)).await,
+        };
         self.end_call(outcome)
+    }
+
+    async fn write_encrypted(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        let ctx = self.step_context();
+        self.cipher.start(&self.client, &ctx).await?;
+        while let Some(frame) = self.cipher.next_stored(&mut bytes)? {
+            self.write_inner(frame).await?;
+        }
+        Ok(())
     }
 
     /// Switches between a narrow writer, which uses little memory while data arrives slowly, and a wide writer, which
@@ -368,7 +342,7 @@ impl KeyWriter {
 
     /// Returns the number of bytes written so far.
     pub fn length(&self) -> u64 {
-        self.length
+        self.cipher.plaintext_length().unwrap_or(self.length)
     }
 
     async fn write_inner(&mut self, bytes: Bytes) -> Result<(), Error> {
@@ -539,6 +513,20 @@ impl KeyWriter {
     /// The same as [`KeyWriter::write`].
     pub async fn finish(mut self) -> Result<Written, Error> {
         self.check_usable()?;
+        if let Cipher::Pending(_) = self.cipher {
+            Box::pin(self.write_encrypted(Bytes::new())).await?;
+        }
+        let length = self.length();
+        let (last_frame, content) = std::mem::replace(&mut self.cipher, Cipher::Off(Content::Opaque)).finish()?;
+        if let Some(frame) = last_frame {
+            Box::pin(self.write_inner(frame)).await?;
+        }
+        let mut written = self.finish_stored().await?;
+        (written.length, written.hold.content) = (length, content);
+        Ok(written)
+    }
+
+    async fn finish_stored(&mut self) -> Result<Written, Error> {
         let mut written = Written { length: self.length, ..Written::default() };
         if self.length == 0 {
             return Ok(written);
@@ -589,7 +577,7 @@ impl KeyWriter {
     fn complete_written(&mut self, mut written: Written) -> Written {
         written.blocks = std::mem::take(&mut self.blocks);
         written.grants = self.holds.iter().map(GrantHold::id).collect();
-        written.hold = Hold(std::mem::take(&mut self.holds));
+        written.hold.grants = std::mem::take(&mut self.holds);
         written.crc32c =
             written.blocks.iter().fold(0, |combined, block| crc32c_combine(combined, block.crc32c, block.length));
         debug_assert_eq!(written.blocks.iter().map(|block| block.length).sum::<u64>(), written.length);

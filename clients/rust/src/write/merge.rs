@@ -6,7 +6,7 @@
 //! byte is therefore rewritten at most once for each fourfold growth of its block.
 //!
 //! The copy replaces the old blocks in one commit, so a crash leaves either the old blocks or the new one. Running
-//! reads and snapshots keep the old blocks.
+//! reads and snapshots keep the old blocks. In an encrypted file, the copy is a new segment with its own key.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use ozone_proto::om::v1::{BucketInfo, KeyInfo, LookupKey};
 use tokio::time::timeout;
 
 use super::Written;
+use super::encrypt::FileKeys;
 use crate::client::Client;
 use crate::context::CallContext;
 
@@ -84,6 +85,7 @@ pub(super) async fn copy(
     client: &Client,
     ctx: &CallContext,
     bucket: &BucketInfo,
+    keys: &mut FileKeys,
     file: &KeyInfo,
     lengths: &[u64],
 ) -> Result<Option<(u32, Written)>, Error> {
@@ -99,7 +101,7 @@ pub(super) async fn copy(
     }
     let Some((count, length)) = planned else { return Ok(None) };
     let ctx = ctx.renewed(COPY_TIMEOUT);
-    let copied = timeout(COPY_TIMEOUT, Box::pin(copy_last_bytes(client, &ctx, bucket, file, length))).await;
+    let copied = timeout(COPY_TIMEOUT, Box::pin(copy_last_bytes(client, &ctx, bucket, keys, file, length))).await;
     drop(permit);
     let timed_out = |_| Error::new(ErrorCode::DeadlineExceeded, format!("timed out copying {length} bytes"));
     Ok(Some((count as u32, copied.map_err(timed_out)??)))
@@ -110,6 +112,7 @@ async fn copy_last_bytes(
     client: &Client,
     ctx: &CallContext,
     bucket: &BucketInfo,
+    keys: &mut FileKeys,
     file: &KeyInfo,
     length: u64,
 ) -> Result<Written, Error> {
@@ -127,7 +130,7 @@ async fn copy_last_bytes(
     let found = client.lookup_key(ctx, request).await?;
     let mut reader = client.reader(ctx, &address.unwrap_or_default(), &found, start..file.length)?;
     reader.set_window(READ_WINDOW);
-    let mut writer = client.writer(ctx, bucket, Some(length))?;
+    let mut writer = keys.writer(client, ctx, bucket, Some(length)).await?;
     writer.use_blocks();
     while let Some(bytes) = reader.next().await? {
         writer.write(bytes).await?;

@@ -10,28 +10,34 @@
 //!                     └─ larger, erasure-coded ──▶ cells to each shard in turn, plus parity (shard_writer)
 //! ```
 //!
+//! In a bucket with default encryption, the data is encrypted before it enters the buffer (`encrypt`).
+//!
 //! Guarantee: a writer returns a block only after every member datanode of its container, as of the block's epoch, has
 //! acknowledged the block with the bucket's durability. There are at least `min_replicas` such members.
 
 mod attempts;
 mod block_writer;
 mod budget;
+mod encrypt;
 mod file_writer;
 mod gather;
 mod key_writer;
 mod merge;
+mod open;
 mod rewrite;
 mod shard_writer;
 mod small;
 mod staging;
 mod tail;
+mod written;
 
 pub(crate) use budget::WriteBudgets;
 #[expect(deprecated, reason = "programs of release 0.1.0 use this path")]
 pub use file_writer::kept_as;
 pub use file_writer::{FileWriter, with_replication};
-pub use key_writer::{Hold, KeyWriter, Written};
+pub use key_writer::KeyWriter;
 pub use rewrite::stored_crc32c;
+pub use written::{Hold, Written};
 
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_rpc::data::Target;

@@ -8,7 +8,7 @@ use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1 as om;
 
-use super::Written;
+use super::{Written, with_replication};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::read::{KeyReader, as_stored};
@@ -45,7 +45,13 @@ impl Client {
     ) -> Result<bool, Error> {
         let bucket = Some(address.clone());
         let bucket_info = self.info_bucket(ctx, om::InfoBucket { address: bucket.clone() }).await?;
-        let lookup = om::LookupKey { bucket: bucket.clone(), key: key.clone(), want_data: true, ..Default::default() };
+        let lookup = om::LookupKey {
+            bucket: bucket.clone(),
+            key: key.clone(),
+            want_data: true,
+            omit_keys: true,
+            ..Default::default()
+        };
         let found = as_stored(self.lookup_key(ctx, lookup).await?);
         let info = found.info.as_ref().ok_or_else(|| Error::internal("the OM's lookup response has no key info"))?;
         let rejected =
@@ -62,10 +68,11 @@ impl Client {
 
         let step_context = || ctx.renewed(self.inner.tuning.step_timeout.duration());
         let mut source = Source { reader: self.reader(ctx, address, &found, 0..info.length)?, unread: Bytes::new() };
+        let bucket_info = with_replication(bucket_info, Some(replication));
         // Each part gets its own blocks.
         let mut copies: Vec<Written> = Vec::new();
         for length in stored_part_lengths(info) {
-            let mut writer = self.writer_with_replication(&step_context(), &bucket_info, replication, Some(length))?;
+            let mut writer = self.stored_writer(&step_context(), &bucket_info, Some(length))?;
             writer.use_blocks();
             while writer.length() < length {
                 let bytes = source.next(length - writer.length()).await?;

@@ -4,7 +4,7 @@ use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::BUCKET_COUNT_MAX;
 use ozone_common::name::S3_VOLUME;
 use ozone_common::{Error, ErrorCode};
-use ozone_proto::om::v1::om_response::Op;
+use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::{quota, volume};
 use crate::core::command::{Address, BucketChange, Caller, CreateBucket, InlinePolicy, SettingKind};
@@ -98,13 +98,10 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     volume_row.modified_ms = tx.stamp.now_ms;
     volume::put(tx, volume_name, &volume_row);
     let inline_max = read::inline_max(tx.settings.inline_max, &row, create.members);
-    Ok(Op::Bucket(read::bucket_info(
-        volume_name.as_str(),
-        bucket_name.as_str(),
-        &row,
-        &UsageRow::default(),
-        inline_max,
-    )))
+    let info = read::bucket_info(volume_name.as_str(), bucket_name.as_str(), &row, &UsageRow::default(), inline_max);
+    let default = create.settings.iter().rfind(|(kind, _)| *kind == om::SettingKind::Encryption);
+    let is_encrypted = default.is_some_and(|(_, document)| crate::core::encryption::is_required_by(document));
+    Ok(Op::Bucket(om::BucketInfo { is_encrypted, ..info }))
 }
 
 /// Updates a bucket's properties. For a link, only the owner can be changed.

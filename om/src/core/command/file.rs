@@ -5,6 +5,7 @@ use ozone_common::id::ClientId;
 use ozone_common::name::KeyName;
 
 use super::{Address, Conditions, Data, ObjectMetadata};
+use crate::tables::key::SegmentRow;
 
 /// Arguments of [`Command::Rename`](super::Command::Rename).
 #[derive(Clone, Debug)]
@@ -103,8 +104,10 @@ pub struct SyncFile {
     pub lease: u64,
     /// The offset in the file at which the data starts.
     pub offset: u64,
-    /// The length of the data in bytes.
+    /// The stored length of the data in bytes.
     pub length: u64,
+    /// The segment that the data forms, if it is encrypted.
+    pub segment: Option<SegmentRow>,
     /// The blocks or inline value to add.
     pub data: Data,
     /// Whether to close the file and end its lease.

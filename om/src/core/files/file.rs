@@ -25,6 +25,7 @@ use crate::core::directories::path::{Entry, find, path_of, require_ancestors};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::grants::claim::claim;
 use crate::core::keys::condition::key_not_found;
+use crate::core::keys::encryption::{self, Destination, SyncPlan};
 use crate::core::keys::key::{AppendedBlocks, StoredData};
 use crate::core::permissions::hide_attributes;
 use crate::core::queries::list::page_limit;
@@ -54,14 +55,10 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             if row.directory != 0 {
                 return Err(Error::new(ErrorCode::NotAFile, format!("`{path}` is a directory")).into());
             }
-            if row.encryption().is_some() {
-                // Readers would try to decrypt the appended plaintext.
-                let message = format!("cannot append to `{path}` because it is encrypted");
-                return Err(Error::new(ErrorCode::NotSupported, message).into());
-            }
             if is_opened_by(tx.view, id, &row, call_id)? {
                 return file_opened_response(tx, &bucket, &path, &row);
             }
+            encryption::check_open(tx, &bucket, &path, row.meta.as_ref(), Destination::ExistingKey)?;
             tx.require_expired_lease(id, &path, &row, &holder)?;
             tx.end_lease(id, row.lease)?;
             tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
@@ -87,6 +84,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
                 tx.require_expired_lease(id, &path, row, &holder)?;
                 return Err(Error::new(ErrorCode::KeyAlreadyExists, format!("`{path}` already exists")).into());
             }
+            encryption::check_open(tx, &bucket, &path, metadata.meta.as_ref(), Destination::NewKey)?;
             let row = KeyRow {
                 generation: tx.stamp.sequence,
                 modified_ms: tx.stamp.now_ms,
@@ -127,9 +125,7 @@ fn file_opened_response(tx: &Tx<'_>, bucket: &BucketRow, path: &KeyName, row: &K
     let info = Some(info);
     // Do not let the writer copy blocks for a merge that would be rejected.
     let can_merge = tx.stamp.layout >= REPLACED_SLICES_LAYOUT || bucket.last_snapshot < row.generation;
-    let blocks = if can_merge { row.blocks()? } else { Vec::new() };
-    let last_blocks = &blocks[blocks.len().saturating_sub(LAST_BLOCKS_MAX)..];
-    let last_block_lengths = last_blocks.iter().map(|(_, block)| block.length).collect();
+    let last_block_lengths = if can_merge { encryption::last_block_lengths(row, LAST_BLOCKS_MAX)? } else { Vec::new() };
     Ok(Op::FileOpened(om::FileOpened { info, inline: inline.unwrap_or_default(), inline_crc32c, last_block_lengths }))
 }
 
@@ -168,6 +164,16 @@ fn require_lease_user(tx: &Tx<'_>, open: &OpenRow, lease: u64) -> Result<(), Err
     Err(Error::new(ErrorCode::PermissionDenied, message))
 }
 
+/// Returns the encryption of the open file that `lease` belongs to, or `None` if the file is not encrypted.
+pub(crate) fn encryption_of_lease(
+    view: &NamespaceView<'_>,
+    address: &Address,
+    lease: u64,
+) -> Result<Option<om::Encryption>, CoreError> {
+    let (_, _, entry) = find_open_file(view, &crate::core::find_bucket(view, address)?, lease)?;
+    Ok(entry.row.meta.and_then(|meta| meta.encryption).map(Into::into))
+}
+
 /// Adds data to an open file, and closes the file if the request says so.
 pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     let bucket = tx.bucket(&sync.address)?;
@@ -191,8 +197,8 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     if sync.length != 0 || sync.replace_content {
         // To append to an inline file, the writer sends the old data again together with the new data.
         let replace_content = sync.replace_content || old_row.length == 0 || old_row.inline_replicas != 0;
-        let end =
-            if replace_content { 0 } else { old_row.length - old_row.last_blocks_length(sync.replaced_blocks)? };
+        let SyncPlan { offset: end, replaced_blocks, segments } =
+            encryption::plan_sync(tx, &bucket, &path, &old_row, &sync, replace_content)?;
         if sync.offset != end {
             let message = format!("sync starts at offset {}, but the expected offset is {end}", sync.offset);
             return Err(Error::invalid(message).into());
@@ -224,23 +230,21 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
                 snapshot_slice_bound: 0,
                 ..base_row
             };
+            encryption::set_segments(&mut row.meta, segments);
             tx.put_entry(id, &location, &row)?;
         } else {
             let Data::Blocks { blocks, grants } = sync.data else {
                 return Err(Error::invalid("cannot append inline data to a file that is stored in blocks").into());
             };
             // A delayed merge must not replace data that was appended after the merge was planned.
-            if sync.offset.saturating_add(sync.length) < old_row.length {
-                let message = format!("the new blocks end before the file's length of {}", old_row.length);
+            let added = sync.segment.as_ref().map_or(sync.length, |segment| segment.length);
+            if sync.offset.saturating_add(added) < old_row.object_length() {
+                let message = format!("the new blocks end before the file's length of {}", old_row.object_length());
                 return Err(Error::invalid(message).into());
             }
             claim(tx, sync.holder, old_row.replication(), &grants, &blocks, sync.length)?;
-            let appended = AppendedBlocks {
-                blocks: &blocks,
-                length: sync.length,
-                checksum: None,
-                replaced_blocks: sync.replaced_blocks,
-            };
+            let appended =
+                AppendedBlocks { blocks: &blocks, length: sync.length, checksum: None, replaced_blocks, segments };
             row = tx.append(id, &location, &old_row, appended)?;
         }
     }

@@ -245,6 +245,7 @@ impl Test {
     ) -> Command {
         let (address, holder) = (self.address.clone(), client(0));
         Command::SyncFile(SyncFile {
+            segment: None,
             epoch: 0,
             concat_id: 0,
             holder,
@@ -488,6 +489,7 @@ fn resume_rejects_syncs_from_previous_gateway() {
             let (length, data) = (7 * blocks.len() as u64, Data::Blocks { blocks, grants });
             let (holder, address) = (client(0), address.clone());
             let sync = SyncFile {
+                segment: None,
                 holder,
                 address,
                 lease,

@@ -15,6 +15,7 @@ use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::condition::key_not_found;
+use super::encryption::{self, Destination};
 use crate::core::CoreError;
 use crate::core::buckets::replication;
 use crate::core::command::{
@@ -30,7 +31,7 @@ use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::core::versions::{assigned_id, object_lock, version};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::event::EventType;
-use crate::tables::key::{self, ChecksumRow, KeyRow, Slice};
+use crate::tables::key::{self, ChecksumRow, KeyRow, SegmentRow, Slice};
 use crate::tables::usage::UsageRow;
 use crate::tables::value;
 use crate::tables::version::{VersionId, VersionRow};
@@ -50,7 +51,14 @@ pub(crate) fn commit(tx: &mut Tx<'_>, commit: CommitKey) -> Result<Op, CoreError
     let (location, existing) =
         tx.prepare_location(&bucket, &commit.key, true, NewEntry::of_file(commit.metadata.attributes.as_ref()))?;
     commit.conditions.check(&commit.key, existing.as_ref().filter(|row| !row.implicit))?;
-    object_lock::check_new(&bucket, commit.metadata.meta.as_ref(), tx.stamp.now_ms)?;
+    let meta = commit.metadata.meta.as_ref();
+    object_lock::check_new(&bucket, meta, tx.stamp.now_ms)?;
+    if commit.length != 0 {
+        encryption::check_default(tx.view, &bucket, &commit.key, meta, Destination::NewKey)?;
+    }
+    if meta.and_then(|meta| meta.encryption.as_ref()).is_some_and(|encryption| !encryption.segments.is_empty()) {
+        encryption::check_layout(tx)?;
+    }
     if let Some(assigned) = commit.metadata.assigned_id
         && !assigned_id::is_available(
             tx.view,
@@ -134,10 +142,15 @@ fn append(tx: &mut Tx<'_>, bucket: &BucketRow, commit: CommitKey) -> Result<Op, 
         let message = format!("cannot append to `{key}`: it is a directory, an inline value or encrypted");
         return Err(Error::new(ErrorCode::NotSupported, message).into());
     }
+    encryption::check_default(tx.view, bucket, key, None, Destination::ExistingKey)?;
+    if commit.metadata.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) {
+        return Err(Error::invalid(format!("cannot append encrypted data to `{key}`, which is not encrypted")).into());
+    }
     let id = BucketId(bucket.id);
     claim(tx, commit.holder, row.replication(), &grants, &blocks, commit.length)?;
     let checksum = commit.metadata.checksum.as_ref();
-    let appended = AppendedBlocks { blocks: &blocks, length: commit.length, checksum, replaced_blocks: 0 };
+    let appended =
+        AppendedBlocks { blocks: &blocks, length: commit.length, checksum, replaced_blocks: 0, segments: Vec::new() };
     let row = tx.append(id, &location, &row, appended)?;
     let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
     let committed = om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() };
@@ -155,6 +168,8 @@ pub(crate) struct AppendedBlocks<'a> {
     pub checksum: Option<&'a ChecksumRow>,
     /// The number of blocks at the end of the key that the new blocks replace. The new blocks include their data.
     pub replaced_blocks: usize,
+    /// If the key is encrypted, all of its segments after the append.
+    pub segments: Vec<SegmentRow>,
 }
 
 /// The fields of a [`KeyRow`] that locate the key's data.
@@ -178,7 +193,7 @@ impl Tx<'_> {
         old_row: &KeyRow,
         appended: AppendedBlocks<'_>,
     ) -> Result<KeyRow, CoreError> {
-        let AppendedBlocks { blocks, length, checksum, replaced_blocks } = appended;
+        let AppendedBlocks { blocks, length, checksum, replaced_blocks, segments } = appended;
         let kept_length = old_row.length - old_row.last_blocks_length(replaced_blocks)?;
         if kept_length.saturating_add(length) > OBJECT_LENGTH_MAX
             || old_row.slices.len().saturating_sub(replaced_blocks) + blocks.len() > BLOCKS_PER_COMMIT_MAX
@@ -199,6 +214,7 @@ impl Tx<'_> {
             ..self.supersede_without_last_blocks(bucket, &location.name, old_row, replaced_blocks)?
         };
         row.append(blocks, length);
+        encryption::set_segments(&mut row.meta, segments);
         self.put_row(bucket, &location.name, &row)?;
         let (old_usage, new_usage) = (UsageRow::of(old_row), UsageRow::of(&row));
         self.update_usage(bucket, &location.ancestors, |usage| {

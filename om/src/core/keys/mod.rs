@@ -1,6 +1,7 @@
 //! Keys: commits, deletes, rewrites, preconditions and metadata changes.
 
 pub(super) mod condition;
+pub(crate) mod encryption;
 pub(super) mod key;
 pub(super) mod metadata;
 pub(super) mod rewrite;

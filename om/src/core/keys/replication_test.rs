@@ -322,6 +322,7 @@ fn open_files_keep_the_replication_that_they_were_created_with() {
         test.set_replication("rs-3-2-1024k".parse().unwrap());
         let (blocks, grants) = test.block(expected);
         let sync = SyncFile {
+            segment: None,
             holder: client(0),
             address: test.address.clone(),
             lease: opened.info.unwrap().lease,

@@ -18,6 +18,7 @@ use crate::core::command::{Address, CommitPart, CompleteUpload, InitiateUpload};
 use crate::core::directories::inherit::NewEntry;
 use crate::core::directories::path::{Path, find_object};
 use crate::core::grants::claim::claim;
+use crate::core::keys::encryption::{Destination, check_default};
 use crate::core::snapshots::snapshot::check_name;
 use crate::core::transaction::{Tx, empty_response};
 use crate::core::versions::{assigned_id, object_lock, version};
@@ -40,6 +41,7 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
     let bucket = BucketId(bucket_row.id);
     check_name(&bucket_row, initiate.key.as_bytes())?;
     object_lock::check_new(&bucket_row, initiate.metadata.meta.as_ref(), tx.stamp.now_ms)?;
+    check_default(tx.view, &bucket_row, &initiate.key, initiate.metadata.meta.as_ref(), Destination::NewKey)?;
     if bucket_row.layout() == Layout::FileSystemOptimized && Path::parse(initiate.key.as_bytes())?.is_directory {
         return Err(Error::new(
             ErrorCode::NotAFile,
@@ -90,6 +92,7 @@ pub(crate) fn commit_part(tx: &mut Tx<'_>, commit: CommitPart) -> Result<Op, Cor
     if upload.meta.as_ref().is_some_and(|meta| meta.encryption.is_some()) == commit.salt.is_empty() {
         return Err(Error::invalid("a part must be encrypted if and only if its upload is encrypted").into());
     }
+    check_default(tx.view, &bucket_row, &commit.key, upload.meta.as_ref(), Destination::Upload)?;
     let replication = upload.replication();
     let block_replication = replication.unwrap_or_else(|| bucket_row.initial_replication());
     claim(tx, commit.holder, block_replication, &commit.grants, &commit.blocks, commit.length)?;
@@ -134,6 +137,7 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
     };
     let (location, existing) = tx.prepare_location(&bucket_row, &complete.key, true, NewEntry::Object)?;
     complete.conditions.check(&complete.key, existing.as_ref())?;
+    check_default(tx.view, &bucket_row, &complete.key, upload.meta.as_ref(), Destination::Upload)?;
     check_order(&complete.parts)?;
     let (parts, unused) = select_parts(tx, bucket, &complete)?;
     check_lengths(&complete, &parts)?;

@@ -17,12 +17,13 @@ use crate::core::buckets::quota;
 use crate::core::command::Address;
 use crate::core::directories::path::find_object;
 use crate::core::keys::condition::key_not_found;
+use crate::core::keys::encryption;
 use crate::core::snapshots::snapshot;
 use crate::core::transaction::{find_bucket, find_bucket_or_link, volume_not_found};
 use crate::core::versions::version;
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketLockRow, BucketRow, Layout, Versioning};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::key::{self, KeyRow, SegmentRow};
 use crate::tables::part::{self, PartRow};
 use crate::tables::upload::UploadId;
 use crate::tables::usage::{self, UsageRow};
@@ -92,6 +93,7 @@ pub fn bucket_info(volume: &str, bucket: &str, row: &BucketRow, usage: &UsageRow
         versioning: row.versioning as i32,
         tags: key::to_map(&row.tags),
         source: None,
+        is_encrypted: false,
         inline_max,
         settings: row.settings_revision,
         posix_permissions: row.posix_permissions,
@@ -116,7 +118,8 @@ pub(crate) fn info_bucket(
     let (volume, name) = (address.volume.as_str(), address.bucket.as_str());
     let to_info = |row: &BucketRow| {
         let usage = usage::get(view, BucketId(row.id), DirectoryId::ROOT)?;
-        Ok::<_, CoreError>(bucket_info(volume, name, row, &usage, inline_max(inline_setting, row, members)))
+        let info = bucket_info(volume, name, row, &usage, inline_max(inline_setting, row, members));
+        Ok::<_, CoreError>(om::BucketInfo { is_encrypted: encryption::bucket_default(view, row)?.is_some(), ..info })
     };
     let own_info = to_info(&row)?;
     if row.link.is_none() {
@@ -144,6 +147,8 @@ pub(crate) struct KeyDetails {
     pub inline: Option<Bytes>,
     /// CRC32C of `inline`.
     pub inline_crc32c: Option<u32>,
+    /// The segments that the key's row lists. Empty unless data was requested.
+    pub segments: Vec<om::Segment>,
 }
 
 /// The result of [`find_key`]: a key's row and its bucket's row.
@@ -274,7 +279,10 @@ pub(crate) fn describe_key(
     if with_data && inline.is_none() && offset != row.length {
         return Err(corrupt(key::TABLE, "block lengths do not add up to the key's length").into());
     }
-    Ok(KeyDetails { settings_revision: bucket.settings_revision, info, blocks, inline, inline_crc32c })
+    let listed = row.encryption().filter(|_| with_data).map_or(&[][..], |encryption| &encryption.segments);
+    let to_wire = |row: &SegmentRow| om::Segment { length: row.length, salt: row.salt.clone(), ..Default::default() };
+    let segments = listed.iter().map(to_wire).collect();
+    Ok(KeyDetails { settings_revision: bucket.settings_revision, info, blocks, inline, inline_crc32c, segments })
 }
 
 /// Looks up several keys of a bucket. The result has an empty entry for each key that does not exist.

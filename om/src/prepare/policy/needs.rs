@@ -259,6 +259,7 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
         Op::CreateBucket(r) if r.root_mode.is_some() => return Ok(None),
         Op::CreateBucket(r) => create_bucket(r),
         Op::InfoBucket(r) => bucket(&r.address)?.grant(A::ListBucket, Target::Status(Bytes::new())),
+        Op::IssueSegmentKeys(r) => bucket(&r.bucket)?.grant(A::ListBucket, Target::Status(Bytes::new())),
         Op::DeleteBucket(r) => bucket(&r.address)?.grant(A::DeleteBucket, Target::Bucket),
         Op::UpdateBucket(r) => update_bucket(r)?,
         Op::SetBucketReplication(r) => bucket(&r.address)?.administer(),

@@ -1,14 +1,14 @@
 //! Validates the settings of a Hadoop-compatible KMS.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use http::Uri;
 use ozone_common::Error;
 
-use crate::config::{Config, KmsImpersonation};
-use crate::sts::is_loopback;
+use crate::settings::{Impersonation, Settings};
 
-/// The location of a KMS, and how the gateway identifies itself there.
+/// The location of a KMS, and how the role identifies itself there.
 pub(crate) struct Endpoint {
     /// The host and port, for messages.
     pub address: String,
@@ -16,13 +16,13 @@ pub(crate) struct Endpoint {
     pub root: String,
     /// The query that every request includes, such as `user.name=ozone`.
     pub query: Option<String>,
-    pub impersonation: KmsImpersonation,
+    pub impersonation: Impersonation,
     pub files: CredentialFiles,
     is_https: bool,
     is_loopback: bool,
 }
 
-/// The files with the gateway's credentials for the KMS.
+/// The files with the role's credentials for the KMS.
 #[derive(Clone)]
 pub(crate) struct CredentialFiles {
     pub ca: Option<PathBuf>,
@@ -38,30 +38,35 @@ pub(crate) enum TokenKind {
 }
 
 /// Rejects the settings that only a KMS server uses.
-pub(super) fn reject_server_settings(config: &Config) -> Result<(), Error> {
-    let has_token = config.kms_bearer_token_file.is_some() || config.kms_delegation_token_file.is_some();
-    if has_token || has_tls_files(config) || config.kms_impersonation == KmsImpersonation::Always {
+pub(super) fn reject_server_settings(settings: &Settings) -> Result<(), Error> {
+    let has_token = settings.bearer_token_file.is_some() || settings.delegation_token_file.is_some();
+    if has_token || has_tls_files(settings) || settings.impersonation == Impersonation::Always {
         return Err(Error::invalid("s3.kms: must be the URL of a server, because other s3.kms_* settings are set"));
     }
     Ok(())
 }
 
-fn has_tls_files(config: &Config) -> bool {
-    config.kms_ca_file.is_some() || config.kms_client_certificate.is_some() || config.kms_client_key.is_some()
+fn is_loopback(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
+}
+
+fn has_tls_files(settings: &Settings) -> bool {
+    settings.ca_file.is_some() || settings.client_certificate.is_some() || settings.client_key.is_some()
 }
 
 impl CredentialFiles {
-    fn from_config(config: &Config) -> Result<Self, Error> {
-        if config.kms_client_certificate.is_some() != config.kms_client_key.is_some() {
+    fn new(settings: &Settings) -> Result<Self, Error> {
+        if settings.client_certificate.is_some() != settings.client_key.is_some() {
             return Err(Error::invalid("s3.kms_client_certificate and s3.kms_client_key must be set together"));
         }
-        let bearer = config.kms_bearer_token_file.clone().map(|path| (TokenKind::Bearer, path));
-        let delegation = config.kms_delegation_token_file.clone().map(|path| (TokenKind::Delegation, path));
+        let bearer = settings.bearer_token_file.clone().map(|path| (TokenKind::Bearer, path));
+        let delegation = settings.delegation_token_file.clone().map(|path| (TokenKind::Delegation, path));
         if bearer.is_some() && delegation.is_some() {
             return Err(Error::invalid("s3.kms_bearer_token_file and s3.kms_delegation_token_file cannot both be set"));
         }
-        let identity = config.kms_client_certificate.clone().zip(config.kms_client_key.clone());
-        Ok(Self { ca: config.kms_ca_file.clone(), identity, token: bearer.or(delegation) })
+        let identity = settings.client_certificate.clone().zip(settings.client_key.clone());
+        Ok(Self { ca: settings.ca_file.clone(), identity, token: bearer.or(delegation) })
     }
 
     fn has_delegation_token(&self) -> bool {
@@ -71,10 +76,10 @@ impl CredentialFiles {
 
 impl Endpoint {
     /// Parses `s3.kms` as a URL, or as a key provider URI of Hadoop such as `kms://https@HOST:PORT/kms`.
-    pub(super) fn from_config(config: &Config) -> Result<Self, Error> {
-        let url = match config.kms.strip_prefix("kms://").and_then(|rest| rest.split_once('@')) {
+    pub(super) fn new(settings: &Settings) -> Result<Self, Error> {
+        let url = match settings.location.strip_prefix("kms://").and_then(|rest| rest.split_once('@')) {
             Some((scheme, rest)) => format!("{scheme}://{rest}"),
-            None => config.kms.clone(),
+            None => settings.location.clone(),
         };
         let invalid = || {
             Error::invalid(
@@ -90,8 +95,8 @@ impl Endpoint {
         if host.is_empty() || address.contains([';', ',']) {
             return Err(invalid());
         }
-        let (is_https, files) = (scheme == "https", CredentialFiles::from_config(config)?);
-        if !is_https && has_tls_files(config) {
+        let (is_https, files) = (scheme == "https", CredentialFiles::new(settings)?);
+        if !is_https && has_tls_files(settings) {
             return Err(Error::invalid(
                 "s3.kms: must be an `https://` URL, because a CA file or client certificate is set",
             ));
@@ -99,27 +104,27 @@ impl Endpoint {
         let query = uri.query().or(files.token.is_none().then_some("user.name=ozone"));
         let has_fixed_user =
             query.is_some_and(|query| query.split('&').any(|pair| pair.to_lowercase().starts_with("doas=")));
-        if config.kms_impersonation == KmsImpersonation::Always && (has_fixed_user || files.has_delegation_token()) {
+        if settings.impersonation == Impersonation::Always && (has_fixed_user || files.has_delegation_token()) {
             return Err(Error::invalid(
                 "s3.kms_impersonation: cannot be `always` with a delegation token or with `doAs` in the URL, because \
-                 the KMS would ignore the S3 user",
+                 the KMS would ignore the user",
             ));
         }
         Ok(Self {
             address: address.to_owned(),
             root: format!("{scheme}://{address}{}", uri.path().trim_end_matches('/')),
             query: query.map(str::to_owned),
-            impersonation: if has_fixed_user { KmsImpersonation::Never } else { config.kms_impersonation },
+            impersonation: if has_fixed_user { Impersonation::Never } else { settings.impersonation },
             files,
             is_https,
-            is_loopback: is_loopback(&uri),
+            is_loopback: is_loopback(host),
         })
     }
 
-    /// Returns whether the gateway repeats a request as itself if the KMS does not accept it as a proxy user. This
+    /// Returns whether the role repeats a request as itself if the KMS does not accept it as a proxy user. This
     /// keeps the deployments of release 0.1.0 working, which had neither TLS nor tokens.
     pub(super) fn may_act_as_itself(&self) -> bool {
-        self.impersonation == KmsImpersonation::Auto && !self.is_https && self.files.token.is_none()
+        self.impersonation == Impersonation::Auto && !self.is_https && self.files.token.is_none()
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
@@ -127,7 +132,7 @@ impl Endpoint {
         if !self.is_https && !self.is_loopback {
             warnings.push("s3.kms: data keys and tokens travel unencrypted; use an `https://` URL".to_owned());
         }
-        if self.files.has_delegation_token() && self.impersonation == KmsImpersonation::Auto {
+        if self.files.has_delegation_token() && self.impersonation == Impersonation::Auto {
             let text = "s3.kms_delegation_token_file: the KMS applies key ACLs to the token's owner, not to S3 users; \
                         set s3.kms_impersonation to `never` to confirm this";
             warnings.push(text.to_owned());
@@ -142,43 +147,14 @@ mod tests {
 
     #[test]
     fn accepts_urls_and_key_provider_uris() {
-        for (kms, root, warnings) in [
+        for (location, root, warnings) in [
             ("https://kms:9600/kms/", "https://kms:9600/kms", 0),
             ("kms://https@kms:9600/kms", "https://kms:9600/kms", 0),
             ("http://[::1]:9600/kms?user.name=a", "http://[::1]:9600/kms", 0),
             ("http://kms/kms", "http://kms/kms", 1),
         ] {
-            let config = Config { kms: kms.into(), ..Config::default() };
-            assert_eq!((&*Endpoint::from_config(&config).unwrap().root, config.warnings().len()), (root, warnings));
-        }
-    }
-
-    #[test]
-    fn rejects_settings_that_would_have_no_effect() {
-        let changes: [(&str, fn(&mut Config), &str); 9] = [
-            ("kms:9600", |_| (), "must be `file:/PATH`"),
-            ("file:keys", |_| (), "must be `file:/PATH`"),
-            ("kms://https@a;b:9600/kms", |_| (), "one host"),
-            ("file:/keys", |c| c.kms_impersonation = KmsImpersonation::Always, "URL of a server"),
-            ("http://kms/kms", |c| c.kms_ca_file = Some("ca".into()), "`https://` URL"),
-            ("https://kms/kms", |c| c.kms_client_key = Some("key".into()), "set together"),
-            ("https://kms/kms?doAs=a", |c| c.kms_impersonation = KmsImpersonation::Always, "would ignore"),
-            (
-                "https://kms/kms",
-                |c| (c.kms_delegation_token_file, c.kms_impersonation) = (Some("a".into()), KmsImpersonation::Always),
-                "would ignore",
-            ),
-            (
-                "https://kms/kms",
-                |c| (c.kms_delegation_token_file, c.kms_bearer_token_file) = (Some("a".into()), Some("b".into())),
-                "cannot both",
-            ),
-        ];
-        for (kms, change, expected) in changes {
-            let mut config = Config { kms: kms.into(), ..Config::default() };
-            change(&mut config);
-            let error = config.validate().unwrap_err();
-            assert!(error.message.contains(expected), "{kms}: {error}");
+            let endpoint = Endpoint::new(&Settings { location: location.into(), ..Settings::default() }).unwrap();
+            assert_eq!((&*endpoint.root, endpoint.warnings().len()), (root, warnings));
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Sources of master keys for SSE-KMS: a key file, or a Hadoop-compatible key management server (KMS).
+//! Sources of master keys for SSE-KMS: a key file, or a Hadoop-compatible key management server (KMS). OMs and
+//! S3 gateways use them.
 
 mod credentials;
 mod endpoint;
 mod file;
 mod hadoop;
-#[cfg(test)]
-mod hadoop_test;
+mod settings;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,14 +14,19 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use ozone_common::Error;
 use ozone_common::env::Env;
+use ozone_encryption::DataKey;
 
+pub use self::credentials::RELOAD_INTERVAL;
 use self::endpoint::Endpoint;
-use super::wrap::DataKey;
-use crate::config::Config;
+pub use self::hadoop::CACHE_TTL;
+pub use self::settings::{Impersonation, Settings};
+
+/// The master key that is used if a request or a bucket names none.
+pub const DEFAULT_KEY: &str = "aws/s3";
 
 /// The reason why a KMS did not return a key.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KmsError {
+pub enum KmsError {
     /// The KMS does not have the requested key or key version.
     #[error("KMS key `{0}` not found")]
     KeyNotFound(String),
@@ -35,8 +40,8 @@ pub(crate) enum KmsError {
 
 /// A store of master keys that wraps and unwraps data keys without revealing the master keys.
 ///
-/// `user` is the S3 user that needs the key, or empty for an anonymous request.
-pub(crate) trait Kms: Send + Sync + 'static {
+/// `user` is the user that needs the key, or empty for an anonymous request.
+pub trait Kms: Send + Sync + 'static {
     /// Returns a data key and its wrapped form, using the latest version of the master key `name`.
     fn generate_key<'a>(&'a self, user: &'a str, name: &'a str) -> BoxFuture<'a, Result<(DataKey, Bytes), KmsError>>;
     /// Unwraps a data key with the master key `name`.
@@ -49,7 +54,9 @@ pub(crate) trait Kms: Send + Sync + 'static {
 }
 
 /// The validated KMS settings.
-pub(crate) enum Source {
+pub struct Source(Location);
+
+enum Location {
     File(PathBuf),
     Hadoop(Endpoint),
 }
@@ -59,20 +66,20 @@ impl Source {
     ///
     /// # Errors
     /// `InvalidArgument` if a setting is malformed, or would have no effect with the others.
-    pub fn from_config(config: &Config) -> Result<Option<Self>, Error> {
-        let file = config.kms.strip_prefix("file:").filter(|path| path.starts_with('/'));
-        if file.is_none() && !config.kms.is_empty() {
-            return Endpoint::from_config(config).map(|endpoint| Some(Self::Hadoop(endpoint)));
+    pub fn new(settings: &Settings) -> Result<Option<Self>, Error> {
+        let file = settings.location.strip_prefix("file:").filter(|path| path.starts_with('/'));
+        if file.is_none() && !settings.location.is_empty() {
+            return Endpoint::new(settings).map(|endpoint| Some(Self(Location::Hadoop(endpoint))));
         }
-        endpoint::reject_server_settings(config)?;
-        Ok(file.map(|path| Self::File(path.into())))
+        endpoint::reject_server_settings(settings)?;
+        Ok(file.map(|path| Self(Location::File(path.into()))))
     }
 
     /// Returns a message for each setting that weakens security.
     pub fn warnings(&self) -> Vec<String> {
-        match self {
-            Self::File(_) => Vec::new(),
-            Self::Hadoop(endpoint) => endpoint.warnings(),
+        match &self.0 {
+            Location::File(_) => Vec::new(),
+            Location::Hadoop(endpoint) => endpoint.warnings(),
         }
     }
 }
@@ -81,10 +88,10 @@ impl Source {
 ///
 /// # Errors
 /// `InvalidArgument` if a setting is invalid, or a certificate or token file cannot be used.
-pub(crate) fn find(config: &Config, env: &Env) -> Result<Option<Arc<dyn Kms>>, Error> {
-    Ok(match Source::from_config(config)? {
+pub fn find(settings: &Settings, env: &Env) -> Result<Option<Arc<dyn Kms>>, Error> {
+    Ok(match Source::new(settings)? {
         None => None,
-        Some(Source::File(path)) => Some(Arc::new(file::KeyFile::new(path, env))),
-        Some(Source::Hadoop(endpoint)) => Some(Arc::new(hadoop::HadoopKms::new(endpoint, env)?)),
+        Some(Source(Location::File(path))) => Some(Arc::new(file::KeyFile::new(path, env))),
+        Some(Source(Location::Hadoop(endpoint))) => Some(Arc::new(hadoop::HadoopKms::new(endpoint, env)?)),
     })
 }

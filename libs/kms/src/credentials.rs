@@ -1,4 +1,4 @@
-//! The gateway's certificates and token for the KMS. The files are read again periodically, so that they can be renewed
+//! The role's certificates and token for the KMS. The files are read again periodically, so that they can be renewed
 //! without a restart.
 
 use std::path::Path;
@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use super::endpoint::{CredentialFiles, TokenKind};
 
 /// Minimum time between two reads of the files.
-pub(super) const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for a request to the KMS.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// LIMIT: maximum size of a response in bytes.
@@ -26,7 +26,7 @@ const RESPONSE_MAX: usize = 64 << 10;
 /// LIMIT: maximum size of a token file in bytes.
 const TOKEN_FILE_MAX: u64 = 16 << 10;
 
-/// An HTTP client with the gateway's certificates, and the header with its token.
+/// An HTTP client with the role's certificates, and the header with its token.
 pub(super) struct Credentials {
     pub client: Client,
     pub header: Option<(HeaderName, HeaderValue)>,
@@ -82,6 +82,11 @@ fn read(files: &CredentialFiles, disk: &dyn Disk) -> Result<Credentials, Error> 
     }
     let header = files.token.as_ref().map(|(kind, path)| read_token(*kind, path)).transpose()?;
     Ok(Credentials { client, header })
+}
+
+fn read_pem(disk: &dyn Disk, setting: &str, path: &Path) -> Result<Vec<u8>, Error> {
+    let text = disk.read(path).and_then(|bytes| Ok(ozone_common::text::decode_lossy(&bytes)?));
+    text.map(String::into_bytes).map_err(|error| Error::invalid(format!("{setting} `{}`: {error}", path.display())))
 }
 
 fn read_token(kind: TokenKind, path: &Path) -> Result<(HeaderName, HeaderValue), Error> {

@@ -1,4 +1,4 @@
-//! Tests the client for Hadoop's KMS protocol against a fake server.
+//! Tests the KMS settings, and the client for Hadoop's KMS protocol against a fake server.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -8,11 +8,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use bytes::Bytes;
 use http::Request;
 use ozone_common::env::{Env, ManualClock};
+use ozone_kms::{CACHE_TTL, Kms, KmsError, RELOAD_INTERVAL, find};
 use serde_json::{Value, json};
 
-use super::credentials::RELOAD_INTERVAL;
-use super::hadoop::CACHE_TTL;
-use super::{Kms, KmsError, find};
 use crate::config::{Config, KmsImpersonation};
 use crate::test_server::{TestServer, acceptor, generate_pair, write_file};
 
@@ -52,7 +50,7 @@ fn config(server: &TestServer) -> Config {
 
 fn connect(config: &Config) -> (Arc<dyn Kms>, Arc<ManualClock>) {
     let clock = Arc::new(ManualClock::at(0));
-    (find(config, &Env { clock: clock.clone(), ..Env::system() }).unwrap().unwrap(), clock)
+    (find(&config.kms_settings(), &Env { clock: clock.clone(), ..Env::system() }).unwrap().unwrap(), clock)
 }
 
 #[tokio::test]
@@ -135,7 +133,8 @@ async fn verifies_the_server_and_presents_the_client_certificate() {
     ] {
         assert!(matches!(connect(&incomplete).0.generate_key("alice", "a/b").await, Err(KmsError::Failed(_))));
     }
-    let error = find(&Config { kms_ca_file: file("empty", ""), ..complete }, &Env::system()).err().unwrap();
+    let error =
+        find(&Config { kms_ca_file: file("empty", ""), ..complete }.kms_settings(), &Env::system()).err().unwrap();
     assert!(error.message.contains("invalid CA certificate"), "{error}");
 }
 
@@ -161,7 +160,36 @@ async fn sends_the_token_and_follows_its_renewal() {
             clock.advance(wait.as_millis() as u64);
             kms.generate_key("alice", "a/b").await.unwrap();
         }
-        let error = find(&config, &Env::system()).err().unwrap().message;
+        let error = find(&config.kms_settings(), &Env::system()).err().unwrap().message;
         assert!(error.contains("must contain only the token") && !error.contains("secrets"), "{error}");
+    }
+}
+
+#[test]
+fn rejects_settings_that_would_have_no_effect() {
+    let changes: [(&str, fn(&mut Config), &str); 9] = [
+        ("kms:9600", |_| (), "must be `file:/PATH`"),
+        ("file:keys", |_| (), "must be `file:/PATH`"),
+        ("kms://https@a;b:9600/kms", |_| (), "one host"),
+        ("file:/keys", |c| c.kms_impersonation = KmsImpersonation::Always, "URL of a server"),
+        ("http://kms/kms", |c| c.kms_ca_file = Some("ca".into()), "`https://` URL"),
+        ("https://kms/kms", |c| c.kms_client_key = Some("key".into()), "set together"),
+        ("https://kms/kms?doAs=a", |c| c.kms_impersonation = KmsImpersonation::Always, "would ignore"),
+        (
+            "https://kms/kms",
+            |c| (c.kms_delegation_token_file, c.kms_impersonation) = (Some("a".into()), KmsImpersonation::Always),
+            "would ignore",
+        ),
+        (
+            "https://kms/kms",
+            |c| (c.kms_delegation_token_file, c.kms_bearer_token_file) = (Some("a".into()), Some("b".into())),
+            "cannot both",
+        ),
+    ];
+    for (kms, change, expected) in changes {
+        let mut config = Config { kms: kms.into(), ..Config::default() };
+        change(&mut config);
+        let error = config.validate().unwrap_err();
+        assert!(error.message.contains(expected), "{kms}: {error}");
     }
 }

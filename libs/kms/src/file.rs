@@ -16,11 +16,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::env::{Clock, Env, Rng};
 use ozone_common::peer::read_private;
+use ozone_encryption::wrap::{self, DataKey};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::{Kms, KmsError};
-use crate::encryption::wrap::{self, DataKey};
 
 /// How long the file's contents are cached.
 const CACHE_TTL: Duration = Duration::from_secs(10);

@@ -1,14 +1,15 @@
 //! Encrypts object data with AES-256-GCM in frames of 64 KiB (docs/internals/formats/encrypted-object.md).
 //!
-//! A frame's nonce consists of its number and a last-frame flag, and each object or part has its own key. Decryption
+//! A frame's nonce consists of its number and a last-frame flag, and each segment has its own key. Decryption
 //! therefore fails if a frame is omitted, moved or taken from another object.
 
 use bytes::{Bytes, BytesMut};
+use ozone_common::env::Rng;
 use ozone_common::{Error, ErrorCode};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-use super::wrap::DataKey;
+use crate::wrap::DataKey;
 
 /// The number of plaintext bytes in every frame except the last.
 pub const FRAME_LEN: usize = 64 << 10;
@@ -18,22 +19,44 @@ pub const TAG_LEN: usize = 16;
 pub const SALT_LEN: usize = 16;
 const HKDF_INFO: &[u8] = b"ozone object frames v1";
 
-/// Returns the stored length of an object or part that has `length` bytes of plaintext.
-pub(crate) const fn stored_length(length: u64) -> u64 {
-    length + length.div_ceil(FRAME_LEN as u64) * TAG_LEN as u64
+/// Returns the stored length of a segment that has `length` bytes of plaintext.
+pub const fn stored_length(length: u64) -> u64 {
+    length.saturating_add(length.div_ceil(FRAME_LEN as u64) * TAG_LEN as u64)
 }
 
-/// The key that encrypts the frames of one object or part. A random salt makes it unique, even if objects share a data
-/// key.
+/// Generates the random salt of a new segment.
+pub fn generate_salt(rng: &dyn Rng) -> Bytes {
+    let mut salt = [0; SALT_LEN];
+    rng.fill(&mut salt);
+    Bytes::copy_from_slice(&salt)
+}
+
+/// The key that encrypts the frames of one segment. A random salt makes it unique, even if objects share a data key.
 pub struct FrameKey(LessSafeKey);
 
 impl FrameKey {
     /// Derives the key. The encryption context is an input, so decryption with a different context fails.
     pub fn new(data_key: &DataKey, salt: &[u8], context: &str) -> Self {
+        Self::from_bytes(&Self::derive(data_key, salt, context)).expect("a derived key has the length of an AES key")
+    }
+
+    /// Like [`FrameKey::new`], but returns the key's bytes. They reveal neither the data key nor any other frame key.
+    pub fn derive(data_key: &DataKey, salt: &[u8], context: &str) -> Bytes {
         let secret = Salt::new(HKDF_SHA256, salt).extract(data_key.bytes());
-        let info = [HKDF_INFO, context.as_bytes()];
-        let key = secret.expand(&info, &AES_256_GCM).expect("one key is within HKDF's output limit");
-        Self(LessSafeKey::new(UnboundKey::from(key)))
+        let (info, mut key) = ([HKDF_INFO, context.as_bytes()], vec![0; AES_256_GCM.key_len()]);
+        let filled = secret.expand(&info, &AES_256_GCM).and_then(|output| output.fill(&mut key));
+        filled.expect("one key is within HKDF's output limit");
+        key.into()
+    }
+
+    /// Creates a key from the result of [`FrameKey::derive`].
+    ///
+    /// # Errors
+    /// `Internal` if `bytes` is not 32 bytes long.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
+        let key = UnboundKey::new(&AES_256_GCM, bytes)
+            .map_err(|_| Error::internal("the key of an encrypted object's segment is missing or malformed"))?;
+        Ok(Self(LessSafeKey::new(key)))
     }
 
     fn nonce(number: u64, last: bool) -> Nonce {
@@ -53,7 +76,7 @@ impl FrameKey {
     ///
     /// # Errors
     /// `Corrupt` if the frame was modified, or belongs to another position or object.
-    pub fn decrypt(&self, number: u64, last: bool, mut frame: BytesMut) -> Result<Bytes, Error> {
+    pub(crate) fn decrypt(&self, number: u64, last: bool, mut frame: BytesMut) -> Result<Bytes, Error> {
         let result = self.0.open_in_place(Self::nonce(number, last), Aad::empty(), &mut frame).map(|bytes| bytes.len());
         let length = result.map_err(|_| {
             Error::new(
@@ -67,14 +90,14 @@ impl FrameKey {
 }
 
 /// Splits a byte stream into frames and encrypts them.
-pub(crate) struct FrameEncryptor {
+pub struct FrameEncryptor {
     key: FrameKey,
     number: u64,
     frame: BytesMut,
 }
 
 impl FrameEncryptor {
-    /// Creates an encryptor that starts at the first byte of an object or part.
+    /// Creates an encryptor that starts at the first byte of a segment. No other encryptor may ever get the same key.
     pub fn new(key: FrameKey) -> Self {
         Self { key, number: 0, frame: BytesMut::new() }
     }
@@ -105,7 +128,7 @@ impl FrameEncryptor {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
 
     pub fn key(salt: u8) -> FrameKey {
@@ -179,7 +202,7 @@ pub mod tests {
                 .expect("the example should be hex")
         };
         let master: [u8; 32] = example("master").try_into().unwrap();
-        let data_key = super::super::wrap::unwrap(&master, &example("wrapped")).expect("the data key should unwrap");
+        let data_key = crate::wrap::unwrap(&master, &example("wrapped")).expect("the data key should unwrap");
         assert_eq!(data_key.bytes(), example("data-key"));
         let key = || FrameKey::new(&data_key, &example("salt"), "");
         let frames = encrypt_frames(key(), b"hello", 5);

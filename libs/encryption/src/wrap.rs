@@ -13,7 +13,7 @@ const HKDF_INFO: &[u8] = b"ozone wrapped key v1";
 
 /// The secret from which an object's frame keys are derived.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct DataKey(Vec<u8>);
+pub struct DataKey(Vec<u8>);
 
 impl DataKey {
     /// Creates a data key from bytes that a KMS generated.
@@ -28,7 +28,7 @@ impl DataKey {
         Self(bytes)
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.0
     }
 }
@@ -51,7 +51,7 @@ fn nonce() -> Nonce {
 }
 
 /// Generates a data key, and returns it with its wrapped form: salt ‖ encrypted key ‖ tag.
-pub(crate) fn generate_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes) {
+pub fn generate_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes) {
     let data_key = DataKey::random(rng);
     let mut wrapped = vec![0; SALT_LEN];
     rng.fill(&mut wrapped);
@@ -63,7 +63,7 @@ pub(crate) fn generate_key(master: &[u8; 32], rng: &dyn Rng) -> (DataKey, Bytes)
 }
 
 /// Unwraps a data key. Returns `None` if it is corrupt or was wrapped with a different master key.
-pub(crate) fn unwrap(master: &[u8; 32], wrapped: &[u8]) -> Option<DataKey> {
+pub fn unwrap(master: &[u8; 32], wrapped: &[u8]) -> Option<DataKey> {
     let (salt, ciphertext) = wrapped.split_at_checked(SALT_LEN)?;
     let mut ciphertext = ciphertext.to_vec();
     let bytes = wrapping_key(master, salt).open_in_place(nonce(), Aad::empty(), &mut ciphertext).ok()?;

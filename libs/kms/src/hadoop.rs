@@ -5,7 +5,7 @@
 //! new objects share it, each with its own salt. A key that is revoked in the KMS keeps working until its cache entry
 //! expires.
 //!
-//! Requests name the S3 user in `doAs`, so that the KMS applies its key ACLs to that user. The caches are per user, so
+//! Requests name the user in `doAs`, so that the KMS applies its key ACLs to that user. The caches are per user, so
 //! a user never gets a key that the KMS released to another user.
 
 use std::collections::HashMap;
@@ -24,19 +24,19 @@ use http::{Method, Request, Response, StatusCode};
 use ozone_common::Error;
 use ozone_common::env::{Clock, Env};
 use ozone_common::telemetry::RateLimit;
+use ozone_encryption::DataKey;
 use ozone_iam::is_federated_name;
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::credentials::CredentialCache;
 use super::endpoint::Endpoint;
 use super::{Kms, KmsError};
-use crate::config::KmsImpersonation;
-use crate::encryption::wrap::DataKey;
-use crate::route::percent_encode;
+use crate::settings::Impersonation;
 
 /// How long a data key is cached.
-pub(super) const CACHE_TTL: Duration = Duration::from_secs(300);
+pub const CACHE_TTL: Duration = Duration::from_secs(300);
 /// LIMIT: maximum number of entries in each of the caches of generated and unwrapped data keys.
 const KEYS_MAX: usize = 65_536;
 /// Hadoop's name for a user who is not authenticated.
@@ -103,12 +103,11 @@ fn cache_insert<K: Hash + Eq, V>(cache: &Mutex<HashMap<K, (Duration, V)>>, key: 
 }
 
 fn url_encode(name: &str) -> String {
-    let mut out = Vec::new();
-    percent_encode(name.as_bytes(), false, &mut out);
-    String::from_utf8_lossy(&out).into_owned()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(name, RESERVED).to_string()
 }
 
-/// Returns whether the KMS rejected the gateway as a proxy user, as opposed to denying access to a key.
+/// Returns whether the KMS rejected the role as a proxy user, as opposed to denying access to a key.
 fn is_impersonation_refused(response: &Response<Bytes>) -> bool {
     let text = String::from_utf8_lossy(response.body());
     let reasons = ["is not allowed to impersonate", "Unauthorized connection for super-user"];
@@ -130,10 +129,10 @@ impl HadoopKms {
         })
     }
 
-    /// Returns the `doAs` value for an S3 user. It is empty if the gateway acts as itself.
+    /// Returns the `doAs` value for a user. It is empty if the role acts as itself.
     fn kms_user(&self, user: &str) -> String {
         match user {
-            _ if self.endpoint.impersonation == KmsImpersonation::Never => String::new(),
+            _ if self.endpoint.impersonation == Impersonation::Never => String::new(),
             "" => ANONYMOUS_USER.to_owned(),
             // Hadoop shortens `a/b@c` like a Kerberos principal, which would merge different federated users.
             _ if is_federated_name(user) => user.replace('%', "%25").replace('@', "%40").replace('/', "%2F"),
@@ -170,8 +169,8 @@ impl HadoopKms {
                 tracing::warn!(
                     user = kms_user,
                     suppressed,
-                    "the KMS does not let the gateway impersonate a user, so key ACLs do not apply to the user; make \
-                     the gateway a proxy user of the KMS, or set s3.kms_impersonation"
+                    "the KMS does not let this role impersonate a user, so key ACLs do not apply to the user; make \
+                     the role a proxy user of the KMS, or set s3.kms_impersonation"
                 );
             }
             response = self.exchange("", resource, body).await?;
@@ -186,7 +185,7 @@ impl HadoopKms {
             StatusCode::OK => Ok(body),
             StatusCode::NOT_FOUND => Err(KmsError::KeyNotFound(name.to_owned())),
             _ if is_denied => {
-                // Only the response shows whether the cause is a key ACL or the gateway's own credentials.
+                // Only the response shows whether the cause is a key ACL or the role's own credentials.
                 static LIMIT: RateLimit = RateLimit::every_ms(10_000);
                 if let Some(suppressed) = LIMIT.pass() {
                     let response = summary();

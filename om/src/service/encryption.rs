@@ -1,0 +1,208 @@
+//! Gives readers and writers the keys of single segments (docs/internals/decisions/0008-encryption.md).
+//!
+//! Data keys stay in the OM. A reader gets the keys of the object that it may read. A writer gets keys only for salts
+//! that the OM has just chosen, and can commit only such salts. It therefore never learns the key of other data, even
+//! if it names another object's wrapped key. Keys are derived outside the core, so they never enter the log.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::peer::PeerRole;
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_encryption::{DataKey, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, generate_salt, segment, stored_length};
+use ozone_kms::{DEFAULT_KEY, Kms, KmsError};
+use ozone_proto::om::v1::{self as om, om_response::Op};
+use prost::Message;
+
+use super::{Context, Om, reply};
+use crate::core::command::Address;
+use crate::core::encryption::{self, SEGMENTS_MAX};
+use crate::core::files::file;
+use crate::core::{CoreError, find_bucket};
+use crate::log::Log;
+use crate::prepare::convert;
+use crate::tables::key::{MetaRow, SegmentRow};
+
+/// LIMIT: maximum number of keys in one `IssueSegmentKeys`.
+const ISSUED_KEYS_MAX: u32 = 64;
+
+fn kms_error(error: KmsError) -> Error {
+    match error {
+        KmsError::KeyNotFound(_) => Error::invalid(error.to_string()),
+        KmsError::Denied(_) => Error::new(ErrorCode::PermissionDenied, error.to_string()),
+        KmsError::Failed(reason) => {
+            tracing::warn!(error = reason, "failed to get a data key from the KMS");
+            Error::new(ErrorCode::Unavailable, "the OM cannot use the KMS; its log has the reason")
+                .with_retry(RetryClass::Never)
+        }
+    }
+}
+
+/// Returns whether the caller may choose salts. A gateway can act as any user, so this gives it no additional access.
+fn chooses_salts(context: &Context<'_>) -> bool {
+    context.identity.authenticated && context.identity.role == PeerRole::Gateway
+}
+
+impl<L: Log> Om<L> {
+    /// Sets the source of the master keys of SSE-KMS.
+    pub fn with_kms(self, kms: Option<Arc<dyn Kms>>) -> Self {
+        Self { kms, ..self }
+    }
+
+    fn kms(&self) -> Result<&dyn Kms, Error> {
+        let text = "SSE-KMS is not available: the OM's settings lack `s3.kms`";
+        self.kms.as_deref().ok_or_else(|| Error::new(ErrorCode::NotSupported, text))
+    }
+
+    async fn unwrap_data_key(&self, user: &str, encryption: &om::Encryption) -> Result<DataKey, Error> {
+        let unsupported = |text: &str| Err(Error::new(ErrorCode::NotSupported, text));
+        match encryption.kind {
+            SSE_S3 => cluster_key::unwrap(&self.keys, encryption),
+            SSE_KMS => self.kms()?.unwrap_key(user, &encryption.key, &encryption.wrapped).await.map_err(kms_error),
+            SSE_C => unsupported("the key is encrypted with SSE-C: it can be read only over S3, with its customer key"),
+            _ => unsupported("the key has a kind of encryption that this OM does not know"),
+        }
+    }
+
+    /// Generates the data key of a new object from an encoded `DefaultEncryption`.
+    async fn generate_data_key(&self, user: &str, default: Bytes) -> Result<(DataKey, om::Encryption), Error> {
+        let invalid = || Error::invalid("the bucket's default encryption is malformed; set it again");
+        let om::DefaultEncryption { algorithm, key, bucket_key, .. } =
+            om::DefaultEncryption::decode(default).map_err(|_| invalid())?;
+        match algorithm.as_str() {
+            "AES256" => cluster_key::generate(&self.keys, &*self.env.rng),
+            "aws:kms" => {
+                let key = if key.is_empty() { DEFAULT_KEY.to_owned() } else { key };
+                let (data_key, wrapped) = self.kms()?.generate_key(user, &key).await.map_err(kms_error)?;
+                let bucket_key = bucket_key == Some(true);
+                Ok((data_key, om::Encryption { kind: SSE_KMS, key, wrapped, bucket_key, ..Default::default() }))
+            }
+            _ => Err(invalid()),
+        }
+    }
+
+    /// Returns the encryption of a new file in a bucket, or `None` if the bucket has no default encryption.
+    pub(super) async fn new_file_encryption(
+        &self,
+        context: &Context<'_>,
+        address: &Address,
+    ) -> Result<Option<om::Encryption>, Error> {
+        self.log.read_barrier().await?;
+        let default = {
+            let store = self.log.store();
+            match find_bucket(&*store, address) {
+                // The command reports a missing bucket, after it has checked the caller's permissions.
+                Err(CoreError::Rejected(_)) => None,
+                bucket => encryption::bucket_default(&*store, &bucket?)?,
+            }
+        };
+        let Some(default) = default else { return Ok(None) };
+        Ok(Some(self.generate_data_key(&context.identity.user, default).await?.1))
+    }
+
+    pub(super) async fn issue_segment_keys(
+        &self,
+        context: &Context<'_>,
+        request: om::IssueSegmentKeys,
+    ) -> Result<Bytes, Error> {
+        let om::IssueSegmentKeys { bucket, lease, encryption, count } = request;
+        let (address, user) = (convert::address(bucket)?, &context.identity.user);
+        if count > ISSUED_KEYS_MAX {
+            return Err(Error::invalid(format!("request for {count} keys exceeds the maximum of {ISSUED_KEYS_MAX}")));
+        }
+        let key = match (lease, encryption) {
+            (0, None) => {
+                let read =
+                    self.read_blocking(move |view| encryption::bucket_default(view, &find_bucket(view, &address)?));
+                match read.await? {
+                    Some(default) => Some(self.generate_data_key(user, default).await?),
+                    None => None,
+                }
+            }
+            (0, Some(encryption)) => {
+                convert::check_encryption(&encryption)?;
+                Some((self.unwrap_data_key(user, &encryption).await?, encryption))
+            }
+            _ => match self.read_blocking(move |view| file::encryption_of_lease(view, &address, lease)).await? {
+                Some(encryption) => Some((self.unwrap_data_key(user, &encryption).await?, encryption)),
+                None => None,
+            },
+        };
+        let Some((data_key, encryption)) = key else { return Ok(reply(Op::SegmentKeys(om::SegmentKeys::default()))) };
+        let issue = |_| {
+            let salt = generate_salt(&*self.env.rng);
+            let key = FrameKey::derive(&data_key, &salt, &encryption.context);
+            Ok(om::Segment { length: 0, receipt: cluster_key::receipt(&self.keys, &salt)?, salt, key })
+        };
+        let segments = (0..count).map(issue).collect::<Result<_, Error>>()?;
+        // The caller may be unable to look the open file up, so do not describe it.
+        let encryption = if lease == 0 { encryption } else { om::Encryption::default() };
+        Ok(reply(Op::SegmentKeys(om::SegmentKeys { encryption: Some(encryption), segments })))
+    }
+
+    /// Adds the keys for the plaintext `range` to the lookup of an encrypted key. A failure is reported in the response,
+    /// because a caller that needs only the metadata or the block locations can do without the keys.
+    pub(super) async fn add_segment_keys(&self, context: &Context<'_>, found: &mut om::KeyFound, range: Range<u64>) {
+        let Some(encryption) = found.info.as_ref().and_then(|info| info.meta.as_ref()?.encryption.as_ref()) else {
+            return;
+        };
+        match self.unwrap_data_key(&context.identity.user, encryption).await {
+            Ok(data_key) => segment::derive_keys(&mut found.segments, &range, &data_key, &encryption.context),
+            Err(error) => found.key_error = Some(error.into()),
+        }
+    }
+
+    /// Validates the segments of `length` stored bytes, and converts them to their stored form.
+    pub(super) fn checked_segments(&self, segments: Vec<om::Segment>, length: u64) -> Result<Vec<SegmentRow>, Error> {
+        if segments.len() > SEGMENTS_MAX {
+            let text = format!("{} encrypted segments exceed the maximum of {SEGMENTS_MAX}", segments.len());
+            return Err(Error::new(ErrorCode::TooLarge, text));
+        }
+        let stored = segments.iter().try_fold(0_u64, |sum, segment| sum.checked_add(stored_length(segment.length)));
+        if stored != Some(length) || segments.iter().any(|segment| segment.length == 0) {
+            return Err(Error::invalid(format!("the encrypted segments do not match the stored length of {length}")));
+        }
+        let check = |om::Segment { length, salt, receipt, .. }| {
+            if !cluster_key::is_receipt(&self.keys, &salt, &receipt) {
+                let text = "the data is encrypted with a salt that the OM did not issue";
+                return Err(Error::new(ErrorCode::PermissionDenied, text));
+            }
+            Ok(SegmentRow { length, salt })
+        };
+        segments.into_iter().map(check).collect()
+    }
+
+    /// Validates the encryption that a commit claims for `length` stored bytes, and records its segments in `meta`.
+    pub(super) fn apply_segments(
+        &self,
+        context: &Context<'_>,
+        meta: &mut Option<MetaRow>,
+        segments: Vec<om::Segment>,
+        length: u64,
+        is_plaintext: bool,
+    ) -> Result<(), Error> {
+        match (meta.as_ref().is_some_and(|meta| meta.encryption.is_some()), segments.is_empty()) {
+            (false, true) => Ok(()),
+            (false, false) => Err(Error::invalid("the data is encrypted, but its metadata has no encryption")),
+            (true, _) if is_plaintext => Err(Error::invalid(
+                "the data is not encrypted, but its metadata has an encryption; do not copy that from another key",
+            )),
+            (true, true) if chooses_salts(context) => Ok(()),
+            (true, _) => {
+                encryption::set_segments(meta, self.checked_segments(segments, length)?);
+                Ok(())
+            }
+        }
+    }
+
+    /// Validates the salt and the overhead of a part.
+    pub(super) fn check_part_segment(&self, context: &Context<'_>, part: &om::CommitPart) -> Result<(), Error> {
+        if chooses_salts(context) || (part.salt.is_empty() && part.overhead == 0) {
+            return Ok(());
+        }
+        let (length, salt, receipt) =
+            (part.length.saturating_sub(part.overhead), part.salt.clone(), part.receipt.clone());
+        self.checked_segments(vec![om::Segment { length, salt, receipt, key: Bytes::new() }], part.length).map(drop)
+    }
+}
