@@ -3,6 +3,7 @@
 mod kerberos;
 mod oidc;
 
+use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -42,8 +43,12 @@ pub struct Login {
     /// Duration of an OpenID Connect session, from 15min to 12h
     #[arg(long, value_name = "DURATION", default_value = "1h", conflicts_with = "kerberos")]
     duration: TimeSpan,
-    #[command(flatten)]
-    cluster: ClusterArgs,
+    /// File with CA certificates to trust for the gateway, in addition to the system's
+    #[arg(long, env = "AWS_CA_BUNDLE", value_name = "FILE")]
+    ca_bundle: Option<OsString>,
+    /// Timeout for the request to the gateway
+    #[arg(long, value_name = "DURATION", default_value = "30s")]
+    timeout: TimeSpan,
 }
 
 /// The arguments of `ozone logout`.
@@ -96,8 +101,8 @@ impl Login {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let path = session_file()?;
-        let mut client = Client::new(self.cluster.timeout(), BodyLimit::Reject(TEXT_MAX));
-        if let Some(file) = self.cluster.ca_file()? {
+        let mut client = Client::new(self.timeout.duration(), BodyLimit::Reject(TEXT_MAX));
+        if let Some(file) = self.ca_bundle.filter(|file| !file.is_empty()).map(PathBuf::from) {
             let pem = ozone_common::text::read_file(&file, TEXT_MAX as u64)
                 .with_context(|| format!("failed to read `{}`", file.display()))?;
             client = client.with_extra_ca(pem.as_bytes())?;

@@ -48,4 +48,5 @@ mod shell;
 mod slow_clients;
 mod stale_replicas;
 mod tokens;
+mod users;
 mod webhdfs_security;

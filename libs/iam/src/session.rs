@@ -143,3 +143,23 @@ impl SessionKey {
         context.sign()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::peer::ClusterSecret;
+
+    use super::*;
+
+    #[test]
+    fn opens_a_token_of_release_d36e603_after_a_rotation() {
+        let token = b"IXxo9yP_lkOjIbnvo8CqYtT5hI_OTokx0FC-GgWcxqJMi5jAnOPGuLieVjxPzrUGdUaYhGpvGTkKHLcoLm1iNaAOyw";
+        let cluster = "5f0da970-3715-448a-970e-ab8c1ba5d278".parse().unwrap();
+        let keys = KeyRing::from_secret(&ClusterSecret::new(cluster, [7; 32]));
+        let derived = keys.current(Purpose::Session).unwrap();
+        keys.update(Purpose::Session, 1, vec![derived, Key::new(1, [1; 32])]).unwrap();
+        let (key, claims) = SessionKey::open(&keys, token).unwrap();
+        assert_eq!((&*claims.access_key, &*claims.name, claims.expires_ms), ("root", "me", 1_798_300_424_050));
+        let (access_key, secret_key) = key.derive_credentials(token);
+        assert_eq!((&*access_key, &secret_key[..8]), ("ASIAP6DFXPZ7H4OJDYVD", "NVXYRQkq"));
+    }
+}

@@ -6,6 +6,8 @@
 
 mod acl;
 mod authentication;
+#[cfg(test)]
+mod authentication_test;
 mod authorization;
 #[cfg(test)]
 mod authorization_test;
