@@ -32,11 +32,9 @@ def expiry(root: Path) -> None:
         end = time.time() + 9
         wait_for("all certificates have expired", lambda: time.time() > end + 1)
         fails(cluster.first.role("datanode"), "expired at")
-        for host in cluster.managers:
-            host.start("scm")
+        cluster.start_group("scm")
         admin = root / "admin"
         cluster.credentials = {"OZONE_CERTIFICATES": str(cluster.first.certificates / "scm")}
-        wait_for("the SCM has started", lambda: cluster.first.expiry("scm"))
         cluster.admin("admin cert issue rescue", admin)
         cluster.credentials = {"OZONE_CERTIFICATES": str(admin)}
         for host, role in roles:

@@ -43,6 +43,7 @@ admins = ["ozone"]
 rpc_bind = "{address}:9862"
 http_bind = "{address}:9874"
 members = {oms}
+replication = "{replication}"
 scm_addresses = {scms}
 admins = ["ozone"]
 
@@ -168,8 +169,9 @@ class Deployment:
     def configure(self, cluster: str, scm: str = "") -> None:
         """Writes the settings of every host, with the given lines in `[cluster]` and `[scm]`."""
         scms, oms = ([f"{host.address}:{port}" for host in self.managers] for port in (9860, 9862))
+        shared = {"scms": scms, "oms": oms, "replication": "THREE" if len(self.hosts) >= 3 else "ONE"}
         for host in self.hosts:
-            host.config.write_text(SETTINGS.format(cluster=cluster, scm=scm, address=host.address, scms=scms, oms=oms))
+            host.config.write_text(SETTINGS.format(cluster=cluster, scm=scm, address=host.address, **shared))
 
     def init(self, *flags: str) -> str:
         """Runs `ozone init`, and moves each SCM's directory to its host."""
@@ -203,8 +205,13 @@ class Deployment:
         """Initializes and starts the members of a group."""
         for host in self.managers:
             run(host.role(role, "--init"), **variables)
+        self.start_group(role)
+
+    def start_group(self, role: str) -> None:
         for host in self.managers:
             host.start(role)
+        for host in self.managers:
+            wait_for(f"{role} on {host.address} has started", lambda h=host: h.status(role, "/health/live"))
 
     def start_with_tokens(self) -> list[str]:
         """Starts a new cluster after `init`, with the gateways on the first host. Returns the used join tokens."""

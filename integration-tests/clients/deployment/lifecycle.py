@@ -61,7 +61,8 @@ def active_keys(cluster: Deployment) -> set[tuple[str, int]]:
 def rotate_under_load(cluster: Deployment) -> None:
     """Replaces the root and every key while clients that never retry a request read and write."""
     first, keys = cluster.first, cluster.access_key("alice")
-    session = aws_client("sts", f"http://{first.address}:9878", keys).get_session_token()["Credentials"]
+    sts = aws_client("sts", f"http://{first.address}:9878", keys)
+    session = sts.assume_role(RoleArn="arn:aws:iam::000000000000:role/any", RoleSessionName="load")["Credentials"]
     names = {"ACCESS_KEY_ID": "AccessKeyId", "SECRET_ACCESS_KEY": "SecretAccessKey", "SESSION_TOKEN": "SessionToken"}
     s3 = cluster.s3({f"AWS_{variable}": session[field] for variable, field in names.items()})
     s3.create_bucket(Bucket="load")

@@ -24,7 +24,7 @@ def migration(root: Path) -> None:
         fails(host.role("om"), "has no certificate")
         cluster.init("--migrate")
         cluster.credentials = {"OZONE_CERTIFICATES": str(host.certificates / "admin")}
-        host.start("scm")
+        cluster.start_group("scm")
         for role in ("om", "datanode", "s3g"):
             host.start(role, OZONE_JOIN_TOKEN=cluster.token(role))
         cluster.wait_until_ready()
