@@ -40,6 +40,8 @@ pub(crate) struct Challenge {
 /// The client's response to a challenge.
 pub(crate) struct Response {
     username: String,
+    /// Whether the client repeats its user name as the authorization identity, as Hadoop does for data transfer.
+    has_authzid: bool,
     cnonce: String,
     level: Protection,
     /// The cipher, if and only if the level is [`Protection::Privacy`].
@@ -107,7 +109,8 @@ impl Challenge {
         check_level(level, &self.levels)?;
         let cipher = (level == Protection::Privacy).then_some(Cipher::TripleDes);
         let username = BASE64_STANDARD.encode(identifier);
-        let response = Response { username, cnonce: nonce(rng), level, cipher, digest: String::new() };
+        let response =
+            Response { username, has_authzid: false, cnonce: nonce(rng), level, cipher, digest: String::new() };
         let Digests { session_key, client, server } = self.digests(&response, &BASE64_STANDARD.encode(password));
         let (Service { protocol, realm }, Response { username, cnonce, .. }) = (self.service, &response);
         let mut text = format!(r#"username="{username}",realm="{realm}",nonce="{}",nc=00000001,"#, self.nonce);
@@ -123,7 +126,8 @@ impl Challenge {
         let (Service { protocol, realm }, nonce) = (self.service, &self.nonce);
         let Response { username, cnonce, level, .. } = response;
         let secret = md5(format!("{username}:{realm}:{password}").as_bytes());
-        let session_key = md5(&[&secret[..], format!(":{nonce}:{cnonce}").as_bytes()].concat());
+        let authzid = if response.has_authzid { format!(":{username}") } else { String::new() };
+        let session_key = md5(&[&secret[..], format!(":{nonce}:{cnonce}{authzid}").as_bytes()].concat());
         let (a1, qop) = (hex::encode(session_key), qop_of(*level));
         let suffix = if *level == Protection::Authentication { "" } else { ":00000000000000000000000000000000" };
         let digest = |method: &str| {
@@ -147,8 +151,13 @@ impl Response {
             }
             Protection::Authentication | Protection::Integrity => None,
         };
+        let authzid = values.remove("authzid");
+        if authzid.is_some() && authzid.as_ref() != values.get("username") {
+            return Err(refusal("the authorization identity is not the client's own"));
+        }
         let mut take = |name: &str| values.remove(name).ok_or_else(malformed);
-        Ok(Self { username: take("username")?, cnonce: take("cnonce")?, level, cipher, digest: take("response")? })
+        let (username, cnonce, digest) = (take("username")?, take("cnonce")?, take("response")?);
+        Ok(Self { username, has_authzid: authzid.is_some(), cnonce, level, cipher, digest })
     }
 
     /// Returns the identifier of the token that the client claims to hold.
@@ -260,6 +269,7 @@ mod tests {
             );
         }
         assert_eq!(check(RESPONSE.as_bytes(), NONCE, "guess"), None);
+        assert!(Response::parse(format!("{RESPONSE},authzid=root").as_bytes()).is_err());
         assert_eq!(check(RESPONSE.as_bytes(), "another", "secret"), None);
         assert_eq!(check(format!("{RESPONSE},username=chris").as_bytes(), NONCE, "secret"), None);
     }

@@ -22,6 +22,9 @@ import org.apache.hadoop.security.SaslPropertiesResolver;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.apache.hadoop.security.token.Token;
 import org.apache.hadoop.util.StringUtils;
+import org.apache.log4j.BasicConfigurator;
+import org.apache.log4j.Level;
+import org.apache.log4j.Logger;
 
 /**
  * Checks Kerberos, tokens and proxy users at every protection level with Hadoop's client.
@@ -43,6 +46,9 @@ public final class Secured {
   private static String keytab;
 
   public static void main(String[] arguments) throws Exception {
+    // The client only logs why a block transfer fails.
+    BasicConfigurator.configure();
+    Logger.getRootLogger().setLevel(Level.WARN);
     keytab = arguments[0];
     UserGroupInformation.setConfiguration(configuration("authentication"));
     for (String uri : Arrays.copyOfRange(arguments, 2, arguments.length)) {

@@ -195,11 +195,12 @@ fn gateway_refuses_bad_tickets_and_unprotected_messages() {
     foreign.keytab("gateway", &["nn/localhost"]);
     for (token, cause) in [
         (used, "replay"),
-        (other_service, "HTTP/localhost@O3.TEST"),
+        (other_service, "Cannot decrypt ticket for HTTP/localhost@O3.TEST"),
         (ticket(&alice, SERVICE), "Clock skew too great"),
-        (ticket(&foreign.kinit("alice"), "nn/localhost@OTHER.TEST"), "nn/localhost@OTHER.TEST"),
+        (ticket(&foreign.kinit("alice"), "ticket for nn/localhost@OTHER.TEST"), "nn/localhost@OTHER.TEST"),
         (ticket(&kdc.kinit("alice/admin"), SERVICE), "no auth_to_local rule matches `alice/admin@O3.TEST`"),
-        (b"not a ticket".to_vec(), "the ticket was refused"),
+        (b"NTLMSSP".to_vec(), "the client sent no Kerberos ticket"),
+        (b"\x60\x01x".to_vec(), "the ticket was refused: Invalid token"),
     ] {
         let response = SaslClient::connect(&cluster).initiate(&token);
         let response = String::from_utf8_lossy(&response);
@@ -232,7 +233,7 @@ fn gateway_refuses_bad_tickets_and_unprotected_messages() {
     let renewed = kdc.keytab("gateway", &[SERVICE]);
     let carol = kdc.kinit("carol");
     let response = SaslClient::connect(&cluster).initiate(&ticket(&carol, SERVICE));
-    assert!(String::from_utf8_lossy(&response).contains("keytab is likely out of date"));
+    assert!(String::from_utf8_lossy(&response).contains("Cannot find key for nn/localhost@O3.TEST"));
     fs::write(keytab_path(&cluster), fs::read(renewed).unwrap()).unwrap();
     SaslClient::login(&cluster, &ClientCredentials::Cache(carol));
     expect_answer();

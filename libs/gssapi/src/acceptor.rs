@@ -12,6 +12,9 @@ use crate::rules::NameRules;
 
 /// LIMIT: maximum size of a client's token in bytes. Active Directory's tickets, which list groups, take up to 48,000.
 pub const TOKEN_MAX: usize = 64 << 10;
+/// The first byte of a client's first token (RFC 2743, section 3.1).
+const INITIAL_TOKEN_TAG: u8 = 0x60;
+const NO_TICKET: &str = "the client sent no Kerberos ticket; NTLM and other mechanisms are not supported";
 /// The first component of anonymous principals (RFC 8062).
 const ANONYMOUS: &str = "WELLKNOWN";
 
@@ -80,10 +83,13 @@ impl Acceptor {
         if token.is_empty() || token.len() > TOKEN_MAX {
             return Err(Error::new(format!("a Kerberos token must have 1 to {TOKEN_MAX} bytes, not {}", token.len())));
         }
+        if token[0] != INITIAL_TOKEN_TAG {
+            return Err(Error::new(NO_TICKET));
+        }
         let (credential, mut context) = (self.credential(mechanism)?, Context::new()?);
         let step = context.accept(&credential, token).map_err(|error| error.context("the ticket was refused"))?;
         if !step.is_complete {
-            return Err(Error::new("the client's first token has no Kerberos ticket; NTLM is not supported"));
+            return Err(Error::new(NO_TICKET));
         }
         let (client, server) = context.names()?;
         let (client, server): (Principal, Principal) = (client.parse()?, server.parse()?);

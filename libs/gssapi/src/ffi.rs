@@ -179,11 +179,15 @@ impl Library {
 
     /// Converts the status of the thread's last call. The library keeps the details of a failure per thread.
     fn check(&'static self, major: u32, minor: u32) -> Result<(), Error> {
-        Err(Error::new(match (major, minor) {
-            (COMPLETE, _) => return Ok(()),
-            (_, 0) => self.describe(major, MAJOR_CODE),
-            (UNSPECIFIED_FAILURE, _) => self.describe(minor, MINOR_CODE),
-            _ => format!("{} ({})", self.describe(major, MAJOR_CODE), self.describe(minor, MINOR_CODE)),
+        if major == COMPLETE {
+            return Ok(());
+        }
+        // The library renumbers minor codes, so a code other than 0 can also mean that there are no details.
+        let details = (minor != 0).then(|| self.describe(minor, MINOR_CODE)).filter(|text| text != "Success");
+        Err(Error::new(match details {
+            None => self.describe(major, MAJOR_CODE),
+            Some(details) if major == UNSPECIFIED_FAILURE => details,
+            Some(details) => format!("{} ({details})", self.describe(major, MAJOR_CODE)),
         }))
     }
 
