@@ -100,6 +100,10 @@ pub struct Config {
     /// File with a delegation token of the KMS, as a URL-safe string. The KMS then applies the key ACLs to the token's
     /// owner instead of the S3 user.
     pub kms_delegation_token_file: Option<PathBuf>,
+    /// Keytab with which to authenticate to a KMS that requires Kerberos.
+    pub kms_keytab: Option<PathBuf>,
+    /// The principal in `kms_keytab` to log in as, such as `ozone/host@REALM`.
+    pub kms_principal: String,
     /// Whether requests to the KMS name the S3 user in `doAs`, so that key ACLs apply: `always`, `never` or `auto`.
     /// `auto` is like `always`, except that a gateway that uses plain HTTP without a token acts as itself if the KMS
     /// does not let it impersonate the user.
@@ -174,6 +178,8 @@ impl Default for Config {
             kms_client_key: None,
             kms_bearer_token_file: None,
             kms_delegation_token_file: None,
+            kms_keytab: None,
+            kms_principal: String::new(),
             kms_impersonation: KmsImpersonation::default(),
             plain_customer_keys: false,
             storage_classes: BTreeMap::new(),
@@ -206,6 +212,8 @@ impl Config {
             client_key: self.kms_client_key.clone(),
             bearer_token_file: self.kms_bearer_token_file.clone(),
             delegation_token_file: self.kms_delegation_token_file.clone(),
+            keytab: self.kms_keytab.clone(),
+            principal: self.kms_principal.clone(),
             impersonation: self.kms_impersonation,
         }
     }

@@ -11,7 +11,6 @@ use ozone_common::Error;
 use ozone_common::env::{Disk, Env};
 use ozone_common::peer::read_private;
 use ozone_http_client::{BodyLimit, Client, ClientIdentity, TlsConfig};
-use ozone_rpc::https::read_pem;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 

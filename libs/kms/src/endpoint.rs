@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use http::Uri;
 use ozone_common::Error;
 
+use crate::kerberos::KerberosLogin;
 use crate::settings::{Impersonation, Settings};
 
 /// The location of a KMS, and how the role identifies itself there.
@@ -18,6 +19,7 @@ pub(crate) struct Endpoint {
     pub query: Option<String>,
     pub impersonation: Impersonation,
     pub files: CredentialFiles,
+    pub kerberos: Option<KerberosLogin>,
     is_https: bool,
     is_loopback: bool,
 }
@@ -40,7 +42,8 @@ pub(crate) enum TokenKind {
 /// Rejects the settings that only a KMS server uses.
 pub(super) fn reject_server_settings(settings: &Settings) -> Result<(), Error> {
     let has_token = settings.bearer_token_file.is_some() || settings.delegation_token_file.is_some();
-    if has_token || has_tls_files(settings) || settings.impersonation == Impersonation::Always {
+    let has_login = settings.keytab.is_some() || !settings.principal.is_empty();
+    if has_token || has_login || has_tls_files(settings) || settings.impersonation == Impersonation::Always {
         return Err(Error::invalid("s3.kms: must be the URL of a server, because other s3.kms_* settings are set"));
     }
     Ok(())
@@ -101,7 +104,8 @@ impl Endpoint {
                 "s3.kms: must be an `https://` URL, because a CA file or client certificate is set",
             ));
         }
-        let query = uri.query().or(files.token.is_none().then_some("user.name=ozone"));
+        let kerberos = KerberosLogin::new(settings, host)?;
+        let query = uri.query().or((files.token.is_none() && kerberos.is_none()).then_some("user.name=ozone"));
         let has_fixed_user =
             query.is_some_and(|query| query.split('&').any(|pair| pair.to_lowercase().starts_with("doas=")));
         if settings.impersonation == Impersonation::Always && (has_fixed_user || files.has_delegation_token()) {
@@ -116,6 +120,7 @@ impl Endpoint {
             query: query.map(str::to_owned),
             impersonation: if has_fixed_user { Impersonation::Never } else { settings.impersonation },
             files,
+            kerberos,
             is_https,
             is_loopback: is_loopback(host),
         })
@@ -124,7 +129,10 @@ impl Endpoint {
     /// Returns whether the role repeats a request as itself if the KMS does not accept it as a proxy user. This
     /// keeps the deployments of release 0.1.0 working, which had neither TLS nor tokens.
     pub(super) fn may_act_as_itself(&self) -> bool {
-        self.impersonation == Impersonation::Auto && !self.is_https && self.files.token.is_none()
+        self.impersonation == Impersonation::Auto
+            && !self.is_https
+            && self.files.token.is_none()
+            && self.kerberos.is_none()
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {

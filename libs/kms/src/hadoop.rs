@@ -19,7 +19,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::header::CONTENT_TYPE;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use ozone_common::Error;
 use ozone_common::env::{Clock, Env};
@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::credentials::CredentialCache;
 use super::endpoint::Endpoint;
+use super::kerberos::KerberosLogin;
 use super::{Kms, KmsError};
 use crate::settings::Impersonation;
 
@@ -120,6 +121,7 @@ impl HadoopKms {
     /// # Errors
     /// `InvalidArgument` if one of the files cannot be used.
     pub fn new(endpoint: Endpoint, env: &Env) -> Result<Self, Error> {
+        endpoint.kerberos.as_ref().map_or(Ok(()), KerberosLogin::check_keytab)?;
         Ok(Self {
             credentials: CredentialCache::load(endpoint.files.clone(), env)?,
             endpoint,
@@ -157,6 +159,10 @@ impl HadoopKms {
             .map_err(|error| self.failed(error))?;
         let credentials = self.credentials.get().await;
         request.headers_mut().extend(credentials.header.clone());
+        if let Some(kerberos) = &self.endpoint.kerberos {
+            let authorization = kerberos.authorization().await.map_err(|error| self.failed(error))?;
+            request.headers_mut().insert(AUTHORIZATION, authorization);
+        }
         credentials.client.send(request).await.map_err(|error| self.failed(error))
     }
 

@@ -5,6 +5,7 @@ mod credentials;
 mod endpoint;
 mod file;
 mod hadoop;
+mod kerberos;
 mod settings;
 
 use std::path::PathBuf;

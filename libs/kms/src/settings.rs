@@ -19,6 +19,10 @@ pub struct Settings {
     pub bearer_token_file: Option<PathBuf>,
     /// A file with a delegation token of the KMS.
     pub delegation_token_file: Option<PathBuf>,
+    /// A keytab with the key of `principal`, for SPNEGO.
+    pub keytab: Option<PathBuf>,
+    /// The Kerberos principal that the role logs in as, or empty.
+    pub principal: String,
     /// Whether requests name the user.
     pub impersonation: Impersonation,
 }

@@ -214,6 +214,7 @@ impl Settings {
             ("s3.kms_client_certificate", self.s3.kms_client_certificate.as_mut()),
             ("s3.kms_client_key", self.s3.kms_client_key.as_mut()),
             ("s3.kms_bearer_token_file", self.s3.kms_bearer_token_file.as_mut()),
+            ("s3.kms_keytab", self.s3.kms_keytab.as_mut()),
             ("s3.kms_delegation_token_file", self.s3.kms_delegation_token_file.as_mut()),
         ] {
             path.map_or(Ok(()), |path| resolver.path(name, path))?;

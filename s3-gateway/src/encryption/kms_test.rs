@@ -167,13 +167,15 @@ async fn sends_the_token_and_follows_its_renewal() {
 
 #[test]
 fn rejects_settings_that_would_have_no_effect() {
-    let changes: [(&str, fn(&mut Config), &str); 9] = [
+    let changes: [(&str, fn(&mut Config), &str); _] = [
         ("kms:9600", |_| (), "must be `file:/PATH`"),
         ("file:keys", |_| (), "must be `file:/PATH`"),
         ("kms://https@a;b:9600/kms", |_| (), "one host"),
         ("file:/keys", |c| c.kms_impersonation = KmsImpersonation::Always, "URL of a server"),
         ("http://kms/kms", |c| c.kms_ca_file = Some("ca".into()), "`https://` URL"),
         ("https://kms/kms", |c| c.kms_client_key = Some("key".into()), "set together"),
+        ("https://kms/kms", |c| c.kms_keytab = Some("keytab".into()), "set together"),
+        ("file:/keys", |c| c.kms_principal = "ozone".into(), "URL of a server"),
         ("https://kms/kms?doAs=a", |c| c.kms_impersonation = KmsImpersonation::Always, "would ignore"),
         (
             "https://kms/kms",

@@ -32,7 +32,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-client", &["ozone-common", "ozone-ec", "ozone-encryption", "ozone-md5", "ozone-proto", "ozone-rpc"]),
     ("ozone-ec", &["ozone-common"]),
     ("ozone-encryption", &["ozone-common", "ozone-proto"]),
-    ("ozone-kms", &["ozone-common", "ozone-encryption", "ozone-http-client", "ozone-iam"]),
+    ("ozone-kms", &["ozone-common", "ozone-encryption", "ozone-gssapi", "ozone-http-client", "ozone-iam"]),
     ("ozone-md5", &[]),
     ("ozone-gssapi", &[]),
     ("ozone-http-client", &[]),
