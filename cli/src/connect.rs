@@ -207,7 +207,7 @@ impl ClusterArgs {
                 credential: credential.clone(),
                 has_secret: self.secret_file.is_some(),
                 env,
-                timeout: self.timeout(),
+                timeout: self.timeout.duration(),
             };
             let outcome = command(connection).await;
             // Block IDs that are not released in time expire with their grant.
@@ -249,23 +249,10 @@ impl ClusterArgs {
         self.credential.certificates()
     }
 
-    /// Returns the file with the cluster's root certificates, if one was given.
-    ///
-    /// # Errors
-    /// Fails if the settings are invalid.
-    pub fn ca_file(&self) -> Result<Option<PathBuf>> {
-        Ok(self.credential.ca_file(self.settings()?.ca_file.as_deref()))
-    }
-
     /// Returns options that authenticate as the user of `credential`, whatever the flags and variables select.
     pub fn with_credential(mut self, credential: UserCredential, source: Source) -> Self {
         self.credential.choose(credential, source);
         Self { acting_user: None, ..self }
-    }
-
-    /// Returns the timeout for one request.
-    pub fn timeout(&self) -> Duration {
-        self.timeout.duration()
     }
 
     /// Returns the user to run the command as in a cluster without certificates.

@@ -64,7 +64,7 @@ impl CredentialArgs {
     }
 
     /// Returns the file with the cluster's root certificates. `setting` is the value of `client.ca_file`.
-    pub fn ca_file(&self, setting: Option<&Path>) -> Option<PathBuf> {
+    fn ca_file(&self, setting: Option<&Path>) -> Option<PathBuf> {
         let file = non_empty(self.ca_file.as_ref()).or(setting).map(Path::to_owned);
         file.or_else(|| Some(self.certificates()?.join(pki::files::ROOTS)))
     }

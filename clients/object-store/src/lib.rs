@@ -7,6 +7,9 @@
 //! - In a versioned bucket, writes and reads report a version ID, which [`GetOptions::version`] accepts.
 //! - The parts of a multipart upload can have any length, because they are committed together as one key.
 //!
+//! Operations run as the client's user. In a cluster with certificates, create the client with
+//! [`Client::connect_with`] and [`Authentication::from_environment`](ozone_client::Authentication::from_environment).
+//!
 //! # Examples
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -59,6 +62,9 @@ use self::upload::Upload;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guides/rust-client.md")]
 struct RustClientGuide;
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/guides/authentication.md")]
+struct AuthenticationGuide;
 
 /// Number of keys per list or delete request.
 const PAGE_SIZE: usize = 1000;

@@ -53,6 +53,7 @@
 //! | Task | API |
 //! | --- | --- |
 //! | Connect to a cluster | [`Client::connect`], [`Config`] |
+//! | Authenticate as a user | [`Client::connect_with`], [`Authentication::from_environment`], [`credentials`] |
 //! | Manage volumes and buckets | [`Client::create_volume`], [`Client::create_bucket`] |
 //! | Write a key | [`Client::writer`], [`Client::commit_key`] |
 //! | Read a key | [`Client::lookup_key`], [`Client::reader`] |
