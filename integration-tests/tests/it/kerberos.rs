@@ -197,7 +197,7 @@ fn gateway_refuses_bad_tickets_and_unprotected_messages() {
         (used, "replay"),
         (other_service, "Cannot decrypt ticket for HTTP/localhost@O3.TEST"),
         (ticket(&alice, SERVICE), "Clock skew too great"),
-        (ticket(&foreign.kinit("alice"), "ticket for nn/localhost@OTHER.TEST"), "nn/localhost@OTHER.TEST"),
+        (ticket(&foreign.kinit("alice"), "nn/localhost@OTHER.TEST"), "ticket for nn/localhost@OTHER.TEST"),
         (ticket(&kdc.kinit("alice/admin"), SERVICE), "no auth_to_local rule matches `alice/admin@O3.TEST`"),
         (b"NTLMSSP".to_vec(), "the client sent no Kerberos ticket"),
         (b"\x60\x01x".to_vec(), "the ticket was refused: Invalid token"),
