@@ -32,6 +32,7 @@ pub use linearizability::{LinearizabilityTest, check_history, go};
 pub use load::Load;
 pub use managers::{Group, LeaderKills};
 pub use program::{install_clients, program, root, tool};
+pub use random::Random;
 pub use rollback::{Role, RollbackFixture, StateLoss};
 pub use skip::skip;
 pub use usage::{cpu_time, status_kib};

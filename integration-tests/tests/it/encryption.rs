@@ -1,8 +1,22 @@
-//! Tests that the plaintext of encrypted objects never reaches a disk.
+//! Tests that every protocol can read and write encrypted objects, and that their plaintext never reaches a disk.
 
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::Duration;
 
-use ozone_integration_tests::{Cluster, Options, python, run, shell};
+use object_store::ObjectStoreExt;
+use ozone_client::fs::FileSystem;
+use ozone_client::fs::path::Root;
+use ozone_client::proto::om::v1 as om;
+use ozone_client::{CallContext, Client};
+use ozone_integration_tests::{Cluster, Options, python, root, run, shell};
+use ozone_object_store::Bucket;
+
+use crate::encryption_model::read_to_end;
+use crate::repair::ok;
+
+/// The bucket and the length of the files that each client writes: an inline value, and several frames.
+const FILES: [(&str, usize); 2] = [("sse-s3", 600), ("sse-kms", 200_000)];
 
 #[test]
 fn disks_hold_no_plaintext_of_encrypted_objects() {
@@ -29,8 +43,91 @@ fn disks_hold_no_plaintext_of_encrypted_objects() {
             assert_eq!(files_with(&format!("hidden-{kind} in {storage}")), "", "{kind}, {storage}");
         }
     }
-    // Clients other than the S3 gateway report that the key is encrypted instead of returning ciphertext.
-    let get =
-        cluster.ozone(&["sh", "key", "cat", "/s3v/encryption/hidden-s3/small"]).output().expect("failed to run ozone");
-    assert!(!get.status.success() && String::from_utf8_lossy(&get.stderr).contains("encrypted"), "{get:?}");
+    for kind in ["s3", "kms"] {
+        let line = format!("hidden-{kind} in parts, ");
+        let read = ok(&cluster, &format!("sh key cat /s3v/encryption/hidden-{kind}/parts"));
+        assert!(read.len() == 11_000_000 && read.as_bytes().chunks(line.len()).all(|c| line.as_bytes().starts_with(c)));
+    }
+    every_protocol_reads_what_every_protocol_wrote(&cluster);
+}
+
+/// Returns the first `length` bytes of the text that all files of the tests contain. The other clients have copies of
+/// this function.
+pub fn content(length: usize) -> Vec<u8> {
+    let lines: String = (0..length / 20 + 1).map(|line| format!("confidential {line:06}\n")).collect();
+    lines.as_bytes()[..length].to_vec()
+}
+
+/// Returns the names of the cluster's files that contain some of [`content`], one per line.
+pub fn files_with_plaintext(cluster: &Cluster) -> String {
+    let line = format!("LC_ALL=C grep -rlaF 'confidential 0' '{}' || test $? = 1", cluster.data().display());
+    run(&mut shell(cluster, &line))
+}
+
+/// Each client writes the files `WRITER-LENGTH` into both buckets, and then reads all files.
+fn every_protocol_reads_what_every_protocol_wrote(cluster: &Cluster) {
+    run(python(cluster, "encryption_protocols.py").arg("write"));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime.block_on(async { crate::native::connect(cluster) });
+    for (bucket, length) in FILES {
+        runtime.block_on(write_natively(&client, bucket, length));
+    }
+    let mut hadoop = Command::new(root().join("scripts/hadoop-client.sh"));
+    run(hadoop.args(["Encrypted", cluster.variable("OZONE_HDFS_URI"), cluster.variable("OZONE_OFS_URI")]));
+    run(python(cluster, "encryption_protocols.py").arg("read"));
+    for (bucket, length) in FILES {
+        runtime.block_on(read_natively(&client, bucket, length));
+    }
+    assert_eq!(files_with_plaintext(cluster), "");
+    ok(cluster, "sh key cp /s3v/sse-kms/hdfs-200000 /s3v/encryption/copy");
+    assert_ne!(files_with_plaintext(cluster), "", "a copy into a bucket without default encryption is not encrypted");
+}
+
+fn ctx() -> CallContext {
+    CallContext::new("encryption", None, Duration::from_secs(60))
+}
+
+async fn write_natively(client: &Client, bucket: &str, length: usize) {
+    let (data, store) = (content(length), Bucket::new(client.clone(), "s3v", bucket));
+    store.put(&format!("store-{length}").into(), data.clone().into()).await.unwrap();
+    let mut upload = store.put_multipart(&format!("storeparts-{length}").into()).await.unwrap();
+    for part in [&data[..100], &[], &data[100..]] {
+        upload.put_part(part.to_vec().into()).await.unwrap();
+    }
+    upload.complete().await.unwrap();
+
+    // The Rust client writes a multipart object, and appends to it.
+    let (address, key) =
+        (Some(om::BucketAddress { volume: "s3v".into(), bucket: bucket.into() }), format!("rust-{length}"));
+    let info = client.info_bucket(&ctx(), om::InfoBucket { address: address.clone() }).await.unwrap();
+    let encryption = client.new_encryption(&ctx(), &info).await.unwrap();
+    let mut writer = client.part_writer(&ctx(), &info, encryption.as_ref(), None).unwrap();
+    writer.write(data[..length / 2].to_vec().into()).await.unwrap();
+    let meta = Some(om::ObjectMeta { encryption, ..Default::default() });
+    let request = om::InitiateUpload { bucket: address.clone(), key: key.clone().into(), meta };
+    let upload = client.initiate_upload(&ctx(), request).await.unwrap().upload;
+    let complete = om::CompleteUpload { bucket: address, key: key.clone().into(), upload, ..Default::default() };
+    let om::CompleteUpload { bucket: address, key: name, upload, .. } = complete.clone();
+    let part =
+        om::CommitPart { bucket: address, key: name, upload, part: 1, md5: vec![1; 16].into(), ..Default::default() };
+    let parts = vec![om::CompletedPart { part: 1, md5: part.md5.clone(), checksum: None }];
+    let (part, _hold) = writer.finish().await.unwrap().into_part(part);
+    client.commit_part(&ctx(), part).await.unwrap();
+    client.complete_upload(&ctx(), om::CompleteUpload { parts, ..complete }).await.unwrap();
+    let fs = FileSystem::new(client.clone(), Root::Volumes);
+    let mut writer = fs.append(&ctx(), &fs.find(&format!("/s3v/{bucket}/{key}")).unwrap()).await.unwrap();
+    writer.write(data[length / 2..].to_vec().into()).await.unwrap();
+    writer.close().await.unwrap();
+}
+
+async fn read_natively(client: &Client, bucket: &str, length: usize) {
+    let (data, store) = (content(length), Bucket::new(client.clone(), "s3v", bucket));
+    let fs = FileSystem::new(client.clone(), Root::Volumes);
+    for writer in ["s3", "webhdfs", "sh", "fs", "store", "storeparts", "rust", "hdfs", "ofs"] {
+        let name = format!("{writer}-{length}");
+        let (_, reader) = fs.open(&ctx(), &fs.find(&format!("/s3v/{bucket}/{name}")).unwrap(), 0, None).await.unwrap();
+        assert!(read_to_end(reader.unwrap()).await == data, "{bucket}/{name}");
+        let middle = store.get_range(&name.as_str().into(), length as u64 / 3..length as u64 - 1).await.unwrap();
+        assert!(middle == data[length / 3..length - 1], "{bucket}/{name}");
+    }
 }

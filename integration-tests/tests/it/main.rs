@@ -15,6 +15,7 @@ mod deployment;
 mod dev_command;
 mod docs;
 mod encryption;
+mod encryption_model;
 mod erasure;
 mod files;
 mod filesystem;

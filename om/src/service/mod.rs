@@ -14,6 +14,8 @@ mod authorization_test;
 mod bucket;
 mod delegation;
 mod encryption;
+#[cfg(test)]
+mod encryption_test;
 mod file;
 #[cfg(test)]
 mod fuzz_test;

@@ -155,7 +155,7 @@ pub(super) fn address() -> Option<om::BucketAddress> {
     Some(om::BucketAddress { volume: "s3v".into(), bucket: "photos".into() })
 }
 
-fn block(range: &BlockRange, index: u32, length: u64) -> Block {
+pub(super) fn block(range: &BlockRange, index: u32, length: u64) -> Block {
     Block { id: range.container << 24 | u64::from(range.first_local + index), epoch: range.epoch, length, crc32c: 1 }
 }
 

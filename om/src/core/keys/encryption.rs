@@ -221,3 +221,65 @@ pub(crate) fn plan_sync(
     }
     Ok(plan)
 }
+
+#[cfg(test)]
+mod tests {
+    use ozone_proto::common::v1::Block;
+
+    use super::*;
+    use crate::core::command::{Command, Layout, ObjectMetadata, OpenFile, OpenMode};
+    use crate::core::test_support::{CoreFixture, address, bucket, name, put};
+
+    fn meta(lengths: &[u64]) -> Option<MetaRow> {
+        let mut meta = Some(MetaRow { encryption: Some(EncryptionRow::default()), ..MetaRow::default() });
+        let segment = |length: &u64| SegmentRow { length: *length, salt: vec![1; 16].into() };
+        set_segments(&mut meta, lengths.iter().map(segment).collect());
+        meta
+    }
+
+    #[test]
+    fn writer_can_replace_only_blocks_that_start_with_a_segment() {
+        let cases: [(&[u64], &[u64], &[u64]); 7] = [
+            (&[], &[], &[]),
+            (&[4], &[20], &[4]),
+            (&[4, 5, 6], &[20, 21, 22], &[4, 5, 6]),
+            (&[4, 5], &[20, 1, 20], &[4, 5]),
+            (&[4, 5, 6], &[41, 22], &[9, 6]),
+            (&[4, 5, 6], &[21, 21, 21], &[15]),
+            // The first two segments are parts, whose blocks are in other rows.
+            (&[4, 5, 6], &[22], &[6]),
+        ];
+        for (segments, blocks, expected) in cases {
+            let block = |length: &u64| Block { id: 1 << 24, epoch: 1, length: *length, crc32c: 0 };
+            let length = segments.iter().copied().map(stored_length).sum();
+            let slices = key::slices(&blocks.iter().map(block).collect::<Vec<_>>(), length);
+            let row = KeyRow { length, slices, meta: meta(segments), ..KeyRow::default() };
+            assert_eq!(last_block_lengths(&row, 9).unwrap(), expected, "{segments:?} in {blocks:?}");
+            assert_eq!(last_block_lengths(&row, 1).unwrap().last(), expected.last());
+        }
+    }
+
+    #[test]
+    fn segments_need_the_finalized_layout() {
+        let (mut fixture, address) = (CoreFixture::new(1), address(&("s3v".into(), "bucket".into())));
+        fixture.run(Command::CreateBucket(bucket(address.clone(), "alice", Layout::ObjectStore))).unwrap();
+        let metadata = |lengths: &[u64]| ObjectMetadata { meta: meta(lengths), ..ObjectMetadata::default() };
+        let commit = |lengths: &[u64]| {
+            let length: u64 = lengths.iter().copied().map(stored_length).sum();
+            let mut commit = put(address.clone(), b"key", "alice", vec![0; length as usize]);
+            commit.metadata = metadata(lengths);
+            Command::CommitKey(commit)
+        };
+        let open = || {
+            let (address, path, holder, mode) = (address.clone(), name(b"file"), "writer".into(), OpenMode::Create);
+            let metadata = metadata(&[]);
+            Command::OpenFile(OpenFile { address, path, holder, mode, metadata, require_parent: false, call_id: 0 })
+        };
+        for (layout, expected) in [(SEGMENTS_LAYOUT - 1, Some(ErrorCode::NotSupported)), (SEGMENTS_LAYOUT, None)] {
+            fixture.layout = layout;
+            assert_eq!(fixture.run(commit(&[4])).err(), None, "one segment is the released format");
+            assert_eq!(fixture.run(commit(&[4, 5])).err(), expected);
+            assert_eq!(fixture.run(open()).err(), expected);
+        }
+    }
+}
