@@ -262,6 +262,7 @@ impl<B: Backend> Gateway<B> {
             grants: written.grants,
             salt,
             overhead,
+            receipt: Bytes::new(),
         };
         Ok(self.client.commit_part(&object.ctx.renewed(self.timeout()), commit).await?)
     }
