@@ -403,6 +403,23 @@ async fn failed_replica_raises_epoch_and_closes_container() {
 }
 
 #[tokio::test]
+async fn failure_report_of_a_user_does_not_affect_other_containers() {
+    let scm = start(Config { suspect_for: TimeSpan::secs(600), open_containers: 1, ..config() }, None).await;
+    let nodes = three_nodes(&scm).await;
+    let _heartbeats = spawn_heartbeats(&nodes);
+    let om = scm.om();
+    let mut range = om.allocate(1).await.unwrap().remove(0);
+    for (untrusted, replicas) in [(true, 3), (false, 2)] {
+        let (container, failed) = (range.container, vec![vec![3; 16].into()]);
+        let report = wire::ReportFailedReplicas { container, epoch: 1, failed, untrusted, ..Default::default() };
+        om.call(scm_request::Op::ReportFailedReplicas(report)).await.unwrap();
+        range = om.allocate(1).await.unwrap().remove(0);
+        assert_eq!(range.replicas.len(), replicas);
+    }
+    scm.stop().await;
+}
+
+#[tokio::test]
 async fn closes_open_container_when_member_loses_its_replica() {
     let scm = start(config(), None).await;
     let mut nodes = three_nodes(&scm).await;

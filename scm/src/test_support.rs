@@ -109,7 +109,8 @@ impl Caller {
     }
     pub(crate) async fn report_failed(&self, container: u64, epoch: u32, failed: &[u8]) -> Result<wire::ContainerInfo> {
         let failed = failed.iter().map(|n| Bytes::from(vec![*n; 16])).collect();
-        let request = wire::ReportFailedReplicas { container, epoch, failed, reason: "test".into(), marks: None };
+        let request =
+            wire::ReportFailedReplicas { container, epoch, failed, reason: "test".into(), ..Default::default() };
         match self.call(scm_request::Op::ReportFailedReplicas(request)).await? {
             scm_response::Op::Container(container) => Ok(container),
             other => panic!("{other:?}"),

@@ -11,6 +11,7 @@ use ozone_iam::session::{SessionClaims, SessionKey};
 use ozone_kvstore::{Batch, Direction};
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, OmRequest, om_request::Op, om_response::Op as Reply};
+use ozone_proto::scm::v1::scm_request::Op as ScmOp;
 use ozone_rpc::session::{
     ConnectionInfo, Peer, PeerCredential, ReceivedProof, UserCredential, UserMethod, UserVerifier, VerifiedUser,
 };
@@ -206,6 +207,7 @@ async fn a_user_cannot_use_the_grant_or_lease_of_another() {
         fixture.check_invariants();
         assert_eq!(fixture.call_from(&alice, op.clone()).await.err(), None, "{op:?}");
     }
+    assert_eq!(fixture.scm.count(|op| matches!(op, ScmOp::ReportFailedReplicas(report) if report.untrusted)), 1);
     fixture.check_invariants();
 }
 

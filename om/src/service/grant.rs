@@ -168,6 +168,7 @@ impl<L: Log> Om<L> {
             failed: request.failed,
             reason: request.reason.chars().take(200).collect(),
             marks: None,
+            untrusted: context.direct_user().is_some(),
         });
         let scm_response::Op::Container(info) = self.scm.call(op).await? else {
             return Err(unexpected_response("ReportFailedReplicas"));

@@ -93,8 +93,11 @@ pub(super) async fn report_failed_replicas(
     }
     scm.metrics.replicas_failed.increment(failed.len() as u64);
     tracing::warn!(%container, ?failed, reason = ?request.reason, "a writer reported failed replicas");
-    let until = scm.env.clock.boot() + scm.config.suspect_for.duration();
-    scm.observed.lock().nodes.mark_suspect(&failed, until);
+    // Placement avoids suspect datanodes, so a user who could name them would reduce the replicas of others' new data.
+    if !request.untrusted {
+        let until = scm.env.clock.boot() + scm.config.suspect_for.duration();
+        scm.observed.lock().nodes.mark_suspect(&failed, until);
+    }
     let command = Command::ReportFailedReplicas { container, epoch: request.epoch, failed };
     let result = scm.log.propose(Some(call), command).await;
     if result.as_ref().is_err_and(|error| error.code == ErrorCode::InsufficientDatanodes) {

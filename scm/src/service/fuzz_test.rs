@@ -80,6 +80,7 @@ fn samples() -> Vec<Op> {
         Op::LocateContainers(wire::GetContainers { containers: vec![1, 2] }),
         Op::ReportFailedReplicas(wire::ReportFailedReplicas {
             marks: None,
+            untrusted: false,
             container: 1,
             epoch: 1,
             failed: vec![Bytes::copy_from_slice(datanode(2).as_bytes())],
