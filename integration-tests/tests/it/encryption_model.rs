@@ -230,7 +230,7 @@ fn random_file_operations_match_the_model() {
             (total, merges) = (total + model.synced.len() as u64, merges + model.merges);
         }
         assert!(merges > 0, "the seeds must cause merges");
-        assert_eq!(fs.summary(&ctx(), &fs.find(DIRECTORY).unwrap()).await.unwrap().length, total);
+        assert_eq!(fs.summary(&ctx(), &fs.find(DIRECTORY).unwrap()).await.unwrap().used.length, total);
         reader_survives_a_merge(&fs).await;
 
         // An encrypted file stays encrypted after its bucket has lost the setting.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ozone_common::keyring::{Key, Purpose};
 use ozone_common::{Error, ErrorCode};
 use ozone_encryption::{FrameDecryptor, FrameEncryptor, FrameKey, SSE_C, SSE_KMS, SSE_S3, cluster_key, stored_length};
-use ozone_kvstore::{Direction, Read};
+use ozone_kvstore::Direction;
 use ozone_proto::om::v1::{self as om, OmRequest, om_request::Op, om_response::Op as Reply};
 use ozone_rpc::session::Peer;
 use prost::Message;
@@ -17,7 +17,7 @@ use crate::log::Log;
 use crate::tables::TABLES;
 
 async fn fixture() -> ServiceFixture {
-    let fixture = setup(1000, |config| config.acl_enabled = true);
+    let fixture = setup(1000, |config| config.acl_enabled = Some(true));
     let inline = om::InlinePolicy::Always as i32;
     let create = om::CreateBucket { address: address(), create_volume: true, inline, ..Default::default() };
     fixture.call(Op::CreateBucket(create)).await.unwrap();
