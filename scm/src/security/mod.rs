@@ -100,20 +100,15 @@ pub(crate) async fn prepare(scm: &Scm) -> Result<()> {
     if term != 0 && scm.security.imported_term.load(Ordering::SeqCst) == term {
         return Ok(());
     }
-    let stored = secrets(scm)?;
     let mut seed = match &scm.security.seed {
         Some(seed) => seed.clone(),
-        None if stored.keys.is_empty() => {
+        None if secrets(scm)?.keys.is_empty() => {
             let text = "the SCM's leader has no seed in its certificate directory; copy it from `ozone init`";
             return Err(Error::new(ErrorCode::Unavailable, text));
         }
         None => Seed::default(),
     };
-    for purpose in Purpose::ALL {
-        if !stored.keys.iter().chain(&seed.keys).any(|key| key.purpose == purpose.name()) {
-            seed.keys.push(KeyVersion { stage: Stage::Active.into(), ..generate_key(&scm.env, purpose) });
-        }
-    }
+    seed.defaults = Purpose::ALL.map(|purpose| generate_key(&scm.env, purpose)).into();
     submit(scm, SecurityChange::Import(seed)).await?;
     scm.security.imported_term.store(term, Ordering::SeqCst);
     Ok(())

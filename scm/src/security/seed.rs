@@ -28,7 +28,7 @@ pub(super) fn parse(seed: &AuthoritySeed, cluster: ClusterId) -> Result<Seed> {
         let role = subject.role.name().to_owned();
         holders.push(Enrollee { id: subject.id, role, certificate: issued(&certificate, &roots)? });
     }
-    Ok(Seed { roots, keys: parse_keys(&seed.keys)?, revoked: seed.revoked.clone(), holders })
+    Ok(Seed { roots, keys: parse_keys(&seed.keys)?, defaults: Vec::new(), revoked: seed.revoked.clone(), holders })
 }
 
 fn parse_roots(seed: &AuthoritySeed) -> Result<Vec<Root>> {

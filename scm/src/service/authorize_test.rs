@@ -164,12 +164,13 @@ async fn every_method_admits_exactly_its_callers() {
         let (addresses, options) = (vec![cluster.address.clone()], SessionOptions::default());
         let session =
             SessionClient::connect("scm.Sessions", addresses, identity.clone(), Env::system(), options).unwrap();
-        for (name, request) in operations() {
+        // Every caller claims to act for `root`, who is in `scm.admins`.
+        let deadline = tokio::time::Instant::now() + DEADLINE;
+        let options = CallOptions { deadline, request_id: "test".into(), user: Some("root".into()) };
+        let calls = operations().into_iter().map(|(_, request)| session.call(request.into(), &options));
+        for ((name, _), outcome) in operations().into_iter().zip(futures::future::join_all(calls).await) {
             let row = OPERATIONS.iter().find(|(_, names)| names.split_whitespace().any(|other| other == name));
-            // Every caller claims to act for `root`, who is in `scm.admins`.
-            let deadline = tokio::time::Instant::now() + DEADLINE;
-            let options = CallOptions { deadline, request_id: "test".into(), user: Some("root".into()) };
-            check(&name, caller, row.unwrap().0, session.call(request.into(), &options).await.map(drop));
+            check(&name, caller, row.unwrap().0, outcome.map(drop));
         }
     }
 

@@ -31,8 +31,10 @@ pub struct Enrollee {
 pub struct Seed {
     /// The roots, each active or replaced.
     pub roots: Vec<Root>,
-    /// The keys, with exactly one active key for each purpose.
+    /// The keys, with exactly one active key for each of their purposes.
     pub keys: Vec<KeyVersion>,
+    /// Newly generated keys. Each is used only if its purpose has no other key.
+    pub defaults: Vec<KeyVersion>,
     /// The revoked IDs.
     pub revoked: Vec<String>,
     /// The certificates that were issued from the seed.

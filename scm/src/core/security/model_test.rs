@@ -177,6 +177,15 @@ fn expiry_ends_a_token_and_frees_an_id() {
 }
 
 #[test]
+fn second_import_adds_no_generated_keys() {
+    let fixture = Fixture::new();
+    let before = fixture.secrets();
+    let seed = Seed { defaults: PURPOSES.map(|name| key(name, 1)).into(), ..Seed::default() };
+    fixture.run(SecurityChange::Import(seed)).unwrap();
+    assert_eq!(fixture.secrets(), before);
+}
+
+#[test]
 fn only_an_admin_retires_a_root_with_unknown_certificates() {
     let fixture = Fixture { store: MemStore::new(Arc::new(MemDisk::new()), &TABLES), now_ms: 1 };
     let replaced = Root { stage: Stage::Replaced.into(), is_untracked: true, ..root(0) };

@@ -47,7 +47,7 @@ pub fn dependents(view: &dyn Read, root: &Root, now_ms: u64) -> ozone_kvstore::R
 }
 
 impl Transaction<'_> {
-    pub(super) fn import(&mut self, Seed { roots, keys, revoked, holders }: Seed) -> Result<(), Failure> {
+    pub(super) fn import(&mut self, Seed { roots, keys, defaults, revoked, holders }: Seed) -> Result<(), Failure> {
         let (since_ms, version) = (self.now_ms, self.version);
         let before = self.secrets.clone();
         if before.keys.is_empty() {
@@ -65,6 +65,11 @@ impl Transaction<'_> {
                 key.set_stage(Stage::Replaced);
             }
             self.secrets.keys.push(key);
+        }
+        for key in defaults {
+            if self.secrets.key(&key.purpose, Stage::Active).is_none() {
+                self.secrets.keys.push(KeyVersion { stage: Stage::Active.into(), since_ms, version, ..key });
+            }
         }
         for id in revoked {
             if Revocation::get(self.view, &id)?.is_none() {
