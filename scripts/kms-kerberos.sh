@@ -24,7 +24,7 @@ finish() {
     local status=$?
     [ $status = 0 ] || tail -n 20 "$work"/kms.log "$work"/cluster/log/*.log >&2 || true
     [ ! -d "$work/cluster" ] || "$OZONE_PROGRAM" dev stop --data "$work/cluster" >/dev/null
-    [ ${#pids[@]} = 0 ] || kill "${pids[@]}"
+    [ ${#pids[@]} = 0 ] || kill "${pids[@]}" || true
     wait
     rm -rf "$work"
 }
@@ -73,10 +73,10 @@ configuration hadoop.kms.http.host=127.0.0.1 "hadoop.kms.http.port=$port" \
 configuration default.key.acl.MANAGEMENT=ozone 'default.key.acl.READ=*' "key.acl.own.ALL=ozone,$(id -un)" \
     key.acl.other.ALL=ozone >"$work/conf/kms-acls.xml"
 java -Xmx512m -cp "$work/conf:$libraries/*" -Dkms.config.dir="$work/conf" -Dkms.log.dir="$work" \
-    -Djava.io.tmpdir="$work" -Djava.security.krb5.conf="$KRB5_CONFIG" \
+    -Dlog4j.configuration=log4j.properties -Djava.io.tmpdir="$work" -Djava.security.krb5.conf="$KRB5_CONFIG" \
     org.apache.hadoop.crypto.key.kms.server.KMSWebServer >"$work/kms.log" 2>&1 &
 pids+=($!)
-request --retry 120 --retry-delay 1 --retry-connrefused "$kms/v1/keys/names" >/dev/null 2>&1
+request --retry 60 --retry-delay 1 --retry-connrefused "$kms/v1/keys/names" >/dev/null 2>&1
 "${kdc[@]}" run kinit -kt "$work/kdc/ozone.keytab" ozone/localhost
 for key in own other; do
     request --fail --negotiate -u : -H 'Content-Type: application/json' -d "{\"name\": \"$key\"}" "$kms/v1/keys" >/dev/null
