@@ -44,7 +44,8 @@ def message(*fields: bytes | int | None) -> bytes:
 
 
 def rpc_frame(call_id: int, *parts: bytes) -> bytes:
-    header = message(2, None, call_id << 1 ^ call_id >> 31, bytes(16))
+    # A repeated client ID and call ID would be a retry, and get the first response.
+    header = message(2, None, call_id << 1 ^ call_id >> 31, os.urandom(16))
     body = b"".join(varint(len(part)) + part for part in (header, *parts))
     return struct.pack(">I", len(body)) + body
 
@@ -168,9 +169,12 @@ class Bucket:
         ozone("s3", "policy", "attach", self.name, "--group", "staff")
         return self
 
-    def s3_acl(self) -> "Bucket":
+    def enable_acls(self) -> "Bucket":
         controls = {"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
         self.owner.client.put_bucket_ownership_controls(Bucket=self.name, OwnershipControls=controls)
+        return self
+
+    def s3_acl(self) -> "Bucket":
         self.owner.client.put_bucket_acl(Bucket=self.name, GrantRead="id=bob", GrantWrite="id=bob")
         return self
 
@@ -197,7 +201,10 @@ def main() -> None:
         (Bucket(alice, "policy-deny").native_acl("a").fill().policy("Deny", "s3:*"), bob, []),
         (Bucket(alice, "group-allow").fill().group_policy("Allow"), carol, everything),
         (Bucket(alice, "group-deny").native_acl("a").fill().group_policy("Deny"), carol, []),
-        (Bucket(alice, "s3-acl").s3_acl().fill(GrantRead="id=bob"), bob, everything),
+        (Bucket(alice, "s3-acl").enable_acls().s3_acl().fill(GrantRead="id=bob"), bob, everything),
+        (Bucket(alice, "object-acl").enable_acls().fill(GrantRead="id=bob"), bob, ["read"]),
+        (Bucket(alice, "policy-write").fill().policy("Allow", "s3:PutObject"), bob, ["write"]),
+        (Bucket(alice, "policy-delete").fill().policy("Allow", "s3:DeleteObject"), bob, ["delete"]),
         (Bucket(alice, "native-allow").native_acl("a").fill(), bob, everything),
         (Bucket(alice, "native-read").native_acl("rl").fill(), bob, reading),
         (Bucket(alice, "mode-allow").fill().modes("777", "666"), bob, everything),

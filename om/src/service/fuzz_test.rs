@@ -163,6 +163,7 @@ fn samples() -> Vec<Op> {
         Op::ChangeTenantUser(om::ChangeTenantUser { tenant: "acme".into(), user, change: 1, ..Default::default() }),
         Op::Status(om::Status {}),
         Op::GetCaller(om::GetCaller {}),
+        Op::DescribeUser(om::DescribeUser { user: "alice".into() }),
         Op::GetCapacity(om::GetCapacity {}),
         Op::GetShardMap(om::GetShardMap {}),
         Op::AddShard(om::AddShard {}),

@@ -89,6 +89,9 @@ impl Lake {
             config.groups.insert("configured".into(), vec!["bob".into()]);
         }));
         this.create(lake(), None).await;
+        // Without modes, only the rules under test decide.
+        let update = om::UpdateBucket { address: lake(), posix_permissions: Some(false), ..Default::default() };
+        this.run("alice", Op::UpdateBucket(update)).await.unwrap();
         for key in ["open/a", "data/b", "data/secret/pay"] {
             this.run("alice", put(key)).await.unwrap();
         }
