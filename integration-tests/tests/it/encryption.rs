@@ -27,6 +27,7 @@ fn disks_hold_no_plaintext_of_encrypted_objects() {
     std::fs::set_permissions(&keys, std::fs::Permissions::from_mode(0o600)).expect("failed to set permissions");
     let set = vec![format!("s3.kms=file:{}", keys.display()), "telemetry.log_filter=info,ozone=debug".into()];
     let cluster = Cluster::start(Options { set, ..Options::default() });
+    cluster.give_to_servers(temp_dir.path());
     cluster.assert_no_secrets_in_logs(&run(&mut python(&cluster, "s3_encryption.py")));
 
     let files_with = |text: &str| {
@@ -67,6 +68,7 @@ pub fn files_with_plaintext(cluster: &Cluster) -> String {
 /// Each client writes the files `WRITER-LENGTH` into both buckets, and then reads all files.
 fn every_protocol_reads_what_every_protocol_wrote(cluster: &Cluster) {
     run(python(cluster, "encryption_protocols.py").arg("write"));
+    ok(cluster, "admin key rotate object-encryption --wait");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let client = runtime.block_on(async { crate::native::connect(cluster) });
     for (bucket, length) in FILES {
@@ -78,6 +80,15 @@ fn every_protocol_reads_what_every_protocol_wrote(cluster: &Cluster) {
     for (bucket, length) in FILES {
         runtime.block_on(read_natively(&client, bucket, length));
     }
+    let master_key = |key: &'static str| {
+        let bucket = Some(om::BucketAddress { volume: "s3v".into(), bucket: "sse-s3".into() });
+        let request = om::LookupKey { bucket, key: key.into(), ..Default::default() };
+        let found = runtime.block_on(async { client.lookup_key(&ctx(), request).await }).unwrap();
+        found.info.unwrap().meta.unwrap().encryption.unwrap().master_key_id
+    };
+    // The S3 gateway and the OM each wrapped one of these keys before the rotation, and one after it.
+    let [before, after] = [["s3-600", "sh-600"], ["copy", "hdfs-600"]].map(|keys| keys.map(master_key));
+    assert!(before[0] == before[1] && after[0] == after[1] && before != after, "{before:?} {after:?}");
     assert_eq!(files_with_plaintext(cluster), "");
     ok(cluster, "sh key cp /s3v/sse-kms/hdfs-200000 /s3v/encryption/copy");
     assert_ne!(files_with_plaintext(cluster), "", "a copy into a bucket without default encryption is not encrypted");

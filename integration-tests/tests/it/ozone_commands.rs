@@ -55,6 +55,7 @@ fn documented_command_lines_have_their_effects() {
     std::fs::set_permissions(&keys, std::fs::Permissions::from_mode(0o600)).unwrap();
     let set = vec![format!("s3.kms=file:{}", keys.display())];
     let cluster = Cluster::start(Options { datanodes: 5, set, ..Options::default() });
+    cluster.give_to_servers(temp_dir.path());
     wait_until_ready(&cluster);
     for transcript in ["shell.txt", "fs.txt", "admin.txt"] {
         check_transcript(&cluster, transcript);
