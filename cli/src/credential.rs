@@ -87,8 +87,14 @@ impl CredentialArgs {
             _ => None,
         };
         if let Some(directory) = self.certificates().filter(|_| explicit.is_none()) {
+            let tls = Tls::from_directory(directory)?;
+            // An SCM's certificate may issue an admin's, in case no admin has a valid one.
+            let authentication = match tls.subject().is_some_and(|subject| subject.role == pki::CertificateRole::Scm) {
+                true => Authentication::Role(ozone_client::Credentials::with_certificate(tls, Default::default())?),
+                false => Authentication::Admin(tls),
+            };
             return Ok(Some(Selected {
-                authentication: Authentication::Admin(Tls::from_directory(directory)?),
+                authentication,
                 description: format!("the certificate in `{}`", directory.display()),
                 remedy: "use a valid admin certificate of this cluster",
             }));
