@@ -190,6 +190,19 @@ class Bucket:
         return self
 
 
+def check_trash(alice: User, bob: User) -> None:
+    """A Deny on a key also applies to its path in the trash."""
+    bucket = Bucket(alice, "trash").name
+    document = json.loads(policy(bucket, "Allow", ["s3:*"], Principal={"AWS": "bob"}))
+    allow = document["Statement"][0]
+    document["Statement"].append({**allow, "Effect": "Deny", "Resource": f"arn:aws:s3:::{bucket}/secret"})
+    alice.client.put_bucket_policy(Bucket=bucket, Policy=json.dumps(document))
+    for name, expected in [("secret", False), ("secret1767225600000", False), ("public", True)]:
+        key = f"user/alice/.Trash/Current/{name}"
+        alice.client.put_object(Bucket=bucket, Key=key, Body=b"data")
+        assert [protocol(bob, "read", bucket, key) for protocol in PROTOCOLS] == [expected] * len(PROTOCOLS), name
+
+
 def main() -> None:
     alice, bob, carol = User("alice"), User("bob"), User("carol")
     ozone("s3", "group", "add", "staff", "carol")
@@ -220,6 +233,7 @@ def main() -> None:
                 if protocol(user, operation, bucket.name, key) != (operation in allowed):
                     wrong.append((bucket.name, protocol.__name__, operation))
     assert not wrong, f"wrong decisions: {wrong}"
+    check_trash(alice, bob)
 
 
 if __name__ == "__main__":
