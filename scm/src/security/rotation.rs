@@ -33,6 +33,8 @@ pub(super) struct Situation<'a> {
     pub secrets: &'a Secrets,
     pub nodes: &'a [LiveNode],
     pub now_ms: u64,
+    /// Whether the group's time agrees with this member's clock.
+    pub is_time_right: bool,
     /// How long this member has been the leader, in milliseconds.
     pub leader_ms: u64,
     pub grace_ms: u64,
@@ -80,6 +82,8 @@ pub(super) fn plan(situation: &Situation<'_>) -> Vec<Step> {
     } else if secrets.root(Stage::Active).is_some_and(|root| now_ms >= root.rotate_ms) {
         steps.push(Step::PublishRoot);
     }
+    // With a wrong time, keys that are still needed would look expired. A revocation must take effect regardless.
+    steps.retain(|step| situation.is_time_right || matches!(step, Step::ActivateKey(..) | Step::ActivateRoot(_)));
     steps
 }
 
@@ -102,10 +106,7 @@ pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
 
 async fn tick(scm: &Scm, sweeps: bool) -> Result<()> {
     prepare(scm).await?;
-    // With a wrong time, keys and roots that are still needed would look expired.
-    if scm.now_ms().abs_diff(scm.env.clock.now_ms()) > BACKDATE_MS {
-        return Err(Error::invalid("the group's time differs from this clock; see `ozone admin scm time`"));
-    }
+    let is_time_right = scm.now_ms().abs_diff(scm.env.clock.now_ms()) <= BACKDATE_MS;
     let (secrets, nodes) = read(scm, |view| {
         let secrets = Secrets::read(view)?;
         let is_pending =
@@ -117,6 +118,7 @@ async fn tick(scm: &Scm, sweeps: bool) -> Result<()> {
         secrets: &secrets,
         nodes: &nodes,
         now_ms: scm.now_ms(),
+        is_time_right,
         leader_ms: trust::time_as_leader(scm).as_millis() as u64,
         grace_ms: scm.config.rotation_grace.as_millis(),
         interval_ms: scm.config.key_rotation_interval.as_millis(),
@@ -126,6 +128,9 @@ async fn tick(scm: &Scm, sweeps: bool) -> Result<()> {
     let mut outcome = Ok(());
     for step in &steps {
         outcome = outcome.and(execute(scm, step).await);
+    }
+    if !is_time_right {
+        return Err(Error::invalid("the group's time differs from this clock; see `ozone admin scm time`"));
     }
     if sweeps && steps.is_empty() {
         sweep(scm, &secrets, &nodes).await?;

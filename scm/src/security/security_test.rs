@@ -369,7 +369,13 @@ fn plan_follows_acknowledgements_and_deadlines() {
     let check = |secrets: Secrets, acknowledged: u64, now_ms: u64, leader_ms: u64| {
         let nodes = [LiveNode { id: "om1".into(), role: Om, version: acknowledged, is_renewing: false }];
         let (secrets, nodes) = (&secrets, &nodes[..]);
-        plan(&Situation { secrets, nodes, now_ms, leader_ms, grace_ms: 10, interval_ms: 100, retention_ms: 50 })
+        let (grace_ms, interval_ms, retention_ms) = (10, 100, 50);
+        let [steps, with_wrong_time] = [true, false].map(|is_time_right| {
+            plan(&Situation { secrets, nodes, now_ms, is_time_right, leader_ms, grace_ms, interval_ms, retention_ms })
+        });
+        let activates = matches!(steps[..], [Step::ActivateKey(..) | Step::ActivateRoot(_)]);
+        assert_eq!(with_wrong_time, if activates { steps.clone() } else { Vec::new() });
+        steps
     };
     for (purpose, stage, acknowledged, now_ms, leader_ms, expected) in [
         (BlockToken, Pending, 4, 9, 99, None),
