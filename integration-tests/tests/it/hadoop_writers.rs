@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use ozone_integration_tests::{Cluster, Options, eventually, root, run};
+use ozone_integration_tests::{Cluster, Options, aws, eventually, root, run};
 
 use crate::repair::ok;
 
@@ -127,7 +127,7 @@ fn writes_complete_when_either_gateway_dies() {
     start(&mut cluster, 4);
     let gateways = [address(3, 0), address(4, 0)];
     // Writes go through the first gateway. The second is the standby, and has already released the first 32 MiB.
-    for victim in [3, 4] {
+    let kill_during_writes = |cluster: &mut Cluster, victim: u8| {
         let (mut logger, mut streamer) = (HadoopClient::start(&gateways), HadoopClient::start(&gateways));
         logger.run_steps("create /log; write 1000; hsync; write 1000");
         streamer.run_steps(&format!("create /stream; write {}", 44 * MIB));
@@ -136,8 +136,10 @@ fn writes_complete_when_either_gateway_dies() {
         drop(cluster.kill_role(&format!("fs{victim}")));
         assert_eq!(streamer.run_steps(&format!("write {}; close; verify /stream", 10 * MIB + 1)), 54 * MIB + 1);
         assert_eq!(logger.run_steps("hsync; write 1000; close; verify /log"), 3000);
-        start(&mut cluster, victim);
-    }
+        start(cluster, victim);
+    };
+    kill_during_writes(&mut cluster, 3);
+    kill_during_writes(&mut cluster, 4);
     let mut client = HadoopClient::start(&gateways);
     assert_eq!(client.run_steps("create /a; write 512; hsync; garble; write 9; close; verify /a"), 521);
     assert_eq!(client.run_steps("create /b; write 512; hsync; lose-end; close; verify /b"), 512);
@@ -147,6 +149,16 @@ fn writes_complete_when_either_gateway_dies() {
         client.run_steps(&format!("create /c{length}; write {length}; hsync; write 9"));
         assert_eq!(successor.run_steps(&format!("recover /c{length}")), length);
         client.assert_lease_lost();
+    }
+
+    // Pipeline recovery of an encrypted file continues with another key.
+    let rules = r#"{"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}"#;
+    let put = "s3api put-bucket-encryption --bucket hdfs --server-side-encryption-configuration";
+    run(&mut aws(&cluster, put.split(' ').chain([rules])));
+    assert_eq!(client.run_steps("create /d; write 512; hsync; garble; write 9; close; verify /d"), 521);
+    assert_eq!(client.run_steps("create /e; write 512; hsync; lose-end; close; verify /e"), 512);
+    if std::env::var_os("OZONE_TEST_LONG").is_some() {
+        kill_during_writes(&mut cluster, 3);
     }
 }
 
