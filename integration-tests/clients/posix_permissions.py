@@ -156,8 +156,9 @@ def check_s3_operations() -> None:
     assert status("/a/copy") == ("bob", "644")
     deleted = bob.delete_objects(Bucket="hdfs", Delete={"Objects": [{"Key": "a/copy"}, {"Key": "a/closed/file"}]})
     assert ([entry["Key"] for entry in deleted["Deleted"]], len(deleted["Errors"])) == (["a/copy"], 1), deleted
-    for call in [bob.get_bucket_policy, bob.get_bucket_acl, bob.delete_bucket_policy, bob.delete_bucket]:
-        assert not s3_allows(call), call
+    reads = ["get_bucket_policy", "get_bucket_acl", "get_bucket_policy_status", "get_public_access_block"]
+    for operation in [*reads, "delete_bucket_policy", "delete_bucket"]:
+        assert not s3_allows(getattr(bob, operation)), operation
 
 
 def check_policy_opens_only_objects() -> None:

@@ -178,8 +178,11 @@ pub async fn remove_xattr(call: &Call, request: RemoveXAttrRequest) -> HdfsResul
 
 /// Returns the full name of an attribute that clients may read and change.
 fn accessible_name(attribute: &XAttr) -> HdfsResult<String> {
+    let name = full_name(attribute)?;
     match attribute.namespace {
-        SYSTEM => Err(HdfsError::new(Exception::AccessControl, "XAttrs in the system namespace are internal")),
-        _ => full_name(attribute),
+        SYSTEM => {
+            Err(HdfsError::new(Exception::AccessControl, format!("User doesn't have permission for xattr: {name}")))
+        }
+        _ => Ok(name),
     }
 }

@@ -45,9 +45,10 @@ const LIMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The permission bits that Hadoop supports.
 const MODE_MASK: u32 = 0o1777;
-/// The bits of read and write permission.
+/// The permission bits.
 const READ: u32 = 4;
 const WRITE: u32 = 2;
+const EXECUTE: u32 = 1;
 
 /// The context of one call: the caller, its connection and the gateway.
 pub(crate) struct Call {
@@ -249,9 +250,9 @@ methods! {
     "getDataEncryptionKey" reads admin::empty_response;
     "getDatanodeReport" reads admin::datanode_report;
     "getDelegationToken" reads delegation::get;
-    "getEZForPath" reads query::check_exists;
+    "getEZForPath" reads query::check_readable;
     "getErasureCodingPolicies" reads admin::empty_response;
-    "getErasureCodingPolicy" reads query::check_exists;
+    "getErasureCodingPolicy" reads query::check_readable;
     "getFileInfo" reads query::file_info;
     "getFileLinkInfo" reads query::file_info;
     "getFsECBlockGroupStats" reads admin::ec_block_group_stats;

@@ -128,8 +128,13 @@ pub async fn check_access(call: &Call, request: CheckAccessRequest) -> HdfsResul
     Ok(Void {})
 }
 
-/// Checks that the path exists and returns an empty response. This serves the queries for encryption zones and erasure
-/// coding policies, which are bucket properties that need no client support.
+/// Checks that the caller may read the path, and returns an empty response. This serves the queries for encryption
+/// zones and erasure coding policies, which are bucket properties that need no client support.
+pub async fn check_readable(call: &Call, request: Src) -> HdfsResult<Void> {
+    check_access(call, CheckAccessRequest { path: request.src, mode: READ }).await
+}
+
+/// Checks that the path exists.
 pub async fn check_exists(call: &Call, request: Src) -> HdfsResult<Void> {
     let location = call.resolve(&request.src).await?;
     call.status(&location, &request.src).await?;

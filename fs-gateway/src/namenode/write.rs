@@ -289,6 +289,10 @@ pub async fn recover_lease(call: &Call, request: Src) -> HdfsResult<Bool> {
     if status.is_directory {
         return Err(HdfsError::not_a_file(&request.src));
     }
+    // As in HDFS, any user may learn that a file is closed.
+    if status.lease == 0 {
+        return Ok(Bool { result: true });
+    }
     let ResolvedPath::In(bucket, path) = location.clone() else { return Err(HdfsError::not_a_file(&request.src)) };
     let recover = RecoverLease { bucket: Some(bucket), path };
     call.fs
@@ -297,8 +301,7 @@ pub async fn recover_lease(call: &Call, request: Src) -> HdfsResult<Bool> {
         .await
         .map_err(|error| HdfsError::with_path(error, &request.src))?;
     // If the file was renamed in the meantime, its writer still holds the lease.
-    if status.lease != 0
-        && let Ok(current) = call.fs.status(&call.ctx, &location).await
+    if let Ok(current) = call.fs.status(&call.ctx, &location).await
         && (current.lease, current.last_lease) == (0, status.lease)
     {
         call.gateway.lost_leases.put(status.lease, ());

@@ -386,7 +386,7 @@ async fn ec_policies(_: WebRequest) -> HdfsResult<Reply> {
 }
 
 async fn ec_policy(req: WebRequest) -> HdfsResult<Reply> {
-    query::check_exists(&req.call, req.src()).await?;
+    query::check_readable(&req.call, req.src()).await?;
     Ok(Reply::Json(json!(null)))
 }
 

@@ -12,7 +12,7 @@ pub const TABLE: Table = Table("open");
 /// The table of writers that have open files.
 pub const HOLDERS: Table = Table("lease_holder");
 
-/// A file that is open for writing. Tags 1–6 in use.
+/// A file that is open for writing. Tags 1–7 in use.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct OpenRow {
     /// The file's row key in the table `key`, without the bucket id.
@@ -33,6 +33,9 @@ pub struct OpenRow {
     /// The only user who may write to the file, if the writer is a user who connected directly.
     #[prost(string, tag = "6")]
     pub user: String,
+    /// In a bucket with POSIX permissions, the user who opened the file.
+    #[prost(string, tag = "7")]
+    pub opener: String,
 }
 
 /// A writer that holds file leases. Tags 1–2 in use.

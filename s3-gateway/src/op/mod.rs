@@ -257,7 +257,15 @@ impl<B: Backend> Gateway<B> {
     }
 
     /// Returns the request's bucket, bypassing the cache.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the OM decides on a request for the bucket itself, and the caller may not read its settings.
     async fn fresh_bucket(&self, request: &Request) -> S3Result<Arc<Bucket>> {
+        // The gateway looks up buckets in its own name, so the lookup alone would reveal the settings to any user.
+        if request.admission == Admission::ByNativeAcls && !matches!(request.target, Target::Object(..)) {
+            let get = om::GetSetting { address: Some(request.bucket_address()?), kind: SettingKind::Acl as i32 };
+            self.client.get_setting(&self.ctx(request), get).await?;
+        }
         let name = request.bucket()?.as_str();
         self.buckets.invalidate(request.volume(), name);
         self.bucket(request, name).await

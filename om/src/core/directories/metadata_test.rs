@@ -215,7 +215,8 @@ impl Test {
         let fixture = &mut self.fixture;
         match choice {
             0 | 1 if run(fixture, write(&path)).is_ok() => {
-                self.add_parents(&path, None);
+                // A request without a mode acts like a process with the umask 022.
+                self.add_parents(&path, Some(0o755));
                 self.add(&path, false, 0o644);
             }
             2 => {

@@ -24,6 +24,7 @@ use crate::core::directories::inherit::{self, NewEntry};
 use crate::core::directories::path::{Entry, find, path_of, require_ancestors};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::grants::claim::claim;
+use crate::core::identity::acl::is_owner;
 use crate::core::keys::condition::key_not_found;
 use crate::core::keys::encryption::{self, Destination, SyncPlan};
 use crate::core::keys::key::{AppendedBlocks, StoredData};
@@ -102,7 +103,8 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
         }
     };
     let (name, user) = (Bytes::copy_from_slice(&name), tx.charge_user(UserCounter::OpenFiles)?);
-    let opened = OpenRow { name, holder, opened_ms: tx.stamp.now_ms, call: call_id, epoch: 0, user };
+    let opener = if bucket.posix_permissions { tx.caller.user.clone() } else { String::new() };
+    let opened = OpenRow { name, holder, opened_ms: tx.stamp.now_ms, call: call_id, epoch: 0, user, opener };
     tx.lease_holder(&opened.holder)?.files += 1;
     tx.renew_leases(&opened.holder)?;
     tx.batch.put(open::TABLE, open::key(id, row.lease), encode(&opened));
@@ -149,10 +151,13 @@ pub(crate) fn find_open_file(
     Ok((row, KeyName::new(path)?, entry))
 }
 
-/// Returns the permission to write to an open file.
-fn write_access(address: &Address, path: &KeyName) -> RequiredAccess {
-    RequiredAccess::new(AclTarget::Key(address.clone(), path.clone(), None), Right::Write)
-        .on_path(path.to_shared(), [Operation::WriteOpenFile])
+/// Checks that the caller may write to an open file. As in HDFS, a change of its permissions does not stop its writer.
+fn check_writer(tx: &Tx<'_>, open: &OpenRow, address: &Address, path: &KeyName) -> Result<(), CoreError> {
+    if is_owner(&tx.caller, &open.opener) {
+        return Ok(());
+    }
+    let required = RequiredAccess::new(AclTarget::Key(address.clone(), path.clone(), None), Right::Write);
+    tx.check_access(&required.on_path(path.to_shared(), [Operation::WriteOpenFile]))
 }
 
 /// Checks that a lease belongs to the caller. Lease IDs are public, so they do not identify the writer.
@@ -180,7 +185,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
     let id = BucketId(bucket.id);
     version::require_unversioned(&bucket, "an open file", "write the whole key in one commit")?;
     let (open, path, Entry { location, row: old_row }) = find_open_file(tx.view, &bucket, sync.lease)?;
-    tx.check_access(&write_access(&sync.address, &path))?;
+    check_writer(tx, &open, &sync.address, &path)?;
     require_lease_user(tx, &open, sync.lease)?;
     if (1..open.epoch).contains(&sync.epoch) {
         return Err(Error::new(ErrorCode::StaleEpoch, "the writer resumed the file through another gateway").into());
@@ -273,7 +278,7 @@ pub(crate) fn resume(
 ) -> Result<Op, CoreError> {
     let bucket = tx.bucket(address)?;
     let (open, path, entry) = find_open_file(tx.view, &bucket, lease)?;
-    tx.check_access(&write_access(address, &path))?;
+    check_writer(tx, &open, address, &path)?;
     require_lease_user(tx, &open, lease)?;
     if open.holder != holder {
         return Err(Error::new(ErrorCode::LeaseEnded, format!("`{holder}` does not hold lease {lease}")).into());

@@ -47,6 +47,7 @@ fn grants_open_objects_but_never_override_a_mode() {
     // The columns are: no grant, a policy, the native ACL `rwl` on the bucket, and the bucket's owner.
     let table = [
         ("read objects/o", "-y-y", "yyyy"),
+        ("stat objects/o", "-y-y", "yyyy"),
         ("put objects/o", "-y-y", "-y-y"),
         ("put objects/new", "-yyy", "-yyy"),
         ("unlink objects/o", "-y-y", "-y-y"),
@@ -156,6 +157,22 @@ fn object_belongs_to_its_writer_and_keeps_the_permissions_that_it_replaces() {
     file.metadata.attributes = Some(NewAttributes::with_mode(0o644));
     test.run(&bob, "put public/f", Command::CommitKey(file)).unwrap();
     assert_eq!(ownership(&mut test, "public/f"), ("bob".into(), Some(0o644)));
+}
+
+#[test]
+fn only_the_opener_keeps_writing_after_a_change_of_permissions() {
+    let mut test = setup();
+    share(&mut test, 0o777);
+    let (address, holder, metadata) = (bucket_address(), "writer".to_owned(), ObjectMetadata::default());
+    let (path, mode) = (name(b"log"), OpenMode::Create);
+    let open = Command::OpenFile(OpenFile { address, path, holder, mode, metadata, require_parent: false, call_id: 0 });
+    let Ok(Op::FileOpened(opened)) = test.run(&user("bob"), "create log", open) else { panic!("bob may create files") };
+    test.set("log", ("alice", "staff"), 0o600, "");
+    let lease = opened.info.unwrap().lease;
+    for (caller, expected) in [("carol", Some(ErrorCode::PermissionDenied)), ("bob", None)] {
+        let resume = Command::ResumeFile { address: bucket_address(), lease, holder: "writer".into(), epoch: 1 };
+        assert_eq!(test.run(&user(caller), "stat /", resume).err(), expected);
+    }
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub enum Operation {
     },
     /// Creates a directory with its missing ancestors, unless it exists.
     MakeDirectory,
-    /// Writes to a file that is already open. As in HDFS, the ancestors' permissions no longer matter.
+    /// Writes to a file that is already open. The ancestors' permissions do not matter.
     WriteOpenFile,
     /// Removes the entry from its directory.
     Unlink,
@@ -199,6 +199,8 @@ impl Permissions<'_> {
     ) -> Result<(), CoreError> {
         let (user, here) = (&self.caller.user, || resolved.display_entry());
         match (operation, &resolved.entry) {
+            // Without a grant, the objects of a private bucket are as hidden as in any other bucket.
+            (Operation::Stat, Some(row)) if self.is_private && !row.has_mode() => self.require(row, READ, here),
             (Operation::StatAll(paths), _) => {
                 paths.iter().try_for_each(|path| self.check(view, path, &[Operation::Stat], extent))
             }

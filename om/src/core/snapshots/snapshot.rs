@@ -117,8 +117,7 @@ fn snapshot_info(address: &Address, name: &str, row: &SnapshotRow) -> om::Snapsh
 /// Creates a snapshot of the current state of a bucket or directory.
 pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_name: &str) -> Result<Op, CoreError> {
     let mut row = tx.bucket(address)?;
-    let (root, name) = Snapshottable::from_snapshot_name(tx.view, &row, full_name)?;
-    root.require_owner(caller, &row, address)?;
+    let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
     let (id, scope) = (BucketId(row.id), root.scope);
     if scope.get(tx.view, name)?.is_some() {
         let text = format!("bucket `{address}` already has a snapshot `{full_name}`");
@@ -153,8 +152,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_n
 /// Deletes a snapshot and queues its rows to be reclaimed. The name can be reused immediately.
 pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address, caller: &Caller, full_name: &str) -> Result<Op, CoreError> {
     let mut row = tx.bucket(address)?;
-    let (root, name) = Snapshottable::from_snapshot_name(tx.view, &row, full_name)?;
-    root.require_owner(caller, &row, address)?;
+    let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
     let (id, scope) = (BucketId(row.id), root.scope);
     let SnapshotRow { sequence, .. } =
         scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
@@ -182,8 +180,7 @@ pub(crate) fn rename(
     to: &str,
 ) -> Result<Op, CoreError> {
     let row = tx.bucket(address)?;
-    let (root, name) = Snapshottable::from_snapshot_name(tx.view, &row, full_name)?;
-    root.require_owner(caller, &row, address)?;
+    let (root, name) = Snapshottable::for_change(tx, caller, (address, &row), full_name)?;
     let (id, scope) = (BucketId(row.id), root.scope);
     let found = scope.get(tx.view, name)?.ok_or_else(|| snapshot_not_found(address, full_name))?;
     if name == to {

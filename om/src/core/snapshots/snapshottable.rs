@@ -8,6 +8,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ozone_common::acl::Right;
 use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::limits::LIST_LIMIT_MAX;
 use ozone_common::name::{KeyName, split_snapshot};
@@ -16,10 +17,11 @@ use ozone_kvstore::Read;
 use ozone_proto::om::v1 as om;
 
 use super::history::{directory_path, row_at};
-use crate::core::command::{Address, Caller};
+use crate::core::command::{AclTarget, Address, Caller, Operation, RequiredAccess};
 use crate::core::directories::path::{Directory, Entry, EntryLocation, child_row_name};
 use crate::core::directories::stat;
 use crate::core::directories::tree::find_file_or_directory;
+use crate::core::identity::acl::is_owner;
 use crate::core::transaction::{Tx, find_bucket};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout};
@@ -77,13 +79,24 @@ impl Snapshottable {
         Ok((Self::find(view, bucket, path.as_bytes())?.ok_or_else(error)?, name))
     }
 
-    /// Checks that the caller may create, rename and delete this directory's snapshots. The directory's owner, the
-    /// bucket's owner, superusers and admins may.
-    pub fn require_owner(&self, caller: &Caller, bucket: &BucketRow, address: &Address) -> Result<(), Error> {
-        if !caller.user.is_empty() && caller.user == self.row.owner || bucket.posix_permissions && caller.superuser {
-            return Ok(());
+    /// Like [`Self::from_snapshot_name`], but checks that the caller may create, rename and delete the directory's
+    /// snapshots. Admins and the directory's owner may. Without POSIX permissions, so may the bucket's owner.
+    pub fn for_change<'a>(
+        tx: &Tx<'_>,
+        caller: &Caller,
+        (address, bucket): (&Address, &BucketRow),
+        full_name: &'a str,
+    ) -> Result<(Self, &'a str), CoreError> {
+        if bucket.posix_permissions {
+            let path = full_name.rsplit_once('/').map_or("", |(path, _)| path).to_owned();
+            let required = RequiredAccess::new(AclTarget::Bucket(address.clone()), Right::Read);
+            tx.check_access(&required.on_path(path.into(), [Operation::Own]))?;
         }
-        caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))
+        let (directory, name) = Self::from_snapshot_name(tx.view, bucket, full_name)?;
+        if !(is_owner(caller, &directory.row.owner) || bucket.posix_permissions && caller.superuser) {
+            caller.require_owner(&bucket.owner, format_args!("bucket `{address}`"))?;
+        }
+        Ok((directory, name))
     }
 
     /// Adds `delta` to the snapshot counts of this directory and its ancestors. As in HDFS, this also changes the

@@ -111,7 +111,8 @@ record Changes(Generator g) {
   private Step renameWithOptions() {
     String from = g.belowRoot();
     String to = g.chance(50) ? g.newPath() : g.belowRoot();
-    Rename option = g.pick(List.of(Rename.NONE, Rename.OVERWRITE));
+    // Only O3 protects the destination by the sticky bit, and a rename on HDFS could not be undone.
+    Rename option = g.run.isSticky(Generator.parent(to)) || g.chance(50) ? Rename.NONE : Rename.OVERWRITE;
     return g.change("rename2", List.of(from, to), option, (c, out) -> {
       if (c.isWeb()) {
         c.web().rename(c.path(from), c.path(to), option);

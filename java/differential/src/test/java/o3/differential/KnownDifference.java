@@ -65,6 +65,34 @@ enum KnownDifference {
       return d.is("exception") && (isBelowFile || isReserved) && !d.hdfs().succeeded() && !d.o3().succeeded();
     }
   },
+  TWO_FAULTS {
+    /** The operations that need several permissions, in another order than in HDFS, or that must not reveal a path. */
+    private static final Pattern SEVERAL_CHECKS = Pattern.compile(
+        "concat|rename2?|delete|getContentSummary|getQuotaUsage|getSnapshotDiffReport|.*Inode|openHandle");
+
+    @Override
+    boolean explains(Difference d, Run run) {
+      if (d.hdfs().succeeded() || d.o3().succeeded()) {
+        return false;
+      }
+      if (d.is("exception")) {
+        return d.hdfs().isDenial() || d.o3().isDenial();
+      }
+      return d.is("denial") && (SEVERAL_CHECKS.matcher(d.step().operation()).matches()
+          || d.step().arguments().matches(".*(trusted|system)\\.a.*") || d.hdfs().message.endsWith("a directory)"));
+    }
+  },
+  STRICTER_CHECKS {
+    @Override
+    boolean onlyO3Refuses(Step step, Observation o3, Run run) {
+      return switch (step.operation()) {
+        case "truncate" -> o3.message.contains("access=READ,");
+        case "getSnapshotListing" -> o3.message.contains("access=EXECUTE,");
+        case "getSnapshotDiffReport" -> step.arguments().contains("''") && o3.message.contains("access=READ,");
+        default -> false;
+      };
+    }
+  },
   EXTRA_CALLS {
     private static final Pattern REFUSAL = Pattern.compile(String.join("|",
         "not in the same directory", "preferred block size", "is invalid or empty", "^Concat: the source file",
@@ -73,14 +101,15 @@ enum KnownDifference {
     @Override
     boolean onlyHdfsRefuses(Step step, Observation hdfs) {
       return REFUSAL.matcher(hdfs.message).find()
-          || step.arguments().contains("APPEND") && hdfs.message.matches(".*(for client .* exists|lease).*");
+          || step.arguments().contains("APPEND")
+              && (hdfs.isDenial() || hdfs.message.matches(".*(for client .* exists|lease).*"));
     }
 
     @Override
     boolean explains(Difference d, Run run) {
       // If a `concat` has two faults, O3 may report the other one.
       return d.after("concat") && d.is("exception") && List.of(d.expected(), d.actual()).stream().allMatch(
-          name -> name.endsWith("FileNotFoundException") || name.endsWith("HadoopIllegalArgumentException"));
+          name -> name.matches(".*(FileNotFound|HadoopIllegalArgument|SnapshotAccessControl)Exception"));
     }
   },
   REPLICATION {

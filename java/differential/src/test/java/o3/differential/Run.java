@@ -28,7 +28,7 @@ final class Run implements AutoCloseable {
   /** @param counts counts how often each known difference occurs */
   Run(Reference reference, Target hdfs, Target o3, Map<KnownDifference, Integer> counts)
       throws IOException, InterruptedException {
-    String root = o3.uri.getPath().replaceAll("/$", "") + "/differential-" + UUID.randomUUID();
+    String root = o3.uri.getPath().replaceAll("/$", "") + "/differential-" + UUID.randomUUID() + "/root";
     this.reference = reference;
     this.counts = counts;
     this.hdfs = new Session(hdfs, root);
@@ -93,6 +93,11 @@ final class Run implements AutoCloseable {
   /** Returns the reference's files or directories, including those in snapshots after a deep comparison. */
   List<String> paths(String type) {
     return tree.paths(type);
+  }
+
+  /** Returns whether the reference has a directory with the sticky bit at the path. */
+  boolean isSticky(String path) {
+    return tree.values.getOrDefault(new Observation.Field(path, "permission"), "").matches(".*[tT]");
   }
 
   boolean hasWriter(int slot) {

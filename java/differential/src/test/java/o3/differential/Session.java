@@ -34,6 +34,7 @@ final class Session implements AutoCloseable {
     this.target = target;
     this.root = root;
     FileSystem fs = target.connection(Target.SUPERUSER);
+    // The parent is the test's own too, because the two filesystems' roots may have different permissions.
     fs.mkdirs(new Path(root));
     fs.setPermission(new Path(root), new FsPermission((short) 0777));
     fs.setOwner(new Path(root), "alice", "staff");
@@ -80,7 +81,7 @@ final class Session implements AutoCloseable {
     writers.values().forEach(IOUtils::closeStream);
     FileSystem fs = target.connection(Target.SUPERUSER);
     deleteSnapshots(fs, fs.getFileStatus(new Path(root)));
-    fs.delete(new Path(root), true);
+    fs.delete(new Path(root).getParent(), true);
   }
 
   private static void deleteSnapshots(FileSystem fs, FileStatus directory) throws IOException {
