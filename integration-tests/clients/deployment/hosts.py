@@ -36,6 +36,7 @@ SETTINGS = """
 rpc_bind = "{address}:9860"
 http_bind = "{address}:9876"
 members = {scms}
+heartbeat = "200ms"
 admins = ["ozone"]
 {scm}
 
@@ -160,7 +161,7 @@ class Host:
 
 
 class Deployment:
-    """The first `managers` hosts run the OMs and the SCMs. The admin works on the first host."""
+    """The first `managers` hosts run the OMs and the SCMs. The first one also has the admin's files."""
 
     def __init__(self, hosts: list[Host], managers: int) -> None:
         self.hosts, self.managers, self.first = hosts, hosts[:managers], hosts[0]
@@ -192,7 +193,8 @@ class Deployment:
         self.credentials = {"OZONE_SECRET_FILE": str(secret), "OZONE_USER": "ozone"}
 
     def admin(self, line: str, *words: str | Path) -> str:
-        return run(self.first.ozone(*line.split(), *words), OZONE_CONFIG=str(self.first.config), **self.credentials)
+        """Runs a command as the admin, outside the hosts' network namespaces."""
+        return run([PROGRAM, *line.split(), *words], OZONE_CONFIG=str(self.first.config), **self.credentials)
 
     def token(self, role: str, flags: str = "") -> str:
         return self.admin(f"admin token create --role {role} {flags}").strip()
