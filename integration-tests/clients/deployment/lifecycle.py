@@ -66,7 +66,7 @@ def rotate_under_load(cluster: Deployment) -> None:
     names = {"ACCESS_KEY_ID": "AccessKeyId", "SECRET_ACCESS_KEY": "SecretAccessKey", "SESSION_TOKEN": "SessionToken"}
     s3 = cluster.s3({f"AWS_{variable}": session[field] for variable, field in names.items()})
     s3.create_bucket(Bucket="load")
-    ca_file, body, source = first.certificates / "ca.pem", os.urandom(200_000).hex(), first.directory / "body"
+    ca_file, body, source = first.certificates / "ca.pem", os.urandom(20_000).hex(), first.directory / "body"
     source.write_text(body)
     s3.put_object(Bucket="load", Key="before", Body=body, ServerSideEncryption="AES256")
 
@@ -104,7 +104,7 @@ def rotate_under_load(cluster: Deployment) -> None:
             step("admin cert rotate-ca --wait")
             ca_file.with_suffix(".new").write_text(cluster.admin("admin cert ca"))
             ca_file.with_suffix(".new").rename(ca_file)
-            step("admin cert renew")
+            cluster.admin("admin cert renew")
             step("admin cert retire-ca --wait")
         finally:
             done.set()

@@ -115,6 +115,7 @@ impl Agent {
             metrics::gauge!("ozone_node_certificate_expiry_timestamp_seconds", "role" => role, "id" => id.clone());
         let synced = metrics::gauge!("ozone_node_trust_sync_timestamp_seconds", "role" => role, "id" => id.clone());
         let [certificate_log, sync_log] = [(); 2].map(|()| RateLimit::every_ms(LOG_INTERVAL_MS));
+        let mut last_failure = None;
         loop {
             if let Err(error) = self.check_certificate().await
                 && certificate_log.pass().is_some()
@@ -124,11 +125,14 @@ impl Agent {
             expiry.set((self.identity.certificate().not_after_ms / 1000) as f64);
             let pause = match self.follow_scm().await {
                 Ok(pause) => {
+                    last_failure = None;
                     synced.set((self.env.clock.now_ms() / 1000) as f64);
                     pause
                 }
                 Err(error) => {
-                    if sync_log.pass().is_some() {
+                    // A refusal usually follows a closed connection, and must not be suppressed as its repetition.
+                    let is_new = last_failure.replace(error.code) != Some(error.code);
+                    if sync_log.pass().is_some() || is_new {
                         tracing::warn!(role, id, %error, "failed to update the role's certificate and keys; retrying");
                     }
                     RETRY_INTERVAL

@@ -1,4 +1,4 @@
-//! Tests of certificate directories, and of what a role accepts at startup. No test reaches an SCM.
+//! Tests of certificate directories, and of what a role accepts at startup without an SCM.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -8,13 +8,13 @@ use ozone_client::proto::scm::v1::{KeyVersion, Trust};
 use ozone_common::env::{Env, ManualClock};
 use ozone_common::id::ClusterId;
 use ozone_common::keyring::{KeyRing, Purpose};
-use ozone_common::peer::{ClusterSecret, save_secret};
+use ozone_common::peer::{ClusterSecret, save_secret, write_private};
 use ozone_rpc::Credentials;
-use ozone_rpc::pki::BACKDATE_MS;
+use ozone_rpc::pki::{BACKDATE_MS, Fingerprint, JoinToken};
 use tempfile::TempDir;
 
 use super::directory::Directory;
-use super::{Holder, Issuer, TokenSource, trust};
+use super::{Holder, Issuer, STARTUP_TIMEOUT, TokenSource, trust};
 use crate::{Role, Settings, load_credentials};
 
 const ROLES: [Role; 5] = [Role::Scm(1), Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs];
@@ -127,6 +127,31 @@ async fn only_an_scm_replaces_its_own_expired_certificate() {
     fixture.load(Role::Scm(1), end_ms + 1000).await.unwrap();
     let renewed = fixture.directory("scm").identity().unwrap().unwrap();
     assert_eq!((&*renewed.subject.id, renewed.certificate().not_after_ms), ("scm", end_ms + 1000 + lifetime_ms));
+}
+
+#[tokio::test(start_paused = true)]
+async fn role_without_a_certificate_or_keys_gives_up_on_an_unreachable_scm() {
+    let (mut fixture, env) = (Fixture::new(), env_at(START_MS));
+    // A socket that is bound but does not listen refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    fixture.settings.om.scm_addresses = vec![address.clone()];
+    let token = JoinToken { root: Fingerprint([1; 32]), secret: [2; 32] }.expose();
+    let file = fixture.root.path().join("token");
+    let source = TokenSource::File(file.clone());
+    write_private(&file, format!("{token:4096}").as_bytes()).unwrap();
+    for (lost, cause) in [("om/trust", "failed to get the role's keys"), ("om/identity.pem", "failed to join")] {
+        env.disk.remove_file(&fixture.root.path().join(lost)).unwrap();
+        let started = tokio::time::Instant::now();
+        let error =
+            load_credentials(Role::Om(1), &fixture.settings, Some(&source), &env).await.unwrap_err().to_string();
+        assert!(error.contains(cause) && error.contains(&address), "{error}");
+        assert!(started.elapsed() >= STARTUP_TIMEOUT, "{error}");
+    }
+    write_private(&file, format!("{token:4097}").as_bytes()).unwrap();
+    let error = load_credentials(Role::Om(1), &fixture.settings, Some(&source), &env).await.unwrap_err().to_string();
+    assert!(error.contains("too large"), "{error}");
 }
 
 #[test]
