@@ -72,7 +72,8 @@ configuration hadoop.kms.http.host=127.0.0.1 "hadoop.kms.http.port=$port" \
     'hadoop.kms.proxyuser.ozone.users=*' hadoop.kms.proxyuser.ozone.hosts=127.0.0.1 >"$work/conf/kms-site.xml"
 configuration default.key.acl.MANAGEMENT=ozone 'default.key.acl.READ=*' "key.acl.own.ALL=ozone,$(id -un)" \
     key.acl.other.ALL=ozone >"$work/conf/kms-acls.xml"
-java -Xmx512m -cp "$work/conf:$libraries/*" -Dkms.config.dir="$work/conf" -Dkms.log.dir="$work" \
+java -Xmx512m --add-opens java.base/java.lang=ALL-UNNAMED -cp "$work/conf:$libraries/*" \
+    -Dkms.config.dir="$work/conf" -Dkms.log.dir="$work" \
     -Dlog4j.configuration=log4j.properties -Djava.io.tmpdir="$work" -Djava.security.krb5.conf="$KRB5_CONFIG" \
     org.apache.hadoop.crypto.key.kms.server.KMSWebServer >"$work/kms.log" 2>&1 &
 pids+=($!)
