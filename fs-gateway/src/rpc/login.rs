@@ -94,9 +94,10 @@ impl Login {
         self.audited(outcome)
     }
 
-    /// Returns the connection's caller, given the effective user of the connection context.
-    pub async fn caller(&mut self, effective_user: &str) -> HdfsResult<Caller> {
-        let outcome = self.identify(effective_user).await;
+    /// Returns the connection's caller, given the users that the connection context names. Only a proxy user sends a
+    /// `real_user`.
+    pub async fn caller(&mut self, effective_user: &str, real_user: &str) -> HdfsResult<Caller> {
+        let outcome = self.identify(effective_user, real_user).await;
         self.audited(outcome)
     }
 
@@ -140,7 +141,7 @@ impl Login {
         }
     }
 
-    async fn identify(&mut self, effective_user: &str) -> HdfsResult<Caller> {
+    async fn identify(&mut self, effective_user: &str, real_user: &str) -> HdfsResult<Caller> {
         let gateway = self.gateway.clone();
         match (&self.state, &gateway.kerberos) {
             // A token determines the user, so Hadoop's clients send no name with it.
@@ -155,9 +156,11 @@ impl Login {
             }
             (State::New | State::Offered(_) | State::Simple, _) => {
                 self.state = State::Simple;
-                self.name = effective_user.to_owned();
+                let claimed = if real_user.is_empty() { effective_user } else { real_user };
+                self.name = claimed.to_owned();
                 self.check_simple_allowed()?;
-                Caller::simple(&gateway.config, self.origin, auth::short_name(effective_user))
+                let caller = Caller::simple(&gateway.config, self.origin, auth::short_name(claimed))?;
+                caller.act_as(&gateway, auth::short_name(effective_user)).await
             }
             _ => Err(denied("SASL: received the connection context before the end of the handshake")),
         }

@@ -241,8 +241,8 @@ async fn receive_calls(
             }
             CONTEXT_CALL => match frame::decode_next::<IpcConnectionContext>(&mut frame) {
                 Ok(IpcConnectionContext { user_info, protocol }) => {
-                    let user = user_info.and_then(|info| info.effective_user).unwrap_or_default();
-                    let caller = match login.caller(&user).await {
+                    let users = user_info.unwrap_or_default();
+                    let caller = match login.caller(users.effective_user(), users.real_user()).await {
                         Ok(identity) => identity,
                         Err(error) => {
                             return fatal(NO_CALL, UNAUTHORIZED, error.exception.class(), error.message).await;

@@ -49,6 +49,9 @@ class TokensTest {
     Token<?> foreign = new Token<>(token.getIdentifier(), token.getPassword(), token.getKind(), new Text("other:1"));
     assertActsAsAlice(connect(scheme, user("alice", foreign)));
 
+    UserGroupInformation proxied = UserGroupInformation.createProxyUser("alice", user("hue"));
+    assertRefused("not allowed to impersonate", () -> connect(scheme, proxied).getDelegationToken("yarn"));
+
     assertRefused("only its renewer", () -> as(user("alice"), () -> token.renew(conf)));
     long expiry = as(user("yarn"), () -> token.renew(conf));
     assertTrue(expiry > identifier.getIssueDate() + Duration.ofDays(1).toMillis());
