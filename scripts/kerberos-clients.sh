@@ -130,10 +130,10 @@ for client in "$@"; do
         spark) run_spark ;;
         contract) run_contract ;;
     esac >"$work/log" 2>&1 && outcome=passed || outcome=FAILED
-    if [ $outcome = FAILED ]; then
+    if [ "$outcome" = FAILED ]; then
         status=1
         tail -n 40 "$work/log" >&2
     fi
     echo "$client: $outcome $(grep -oE '^[0-9]+ passed.*' "$work/log")"
 done
-exit $status
+[ "$status" = 0 ]

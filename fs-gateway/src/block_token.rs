@@ -27,8 +27,8 @@ const KIND: &str = "ozone-block";
 pub(crate) enum Layout {
     /// The identifier is the claims. Gateways of all releases can read this layout.
     Inline,
-    /// The identifier contains only a digest of the claims, which are in the `service` field. A SASL handshake sends the
-    /// identifier unencrypted and limits its size, so this layout hides the path and allows any length.
+    /// The identifier contains only a digest of the claims, which are in the `service` field. A SASL handshake sends
+    /// the identifier unencrypted and limits its size, so this layout hides the path and allows any length.
     Detached,
 }
 
@@ -77,13 +77,14 @@ pub(crate) struct BlockClaims {
     #[prost(string, tag = "14")]
     pub client_address: String,
     /// Whether the token was issued over a transport that policies treat as secure.
-    #[prost(bool, tag = "15")]
+    #[prost(bool, tag = "17")]
     pub is_secure_transport: bool,
     /// The ID of the signing key.
     #[prost(uint32, tag = "16")]
     pub key_id: u32,
-    /// In the identifier of a [`Layout::Detached`] token: the SHA-256 of the claims.
-    #[prost(bytes = "bytes", tag = "17")]
+    /// In the identifier of a [`Layout::Detached`] token: the SHA-256 of the claims. hdfs-native parses an identifier
+    /// as Hadoop's before a handshake, so the first tag must be above Hadoop's 9 and fit in one byte.
+    #[prost(bytes = "bytes", tag = "15")]
     pub detached_digest: Bytes,
     /// For reads: the file's inode ID, by which it is found after a rename.
     #[prost(uint64, tag = "20")]
@@ -120,8 +121,7 @@ impl BlockClaims {
             Layout::Detached => {
                 let encoded = self.encode_to_vec();
                 let detached_digest = Bytes::copy_from_slice(digest(&SHA256, &encoded).as_ref());
-                let header = Self { expires_ms: self.expires_ms, detached_digest, ..Self::default() };
-                (header, BASE64_STANDARD.encode(encoded))
+                (Self { detached_digest, ..Self::default() }, BASE64_STANDARD.encode(encoded))
             }
         };
         let identifier = Bytes::from(Self { key_id: key.id, ..claims }.encode_to_vec());
@@ -134,33 +134,33 @@ impl BlockClaims {
     /// `InvalidToken` if the token is missing, has an invalid signature, is malformed or has expired.
     pub fn verify(token: Option<&Token>, keys: &KeyRing, now_ms: u64) -> Result<Self, Error> {
         let token = token.ok_or_else(|| invalid("is missing"))?;
-        let (claims, key) = Self::read_identifier(&token.identifier, keys, now_ms)?;
+        let (mut claims, key) = Self::read_identifier(&token.identifier, keys)?;
         if hmac::verify(key.hmac(), &token.identifier, &token.password).is_err() {
             return Err(invalid("has an invalid signature or is from another cluster"));
         }
-        if claims.detached_digest.is_empty() {
-            return Ok(claims);
+        if !claims.detached_digest.is_empty() {
+            let encoded = BASE64_STANDARD.decode(&token.service).map_err(malformed)?;
+            verify_secret(&claims.detached_digest, digest(&SHA256, &encoded).as_ref())
+                .map_err(|_| invalid("has claims that its signature does not cover"))?;
+            claims = Self::decode(encoded.as_slice()).map_err(malformed)?;
         }
-        let encoded = BASE64_STANDARD.decode(&token.service).map_err(malformed)?;
-        verify_secret(&claims.detached_digest, digest(&SHA256, &encoded).as_ref())
-            .map_err(|_| invalid("has claims that its signature does not cover"))?;
-        Self::decode(encoded.as_slice()).map_err(malformed)
+        if claims.expires_ms < now_ms {
+            return Err(invalid("has expired"));
+        }
+        Ok(claims)
     }
 
     /// Returns the password that the holder of a token with this identifier must know.
     ///
     /// # Errors
-    /// `InvalidToken` if the identifier is malformed, names an unknown key or has expired.
-    pub fn password(identifier: &[u8], keys: &KeyRing, now_ms: u64) -> Result<Bytes, Error> {
-        Self::read_identifier(identifier, keys, now_ms).map(|(_, key)| signature(&key, identifier))
+    /// `InvalidToken` if the identifier is malformed or names an unknown key.
+    pub fn password(identifier: &[u8], keys: &KeyRing) -> Result<Bytes, Error> {
+        Self::read_identifier(identifier, keys).map(|(_, key)| signature(&key, identifier))
     }
 
     /// Returns the unverified contents of an identifier, and the key that it names.
-    fn read_identifier(identifier: &[u8], keys: &KeyRing, now_ms: u64) -> Result<(Self, Key), Error> {
+    fn read_identifier(identifier: &[u8], keys: &KeyRing) -> Result<(Self, Key), Error> {
         let claims = Self::decode(identifier).map_err(malformed)?;
-        if claims.expires_ms < now_ms {
-            return Err(invalid("has expired"));
-        }
         let key = keys.get(Purpose::HdfsToken, claims.key_id);
         Ok((claims, key.map_err(|_| invalid("was signed with an unknown or retired key"))?))
     }
@@ -229,7 +229,7 @@ mod tests {
             let token = claims().sign(&key(1), layout);
             let rotated = ring(vec![key(2), key(1)]);
             assert_eq!(verify(&token, &rotated, 1), Ok(7));
-            assert_eq!(BlockClaims::password(&token.identifier, &rotated, 1).unwrap(), token.password);
+            assert_eq!(BlockClaims::password(&token.identifier, &rotated).unwrap(), token.password);
             assert_eq!(verify(&token, &ring(vec![key(3), key(2)]), 1), Err(ErrorCode::InvalidToken));
         }
     }
@@ -239,6 +239,7 @@ mod tests {
         let claims = BlockClaims { path: "secret/".repeat(1100).into(), ..claims() };
         let token = claims.sign(&key(0), Layout::Detached);
         assert!(token.identifier.len() < 64 && !String::from_utf8_lossy(&token.identifier).contains("secret"));
+        assert!((10..16).contains(&(token.identifier[0] >> 3)), "the first tag is one that Hadoop does not use");
         let observed = Token { password: Bytes::new(), ..token };
         assert_eq!(verify(&observed, &ring(vec![key(0)]), 1), Err(ErrorCode::InvalidToken));
     }

@@ -154,7 +154,7 @@ async fn accept_handshake(connection: &mut Connection, gateway: &Gateway) -> io:
     }
     let required = gateway.config.data_transfer_protection.as_slice();
     let levels = if required.is_empty() { &Protection::ALL[..] } else { required };
-    let password_of = |identifier: &[u8]| BlockClaims::password(identifier, &gateway.keys, gateway.env.clock.now_ms());
+    let password_of = |identifier: &[u8]| BlockClaims::password(identifier, &gateway.keys);
     let Err(error) = gateway.handshake().accept(connection, levels, password_of).await else { return Ok(()) };
     connection.audit_refusal(&error);
     handshake::send_refusal(connection, &error).await?;

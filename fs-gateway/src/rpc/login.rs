@@ -40,7 +40,7 @@ const DIGEST_SERVICE: Service = Service { protocol: "", realm: "default" };
 /// LIMIT: maximum time for which an open connection keeps working after its token is canceled or expires.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The authentication state of one connection. It audits each failure, after which the caller must close the connection.
+/// The authentication state of one connection. It audits each failure, after which the connection must be closed.
 pub(super) struct Login {
     gateway: Arc<Gateway>,
     origin: Origin,

@@ -1,5 +1,5 @@
-//! The DIGEST-MD5 handshake (RFC 2831). Client and server prove to each other that they know a token's password, without
-//! sending it. As in Hadoop, the user name and the password are the token's identifier and password in Base64.
+//! The DIGEST-MD5 handshake (RFC 2831). Client and server prove to each other that they know a token's password,
+//! without sending it. As in Hadoop, the user name and the password are the token's identifier and password in Base64.
 //!
 //! ```text
 //!   server: Challenge::encode ──▶ client: Challenge::respond ──▶ server: Challenge::verify ──▶ client: Reply::confirm

@@ -1,7 +1,7 @@
 //! Streams that start unprotected and apply the protection that a handshake negotiates.
 //!
-//! A wrapped stream is a sequence of tokens, each after its length in four bytes. A stream that is encrypted with AES in
-//! counter mode has no framing and no MACs.
+//! A wrapped stream is a sequence of tokens, each after its length in four bytes. A stream that is encrypted with AES
+//! in counter mode has no framing and no MACs.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -242,8 +242,9 @@ impl Gateway {
     /// Issues a block token under the current key.
     pub fn sign_block_token(&self, claims: BlockClaims) -> Token {
         let key = self.keys.current(Purpose::HdfsToken).expect("startup found a key, and an update cannot remove all");
-        claims
-            .sign(&key, if self.config.data_transfer_protection.is_empty() { Layout::Inline } else { Layout::Detached })
+        // Either setting implies that no gateway runs a release that knows only the inline layout.
+        let expects_handshakes = self.kerberos.is_some() || !self.config.data_transfer_protection.is_empty();
+        claims.sign(&key, if expects_handshakes { Layout::Detached } else { Layout::Inline })
     }
 
     /// Fails if this gateway is in safe mode.

@@ -10,10 +10,10 @@ use crate::rules::NameRules;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Path of the keytab with the keys of `principal` and, for HTTP clients, of `HTTP/HOST`. It is read for each login,
-    /// so it can be replaced without a restart.
+    /// Path of the keytab with the keys of `principal` and, for HTTP clients, of `HTTP/HOST`. It is read for each
+    /// login, so it can be replaced without a restart.
     pub keytab: String,
-    /// The server's principal, such as `nn/_HOST@EXAMPLE.COM`. `_HOST` stands for the machine's host name in lower case.
+    /// The server's principal, such as `nn/_HOST@EXAMPLE.COM`. `_HOST` stands for the host name in lower case.
     pub principal: String,
     /// Rules that map principals to user names, in the syntax of `hadoop.security.auth_to_local`. The first rule that
     /// matches applies, and a principal without one is refused. `DEFAULT` matches the realm of `principal`.

@@ -7,8 +7,8 @@
 //! The library is loaded at its first use, so a program that does not use Kerberos runs without it. It takes its realms
 //! and KDCs from `/etc/krb5.conf`, or from the file that `KRB5_CONFIG` names.
 //!
-//! [`Acceptor`] and [`Initiator`] read files and may contact the KDC, so async code must call them on a blocking thread.
-//! The methods of [`Context`] only compute.
+//! [`Acceptor`] and [`Initiator`] read files and may contact the KDC, so async code must call them on a blocking
+//! thread. The methods of [`Context`] only compute.
 
 mod acceptor;
 mod config;
