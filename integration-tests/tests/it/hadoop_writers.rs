@@ -119,6 +119,7 @@ fn writes_complete_when_either_gateway_dies() {
         for (setting, offset) in ["rpc_bind", "ofs_bind", "data_bind", "http_bind", "bind"].into_iter().zip(0..) {
             command.arg("--set").arg(format!("fs.{setting}={}", address(host, offset)));
         }
+        command.arg("--set").arg(format!("fs.tls_bind=127.0.0.{host}:0"));
         command.arg("--set").arg(format!("fs.peer_gateways={:?}", [address(3, 2), address(4, 2)]));
         cluster.spawn_role(&format!("fs{host}"), command);
         eventually("the gateway listens", || std::net::TcpStream::connect(address(host, 3)).ok());
