@@ -79,7 +79,7 @@ def signatures():
     ok = expect(raw("GET", f"/{BUCKET}", "list-type=2"), 200)
     assert ok[2]["x-amz-request-id"] and ok[2]["content-type"] == "application/xml"
     expect(raw("GET", f"/{BUCKET}", secret="wrong"), 403, "SignatureDoesNotMatch")
-    expect(raw("GET", f"/{BUCKET}", access="nobody"), 403, "InvalidAccessKeyId")
+    expect(raw("GET", f"/{BUCKET}", access="unknown-access-key"), 403, "InvalidAccessKeyId")
     late = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(minutes=20)
     expect(raw("GET", f"/{BUCKET}", at=late), 403, "RequestTimeTooSkewed")
     connection = http.client.HTTPConnection(ENDPOINT.hostname, ENDPOINT.port, timeout=30)

@@ -73,6 +73,7 @@ fn every_protocol_denies_access_not_granted() {
     }
     // A listing continues past entries that the caller may not read.
     ok("sh bucket create /s3v/tree --layout fso");
+    ok("sh bucket update /s3v/tree --posix-permissions=false");
     for key in ["a", "b/below", "c"] {
         ok(&format!("sh key put /s3v/tree/{key} Cargo.toml"));
     }

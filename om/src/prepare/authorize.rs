@@ -43,9 +43,9 @@ pub enum Rule {
 pub const fn rule(action: Action) -> Rule {
     use Action as A;
     match action {
-        // Grants belong to a process, and the block tokens in a `RenewRead` are its authorization.
+        // Grants and leases belong to a process, and the block tokens in a `RenewRead` are its authorization.
         A::AcquireGrant | A::RenewGrant | A::ReleaseGrant | A::ReportFailedWrite | A::RenewRead => Rule::Process,
-        A::DescribeGroup => Rule::Process,
+        A::RenewLease | A::DescribeGroup => Rule::Process,
         A::Status | A::GetShardMap => Rule::Status,
         A::CreateBucket | A::InfoBucket | A::ListBuckets | A::UpdateBucket | A::DeleteBucket => Rule::Data,
         A::PutSetting | A::GetSetting => Rule::Data,
@@ -56,7 +56,7 @@ pub const fn rule(action: Action) -> Rule {
         A::InfoVolume | A::ListVolumes | A::SetBucketReplication | A::RewriteKey => Rule::User,
         A::CreateDirectory | A::UpdateDirectory | A::DeletePath | A::SetAttributes => Rule::User,
         A::GetStatus | A::LookupInode | A::ListStatus | A::GetContentSummary => Rule::User,
-        A::OpenFile | A::SyncFile | A::ResumeFile | A::RecoverLease | A::RenewLease | A::ListOpenFiles => Rule::User,
+        A::OpenFile | A::SyncFile | A::ResumeFile | A::RecoverLease | A::ListOpenFiles => Rule::User,
         A::CreateSnapshot | A::DeleteSnapshot | A::RenameSnapshot | A::InfoSnapshot => Rule::User,
         A::ListSnapshots | A::DiffSnapshots | A::ListSnapshottable => Rule::User,
         A::IssueSegmentKeys => Rule::User,

@@ -123,7 +123,7 @@ fn callers() -> Vec<(char, Peer, &'static str, bool)> {
 
 /// The callers that may perform each action.
 const ALLOWED: &[(&str, &str)] = &[
-    ("nuorcisptSAFNKJ", "AcquireGrant RenewGrant ReleaseGrant ReportFailedWrite RenewRead DescribeGroup"),
+    ("nuorcisptSAFNKJ", "AcquireGrant RenewGrant ReleaseGrant ReportFailedWrite RenewRead RenewLease DescribeGroup"),
     (
         "uorcisptSAFKJ",
         "CreateBucket InfoBucket ListBuckets UpdateBucket DeleteBucket PutSetting GetSetting CommitKey LookupKey \
@@ -134,7 +134,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "uorcisptFK",
         "InfoVolume ListVolumes SetBucketReplication RewriteKey CreateDirectory UpdateDirectory DeletePath \
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
-         RenewLease ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots \
+         ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys",
     ),
     ("nuorcisptSAFNKJC", "Status GetShardMap"),

@@ -127,7 +127,8 @@ impl<B: Backend> Gateway<B> {
     }
 
     async fn deliver_batch(&self, batch: &Batch) -> S3Result<()> {
-        let ctx = CallContext::new("access-log", Some(batch.owner.as_str().into()), self.timeout()).authorized();
+        let ctx = CallContext::new("access-log", Some(batch.owner.as_str().into()), self.timeout());
+        let ctx = ctx.with_protocol(ozone_common::telemetry::Protocol::S3, false).authorized();
         let key = batch.key(self.env.clock.now_ms(), &self.config.region, self.env.rng.next_u64());
         let (volume, bucket) = (batch.volume.clone(), batch.destination.bucket.clone());
         let object = ObjectRef { ctx, admission: Admission::ByS3Rules, volume, bucket, key };
