@@ -146,7 +146,9 @@ proptest! {
                 let count = |stage| stages.iter().filter(|other| **other == stage).count();
                 prop_assert!(count(Stage::Active) == 1 && count(Stage::Pending) <= 1, "{:?}", after);
             }
-            prop_assert!(after.roots.iter().all(|root| root.private_key.is_empty() == (root.stage() == Stage::Replaced)));
+            for root in &after.roots {
+                prop_assert_eq!(root.private_key.is_empty(), root.stage() == Stage::Replaced);
+            }
             encrypting.insert(after.key("stored", Stage::Active).unwrap().id);
             prop_assert!(encrypting.iter().all(|id| after.keys.iter().any(|key| key.permanent && key.id == *id)));
             for (id, used) in &in_use {
