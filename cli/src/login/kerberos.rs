@@ -20,8 +20,7 @@ pub(super) fn login(gateway: &Gateway) -> Result<(String, SavedSession)> {
     // TLS authenticates the gateway, so its SPNEGO response is not needed.
     let (_, ticket) = Initiator::start(Mechanism::Spnego, &service, &ClientCredentials::DefaultCache)
         .with_context(|| format!("failed to get a Kerberos ticket for {service}; run `kinit` if you have not"))?;
-    // Without a renewer, the token cannot be extended beyond its first day.
-    let request = Request::get(format!("{}webhdfs/v1/?op=GETDELEGATIONTOKEN&renewer=", gateway.url))
+    let request = Request::get(format!("{}webhdfs/v1/?op=GETDELEGATIONTOKEN&login=true", gateway.url))
         .header(AUTHORIZATION, format!("Negotiate {}", BASE64_STANDARD.encode(ticket)))
         .body(Bytes::new())?;
     let response = block_on(gateway.send(request))?;

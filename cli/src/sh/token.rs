@@ -37,6 +37,12 @@ pub enum Command {
     Renew(TokenFile),
     /// Cancel a token (owner or renewer only)
     Cancel(TokenFile),
+    /// Cancel all tokens of a user, including Kerberos logins (that user or an admin only)
+    CancelAll {
+        /// User whose tokens to cancel [default: the current user]
+        #[arg(short, long, value_name = "USER")]
+        user: Option<String>,
+    },
     /// Print a token's details and its secret value for the `delegation` parameter of WebHDFS
     Print(TokenFile),
 }
@@ -56,7 +62,7 @@ impl Command {
             Self::Get { gateways, renewer, file } => {
                 let services = services(&gateways)?;
                 let issued = cluster.run(Manager::Om, None, |connection| async move {
-                    let request = om::IssueToken { renewer: connection.user_or_own(renewer).await? };
+                    let request = om::IssueToken { renewer: connection.user_or_own(renewer).await?, login: false };
                     Ok(connection.client.issue_token(&connection.context(), request).await?)
                 })?;
                 file.write(&issued, services)?;
@@ -82,6 +88,16 @@ impl Command {
                 })?;
                 Ok(output.line(format!("token in {} canceled", file.path.display()))?)
             }
+            Self::CancelAll { user } => cluster.run(Manager::Om, None, async |connection| {
+                let (request, mut count) = (om::CancelUserTokens { user: connection.user_or_own(user).await? }, 0);
+                loop {
+                    let page = connection.client.cancel_user_tokens(&connection.context(), request.clone()).await?;
+                    count += page.count;
+                    if !page.truncated {
+                        return Ok(output.show(&json!({ "canceled": count }), || format!("tokens canceled: {count}"))?);
+                    }
+                }
+            }),
             Self::Print(file) => print(output, &file.read()?),
         }
     }

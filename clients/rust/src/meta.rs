@@ -497,6 +497,8 @@ operations! {
     renew_token: RenewToken => DelegationToken(om::DelegationToken);
     /// Cancels a delegation token. Only the token's owner and renewer may call this.
     cancel_token: CancelToken => Empty(om::Empty);
+    /// Cancels the delegation tokens of a user. Repeat the call while the response is truncated.
+    cancel_user_tokens: CancelUserTokens => TokensCancelled(om::TokensCancelled);
     /// Returns the password of a valid delegation token. For gateways only.
     lookup_token: LookupToken => DelegationToken(om::DelegationToken);
     /// Creates, replaces or deletes an identity policy.

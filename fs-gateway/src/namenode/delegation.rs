@@ -22,7 +22,20 @@ pub async fn get(call: &Call, request: GetDelegationTokenRequest) -> HdfsResult<
         return Ok(GetDelegationTokenResponse { token: None });
     }
     reject_token_auth(call, "issued")?;
-    let request = IssueToken { renewer: renewer_name(call, &request.renewer)? };
+    issue(call, IssueToken { renewer: renewer_name(call, &request.renewer)?, login: false }).await
+}
+
+/// Issues the token for `ozone login`, with which its owner can also create access keys.
+pub async fn get_login(call: &Call) -> HdfsResult<GetDelegationTokenResponse> {
+    if call.caller.method != AuthMethod::Kerberos {
+        let error = HdfsError::new(Exception::AccessControl, "a login requires Kerberos authentication".to_owned());
+        audit_refusal(call.caller.origin, &call.user, &error);
+        return Err(error);
+    }
+    issue(call, IssueToken { renewer: String::new(), login: true }).await
+}
+
+async fn issue(call: &Call, request: IssueToken) -> HdfsResult<GetDelegationTokenResponse> {
     let issued = call.fs.client().issue_token(&call.ctx, request).await?;
     // The client sets the service to the address under which it knows this gateway.
     let (kind, service) = (HDFS_KIND.into(), String::new());

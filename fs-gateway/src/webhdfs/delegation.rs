@@ -11,7 +11,11 @@ use crate::namenode::delegation;
 
 pub(super) async fn get(req: WebRequest) -> HdfsResult<Reply> {
     let renewer = req.parameters.text("renewer").unwrap_or(&*req.call.user).to_owned();
-    let Some(issued) = delegation::get(&req.call, GetDelegationTokenRequest { renewer }).await?.token else {
+    let response = match req.parameters.flag("login")? {
+        true => delegation::get_login(&req.call).await?,
+        false => delegation::get(&req.call, GetDelegationTokenRequest { renewer }).await?,
+    };
+    let Some(issued) = response.token else {
         return Ok(Reply::Json(json!({ "Token": null })));
     };
     let kind = if req.call.caller.origin.is_encrypted { SWEBHDFS_KIND } else { WEBHDFS_KIND };

@@ -284,10 +284,20 @@ fn login_exchanges_an_oidc_token_or_a_kerberos_ticket_for_a_session() {
     shell.variables.push(("KRB5CCNAME", kdc.kinit("carol").display().to_string()));
     assert!(shell.ok(&format!("login {webhdfs} --kerberos")).contains("logged in as carol"));
     assert_eq!(shell.whoami("")["user"], "carol");
+    let key = parse_key(&shell.ok("s3 getsecret --json"));
+    assert_eq!(Shell::new(&cluster).with_key(&key).whoami("")["user"], "carol");
+    shell.ok("sh token get hdfs://lake");
+    shell.refused("s3 getsecret --token-file ozone.token", &["cannot obtain or change other credentials"]);
+    let mut curl = Command::new("curl");
+    curl.args(["-sS", "--noproxy", "*", "--cacert", cluster.variable("AWS_CA_BUNDLE")]);
+    let simple = run(curl.arg(format!("{webhdfs}/webhdfs/v1/?op=GETDELEGATIONTOKEN&login=true&user.name=carol")));
+    assert!(simple.contains("a login requires Kerberos"), "{simple}");
     let (session, copy) = (shell.path(".config/ozone/session"), shell.path("copy"));
     fs::copy(&session, &copy).unwrap();
     shell.ok("logout");
     fs::rename(&copy, &session).unwrap();
     shell.refused("whoami", &["cancelled", "run `ozone login` again"]);
     shell.ok("logout");
+    assert!(admin(&cluster, "sh token cancel-all -u carol").contains("canceled: 1"));
+    shell.refused("whoami --token-file ozone.token", &["cancelled"]);
 }

@@ -306,6 +306,7 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::IssueToken(_)
         | Op::RenewToken(_)
         | Op::CancelToken(_)
+        | Op::CancelUserTokens(_)
         | Op::LookupToken(_)
         | Op::LookupSecret(_)
         | Op::PutPolicy(_)

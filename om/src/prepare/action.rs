@@ -169,6 +169,8 @@ actions! {
     RenewToken = "RENEW_DELEGATION_TOKEN", true;
     /// Cancel a delegation token.
     CancelToken = "CANCEL_DELEGATION_TOKEN", true;
+    /// Cancel all delegation tokens of a user.
+    CancelUserTokens = "CANCEL_USER_TOKENS", true;
     /// Look up a delegation token's password, so that a gateway can authenticate its holder.
     LookupToken = "LOOKUP_DELEGATION_TOKEN", false;
     /// Create, replace or delete an identity policy.
@@ -334,6 +336,7 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::IssueToken(_) => (Action::IssueToken, Resource::Cluster),
         Op::RenewToken(r) => (Action::RenewToken, Resource::Token(r.identifier.clone())),
         Op::CancelToken(r) => (Action::CancelToken, Resource::Token(r.identifier.clone())),
+        Op::CancelUserTokens(r) => (Action::CancelUserTokens, Resource::Identity(r.user.clone())),
         Op::LookupToken(r) => (Action::LookupToken, Resource::Token(r.identifier.clone())),
         Op::PutPolicy(r) => (Action::PutPolicy, Resource::Policy(r.name.clone())),
         Op::ListPolicies(_) => (Action::ListPolicies, Resource::Cluster),

@@ -23,9 +23,9 @@ pub enum Rule {
     Unrestricted,
     /// Like `Unrestricted`, but not with a delegation token.
     RenewToken,
-    /// Like `User`, but only with a permanent credential, because the action creates a credential that outlives it.
+    /// Like `User`, but only with a permanent credential or a login, because the action creates a credential that outlives it.
     IssueToken,
-    /// A user's own client with a permanent credential. The operation checks the user's role in the tenant.
+    /// A user's own client with a permanent credential or a login. The operation checks the user's role in the tenant.
     TenantSecret,
     /// Like `TenantSecret`, but only for the secret's user and for admins.
     Secret,
@@ -65,7 +65,7 @@ pub const fn rule(action: Action) -> Rule {
         A::RenewToken => Rule::RenewToken,
         A::IssueToken => Rule::IssueToken,
         A::ChangeTenantUser => Rule::TenantSecret,
-        A::GetSecret | A::SetSecret | A::RevokeSecret => Rule::Secret,
+        A::GetSecret | A::SetSecret | A::RevokeSecret | A::CancelUserTokens => Rule::Secret,
         A::PutPolicy | A::ListPolicies | A::ChangeIdentity => Rule::Admin,
         A::ChangeGroup | A::AddShard | A::AcceptRollback => Rule::Admin,
         A::LookupSecret => Rule::S3Gateway,
@@ -119,13 +119,25 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
         return Err(Error::new(ErrorCode::Unauthenticated, text));
     }
     let is_restricted = !identity.session_policy.is_empty();
-    let is_own_secret = matches!(resource, Resource::Secret(user) if *user == identity.user);
+    let is_own_secret = matches!(resource, Resource::Secret(user) | Resource::Identity(user) if *user == identity.user);
+    let is_own_tenant_user = rule == Rule::TenantSecret
+        && matches!(resource, Resource::Identity(id) if id.split_once('$').is_some_and(|(_, user)| user == identity.user));
+    let is_login = identity.credential == CredentialKind::Login;
     match rule {
         Rule::Process | Rule::Status | Rule::Data | Rule::User => Ok(()),
         Rule::S3Gateway | Rule::FsGateway | Rule::Gateway => Ok(()),
         // S3's rules cover none of the remaining operations.
         _ if identity.gateway_authorized => denied("S3 requests are not allowed"),
         _ if is_restricted => denied("a session with a session policy is not allowed"),
+        // Filesystem gateways issue logins, so a login must not lead to an admin's privileges.
+        Rule::Admin | Rule::Secret | Rule::TenantSecret if is_login && identity.is_admin_user => {
+            denied("an admin must use an access key or a certificate, not a Kerberos login")
+        }
+        Rule::Secret | Rule::TenantSecret if is_login => match is_own_secret || is_own_tenant_user {
+            true => Ok(()),
+            false => denied("a Kerberos login manages only its own user's credentials"),
+        },
+        Rule::IssueToken if is_login => Ok(()),
         Rule::RenewToken | Rule::Admin if identity.credential == CredentialKind::DelegationToken => {
             denied("a delegation token is not allowed")
         }

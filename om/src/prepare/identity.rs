@@ -48,6 +48,8 @@ pub enum CredentialKind {
     Session,
     /// A delegation token.
     DelegationToken,
+    /// A delegation token that stands for a Kerberos login, presented to the OM itself.
+    Login,
 }
 
 /// The identity of a request's caller.
@@ -116,6 +118,9 @@ impl Identity {
             is_admin_user,
             gateway_authorized: gateway_authorized && serves_s3,
             credential: match (client.delegation_token, client.session) {
+                (true, _) if matches!(&peer.credential, PeerCredential::User(user) if user.is_login) => {
+                    CredentialKind::Login
+                }
                 (true, _) => CredentialKind::DelegationToken,
                 (false, true) => CredentialKind::Session,
                 (false, false) => CredentialKind::Permanent,

@@ -32,6 +32,7 @@ fn user(name: String, method: UserMethod) -> VerifiedUser {
         groups: Vec::new(),
         policy: String::new(),
         real_user: String::new(),
+        is_login: false,
         expires_ms: u64::MAX,
     }
 }
@@ -99,7 +100,12 @@ impl<L: Log> Om<L> {
             return Err(refusal(format!("the password of {token} is wrong")));
         }
         let real_user = Identifier::real_user(&proof.id)?;
-        Ok(VerifiedUser { real_user, expires_ms: row.expires_ms, ..user(token.owner, proof.method) })
+        Ok(VerifiedUser {
+            real_user,
+            is_login: row.is_login,
+            expires_ms: row.expires_ms,
+            ..user(token.owner, proof.method)
+        })
     }
 
     /// Returns the user and the secret of an access key.

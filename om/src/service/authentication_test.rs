@@ -12,12 +12,14 @@ use ozone_kvstore::{Batch, Direction};
 use ozone_proto::common::v1::Block;
 use ozone_proto::om::v1::{self as om, OmRequest, om_request::Op, om_response::Op as Reply};
 use ozone_proto::scm::v1::scm_request::Op as ScmOp;
+use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::{
     ConnectionInfo, Peer, PeerCredential, ReceivedProof, UserCredential, UserMethod, UserVerifier, VerifiedUser,
 };
 use ozone_rpc::tls::ChannelBinding;
 use parking_lot::Mutex;
 
+use super::authorization_test::certified;
 use super::service_test::{ServiceFixture, address, client, setup};
 use super::test_support::node;
 use crate::background::{Step, reencrypt};
@@ -54,7 +56,7 @@ impl ServiceFixture {
     }
 
     async fn new_token(&self) -> UserCredential {
-        let issued = self.call(Op::IssueToken(om::IssueToken { renewer: "alice".into() })).await;
+        let issued = self.call(Op::IssueToken(om::IssueToken { renewer: "alice".into(), login: false })).await;
         let Ok(Reply::DelegationToken(token)) = issued else { panic!("{issued:?}") };
         credential(UserMethod::DelegationToken, token.identifier, token.password)
     }
@@ -150,6 +152,68 @@ async fn refuses_replaced_revoked_cancelled_and_expired_credentials() {
     fixture.call(Op::RevokeSecret(om::RevokeSecret { user: "alice".into(), ..Default::default() })).await.unwrap();
     fixture.assert_refused(&key, "was revoked").await;
     fixture.assert_refused(&session, "revoked or replaced").await;
+}
+
+#[tokio::test]
+async fn a_login_manages_only_the_credentials_of_its_own_ordinary_user() {
+    let fixture = setup(10, |config| config.admins = vec!["root".into()]);
+    let gateway = certified(CertificateRole::FsGateway, "fs");
+    let issue = |renewer: &str, login| Op::IssueToken(om::IssueToken { renewer: renewer.into(), login });
+    let log_in = async |user: &str, real_user: &str, renewer: &str| {
+        let origin = Some(om::CallOrigin { real_user: real_user.into(), ..Default::default() });
+        let request = OmRequest { origin, op: Some(issue(renewer, true)), ..OmRequest::default() };
+        let Reply::DelegationToken(token) =
+            fixture.call_as(gateway.clone(), fixture.sequence(), user, request).await.ok()?
+        else {
+            panic!("the response is not a token")
+        };
+        let login = credential(UserMethod::DelegationToken, token.identifier, token.password);
+        let verified = Arc::new(fixture.verify_from(&login, 1).await.unwrap());
+        Some(Peer { credential: PeerCredential::User(verified), ..client(2, user) })
+    };
+    assert!(log_in("alice", "hue", "").await.is_none() && log_in("alice", "", "yarn").await.is_none());
+    let (alice, root) = (log_in("alice", "", "").await.unwrap(), log_in("root", "", "").await.unwrap());
+    let secret = |user: &str| Op::GetSecret(om::GetSecret { user: user.into(), create: true, another: false });
+    let tenant_secret = |user: &str| {
+        let change = om::TenantUserChange::GetTenantSecret as i32;
+        Op::ChangeTenantUser(om::ChangeTenantUser {
+            tenant: "acme".into(),
+            user: user.into(),
+            change,
+            ..Default::default()
+        })
+    };
+    let denied = Some(ErrorCode::PermissionDenied);
+    for (peer, op, error) in [
+        (&alice, secret("alice"), None),
+        (&alice, secret("bob"), denied),
+        (&alice, secret("acme$alice"), denied),
+        (&alice, tenant_secret("alice"), Some(ErrorCode::TenantNotFound)),
+        (&alice, tenant_secret("bob"), denied),
+        (&alice, issue("yarn", false), None),
+        (&alice, issue("", true), denied),
+        (&alice, Op::AddShard(om::AddShard {}), denied),
+        (&fixture.direct_peer(3, "bob").await, issue("", true), denied),
+        (&root, secret("root"), denied),
+        (&root, Op::AddShard(om::AddShard {}), denied),
+    ] {
+        assert_eq!(fixture.call_from(peer, op.clone()).await.err(), error, "{} {op:?}", peer.user);
+    }
+}
+
+#[tokio::test]
+async fn an_admin_cancels_all_tokens_of_one_user() {
+    let fixture = setup(10, |config| config.admins = vec!["root".into()]);
+    let tokens = [fixture.new_token().await, fixture.new_token().await];
+    for (user, count) in [("alic", 0), ("alice", 2), ("alice", 0)] {
+        let cancel = Op::CancelUserTokens(om::CancelUserTokens { user: user.into() });
+        let reply = fixture.call_from(&client(2, "root"), cancel).await;
+        assert_eq!(reply, Ok(Reply::TokensCancelled(om::TokensCancelled { count, truncated: false })));
+    }
+    for token in &tokens {
+        fixture.assert_refused(token, "cancelled").await;
+    }
+    fixture.check_invariants();
 }
 
 #[tokio::test]

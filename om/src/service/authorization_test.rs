@@ -28,6 +28,7 @@ pub(super) fn verified(name: &str, method: UserMethod, groups: &[&str], policy: 
         groups: groups.iter().map(|group| (*group).to_owned()).collect(),
         policy: policy.into(),
         real_user: String::new(),
+        is_login: false,
         expires_ms: u64::MAX,
     };
     Peer { credential: PeerCredential::User(Arc::new(user)), ..client(1, name) }
@@ -86,6 +87,7 @@ fn all_operations() -> Vec<Op> {
             Op::GetSecret(request) => request.user = "alice".into(),
             Op::SetSecret(request) => request.user = "alice".into(),
             Op::RevokeSecret(request) => request.user = "alice".into(),
+            Op::CancelUserTokens(request) => request.user = "alice".into(),
             Op::ChangeAcl(request) => request.object.get_or_insert_default().bucket = "bucket".into(),
             _ => {}
         }
@@ -142,7 +144,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
     ("uorciK", "ChangeTenantUser"),
-    ("urcK", "GetSecret SetSecret RevokeSecret"),
+    ("urcK", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
     ("rcsK", "PutPolicy ListPolicies ChangeIdentity ChangeGroup AddShard AcceptRollback"),
     ("SAKJ", "LookupSecret"),
     ("FNKJ", "LookupToken"),

@@ -1,7 +1,7 @@
 //! Handlers for delegation token requests.
 
 use bytes::Bytes;
-use ozone_common::Error;
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use super::secret::check_name;
@@ -9,16 +9,24 @@ use super::{Context, Om};
 use crate::core::command::{Command, TokenChange};
 use crate::core::identity::delegation;
 use crate::log::Log;
+use crate::prepare::identity::PeerKind;
 
 impl<L: Log> Om<L> {
     pub(super) async fn issue_token(&self, context: &Context<'_>, request: om::IssueToken) -> Result<Bytes, Error> {
         check_name(context.identity.user.clone(), "owner")?;
         let renewer = if request.renewer.is_empty() { String::new() } else { check_name(request.renewer, "renewer")? };
+        let (identity, is_login) = (context.identity, request.login);
+        if is_login && (identity.peer != PeerKind::FsGateway || !identity.real_user.is_empty() || !renewer.is_empty()) {
+            let text = "a login token requires a cluster with certificates and the user's own Kerberos ticket, and \
+                        cannot have a renewer";
+            return Err(Error::new(ErrorCode::PermissionDenied, text));
+        }
         let mut password = vec![0; 32];
         self.env.rng.fill(&mut password);
         let password = self.secrets.protect(Bytes::from(password))?;
         let real_user = context.identity.real_user.clone();
-        self.propose_with_secret(context, Command::Token(TokenChange::Issue { renewer, real_user, password })).await
+        self.propose_with_secret(context, Command::Token(TokenChange::Issue { renewer, real_user, password, is_login }))
+            .await
     }
 
     pub(super) async fn renew_token(&self, context: &Context<'_>, request: om::RenewToken) -> Result<Bytes, Error> {
@@ -27,6 +35,14 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn cancel_token(&self, context: &Context<'_>, request: om::CancelToken) -> Result<Bytes, Error> {
         self.propose_change(context, Command::Token(TokenChange::Cancel(request))).await
+    }
+
+    pub(super) async fn cancel_user_tokens(
+        &self,
+        context: &Context<'_>,
+        request: om::CancelUserTokens,
+    ) -> Result<Bytes, Error> {
+        self.propose_change(context, Command::Token(TokenChange::CancelAll(check_name(request.user, "user")?))).await
     }
 
     /// Looks up a token. The read is linearizable, so no gateway finds a token after its cancellation was acknowledged.

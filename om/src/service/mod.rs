@@ -354,6 +354,7 @@ impl<L: Log> Om<L> {
             Op::IssueToken(request) => self.issue_token(context, request).await,
             Op::RenewToken(request) => self.renew_token(context, request).await,
             Op::CancelToken(request) => self.cancel_token(context, request).await,
+            Op::CancelUserTokens(request) => self.cancel_user_tokens(context, request).await,
             Op::LookupToken(request) => self.lookup_token(request).await,
             Op::PutPolicy(request) => self.put_policy(context, request).await,
             Op::ListPolicies(request) => self.list_policies(request).await,

@@ -11,7 +11,7 @@ pub const TABLE: Table = Table("token");
 /// The index of tokens by expiry time.
 pub const EXPIRIES: Table = Table("token_expiry");
 
-/// A delegation token. The password is recoverable because DIGEST-MD5 needs it. Tags 1–4 in use.
+/// A delegation token. The password is recoverable because DIGEST-MD5 needs it. Tags 1–5 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct TokenRow {
@@ -27,6 +27,9 @@ pub struct TokenRow {
     /// The [`password_digest`] of an encrypted password, with which the core verifies a password without a key.
     #[prost(bytes = "bytes", tag = "4")]
     pub digest: Bytes,
+    /// Whether the token stands for a Kerberos login.
+    #[prost(bool, tag = "5")]
+    pub is_login: bool,
 }
 
 /// Returns the SHA-256 of a password. It does not reveal the password, which has 256 random bits.

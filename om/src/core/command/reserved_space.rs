@@ -16,7 +16,7 @@ impl Command {
             | Self::DeleteKeys { .. }
             | Self::AbortUpload { .. }
             | Self::RevokeSecret { .. }
-            | Self::Token(TokenChange::Cancel(_))
+            | Self::Token(TokenChange::Cancel(_) | TokenChange::CancelAll(_))
             | Self::PutPolicy { document: None, .. }
             | Self::Purged { .. }
             | Self::Checkpoint { .. }

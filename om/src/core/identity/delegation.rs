@@ -40,22 +40,35 @@ pub enum TokenChange {
         real_user: String,
         /// The token's random password.
         password: NewSecret<Bytes>,
+        /// Whether the token stands for a Kerberos login.
+        is_login: bool,
     },
     /// Extends a token by one renewal interval.
     Renew(om::RenewToken),
     /// Cancels a token.
     Cancel(om::CancelToken),
+    /// Cancels the tokens of the named owner.
+    CancelAll(String),
 }
 
 pub(crate) fn change(tx: &mut Tx<'_>, change: TokenChange) -> Result<Op, CoreError> {
     match change {
-        TokenChange::Issue { renewer, real_user, password } => issue(tx, renewer, &real_user, password),
+        TokenChange::Issue { renewer, real_user, password, is_login } => {
+            issue(tx, renewer, &real_user, password, is_login)
+        }
         TokenChange::Renew(request) => renew(tx, request),
         TokenChange::Cancel(request) => cancel(tx, &request),
+        TokenChange::CancelAll(owner) => cancel_all(tx, &owner),
     }
 }
 
-fn issue(tx: &mut Tx<'_>, renewer: String, real_user: &str, password: NewSecret<Bytes>) -> Result<Op, CoreError> {
+fn issue(
+    tx: &mut Tx<'_>,
+    renewer: String,
+    real_user: &str,
+    password: NewSecret<Bytes>,
+    is_login: bool,
+) -> Result<Op, CoreError> {
     check_user_limit(tx)?;
     let removed = remove_expired(tx)?;
     let count = meta::get(tx.view, GlobalCounter::Tokens)?.saturating_sub(removed);
@@ -74,7 +87,7 @@ fn issue(tx: &mut Tx<'_>, renewer: String, real_user: &str, password: NewSecret<
     let digest = rows::password_digest(&password.plain);
     let (password, encrypted) = password.into_fields(tx.stamp.layout);
     let digest = if encrypted.is_empty() { Bytes::new() } else { digest };
-    let row = TokenRow { password, encrypted, digest, expires_ms: 0 };
+    let row = TokenRow { password, encrypted, digest, is_login, expires_ms: 0 };
     Ok(begin_interval(tx, &token, token.encode_with_real_user(real_user), row))
 }
 
@@ -110,6 +123,22 @@ fn cancel(tx: &mut Tx<'_>, request: &om::CancelToken) -> Result<Op, CoreError> {
     let count = meta::get(tx.view, GlobalCounter::Tokens)?;
     meta::put(&mut tx.batch, GlobalCounter::Tokens, count.saturating_sub(1));
     Ok(empty_response())
+}
+
+fn cancel_all(tx: &mut Tx<'_>, owner: &str) -> Result<Op, CoreError> {
+    let (view, mut cancelled) = (tx.view, om::TokensCancelled::default());
+    for row in view.scan_prefix(rows::TABLE, &Identifier::owner_prefix(owner), Bound::Unbounded)? {
+        if tx.is_full() {
+            cancelled.truncated = true;
+            break;
+        }
+        let (identifier, value) = row?;
+        rows::delete(&mut tx.batch, &identifier, decode::<TokenRow>(rows::TABLE, value)?.expires_ms);
+        cancelled.count += 1;
+    }
+    let count = meta::get(view, GlobalCounter::Tokens)?;
+    meta::put(&mut tx.batch, GlobalCounter::Tokens, count.saturating_sub(cancelled.count));
+    Ok(Op::TokensCancelled(cancelled))
 }
 
 /// Returns a valid token and its row, or `InvalidToken` if the token is expired, canceled or unknown.
@@ -185,7 +214,12 @@ mod tests {
         run(
             fixture,
             "alice",
-            TokenChange::Issue { renewer: renewer.into(), real_user: "hue".into(), password: "pw".into() },
+            TokenChange::Issue {
+                renewer: renewer.into(),
+                real_user: "hue".into(),
+                password: "pw".into(),
+                is_login: false,
+            },
         )
     }
 
@@ -261,7 +295,12 @@ mod tests {
             run(
                 fixture,
                 other,
-                TokenChange::Issue { renewer: String::new(), real_user: String::new(), password: "pw".into() },
+                TokenChange::Issue {
+                    renewer: String::new(),
+                    real_user: String::new(),
+                    password: "pw".into(),
+                    is_login: false,
+                },
             )
             .unwrap();
         }

@@ -374,6 +374,7 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
         | Op::IssueToken(_)
         | Op::RenewToken(_)
         | Op::CancelToken(_)
+        | Op::CancelUserTokens(_)
         | Op::LookupToken(_)
         | Op::PutPolicy(_)
         | Op::ListPolicies(_)
