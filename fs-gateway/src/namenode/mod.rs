@@ -45,10 +45,9 @@ const LIMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The permission bits that Hadoop supports.
 const MODE_MASK: u32 = 0o1777;
-/// The permission bits.
+/// The bits of read and write permission.
 const READ: u32 = 4;
 const WRITE: u32 = 2;
-const EXECUTE: u32 = 1;
 
 /// The context of one call: the caller, its connection and the gateway.
 pub(crate) struct Call {

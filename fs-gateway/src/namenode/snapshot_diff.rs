@@ -14,8 +14,8 @@ use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::{DiffEntry, DiffKind, DiffSnapshots};
 use ozone_common::{Error, ErrorCode};
 
+use super::Call;
 use super::snapshot::{ENTRIES_MAX, om_snapshot_name};
-use super::{Call, EXECUTE};
 use crate::error::HdfsResult;
 use crate::hadoop::{SnapshotDiffEntry, SnapshotDiffReport, SnapshotDiffRequest, SnapshotDiffResponse};
 
@@ -32,7 +32,6 @@ pub async fn report(call: &Call, request: SnapshotDiffRequest) -> HdfsResult<Sna
     let (forward, backward) = (between(&from_snapshot, &to_snapshot)?, between(&to_snapshot, &from_snapshot)?);
     let found = match (from_snapshot.is_empty(), to_snapshot.is_empty()) {
         (true, true) => {
-            call.require(&location, &snapshot_root, EXECUTE).await?;
             super::snapshot::require_snapshottable(call, &location, &snapshot_root).await?;
             Ok(Vec::new())
         }

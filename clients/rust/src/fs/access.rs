@@ -19,9 +19,14 @@ impl FileSystem {
         self.client.check_access(ctx, request).await.map(drop)
     }
 
-    /// Checks that the caller may read and delete a file.
-    pub(super) async fn check_consumable(&self, ctx: &CallContext, location: &ResolvedPath) -> Result<(), Error> {
-        let request = om::CheckAccess { object: acl_object(location), read: true, delete: true, ..Default::default() };
+    /// Checks that the caller may remove a file, and also read it if `read` is set.
+    pub(super) async fn check_removable(
+        &self,
+        ctx: &CallContext,
+        location: &ResolvedPath,
+        read: bool,
+    ) -> Result<(), Error> {
+        let request = om::CheckAccess { object: acl_object(location), read, delete: true, ..Default::default() };
         self.client.check_access(ctx, request).await.map(drop)
     }
 }

@@ -313,6 +313,7 @@ impl FileSystem {
         call: u64,
     ) -> Result<Option<ResolvedPath>, Error> {
         if from == to {
+            self.check_removable(ctx, from, false).await?;
             return Ok(self.try_status(ctx, from).await?.filter(|status| !status.is_directory).map(|_| to.clone()));
         }
         // The target usually does not exist, so try the rename first and save a request.

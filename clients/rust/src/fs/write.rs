@@ -285,7 +285,7 @@ impl FileSystem {
         let mut statuses = Vec::with_capacity(sources.len());
         for source in sources {
             // A source that cannot be deleted must fail the call before its data is appended.
-            self.check_consumable(ctx, source).await?;
+            self.check_removable(ctx, source, true).await?;
             let status = self.status(ctx, source).await?;
             if status.is_directory {
                 return Err(Error::new(ErrorCode::NotAFile, "concat: a source is a directory"));

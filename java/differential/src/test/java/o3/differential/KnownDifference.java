@@ -62,7 +62,9 @@ enum KnownDifference {
       boolean isBelowFile = d.hdfs().message.contains("is not a directory)");
       boolean isReserved = d.o3().message.contains("`.snapshot` is reserved")
           && !d.expected().endsWith("SnapshotAccessControlException");
-      return d.is("exception") && (isBelowFile || isReserved) && !d.hdfs().succeeded() && !d.o3().succeeded();
+      // A glob skips missing paths.
+      boolean isMissed = !d.o3().succeeded() || d.after("globStatus");
+      return d.is("exception") && (isBelowFile || isReserved) && !d.hdfs().succeeded() && isMissed;
     }
   },
   TWO_FAULTS {
@@ -76,7 +78,10 @@ enum KnownDifference {
         return false;
       }
       if (d.is("exception")) {
-        return d.hdfs().isDenial() || d.o3().isDenial();
+        boolean isMissing = (d.expected() + d.actual()).contains("FileNotFound");
+        boolean isSnapshotFault = (d.expected() + d.actual()).contains("Snapshot");
+        return d.hdfs().isDenial() || d.o3().isDenial()
+            || d.after("append", "getSnapshotDiffReport") && isMissing && isSnapshotFault;
       }
       return d.is("denial") && (SEVERAL_CHECKS.matcher(d.step().operation()).matches()
           || d.step().arguments().matches(".*(trusted|system)\\.a.*") || d.hdfs().message.endsWith("a directory)"));
@@ -86,7 +91,7 @@ enum KnownDifference {
     @Override
     boolean onlyO3Refuses(Step step, Observation o3, Run run) {
       return switch (step.operation()) {
-        case "truncate" -> o3.message.contains("access=READ,");
+        case "truncate", "openHandle" -> o3.message.contains("access=READ,");
         case "getSnapshotListing" -> o3.message.contains("access=EXECUTE,");
         case "getSnapshotDiffReport" -> step.arguments().contains("''") && o3.message.contains("access=READ,");
         default -> false;
@@ -101,12 +106,16 @@ enum KnownDifference {
     @Override
     boolean onlyHdfsRefuses(Step step, Observation hdfs) {
       return REFUSAL.matcher(hdfs.message).find()
+          || step.operation().equals("append") && hdfs.message.contains("access=READ,")
           || step.arguments().contains("APPEND")
               && (hdfs.isDenial() || hdfs.message.matches(".*(for client .* exists|lease).*"));
     }
 
     @Override
     boolean explains(Difference d, Run run) {
+      if (d.after("getSnapshotDiffReport") && d.step().arguments().equals("'' ''")) {
+        return d.is("exception") && d.hdfs().isDenial();
+      }
       // If a `concat` has two faults, O3 may report the other one.
       return d.after("concat") && d.is("exception") && List.of(d.expected(), d.actual()).stream().allMatch(
           name -> name.matches(".*(FileNotFound|HadoopIllegalArgument|SnapshotAccessControl)Exception"));
@@ -187,7 +196,7 @@ enum KnownDifference {
 
   /** Returns whether {@link #onlyHdfsRefuses} applies to a step, which must then run on HDFS first. */
   static boolean hdfsMayRefuse(Step step) {
-    return List.of("concat", "allowSnapshot", "rename", "rename2").contains(step.operation())
+    return List.of("append", "concat", "allowSnapshot", "rename", "rename2").contains(step.operation())
         || step.arguments().contains("APPEND");
   }
 
