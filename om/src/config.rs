@@ -190,6 +190,7 @@ impl Config {
             read_token_ttl_ms: self.read_token_ttl.as_millis(),
             inline_max: u32::try_from(self.inline_max.get()).unwrap_or(u32::MAX),
             acl_enabled: self.enforces_acls(),
+            public_without_acl: self.acl_enabled.is_none(),
             lease_soft_limit_ms: self.lease_soft_limit.as_millis(),
         }
     }

@@ -73,6 +73,8 @@ pub struct Settings {
     pub inline_max: u32,
     /// Whether native ACLs are enforced.
     pub acl_enabled: bool,
+    /// Whether S3's rules alone admit anonymous requests, without an entry in the volume's ACL.
+    pub public_without_acl: bool,
     /// How long the writer of an open file must be idle before another writer may take over its lease, in milliseconds.
     pub lease_soft_limit_ms: u64,
 }

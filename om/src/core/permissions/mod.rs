@@ -96,7 +96,10 @@ pub(crate) fn check<'a>(
     if caller.admin {
         return Ok(None);
     }
-    let Some(reached) = acl::reach_bucket(view, caller, required, settings.acl_enabled)? else { return Ok(None) };
+    let is_public = settings.public_without_acl && caller.gateway_authorized && caller.user.is_empty();
+    let Some(reached) = acl::reach_bucket(view, caller, required, settings.acl_enabled && !is_public)? else {
+        return Ok(None);
+    };
     let native = if settings.acl_enabled { Some(reached.check(view, caller, required)) } else { None };
     if !reached.bucket.posix_permissions {
         return native.unwrap_or(Ok(())).map(|()| None);
