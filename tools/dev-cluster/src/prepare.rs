@@ -316,15 +316,17 @@ fn ensure_certificate(home: &Home, settings: &Settings) -> Result<(), Error> {
 /// Writes the settings only if they differ from the file, so that comments added by the user survive as long as
 /// possible.
 fn save_settings(home: &Home, settings: &Settings) -> Result<(), Error> {
-    let path = home.settings_file();
+    let to_text = |settings: &Settings| {
+        toml::to_string(settings).map_err(|error| Error::Settings(format!("failed to serialize the settings: {error}")))
+    };
+    let (path, text) = (home.settings_file(), to_text(settings)?);
     if home.disk().exists(&path) {
-        let text = home.disk().read(&path).map_err(Error::io("read", &path))?;
-        if parse::<Settings>(&path, &String::from_utf8_lossy(&text))? == *settings {
+        let saved = home.disk().read(&path).map_err(Error::io("read", &path))?;
+        // Comparing the texts ignores the fields that are derived at startup and not saved.
+        if to_text(&parse::<Settings>(&path, &String::from_utf8_lossy(&saved))?)? == text {
             return Ok(());
         }
     }
-    let text = toml::to_string(settings)
-        .map_err(|error| Error::Settings(format!("failed to serialize the settings: {error}")))?;
     let text = format!("{SETTINGS_HEADER}{text}");
     home.disk().write_atomic(&path, text.as_bytes()).map_err(Error::io("write", &path))
 }
