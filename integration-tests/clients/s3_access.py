@@ -140,7 +140,7 @@ def temporary_credentials_do_less_and_end():
     same(code_of(lambda: client("s3", own, token).get_object(Bucket=BUCKET, Key="k")), "InvalidToken")
     same(code_of(lambda: client("s3", secret, token[:-2] + "xx").get_object(Bucket=BUCKET, Key="k")), "InvalidToken")
     same(code_of(lambda: client("sts", secret, token).assume_role(**asked)), "AccessDenied", "none of itself")
-    same(code_of(lambda: client("sts", {"accessKey": "nobody", "secretKey": "x"}).assume_role(**asked)), "InvalidClientTokenId")
+    same(code_of(lambda: client("sts", {"accessKey": "no-such-user", "secretKey": "x"}).assume_role(**asked)), "InvalidClientTokenId")
     same(code_of(lambda: client("sts", {**own, "secretKey": "x"}).assume_role(**asked)), "SignatureDoesNotMatch")
     same(code_of(lambda: sts.assume_role(**asked, Policy="{}")), "MalformedPolicyDocument")
     same(code_of(lambda: sts.assume_role(**{**asked, "DurationSeconds": 50_000})), "ValidationError")

@@ -226,7 +226,7 @@ def identities():
 
     global s3
     mine = s3
-    s3 = other(aws_access_key_id="nobody", aws_secret_access_key="x")
+    s3 = other(aws_access_key_id="no-such-user", aws_secret_access_key="x")
     refused("InvalidAccessKeyId", 403, "list_buckets")
     s3 = other(aws_secret_access_key="wrong", aws_access_key_id=os.environ["AWS_ACCESS_KEY_ID"])
     refused("SignatureDoesNotMatch", 403, "list_buckets")

@@ -185,6 +185,7 @@ fn start_second_gateway(cluster: &mut Cluster) -> String {
     let mut command = cluster.command_of("s3g");
     for setting in [
         format!("s3.bind={address}"),
+        "s3.tls_bind=127.0.0.1:0".to_owned(),
         format!("s3.http_bind=127.0.0.1:{}", port()),
         format!("telemetry.log_file={}.log", log.display()),
         format!("telemetry.audit_file={}-audit.log", log.display()),

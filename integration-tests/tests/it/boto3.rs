@@ -39,6 +39,7 @@ fn responses_match_the_api_reference() {
         "s3.region=eu-central-1".into(),
     ];
     let cluster = Cluster::start(Options { set, ..Options::default() });
+    cluster.give_to_servers(temp_dir.path());
     run(&mut python(&cluster, "s3_output_members_test.py"));
     run(&mut python(&cluster, "s3_statuses_test.py"));
 }

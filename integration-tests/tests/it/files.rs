@@ -52,6 +52,7 @@ fn deleted_keys_stay_in_trash_until_expiry() {
     let ok = |line: &str| run(&mut cluster.ozone(&line.split(' ').collect::<Vec<_>>()));
     ok("admin safemode wait");
     ok("sh volume create /vol1");
+    ok("sh volume update /vol1 --user alice");
     ok("sh bucket create /vol1/files");
     for key in ["a/one", "a/two", "b"] {
         ok(&format!("sh key put /vol1/files/{key} Cargo.toml"));
@@ -70,6 +71,10 @@ fn fs_prints_checksums_and_expunges_only_the_callers_trash() {
     let code = |line: &str| cluster.ozone(&line.split(' ').collect::<Vec<_>>()).output().unwrap().status.code();
     ok("admin safemode wait");
     ok("fs -mkdir -p /vol1/one /vol1/two");
+    ok("sh volume addacl /vol1 -a world::rl");
+    for bucket in ["one", "two"] {
+        ok(&format!("fs -chmod 777 /vol1/{bucket}"));
+    }
     ok("fs -touchz /vol1/one/a /vol1/one/b /vol1/one/c /vol1/two/a");
     let local = cluster.scratch().join("word");
     std::io::Write::write_all(&mut std::fs::File::create(&local).unwrap(), b"world\n").unwrap();

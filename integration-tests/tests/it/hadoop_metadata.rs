@@ -53,6 +53,7 @@ fn start_gateway(cluster: &mut Cluster) -> String {
     for (setting, offset) in ["rpc_bind", "ofs_bind", "data_bind", "http_bind", "bind"].into_iter().zip(0..) {
         command.arg("--set").arg(format!("fs.{setting}={}", address(offset)));
     }
+    command.args(["--set", "fs.tls_bind=127.0.0.3:0"]);
     cluster.spawn_role("fs3", command);
     eventually("the gateway listens", || TcpStream::connect(address(3)).ok());
     format!("hdfs://{}", address(0))

@@ -209,6 +209,7 @@ fn retried_call_succeeds_after_gateway_restart() {
     let address = cluster.variable("OZONE_HDFS_URI").replace("hdfs://", "");
     run(&mut cluster.ozone(&["fs", "-mkdir", "-p", "/s3v/hdfs/a", "/s3v/hdfs/b", "/s3v/hdfs/into"]));
     run(&mut cluster.ozone(&["fs", "-touchz", "/s3v/hdfs/old"]));
+    run(&mut cluster.ozone(&["fs", "-chmod", "-R", "777", "/s3v/hdfs"]));
     let renames = |id, from: &[u8], to: &[u8]| {
         send(&address, &call_with_id(id, "rename", [field(1, from), field(2, to)].concat())).ends_with("\x02\x08\x01")
     };

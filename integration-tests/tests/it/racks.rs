@@ -19,12 +19,15 @@ fn racks(nodes: &Value, container: &Value) -> BTreeSet<String> {
 
 #[test]
 fn replicas_spread_across_racks_after_topology_change() {
-    let table = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let table = tempfile::NamedTempFile::new_in(&directory).expect("failed to create a temporary file");
     let mut set = ["heartbeat=200ms", "stale_after=1s", "dead_after=60s", "replication_interval=300ms"]
         .map(|s| format!("scm.{s}"))
         .to_vec();
     set.push(format!("scm.topology_table={}", table.path().display()));
-    let cluster = Cluster::start(Options { datanodes: 4, set, ..Options::default() });
+    let mut cluster = Cluster::unstarted(Options { datanodes: 4, set, ..Options::default() });
+    cluster.give_to_servers(directory.path());
+    cluster.launch();
     ok(&cluster, "admin safemode wait");
     ok(&cluster, "freon ockg -b apart -s 20KiB -n 200 --inline never");
     let written = json(&cluster, "admin container list -a");

@@ -472,9 +472,11 @@ fn settings(cluster: &Cluster) {
     std::fs::write(&path, "[om]\nrcp_bind = 'x'").unwrap();
     assert_fails(cluster, &format!("config check {}", path.display()), 1, "did you mean `rpc_bind`?");
     // Tools read addresses from the configuration file if neither a flag nor the environment sets them.
-    let om = cluster.variable("OZONE_OM_ADDRESS");
-    std::fs::write(&path, format!("[client]\nom_addresses = ['{om}']")).unwrap();
-    let output = Command::new(program()).args(["sh", "volume", "list", "--config"]).arg(&path).output().unwrap();
+    let (om, ca_file) = (cluster.variable("OZONE_OM_ADDRESS"), cluster.variable("OZONE_CA_FILE"));
+    std::fs::write(&path, format!("[client]\nom_addresses = ['{om}']\nca_file = '{ca_file}'")).unwrap();
+    let key = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, cluster.variable(name)));
+    let output =
+        Command::new(program()).args(["sh", "volume", "list", "--config"]).arg(&path).envs(key).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
