@@ -76,6 +76,8 @@ class Cluster:
     def __init__(self, program: str, data: Path) -> None:
         lines = (data / "cluster.env").read_text().splitlines()
         self.environment = dict(shlex.split(line)[0].split("=", 1) for line in lines if "=" in line)
+        # The harness passes its own copy of the admin's certificate, because the servers' user owns the original.
+        self.environment.pop("OZONE_CERTIFICATES", None)
         self.program = program
         exports = self.ozone(f"s3 getsecret -u {USER} -e").splitlines()
         keys = dict(shlex.split(line)[-1].split("=", 1) for line in exports)
