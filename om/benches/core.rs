@@ -40,8 +40,13 @@ impl Fixture {
         let stamp =
             Stamp { now_ms: 1_790_000_000_000 + self.sequence, term: 1, sequence: self.sequence, layout: LAYOUT };
         let view = View::new(&*self.store, &self.overlay);
-        let settings =
-            Settings { read_token_ttl_ms: 60_000, inline_max: 4096, acl_enabled: true, lease_soft_limit_ms: 60_000 };
+        let settings = Settings {
+            read_token_ttl_ms: 60_000,
+            inline_max: 4096,
+            acl_enabled: true,
+            public_without_acl: false,
+            lease_soft_limit_ms: 60_000,
+        };
         let effects = execute(&settings, &NamespaceView::cached(&view, &self.directories), stamp, command)
             .expect("failed to read the store");
         effects.reply.expect("the command was rejected");

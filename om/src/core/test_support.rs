@@ -21,8 +21,13 @@ use super::permissions::{self, Extent};
 use super::{CoreError, DirectoryCache, NamespaceView, Settings, execute_until};
 use crate::tables::{LAYOUT, TABLES};
 
-pub(super) const SETTINGS: Settings =
-    Settings { read_token_ttl_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
+pub(super) const SETTINGS: Settings = Settings {
+    read_token_ttl_ms: 60_000,
+    inline_max: 4096,
+    acl_enabled: false,
+    public_without_acl: false,
+    lease_soft_limit_ms: 60_000,
+};
 
 pub(super) type Outcome = Result<Op, ErrorCode>;
 

@@ -771,8 +771,13 @@ async fn serves_over_tcp_and_stops_on_shutdown() {
     let secret = Credentials::from(ClusterSecret::new(ClusterId::from_bytes([5; 16]), [7; 32]));
     let config = Config { rpc_bind: "127.0.0.1:0".into(), http_bind: "127.0.0.1:0".into(), ..Config::default() };
     let wakers = Arc::new(Wakers::default());
-    let settings =
-        Settings { read_token_ttl_ms: 60_000, inline_max: 4096, acl_enabled: false, lease_soft_limit_ms: 60_000 };
+    let settings = Settings {
+        read_token_ttl_ms: 60_000,
+        inline_max: 4096,
+        acl_enabled: false,
+        public_without_acl: false,
+        lease_soft_limit_ms: 60_000,
+    };
     let log = LocalLog::new(env.clock.clone(), settings, wakers.clone());
     let shutdown = CancellationToken::new();
     let scm = Arc::new(FakeScm::new(100));
