@@ -117,6 +117,8 @@ struct Node {
     inode: u64,
     modified_ms: u64,
     mode: u32,
+    /// Whether this is a file whose mode was chosen.
+    has_file_mode: bool,
     group: String,
 }
 
@@ -124,7 +126,9 @@ impl From<om::KeyInfo> for Node {
     fn from(info: om::KeyInfo) -> Self {
         let om::KeyInfo { is_directory, inode, modified_ms, attributes, .. } = info;
         let om::Attributes { mode, group, .. } = attributes.unwrap_or_default();
-        Self { is_directory, inode, modified_ms, mode: mode.unwrap_or(if is_directory { 0o755 } else { 0o644 }), group }
+        let has_file_mode = !is_directory && mode.is_some();
+        let mode = mode.unwrap_or(if is_directory { 0o755 } else { 0o644 });
+        Self { is_directory, inode, modified_ms, mode, has_file_mode, group }
     }
 }
 
@@ -147,7 +151,10 @@ impl Test {
 
     fn add(&mut self, path: &str, is_directory: bool, mode: u32) {
         let (group, modified_ms) = (self.tree[parent(path)].group.clone(), self.fixture.now_ms);
-        self.tree.insert(path.to_owned(), Node { is_directory, inode: 0, modified_ms, mode, group });
+        self.tree.insert(
+            path.to_owned(),
+            Node { is_directory, inode: 0, modified_ms, mode, has_file_mode: !is_directory, group },
+        );
         self.touch(parent(path), modified_ms);
     }
 
@@ -215,9 +222,15 @@ impl Test {
         let fixture = &mut self.fixture;
         match choice {
             0 | 1 if run(fixture, write(&path)).is_ok() => {
-                // A request without a mode acts like a process with the umask 022.
+                // A request without a mode acts like a process with the umask 022, but keeps a chosen mode.
+                let replaced = self.tree.get(&path).filter(|node| node.has_file_mode).cloned();
                 self.add_parents(&path, Some(0o755));
                 self.add(&path, false, 0o644);
+                let node = self.tree.get_mut(&path).unwrap();
+                match replaced {
+                    Some(old) => (node.mode, node.group) = (old.mode, old.group),
+                    None => node.has_file_mode = false,
+                }
             }
             2 => {
                 let is_written = self.rewrite(&path, OpenMode::Overwrite, attributes);
@@ -265,7 +278,7 @@ impl Test {
                     SetAttributes { mode: Some(mode), group: Some(group.clone()), modified_ms, ..no_change(path) };
                 if run(fixture, Command::SetAttributes(set)).is_ok() {
                     let node = self.tree.get_mut(path).unwrap();
-                    (node.mode, node.group) = (mode, group);
+                    (node.mode, node.has_file_mode, node.group) = (mode, !node.is_directory, group);
                     node.modified_ms = modified_ms.unwrap_or(node.modified_ms);
                 }
             }
