@@ -1,13 +1,14 @@
 //! The gRPC server of the OM and the SCM, and the limits that apply before a peer has authenticated.
 //!
 //! Every service authenticates its peer with the first message of a request and ends the request if that fails. So the
-//! first message is limited in size and time, and a connection without a request is closed after a while.
+//! first message is limited in size and time, and a connection without a request is closed after a while. With
+//! TLS, a peer without a certificate can send only that message until the service responds.
 
 use std::convert::Infallible;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -54,6 +55,11 @@ pub struct Limits {
     pub first_messages_memory: usize,
     /// The time within which a request's first message must arrive.
     pub first_message_timeout: Duration,
+    /// With TLS, the maximum size of the first message of a peer without a certificate, in bytes.
+    pub anonymous_message_max: usize,
+    /// With TLS, the time within which a service must start its response to a peer without a certificate. A unary
+    /// method would otherwise wait for the end of the request for ever, before it authenticates the peer.
+    pub anonymous_timeout: Duration,
     /// The interval at which connections without a request are closed.
     pub idle_timeout: Duration,
 }
@@ -67,6 +73,8 @@ impl Default for Limits {
             first_message_max: 2 << 20,
             first_messages_memory: 256 << 20,
             first_message_timeout: Duration::from_secs(10),
+            anonymous_message_max: 64 << 10,
+            anonymous_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(30),
         }
     }
@@ -296,21 +304,39 @@ impl Service<http::Request<Body>> for LimitedService {
                         OZONE_CA_FILE) and an access key, or with a certificate (--certificates or OZONE_CERTIFICATES)";
             return std::future::ready(Ok(to_status(Error::new(ErrorCode::Unauthenticated, text)).into_http())).boxed();
         }
+        let has_certificate =
+            request.extensions().get::<ConnectionInfo>().is_some_and(|info| info.certificate.is_some());
+        let (limits, is_anonymous) = (self.limits, self.requires_tls && !has_certificate);
         let first = FirstMessage {
             prefix: Vec::with_capacity(PREFIX_LENGTH),
             received: 0,
-            length_max: self.limits.first_message_max,
+            length_max: if is_anonymous { limits.anonymous_message_max } else { limits.first_message_max },
             memory: self.memory.clone(),
             reserved: None,
             deadline: Box::pin(sleep(self.limits.first_message_timeout)),
         };
-        let response = self.routes.call(request.map(|body| RequestBody { body, first: Some(first) }));
+        let waiting = is_anonymous.then(|| Arc::new(()));
+        let unanswered = waiting.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let response = self.routes.call(request.map(|body| RequestBody { body, first: Some(first), unanswered }));
         // The request is open until its response body, which owns this closure, is dropped.
         let keep_open = move |status| {
             let _open = &open;
             status
         };
-        async move { Ok(response.await?.map(|body| Body::new(body.map_err(keep_open)))) }.boxed()
+        async move {
+            let response = match waiting {
+                None => response.await?,
+                Some(_waiting) => match tokio::time::timeout(limits.anonymous_timeout, response).await {
+                    Ok(response) => response?,
+                    Err(_) => {
+                        count_rejection("first_message_timeout");
+                        Status::deadline_exceeded("timeout before the peer has authenticated").into_http()
+                    }
+                },
+            };
+            Ok(response.map(|body| Body::new(body.map_err(keep_open))))
+        }
+        .boxed()
     }
 }
 
@@ -350,6 +376,8 @@ impl FirstMessage {
 struct RequestBody {
     body: Body,
     first: Option<FirstMessage>,
+    /// Alive while a peer without a certificate waits for the start of the response.
+    unanswered: Weak<()>,
 }
 
 impl http_body::Body for RequestBody {
@@ -359,7 +387,17 @@ impl http_body::Body for RequestBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.body).poll_frame(cx);
-        let Some(first) = &mut this.first else { return polled };
+        let Some(first) = &mut this.first else {
+            if this.unanswered.strong_count() > 0
+                && let Poll::Ready(Some(Ok(frame))) = &polled
+                && frame.data_ref().is_some_and(|bytes| !bytes.is_empty())
+            {
+                count_rejection("first_message_size");
+                let text = "a peer without a certificate must wait for the response to its first message";
+                return Poll::Ready(Some(Err(Status::invalid_argument(text))));
+            }
+            return polled;
+        };
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
                 if first.receive(frame.data_ref().map_or(&[], |bytes| bytes))? {
@@ -380,6 +418,9 @@ impl http_body::Body for RequestBody {
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::env::{Clock, SystemClock};
+    use ozone_common::id::ClusterId;
+    use ozone_pki::{Authority, CertificateRole, Subject};
     use ozone_proto::rpc::v1::sessions_client::SessionsClient;
     use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
     use ozone_proto::rpc::v1::{Call, CallBatch, ReplyBatch};
@@ -404,23 +445,48 @@ mod tests {
         }
     }
 
+    /// Responds only at the end of the request, as a unary method does.
+    struct Unary;
+
+    #[tonic::async_trait]
+    impl Sessions for Unary {
+        type OpenStream = futures::stream::Empty<Result<ReplyBatch, Status>>;
+
+        async fn open(&self, request: Request<Streaming<CallBatch>>) -> Result<Response<Self::OpenStream>, Status> {
+            request.into_inner().trailers().await?;
+            Ok(Response::new(futures::stream::empty()))
+        }
+    }
+
     async fn start(limits: Limits) -> String {
+        start_with(Routes::new(SessionsServer::new(Echo)), limits, None).await
+    }
+
+    async fn start_with(routes: Routes, limits: Limits, tls: Option<Tls>) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let routes = Routes::new(SessionsServer::new(Echo));
-        tokio::spawn(serve(listener, channel::server(), routes, limits, None, CancellationToken::new()));
+        tokio::spawn(serve(listener, channel::server(), routes, limits, tls, CancellationToken::new()));
         address
     }
 
     /// Sends messages of these sizes, each after `pause`, keeps the request open, and waits for `replies` replies.
     async fn exchange(address: &str, sizes: &[usize], pause: Duration, replies: usize) -> Result<(), Code> {
+        exchange_with(None, address, sizes, pause, replies).await
+    }
+
+    async fn exchange_with(
+        tls: Option<&Tls>,
+        address: &str,
+        sizes: &[usize],
+        pause: Duration,
+        replies: usize,
+    ) -> Result<(), Code> {
         let batches = futures::stream::iter(sizes.to_vec()).then(move |size| async move {
             sleep(pause).await;
             CallBatch { calls: vec![Call { request: vec![0; size].into(), ..Call::default() }], ..CallBatch::default() }
         });
-        let mut client = SessionsClient::new(
-            channel::connect(address, TEST_TIMEOUT, None, ozone_pki::CertificateRole::Om).await.unwrap(),
-        );
+        let mut client =
+            SessionsClient::new(channel::connect(address, TEST_TIMEOUT, tls, CertificateRole::Om).await.unwrap());
         let opened = client.open(batches.chain(futures::stream::pending())).await;
         let mut inbound = opened.map_err(|status| status.code())?.into_inner();
         for _ in 0..replies {
@@ -434,6 +500,32 @@ mod tests {
         let address = start(Limits { first_message_max: 1000, ..Limits::default() }).await;
         assert_eq!(exchange(&address, &[900, 100_000], Duration::ZERO, 2).await, Ok(()));
         assert_eq!(exchange(&address, &[1001], Duration::ZERO, 1).await, Err(Code::OutOfRange));
+    }
+
+    #[tokio::test]
+    async fn peer_without_a_certificate_sends_one_small_message_before_the_response() {
+        let (cluster, now_ms) = (ClusterId::from_bytes([1; 16]), SystemClock.now_ms());
+        let authority = Authority::generate(cluster, now_ms, 3_600_000).unwrap();
+        let subject = Subject::new(cluster, CertificateRole::Om, "om1").unwrap();
+        let (certificate, key) = authority.issue_with_key(&subject, now_ms, 3_600_000).unwrap();
+        let om = Tls::new(vec![authority.certificate.clone()], vec![certificate], &key).unwrap();
+        let user = Tls::client(vec![authority.certificate]).unwrap();
+        let unary = || Routes::new(SessionsServer::new(Unary));
+        let impatient = Limits { anonymous_timeout: Duration::from_millis(50), ..Limits::default() };
+        let streaming = start_with(Routes::new(SessionsServer::new(Echo)), Limits::default(), Some(om.clone())).await;
+        let impatient = start_with(unary(), impatient, Some(om.clone())).await;
+        let patient = start_with(unary(), Limits::default(), Some(om.clone())).await;
+        let large = Limits::default().anonymous_message_max;
+        for (tls, address, sizes, expected) in [
+            (&om, &streaming, vec![large], Ok(())),
+            (&user, &streaming, vec![large], Err(Code::OutOfRange)),
+            (&user, &streaming, vec![large - 100, 2 << 20], Ok(())),
+            (&user, &patient, vec![1, 2 << 20], Err(Code::InvalidArgument)),
+            (&user, &impatient, vec![1], Err(Code::DeadlineExceeded)),
+        ] {
+            let outcome = exchange_with(Some(tls), address, &sizes, Duration::ZERO, sizes.len()).await;
+            assert_eq!(outcome, expected, "{tls:?} {sizes:?}");
+        }
     }
 
     #[tokio::test]

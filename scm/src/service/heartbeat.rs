@@ -163,8 +163,9 @@ async fn send(queue: &mpsc::Sender<Outgoing>, scm: &Scm, command: node_command::
 
 async fn reject(queue: &mpsc::Sender<Outgoing>, connection: &ConnectionInfo, first: &NodeReport, error: Error) {
     let register = first.register.as_ref();
-    let address = register.and_then(|r| r.address.as_ref()).map(|a| format!("{}:{}", a.host, a.data_port));
-    let address = address.unwrap_or_default();
+    // The peer may not have authenticated, so its text must not fill the logs.
+    let address = register.and_then(|r| r.address.as_ref());
+    let address = address.map(|a| format!("{:.TEXT_MAX$}:{}", a.host, a.data_port)).unwrap_or_default();
     tracing::warn!(?address, %error, "rejected a datanode's registration");
     audit_registration(connection, &address, Outcome::Failure(&error));
     let refused = Refused { reason: error.to_string() };
