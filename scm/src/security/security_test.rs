@@ -327,9 +327,12 @@ async fn scm_on_older_or_empty_state_recovers_from_its_latest_seed() {
 
     for directory in [older, tempfile::tempdir().unwrap()] {
         let cluster = TestCluster::start_on(directory, latest.clone(), authority.clone()).await;
+        wait_for_activation(&cluster).await;
         let mut om = cluster.member(Om, "om1");
         om.sync().await;
         assert_eq!(om.trust.revoked, ["s3g1"]);
+        let is_new = |key: &wire::KeyVersion| latest.keys.iter().all(|old| old.secret != key.secret);
+        assert!(om.trust.keys.iter().filter(|key| key.current).all(is_new));
         let stored = latest.keys.iter().filter(|key| key.purpose.parse::<Purpose>().unwrap().protects_stored_data());
         let has =
             |key: &&wire::KeyVersion| om.trust.keys.iter().any(|own| own.id == key.id && own.secret == key.secret);

@@ -33,7 +33,7 @@ pub struct Seed {
     pub roots: Vec<Root>,
     /// The keys, with exactly one active key for each of their purposes.
     pub keys: Vec<KeyVersion>,
-    /// Newly generated keys. Each is used only if its purpose has no other key.
+    /// Newly generated keys. Each is used only if its purpose has no other key, or the seed adds a revocation.
     pub defaults: Vec<KeyVersion>,
     /// The revoked IDs.
     pub revoked: Vec<String>,

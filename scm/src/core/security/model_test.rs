@@ -188,6 +188,24 @@ fn second_import_adds_no_generated_keys() {
 }
 
 #[test]
+fn restored_tables_keep_a_pending_data_key_and_replace_the_keys_of_a_revoked_node() {
+    // The backup was made while the keys 1 were pending. They became active, and then a node was revoked.
+    let fixture = Fixture::new();
+    let keys = |id| Vec::from(PURPOSES.map(|name| key(name, id)));
+    fixture.run(SecurityChange::PublishKeys(keys(1))).unwrap();
+    for new in [2, 3] {
+        let seed = Seed { keys: keys(1), defaults: keys(new), revoked: vec!["a".into()], ..Seed::default() };
+        fixture.run(SecurityChange::Import(seed)).unwrap();
+        let secrets = fixture.secrets();
+        let stages = |purpose: &str| -> Vec<(u32, Stage)> {
+            secrets.keys.iter().filter(|key| key.purpose == purpose).map(|key| (key.id, key.stage())).collect()
+        };
+        assert_eq!(stages("token"), [(0, Stage::Active), (2, Stage::Pending)]);
+        assert_eq!(stages("stored"), [(0, Stage::Active), (1, Stage::Replaced), (2, Stage::Pending)]);
+    }
+}
+
+#[test]
 fn only_an_admin_retires_a_root_with_unknown_certificates() {
     let fixture = Fixture { store: MemStore::new(Arc::new(MemDisk::new()), &TABLES), now_ms: 1 };
     let replaced = Root { stage: Stage::Replaced.into(), is_untracked: true, ..root(0) };

@@ -66,9 +66,11 @@ impl Transaction<'_> {
             }
             self.secrets.keys.push(key);
         }
+        let mut successors = Vec::new();
         for key in defaults {
-            if self.secrets.key(&key.purpose, Stage::Active).is_none() {
-                self.secrets.keys.push(KeyVersion { stage: Stage::Active.into(), since_ms, version, ..key });
+            match self.secrets.key(&key.purpose, Stage::Active) {
+                None => self.secrets.keys.push(KeyVersion { stage: Stage::Active.into(), since_ms, version, ..key }),
+                Some(_) => successors.push(key),
             }
         }
         for id in revoked {
@@ -77,7 +79,8 @@ impl Transaction<'_> {
                 self.has_revoked = true;
             }
         }
-        Ok(())
+        // The tables are older than a revocation, so its subject may know their active keys.
+        if self.has_revoked { self.publish_keys(successors) } else { Ok(()) }
     }
 
     fn has_key(&self, key: &KeyVersion) -> bool {
@@ -99,8 +102,13 @@ impl Transaction<'_> {
             if self.has_key(&key) {
                 return Err(Error::new(ErrorCode::Overloaded, "the new key's random ID is in use; retry").into());
             }
-            // A revoked node may know the pending key, so that key must never become active. It has signed nothing.
-            self.secrets.keys.retain(|other| other.purpose != key.purpose || other.stage() != Stage::Pending);
+            // A revoked node may know the pending key, so that key must never become active. If the tables were
+            // restored from a backup, it may have been active since, and stored data may depend on it.
+            let is_superseded = |other: &KeyVersion| other.purpose == key.purpose && other.stage() == Stage::Pending;
+            self.secrets.keys.retain(|other| other.permanent || !is_superseded(other));
+            for other in self.secrets.keys.iter_mut().filter(|other| is_superseded(other)) {
+                other.set_stage(Stage::Replaced);
+            }
             let (stage, since_ms, version) = (Stage::Pending.into(), self.now_ms, self.version);
             self.secrets.keys.push(KeyVersion { stage, since_ms, version, ..key });
         }
