@@ -184,6 +184,18 @@ fn trust_file_matches_its_description_and_detects_every_changed_byte() {
 }
 
 #[test]
+fn keys_of_stored_data_survive_a_second_migration() {
+    let [old, mut new] = [(); 2].map(|()| Fixture::new().directory("om").trust().unwrap().unwrap().1);
+    let (ring, purpose) = (KeyRing::default(), Purpose::ObjectEncryption);
+    trust::update_ring(&ring, &old.keys).unwrap();
+    let first = ring.current(purpose).unwrap();
+    trust::keep_data_keys(&mut new, &old);
+    let restarted = KeyRing::default();
+    trust::update_ring(&restarted, &new.keys).unwrap();
+    assert_eq!(restarted.get(purpose, first.id).unwrap().bytes(), first.bytes());
+}
+
+#[test]
 fn keys_of_stored_data_survive_an_scm_that_has_lost_them() {
     for purpose in Purpose::ALL {
         let old = Trust { keys: vec![key(purpose, 1, false), key(purpose, 2, true)], ..Trust::default() };

@@ -15,8 +15,6 @@ use super::identity::Identity;
 
 /// The lifetime of a cluster's first root: ten years.
 const ROOT_LIFETIME_MS: u64 = 3653 * 24 * 3_600_000;
-/// The ID of the first generated key of each purpose. ID 0 is the key that is derived from a cluster secret.
-const FIRST_KEY_ID: u32 = 1;
 
 /// A role or an admin that gets a certificate directory.
 #[derive(Clone, Debug)]
@@ -48,11 +46,13 @@ impl Issuer {
         for purpose in Purpose::ALL {
             let mut add = |id: u32, bytes: &[u8]| {
                 let (purpose, secret) = (purpose.name().to_owned(), bytes.to_vec().into());
-                keys.push(KeyVersion { purpose, id, secret, current: id == FIRST_KEY_ID });
+                keys.push(KeyVersion { purpose, id, secret, current: id != 0 });
             };
             let mut random = [0; 32];
             env.rng.fill(&mut random);
-            add(FIRST_KEY_ID, &random);
+            // The ID is random, so that the keys of a repeated migration cannot displace those of the first one. ID 0
+            // is the key that is derived from a cluster secret.
+            add((env.rng.next_u64() as u32).max(1), &random);
             if let Some(secret) = secret.filter(|_| purpose.protects_stored_data()) {
                 let derived = KeyRing::from_secret(secret).current(purpose)?;
                 add(derived.id, derived.bytes());
