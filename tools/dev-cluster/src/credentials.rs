@@ -29,7 +29,17 @@ pub(crate) fn prepare(home: &Home, settings: &Settings, env: &Env) -> Result<Cre
     let holders = holders(home, settings);
     let scms = holders.iter().filter(|holder| holder.role == CertificateRole::Scm);
     let issued = match Issuer::load(scms.map(|scm| scm.directory.as_path()), env).map_err(certificate_error)? {
-        Some(issuer) => holders.iter().try_for_each(|holder| issuer.refresh(holder, &settings.scm)),
+        Some(issuer) => {
+            let path = home.secret_file();
+            if env.disk.exists(&path) && load_secret(&path)?.cluster != issuer.cluster {
+                return Err(Error::Settings(format!(
+                    "`{}` and `{}` belong to different clusters; move away the one that does not belong here",
+                    path.display(),
+                    home.certificates().display()
+                )));
+            }
+            holders.iter().try_for_each(|holder| issuer.refresh(holder, &settings.scm))
+        }
         None => {
             let secret = existing_secret(home, "the SCM's certificate directory, or the secret file", env)?;
             Issuer::generate(secret.as_ref(), env).and_then(|mut issuer| issuer.create(&holders, &settings.scm))

@@ -440,6 +440,11 @@ mod tests {
         assert_ne!(identity("dn4/datanode"), identity("datanode"));
         drop(again);
 
+        let secret = data.join("cluster.secret");
+        ozone_common::peer::save_secret(&secret, &ozone_server::new_secret(&env)).unwrap();
+        assert!(prepare_error(&spec(data.clone())).contains("belong to different clusters") && secret.exists());
+        env.disk.remove_file(&secret).unwrap();
+
         env.disk.remove_dir_all(&certificates).unwrap();
         assert!(prepare_error(&spec(data.clone())).contains("is missing"));
     }
