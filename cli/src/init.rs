@@ -70,8 +70,9 @@ pub fn run(args: &InitArgs) -> Result<ExitCode> {
         "the secret file `{}` already exists and was not changed; to move its cluster to certificates, use --migrate",
         secret_file.display()
     );
-    let is_named = explicit.cluster.secret_file.is_some() || explicit.security.enabled == Some(false);
-    match args.shared_secret || is_named && !settings.uses_certificates() {
+    // Certificates imply `security.enabled`, so only settings for a shared secret have a reason to set it.
+    let is_named = explicit.cluster.secret_file.is_some() || explicit.security.enabled.is_some();
+    match args.shared_secret || is_named && !settings.uses_certificates() && args.admin.is_none() {
         true => create_secret(&settings)?,
         false => create_certificates(args, &settings, None)?,
     }
@@ -147,6 +148,14 @@ fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&Clu
     text += "next steps:";
     text.extend((1..).zip(steps).map(|(number, step): (u32, String)| format!("\n  {number}. {step}")));
     TEXT_OUTPUT.line(format_args!("{text}"))?;
+    if !settings.uses_certificates() {
+        writeln!(
+            io::stderr(),
+            "note: `{}` was not created; `ozone init` creates a secret file only with --shared-secret, or if the \
+             settings name `cluster.secret_file` or `security.enabled`",
+            settings.cluster.secret_file.display()
+        )?;
+    }
     Ok(())
 }
 

@@ -36,10 +36,11 @@ def migration(root: Path) -> None:
             fails(command, host.address, **with_secret)
             run(command[:-2], **cluster.credentials)
 
-    # A settings file that names nothing gets certificates, unless it turns security off or the flag is given.
+    # A new cluster gets certificates, unless the settings are those of a shared secret or the flag is given.
     for index, (text, flags, created) in enumerate([
         ("", [], "cluster.certificates"),
-        ("security.enabled = true", [], "cluster.certificates"),
+        ("security.enabled = true", [], "cluster.secret"),
+        ("security.enabled = true", ["--admin", "ada"], "cluster.certificates"),
         ("security.enabled = false", [], "cluster.secret"),
         ("", ["--shared-secret"], "cluster.secret"),
     ]):

@@ -94,7 +94,11 @@ impl Source {
             }
             (_, _, None) => {
                 let path = directory.path().display();
-                return Err(Error::invalid(format!("`{path}` has no certificate; {}", token_advice(role))));
+                return Err(Error::invalid(format!(
+                    "`{path}` has no certificate; {} (a new cluster without certificates needs `ozone init \
+                     --shared-secret`)",
+                    token_advice(role)
+                )));
             }
         };
         identity.check_validity(env.clock.now_ms()).map_err(|error| match identity.is_expired(now_ms) {
