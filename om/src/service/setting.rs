@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_response::Op};
+use prost::Message;
 
 use super::{Context, Om, reply};
 use crate::background::notify;
@@ -14,6 +15,9 @@ use crate::core::queries::read;
 use crate::log::Log;
 use crate::prepare::convert;
 
+/// LIMIT: rules in a lifecycle configuration, as in S3.
+const LIFECYCLE_RULES_MAX: usize = 1000;
+
 fn parse_kind(number: i32) -> Result<SettingKind, Error> {
     match SettingKind::try_from(number) {
         Ok(SettingKind::Unspecified) | Err(_) => {
@@ -23,14 +27,28 @@ fn parse_kind(number: i32) -> Result<SettingKind, Error> {
     }
 }
 
-fn check_length(kind: SettingKind, document: &[u8]) -> Result<(), Error> {
+/// Validates a document of a bucket in `volume`. The OM treats a stored document that it cannot decode as corruption.
+fn check_document(config: &Config, volume: &str, kind: SettingKind, document: &Bytes) -> Result<(), Error> {
     let (length, length_max) = (document.len(), setting::length_max(kind));
     if length > length_max {
         let text =
             format!("bucket setting {} of {length} bytes exceeds the maximum of {length_max}", kind.as_str_name());
         return Err(Error::new(ErrorCode::TooLarge, text));
     }
-    Ok(())
+    match kind {
+        SettingKind::Notification => notify::validate(config, volume, document.clone()),
+        SettingKind::Lifecycle => check_lifecycle(document.clone()),
+        _ => Ok(()),
+    }
+}
+
+fn check_lifecycle(document: Bytes) -> Result<(), Error> {
+    let lifecycle = om::Lifecycle::decode(document)
+        .map_err(|error| Error::invalid(format!("malformed lifecycle configuration: {error}")))?;
+    match lifecycle.rules.len() {
+        ..=LIFECYCLE_RULES_MAX => Ok(()),
+        count => Err(Error::invalid(format!("{count} lifecycle rules exceed the maximum of {LIFECYCLE_RULES_MAX}"))),
+    }
 }
 
 /// Validates a setting that is part of a request to create a bucket.
@@ -40,19 +58,15 @@ pub(super) fn initial_setting(
     requested: om::Setting,
 ) -> Result<(SettingKind, Bytes), Error> {
     let (kind, document) = (parse_kind(requested.kind)?, requested.document.unwrap_or_default());
-    check_length(kind, &document)?;
-    if kind == SettingKind::Notification {
-        notify::validate(config, address.volume.as_str(), document.clone())?;
-    }
+    check_document(config, address.volume.as_str(), kind, &document)?;
     Ok((kind, document))
 }
 
 impl<L: Log> Om<L> {
     pub(super) async fn put_setting(&self, context: &Context<'_>, request: om::PutSetting) -> Result<Bytes, Error> {
         let (address, kind) = (convert::address(request.address)?, parse_kind(request.kind)?);
-        check_length(kind, request.document.as_deref().unwrap_or_default())?;
-        if let (SettingKind::Notification, Some(document)) = (kind, &request.document) {
-            notify::validate(&self.config, address.volume.as_str(), document.clone())?;
+        if let Some(document) = &request.document {
+            check_document(&self.config, address.volume.as_str(), kind, document)?;
         }
         let put = Command::PutSetting { address, caller: context.caller(), kind, document: request.document };
         self.propose_change(context, put).await
@@ -88,7 +102,6 @@ mod tests {
     use ozone_common::ErrorCode;
     use ozone_proto::om::v1::om_request::Op as RequestOp;
     use ozone_proto::om::v1::{OmRequest, lifecycle::Rule};
-    use prost::Message;
 
     use super::*;
     use crate::background::lifecycle::{Progress, step};
@@ -137,6 +150,28 @@ mod tests {
         let revision = found.info.unwrap().settings;
         assert_eq!((found.settings.len(), found.settings[0].document().len()), (1, 20 << 10));
         assert_eq!(lookup_bucket(&setup, revision).await.settings, Vec::new(), "the caller already has this revision");
+    }
+
+    #[tokio::test]
+    async fn refuses_a_malformed_or_oversized_lifecycle() {
+        let setup = setup(1000, |_| ());
+        setup.create_bucket().await;
+        let rules = |count| om::Lifecycle { rules: vec![Rule::default(); count] }.encode_to_vec();
+        let (kind, invalid) = (SettingKind::Lifecycle as i32, Some(ErrorCode::InvalidArgument));
+        let cases =
+            [(vec![0xff], invalid), (rules(LIFECYCLE_RULES_MAX + 1), invalid), (rules(LIFECYCLE_RULES_MAX), None)];
+        for (document, expected) in cases {
+            let document = Some(Bytes::from(document));
+            let create = om::CreateBucket {
+                address: address().map(|address| om::BucketAddress { bucket: "other".into(), ..address }),
+                settings: vec![om::Setting { kind, document: document.clone() }],
+                ..Default::default()
+            };
+            let put = om::PutSetting { address: address(), kind, document };
+            for op in [RequestOp::CreateBucket(create), RequestOp::PutSetting(put)] {
+                assert_eq!(setup.call(op).await.err().map(|error| error.code), expected);
+            }
+        }
     }
 
     #[tokio::test]
