@@ -235,8 +235,12 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         .concat()),
         Op::InitiateUpload(r) => key(&r.bucket, &r.key, Right::Create, PUT),
         Op::CreateDirectory(r) => create(&r.bucket, &r.path, Operation::MakeDirectory, r.attributes.as_ref()),
-        Op::SetTags(r) => key(&r.bucket, &r.key, Right::Write, Access(WRITE)),
-        Op::SetLock(r) => key(&r.bucket, &r.key, Right::Write, Access(WRITE)),
+        Op::SetTags(r) => {
+            version(&r.bucket, (&r.key, convert::version(&r.version)?), Right::Write, vec![Access(WRITE)])
+        }
+        Op::SetLock(r) => {
+            version(&r.bucket, (&r.key, convert::version(&r.version)?), Right::Write, vec![Access(WRITE)])
+        }
         Op::SetS3Acl(r) => {
             version(&r.bucket, (&r.key, convert::version(&r.version)?), Right::WriteAcl, vec![Operation::Share])
         }

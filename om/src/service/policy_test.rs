@@ -377,3 +377,30 @@ async fn s3_acls_grant_unless_the_public_access_block_forbids_it() {
     lake.expect("alice", [(block(ignore), true)]).await;
     lake.expect("bob", [(get("shared"), true), (get("public"), false)]).await;
 }
+
+#[tokio::test]
+async fn a_version_is_protected_by_its_own_acl_and_by_each_deny() {
+    let (lake, vault) = (Lake::new(true).await, || at("s3v", "vault"));
+    let create = om::CreateBucket { address: vault(), lock: Some(Default::default()), ..Default::default() };
+    lake.run("alice", Op::CreateBucket(create)).await.unwrap();
+    let commit = Op::CommitKey(om::CommitKey { bucket: vault(), key: bytes("k"), ..Default::default() });
+    let Ok(Reply::KeyCommitted(committed)) = lake.run("alice", commit).await else { panic!() };
+    let set_lock = |retention, held| {
+        let (lock, version) = (Some(om::Lock { held, ..Default::default() }), committed.version.clone());
+        Op::SetLock(om::SetLock { bucket: vault(), key: bytes("k"), version, lock, retention, ..Default::default() })
+    };
+    let version = committed.version.clone();
+    let set_tags = Op::SetTags(om::SetTags { bucket: vault(), key: bytes("k"), version, ..Default::default() });
+    // Behind a delete marker the key has no current row, and so no current ACL.
+    let delete = Op::DeleteKey(om::DeleteKey { bucket: vault(), key: bytes("k"), ..Default::default() });
+    lake.expect("alice", [(set_lock(false, Some(true)), true), (delete, true)]).await;
+    lake.world_acl("s3v", "vault", "world::rw").await;
+    lake.expect("bob", [(set_lock(false, Some(false)), false), (set_tags, false)]).await;
+
+    let rules = [("Allow", "*"), ("Deny", "PutObjectLegalHold"), ("Deny", "DeleteObjectVersion")];
+    lake.attach("alice", false, &rules.map(|(effect, action)| statement(effect, action, "vault/*"))).await;
+    let replication = "RATIS/THREE".to_owned();
+    let rewrite = om::RewriteKey { bucket: vault(), key: bytes("k"), replication, ..Default::default() };
+    let cases = [(set_lock(true, None), true), (set_lock(true, Some(false)), false), (Op::RewriteKey(rewrite), false)];
+    lake.expect("alice", cases).await;
+}

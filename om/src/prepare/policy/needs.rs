@@ -269,7 +269,7 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
 
         Op::CommitKey(r) => bucket(&r.bucket)?.put(&r.key, r.meta.as_ref()),
         // A rewrite discards the old data even in a versioned bucket.
-        Op::RewriteKey(r) => bucket(&r.bucket)?.veto(A::PutObject, key(&r.key)).veto(A::DeleteObject, key(&r.key)),
+        Op::RewriteKey(r) => bucket(&r.bucket)?.veto(A::PutObject, key(&r.key)).veto(A::DeleteObject, key(&r.key)).veto(A::DeleteObjectVersion, key(&r.key)),
         Op::LookupKey(r) => with_version(bucket(&r.bucket)?, [A::GetObject, A::GetObjectVersion], &r.key, &r.version),
         Op::StatKeys(r) => {
             let grants = r.keys.iter().map(|name| (A::ListBucket, listing(name, &Bytes::new()))).collect();
@@ -296,8 +296,10 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
         }
         Op::SetLock(r) => {
             let version = || Target::Key(r.key.clone(), r.version.clone());
+            let sets_hold = r.lock.as_ref().is_some_and(|lock| lock.held.is_some());
             bucket(&r.bucket)?
-                .grant(if r.retention { A::PutObjectRetention } else { A::PutObjectLegalHold }, version())
+                .grant_if(r.retention, A::PutObjectRetention, version)
+                .grant_if(sets_hold || !r.retention, A::PutObjectLegalHold, version)
                 .grant_if(r.bypass_governance, A::BypassGovernanceRetention, version)
         }
 
