@@ -15,10 +15,22 @@ use crate::core::command::{Address, BucketChange, Command, CreateBucket, InlineP
 use crate::core::queries::{list, read};
 use crate::log::Log;
 use crate::prepare::convert;
+use crate::tables;
 
 fn reserved(name: &str) -> Error {
     let text = format!("{name} is reserved for the root of the filesystem (`fs.root`), and only admins may create it");
     Error::new(ErrorCode::PermissionDenied, text)
+}
+
+/// Keeps an ordinary user from linking a bucket of another volume into the S3 volume, where identity policies would
+/// grant access to it.
+fn check_link(context: &Context<'_>, address: &Address, source: Option<&om::BucketAddress>) -> Result<(), Error> {
+    let is_exposed = address.volume.as_str() == S3_VOLUME && source.is_some_and(|source| source.volume != S3_VOLUME);
+    if is_exposed && context.direct_user().is_some() && !context.identity.admin {
+        let text = format!("only admins may link a bucket of another volume into `/{S3_VOLUME}`");
+        return Err(Error::new(ErrorCode::PermissionDenied, text));
+    }
+    Ok(())
 }
 
 impl<L: Log> Om<L> {
@@ -53,6 +65,21 @@ impl<L: Log> Om<L> {
             None if identity.admin => Ok((context.owner(owner)?, Some(self.config.filesystem_root_mode))),
             None => Err(reserved(&format!("bucket `{address}`"))),
         }
+    }
+
+    /// Keeps an ordinary user from giving a bucket to `owner`, unless the user owns its volume. Gateways write a bucket's
+    /// access log with the permissions of its owner.
+    async fn check_new_owner(&self, context: &Context<'_>, address: &Address, owner: &str) -> Result<(), Error> {
+        let Some(user) = context.direct_user().filter(|user| *user != owner && !context.identity.admin) else {
+            return Ok(());
+        };
+        self.log.read_barrier().await?;
+        let volume = tables::volume::get(&*self.log.store(), address.volume.as_str());
+        if volume.map_err(|error| crate::error::store(&error))?.is_some_and(|row| row.owner == user) {
+            return Ok(());
+        }
+        let text = format!("only admins and the volume's owner may give bucket `{address}` to another user");
+        Err(Error::new(ErrorCode::PermissionDenied, text))
     }
 
     pub(super) async fn create_volume(&self, context: &Context<'_>, request: om::CreateVolume) -> Result<Bytes, Error> {
@@ -114,6 +141,8 @@ impl<L: Log> Om<L> {
             || request.root_mode.is_some()
             || !self.config.enforces_acls() && !self.is_root_volume(&address.volume);
         let (owner, root_mode) = self.new_bucket_owner(context, &address, request.owner, request.root_mode)?;
+        self.check_new_owner(context, &address, &owner).await?;
+        check_link(context, &address, request.source.as_ref())?;
         let root_mode = root_mode.filter(|_| request.layout == Layout::FileSystemOptimized.name());
         let settings = request.settings.into_iter().map(|setting| initial_setting(&self.config, &address, setting));
         let settings = settings.collect::<Result<_, _>>()?;
@@ -170,6 +199,9 @@ impl<L: Log> Om<L> {
             // All users could reach the filesystem's root before, so it must not become private.
             root_mode: (request.posix_permissions == Some(true) && self.is_root(&address)).then_some(DIRECTORY_MODE),
         };
+        if let Some(owner) = &change.owner {
+            self.check_new_owner(context, &address, owner).await?;
+        }
         self.propose_change(context, Command::UpdateBucket { address, caller: context.caller(), change }).await
     }
 

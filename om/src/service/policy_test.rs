@@ -404,3 +404,28 @@ async fn a_version_is_protected_by_its_own_acl_and_by_each_deny() {
     let cases = [(set_lock(true, None), true), (set_lock(true, Some(false)), false), (Op::RewriteKey(rewrite), false)];
     lake.expect("alice", cases).await;
 }
+
+#[tokio::test]
+async fn an_ordinary_user_cannot_choose_a_buckets_owner_or_expose_another_volume() {
+    let lake = Lake::new(true).await;
+    lake.create(at("team", "files"), None).await;
+    let create = |address, owner: &str, source| {
+        Op::CreateBucket(om::CreateBucket { address, owner: owner.into(), source, ..Default::default() })
+    };
+    let give =
+        |address| Op::UpdateBucket(om::UpdateBucket { address, owner: Some("carol".into()), ..Default::default() });
+    for (user, op, expected) in [
+        ("bob", create(at("s3v", "one"), "alice", None), false),
+        ("bob", create(at("s3v", "one"), "bob", None), true),
+        ("bob", give(at("s3v", "one")), false),
+        ("root", give(at("s3v", "one")), true),
+        ("alice", create(at("team", "two"), "bob", None), true),
+        ("alice", give(at("team", "files")), true),
+        ("bob", create(at("s3v", "link"), "", at("team", "files")), false),
+        ("root", create(at("s3v", "link"), "", at("team", "files")), true),
+        ("bob", create(at("s3v", "alias"), "", self::lake()), true),
+    ] {
+        let peer = verified(user, UserMethod::AccessKey, &[], "");
+        assert_eq!(is_allowed(lake.send(peer, user, None, op.clone()).await), expected, "{user}: {op:?}");
+    }
+}
