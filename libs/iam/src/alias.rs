@@ -6,6 +6,8 @@ use crate::action::Action;
 
 /// Maximum number of digits that a move to the trash appends to a name: a 64-bit number.
 const SUFFIX_DIGITS_MAX: usize = 20;
+/// LIMIT: original paths of one path in the trash. Without it, their total size is quadratic in the path's length.
+const ORIGINALS_MAX: usize = 256;
 
 /// The other paths of a key or of a listing's prefix.
 #[derive(Default, PartialEq, Eq, Debug)]
@@ -38,7 +40,8 @@ fn without_suffixes(path: &[u8]) -> Vec<Vec<u8>> {
     for component in path.split(|byte| *byte == b'/') {
         let end = start + component.len();
         let digits = component.iter().skip(1).rev().take_while(|byte| byte.is_ascii_digit()).count();
-        paths.extend((1..=digits.min(SUFFIX_DIGITS_MAX)).map(|count| [&path[..end - count], &path[end..]].concat()));
+        let digits = digits.min(SUFFIX_DIGITS_MAX).min(ORIGINALS_MAX - paths.len());
+        paths.extend((1..=digits).map(|count| [&path[..end - count], &path[end..]].concat()));
         start = end + 1;
     }
     paths
@@ -56,6 +59,11 @@ pub fn may_contain_trash(directory: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limits_the_original_paths() {
+        assert_eq!(without_suffixes("a12/".repeat(1000).as_bytes()).len(), ORIGINALS_MAX);
+    }
 
     #[test]
     fn finds_live_and_original_paths() {

@@ -4,6 +4,7 @@
 pub mod access;
 pub mod action;
 pub mod authorize;
+pub mod bounds;
 pub mod convert;
 pub mod identity;
 pub mod os_groups;

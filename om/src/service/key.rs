@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use ozone_common::id::{BlockId, BucketId, ContainerId};
-use ozone_common::limits::STAT_KEYS_MAX;
 use ozone_common::name::KeyName;
 use ozone_common::replication::Replication;
 use ozone_common::tag::OBJECT_TAGS_MAX;
@@ -208,12 +207,6 @@ impl<L: Log> Om<L> {
 
     pub(super) async fn stat_keys(&self, context: &Context<'_>, request: om::StatKeys) -> Result<Bytes, Error> {
         let address = convert::address(request.bucket)?;
-        if request.keys.len() > STAT_KEYS_MAX {
-            return Err(Error::invalid(format!(
-                "request for {} keys exceeds the maximum of {STAT_KEYS_MAX}",
-                request.keys.len()
-            )));
-        }
         let keys = request.keys.into_iter().map(convert::key).collect::<Result<Vec<_>, _>>()?;
         let stats = self.read_blocking_checked(context, move |view, _| read::stat_keys(view, &address, &keys)).await?;
         Ok(reply(Op::KeyStats(stats)))

@@ -73,10 +73,10 @@ use crate::core::command::{Caller, Command, CommandRequest, Policies, RequiredAc
 use crate::core::{DirectoryCache, NamespaceView};
 use crate::log::{Call, Log};
 use crate::metrics::Metrics;
-use crate::prepare::access;
 use crate::prepare::action::{self, Action, Resource};
 use crate::prepare::authorize::authorize;
 use crate::prepare::identity::Identity;
+use crate::prepare::{access, bounds};
 use crate::rollback::{Fence, MarkedScm};
 use crate::secret_cipher::SecretCipher;
 
@@ -274,6 +274,7 @@ impl<L: Log> Om<L> {
         op: om_request::Op,
     ) -> Result<Bytes, Error> {
         authorize(identity, action, resource)?;
+        bounds::check(&op)?;
         let context = self.context(call, identity, action, &op).await?;
         if !action.changes() && !access::is_checked_with_read(&op) {
             self.check_read_acls(&context).await?;

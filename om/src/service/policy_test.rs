@@ -429,3 +429,12 @@ async fn an_ordinary_user_cannot_choose_a_buckets_owner_or_expose_another_volume
         assert_eq!(is_allowed(lake.send(peer, user, None, op.clone()).await), expected, "{user}: {op:?}");
     }
 }
+
+#[tokio::test]
+async fn refuses_to_match_an_overlong_prefix() {
+    let lake = Lake::new(true).await;
+    for (length, expected) in [(16_000, None), (16_001, Some(ErrorCode::InvalidArgument))] {
+        let list = om::ListKeys { bucket: self::lake(), prefix: bytes(&"x".repeat(length)), ..Default::default() };
+        assert_eq!(lake.run("alice", Op::ListKeys(list)).await.err().map(|error| error.code), expected);
+    }
+}

@@ -41,8 +41,9 @@ pub(crate) fn check_for(
     buckets: &Arc<BucketRulesCache>,
     requires_allow: bool,
 ) -> Result<Policies, Error> {
-    let check = |needs| Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow });
-    Ok(needs::of(op)?.map(check).unwrap_or_default())
+    let Some(needs) = needs::of(op)? else { return Ok(Policies::default()) };
+    needs.check_lengths()?;
+    Ok(Policies::new(Check { needs, subject, buckets: buckets.clone(), requires_allow }))
 }
 
 impl Check {

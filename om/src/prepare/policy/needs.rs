@@ -5,12 +5,16 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use ozone_common::Error;
+use ozone_common::limits::PATH_LENGTH_MAX;
 use ozone_iam::{Action, acl_from_om};
 use ozone_proto::om::v1::{self as om, SettingKind, om_request::Op};
 use prost::Message;
 
 use crate::core::command::Address;
 use crate::prepare::convert;
+
+/// LIMIT: bytes in a path, prefix, delimiter or ID that is matched against policies. No valid one comes close.
+const TEXT_LENGTH_MAX: usize = 2 * PATH_LENGTH_MAX;
 
 /// The resource of an action.
 #[derive(Clone, Debug)]
@@ -39,6 +43,18 @@ pub(super) enum Target {
     PublicAcl,
     /// A new bucket policy, which may be public.
     NewPolicy(Bytes),
+}
+
+impl Target {
+    /// Returns the length of the longest text in the target that a policy can match.
+    fn text_length(&self) -> usize {
+        match self {
+            Self::Listing(one, other) | Self::MovedTree(one, other) => one.len().max(other.len()),
+            Self::Key(path, id) | Self::Upload(path, id) => path.len().max(id.len()),
+            Self::Entry(path) | Self::Tree(path) | Self::Status(path) | Self::Children(path) => path.len(),
+            Self::Bucket | Self::Lease(_) | Self::PublicAcl | Self::NewPolicy(_) => 0,
+        }
+    }
 }
 
 /// An action on a resource.
@@ -70,6 +86,17 @@ pub(super) struct Needs {
 impl Needs {
     fn new(scope: Scope) -> Self {
         Self { scope, grants: Vec::new(), vetoes: Vec::new(), items: Vec::new(), tags: HashMap::new() }
+    }
+
+    /// Fails if a path is too long to be matched against policies.
+    pub fn check_lengths(&self) -> Result<(), Error> {
+        let needs = self.grants.iter().chain(&self.vetoes).chain(self.items.iter().flatten());
+        match needs.map(|(_, target)| target.text_length()).find(|length| *length > TEXT_LENGTH_MAX) {
+            Some(length) => {
+                Err(Error::invalid(format!("a name of {length} bytes exceeds the maximum of {TEXT_LENGTH_MAX}")))
+            }
+            None => Ok(()),
+        }
     }
 
     fn grant(mut self, action: Action, target: Target) -> Self {
