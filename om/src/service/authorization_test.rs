@@ -74,7 +74,7 @@ fn identity(peer: &Peer, user: &str, judged: bool, origin: Option<CallOrigin>) -
 }
 
 /// Returns one request for each field of `OmRequest.op`, by decoding an empty message under every field number.
-fn all_operations() -> Vec<Op> {
+pub(super) fn all_operations() -> Vec<Op> {
     let decode = |number| {
         let mut bytes = Vec::new();
         encode_key(number, WireType::LengthDelimited, &mut bytes);

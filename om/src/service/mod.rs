@@ -31,6 +31,8 @@ mod rate_limit;
 mod read_check;
 mod read_lease;
 #[cfg(test)]
+mod revocation_test;
+#[cfg(test)]
 mod rollback_test;
 mod secret;
 #[cfg(test)]
