@@ -22,17 +22,6 @@ fn reserved(name: &str) -> Error {
     Error::new(ErrorCode::PermissionDenied, text)
 }
 
-/// Keeps an ordinary user from linking a bucket of another volume into the S3 volume, where identity policies would
-/// grant access to it.
-fn check_link(context: &Context<'_>, address: &Address, source: Option<&om::BucketAddress>) -> Result<(), Error> {
-    let is_exposed = address.volume.as_str() == S3_VOLUME && source.is_some_and(|source| source.volume != S3_VOLUME);
-    if is_exposed && context.direct_user().is_some() && !context.identity.admin {
-        let text = format!("only admins may link a bucket of another volume into `/{S3_VOLUME}`");
-        return Err(Error::new(ErrorCode::PermissionDenied, text));
-    }
-    Ok(())
-}
-
 impl<L: Log> Om<L> {
     /// Returns whether `address` is the filesystem gateway's root.
     fn is_root(&self, address: &Address) -> bool {
@@ -79,6 +68,20 @@ impl<L: Log> Om<L> {
             return Ok(());
         }
         let text = format!("only admins and the volume's owner may give bucket `{address}` to another user");
+        Err(Error::new(ErrorCode::PermissionDenied, text))
+    }
+
+    /// Keeps an ordinary user from linking to another's bucket. A link in the S3 volume would put that bucket under the
+    /// user's identity policies, and a link that replaces a bucket would get the decisions that gateways have cached.
+    async fn check_link_source(&self, context: &Context<'_>, source: &Address) -> Result<(), Error> {
+        let Some(user) = context.direct_user().filter(|_| !context.identity.admin) else { return Ok(()) };
+        self.log.read_barrier().await?;
+        let row = tables::bucket::get(&*self.log.store(), source.volume.as_str(), source.bucket.as_str());
+        if row.map_err(|error| crate::error::store(&error))?.is_some_and(|row| row.owner == user && row.link.is_none())
+        {
+            return Ok(());
+        }
+        let text = format!("only admins may link to `{source}`: it is not a bucket that user `{user}` owns");
         Err(Error::new(ErrorCode::PermissionDenied, text))
     }
 
@@ -142,7 +145,10 @@ impl<L: Log> Om<L> {
             || !self.config.enforces_acls() && !self.is_root_volume(&address.volume);
         let (owner, root_mode) = self.new_bucket_owner(context, &address, request.owner, request.root_mode)?;
         self.check_new_owner(context, &address, &owner).await?;
-        check_link(context, &address, request.source.as_ref())?;
+        let source = request.source.map(|source| convert::address(Some(source))).transpose()?;
+        if let Some(source) = &source {
+            self.check_link_source(context, source).await?;
+        }
         let root_mode = root_mode.filter(|_| request.layout == Layout::FileSystemOptimized.name());
         let settings = request.settings.into_iter().map(|setting| initial_setting(&self.config, &address, setting));
         let settings = settings.collect::<Result<_, _>>()?;
@@ -160,7 +166,7 @@ impl<L: Log> Om<L> {
                     return Err(Error::invalid(text));
                 }
             },
-            source: request.source.map(|source| convert::address(Some(source))).transpose()?,
+            source,
             quota: Quota { bytes: request.quota_bytes, names: request.quota_names },
             lock: request.lock.map(convert::bucket_lock).transpose()?,
             create_volume: request.create_volume && may_create_volume,

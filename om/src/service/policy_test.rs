@@ -406,7 +406,7 @@ async fn a_version_is_protected_by_its_own_acl_and_by_each_deny() {
 }
 
 #[tokio::test]
-async fn an_ordinary_user_cannot_choose_a_buckets_owner_or_expose_another_volume() {
+async fn an_ordinary_user_cannot_choose_a_buckets_owner_or_link_to_anothers_bucket() {
     let lake = Lake::new(true).await;
     lake.create(at("team", "files"), None).await;
     let create = |address, owner: &str, source| {
@@ -423,7 +423,10 @@ async fn an_ordinary_user_cannot_choose_a_buckets_owner_or_expose_another_volume
         ("alice", give(at("team", "files")), true),
         ("bob", create(at("s3v", "link"), "", at("team", "files")), false),
         ("root", create(at("s3v", "link"), "", at("team", "files")), true),
-        ("bob", create(at("s3v", "alias"), "", self::lake()), true),
+        ("bob", create(at("s3v", "alias"), "", self::lake()), false),
+        ("alice", create(at("s3v", "alias"), "", self::lake()), true),
+        ("alice", create(at("s3v", "chain"), "", at("s3v", "alias")), false),
+        ("alice", create(at("s3v", "dangling"), "", at("s3v", "absent")), false),
     ] {
         let peer = verified(user, UserMethod::AccessKey, &[], "");
         assert_eq!(is_allowed(lake.send(peer, user, None, op.clone()).await), expected, "{user}: {op:?}");
