@@ -441,3 +441,14 @@ async fn refuses_to_match_an_overlong_prefix() {
         assert_eq!(lake.run("alice", Op::ListKeys(list)).await.err().map(|error| error.code), expected);
     }
 }
+
+#[tokio::test]
+async fn a_gateway_learns_the_bucket_at_the_end_of_a_chain_of_links() {
+    let lake = Lake::new(true).await;
+    lake.create(at("s3v", "link"), self::lake()).await;
+    lake.create(at("s3v", "chain"), at("s3v", "link")).await;
+    let lookup = Op::LookupBucket(om::LookupBucket { address: at("s3v", "chain"), known_settings: 0 });
+    let found = lake.send(certified(CertificateRole::S3Gateway, "s3"), "", None, lookup).await;
+    let Ok(Reply::BucketFound(found)) = found else { panic!("{found:?}") };
+    assert_eq!(found.info.unwrap().source, self::lake());
+}

@@ -9,7 +9,8 @@ use prost::Message;
 use super::{Context, Om, reply};
 use crate::background::notify;
 use crate::config::Config;
-use crate::core::buckets::setting;
+use crate::core::CoreError;
+use crate::core::buckets::{link, setting};
 use crate::core::command::{Address, Command, SettingKind};
 use crate::core::queries::read;
 use crate::log::Log;
@@ -84,7 +85,15 @@ impl<L: Log> Om<L> {
         let store = self.log.store();
         // Read from a snapshot, so that the settings match the revision in the bucket's row.
         let view = store.snapshot();
-        let info = read::info_bucket(&*view, &address, self.inline_max_setting(), self.member_count())?;
+        let mut info = read::info_bucket(&*view, &address, self.inline_max_setting(), self.member_count())?;
+        // Policies name the bucket at the end of a chain of links.
+        match link::follow(&*view, &address) {
+            Ok((Some(Address { volume, bucket }), _)) => {
+                info.source = Some(om::BucketAddress { volume: volume.to_string(), bucket: bucket.to_string() });
+            }
+            Ok((None, _)) | Err(CoreError::Rejected(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
         let settings = match info.settings {
             0 => Vec::new(),
             revision if revision == request.known_settings => Vec::new(),
