@@ -85,17 +85,16 @@ pub async fn start(
     let tls_address = https.as_ref().map(|(https, _)| listener::local_address(https)).transpose()?;
     let rpc_address = listener::local_address(&rpc)?;
     let data_address = listener::local_address(&data)?;
-    let (keys, cluster) = (credentials.keys().clone(), credentials.cluster);
-    keys.current(Purpose::HdfsToken)?;
+    credentials.keys().current(Purpose::HdfsToken)?;
     let client = ozone_client::Config {
         tuning: config.client.clone(),
         cache_max: config.cache_max,
         scm_addresses: config.scm_addresses.clone(),
         ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))
     };
-    let fs =
-        FileSystem::new(Client::connect_with(client, Authentication::Role(credentials), env.clone())?, config.root()?);
-    let gateway = Gateway::new(fs, env, config, keys, kerberos, cluster, data_address.port());
+    let client = Client::connect_with(client, Authentication::Role(credentials.clone()), env.clone())?;
+    let fs = FileSystem::new(client, config.root()?);
+    let gateway = Gateway::new(fs, env, config, &credentials, kerberos, data_address.port());
 
     let tasks = TaskTracker::new();
     let context = (&tasks, &gateway, &shutdown);

@@ -2,6 +2,7 @@
 //!
 //! A connection carries one operation at a time. A block read ends with the client's read status, and a block write
 //! ends with the acknowledgement of the last packet. A SASL handshake (`handshake.rs`) may precede the first operation.
+//! In a cluster with certificates, other gateways connect to the same port with mutual TLS (`standby.rs`).
 
 mod fan_out;
 mod handshake;
@@ -20,10 +21,10 @@ use bytes::{Buf, Bytes};
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
+use ozone_rpc::tls;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -44,6 +45,8 @@ const READ_BLOCK: u8 = 81;
 const BLOCK_CHECKSUM: u8 = 85;
 /// An extension that only gateways use with each other. HDFS has no such opcode.
 const STAND_BY: u8 = 120;
+/// The first byte of a TLS connection. No request of a client starts with it.
+const TLS_HANDSHAKE: u8 = 22;
 /// Status codes of responses.
 const SUCCESS: u32 = 0;
 const ERROR: u32 = 1;
@@ -60,10 +63,15 @@ const WRITER_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time that a block transfer in progress gets to finish when the gateway shuts down.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The halves of a socket, with or without TLS.
+type ReadHalf = Box<dyn AsyncRead + Send + Sync + Unpin>;
+type WriteHalf = Box<dyn AsyncWrite + Send + Sync + Unpin>;
+
 /// A data transfer connection to a client or to another gateway.
 struct Connection {
-    read: BufReader<ProtectedReader<OwnedReadHalf>>,
-    write: ProtectedWriter<Paced<StallLimit<OwnedWriteHalf>>>,
+    read: BufReader<ProtectedReader<ReadHalf>>,
+    write: ProtectedWriter<WriteHalf>,
+    local: IpAddr,
     peer: IpAddr,
     /// The level that a handshake negotiated, if there was one.
     protection: Option<Protection>,
@@ -83,7 +91,19 @@ enum ConnectionAction {
 
 /// Serves one connection until the client closes it or the gateway shuts down.
 pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: CancellationToken) -> io::Result<()> {
-    let connection = Connection::new(stream, gateway.config.stall_timeout.duration())?;
+    let stall_timeout = gateway.config.stall_timeout.duration();
+    if let Some(tls) = &gateway.tls {
+        let mut first = [0];
+        let waiting = shutdown.run_until_cancelled(timeout(IDLE_TIMEOUT, stream.peek(&mut first)));
+        let Some(Ok(Ok(_))) = waiting.await else { return Ok(()) };
+        if first == [TLS_HANDSHAKE] {
+            let serving =
+                async { serve_standby(standby::accept_tls(stream, tls, stall_timeout).await?, &gateway).await };
+            // The future is boxed, so that the connections of clients do not pay for its state.
+            return shutdown.run_until_cancelled(Box::pin(serving)).await.unwrap_or(Ok(()));
+        }
+    }
+    let connection = Connection::new(stream, stall_timeout)?;
     let drained = async {
         shutdown.cancelled().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
@@ -131,6 +151,12 @@ async fn serve_operations(
             BLOCK_CHECKSUM => {
                 let request = connection.read_request().await?;
                 read::checksum(&mut connection, gateway, request).await?
+            }
+            STAND_BY if gateway.tls.is_some() => {
+                let error = Error::new(ErrorCode::Unauthenticated, "a standby request requires mutual TLS");
+                // The peer would take any response for a confirmation.
+                connection.audit_refusal(&error);
+                return Err(io::Error::other(error));
             }
             STAND_BY => {
                 return shutdown.run_until_cancelled(serve_standby(connection, gateway)).await.unwrap_or(Ok(()));
@@ -199,12 +225,21 @@ impl Gateway {
 impl Connection {
     fn new(stream: TcpStream, stall_timeout: Duration) -> io::Result<Self> {
         ozone_rpc::socket::tune(&stream)?;
-        let peer = stream.peer_addr()?.ip();
+        let (local, peer) = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
         let (read, write) = stream.into_split();
         let pacing = Pacing::new();
         let write = Paced::new(StallLimit::for_socket(write, stall_timeout, pacing.clone()), pacing.clone());
+        let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
         let (read, write) = (ProtectedReader::buffered(read), ProtectedWriter::new(write));
-        Ok(Self { read, write, peer, protection: None, pacing, stall_timeout })
+        Ok(Self { read, write, local, peer, protection: None, pacing, stall_timeout })
+    }
+
+    /// Creates a connection between two gateways. Its writes have no timeout of their own.
+    fn encrypted(stream: tls::Stream, local: IpAddr, peer: IpAddr, stall_timeout: Duration) -> Self {
+        let (read, write) = tokio::io::split(stream);
+        let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
+        let (read, write) = (ProtectedReader::buffered(read), ProtectedWriter::new(write));
+        Self { read, write, local, peer, protection: Some(Protection::Privacy), pacing: Pacing::new(), stall_timeout }
     }
 
     /// Audits that the peer failed to authenticate.

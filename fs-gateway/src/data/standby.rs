@@ -10,19 +10,27 @@
 //! In pipeline recovery, a client resends only its unacknowledged packets to the remaining gateway. The invariant is
 //! that, while the standby is reachable, every acknowledged byte is in the file or in the standby's buffers. Small
 //! files and flushed logs are acknowledged only once they are durable, so they put no load on the standby.
+//!
+//! In a cluster with certificates, the link uses mutual TLS, and both ends must be filesystem gateways.
 
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+use ozone_common::{Error, ErrorCode};
+use ozone_rpc::pki::CertificateRole;
+use ozone_rpc::tls::Tls;
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::handshake::Handshake;
 use super::packet::{self, CHECKSUM};
 use super::{Connection, STAND_BY, SUCCESS, VERSION, WRITER_IDLE_TIMEOUT};
+use crate::auth::Protocol;
 use crate::hadoop::{BaseHeader, PacketHeader, PipelineAck};
 use crate::protection::Protection;
+use crate::state::Gateway;
 use crate::state::standby_buffers::{BlockBuffer, Chunk};
 
 /// LIMIT: maximum number of bytes that a standby buffers for one file. At this size the writing gateway syncs the file.
@@ -33,25 +41,41 @@ const STANDBY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which the standby keeps its data after the writing gateway fails. A client takes up to 70 s to notice the
 /// failure.
 pub(super) const RETENTION: Duration = Duration::from_secs(120);
+/// The protocol version and the opcode that start a request to the standby.
+const REQUEST: [u8; 3] = [VERSION.to_be_bytes()[0], VERSION.to_be_bytes()[1], STAND_BY];
+
+/// The protection of the connection to a standby.
+#[derive(Clone)]
+pub(super) enum Link {
+    Plain,
+    Sasl(Handshake, Protection),
+    Tls(Tls),
+}
+
+impl Link {
+    /// Chooses TLS if the cluster uses certificates, and otherwise the level of the client's own connection.
+    pub fn new(gateway: &Gateway, client_level: Option<Protection>) -> Self {
+        match (&gateway.tls, client_level) {
+            (Some(tls), _) => Self::Tls(tls.clone()),
+            (None, Some(level)) => Self::Sasl(gateway.handshake(), level),
+            (None, None) => Self::Plain,
+        }
+    }
+}
 
 /// The writing gateway's handle to the standby of a block.
 pub(super) struct Standby {
     address: String,
     block: BaseHeader,
-    protection: Option<(Handshake, Protection)>,
+    link: Link,
     unsent: Vec<Chunk>,
     /// The connection, which is open only while the standby has buffered data.
     connection: Option<Connection>,
 }
 
 impl Standby {
-    pub fn new(address: String, block: BaseHeader) -> Self {
-        Self { address, block, protection: None, unsent: Vec::new(), connection: None }
-    }
-
-    /// Protects the copies of the data at `level`, which is that of the client's own connection.
-    pub fn protect(&mut self, handshake: Handshake, level: Protection) {
-        self.protection = Some((handshake, level));
+    pub fn new(address: String, block: BaseHeader, link: Link) -> Self {
+        Self { address, block, link, unsent: Vec::new(), connection: None }
     }
 
     /// Queues received data for the next [`Self::replicate`].
@@ -63,29 +87,35 @@ impl Standby {
     pub async fn replicate(&mut self) -> io::Result<()> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.connect().await?,
+            None => Box::pin(self.connect()).await?,
         };
         for (offset, bytes) in self.unsent.drain(..) {
             let header = PacketHeader { offset_in_block: offset as i64, ..PacketHeader::default() };
-            connection.send(packet::encode(header, bytes)).await?;
+            send(&mut connection, packet::encode(header, bytes)).await?;
         }
-        connection
-            .send(packet::encode(PacketHeader { sync_block: Some(true), ..PacketHeader::default() }, Bytes::new()))
-            .await?;
+        let sync = PacketHeader { sync_block: Some(true), ..PacketHeader::default() };
+        send(&mut connection, packet::encode(sync, Bytes::new())).await?;
         connection.receive::<PipelineAck>().await?;
         self.connection = Some(connection);
         Ok(())
     }
 
     async fn connect(&self) -> io::Result<Connection> {
-        let mut connection =
-            Connection::new(timeout(STANDBY_TIMEOUT, TcpStream::connect(&self.address)).await??, STANDBY_TIMEOUT)?;
-        if let (Some((handshake, level)), Some(token)) = (&self.protection, &self.block.token) {
+        let socket = timeout(STANDBY_TIMEOUT, TcpStream::connect(&self.address)).await??;
+        let mut connection = match &self.link {
+            Link::Tls(tls) => {
+                ozone_rpc::socket::tune(&socket)?;
+                let (local, peer) = (socket.local_addr()?.ip(), socket.peer_addr()?.ip());
+                let connected = timeout(STANDBY_TIMEOUT, tls.connect(socket, CertificateRole::FsGateway)).await?;
+                Connection::encrypted(connected.map_err(io::Error::other)?, local, peer, STANDBY_TIMEOUT)
+            }
+            Link::Plain | Link::Sasl(..) => Connection::new(socket, STANDBY_TIMEOUT)?,
+        };
+        if let (Link::Sasl(handshake, level), Some(token)) = (&self.link, &self.block.token) {
             handshake.initiate(&mut connection, token, *level).await.map_err(io::Error::other)?;
         }
-        let [high, low] = VERSION.to_be_bytes();
-        connection.send(&[high, low, STAND_BY][..]).await?;
-        connection.send_message(&self.block).await?;
+        send(&mut connection, &REQUEST[..]).await?;
+        timeout(STANDBY_TIMEOUT, connection.send_message(&self.block)).await??;
         Ok(connection)
     }
 
@@ -95,9 +125,34 @@ impl Standby {
         if let Some(mut connection) = self.connection.take() {
             let end = PacketHeader { last_packet_in_block: true, ..PacketHeader::default() };
             // If this packet is lost, the standby drops the data after its retention time.
-            connection.send(packet::encode(end, Bytes::new())).await.ok();
+            send(&mut connection, packet::encode(end, Bytes::new())).await.ok();
         }
     }
+}
+
+async fn send(connection: &mut Connection, bytes: impl Buf) -> io::Result<()> {
+    timeout(STANDBY_TIMEOUT, connection.send(bytes)).await?
+}
+
+/// Accepts a TLS connection from another filesystem gateway, and reads the start of its request.
+pub(super) async fn accept_tls(socket: TcpStream, tls: &Tls, stall_timeout: Duration) -> io::Result<Connection> {
+    ozone_rpc::socket::tune(&socket)?;
+    let (local, peer) = (socket.local_addr()?.ip(), socket.peer_addr()?.ip());
+    let stream = timeout(STANDBY_TIMEOUT, tls.accept(socket, Protocol::Hdfs)).await?.map_err(io::Error::other)?;
+    let is_gateway = stream.peer().is_some_and(|subject| subject.role == CertificateRole::FsGateway);
+    let mut connection = Connection::encrypted(stream, local, peer, stall_timeout);
+    if !is_gateway {
+        let text = "TLS on the data port requires the certificate of a filesystem gateway";
+        let error = Error::new(ErrorCode::Unauthenticated, text);
+        connection.audit_refusal(&error);
+        return Err(io::Error::other(error));
+    }
+    let mut request = [0; 3];
+    timeout(STANDBY_TIMEOUT, connection.read.read_exact(&mut request)).await??;
+    if request != REQUEST {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "TLS on the data port carries only standby requests"));
+    }
+    Ok(connection)
 }
 
 /// Receives data into `buffer` until the writing gateway releases it or the standby's memory is exhausted.
@@ -128,8 +183,9 @@ mod tests {
 
     use ozone_client::memory::Memory;
     use ozone_common::config::ByteSize;
-    use ozone_common::env::SystemRng;
-    use tokio::io::AsyncReadExt;
+    use ozone_common::env::{Clock, SystemClock, SystemRng};
+    use ozone_common::id::ClusterId;
+    use ozone_rpc::pki::{Authority, Subject};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -137,35 +193,49 @@ mod tests {
     use crate::hadoop::Token;
     use crate::state::standby_buffers::StandbyBuffers;
 
+    const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+    const DAY_MS: u64 = 24 * 3_600_000;
+
+    fn authority() -> Authority {
+        Authority::generate(CLUSTER, SystemClock.now_ms() - DAY_MS, 10 * DAY_MS).unwrap()
+    }
+
+    fn node(authority: &Authority, role: CertificateRole) -> Tls {
+        let subject = Subject::new(CLUSTER, role, "node").unwrap();
+        let (certificate, key) = authority.issue_with_key(&subject, SystemClock.now_ms(), DAY_MS).unwrap();
+        Tls::new(vec![authority.certificate.clone()], vec![certificate], &key).unwrap()
+    }
+
     /// Runs `writer` against a standby. Returns whether the standby finished without an error, and its buffered data.
     async fn run_with_standby(
         memory_max: ByteSize,
-        protection: Option<Protection>,
+        link: Link,
         writer: impl AsyncFnOnce(Standby),
     ) -> (bool, Vec<Chunk>) {
-        let memory = Memory::new(memory_max, STANDBY_TIMEOUT, metrics::Counter::noop());
-        let handshake = Handshake { rng: Arc::new(SystemRng), memory };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (buffers, claims) = (StandbyBuffers::new(memory_max), BlockClaims::default());
         let earlier = buffers.begin(&claims);
         let buffer = buffers.begin(&claims);
         drop(earlier);
         let serving = async {
-            let mut connection = Connection::new(listener.accept().await.unwrap().0, STANDBY_TIMEOUT).unwrap();
-            if let Some(level) = protection {
-                connection.read.read_exact(&mut [0; 4]).await.unwrap();
-                handshake.accept(&mut connection, &[level], |_| Ok("password".into())).await.unwrap();
-            }
-            connection.read.read_exact(&mut [0; 3]).await.unwrap();
+            let socket = listener.accept().await.unwrap().0;
+            let mut connection = if let Link::Tls(tls) = &link {
+                accept_tls(socket, tls, STANDBY_TIMEOUT).await.unwrap()
+            } else {
+                let mut connection = Connection::new(socket, STANDBY_TIMEOUT).unwrap();
+                if let Link::Sasl(handshake, level) = &link {
+                    connection.read.read_exact(&mut [0; 4]).await.unwrap();
+                    handshake.accept(&mut connection, &[*level], |_| Ok("password".into())).await.unwrap();
+                }
+                connection.read.read_exact(&mut [0; 3]).await.unwrap();
+                connection
+            };
             connection.receive::<BaseHeader>().await.unwrap();
             receive_into(&buffer, &mut connection).await.is_ok()
         };
         let token = Some(Token { password: "password".into(), ..Token::default() });
         let block = BaseHeader { token, ..BaseHeader::default() };
-        let mut standby = Standby::new(listener.local_addr().unwrap().to_string(), block);
-        if let Some(level) = protection {
-            standby.protect(handshake.clone(), level);
-        }
+        let standby = Standby::new(listener.local_addr().unwrap().to_string(), block, link.clone());
         let (is_released, ()) = tokio::join!(serving, writer(standby));
         assert!(buffers.take(&BlockClaims { user: "another".into(), ..BlockClaims::default() }).is_empty());
         (is_released, buffers.take(&claims).into_iter().map(|(chunk, _)| chunk).collect())
@@ -181,9 +251,12 @@ mod tests {
                 standby.replicate().await.unwrap();
             }
         };
-        for protection in Protection::ALL.map(Some).into_iter().chain([None]) {
+        let memory = Memory::new(ByteSize::mib(1), STANDBY_TIMEOUT, metrics::Counter::noop());
+        let handshake = Handshake { rng: Arc::new(SystemRng), memory };
+        let sasl = Protection::ALL.map(|level| Link::Sasl(handshake.clone(), level));
+        for link in sasl.into_iter().chain([Link::Plain, Link::Tls(node(&authority(), CertificateRole::FsGateway))]) {
             assert_eq!(
-                run_with_standby(ByteSize::mib(1), protection, dies).await,
+                run_with_standby(ByteSize::mib(1), link, dies).await,
                 (false, vec![(7, "one".into()), (10, "two".into())])
             );
         }
@@ -195,6 +268,33 @@ mod tests {
             (0..3).for_each(|n| standby.add(n << 12, vec![0; 1 << 12].into()));
             standby.replicate().await.unwrap_err();
         };
-        assert!(run_with_standby(ByteSize(8 << 10), None, overflows).await.0);
+        assert!(run_with_standby(ByteSize(8 << 10), Link::Plain, overflows).await.0);
+    }
+
+    #[tokio::test]
+    async fn tls_link_requires_a_filesystem_gateway_at_both_ends() {
+        let authority = authority();
+        let [gateway, datanode] =
+            [CertificateRole::FsGateway, CertificateRole::Datanode].map(|role| node(&authority, role));
+        let user = Tls::client(vec![authority.certificate.clone()]).unwrap();
+        for (client, server, cause) in [
+            (&user, &gateway, "requires the certificate of a filesystem gateway"),
+            (&datanode, &gateway, "requires the certificate of a filesystem gateway"),
+            (&gateway, &datanode, "is required"),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let mut standby = Standby::new(address, BaseHeader::default(), Link::Tls(client.clone()));
+            standby.add(0, "secret".into());
+            let serving = async {
+                let (socket, mut first) = (listener.accept().await.unwrap().0, [0]);
+                socket.peek(&mut first).await.unwrap();
+                assert_eq!(first, [crate::data::TLS_HANDSHAKE]);
+                accept_tls(socket, server, STANDBY_TIMEOUT).await.map(drop)
+            };
+            let (served, sent) = tokio::join!(serving, standby.replicate());
+            let errors = format!("{}; {}", served.unwrap_err(), sent.unwrap_err());
+            assert!(errors.contains(cause), "{errors}");
+        }
     }
 }

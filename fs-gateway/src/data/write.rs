@@ -19,10 +19,11 @@ use tokio::time::{Instant, timeout};
 
 use super::packet::{self, HEARTBEAT_SEQNO};
 use super::pending_acks::{ClientKind, PendingAcks};
-use super::standby::{STANDBY_BYTES_MAX, Standby};
+use super::standby::{Link, STANDBY_BYTES_MAX, Standby};
 use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, SUCCESS, WRITER_IDLE_TIMEOUT, fan_out};
 use crate::block_token::BlockClaims;
 use crate::hadoop::{BlockOpResponse, OpWriteBlock};
+use crate::protection::Protection;
 use crate::state::{Gateway, OpenFile, STREAM_MEMORY};
 
 /// Values of `stage`: a new block, recovery of a pipeline that failed mid-block, and recovery of one that lost only the
@@ -65,6 +66,7 @@ async fn open(
     claims: &BlockClaims,
     request: &OpWriteBlock,
     client: ClientKind,
+    protection: Option<Protection>,
 ) -> Result<Option<OpenBlock>, Error> {
     let header = &request.header;
     match request.stage {
@@ -77,8 +79,9 @@ async fn open(
                 is_encrypted: claims.is_encrypted,
             };
             let block = OpenBlock::for_append(file, gateway, claims, &header.client_name).await?;
-            let standby = (!claims.standby.is_empty() && client.recovers_pipeline())
-                .then(|| Standby::new(claims.standby.clone(), header.base_header.clone()));
+            let standby = (!claims.standby.is_empty() && client.recovers_pipeline()).then(|| {
+                Standby::new(claims.standby.clone(), header.base_header.clone(), Link::new(gateway, protection))
+            });
             Ok(Some(OpenBlock { standby, ..block }))
         }
         NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, claims, request).await.map(Some),
@@ -130,21 +133,18 @@ pub(super) async fn write_block(
         BlockOpResponse { status: SUCCESS, first_bad_link: Some(String::new()), ..BlockOpResponse::default() };
     if client == ClientKind::FanOut
         && request.stage == NEW_BLOCK
-        && gateway.topology.is_this_gateway(&claims.standby, connection.read.get_ref().get_ref().local_addr()?.ip())
+        && gateway.topology.is_this_gateway(&claims.standby, connection.local)
     {
         connection.send_message(&response).await?;
         fan_out::acknowledge_copies(connection, gateway, &request, &claims).await?;
         return Ok(ConnectionAction::Close);
     }
-    let block = match open(gateway, &claims, &request, client).await {
+    let block = match open(gateway, &claims, &request, client, connection.protection).await {
         Ok(block) => block,
         Err(error) => return connection.send_error(&error).await.map(|()| ConnectionAction::Close),
     };
     connection.send_message(&response).await?;
     let Some(mut block) = block else { return Ok(ConnectionAction::Close) };
-    if let (Some(standby), Some(level)) = (&mut block.standby, connection.protection) {
-        standby.protect(gateway.handshake(), level);
-    }
     let lease = block.writer.lease();
     let mut pending = PendingAcks::new(client);
     let outcome = match receive_packets(connection, gateway, &request, &mut block, &mut pending).await {

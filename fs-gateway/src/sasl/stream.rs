@@ -62,10 +62,6 @@ impl<R: AsyncRead + Unpin> ProtectedReader<R> {
         BufReader::new(Self { inner, protection: Incoming::Plain })
     }
 
-    pub const fn get_ref(&self) -> &R {
-        &self.inner
-    }
-
     /// Applies `protection` to all further bytes. Fails if some have already arrived, because they would bypass it.
     pub fn protect(reader: &mut BufReader<Self>, protection: Incoming) -> io::Result<()> {
         if !reader.buffer().is_empty() {

@@ -21,13 +21,14 @@ use ozone_client::proto::om::v1::{BucketAddress, CreateBucket, KeyFound, ResumeF
 use ozone_client::read::ReadLease;
 use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
-use ozone_common::id::ClusterId;
 use ozone_common::keyring::{KeyRing, Purpose};
 use ozone_common::replication::Replication;
 use ozone_common::telemetry::Protocol;
 use ozone_common::{Error, ErrorCode};
 use ozone_gssapi::Acceptor;
+use ozone_rpc::Credentials;
 use ozone_rpc::rate_limit::Limiter;
+use ozone_rpc::tls::Tls;
 use tokio::sync::OnceCell;
 
 use self::fifo_cache::FifoCache;
@@ -110,6 +111,8 @@ pub(crate) struct Gateway {
     pub standby_buffers: StandbyBuffers,
     /// The keys that all gateways of a cluster share. It always has a current [`Purpose::HdfsToken`] key.
     pub keys: KeyRing,
+    /// Protects the connections between gateways, if the cluster uses certificates.
+    pub tls: Option<Tls>,
     /// Verifies Kerberos tickets, if `fs.kerberos.keytab` is set.
     pub kerberos: Option<Acceptor>,
     /// Limits the requests and the bandwidth of each user and bucket.
@@ -149,9 +152,8 @@ impl Gateway {
         fs: FileSystem,
         env: Env,
         config: Config,
-        keys: KeyRing,
+        credentials: &Credentials,
         kerberos: Option<Acceptor>,
-        cluster: ClusterId,
         data_port: u16,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -171,9 +173,10 @@ impl Gateway {
             standby_buffers: StandbyBuffers::new(config.standby_memory_max),
             topology: Topology::new(data_port, &config.peer_gateways),
             config,
-            keys,
+            keys: credentials.keys().clone(),
+            tls: credentials.tls().cloned(),
             kerberos,
-            block_pool_id: format!("BP-{cluster}"),
+            block_pool_id: format!("BP-{}", credentials.cluster),
             open_files: FifoCache::new(FILES_MAX),
             closed_leases: FifoCache::new(FILES_MAX),
             lost_leases: FifoCache::new(FILES_MAX),
