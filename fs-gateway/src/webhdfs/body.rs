@@ -87,7 +87,8 @@ impl WebRequest {
         let mut target = format!("{url}{suffix}");
         // A signed URL is not signed again, because its holder could then extend it forever.
         if self.call.caller.method == AuthMethod::Kerberos && self.parameters.text(SIGNATURE_PARAMETER).is_none() {
-            let allowed = Target { operation: &self.operation, path: &self.path };
+            let doas = self.parameters.text("doas").unwrap_or_default();
+            let allowed = Target { operation: &self.operation, path: &self.path, doas };
             let signature = Signer::new(&self.call.gateway).url_signature(&self.call.caller, allowed)?;
             target = format!("{target}&{SIGNATURE_PARAMETER}={signature}");
         }

@@ -255,7 +255,7 @@ async fn dispatch(
     let name = parameters.text("op").unwrap_or_default().to_ascii_uppercase();
     let Connection { addresses, is_encrypted } = connection;
     let origin = Origin { address: addresses.client, protocol: Protocol::WebHdfs, is_encrypted };
-    let target = Target { operation: &name, path: &path };
+    let target = Target { operation: &name, path: &path, doas: parameters.text("doas").unwrap_or_default() };
     let login = Login { gateway: &gateway, origin, headers: &head.headers, parameters: &parameters, target };
     if head.method == Method::OPTIONS && gateway.kerberos.is_some() {
         // Hadoop's `KerberosAuthenticator` obtains its cookie with this method.

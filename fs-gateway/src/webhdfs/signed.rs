@@ -27,11 +27,13 @@ const URL_TTL_MS: u64 = 600_000;
 /// Starts the signed bytes. Block tokens use the same key, and no protobuf message starts with a zero byte.
 const LABEL: &str = "\0webhdfs";
 
-/// The operation and the path that a signed URL allows.
+/// The request that a signed URL allows.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub operation: &'a str,
     pub path: &'a str,
+    /// The parameter `doas`. If it were not signed, the holder of a proxy user's URL could act as other users.
+    pub doas: &'a str,
 }
 
 /// Issues and verifies signed credentials at one point in time.
@@ -96,8 +98,9 @@ const MALFORMED: &str = "is malformed";
 
 /// Returns the input of the HMAC. The lengths make the encoding unambiguous.
 fn signed_bytes(claims: &str, target: Option<Target<'_>>) -> Vec<u8> {
-    let Some(Target { operation, path }) = target else { return format!("{LABEL} cookie {claims}").into_bytes() };
-    format!("{LABEL} url {}:{operation}{}:{path}{claims}", operation.len(), path.len()).into_bytes()
+    let Some(Target { operation, path, doas }) = target else { return format!("{LABEL} cookie {claims}").into_bytes() };
+    format!("{LABEL} url {}:{operation}{}:{path}{}:{doas}{claims}", operation.len(), path.len(), doas.len())
+        .into_bytes()
 }
 
 fn refusal(credential: &str, reason: &str) -> HdfsError {
@@ -116,7 +119,7 @@ mod tests {
 
     const ORIGIN: Origin =
         Origin { address: IpAddr::V4(Ipv4Addr::LOCALHOST), protocol: Protocol::WebHdfs, is_encrypted: true };
-    const CREATE: Target<'static> = Target { operation: "CREATE", path: "/a" };
+    const CREATE: Target<'static> = Target { operation: "CREATE", path: "/a", doas: "alice" };
 
     fn ring(secret: u8) -> KeyRing {
         KeyRing::from_secret(&ClusterSecret::new(ClusterId::from_bytes([1; 16]), [secret; 32]))
@@ -143,7 +146,11 @@ mod tests {
         let caller = Caller { real_user: Some("hue".into()), ..Caller::kerberos(ORIGIN, "alice").unwrap() };
         let signature = signer.url_signature(&caller, CREATE).unwrap();
         assert_eq!(signer.verify_url(&signature, CREATE, ORIGIN), Ok(caller));
-        for other in [Target { operation: "DELETE", ..CREATE }, Target { path: "/a/b", ..CREATE }] {
+        for other in [
+            Target { operation: "DELETE", ..CREATE },
+            Target { path: "/a/b", ..CREATE },
+            Target { doas: "root", ..CREATE },
+        ] {
             assert!(signer.verify_url(&signature, other, ORIGIN).is_err());
         }
         assert!(Signer { keys: &keys, now_ms: URL_TTL_MS }.verify_url(&signature, CREATE, ORIGIN).is_err());
