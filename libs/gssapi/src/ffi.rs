@@ -64,7 +64,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// A `gss_buffer_desc` that the library fills.
+/// A `gss_buffer_desc` that the library fills or modifies.
 #[repr(C)]
 struct RawOutput {
     length: usize,
@@ -154,7 +154,7 @@ functions! {
     );
     gss_inquire_context(Handle, *mut Handle, *mut Handle, *mut u32, *mut Handle, *mut u32, *mut c_int, *mut c_int);
     gss_wrap(Handle, c_int, u32, *const Input<'_>, *mut c_int, *mut RawOutput);
-    gss_unwrap(Handle, *const Input<'_>, *mut RawOutput, *mut c_int, *mut u32);
+    gss_unwrap(Handle, *mut RawOutput, *mut RawOutput, *mut c_int, *mut u32);
     gss_display_status(u32, c_int, *const Oid, *mut u32, *mut RawOutput);
     gss_release_buffer(*mut RawOutput);
     gss_release_name(*mut Handle);
@@ -451,9 +451,11 @@ impl Context {
     /// Fails if the message was altered, replayed or reordered.
     pub fn unwrap(&mut self, token: &[u8]) -> Result<Unwrapped, Error> {
         let (mut data, mut encrypted, mut minor) = (Output::new(self.library), 0, 0);
-        let (unwrap, token) = (self.library.gss_unwrap, Input::new(token));
-        // SAFETY: The context is live, and the last output is optional.
-        let major = unsafe { unwrap(&mut minor, self.handle, &token, &mut data.raw, &mut encrypted, null_mut()) };
+        // MIT's library rearranges the token in place, although RFC 2744 declares it read-only.
+        let mut copy = token.to_vec();
+        let (unwrap, mut token) = (self.library.gss_unwrap, RawOutput { length: copy.len(), value: copy.as_mut_ptr() });
+        // SAFETY: The context is live, `copy` is writable and outlives the call, and the last output is optional.
+        let major = unsafe { unwrap(&mut minor, self.handle, &mut token, &mut data.raw, &mut encrypted, null_mut()) };
         self.library.check(major, minor)?;
         Ok(Unwrapped { data: data.bytes().to_vec(), encrypted: encrypted != 0 })
     }
