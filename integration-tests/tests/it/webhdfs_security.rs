@@ -167,6 +167,12 @@ fn check_proxy_users(site: &Site, alice: &Path) {
     ] {
         site.curl(Some(ticket), &format!("{HOME}&doas={user}"), &[]).expect(status, text);
     }
+    // The holder of a redirect URL acts only as the user for whom it was signed.
+    let redirect = site.curl(Some(&hue), "/for-carol?op=CREATE&doas=carol", &PUT).expect(307, "signature=");
+    let location = redirect.value("location: ");
+    site.curl(None, &location.replace("doas=carol", "doas=alice"), &["-T", "Cargo.toml"])
+        .expect(401, "for this request");
+    site.curl(None, &location, &["-T", "Cargo.toml"]).expect(201, "");
     site.curl(Some(&hue), "/by-hue?op=MKDIRS&doAs=carol", &PUT).expect(200, "true");
     site.assert_audited(&["user=carol", "/by-hue", "real_user=hue", "protocol=webhdfs", "client=127.0.0.1"]);
     site.assert_audited(&["user=hue", "impersonate bob", "decision=deny"]);
