@@ -40,6 +40,9 @@ use crate::settings::Impersonation;
 pub const CACHE_TTL: Duration = Duration::from_secs(300);
 /// LIMIT: maximum number of entries in each of the caches of generated and unwrapped data keys.
 const KEYS_MAX: usize = 65_536;
+/// LIMIT: maximum total length of a master key's name and a wrapped key whose data key is cached. A user can send
+/// wrapped keys to the OM, and padding makes any number of long ones from a valid one.
+const CACHED_LENGTH_MAX: usize = 1024;
 /// Hadoop's name for a user who is not authenticated.
 const ANONYMOUS_USER: &str = "dr.who";
 /// URL-safe base64 that decodes with or without padding, because servers use both forms.
@@ -257,7 +260,9 @@ impl Kms for HadoopKms {
                 KmsError::Failed("the KMS returned a data key that is invalid or under 128 bits".to_owned())
             })?;
             let data_key = DataKey::new(key);
-            cache_insert(&self.unwrapped, cache_key, data_key.clone(), now);
+            if name.len() + wrapped.len() <= CACHED_LENGTH_MAX {
+                cache_insert(&self.unwrapped, cache_key, data_key.clone(), now);
+            }
             Ok(data_key)
         }
         .boxed()

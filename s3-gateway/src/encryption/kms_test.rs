@@ -76,6 +76,22 @@ async fn generates_unwraps_and_caches_data_keys() {
 }
 
 #[tokio::test]
+async fn long_wrapped_keys_are_not_cached() {
+    let server = TestServer::start(None, respond).await;
+    let (kms, _) = connect(&config(&server));
+    let (data_key, wrapped) = kms.generate_key("alice", "a/b").await.unwrap();
+    server.take_requests();
+    for (length, requests) in [(1024, 1), (1025, 2)] {
+        let mut padded = wrapped.to_vec();
+        padded.resize(length - "a/b".len(), b' ');
+        for _ in 0..2 {
+            assert_eq!(kms.unwrap_key("alice", "a/b", &padded).await.unwrap(), data_key);
+        }
+        assert_eq!(server.take_requests().len(), requests, "{length}");
+    }
+}
+
+#[tokio::test]
 async fn cached_keys_are_not_shared_between_users() {
     let server = TestServer::start(None, respond).await;
     let (kms, _) = connect(&config(&server));
