@@ -1,8 +1,8 @@
 //! The credentials that a Kerberos client receives: the `hadoop.auth` cookie, and the signature of a redirect URL.
 //!
-//! Clients follow a redirect without authenticating again, so HDFS puts a new delegation token into its URL. A signature
-//! needs no write at the OM, and allows only one operation on one path. Both credentials have the text form of Hadoop's
-//! cookie, which Hadoop's client parses, and are valid at every gateway:
+//! Clients follow a redirect without authenticating again, so HDFS puts a new delegation token into its URL. A
+//! signature needs no write at the OM, and allows only one operation on one path as one user. Both credentials have the
+//! text form of Hadoop's cookie, which Hadoop's client parses, and are valid at every gateway:
 //!
 //! ```text
 //!   u=USER&p=AUTHENTICATED_USER&t=kerberos&e=EXPIRY_MS&s=HMAC
