@@ -18,6 +18,8 @@ use ozone_proto::consensus::v1::{
     FetchSnapshotRequest, Greeting, Group as Description, MessageBatch, SnapshotPiece, Unfounded,
 };
 use ozone_proto::convert::required;
+use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
+use ozone_proto::rpc::v1::{CallBatch, ReplyBatch};
 use ozone_rpc::Credentials;
 use ozone_rpc::session::hello::{ConnectionInfo, PeerAuthenticator, server_hello};
 use ozone_rpc::status::to_status;
@@ -266,7 +268,8 @@ impl TemporaryServer {
             shared.map_err(|error| Error::internal(format!("failed to listen on {}: {error}", local.address)))?;
         let authenticator = Arc::new(PeerAuthenticator::new(local.service, local.credentials.clone(), false));
         let routes =
-            grpc::Routes::new(MembersServer::new(NoGroupService { local: local.clone(), authenticator, may_found }));
+            grpc::Routes::new(MembersServer::new(NoGroupService { local: local.clone(), authenticator, may_found }))
+                .add_service(SessionsServer::new(NoSessions));
         let stop = CancellationToken::new();
         let tls = local.credentials.tls().cloned();
         let serving = grpc::serve(shared, channel::server(), routes, grpc::Limits::default(), tls, stop.clone());
@@ -329,9 +332,44 @@ impl Members for NoGroupService {
     }
 }
 
+/// Tells clients to retry. Without this service they would get `NotSupported`, which is final.
+struct NoSessions;
+
+#[tonic::async_trait]
+impl Sessions for NoSessions {
+    type OpenStream = ReceiverStream<Result<ReplyBatch, Status>>;
+
+    async fn open(&self, _: Request<Streaming<CallBatch>>) -> Result<Response<Self::OpenStream>, Status> {
+        no_group()
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use ozone_common::id::ClusterId;
+    use ozone_common::peer::{ClusterSecret, PeerRole};
+    use ozone_proto::rpc::v1::sessions_client::SessionsClient;
+    use ozone_rpc::pki::CertificateRole;
+
     use super::*;
+
+    #[tokio::test]
+    async fn member_without_a_group_tells_clients_to_retry() {
+        let (env, listener) = (Env::system(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let local = LocalMember {
+            service: "om.Members",
+            role: PeerRole::Om,
+            member: ClientId::random(&*env.rng),
+            address: listener.local_addr().unwrap().to_string(),
+            layout: 1,
+            credentials: ClusterSecret::new(ClusterId::from_bytes([1; 16]), [1; 32]).into(),
+            env,
+        };
+        let _server = TemporaryServer::start(&local, true, &listener).unwrap();
+        let channel = channel::connect(&local.address, FIND_TIMEOUT, None, CertificateRole::Om).await.unwrap();
+        let opened = SessionsClient::new(channel).open(futures::stream::iter([CallBatch::default()])).await;
+        assert_eq!(ozone_rpc::status::from_status(&opened.map(drop).unwrap_err()).code, ErrorCode::Unavailable);
+    }
 
     #[test]
     fn only_lowest_candidate_founds_and_only_if_no_group_exists() {
