@@ -73,6 +73,7 @@ fn admins_manage_tokens_certificates_and_keys() {
     assert_fails(&mut admin(&cluster, "cert revoke scm --yes"), "would leave 0 running SCMs");
     assert_eq!(json(&cluster, "cert revoke carol --yes")["state"], "REVOKED");
     assert_fails(&mut admin_with(&cluster, &carol, "cert list"), "revoked");
+    assert_fails(admin(&cluster, "cert issue carol").arg(carol.with_extension("new")), "cannot be used again");
     assert_audited(&cluster, &["op=REVOKE_CERTIFICATE", "resource=carol", "result=SUCCESS"]);
 
     let keys = json(&cluster, "key rotate --all --drop-old --yes");

@@ -103,6 +103,11 @@ impl Transaction<'_> {
 
     pub(super) fn enroll(&mut self, enrollee: Enrollee, token_hash: Option<Bytes>) -> Result<(), Failure> {
         let Enrollee { id, role, certificate } = enrollee;
+        // Without a token the caller is not the ID's holder, so `Unauthenticated` would blame the wrong certificate.
+        if token_hash.is_none() && Revocation::get(self.view, &id)?.is_some() {
+            let text = format!("certificate ID `{id}` has been revoked and cannot be used again; choose another ID");
+            return Err(Error::invalid(text).into());
+        }
         let is_valid = |holder: &Holder| holder.certificates(self.now_ms).any(|issued| self.secrets.trusts(issued));
         let current = Holder::get(self.view, &id)?.filter(is_valid);
         let hash = token_hash.clone().unwrap_or_default();
