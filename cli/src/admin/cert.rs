@@ -89,7 +89,7 @@ impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
         if let Self::Revoke { id, yes: false, .. } = &self {
-            confirm(&format!("`{}` is locked out of the cluster. This cannot be undone", render::name(id.as_bytes())))?;
+            confirm(&format!("This locks `{}` out of the cluster, and cannot be undone", render::name(id.as_bytes())))?;
         }
         cluster.run(Manager::Scm, None, async |connection| {
             let (client, context) = (connection.client.scm()?, connection.context());
