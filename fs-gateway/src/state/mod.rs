@@ -199,7 +199,7 @@ impl Gateway {
 
     /// Caches the block locations of a file, unless the file has too many blocks.
     pub fn cache_locations(&self, key: FileKey, found: Arc<KeyFound>) {
-        if found.blocks.len() <= CACHED_BLOCKS_MAX {
+        if found.blocks.len().max(found.segments.len()) <= CACHED_BLOCKS_MAX {
             self.location_cache.put(key, found);
         }
     }

@@ -448,7 +448,7 @@ pub(crate) fn list(
             lease,
             opened_ms: row.opened_ms,
             renewed_ms: open::holder(view, &row.holder)?.map_or(0, |holder| holder.renewed_ms),
-            length: key::get(view, id, &row.name)?.map_or(0, |file| file.length),
+            length: key::get(view, id, &row.name)?.map_or(0, |file| file.object_length()),
             holder: row.holder,
         });
     }
