@@ -24,6 +24,10 @@ impl Caller {
         if self.method == AuthMethod::Token {
             return Err(refuse("a delegation token acts only as its owner"));
         }
+        // Without security the client could claim the other name itself, so only configured rules restrict it.
+        if !gateway.config.security_enabled && gateway.config.proxy_users.is_empty() {
+            return Ok(Self { real_user: Some(self.user), user, ..self });
+        }
         let rule = gateway.config.proxy_users.get(&*self.user).ok_or_else(|| refuse("not in fs.proxy_users"))?;
         if !matches_host(&rule.hosts, self.origin.address).await {
             return Err(refuse(&format!("{} is not one of the proxy user's hosts", self.origin.address)));

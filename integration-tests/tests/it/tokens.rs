@@ -5,6 +5,8 @@ use std::process::Command;
 
 use ozone_integration_tests::{Cluster, Options, Security, root, run};
 
+use crate::hadoop_metadata::webhdfs;
+
 fn start(security: Security, set: Vec<String>) -> Cluster {
     Cluster::start(Options { security, set, ..Options::default() })
 }
@@ -19,7 +21,14 @@ fn java_tests(cluster: &Cluster, mode: &str) -> Command {
 
 #[test]
 fn hadoop_gets_uses_renews_and_cancels_tokens() {
-    let cluster = start(Security::Off, vec!["fs.always_issue_tokens=true".into()]);
+    let cluster = start(
+        Security::Off,
+        vec![
+            "fs.always_issue_tokens=true".into(),
+            "fs.proxy_users.knox.hosts=127.0.0.1".into(),
+            "fs.proxy_users.knox.users=bob".into(),
+        ],
+    );
     let output = run(&mut java_tests(&cluster, "issuing"));
     assert!(output.contains("2 passed, 0 failed"), "{output}");
 }
@@ -46,4 +55,11 @@ fn secure_cluster_accepts_token_from_command_line() {
     run(&mut token("renew", "yarn"));
     run(&mut token("cancel", "alice"));
     assert!(stderr_of("renew", "yarn").contains("cancelled"));
+}
+
+#[test]
+fn insecure_cluster_without_rules_lets_a_service_act_for_a_user() {
+    let cluster = start(Security::Off, Vec::new());
+    webhdfs(&cluster, "hue", "PUT", "/made?op=MKDIRS&doas=alice");
+    assert_eq!(webhdfs(&cluster, "hue", "GET", "/made?op=GETFILESTATUS")["FileStatus"]["owner"], "alice");
 }
