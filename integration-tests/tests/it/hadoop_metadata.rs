@@ -95,7 +95,8 @@ fn metadata_behaves_as_in_hdfs() {
     ok(cluster, "fs -mkdir /vol1/files-2/directory");
     ok(cluster, "fs -put Cargo.toml /vol1/files-2/file");
     ok(cluster, "sh key put /vol1/files-2/parent/key Cargo.toml");
-    for (name, mode) in [("directory", "775"), ("file", "664"), ("parent", "755"), ("parent/key", "664")] {
+    // An object has no mode of its own, so its missing parent inherits as a new directory does.
+    for (name, mode) in [("directory", "775"), ("file", "664"), ("parent", "775"), ("parent/key", "664")] {
         let status = &webhdfs(cluster, "root", "GET", &format!("{bucket}/{name}?op=GETACLSTATUS"))["AclStatus"];
         let actual = [&status["group"], &status["permission"], &status["entries"][0]];
         assert_eq!(actual, ["dev", mode, "user:bob:rwx"], "{name}");
