@@ -16,10 +16,11 @@ from typing import Any, TypeVar
 
 import boto3
 from botocore.config import Config
+from unprivileged import install
 
 T = TypeVar("T")
 
-PROGRAM = os.environ["OZONE_PROGRAM"]
+PROGRAM = str(install(Path(os.environ["OZONE_PROGRAM"]).resolve()))
 ENVIRONMENT = {"AWS_EC2_METADATA_DISABLED": "true"} | {
     name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "OZONE_"))
 }

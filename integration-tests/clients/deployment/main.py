@@ -10,12 +10,13 @@ from expiry import expiry
 from lifecycle import lifecycle
 from migration import migration
 from site_pki import site_pki
+from unprivileged import WORK
 
 SCENARIOS = {scenario.__name__: scenario for scenario in (lifecycle, migration, site_pki, expiry, capture)}
 
 if __name__ == "__main__":
     os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}
     for name in sys.argv[1:]:
-        with tempfile.TemporaryDirectory(prefix="ozone-deployment-") as root:
+        with tempfile.TemporaryDirectory(dir=WORK) as root:
             SCENARIOS[name](Path(root))
         print(f"{name}: passed")

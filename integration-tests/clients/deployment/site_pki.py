@@ -6,6 +6,7 @@ import uuid
 from pathlib import Path
 
 from hosts import CERTIFICATES, deploy, fails, loopback_hosts, run, wait_for
+from unprivileged import give_files
 
 NEW_KEY = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
 
@@ -19,6 +20,7 @@ def issue(directory: Path, name: str, uri: str, days: int = 1) -> list[str]:
         *["-CA", directory / "ca.pem", "-CAkey", directory / "ca.key", "-keyout", f"{key}~", "-out", f"{certificate}~"],
         *[f"-addext={extension}" for extension in extensions],
     ])
+    give_files()
     for path in (key, certificate):
         os.chmod(f"{path}~", 0o400)
         os.rename(f"{path}~", path)
