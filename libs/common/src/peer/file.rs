@@ -42,7 +42,7 @@ pub enum SecretFileError {
     /// Other users have access to the file.
     #[error(
         "the secret file `{}` has mode {mode:03o}, so other users can access it; run `chmod 600` on it (or make root \
-         and the service's group its owners, with mode 440), and create a new cluster if the secret has leaked",
+         and the service's group its owners, with mode 440), and replace the secret if it has leaked",
         path.display()
     )]
     Exposed {
