@@ -5,6 +5,7 @@
 //! may do. Sessions are never resumed, so every connection is verified against the current roots and revocations.
 
 mod handshake;
+mod read_ahead;
 mod stream;
 #[cfg(test)]
 mod tls_test;

@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode};
 use ozone_pki::CertificateRole;
-use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -16,14 +15,13 @@ use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{ClientConfig, Error as TlsError, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use super::read_ahead::ReadAhead;
 use super::stream::{Stream, stream_error};
 use super::verify::{PROVIDER, Verifier};
 use super::{SENT_ROOTS_MAX, State, Tls, Trust};
 
-/// The size of the buffer for received records. Without it, rustls reads 4 KiB per system call.
-const READ_BUFFER: usize = 64 << 10;
 /// The maximum number of encrypted bytes that wait for the socket, and thus the size of one system call.
-const WRITE_BUFFER: usize = 256 << 10;
+const WRITE_BUFFER: usize = 512 << 10;
 /// The protocol that gRPC clients require a server to select. The block transport ignores it.
 const ALPN: &[u8] = b"h2";
 
@@ -57,7 +55,7 @@ impl Tls {
         config.alpn_protocols = vec![ALPN.to_vec()];
         // The verifier ignores the name, and an IP address is not sent to the server.
         let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
-        let socket = BufReader::with_capacity(READ_BUFFER, socket);
+        let socket = ReadAhead::new(socket);
         let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await.map_err(|error| {
             let error = stream_error(&error);
             match error.code {
@@ -91,7 +89,7 @@ impl Tls {
         config.send_tls13_tickets = 0;
         config.alpn_protocols = vec![ALPN.to_vec()];
         let client = socket.peer_addr().ok().map(|address| address.ip());
-        let socket = BufReader::with_capacity(READ_BUFFER, socket);
+        let socket = ReadAhead::new(socket);
         let error = match TlsAcceptor::from(Arc::new(config)).accept(socket).into_fallible().await {
             Ok(accepted) => return self.finish(accepted.into(), &verifier),
             Err((error, socket)) => {
@@ -112,7 +110,7 @@ impl Tls {
         Err(error)
     }
 
-    fn finish(&self, mut stream: TlsStream<BufReader<TcpStream>>, verifier: &Verifier) -> Result<Stream, Error> {
+    fn finish(&self, mut stream: TlsStream<ReadAhead>, verifier: &Verifier) -> Result<Stream, Error> {
         match &mut stream {
             TlsStream::Client(client) => client.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER)),
             TlsStream::Server(server) => server.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER)),
@@ -129,7 +127,7 @@ impl Tls {
 
 /// Discards what a refused client has already sent, for a short time. Closing a socket with unread data resets the
 /// connection, and the client would then lose the alert that names the cause.
-async fn close_after_alert(mut socket: BufReader<TcpStream>) -> io::Result<u64> {
+async fn close_after_alert(mut socket: ReadAhead) -> io::Result<u64> {
     const TIMEOUT: std::time::Duration = std::time::Duration::from_millis(100);
-    tokio::time::timeout(TIMEOUT, tokio::io::copy_buf(&mut socket, &mut tokio::io::sink())).await?
+    tokio::time::timeout(TIMEOUT, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await?
 }

@@ -11,10 +11,11 @@ use futures::task::AtomicWaker;
 use ozone_common::{Error, ErrorCode};
 use ozone_pki::Subject;
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use super::read_ahead::ReadAhead;
 use super::verify::explain_refusal;
 
 /// The exporter label of RFC 9266.
@@ -69,7 +70,7 @@ pub struct Stream(Kind);
 
 enum Kind {
     Plain(TcpStream),
-    Encrypted(Box<TlsStream<BufReader<TcpStream>>>, Option<Arc<OpenPeer>>),
+    Encrypted(Box<TlsStream<ReadAhead>>, Option<Arc<OpenPeer>>),
 }
 
 trait Socket: AsyncRead + AsyncWrite + Unpin {}
@@ -82,7 +83,7 @@ impl From<TcpStream> for Stream {
 }
 
 impl Stream {
-    pub(super) fn encrypted(stream: TlsStream<BufReader<TcpStream>>, peer: Option<Arc<OpenPeer>>) -> Self {
+    pub(super) fn encrypted(stream: TlsStream<ReadAhead>, peer: Option<Arc<OpenPeer>>) -> Self {
         Self(Kind::Encrypted(Box::new(stream), peer))
     }
 
