@@ -38,6 +38,8 @@ const FROM_THREAD: u64 = 2;
 const DROP: u64 = 3;
 const REJECT: u64 = 4;
 const OVERLONG_READ: u64 = 5;
+/// A read of this block stalls after its first chunk.
+const STALLED_READ: u64 = 6;
 
 fn done() -> Response {
     Response { error: None, op: Some(response::Op::Done(Done {})) }
@@ -83,6 +85,9 @@ impl DataHandler for FakeDatanode {
                         return reply.finish(&response, payload);
                     }
                     reply.send(&response, payload);
+                    if read.block == STALLED_READ {
+                        std::future::pending::<()>().await;
+                    }
                 }
             })),
             _ => reply.finish_with(Ok(done())),
@@ -396,8 +401,8 @@ async fn reconnects_after_datanode_restart(transport: Transport) {
     for round in 0..6_u64 {
         // In every other round, the datanode is killed in the middle of the read and restarted before the next one.
         let connection = client.connection(&node.target, ConnectionClass::Bulk, deadline_in(5_000)).await.unwrap();
-        let mut stream =
-            connection.stream(&read(7, round, length as u64), Bytes::new(), length, deadline_in(5_000)).await.unwrap();
+        let request = read(if round % 2 == 0 { STALLED_READ } else { 7 }, round, length as u64);
+        let mut stream = connection.stream(&request, Bytes::new(), length, deadline_in(5_000)).await.unwrap();
         retained.push((round, stream.next().await.unwrap().unwrap().1));
         if round % 2 == 0 {
             node.task.abort();
@@ -423,7 +428,7 @@ async fn reconnects_after_datanode_restart(transport: Transport) {
             node.task = tokio::spawn(serve(listener, config, node.fake.clone(), node.shutdown.clone()));
         }
     }
-    assert!(failed > 0, "some reads were interrupted");
+    assert_eq!(failed, 3, "every read from a killed datanode was interrupted");
     // Data that was already read stays intact, regardless of what happened to the connection or the datanode.
     assert!(retained.iter().all(|(round, payload)| payload.iter().all(|byte| u64::from(*byte) == *round)));
 }
