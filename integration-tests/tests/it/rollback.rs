@@ -79,7 +79,10 @@ fn check_all_members_damaged(role: Role, loss: StateLoss) {
                     let log = std::fs::read_to_string(fixture.cluster.data().join(format!("log/{name}.log"))).unwrap();
                     let has_failed = fixture.cluster.exit_status(name).is_some_and(|status| !status.success());
                     let is_waiting = log.contains("was committed; start a member that has that entry");
-                    (is_waiting || has_failed && fixture.stderr(name).contains(&format!("/{name}/"))).then_some(())
+                    // The error names the member's directory or a file in it.
+                    let names_files =
+                        ['/', '`'].iter().any(|end| fixture.stderr(name).contains(&format!("/{name}{end}")));
+                    (is_waiting || has_failed && names_files).then_some(())
                 });
             }
             assert_eq!(group.leader(&fixture.cluster), None);

@@ -89,13 +89,16 @@ impl GroupStatus {
         let total = voters.clone().count();
         let reachable = voters.filter(|(_, state)| state.health != Health::Unreachable).count();
         let recover = format!("run `ozone {role} --recover` on the member with the most entries");
-        Some(if reachable <= total / 2 {
+        let is_behind = self.report.last < self.floor;
+        // A member whose log lost its own promotion has an outdated list of voters.
+        let knows_voters = !is_behind || self.group.members.iter().any(|member| member.voter && member.id == self.id);
+        Some(if knows_voters && reachable <= total / 2 {
             format!(
                 "the {role} group has no quorum: {reachable} of {total} voters are reachable and {} are needed; start \
                  the others, or if their data is lost, {recover}",
                 total / 2 + 1
             )
-        } else if self.report.last < self.floor {
+        } else if is_behind {
             format!(
                 "the {role} group has no leader, and this member's log ends at {} although entry {} was committed; \
                  start a member that has that entry, or if none has it, {recover}",

@@ -195,7 +195,9 @@ impl<E: Executor> Member<E> {
     fn publish_problems(&mut self, now: Duration) {
         let (status, name) = (self.status(), self.parts.name);
         let problems = status.problems(name);
-        if self.parts.raft.leader().is_some() || !self.parts.raft.members().is_voter(status.id) {
+        // A truncated log can lack the entry that made this member a voter.
+        let needs_leader = self.parts.raft.members().is_voter(status.id) || status.report.last < status.floor;
+        if self.parts.raft.leader().is_some() || !needs_leader {
             self.monitor.leader_seen_at = now;
         }
         let health = status.group.members.iter().zip(&status.health).map(|(member, state)| (member.id, state.health));
