@@ -122,14 +122,6 @@ impl Certificate {
         Fingerprint::of(&self.der)
     }
 
-    /// Returns whether the key of `issuer` signed this certificate.
-    pub fn is_signed_by(&self, issuer: &Self) -> bool {
-        match (x509_parser::parse_x509_certificate(&self.der), x509_parser::parse_x509_certificate(&issuer.der)) {
-            (Ok((_, own)), Ok((_, issuer))) => own.verify_signature(Some(issuer.public_key())).is_ok(),
-            _ => false,
-        }
-    }
-
     /// Returns the holder.
     ///
     /// # Errors
