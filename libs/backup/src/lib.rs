@@ -1,0 +1,1 @@
+//! The format and the storage of metadata backups.
