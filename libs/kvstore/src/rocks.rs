@@ -60,23 +60,27 @@ impl RocksStore {
     /// Opens the store in the directory `path`, creating the store and any missing tables.
     ///
     /// # Errors
-    /// Fails if the store is corrupt, is locked by another process, or contains a table that is not in `tables` because
-    /// a newer version wrote it.
+    /// Fails if the store is corrupt, is locked by another process, or has rows in a table that is not in `tables`.
+    /// An empty one is ignored: a newer version creates its tables at startup, but fills them only after the upgrade is
+    /// finalized, and until then it can be downgraded.
     pub fn open(path: &Path, tables: &[(Table, TableOptions)], options: &RocksOptions) -> Result<Self> {
         let attempted = || format!("open store `{}`", path.display());
         RealDisk.create_dir_all(path).map_err(|source| Error::Io { attempted: attempted(), source })?;
         let db_options = db_options(options);
+        let mut unused = vec![DEFAULT_FAMILY.to_owned()];
         if path.join("CURRENT").exists() {
-            let found = DB::list_cf(&db_options, path).map_err(|e| convert_error(attempted(), &e))?;
-            let is_known = |name: &str| name == DEFAULT_FAMILY || tables.iter().any(|(table, _)| table.0 == name);
-            if let Some(table) = found.into_iter().find(|name| !is_known(name)) {
-                return Err(Error::UnknownTable { attempted: attempted(), table });
+            let mut unknown = DB::list_cf(&db_options, path).map_err(|e| convert_error(attempted(), &e))?;
+            unknown.retain(|name| name != DEFAULT_FAMILY && !tables.iter().any(|(table, _)| table.0 == name));
+            if let Some(table) = first_with_rows(path, &unknown).map_err(|e| convert_error(attempted(), &e))? {
+                return Err(Error::UnknownTable { attempted: attempted(), table: table.clone() });
             }
+            unused.extend(unknown);
         }
         let families = tables
             .iter()
-            .map(|(table, kind)| ColumnFamilyDescriptor::new(table.0, table_options(*kind, &options.memory)))
-            .chain([ColumnFamilyDescriptor::new(DEFAULT_FAMILY, table_options(TableOptions::Rows, &options.memory))]);
+            .map(|(table, kind)| (table.0, *kind))
+            .chain(unused.iter().map(|name| (name.as_str(), TableOptions::Rows)))
+            .map(|(name, kind)| ColumnFamilyDescriptor::new(name, table_options(kind, &options.memory)));
         let threads = threads::ThreadReservation::reserve().map_err(|e| convert_error(attempted(), &e))?;
         let db = DB::open_cf_descriptors(&db_options, path, families).map_err(|e| convert_error(attempted(), &e))?;
         let mut write_options = WriteOptions::default();
@@ -178,6 +182,21 @@ impl RocksStore {
         }
         Ok(Box::new(Scan { store: self, table, rows, direction, ended: false, skipped_before }))
     }
+}
+
+/// Returns the first of `families` that has a row. Does not modify the store.
+fn first_with_rows<'a>(path: &Path, families: &'a [String]) -> Result<Option<&'a String>, rocksdb::Error> {
+    if families.is_empty() {
+        return Ok(None);
+    }
+    let db = DB::open_cf_for_read_only(&rocksdb::Options::default(), path, families, false)?;
+    for name in families {
+        let Some(family) = db.cf_handle(name) else { return Ok(Some(name)) };
+        if db.iterator_cf(family, rocksdb::IteratorMode::Start).next().transpose()?.is_some() {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
 }
 
 fn convert_error(attempted: String, error: &rocksdb::Error) -> Error {

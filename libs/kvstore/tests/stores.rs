@@ -291,12 +291,29 @@ fn checkpoints_open_as_independent_stores() {
 }
 
 #[test]
+fn empty_table_of_a_newer_version_allows_a_downgrade_and_another_upgrade() {
+    let directory = tempfile::tempdir().unwrap();
+    let extra = [&TABLES[..], &[(Table("newer"), TableOptions::Values)]].concat();
+    for (round, tables) in [&extra[..], &TABLES[..], &extra[..]].into_iter().enumerate() {
+        let store = RocksStore::open(directory.path(), tables, &low_memory_options()).unwrap();
+        let rows = store.scan_prefix(TABLES[0].0, b"", Bound::Unbounded).unwrap().count();
+        assert_eq!(rows, round);
+        let mut batch = Batch::new();
+        batch.put(TABLES[0].0, round.to_string(), "value");
+        store.write(&batch).unwrap();
+        store.flush().unwrap();
+    }
+}
+
+#[test]
 fn distinguishes_corruption_from_unknown_tables() {
     let directory = tempfile::tempdir().unwrap();
     let extra = [&TABLES[..], &[(Table("newer"), TableOptions::Rows)]].concat();
     {
         let store = RocksStore::open(directory.path(), &extra, &low_memory_options()).unwrap();
-        store.write(&numbered_batch(1, 5000)).unwrap();
+        let mut batch = numbered_batch(1, 5000);
+        batch.put(Table("newer"), "key", "value");
+        store.write(&batch).unwrap();
         store.flush().unwrap();
         assert!(
             matches!(RocksStore::open(directory.path(), &extra, &low_memory_options()), Err(Error::Io { .. })),
