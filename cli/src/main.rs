@@ -33,6 +33,7 @@ mod service;
 mod sh;
 mod spelling;
 mod tenant;
+mod version;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -119,6 +120,8 @@ enum Command {
     Config(config::Config),
     /// Print a setting or the addresses of the managers
     Getconf(getconf::Getconf),
+    /// Print the version, the commit and the versions of the stored formats
+    Version(version::Version),
     /// Print a shell completion script
     ///
     /// To enable completion in the current bash session, run `source <(ozone completion bash)`.
@@ -154,6 +157,7 @@ impl Command {
             Self::Freon(freon) => freon.run(),
             Self::Config(config) => config.run(),
             Self::Getconf(getconf) => getconf.run(),
+            Self::Version(version) => version.run(),
             Self::Completion(completion) => completion.run(|program| match program {
                 completion::Program::Ozone => Cli::command(),
                 completion::Program::OzoneSh => ShellCli::command(),
@@ -176,6 +180,7 @@ fn parse<T: CommandFactory + FromArgMatches>(words: &[OsString]) -> (T, String) 
 }
 
 fn main() -> ExitCode {
+    ozone_server::set_version(version::BUILD);
     let words: Vec<OsString> = std::env::args_os().collect();
     let (program, outcome) = match words.first().and_then(|invoked_as| Path::new(invoked_as).file_name()) {
         Some(name) if name == "ozone-sh" => {

@@ -47,5 +47,7 @@ mod volume;
 mod volume_history;
 
 pub use config::Config;
+pub use format::record::SEGMENT_FORMAT_VERSION;
+pub use ozone_ec::SHARD_FORMAT_VERSION;
 pub use server::{Handle, start};
 pub use volume::VolumeFolder;

@@ -15,6 +15,7 @@ mod rotation;
 mod safemode;
 mod time;
 mod token;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -88,6 +89,9 @@ enum Command {
     /// List and rotate the keys that sign tokens and encrypt secrets and objects
     #[command(subcommand)]
     Key(key::Command),
+    /// Show the progress of an upgrade, or finalize it
+    #[command(subcommand)]
+    Upgrade(upgrade::Command),
     /// Inspect and manage the Ozone Manager (OM) group, which stores the namespace
     #[command(subcommand)]
     Om(managers::Om),
@@ -114,6 +118,7 @@ impl Admin {
             Command::Cert(command) => command.run(&self.cluster, output),
             Command::Token(command) => command.run(&self.cluster, output),
             Command::Key(command) => command.run(&self.cluster, output),
+            Command::Upgrade(command) => command.run(&self.cluster, output),
             Command::Om(command) => command.run(&self.cluster, output),
             Command::Scm(command) => command.run(&self.cluster, output),
         };

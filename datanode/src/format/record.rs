@@ -288,6 +288,8 @@ pub(crate) struct SegmentHeader {
 /// Length of a [`SegmentHeader`] in bytes. The first record follows it.
 pub(crate) const SEGMENT_HEADER_BYTES: u64 = 32;
 const SEGMENT_MAGIC: &[u8; 8] = b"O3SEGM\0\x01";
+/// The version of the segment format, which ends the magic number.
+pub const SEGMENT_FORMAT_VERSION: u8 = SEGMENT_MAGIC[7];
 
 impl SegmentHeader {
     pub(crate) fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES as usize] {

@@ -57,7 +57,7 @@ impl NodeInstance {
             time_ms,
             nonce: Bytes::copy_from_slice(&nonce),
             mac,
-            version: ozone_rpc::VERSION.to_owned(),
+            version: ozone_rpc::version().to_owned(),
             incarnation: Bytes::copy_from_slice(&self.incarnation),
         }
     }

@@ -51,6 +51,8 @@ pub struct GroupMember {
     pub address: Option<String>,
     /// The member's match index. The leader knows it for all members, and a follower only for itself.
     pub matched: Option<u64>,
+    /// The software version that the member last reported.
+    pub version: Option<String>,
 }
 
 /// A summary of a member's Raft state.

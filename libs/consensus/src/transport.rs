@@ -17,6 +17,10 @@ pub trait Transport: Send + Sync + 'static {
     fn address(&self, member: MemberId) -> Option<String>;
     /// Returns the latest layout version that a member's build supports, if the member has reported it.
     fn layout(&self, member: MemberId) -> Option<u32>;
+    /// Returns a member's software version, if the member has reported it.
+    fn version(&self, _member: MemberId) -> Option<String> {
+        None
+    }
     /// Starts copying the latest snapshot of member `from` into `dir`, and calls `on_done` when the copy is durable or
     /// has failed. Any files already in `dir` came from the same member in an earlier attempt.
     fn fetch(&self, from: MemberId, dir: &Path, on_done: FetchCallback);

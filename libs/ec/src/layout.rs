@@ -81,7 +81,8 @@ pub struct Trailer {
     pub crcs: Vec<u32>,
 }
 
-const VERSION: u8 = 1;
+/// The version of the shard format.
+pub const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 12;
 
 impl Trailer {

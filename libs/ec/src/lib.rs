@@ -30,6 +30,6 @@ mod stripe;
 pub use codec::Codec;
 pub use group::{Group, PackedBlock};
 pub use kernel::Kernel;
-pub use layout::{Cell, Layout, Trailer};
+pub use layout::{Cell, Layout, Trailer, VERSION as SHARD_FORMAT_VERSION};
 pub use ozone_common::scheme::{Code, Scheme};
 pub use stripe::Stripe;

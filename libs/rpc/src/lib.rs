@@ -34,9 +34,8 @@ pub mod startup;
 pub mod status;
 pub mod status_http;
 pub mod tls;
+mod version;
 
 pub use credentials::Credentials;
 pub use ozone_pki as pki;
-
-/// The software version, which peers exchange in handshakes and write to their logs.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub use version::{set_version, version};

@@ -5,6 +5,7 @@
 
 mod certificates;
 mod error;
+mod formats;
 mod offline;
 mod paths;
 mod permissions;
@@ -15,8 +16,10 @@ mod start;
 
 pub use certificates::{Holder, Issuer, TokenSource};
 pub use error::Error;
+pub use formats::{FORMAT_VERSIONS, FormatVersions};
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
 pub use ozone_om::bulk::FillOptions;
+pub use ozone_rpc::set_version;
 pub use permissions::{keep_new_files_private, restrict_or_warn};
 pub use role::{Role, RoleCounts};
 pub use security::DEFAULT_CERTIFICATES;

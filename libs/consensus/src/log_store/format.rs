@@ -13,7 +13,8 @@ use super::Identity;
 use crate::core::{Entry, EntryId, HardState, MemberId, Payload, Term};
 
 const FILE_MAGIC: &[u8; 4] = b"O3RL";
-const VERSION: u8 = 1;
+/// The version of the log's format.
+pub const VERSION: u8 = 1;
 /// Size of the file header in bytes, which is the offset of the first frame.
 pub(super) const HEADER_BYTES: usize = 128;
 const HEADER_USED: usize = 100;

@@ -33,6 +33,7 @@ use ozone_common::env::{Disk, Rng};
 use crate::core::{Entry, EntryId, HardState, Index, MemberId, Term};
 
 use format::Header;
+pub use format::VERSION as FORMAT_VERSION;
 use segment::Segment;
 
 /// An error of the log store. Every error except [`LogError::Full`] is fatal and stops the member.

@@ -16,13 +16,21 @@ use crate::core::MemberId;
 
 const FILE: &str = "ADDRESSES";
 
-/// The members' addresses and supported layout versions.
+/// The members' addresses and builds.
 pub(super) struct AddressBook {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     addresses: Mutex<BTreeMap<MemberId, String>>,
-    /// The latest layout version that each member's build supports, for members that have connected since startup.
-    layouts: Mutex<BTreeMap<MemberId, u32>>,
+    /// The build of each member that has connected since startup.
+    builds: Mutex<BTreeMap<MemberId, Build>>,
+}
+
+/// What a member reports about its program.
+#[derive(Clone)]
+pub(super) struct Build {
+    pub version: String,
+    /// The latest layout version that it supports.
+    pub layout: u32,
 }
 
 impl AddressBook {
@@ -40,20 +48,19 @@ impl AddressBook {
             Some((MemberId(u64::from_str_radix(id, 16).ok()?), address.to_owned()))
         };
         let addresses = String::from_utf8_lossy(&text).lines().filter_map(parse_line).collect();
-        Ok(Self { disk, path, addresses: Mutex::new(addresses), layouts: Mutex::default() })
+        Ok(Self { disk, path, addresses: Mutex::new(addresses), builds: Mutex::default() })
     }
 
     pub fn get(&self, member: MemberId) -> Option<String> {
         self.addresses.lock().get(&member).cloned()
     }
 
-    pub fn layout(&self, member: MemberId) -> Option<u32> {
-        self.layouts.lock().get(&member).copied()
+    pub fn build(&self, member: MemberId) -> Option<Build> {
+        self.builds.lock().get(&member).cloned()
     }
 
-    /// Records the latest layout version that a member's build supports.
-    pub fn set_layout(&self, member: MemberId, layout: u32) {
-        self.layouts.lock().insert(member, layout);
+    pub fn set_build(&self, member: MemberId, build: Build) {
+        self.builds.lock().insert(member, build);
     }
 
     /// Records a member's address. If the address has changed, writes the file, which blocks.

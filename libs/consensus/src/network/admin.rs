@@ -45,6 +45,7 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
         leader: member.leader,
         address: member.address.unwrap_or_default(),
         matched: member.matched,
+        version: member.version.unwrap_or_default(),
         health: state.health.name().to_owned(),
         applied: state.applied,
         clock_ahead_ms: state.clock_ahead_ms,

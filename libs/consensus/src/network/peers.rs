@@ -83,6 +83,7 @@ impl LocalMember {
                 let text = "the caller is not authenticated as a member of this Raft group";
                 return Err(Error::new(ErrorCode::Unauthenticated, text));
             }
+            check_version(&hello.version)?;
             Ok(peer)
         });
         verified.inspect_err(|error| report_refusal(self.service, connection, error))
@@ -108,8 +109,19 @@ impl LocalMember {
             (required(sent.hello.as_ref(), "hello")?, required(response.hello.as_ref(), "answer.hello")?);
         let identity = Identity::Role(self.role, self.credentials.clone());
         verify_server_hello(sent, hello, &identity, member, self.service, &self.env)?;
+        check_version(&hello.version)?;
         Ok(MemberId::from_identity(member))
     }
+}
+
+/// Refuses a member of release 0.1.0. As a leader it would drop the fields that it does not know from the rows that it
+/// changes, and as a follower it would stop at the first write to a newer table.
+fn check_version(version: &str) -> Result<()> {
+    if version != "0.1.0" {
+        return Ok(());
+    }
+    let text = "a member of version 0.1.0 cannot be in a group with later versions; upgrade all members together";
+    Err(Error::new(ErrorCode::NotSupported, text))
 }
 
 /// The [`Transport`] over gRPC. Requires a tokio runtime. The connections close when the last clone is dropped.
@@ -155,7 +167,14 @@ impl Transport for GrpcTransport {
     }
 
     fn layout(&self, member: MemberId) -> Option<u32> {
-        self.shared.address_book.layout(member)
+        self.shared.address_book.build(member).map(|build| build.layout)
+    }
+
+    fn version(&self, member: MemberId) -> Option<String> {
+        if member == MemberId::from_identity(self.shared.local.member) {
+            return Some(ozone_rpc::version().to_owned());
+        }
+        self.shared.address_book.build(member).map(|build| build.version)
     }
 
     fn delivers_reports(&self) -> bool {

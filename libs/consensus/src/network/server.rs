@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::address_book::AddressBook;
+use super::address_book::{AddressBook, Build};
 use super::admin::describe;
 use super::codec;
 use super::connections::{ConnectedMembers, ConnectionGuard};
@@ -67,7 +67,7 @@ impl<E: Executor> Service<E> {
         }
         // Record the address only if no other process is connected with the same member ID.
         let connected = self.connected_members.register(member, &greeting.address)?;
-        self.address_book.set_layout(member, greeting.layout);
+        self.address_book.set_build(member, Build { version: hello.version.clone(), layout: greeting.layout });
         if self.address_book.get(member).as_ref() != Some(&greeting.address) {
             let (address_book, address) = (self.address_book.clone(), greeting.address.clone());
             tokio::task::spawn_blocking(move || address_book.set_address(member, &address));

@@ -25,7 +25,6 @@ use super::connection::Connection;
 use super::io::{FramedSocket, IoError, Outbox, decode_hello};
 use super::local;
 use super::payload::Payload;
-use crate::VERSION;
 use crate::frame::{Frame, Kind, encode_head};
 use crate::tls::{Stream, Tls};
 
@@ -251,7 +250,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         cluster: pool.cluster.map(|cluster| Bytes::copy_from_slice(cluster.as_bytes())).unwrap_or_default(),
         client: Bytes::copy_from_slice(pool.client.as_bytes()),
         datanode: Bytes::copy_from_slice(target.datanode.as_bytes()),
-        version: VERSION.to_owned(),
+        version: crate::version().to_owned(),
         host: if pool.options.local { local::host_id() } else { Bytes::new() },
         local: None,
     };

@@ -23,7 +23,6 @@ use tokio_util::task::TaskTracker;
 use super::io::{FramedSocket, IoError, Outbox, decode_hello};
 use super::local;
 use super::memory::{SharedMemory, Slot, encode_slot_ref};
-use crate::VERSION;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 use crate::tls::{Stream, Tls};
 
@@ -419,7 +418,7 @@ impl<H: DataHandler> Server<H> {
                     cluster: Bytes::copy_from_slice(self.config.cluster.as_bytes()),
                     client: hello.client.clone(),
                     datanode: Bytes::copy_from_slice(self.config.datanode.as_bytes()),
-                    version: VERSION.to_owned(),
+                    version: crate::version().to_owned(),
                     host: Bytes::new(),
                     local: self.local.clone().filter(|_| !hello.host.is_empty() && hello.host == local::host_id()),
                 };

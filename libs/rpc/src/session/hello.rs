@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use super::user::{UserCredential, VerifiedUser};
 use crate::tls::{ChannelBinding, Tls};
-use crate::{Credentials, VERSION};
+use crate::{Credentials, version};
 
 const NONCE_LENGTH: usize = 16;
 /// LIMIT: the maximum number of nonces stored to detect replays. Only holders of the cluster secret can add to them.
@@ -113,7 +113,7 @@ pub fn client_hello(identity: &Identity, client: ClientId, service: &str, env: &
         time_ms,
         nonce: Bytes::copy_from_slice(&nonce),
         mac,
-        version: VERSION.to_owned(),
+        version: version().to_owned(),
         proof: None,
     }
 }
@@ -146,7 +146,7 @@ pub fn server_hello(
         time_ms,
         nonce: hello.nonce.clone(),
         mac: prove(credentials, &claims),
-        version: VERSION.to_owned(),
+        version: version().to_owned(),
         proof: None,
     }
 }

@@ -114,6 +114,7 @@ impl<E: Executor> Member<E> {
             voter: status.members.is_voter(id),
             leader: status.leader == Some(id),
             address: self.parts.transport.address(id),
+            version: self.parts.transport.version(id),
             matched: if id == status.id {
                 Some(status.persisted.0)
             } else {
