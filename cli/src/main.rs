@@ -20,6 +20,7 @@ mod fs;
 mod getconf;
 mod init;
 mod login;
+mod man_pages;
 mod progress;
 #[cfg(test)]
 mod reference;
@@ -126,6 +127,8 @@ enum Command {
     ///
     /// To enable completion in the current bash session, run `source <(ozone completion bash)`.
     Completion(completion::Completion),
+    /// Write a manual page for each command to a directory
+    ManPages(man_pages::ManPages),
 }
 
 impl Command {
@@ -158,6 +161,7 @@ impl Command {
             Self::Config(config) => config.run(),
             Self::Getconf(getconf) => getconf.run(),
             Self::Version(version) => version.run(),
+            Self::ManPages(pages) => pages.run(Cli::command()),
             Self::Completion(completion) => completion.run(|program| match program {
                 completion::Program::Ozone => Cli::command(),
                 completion::Program::OzoneSh => ShellCli::command(),
