@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
-# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu
+# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu|helm|kube-apiserver|docker-compose
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
 # Programs that Debian lacks come from conda-forge, and need micromamba.
@@ -48,7 +48,10 @@ case $name in
     krb5kdc) path=usr/sbin/krb5kdc install=(unpack_debian --libraries krb5-kdc krb5-admin-server krb5-user) ;;
     mc) path=bin/mc install=(install_conda minio-client) ;;
     tofu) path=bin/tofu install=(install_conda opentofu terraform-provider-aws) ;;
-    *) echo "usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu" >&2; exit 2 ;;
+    helm) path=bin/helm install=(install_conda kubernetes-helm) ;;
+    kube-apiserver) path=bin/kube-apiserver install=(install_conda kubernetes-server kubernetes-client etcd) ;;
+    docker-compose) path=bin/docker-compose install=(install_conda docker-compose) ;;
+    *) echo "usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu|helm|kube-apiserver|docker-compose" >&2; exit 2 ;;
 esac
 
 directory=$cache/program-$name

@@ -1,33 +1,39 @@
 //! Developer tasks, run as `cargo xtask TASK`.
 
+mod dist;
 mod tidy;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let task = std::env::args().nth(1);
-    let result = match task.as_deref() {
-        Some("tidy") => tidy::run(),
-        other => {
-            eprintln!(
-                "xtask: {}usage: cargo xtask tidy",
-                other.map(|t| format!("unknown task `{t}`; ")).unwrap_or_default()
-            );
-            return ExitCode::from(2);
-        }
+    let mut words = std::env::args().skip(1);
+    let result = match words.next().as_deref() {
+        Some("tidy") => tidy::run().map(|findings| report(&findings)),
+        Some("dist") => match dist::Options::parse(words) {
+            Ok(options) => dist::run(&options).map(|()| ExitCode::SUCCESS),
+            Err(error) => return usage(&error.to_string()),
+        },
+        Some(other) => return usage(&format!("unknown task `{other}`")),
+        None => return usage("no task given"),
     };
-    match result {
-        Ok(findings) if findings.is_empty() => ExitCode::SUCCESS,
-        Ok(findings) => {
-            for finding in &findings {
-                eprintln!("tidy: {finding}");
-            }
-            eprintln!("tidy: {} finding(s)", findings.len());
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("xtask: {error:#}");
-            ExitCode::FAILURE
-        }
+    result.unwrap_or_else(|error| {
+        eprintln!("xtask: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+fn usage(problem: &str) -> ExitCode {
+    eprintln!("xtask: {problem}\nusage: cargo xtask tidy\n       cargo xtask dist {}", dist::USAGE);
+    ExitCode::from(2)
+}
+
+fn report(findings: &[String]) -> ExitCode {
+    if findings.is_empty() {
+        return ExitCode::SUCCESS;
     }
+    for finding in findings {
+        eprintln!("tidy: {finding}");
+    }
+    eprintln!("tidy: {} finding(s)", findings.len());
+    ExitCode::FAILURE
 }

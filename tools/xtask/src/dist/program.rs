@@ -1,0 +1,92 @@
+//! Builds or finds the program that the artifacts contain.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::{cargo, output};
+
+/// The shared libraries that every Linux system with glibc has. A released program may need no others.
+const SYSTEM_LIBRARIES: [&str; 8] =
+    ["ld-linux", "libc.", "libdl.", "libgcc_s.", "libm.", "libpthread.", "librt.", "libstdc++."];
+const ROCKSDB: &str = "librocksdb.so";
+
+pub(super) struct Program {
+    pub(super) path: PathBuf,
+    /// The prebuilt RocksDB, if the program loads it from `../lib`.
+    pub(super) rocksdb: Option<PathBuf>,
+}
+
+/// Builds the release, with RocksDB linked statically.
+pub(super) fn build(root: &Path) -> Result<Program> {
+    output(Command::new("clang++").arg("--version")).context("install clang, which compiles RocksDB")?;
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let cache = variable("OZONE_CACHE")
+        .or_else(|| Some(variable("XDG_CACHE_HOME")?.join("ozone")))
+        .or_else(|| Some(variable("HOME")?.join(".cache/ozone")))
+        .context("set OZONE_CACHE to a directory for the build")?;
+    let target = std::path::absolute(cache)?.join("target-rocksdb-source");
+
+    let mut command = cargo();
+    // `cargo run` describes xtask in variables. Some build scripts watch them, and would rerun after a plain build.
+    let inherited = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_ENCODED_RUSTFLAGS", "ROCKSDB_"];
+    for (name, _) in std::env::vars_os() {
+        if inherited.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    // An empty RUSTFLAGS drops the library search path of .cargo/config.toml.
+    command.env("RUSTFLAGS", "").env("CC", "clang").env("CXX", "clang++").env("CARGO_TARGET_DIR", &target);
+    claim(&target, root)?;
+    output(command.args(["build", "--release", "--locked", "-p", "ozone-cli"]).current_dir(root))?;
+
+    let path = target.join("release/ozone");
+    let extra = extra_libraries(&path)?;
+    ensure!(extra.is_empty(), "{} is not self-contained: it needs {}", path.display(), extra.join(", "));
+    Ok(Program { path, rocksdb: None })
+}
+
+/// Makes Cargo rebuild the workspace's crates if another clone used `target` last, as scripts/env.sh does. Cargo
+/// compares only modification times, so it could otherwise release the other clone's code.
+fn claim(target: &Path, root: &Path) -> Result<()> {
+    let marker = target.join("clone");
+    let owner = format!("{}\n", root.display());
+    if std::fs::read_to_string(&marker).is_ok_and(|previous| previous == owner) {
+        return Ok(());
+    }
+    let sources = "( -name .git -o -name target ) -prune -o ( -name *.rs -o -name *.proto ) -exec touch {} +";
+    output(Command::new("find").arg(root).args(sources.split(' ')))?;
+    super::tree::write(&marker, owner)
+}
+
+/// Returns the already built program in `directory`.
+pub(super) fn find(directory: &Path) -> Result<Program> {
+    let directory = std::path::absolute(directory)?;
+    let path = directory.join("ozone");
+    ensure!(path.is_file(), "{} does not exist", path.display());
+    let needs_rocksdb = extra_libraries(&path)?.iter().any(|library| library == ROCKSDB);
+    Ok(Program { path, rocksdb: needs_rocksdb.then(|| directory.join("../lib").join(ROCKSDB)) })
+}
+
+/// Returns the shared libraries that `program` needs beyond those of the system.
+fn extra_libraries(program: &Path) -> Result<Vec<String>> {
+    Ok(parse_extra_libraries(&output(Command::new("objdump").arg("--private-headers").arg(program))?))
+}
+
+fn parse_extra_libraries(headers: &str) -> Vec<String> {
+    let needed = headers.lines().filter_map(|line| line.trim().strip_prefix("NEEDED")).map(str::trim);
+    needed.filter(|name| !SYSTEM_LIBRARIES.iter().any(|prefix| name.starts_with(prefix))).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_system_libraries_count_as_self_contained() {
+        let headers = "Dynamic Section:\n  NEEDED   librocksdb.so\n  NEEDED   libc.so.6\n  NEEDED   libcrypto.so.3\n  \
+                       NEEDED   libstdc++.so.6\n  NEEDED   ld-linux-x86-64.so.2\n  RUNPATH  $ORIGIN/../lib\n";
+        assert_eq!(parse_extra_libraries(headers), ["librocksdb.so", "libcrypto.so.3"]);
+    }
+}
