@@ -3,9 +3,11 @@
 const FILES: &[&str] = &[
     "common/v1/common.proto",
     "consensus/v1/consensus.proto",
+    "consensus/v1/checkpoint.proto",
     "om/v1/om.proto",
     "om/v1/bucket.proto",
     "om/v1/grant.proto",
+    "om/v1/hold.proto",
     "om/v1/key.proto",
     "om/v1/file.proto",
     "om/v1/snapshot.proto",
@@ -22,6 +24,7 @@ const FILES: &[&str] = &[
 
 /// The messages that contain secrets. `lib.rs` implements `Debug` for them without their fields.
 const SECRET_MESSAGES: &[&str] = &[
+    ".ozone.consensus.v1.CheckpointReply",
     ".ozone.scm.v1.AuthoritySeed",
     ".ozone.scm.v1.CreatedJoinToken",
     ".ozone.om.v1.Segment",

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::Error;
+use ozone_common::{Error, ErrorCode};
 use ozone_consensus::group::{Group, GroupTime, Problems};
 use ozone_consensus::network::administer;
 pub use ozone_consensus::{Call, GroupState};
 use ozone_kvstore::Store;
-use ozone_proto::consensus::v1::{Group as GroupReply, GroupCommand};
+use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group as GroupReply, GroupCommand};
 
 use crate::core::Core;
 use crate::core::command::{Command, CommandRequest};
@@ -38,6 +38,10 @@ pub trait Log: Send + Sync + 'static {
     /// Returns the current problems with the group's members and time.
     fn problems(&self) -> Problems {
         Problems::default()
+    }
+    /// Creates, reads or releases a checkpoint of the store, if the log has files.
+    fn checkpoint(&self, _command: CheckpointCommand) -> impl Future<Output = Result<CheckpointReply, Error>> + Send {
+        std::future::ready(Err(Error::new(ErrorCode::NotSupported, "this log has no checkpoints")))
     }
     /// Executes an admin command on the group.
     fn administer(&self, command: GroupCommand) -> impl Future<Output = Result<GroupReply, Error>> + Send;
@@ -70,6 +74,9 @@ impl Log for Group<Core> {
     }
     fn problems(&self) -> Problems {
         Group::problems(self)
+    }
+    async fn checkpoint(&self, command: CheckpointCommand) -> Result<CheckpointReply, Error> {
+        Group::checkpoint(self, command).await
     }
     async fn administer(&self, command: GroupCommand) -> Result<GroupReply, Error> {
         administer(self, command).await

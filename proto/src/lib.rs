@@ -38,6 +38,7 @@ pub mod rpc {
 pub mod consensus {
     pub mod v1 {
         tonic::include_proto!("ozone.consensus.v1");
+        redacted_debug!(CheckpointReply);
     }
 }
 

@@ -11,7 +11,7 @@ use ozone_consensus::group::{Group, Problems};
 use ozone_consensus::network::administer;
 pub use ozone_consensus::{Call, GroupState};
 use ozone_kvstore::Store;
-use ozone_proto::consensus::v1::{Group as GroupReply, GroupCommand};
+use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group as GroupReply, GroupCommand};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::watch;
@@ -41,6 +41,10 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     /// Returns the current problems with the group's members and clocks.
     fn problems(&self) -> Problems {
         Problems::default()
+    }
+    /// Creates, reads or releases a checkpoint of the store, if the log has files.
+    fn checkpoint(&self, _command: CheckpointCommand) -> BoxFuture<'_, Result<CheckpointReply>> {
+        Box::pin(std::future::ready(Err(Error::new(ErrorCode::NotSupported, "this log has no checkpoints"))))
     }
     /// Executes an admin's command on the group.
     fn administer(&self, command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>>;
@@ -104,6 +108,9 @@ impl ReplicatedLog for Group<ScmExecutor> {
     }
     fn problems(&self) -> Problems {
         Group::problems(self)
+    }
+    fn checkpoint(&self, command: CheckpointCommand) -> BoxFuture<'_, Result<CheckpointReply>> {
+        Box::pin(Group::checkpoint(self, command))
     }
     fn administer(&self, command: GroupCommand) -> BoxFuture<'_, Result<GroupReply>> {
         Box::pin(administer(self, command))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ozone_common::backoff::Backoff;
 use ozone_common::checksum::crc32c;
 use ozone_common::{Error, ErrorCode, RetryClass};
-use ozone_proto::consensus::v1::{Group, GroupCommand};
+use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group, GroupCommand};
 use ozone_proto::om::v1::{self as om, OmRequest, OmResponse, om_request, om_response};
 use prost::Message;
 use tokio::time::Instant;
@@ -43,6 +43,17 @@ impl Client {
         match self.om(ctx, om_request::Op::Group(command)).await? {
             om_response::Op::Group(group) => Ok(group),
             _ => Err(unexpected_response("Group")),
+        }
+    }
+
+    /// Creates, reads or releases a checkpoint of the OM's store. For admins only.
+    ///
+    /// # Errors
+    /// The OM's error for the command, or `Unavailable` or `DeadlineExceeded` if the OM cannot be reached in time.
+    pub async fn om_checkpoint(&self, ctx: &CallContext, command: CheckpointCommand) -> Result<CheckpointReply, Error> {
+        match self.om(ctx, om_request::Op::Checkpoint(command)).await? {
+            om_response::Op::Checkpoint(reply) => Ok(reply),
+            _ => Err(unexpected_response("Checkpoint")),
         }
     }
 
@@ -511,6 +522,12 @@ operations! {
     list_identities: ListIdentities => Identities(om::IdentityList);
     /// Assigns or revokes a tenant's user or admin, or gets or sets the secret of a tenant's user.
     change_tenant_user: ChangeTenantUser => Secret(om::Secret);
+    /// Keeps the blocks that a backup refers to from being freed. For admins only.
+    pin_blocks: PinBlocks => Empty(om::Empty);
+    /// Removes the pin of a backup. For admins only.
+    unpin_blocks: UnpinBlocks => Empty(om::Empty);
+    /// Returns the pins and the other holds that keep deleted blocks from being freed. For admins only.
+    list_delete_holds: ListDeleteHolds => DeleteHolds(om::DeleteHoldList);
     /// Returns the number of namespace shards and the version of the shard map.
     shard_map: GetShardMap => ShardMap(om::ShardMap);
     /// Adds a namespace shard, which new buckets then use too. For admins only.

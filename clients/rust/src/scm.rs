@@ -4,7 +4,7 @@ use ozone_common::backoff::Backoff;
 use ozone_common::env::Env;
 use ozone_common::peer::PeerRole;
 use ozone_common::{Error, RetryClass};
-use ozone_proto::consensus::v1::{Group, GroupCommand};
+use ozone_proto::consensus::v1::{CheckpointCommand, CheckpointReply, Group, GroupCommand};
 use ozone_proto::scm::v1::{self as scm, ScmRequest, ScmResponse, scm_request, scm_response};
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{Identity, SessionClient, SessionOptions};
@@ -48,6 +48,17 @@ impl Scm {
                 }
                 Err(error) => return Err(error),
             }
+        }
+    }
+
+    /// Creates, reads or releases a checkpoint of the SCM's store. For admins only.
+    ///
+    /// # Errors
+    /// The SCM's error for the command, or `Unavailable` or `DeadlineExceeded` if the SCM cannot be reached in time.
+    pub async fn checkpoint(&self, ctx: &CallContext, command: CheckpointCommand) -> Result<CheckpointReply, Error> {
+        match self.call(ctx, scm_request::Op::Checkpoint(command)).await? {
+            scm_response::Op::Checkpoint(reply) => Ok(reply),
+            _ => Err(Error::internal("the SCM's response to Checkpoint has an unexpected type")),
         }
     }
 

@@ -19,6 +19,8 @@ use crate::core::MemberId;
 
 /// The marker file with which `--init` permits a member with an empty directory to found the group.
 const INIT: &str = "INIT";
+/// The marker file of a restore that has not finished. See [`crate::group::Restore`].
+pub(crate) const RESTORING: &str = "RESTORING";
 
 /// The persistent identity of a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +45,9 @@ fn dir_error(role: &str, dir: &Path) -> impl Fn(&dyn std::fmt::Display) -> Error
 pub fn load(env: &Env, dir: &Path, role: &str, cluster: ClusterId) -> Result<Option<Identity>> {
     let dir_error = dir_error(role, dir);
     let path = dir.join(role);
+    if env.disk.exists(&dir.join(RESTORING)) {
+        return Err(dir_error(&"a restore has not finished; run `ozone restore` again"));
+    }
     if !env.disk.exists(&path) {
         // A temporary identity file left by a crash does not count as content.
         let temp_name = path.with_extension("tmp").file_name().map(|name| name.to_string_lossy().into_owned());
@@ -64,6 +69,11 @@ pub fn load(env: &Env, dir: &Path, role: &str, cluster: ClusterId) -> Result<Opt
         return Err(dir_error(&format!("belongs to cluster {stored_cluster}, not to {cluster}")));
     }
     Ok(Some(identity))
+}
+
+/// Returns the cluster that a directory belongs to, or `None` if its identity file is missing or corrupt.
+pub fn cluster_of(env: &Env, dir: &Path, role: &str) -> Option<ClusterId> {
+    parse(role, &env.disk.read(&dir.join(role)).ok()?).map(|(cluster, _)| cluster)
 }
 
 /// Returns the identity of a directory. If the directory is missing or empty, first creates the identity of the founder

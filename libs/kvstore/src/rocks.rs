@@ -14,6 +14,7 @@ mod reads;
 mod resident;
 mod sorted;
 mod threads;
+mod verify;
 
 use std::io;
 use std::ops::Bound;
@@ -33,6 +34,7 @@ use resident::ResidentTables;
 pub use options::{MemoryBudget, RocksOptions};
 pub use reads::{BlocksRead, count_blocks_read};
 pub use sorted::SortedWriter;
+pub use verify::verify;
 
 use crate::{Batch, Direction, Error, Op, Read, Result, Row, Rows, Store, Table, TableOptions};
 

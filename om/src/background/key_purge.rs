@@ -4,6 +4,8 @@
 //! identifies the batch. Resending after a crash is therefore safe, even if the new batch ends at another row: the
 //! overlap only repeats blocks that the SCM already has, and a batch whose number the SCM has already acknowledged
 //! contains no new blocks.
+//!
+//! A batch ends before the first row that a [hold](crate::tables::hold) covers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,11 +19,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
 use crate::blocks::scm_client::unexpected_response;
-use crate::core::command::Command;
+use crate::core::command::{Command, PinChange};
 use crate::log::Log;
 use crate::service::Om;
-use crate::tables::decode;
 use crate::tables::deleted::{self, BlockSpan, DeletedRow};
+use crate::tables::{decode, hold};
 
 /// LIMIT: maximum number of queue rows in a batch.
 const ROWS_MAX: usize = 10_000;
@@ -44,6 +46,8 @@ pub(crate) struct Plan {
     pub blocks: u64,
     /// The time at which the next row becomes due, if the batch ends because that row is not yet due.
     pub due_ms: Option<u64>,
+    /// The time at which the first hold expires, if any does.
+    pub hold_expires_ms: Option<u64>,
 }
 
 /// Returns the next batch of rows that are due at `now_ms`. Has no side effects.
@@ -51,8 +55,16 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> 
     let mut plan = Plan::default();
     let mut spans: Vec<BlockSpan> = Vec::new();
     let rows = view.scan(deleted::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)?;
+    // ORDER: read the holds after the scan has begun. A hold that they lack then covers none of the scanned rows.
+    let holds = hold::all(view)?;
+    let held_from = holds.iter().map(|(_, hold)| hold.from_sequence).min().unwrap_or(u64::MAX);
+    plan.hold_expires_ms = holds.iter().map(|(_, hold)| hold.expires_ms).filter(|ms| *ms != 0).min();
     for (index, entry) in rows.take(ROWS_MAX).enumerate() {
         let (key, value) = entry?;
+        let sequence = deleted::split(&key)?;
+        if sequence >= held_from {
+            break;
+        }
         let row: DeletedRow = decode(deleted::TABLE, value)?;
         if row.not_before_ms > now_ms {
             plan.due_ms = Some(row.not_before_ms);
@@ -61,7 +73,6 @@ pub(crate) fn plan(view: &dyn Read, now_ms: u64) -> ozone_kvstore::Result<Plan> 
         if index != 0 && spans.len() + row.ranges.len() > SPANS_MAX {
             break;
         }
-        let sequence = deleted::split(&key)?;
         if index == 0 {
             plan.from = sequence;
         }
@@ -103,12 +114,18 @@ pub(crate) async fn step<L: Log>(om: &Om<L>) -> Result<Step, Error> {
         .await
         .map_err(|error| Error::internal(format!("the scan for deleted blocks was interrupted: {error}")))?
         .map_err(|error| crate::error::store(&error))?;
+    let hold_remaining_ms = plan.hold_expires_ms.map(|ms| ms.saturating_sub(om.time().expiry_ms));
+    if hold_remaining_ms == Some(0) && om.can_run_background_work().await {
+        om.log.propose_internal(Command::ChangePins(PinChange::Expire)).await?;
+        return Ok(Step::Again);
+    }
     if let Some(step) = om.defer_leased_blocks(&plan).await? {
         return Ok(step);
     }
     let wait_until_due = plan.due_ms.map(|due_ms| Step::After(due_ms - now_ms));
     if plan.through == 0 {
-        return Ok(wait_until_due.unwrap_or(Step::Idle));
+        let wait_for_hold = hold_remaining_ms.filter(|ms| *ms > 0).map(Step::After);
+        return Ok(wait_until_due.or(wait_for_hold).unwrap_or(Step::Idle));
     }
     let (from, through, blocks) = (plan.from, plan.through, plan.blocks);
     om.admit_deletes().await?;

@@ -247,6 +247,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::ChangeTenantUser { tenant, user, change, new_secret } => {
             tenant::change(tx, &tenant, &user, change, new_secret)
         }
+        Command::ChangePins(change) => maintenance::pin::change(tx, change),
         Command::DeferDeletes { from, through, blocks } => purge::defer(tx, from, through, &blocks),
         Command::Purged { from, through } => purge::remove_purged(tx, from, through),
         Command::ReclaimParts { limit } => purge::reclaim_parts(tx, limit),

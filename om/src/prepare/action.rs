@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use ozone_common::delegation::Identifier;
-use ozone_proto::consensus::v1::group_command;
+use ozone_proto::consensus::v1::{checkpoint_command, group_command};
 use ozone_proto::om::v1::om_request::Op;
 
 macro_rules! actions {
@@ -193,6 +193,16 @@ actions! {
     GetCapacity = "GET_CAPACITY", false;
     /// Get the map of namespace shards.
     GetShardMap = "GET_SHARD_MAP", false;
+    /// Create a checkpoint of the store for a backup.
+    CreateCheckpoint = "CREATE_CHECKPOINT", true;
+    /// Read or release a checkpoint.
+    ReadCheckpoint = "READ_CHECKPOINT", false;
+    /// Pin the blocks of a backup.
+    PinBlocks = "PIN_BLOCKS", true;
+    /// Remove the pin of a backup.
+    UnpinBlocks = "UNPIN_BLOCKS", true;
+    /// List the holds on the delete queue.
+    ListDeleteHolds = "LIST_DELETE_HOLDS", false;
     /// Add a namespace shard.
     AddShard = "ADD_SHARD", true;
     /// Accept a rollback and continue with the older state.
@@ -224,6 +234,8 @@ pub enum Resource {
     Policy(String),
     /// A user or group.
     Identity(String),
+    /// A backup.
+    Backup(String),
 }
 
 impl fmt::Display for Resource {
@@ -241,6 +253,7 @@ impl fmt::Display for Resource {
             },
             Self::Policy(name) => write!(f, "policy {name}"),
             Self::Identity(name) => write!(f, "identity {name}"),
+            Self::Backup(id) => write!(f, "backup {id}"),
         }
     }
 }
@@ -344,6 +357,13 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::ListIdentities(_) => (Action::ListIdentities, Resource::Cluster),
         Op::ChangeTenantUser(r) => (Action::ChangeTenantUser, Resource::Identity(format!("{}${}", r.tenant, r.user))),
         Op::Status(_) | Op::RollbackStatus(_) => (Action::Status, Resource::Cluster),
+        Op::Checkpoint(r) => match r.command {
+            Some(checkpoint_command::Command::Create(_)) => (Action::CreateCheckpoint, Resource::Cluster),
+            _ => (Action::ReadCheckpoint, Resource::Cluster),
+        },
+        Op::PinBlocks(r) => (Action::PinBlocks, Resource::Backup(r.backup.clone())),
+        Op::UnpinBlocks(r) => (Action::UnpinBlocks, Resource::Backup(r.backup.clone())),
+        Op::ListDeleteHolds(_) => (Action::ListDeleteHolds, Resource::Cluster),
         Op::GetCaller(_) => (Action::GetCaller, Resource::Cluster),
         Op::GetCapacity(_) => (Action::GetCapacity, Resource::Cluster),
         Op::DescribeUser(r) => (Action::DescribeUser, Resource::Identity(r.user.clone())),

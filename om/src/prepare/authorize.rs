@@ -31,6 +31,8 @@ pub enum Rule {
     Secret,
     /// An admin's own client, except with a delegation token.
     Admin,
+    /// An admin's own client with a permanent credential, because a backup contains all secrets, or an SCM.
+    Backup,
     /// S3 gateways.
     S3Gateway,
     /// Filesystem gateways.
@@ -68,6 +70,7 @@ pub const fn rule(action: Action) -> Rule {
         A::GetSecret | A::SetSecret | A::RevokeSecret | A::CancelUserTokens => Rule::Secret,
         A::PutPolicy | A::ListPolicies | A::ChangeIdentity => Rule::Admin,
         A::ChangeGroup | A::AddShard | A::AcceptRollback => Rule::Admin,
+        A::CreateCheckpoint | A::ReadCheckpoint | A::PinBlocks | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
         A::LookupSecret => Rule::S3Gateway,
         A::LookupToken => Rule::FsGateway,
         A::LookupBucket | A::DescribeUser => Rule::Gateway,
@@ -85,6 +88,7 @@ impl Rule {
                 (&[Client, FsGateway], "clients and filesystem gateways")
             }
             Self::TenantSecret | Self::Secret | Self::Admin => (&[Client], "clients"),
+            Self::Backup => (&[Client, Scm], "clients and SCMs"),
             Self::S3Gateway => (&[S3Gateway], "S3 gateways"),
             Self::FsGateway => (&[FsGateway], "filesystem gateways"),
             Self::Gateway => (&[S3Gateway, FsGateway], "gateways"),
@@ -114,6 +118,9 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
     if identity.peer != PeerKind::SecretHolder && !peers.contains(&identity.peer) {
         return denied(&format!("only {description} are allowed"));
     }
+    if rule == Rule::Backup && identity.peer == PeerKind::Scm {
+        return Ok(());
+    }
     if rule.is_for_user() && identity.user.is_empty() && !(rule == Rule::Data && identity.gateway_authorized) {
         let text = format!("{} {resource}: the request must have an authenticated user", action.name());
         return Err(Error::new(ErrorCode::Unauthenticated, text));
@@ -129,6 +136,8 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
         // S3's rules cover none of the remaining operations.
         _ if identity.gateway_authorized => denied("S3 requests are not allowed"),
         _ if is_restricted => denied("a session with a session policy is not allowed"),
+        Rule::Backup if identity.admin && identity.credential == CredentialKind::Permanent => Ok(()),
+        Rule::Backup => denied("only admins with an access key or a certificate are allowed"),
         // Filesystem gateways issue logins, so a login must not lead to an admin's privileges.
         Rule::Admin | Rule::Secret | Rule::TenantSecret if is_login && identity.is_admin_user => {
             denied("an admin must use an access key or a certificate, not a Kerberos login")

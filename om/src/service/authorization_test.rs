@@ -7,7 +7,7 @@ use ozone_common::ErrorCode;
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::peer::PeerRole;
 use ozone_common::telemetry::Protocol;
-use ozone_proto::consensus::v1::{GroupCommand, group_command};
+use ozone_proto::consensus::v1::{GroupCommand, checkpoint_command, group_command};
 use ozone_proto::om::v1::{CallOrigin, OmRequest, om_request::Op};
 use ozone_rpc::pki::{CertificateRole, Subject};
 use ozone_rpc::session::{IncomingCall, Peer, PeerCredential, UserMethod, VerifiedUser};
@@ -92,6 +92,8 @@ pub(super) fn all_operations() -> Vec<Op> {
             _ => {}
         }
     }
+    let command = Some(checkpoint_command::Command::Create(Default::default()));
+    operations.push(Op::Checkpoint(ozone_proto::consensus::v1::CheckpointCommand { command }));
     operations.push(Op::Group(GroupCommand { command: Some(group_command::Command::Describe(Default::default())) }));
     operations
 }
@@ -146,6 +148,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("uorciK", "ChangeTenantUser"),
     ("urcK", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
     ("rcsK", "PutPolicy ListPolicies ChangeIdentity ChangeGroup AddShard AcceptRollback"),
+    ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks UnpinBlocks ListDeleteHolds"),
     ("SAKJ", "LookupSecret"),
     ("FNKJ", "LookupToken"),
     ("SAFNKJ", "LookupBucket DescribeUser"),

@@ -11,6 +11,9 @@ mod authentication_test;
 mod authorization;
 #[cfg(test)]
 mod authorization_test;
+mod backup;
+#[cfg(test)]
+mod backup_test;
 mod bucket;
 mod delegation;
 mod encryption;
@@ -365,6 +368,10 @@ impl<L: Log> Om<L> {
             Op::ListIdentities(request) => self.list_identities(context, request).await,
             Op::ChangeTenantUser(request) => self.change_tenant_user(context, request).await,
             Op::DescribeUser(request) => self.describe_user(request).await,
+            Op::Checkpoint(request) => self.checkpoint(request).await,
+            Op::PinBlocks(request) => self.pin_blocks(context, request).await,
+            Op::UnpinBlocks(request) => self.unpin_blocks(context, request).await,
+            Op::ListDeleteHolds(_) => self.list_delete_holds().await,
             Op::Status(_) => self.status().await,
             Op::AcceptRollback(_) => {
                 self.accept_rollback().await?;

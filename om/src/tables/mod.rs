@@ -11,6 +11,7 @@ pub mod delegation;
 pub mod deleted;
 pub mod event;
 pub mod grant;
+pub mod hold;
 pub mod identity;
 pub mod inode;
 pub mod key;
@@ -46,6 +47,8 @@ pub const REPLACED_SLICES_LAYOUT: u32 = 2;
 pub const ENCRYPTED_SECRETS_LAYOUT: u32 = 2;
 /// The first layout version with [`key::EncryptionRow::segments`]. Earlier builds would drop them from a changed row.
 pub const SEGMENTS_LAYOUT: u32 = 2;
+/// The first layout version with the pins of backups. Earlier builds would free the pinned blocks.
+pub const PINS_LAYOUT: u32 = 2;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[

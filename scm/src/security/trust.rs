@@ -39,6 +39,12 @@ pub(crate) async fn sync(scm: &Scm, caller: &Subject, request: &SyncTrust) -> Re
     })
 }
 
+/// Returns the trust of an SCM, from which a restore can recreate a certificate directory.
+pub(crate) async fn for_backup(scm: &Scm) -> Result<Trust> {
+    super::prepare(scm).await?;
+    read(scm, |view| trust(view, security::version(view)?, &Secrets::read(view)?, CertificateRole::Scm))
+}
+
 /// Returns the interval between two polls of a node.
 pub(super) fn interval(scm: &Scm) -> Duration {
     scm.config.heartbeat.duration().min(scm.config.rotation_grace.duration() / 4)

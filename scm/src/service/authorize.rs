@@ -22,6 +22,8 @@ pub(super) enum RequiredCaller {
     AdminCertificate,
     /// An admin with a certificate, or an SCM. An SCM holds the root's key anyway, and can thus replace a lost admin.
     Issuer,
+    /// An admin, or an SCM, which runs the scheduled backups.
+    Backup,
 }
 
 impl RequiredCaller {
@@ -41,6 +43,8 @@ pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         Op::CompareMarks(_) => ("COMPARE_MARKS", Om),
         Op::RollbackStatus(_) => ("GET_ROLLBACK_STATUS", Anyone),
         Op::AcceptRollback(_) => ("ACCEPT_ROLLBACK", Admin),
+        Op::Checkpoint(command) if super::backup::is_create(command) => ("CREATE_CHECKPOINT", RequiredCaller::Backup),
+        Op::Checkpoint(_) => ("READ_CHECKPOINT", RequiredCaller::Backup),
         Op::GetReplicas(_) => ("GET_REPLICAS", Anyone),
         Op::GetContainers(_) => ("GET_CONTAINER", Anyone),
         Op::LocateContainers(_) => ("LOCATE_CONTAINER", Anyone),
@@ -103,7 +107,7 @@ pub(super) fn authorize(required: RequiredCaller, peer: &Peer, user: &str, admin
         RequiredCaller::Anyone | RequiredCaller::Holder => true,
         RequiredCaller::Om => peer.authenticated && peer.role == PeerRole::Om,
         RequiredCaller::Admin | RequiredCaller::AdminCertificate => is_admin,
-        RequiredCaller::Issuer => is_admin || role == Some(CertificateRole::Scm),
+        RequiredCaller::Issuer | RequiredCaller::Backup => is_admin || role == Some(CertificateRole::Scm),
     };
     let text = match role {
         _ if is_allowed => return Ok(()),

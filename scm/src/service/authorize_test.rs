@@ -47,7 +47,7 @@ const OPERATIONS: [(&str, &str); 5] = [
         "list_certificates revoke_certificate create_join_token list_join_tokens revoke_join_token rotate_keys \
          drop_retired_keys rotate_root retire_roots security_status",
     ),
-    ("admin scm", "issue_certificate"),
+    ("admin scm", "issue_certificate checkpoint"),
 ];
 /// The callers that may call the other gRPC methods.
 const METHODS: [(&str, &str); 6] = [

@@ -15,7 +15,7 @@ use ozone_rpc::session::{CallHandler, IncomingCall};
 use prost::Message;
 
 use super::authorize::{RequiredCaller, authorize, describe};
-use super::{admin, block, locate, nodes, repair_control, security};
+use super::{admin, backup, block, locate, nodes, repair_control, security};
 use crate::core::security::holders::require_unrevoked;
 use crate::log::Call;
 use crate::rollback::{self, calls as marks};
@@ -39,12 +39,15 @@ impl RequestHandler {
             .ok_or_else(|| Error::new(ErrorCode::NotSupported, "this SCM does not support the requested operation"))?;
         let (name, required) = describe(&op);
         let allowed = self.admit(required, &call);
-        if allowed.is_ok() && !matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_)) {
+        let reads_checkpoint = matches!(&op, Op::Checkpoint(command) if !backup::is_create(command));
+        if allowed.is_ok() && !reads_checkpoint && !matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_))
+        {
             // Redirect before any decision is based on this member's observed state. The leader will audit the retried
             // call.
             self.0.require_leader().await?;
         }
         let is_read = required == RequiredCaller::Anyone
+            || reads_checkpoint
             || matches!(op, Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_));
         // The OM compares marks several times a second, which would fill the audit log.
         let is_routine = matches!(op, Op::CompareMarks(_));
@@ -87,6 +90,10 @@ impl RequestHandler {
             Op::RollbackStatus(_) => marks::status(scm).await.map(scm_response::Op::Rollback).map(encode),
             Op::AcceptRollback(request) => {
                 marks::accept(scm, &request).await.map(scm_response::Op::Rollback).map(encode)
+            }
+            Op::Checkpoint(command) => {
+                let has_certificate = call.peer.certificate().is_some();
+                backup::checkpoint(scm, command, has_certificate).await.map(scm_response::Op::Checkpoint).map(encode)
             }
             Op::GetReplicas(request) => {
                 admin::get_replicas(scm, &request).map(scm_response::Op::Containers).map(encode)

@@ -6,6 +6,7 @@ mod allocate;
 mod authorize;
 #[cfg(test)]
 mod authorize_test;
+mod backup;
 pub mod block;
 pub mod calls;
 pub mod enrollment;

@@ -7,6 +7,7 @@
 mod batch_entry;
 pub mod bulk;
 pub(crate) mod corruption;
+mod export;
 mod health;
 mod inbox;
 pub(crate) mod marks;
@@ -15,6 +16,7 @@ mod metrics;
 mod open;
 mod position;
 pub(crate) mod recover;
+mod restore;
 mod sessions;
 mod shared_state;
 mod snapshots;
@@ -62,6 +64,7 @@ use time::ClockReading;
 
 pub use health::Health;
 pub use position::{FIRST_LAYOUT, GROUP_TABLES};
+pub use restore::Restore;
 pub use status::{GroupStatus, MemberHealth, Problems};
 pub use time::{GroupTime, TimeChange, TimeState};
 
@@ -315,6 +318,7 @@ pub struct Group<E: Executor> {
     shared: Arc<SharedState>,
     store: Arc<RwLock<Arc<dyn Store>>>,
     snapshots: GroupDirs,
+    exports: Arc<export::Exports>,
     clock: Arc<dyn Clock>,
     name: &'static str,
     thread: Arc<Mutex<Option<oneshot::Receiver<Result<(), Error>>>>>,
@@ -328,6 +332,7 @@ impl<E: Executor> Clone for Group<E> {
             shared: self.shared.clone(),
             store: self.store.clone(),
             snapshots: self.snapshots.clone(),
+            exports: self.exports.clone(),
             clock: self.clock.clone(),
             name: self.name,
             thread: self.thread.clone(),
@@ -554,7 +559,7 @@ impl<E: Executor> Group<E> {
         on_hint: impl Fn(E::Hint) + Send + 'static,
         stopped: CancellationToken,
     ) -> Result<Self, StopReason> {
-        let name = config.name;
+        let (name, cluster) = (config.name, config.group);
         let mut member =
             open::open(config, env, opener, transport, executor, Box::new(on_hint), member::SnapshotMode::Thread)?;
         let (store, snapshots) = (member.shared_store().clone(), member.folders().clone());
@@ -595,6 +600,7 @@ impl<E: Executor> Group<E> {
             inbox,
             shared,
             store,
+            exports: Arc::new(export::Exports::new(env, snapshots.clone(), cluster)),
             snapshots,
             clock: env.clock.clone(),
             name,

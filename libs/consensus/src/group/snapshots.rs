@@ -10,6 +10,7 @@
 //!  snapshots/new         a snapshot that is being written
 //!  snapshots/from-…/     a snapshot that is being fetched from that member
 //!  snapshots/fetched/    a fetched snapshot that is waiting to be installed
+//!  snapshots/export-…/   a checkpoint that a backup is copying
 //! ```
 //! Numbered snapshots and `fetched` are complete, because they are synced before they are renamed. A local snapshot may
 //! contain effects of entries after the position in its META, because the store keeps changing while the snapshot is
@@ -38,6 +39,7 @@ const META_VERSION: u8 = 1;
 const NEW: &str = "new";
 const FETCHED: &str = "fetched";
 const FROM: &str = "from-";
+const EXPORT: &str = "export-";
 const STORE: &str = "store";
 /// The marker file that records that this member has had a log.
 pub(super) const BEGUN: &str = "BEGUN";
@@ -124,6 +126,11 @@ impl GroupDirs {
         self.dir.join("snapshots")
     }
 
+    /// Returns the directory of a backup's checkpoint.
+    pub fn export(&self, id: u64) -> PathBuf {
+        self.snapshots().join(format!("{EXPORT}{id:016x}"))
+    }
+
     fn snapshot(&self, position: &Position) -> PathBuf {
         self.snapshots().join(format!("{:020}", position.index().0))
     }
@@ -145,6 +152,10 @@ impl GroupDirs {
         self.disk.sync_dir(&self.dir).map_err(self.disk_error("sync directory", &self.dir))?;
         for path in [snapshots.join(NEW), self.store_new()] {
             self.remove(&path)?;
+        }
+        let names = self.disk.list(&snapshots).map_err(self.disk_error("list", &snapshots))?;
+        for name in names.iter().filter(|name| name.starts_with(EXPORT)) {
+            self.remove(&snapshots.join(name))?;
         }
         self.remove_older_stores()?;
         self.remove_older_snapshots()?;

@@ -34,6 +34,7 @@ pub use super::directories::tree::UpdateDirectory;
 pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::delegation::TokenChange;
 pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
+pub use super::maintenance::pin::PinChange;
 pub use super::permissions::{Operation, RequiredAccess};
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
 pub use crate::tables::event::EventType;
@@ -246,6 +247,8 @@ pub enum Command {
         /// The sequence number of the last row, inclusive.
         through: u64,
     },
+    /// Creates or removes the pins of backups.
+    ChangePins(PinChange),
     /// Moves blocks that are still being read from these rows of `deleted` to the end of the queue.
     DeferDeletes {
         /// The sequence number of the first row.

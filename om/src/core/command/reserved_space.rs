@@ -19,6 +19,7 @@ impl Command {
             | Self::Token(TokenChange::Cancel(_) | TokenChange::CancelAll(_))
             | Self::PutPolicy { document: None, .. }
             | Self::Purged { .. }
+            | Self::ChangePins(_)
             | Self::Checkpoint { .. }
             | Self::AcceptRollback { .. }
             | Self::DeferDeletes { .. }

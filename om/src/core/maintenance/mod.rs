@@ -1,5 +1,6 @@
 //! Commands that maintain the OM's own state: purging deleted blocks, rollback marks and timestamp repair.
 
+pub(crate) mod pin;
 pub(super) mod purge;
 pub(super) mod rollback;
 pub(crate) mod time_repair;
