@@ -27,6 +27,7 @@ const SECRET_MESSAGES: &[&str] = &[
     ".ozone.consensus.v1.CheckpointReply",
     ".ozone.scm.v1.AuthoritySeed",
     ".ozone.scm.v1.CreatedJoinToken",
+    ".ozone.om.v1.PutAccessKey",
     ".ozone.om.v1.Segment",
     ".ozone.scm.v1.JoinRequest",
     ".ozone.scm.v1.KeyVersion",

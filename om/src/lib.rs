@@ -28,3 +28,4 @@ pub mod tables;
 
 pub use config::Config;
 pub use server::{Handle, init, init_member, recover, start};
+pub use service::{check_access_key, check_identity_name, check_name, check_policy};

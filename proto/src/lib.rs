@@ -46,7 +46,7 @@ pub mod consensus {
 pub mod om {
     pub mod v1 {
         tonic::include_proto!("ozone.om.v1");
-        redacted_debug!(Segment);
+        redacted_debug!(PutAccessKey, Segment);
     }
 }
 

@@ -498,6 +498,8 @@ operations! {
     get_secret: GetSecret => Secret(om::Secret);
     /// Sets a user's S3 secret, which replaces any previous one.
     set_secret: SetSecret => Secret(om::Secret);
+    /// Creates an access key with a chosen name and secret, or replaces its secret. For admins only.
+    put_access_key: PutAccessKey => AccessKeyChange(om::AccessKeyChange);
     /// Revokes one or all of a user's S3 secrets.
     revoke_secret: RevokeSecret => Empty(om::Empty);
     /// Returns the secret of an access key. For gateways only.

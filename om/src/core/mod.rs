@@ -239,6 +239,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::CreateAccessKey { user, access_key, new_secret } => {
             secret::create_access_key(tx, &user, &access_key, new_secret)
         }
+        Command::PutAccessKey { key, secret_key } => identity::declared_key::put(tx, &key, secret_key),
         Command::RevokeSecret { user, access_key } => secret::revoke(tx, &user, &access_key),
         Command::ReencryptSecrets { rows } => identity::stored_secret::replace(tx, rows),
         Command::Token(change) => delegation::change(tx, change),

@@ -306,6 +306,7 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         // Checked by `authorize`.
         | Op::GetSecret(_)
         | Op::SetSecret(_)
+        | Op::PutAccessKey(_)
         | Op::RevokeSecret(_)
         | Op::IssueToken(_)
         | Op::RenewToken(_)

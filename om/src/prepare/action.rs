@@ -159,6 +159,10 @@ actions! {
     GetSecret = "GET_S3_SECRET", true;
     /// Set an S3 secret.
     SetSecret = "SET_S3_SECRET", true;
+    /// Store an access key with a chosen name and secret.
+    PutAccessKey = "PUT_S3_ACCESS_KEY", true;
+    /// Report what storing such an access key would change.
+    CheckAccessKey = "CHECK_S3_ACCESS_KEY", false;
     /// Revoke an S3 secret.
     RevokeSecret = "REVOKE_S3_SECRET", true;
     /// Look up the secret of an access key, so that a gateway can verify signatures.
@@ -343,6 +347,8 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::CompleteUpload(r) => (Action::CompleteUpload, key(&r.bucket, &r.key)),
         Op::AbortUpload(r) => (Action::AbortUpload, key(&r.bucket, &r.key)),
         Op::GetSecret(r) => (Action::GetSecret, Resource::Secret(r.user.clone())),
+        Op::PutAccessKey(r) if r.dry_run => (Action::CheckAccessKey, Resource::Secret(r.user.clone())),
+        Op::PutAccessKey(r) => (Action::PutAccessKey, Resource::Secret(r.user.clone())),
         Op::SetSecret(r) => (Action::SetSecret, Resource::Secret(r.user.clone())),
         Op::RevokeSecret(r) => (Action::RevokeSecret, Resource::Secret(r.user.clone())),
         Op::LookupSecret(_) => (Action::LookupSecret, Resource::Cluster),

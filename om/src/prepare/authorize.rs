@@ -68,6 +68,7 @@ pub const fn rule(action: Action) -> Rule {
         A::IssueToken => Rule::IssueToken,
         A::ChangeTenantUser => Rule::TenantSecret,
         A::GetSecret | A::SetSecret | A::RevokeSecret | A::CancelUserTokens => Rule::Secret,
+        A::PutAccessKey | A::CheckAccessKey => Rule::Secret,
         A::PutPolicy | A::ListPolicies | A::ChangeIdentity => Rule::Admin,
         A::ChangeGroup | A::AddShard | A::AcceptRollback => Rule::Admin,
         A::CreateCheckpoint | A::ReadCheckpoint | A::PinBlocks | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
@@ -138,6 +139,10 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
         _ if is_restricted => denied("a session with a session policy is not allowed"),
         Rule::Backup if identity.admin && identity.credential == CredentialKind::Permanent => Ok(()),
         Rule::Backup => denied("only admins with an access key or a certificate are allowed"),
+        // A user must not choose the name of a key, which could be the name of a future user.
+        _ if matches!(action, Action::PutAccessKey | Action::CheckAccessKey) && !identity.admin => {
+            denied("only admins are allowed")
+        }
         // Filesystem gateways issue logins, so a login must not lead to an admin's privileges.
         Rule::Admin | Rule::Secret | Rule::TenantSecret if is_login && identity.is_admin_user => {
             denied("an admin must use an access key or a certificate, not a Kerberos login")

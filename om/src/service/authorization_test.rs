@@ -8,7 +8,7 @@ use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::peer::PeerRole;
 use ozone_common::telemetry::Protocol;
 use ozone_proto::consensus::v1::{GroupCommand, checkpoint_command, group_command};
-use ozone_proto::om::v1::{CallOrigin, OmRequest, om_request::Op};
+use ozone_proto::om::v1::{CallOrigin, OmRequest, PutAccessKey, om_request::Op};
 use ozone_rpc::pki::{CertificateRole, Subject};
 use ozone_rpc::session::{IncomingCall, Peer, PeerCredential, UserMethod, VerifiedUser};
 use prost::Message;
@@ -85,6 +85,7 @@ pub(super) fn all_operations() -> Vec<Op> {
     for op in &mut operations {
         match op {
             Op::GetSecret(request) => request.user = "alice".into(),
+            Op::PutAccessKey(request) => request.user = "alice".into(),
             Op::SetSecret(request) => request.user = "alice".into(),
             Op::RevokeSecret(request) => request.user = "alice".into(),
             Op::CancelUserTokens(request) => request.user = "alice".into(),
@@ -94,6 +95,7 @@ pub(super) fn all_operations() -> Vec<Op> {
     }
     let command = Some(checkpoint_command::Command::Create(Default::default()));
     operations.push(Op::Checkpoint(ozone_proto::consensus::v1::CheckpointCommand { command }));
+    operations.push(Op::PutAccessKey(PutAccessKey { dry_run: true, ..Default::default() }));
     operations.push(Op::Group(GroupCommand { command: Some(group_command::Command::Describe(Default::default())) }));
     operations
 }
@@ -146,6 +148,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
     ("uorciK", "ChangeTenantUser"),
+    ("rcK", "PutAccessKey CheckAccessKey"),
     ("urcK", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
     ("rcsK", "PutPolicy ListPolicies ChangeIdentity ChangeGroup AddShard AcceptRollback"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks UnpinBlocks ListDeleteHolds"),

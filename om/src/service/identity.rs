@@ -17,7 +17,7 @@ use crate::log::Log;
 const POLICY_LENGTH_MAX: usize = 6144;
 
 /// Validates a policy document. A policy that gateways cannot parse would lock out every user that it is attached to.
-fn check_policy(document: &str) -> Result<(), Error> {
+pub fn check_policy(document: &str) -> Result<(), Error> {
     let malformed = |message: String| Error::new(ErrorCode::MalformedPolicy, message);
     if document.len() > POLICY_LENGTH_MAX {
         return Err(malformed(format!(
@@ -33,7 +33,7 @@ fn check_policy(document: &str) -> Result<(), Error> {
 
 /// Validates the name of a user or group that policies are attached to. An identity provider chooses federated names,
 /// and they never serve as access keys, so they may contain any printable character.
-fn check_identity_name(name: String, kind: &str) -> Result<String, Error> {
+pub fn check_identity_name(name: String, kind: &str) -> Result<String, Error> {
     if !is_federated_name(&name) {
         return check_name(name, kind);
     }

@@ -2,15 +2,15 @@
 //!
 //! `secret`: access key → [`SecretRow`].
 //!
-//! As in Apache Ozone, a user's first access key is the user name. Additional access keys are random, and are listed in
-//! the user's row in `identity`.
+//! As in Apache Ozone, a user's first access key is the user name. Additional access keys are random or chosen by an
+//! admin, and are listed in the user's row in `identity`.
 
 use ozone_kvstore::{Read, Result, Table};
 
 /// The table of S3 secrets.
 pub const TABLE: Table = Table("secret");
 
-/// The secret of an access key. Tags 1–4 in use.
+/// The secret of an access key. Tags 1–5 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SecretRow {
@@ -26,6 +26,9 @@ pub struct SecretRow {
     /// The encrypted secret key, which replaces `secret_key`.
     #[prost(bytes = "bytes", tag = "4")]
     pub encrypted: bytes::Bytes,
+    /// Whether the key is the root credential, which the next root credential of its user revokes.
+    #[prost(bool, tag = "5")]
+    pub is_root: bool,
 }
 
 impl std::fmt::Debug for SecretRow {

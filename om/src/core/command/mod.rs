@@ -32,6 +32,7 @@ pub(crate) use self::policies::PolicyCheck;
 pub use super::directories::inherit::NewAttributes;
 pub use super::directories::tree::UpdateDirectory;
 pub use super::identity::acl::{AclChange, AclTarget};
+pub use super::identity::declared_key::DeclaredKey;
 pub use super::identity::delegation::TokenChange;
 pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
 pub use super::maintenance::pin::PinChange;
@@ -197,6 +198,13 @@ pub enum Command {
         access_key: String,
         /// The random secret for the new access key.
         new_secret: NewSecret,
+    },
+    /// Stores an access key with a chosen name and secret.
+    PutAccessKey {
+        /// The key and its user.
+        key: DeclaredKey,
+        /// The new secret.
+        secret_key: NewSecret,
     },
     /// Revokes one or all of a user's secrets.
     RevokeSecret {

@@ -49,6 +49,7 @@ impl Command {
             | Self::CompleteUpload(_)
             | Self::GetSecret { .. }
             | Self::SetSecret { .. }
+            | Self::PutAccessKey { .. }
             | Self::CreateAccessKey { .. }
             | Self::ReencryptSecrets { .. }
             | Self::Token(TokenChange::Issue { .. } | TokenChange::Renew(_))

@@ -1,6 +1,7 @@
 //! Users and their permissions: S3 secrets, delegation tokens, IAM policies, tenants and native ACLs.
 
 pub(crate) mod acl;
+pub(crate) mod declared_key;
 pub(crate) mod delegation;
 pub(crate) mod policy;
 pub(super) mod secret;

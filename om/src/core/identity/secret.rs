@@ -12,7 +12,7 @@ use crate::tables::identity::{self as rows, IdentityKind};
 use crate::tables::secret::{self, SecretRow};
 
 /// LIMIT: access keys per user, in addition to the first.
-const ACCESS_KEYS_MAX: usize = 10;
+pub(super) const ACCESS_KEYS_MAX: usize = 10;
 
 fn secret_not_found(user: &str) -> Error {
     Error::new(ErrorCode::SecretNotFound, format!("user `{user}` has no S3 secret"))
@@ -21,7 +21,7 @@ fn secret_not_found(user: &str) -> Error {
 fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret) -> Op {
     let user = if user == access_key { String::new() } else { user.to_owned() };
     let (secret_key, encrypted) = secret_key.into_fields(tx.stamp.layout);
-    let row = SecretRow { secret_key, encrypted, created_ms: tx.stamp.now_ms, user };
+    let row = SecretRow { secret_key, encrypted, created_ms: tx.stamp.now_ms, user, is_root: false };
     tx.batch.put(secret::TABLE, access_key.as_bytes().to_vec(), encode(&row));
     Op::Secret(describe(access_key, row, true))
 }
@@ -29,6 +29,10 @@ fn put(tx: &mut Tx<'_>, access_key: &str, user: &str, secret_key: NewSecret) -> 
 /// Returns a user's secret. If the user has none and `create` is set, stores and returns `new_secret`.
 pub(crate) fn get(tx: &mut Tx<'_>, user: &str, create: bool, new_secret: NewSecret) -> Result<Op, CoreError> {
     match secret::get(tx.view, user)? {
+        Some(row) if !row.user.is_empty() => {
+            let text = format!("`{user}` is the name of another user's access key; use an additional access key");
+            Err(Error::new(ErrorCode::SecretAlreadyExists, text).into())
+        }
         Some(row) => Ok(Op::Secret(describe(user, row, false))),
         None if create => {
             tenant::require_assigned(tx.view, user)?;
@@ -77,7 +81,9 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, user: &str, access_key: &str) -> Result<Op
     let mut row = rows::get(tx.view, IdentityKind::User, user)?;
     let (mut revoked, remaining): (Vec<_>, Vec<_>) =
         std::mem::take(&mut row.access_keys).into_iter().partition(|key| access_key.is_empty() || key == access_key);
-    if (access_key.is_empty() || access_key == user) && secret::get(tx.view, user)?.is_some() {
+    if (access_key.is_empty() || access_key == user)
+        && secret::get(tx.view, user)?.is_some_and(|own| own.user.is_empty())
+    {
         revoked.push(user.to_owned());
     }
     if revoked.is_empty() {

@@ -398,6 +398,7 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
         | Op::RenewRead(_)
         | Op::GetSecret(_)
         | Op::SetSecret(_)
+        | Op::PutAccessKey(_)
         | Op::RevokeSecret(_)
         | Op::LookupSecret(_)
         | Op::IssueToken(_)

@@ -1,0 +1,53 @@
+//! The handler for access keys whose names and secrets an admin chooses.
+
+use bytes::Bytes;
+use ozone_common::Error;
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use super::secret::{check_name, check_secret};
+use super::{Context, Om, reply};
+use crate::core::command::Command;
+use crate::core::identity::declared_key::{self, DeclaredKey};
+use crate::log::Log;
+
+/// Validates the names and the secret in a request.
+///
+/// # Errors
+/// `InvalidArgument`, with a message that does not contain the secret.
+pub fn check_access_key(request: &om::PutAccessKey) -> Result<(), Error> {
+    check_name(request.user.clone(), "user")?;
+    check_name(request.access_key.clone(), "access key")?;
+    if request.access_key != request.user && request.access_key.contains(['$', ':']) {
+        return Err(Error::invalid(
+            "an access key must not contain `$` or `:`, which mark tenants and federated users",
+        ));
+    }
+    check_secret(request.secret_key.clone()).map(drop)
+}
+
+impl<L: Log> Om<L> {
+    /// Proposes a command only if the stored key differs, so that every host can repeat the request at each start.
+    pub(super) async fn put_access_key(
+        &self,
+        context: &Context<'_>,
+        request: om::PutAccessKey,
+    ) -> Result<Bytes, Error> {
+        check_access_key(&request)?;
+        let om::PutAccessKey { user, access_key, secret_key, is_root, dry_run } = request;
+        let key = DeclaredKey { user, access_key, is_root };
+        let inspected = key.clone();
+        let found = self.read_blocking(move |view| declared_key::inspect(view, &inspected)).await?;
+        let is_current = found.row.as_ref().is_some_and(|row| {
+            // A secret that cannot be decrypted is replaced.
+            let stored = self.secrets.reveal_text(row.secret_key.clone(), &row.encrypted);
+            row.is_root == is_root && found.previous_user.is_none() && stored.is_ok_and(|stored| stored == secret_key)
+        });
+        let created = found.row.is_none();
+        let change = om::AccessKeyChange { created, updated: !created && !is_current, revoked: found.replaced };
+        if !dry_run && change != om::AccessKeyChange::default() {
+            let secret_key = self.secrets.protect(secret_key)?;
+            self.propose_change(context, Command::PutAccessKey { key, secret_key }).await?;
+        }
+        Ok(reply(Op::AccessKeyChange(change)))
+    }
+}
