@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ozone_common::config::{ByteSize, TimeSpan, list};
+use ozone_common::config::{ByteSize, TimeSpan, Updates, list};
 use ozone_common::limits::FRAME_PAYLOAD_MAX;
 use ozone_common::{Error, Result};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -76,6 +76,9 @@ pub struct Config {
     /// Whether connections are fully authenticated. If false, the datanode binds only to loopback addresses.
     #[serde(skip)] // Set from `security.enabled`, which all roles share.
     pub security_enabled: bool,
+    /// The settings of later reloads.
+    #[serde(skip)]
+    pub updates: Updates<Config>,
 }
 
 fn deserialize_volumes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<VolumeFolder>, D::Error> {
@@ -108,6 +111,7 @@ impl Default for Config {
             balancer_bandwidth: ByteSize::mib(10),
             balancer_threshold: 0.1,
             security_enabled: false,
+            updates: Updates::default(),
         }
     }
 }

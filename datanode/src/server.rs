@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ozone_common::env::Env;
 use ozone_common::id::DatanodeId;
@@ -88,7 +89,13 @@ pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown:
 
     let tasks = TaskTracker::new();
     let foreground = Arc::new(ClientLatency::new(Instant::now()));
-    let new_limiter = || BandwidthLimiter::new(config.copy_bandwidth.get()).yielding_to(foreground.clone());
+    let copy_bandwidth = Arc::new(AtomicU64::new(config.copy_bandwidth.get()));
+    let (copy_rate, balancer_rate) = (copy_bandwidth.clone(), store.shared().options.balancer_bandwidth.clone());
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(config.updates.clone().for_each(move |config| {
+        copy_rate.store(config.copy_bandwidth.get(), Ordering::Relaxed);
+        balancer_rate.store(config.balancer_bandwidth.get(), Ordering::Relaxed);
+    })));
+    let new_limiter = || BandwidthLimiter::following(copy_bandwidth.clone()).yielding_to(foreground.clone());
     let copier = Replicator::new(store.clone(), &credentials, datanode, env.clone(), new_limiter());
     let copier = Arc::new(copier);
     let decoder = DegradedReader::new(copier.clone(), config.scm_addresses.clone(), credentials.clone(), env.clone())?;
@@ -146,7 +153,7 @@ fn open_storage(
         scan_bandwidth: config.scan_bandwidth.get(),
         scan_interval_ms: config.scan_interval.as_millis(),
         metadata_scan_interval_ms: config.metadata_scan_interval.as_millis(),
-        balancer_bandwidth: config.balancer_bandwidth.get(),
+        balancer_bandwidth: Arc::new(AtomicU64::new(config.balancer_bandwidth.get())),
         balancer_threshold: config.balancer_threshold,
         ..Options::default()
     };

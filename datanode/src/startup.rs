@@ -54,7 +54,7 @@ impl Store {
         let scan_enabled = shared.options.scan_bandwidth > 0;
         let scanned_volumes = shared.volumes().filter(|_| scan_enabled).cloned();
         let scanners: Vec<_> = scanned_volumes.map(|volume| Scanner::new(shared.clone(), volume)).collect();
-        let balancer_enabled = shared.options.balancer_bandwidth > 0 && shared.slots.len() > 1;
+        let balancer_enabled = shared.slots.len() > 1;
         let balancer = balancer_enabled.then(|| Balancer::new(shared.clone()));
         let store = Self::new(shared);
         for (number, writer) in writers.into_iter().enumerate() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ozone_client::Tuning;
 use ozone_client::fs::path::Root;
 use ozone_common::Error;
-use ozone_common::config::{ByteSize, TimeSpan};
+use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_rpc::address_range::AddressRange;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
@@ -100,6 +100,9 @@ pub struct Config {
     /// The request and bandwidth limits.
     #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
     pub limits: Limits,
+    /// The settings of later reloads.
+    #[serde(skip)]
+    pub updates: Updates<Config>,
 }
 
 /// The conditions under which a user may act for other users, like Hadoop's `hadoop.proxyuser.NAME.*`.
@@ -167,6 +170,7 @@ impl Default for Config {
             client: Tuning::default(),
             security_enabled: false,
             limits: Limits::default(),
+            updates: Updates::default(),
         }
     }
 }

@@ -97,6 +97,9 @@ pub async fn start(
     let gateway = Gateway::new(fs, env, config, &credentials, kerberos, data_address.port());
 
     let tasks = TaskTracker::new();
+    let limited = gateway.clone();
+    let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
     let context = (&tasks, &gateway, &shutdown);
     let router = webhdfs::router(gateway.clone());
     let listen_web = |listener: TcpListener, certificate: Option<Arc<Certificate>>| {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use ozone_common::Error;
-use ozone_common::config::{ByteSize, TimeSpan};
+use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::limits::{CLOCK_SKEW_MS, INLINE_LENGTH_MAX};
 use ozone_common::replication::Replication;
 use ozone_consensus::network::{StartMode, check_address};
@@ -113,6 +113,9 @@ pub struct Config {
     /// The request and bandwidth limits.
     #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
     pub limits: Limits,
+    /// The settings of later reloads.
+    #[serde(skip)]
+    pub updates: Updates<Config>,
 }
 
 impl Default for Config {
@@ -152,11 +155,22 @@ impl Default for Config {
             filesystem_root_mode: ozone_proto::inode::DIRECTORY_MODE,
             kms: ozone_kms::Settings::default(),
             limits: Limits::default(),
+            updates: Updates::default(),
         }
     }
 }
 
 impl Config {
+    /// Calls `read` with `admins` as of the latest reload.
+    pub(crate) fn with_admins<T>(&self, read: impl FnOnce(&[String]) -> T) -> T {
+        read(&self.updates.latest().as_deref().unwrap_or(self).admins)
+    }
+
+    /// Returns whether `user` is in `admins` as of the latest reload.
+    pub(crate) fn is_admin(&self, user: &str) -> bool {
+        self.with_admins(|admins| admins.iter().any(|admin| admin == user))
+    }
+
     /// Returns the groups that `user` belongs to.
     pub fn groups_of(&self, user: &str) -> Vec<String> {
         let contains_user = |users: &&Vec<String>| users.iter().any(|member| member == user);

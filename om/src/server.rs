@@ -217,6 +217,9 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(reencrypt::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(lifecycle::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(time::run_loop(om.clone(), shutdown.clone()));
+    let limited = om.clone();
+    let reload = om.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
     let cluster = om.cluster;
     let group = om.clone();
     let warnings = Arc::new(move || group.log.problems().warnings);

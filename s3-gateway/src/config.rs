@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use ozone_client::Tuning;
 use ozone_common::Error;
-use ozone_common::config::{ByteSize, TimeSpan};
+use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::replication::Replication;
 pub use ozone_kms::Impersonation as KmsImpersonation;
 use ozone_kms::Source as KmsSource;
@@ -129,6 +129,9 @@ pub struct Config {
     /// The request and bandwidth limits.
     #[serde(skip)] // Set from the `limits` section, which the OM and the gateways share.
     pub limits: Limits,
+    /// The settings of later reloads.
+    #[serde(skip)]
+    pub updates: Updates<Config>,
 }
 
 /// Determines which user owns a bucket's objects.
@@ -189,6 +192,7 @@ impl Default for Config {
             client: Tuning::default(),
             security_enabled: false,
             limits: Limits::default(),
+            updates: Updates::default(),
         }
     }
 }

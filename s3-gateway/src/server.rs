@@ -107,6 +107,9 @@ pub async fn start(
     let gateway = Gateway::new(client, env, config, fetch_secret, token_key, session_keys, keyring)?;
 
     let tasks = TaskTracker::new();
+    let limited = gateway.clone();
+    let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
     if let Some(plain) = plain {
         tasks.spawn(connection::accept(plain, None, gateway.clone(), shutdown.clone()));
     }

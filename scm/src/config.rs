@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use ozone_common::config::{ByteSize, TimeSpan};
+use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::{Error, Result};
 use ozone_consensus::network::{StartMode, check_address};
 use ozone_proto::scm::v1::AuthoritySeed;
@@ -98,6 +98,9 @@ pub struct Config {
     pub safemode_min_datanodes: usize,
     /// Fraction of the containers (0 to 1) that must have a reported replica for the SCM to leave safe mode.
     pub safemode_container_threshold: f64,
+    /// The settings of later reloads.
+    #[serde(skip)]
+    pub updates: Updates<Config>,
 }
 
 impl Default for Config {
@@ -137,6 +140,7 @@ impl Default for Config {
             rack_replication_tasks_max: 500,
             safemode_min_datanodes: 1,
             safemode_container_threshold: 0.99,
+            updates: Updates::default(),
         }
     }
 }

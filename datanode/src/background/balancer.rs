@@ -79,7 +79,7 @@ pub(crate) struct Balancer {
 
 impl Balancer {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        let limiter = BandwidthLimiter::new(shared.options.balancer_bandwidth);
+        let limiter = BandwidthLimiter::following(shared.options.balancer_bandwidth.clone());
         Self { shared, limiter, skipped: BTreeSet::new() }
     }
 
@@ -102,7 +102,7 @@ impl Balancer {
     /// Copies the next replica that should move. Returns `false` if there is nothing to do for now.
     pub(crate) fn step(&mut self) -> bool {
         let Self { shared, limiter, skipped } = self;
-        if shared.relocation.lock().is_some() {
+        if limiter.is_disabled() || shared.relocation.lock().is_some() {
             return false;
         }
         let spaces = |media| -> Vec<VolumeSpace> {
@@ -135,7 +135,9 @@ impl Balancer {
             return false;
         };
         let target = shared.volumes().find(|volume| volume.number == target);
-        let mut throttle = |bytes| limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause));
+        let mut throttle = |bytes| {
+            limiter.is_disabled() || limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause))
+        };
         let found = shared.get(container).zip(target);
         let is_copied = found.is_some_and(|(replica, target)| relocate::start(shared, &replica, target, &mut throttle));
         if !is_copied {

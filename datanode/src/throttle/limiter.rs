@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,7 +18,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Tasks share a limiter and call [`Self::acquire`] before a transfer. A thread owns its limiter and calls
 /// [`Self::pause_after`] after a transfer. Use only one of the two methods on a limiter.
 pub(crate) struct BandwidthLimiter {
-    bytes_per_second: u64,
+    /// 0 means that the work is disabled, which the limiter's owner must check.
+    bytes_per_second: Arc<AtomicU64>,
     client_latency: Option<Arc<ClientLatency>>,
     /// The end of the last slot.
     free_at: Mutex<Instant>,
@@ -28,13 +30,23 @@ pub(crate) struct BandwidthLimiter {
 impl BandwidthLimiter {
     /// Creates a limiter with a fixed rate.
     pub(crate) fn new(bytes_per_second: u64) -> Self {
-        let (bytes_per_second, now) = (bytes_per_second.max(1), Instant::now());
+        Self::following(Arc::new(AtomicU64::new(bytes_per_second)))
+    }
+
+    /// Creates a limiter whose rate can change while it is in use.
+    pub(crate) fn following(bytes_per_second: Arc<AtomicU64>) -> Self {
+        let now = Instant::now();
         Self { bytes_per_second, client_latency: None, free_at: Mutex::new(now), paused_until: now }
     }
 
     /// Makes [`Self::acquire`] halve the rate while `client_latency` reports that clients are slowed down.
     pub(crate) fn yielding_to(self, client_latency: Arc<ClientLatency>) -> Self {
         Self { client_latency: Some(client_latency), ..self }
+    }
+
+    /// Returns whether the rate is 0.
+    pub(crate) fn is_disabled(&self) -> bool {
+        self.bytes_per_second.load(Ordering::Relaxed) == 0
     }
 
     /// Waits until the slot for `bytes` begins.
@@ -67,7 +79,10 @@ impl BandwidthLimiter {
     fn reserve(&self, now: Instant, bytes: u64) -> Range<Instant> {
         let mut free_at = self.free_at.lock();
         let start = (*free_at).max(now);
-        *free_at = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        *free_at = match self.bytes_per_second.load(Ordering::Relaxed) {
+            0 => start,
+            rate => start + Duration::from_secs_f64(bytes as f64 / rate as f64),
+        };
         start..*free_at
     }
 }
@@ -84,6 +99,17 @@ mod tests {
         assert_eq!(limiter.reserve(at(0), 1000), at(0)..at(1));
         assert_eq!(limiter.reserve(at(0), 2000), at(1)..at(3));
         assert_eq!(limiter.reserve(at(10), 1000), at(10)..at(11));
+    }
+
+    #[test]
+    fn a_new_rate_applies_to_the_next_transfer() {
+        let rate = Arc::new(AtomicU64::new(1000));
+        let mut limiter = BandwidthLimiter::following(rate.clone());
+        for (new_rate, seconds) in [(1000, Some(1)), (250, Some(4)), (0, None)] {
+            rate.store(new_rate, Ordering::Relaxed);
+            assert_eq!(limiter.pause_after(1000).map(|pause| pause.as_secs()), seconds);
+            assert_eq!(limiter.is_disabled(), new_rate == 0);
+        }
     }
 
     #[test]

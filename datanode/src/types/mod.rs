@@ -3,6 +3,8 @@
 mod report;
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,7 +52,7 @@ pub struct Options {
     /// index.
     pub metadata_scan_interval_ms: u64,
     /// Bytes per second that the disk balancer copies between volumes and reads back. 0 disables the balancer.
-    pub balancer_bandwidth: u64,
+    pub balancer_bandwidth: Arc<AtomicU64>,
     /// How far a volume's utilization may differ from the overall utilization, as a fraction of its capacity.
     pub balancer_threshold: f64,
 }
@@ -64,7 +66,7 @@ impl Default for Options {
             scan_bandwidth: 10 << 20,
             scan_interval_ms: 7 * 24 * 3_600_000,
             metadata_scan_interval_ms: 3 * 3_600_000,
-            balancer_bandwidth: 10 << 20,
+            balancer_bandwidth: Arc::new(AtomicU64::new(10 << 20)),
             balancer_threshold: 0.1,
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::{RateLimit, RotatingFile};
+use crate::{RateLimit, RotatingFile, TelemetryError};
 
 /// Maximum time that a line stays buffered in memory.
 const WRITE_DELAY: Duration = Duration::from_millis(100);
@@ -45,6 +45,11 @@ pub fn flush_audit() {
     if let Some(writer) = WRITER.get() {
         writer.flush();
     }
+}
+
+/// Reopens the audit file, if this process has one.
+pub(crate) fn reopen() -> Result<(), TelemetryError> {
+    WRITER.get().map_or(Ok(()), |writer| writer.file.lock().reopen())
 }
 
 /// Makes `file` the audit file of this process and starts the writer thread. Later calls have no effect.

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::TelemetryError;
+
 // LIMIT: maximum size of one file, in bytes.
 const FILE_LENGTH_MAX: u64 = 64 << 20;
 
@@ -31,6 +33,13 @@ impl RotatingFile {
         let file = open_append(path)?;
         let length = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), file, length, length_max, rotated_max })
+    }
+
+    /// Opens the path again, so that lines go to a new file after another program has moved the old one.
+    pub(crate) fn reopen(&mut self) -> Result<(), TelemetryError> {
+        let reopened = Self::with_limit(&self.path, self.length_max, self.rotated_max);
+        *self = reopened.map_err(|source| TelemetryError::Open { path: self.path.clone(), source })?;
+        Ok(())
     }
 
     /// Appends whole lines.

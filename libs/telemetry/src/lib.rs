@@ -13,6 +13,6 @@ mod rate;
 pub use audit_file::flush_audit;
 pub use file::RotatingFile;
 pub use filter::LogFilter;
-pub use log::{TelemetryConfig, TelemetryError, init};
+pub use log::{TelemetryConfig, TelemetryError, init, reopen_logs, set_log_filter};
 pub use metrics::{install_metrics, render_metrics};
 pub use rate::RateLimit;

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::{EnvFilter, reload};
 
 use crate::{LogFilter, RotatingFile, audit_file};
 
@@ -56,34 +56,44 @@ pub enum TelemetryError {
     /// Logging was already initialized.
     #[error("logging is already initialized in this process")]
     Twice,
+    /// The log filter cannot be replaced.
+    #[error("failed to replace the log filter: {0}")]
+    Reload(#[from] reload::Error),
 }
+
+/// The parts of this process's logging that a reload changes.
+struct Logging {
+    sink: Sink,
+    has_audit_file: bool,
+    set_filter: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>,
+}
+
+static LOGGING: OnceLock<Logging> = OnceLock::new();
 
 /// Initializes logging and the audit log for this process, and installs a panic hook that logs panics.
 ///
 /// # Errors
 /// See [`TelemetryError`].
 pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
-    static STARTED: OnceLock<()> = OnceLock::new();
-    let env_filter = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
-    let LogFilter { directives: mut filter, warnings } = choose_filter(env_filter.as_deref(), &config.log_filter);
-    if config.audit_file.is_some() && !filter.contains("audit") {
-        filter.push_str(",audit=off"); // Audit lines go to their own file instead.
-    }
-    let parsed = EnvFilter::builder().parse(&filter).map_err(|source| TelemetryError::Filter { filter, source })?;
+    let has_audit_file = config.audit_file.is_some();
+    let (filter, warnings) = build_filter(&config.log_filter, has_audit_file)?;
     let open = |path: &PathBuf| {
         RotatingFile::open(path, config.rotated_files)
             .map_err(|source| TelemetryError::Open { path: path.clone(), source })
     };
     let log_file = config.log_file.as_ref().map(open).transpose()?;
     let audit_file = config.audit_file.as_ref().map(open).transpose()?;
-    STARTED.set(()).map_err(|()| TelemetryError::Twice)?;
 
     let sink = match log_file {
         Some(file) => Sink::File(Arc::new(Mutex::new(file))),
         None => Sink::Stderr,
     };
-    let subscriber = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(sink).with_ansi(false).finish();
-    tracing::subscriber::set_global_default(subscriber).map_err(|_| TelemetryError::Twice)?;
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(sink.clone()).with_ansi(false);
+    let builder = builder.with_filter_reloading();
+    let handle = builder.reload_handle();
+    let logging = Logging { sink, has_audit_file, set_filter: Box::new(move |filter| handle.reload(filter)) };
+    LOGGING.set(logging).map_err(|_| TelemetryError::Twice)?;
+    tracing::subscriber::set_global_default(builder.finish()).map_err(|_| TelemetryError::Twice)?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
@@ -97,6 +107,43 @@ pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
         default_hook(panic);
     }));
     Ok(())
+}
+
+/// Replaces the filter that [`init`] took from `telemetry.log_filter`. `RUST_LOG` still overrides it.
+///
+/// # Errors
+/// Fails if the filter is invalid. The previous filter then stays in effect.
+pub fn set_log_filter(setting: &str) -> Result<(), TelemetryError> {
+    let Some(logging) = LOGGING.get() else { return Ok(()) };
+    let (filter, warnings) = build_filter(setting, logging.has_audit_file)?;
+    (logging.set_filter)(filter)?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
+}
+
+/// Reopens the log file and the audit file, for an external tool that rotates them.
+///
+/// # Errors
+/// Fails if a file cannot be opened. Its lines then continue to go to the file that was open.
+pub fn reopen_logs() -> Result<(), TelemetryError> {
+    let log = match LOGGING.get() {
+        Some(Logging { sink: Sink::File(file), .. }) => file.lock().reopen(),
+        _ => Ok(()),
+    };
+    log.and(audit_file::reopen())
+}
+
+/// Returns the filter of `RUST_LOG` or else of `setting`, with the warnings about it.
+fn build_filter(setting: &str, has_audit_file: bool) -> Result<(EnvFilter, Vec<String>), TelemetryError> {
+    let variable = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
+    let LogFilter { directives: mut filter, warnings } = choose_filter(variable.as_deref(), setting);
+    if has_audit_file && !filter.contains("audit") {
+        filter.push_str(",audit=off"); // Audit lines go to their own file instead.
+    }
+    let parsed = EnvFilter::builder().parse(&filter).map_err(|source| TelemetryError::Filter { filter, source })?;
+    Ok((parsed, warnings))
 }
 
 /// Returns the first valid filter, with a warning for each invalid one. An invalid `RUST_LOG` does not stop the

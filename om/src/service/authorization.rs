@@ -108,7 +108,7 @@ impl<L: Log> Om<L> {
         let user = request.user;
         crate::prepare::convert::name(&user, "a user")?;
         let groups = self.principal(&user, &[]).await?.groups.clone();
-        let admin = self.config.admins.contains(&user);
+        let admin = self.config.is_admin(&user);
         Ok(reply(om_response::Op::Caller(om::CallerInfo { user, groups, admin, ..Default::default() })))
     }
 

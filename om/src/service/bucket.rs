@@ -47,7 +47,7 @@ impl<L: Log> Om<L> {
         match root_mode {
             Some(mode) if mode > 0o1777 => Err(Error::invalid(format!("mode {mode:o} exceeds the maximum of 1777"))),
             Some(mode) if identity.authenticated && identity.role == PeerRole::Gateway => {
-                Ok((self.config.admins.first().cloned().unwrap_or_default(), Some(mode)))
+                Ok((self.config.with_admins(|admins| admins.first().cloned().unwrap_or_default()), Some(mode)))
             }
             Some(_) => Err(Error::new(ErrorCode::PermissionDenied, "only gateways may create a filesystem's root")),
             None if !self.is_root(address) => Ok((context.owner(owner)?, None)),

@@ -50,7 +50,7 @@ impl<L: Log> Om<L> {
         self.log.read_barrier().await?;
         let (store, identifier) = (self.log.store(), request.identifier);
         let (token, row) = delegation::find(&*store, &identifier, self.now_ms())?;
-        let admin = self.config.admins.contains(&token.owner);
+        let admin = self.config.is_admin(&token.owner);
         self.reveal(Op::DelegationToken(om::DelegationToken { admin, ..delegation::describe(identifier, row) }))
     }
 }

@@ -4,6 +4,7 @@
 //! A read waits for a read barrier and then uses the applied rows. Reads are therefore linearizable without a log
 //! entry.
 
+mod access_key;
 mod acl;
 mod authentication;
 #[cfg(test)]
@@ -68,6 +69,9 @@ use ozone_rpc::session::{CallHandler, IncomingCall};
 use prost::Message;
 use tokio_util::task::TaskTracker;
 
+pub use self::access_key::check_access_key;
+pub use self::identity::{check_identity_name, check_policy};
+pub use self::secret::check_name;
 use crate::blocks::grant_pool::{GrantPool, PoolSettings};
 use crate::blocks::location_cache::LocationCache;
 use crate::blocks::read_leases::ReadLeases;
@@ -104,7 +108,8 @@ pub(crate) struct Om<L> {
     kms: Option<Arc<dyn ozone_kms::Kms>>,
     read_leases: ReadLeases,
     authorizer: authorization::Caches,
-    limiter: Limiter,
+    /// The request limits of native clients.
+    pub limiter: Limiter,
     directories: Arc<DirectoryCache>,
     pub metrics: Metrics,
     pub tasks: TaskTracker,
@@ -246,7 +251,8 @@ impl<L: Log> Om<L> {
             Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
         })?;
         let (action, resource) = action::classify(&op);
-        let identity = Identity::from_call(&call, request.judged, request.origin, &self.config.admins);
+        let identity =
+            self.config.with_admins(|admins| Identity::from_call(&call, request.judged, request.origin, admins));
         let result = match self
             .check_shard_map(request.shard_map_version)
             .and_then(|()| self.check_rate(&identity, action, &resource))
@@ -354,6 +360,7 @@ impl<L: Log> Om<L> {
             Op::GetSetting(request) => self.get_setting(request).await,
             Op::LookupBucket(request) => self.lookup_bucket(request).await,
             Op::GetSecret(request) => self.get_secret(context, request).await,
+            Op::PutAccessKey(request) => self.put_access_key(context, request).await,
             Op::SetSecret(request) => self.set_secret(context, request).await,
             Op::RevokeSecret(request) => self.revoke_secret(context, request).await,
             Op::LookupSecret(request) => self.lookup_secret(request).await,

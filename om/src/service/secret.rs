@@ -91,7 +91,7 @@ impl<L: Log> Om<L> {
                 let row = tables::secret::get(&*view, &request.access_key).map_err(store_error)?;
                 let row = row.ok_or_else(|| Error::new(ErrorCode::SecretNotFound, "access key not found"))?;
                 let secret = describe_secret(&request.access_key, row, false);
-                om::Secret { admin: self.config.admins.contains(&secret.user), ..secret }
+                om::Secret { admin: self.config.is_admin(&secret.user), ..secret }
             }
         };
         let row = tables::identity::get(&*view, IdentityKind::User, &secret.user).map_err(store_error)?;
@@ -116,7 +116,7 @@ pub(super) fn check_secret(secret_key: String) -> Result<String, Error> {
 
 /// Validates the name of a user, group or policy. A user name also serves as an access key in HTTP headers and query
 /// strings, so names must not contain control characters, white space, `/`, `,` or `=`.
-pub(super) fn check_name(name: String, kind: &str) -> Result<String, Error> {
+pub fn check_name(name: String, kind: &str) -> Result<String, Error> {
     let has_valid_length = !name.is_empty() && name.len() <= USER_LENGTH_MAX;
     if has_valid_length && name.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b',' | b'=')) {
         Ok(name)

@@ -75,7 +75,8 @@ impl RequestHandler {
             // The tables have a revocation before this process's TLS configuration does.
             require_unrevoked(&*self.0.log.store(), &subject.id)?;
         }
-        authorize(required, &call.peer, &call.user, &self.0.config.admins)
+        let reloaded = self.0.config.updates.latest();
+        authorize(required, &call.peer, &call.user, &reloaded.as_deref().unwrap_or(&self.0.config).admins)
     }
 
     async fn dispatch(&self, op: Op, call: &IncomingCall) -> Result<Bytes> {

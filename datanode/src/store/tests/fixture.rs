@@ -154,7 +154,11 @@ impl Fixture {
             Ok(Arc::new(index.clone()))
         };
         // Effectively disable the bandwidth limits, so that tests never pause.
-        let options = Options { scan_bandwidth: 1 << 50, balancer_bandwidth: 1 << 50, ..Options::default() };
+        let options = Options {
+            scan_bandwidth: 1 << 50,
+            balancer_bandwidth: Arc::new((1_u64 << 50).into()),
+            ..Options::default()
+        };
         let open_index: Arc<OpenIndex> = Arc::new(open_index);
         let opened = Store::open_without_threads(&configs, &owner, options, &self.env(), &open_index);
         let (store, writers, workers) = opened?;

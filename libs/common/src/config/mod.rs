@@ -10,11 +10,13 @@ mod load;
 mod quantity;
 mod render;
 mod units;
+mod updates;
 
 pub use alias::{ALIASES, Alias};
 pub use load::{ConfigError, Sources, load, parse};
 pub use render::{Definition, render};
 pub use units::{ByteSize, TimeSpan};
+pub use updates::{UpdateSender, Updates};
 
 use serde::{Deserialize, Serialize};
 

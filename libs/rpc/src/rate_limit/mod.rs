@@ -12,13 +12,14 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, iter};
 
 use lru::LruCache;
 use ozone_common::env::Clock;
 use ozone_common::{Error, ErrorCode};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use self::config::split_bucket_path;
 pub use self::config::{Limits, Override};
@@ -68,10 +69,24 @@ pub struct Limiter {
 
 /// The limits and the usage of either all users or all buckets.
 struct Scope {
+    /// Whether `rules` sets any limit. Without one, requests take no lock.
+    has_limits: AtomicBool,
+    rules: RwLock<Rules>,
+    usage: Mutex<LruCache<u64, Arc<Mutex<Usage>>>>,
+}
+
+/// The default limits of a scope, and their exceptions.
+#[derive(Default)]
+struct Rules {
     requests: u32,
     bandwidth: u64,
     overrides: HashMap<u64, Override>,
-    usage: Mutex<LruCache<u64, Arc<Mutex<Usage>>>>,
+}
+
+/// The limits of one user or bucket, per second. 0 means no limit.
+struct Rates {
+    requests: u32,
+    bytes: u64,
 }
 
 /// The times since boot at which the allowances of one user or bucket are full again.
@@ -82,12 +97,19 @@ struct Usage {
 }
 
 impl Scope {
-    fn new(requests: u32, bandwidth: u64, overrides: HashMap<u64, Override>) -> Self {
-        Self { requests, bandwidth, overrides, usage: Mutex::new(LruCache::sparse(TRACKED_MAX)) }
+    fn new() -> Self {
+        let usage = Mutex::new(LruCache::sparse(TRACKED_MAX));
+        Self { has_limits: AtomicBool::new(false), rules: RwLock::default(), usage }
+    }
+
+    fn set_rules(&self, requests: u32, bandwidth: u64, overrides: HashMap<u64, Override>) {
+        let mut rules = self.rules.write();
+        self.has_limits.store(requests != 0 || bandwidth != 0 || !overrides.is_empty(), Ordering::Relaxed);
+        *rules = Rules { requests, bandwidth, overrides };
     }
 
     fn has_limits(&self) -> bool {
-        self.requests != 0 || self.bandwidth != 0 || !self.overrides.is_empty()
+        self.has_limits.load(Ordering::Relaxed)
     }
 
     fn usage(&self, key: u64) -> Arc<Mutex<Usage>> {
@@ -98,15 +120,21 @@ impl Scope {
 impl Limiter {
     /// Creates a limiter from validated settings.
     pub fn new(limits: &Limits, clock: Arc<dyn Clock>) -> Self {
-        let hasher = RandomState::new();
+        let limiter = Self { clock, hasher: RandomState::new(), users: Scope::new(), buckets: Scope::new() };
+        limiter.set_limits(limits);
+        limiter
+    }
+
+    /// Replaces the limits with validated ones. Open transfers keep their bandwidth limit until they end.
+    pub fn set_limits(&self, limits: &Limits) {
+        let hasher = &self.hasher;
         let users = limits.users.iter().map(|(user, limits)| (hasher.hash_one(Subject::User(user)), *limits));
-        let users = Scope::new(limits.user_requests, limits.user_bandwidth.get(), users.collect());
+        self.users.set_rules(limits.user_requests, limits.user_bandwidth.get(), users.collect());
         let buckets = limits.buckets.iter().filter_map(|(path, limits)| {
             let (volume, bucket) = split_bucket_path(path)?;
             Some((hasher.hash_one(Subject::Bucket(volume, bucket)), *limits))
         });
-        let buckets = Scope::new(limits.bucket_requests, limits.bucket_bandwidth.get(), buckets.collect());
-        Self { clock, hasher, users, buckets }
+        self.buckets.set_rules(limits.bucket_requests, limits.bucket_bandwidth.get(), buckets.collect());
     }
 
     /// Returns whether any limit is set.
@@ -141,8 +169,7 @@ impl Limiter {
     /// Opens a transfer between a user and a bucket.
     pub fn throttle(&self, user: &str, volume: &str, bucket: &str) -> Throttle {
         let meter = |subject: Subject<'_>| {
-            let (scope, key, limits) = self.find(subject)?;
-            let rate = limits.bandwidth.map_or(scope.bandwidth, |bandwidth| bandwidth.get());
+            let (scope, key, Rates { bytes: rate, .. }) = self.find(subject)?;
             (rate != 0).then(|| Meter {
                 clock: self.clock.clone(),
                 usage: scope.usage(key),
@@ -155,8 +182,8 @@ impl Limiter {
         }
     }
 
-    /// Returns the scope, key and own limits of a subject, or `None` if its scope has no limits at all.
-    fn find(&self, subject: Subject<'_>) -> Option<(&Scope, u64, Override)> {
+    /// Returns the scope, key and limits of a subject, or `None` if its scope has no limits at all.
+    fn find(&self, subject: Subject<'_>) -> Option<(&Scope, u64, Rates)> {
         let scope = match subject {
             Subject::User(_) => &self.users,
             Subject::Bucket(..) => &self.buckets,
@@ -165,13 +192,15 @@ impl Limiter {
             return None;
         }
         let key = self.hasher.hash_one(subject);
-        Some((scope, key, scope.overrides.get(&key).copied().unwrap_or_default()))
+        let rules = scope.rules.read();
+        let own = rules.overrides.get(&key).copied().unwrap_or_default();
+        let bytes = own.bandwidth.map_or(rules.bandwidth, |bandwidth| bandwidth.get());
+        Some((scope, key, Rates { requests: own.requests.unwrap_or(rules.requests), bytes }))
     }
 
     /// Counts a request and returns how long it must wait. A refused request is not counted.
     fn reserve(&self, subject: Subject<'_>, wait_max: Duration) -> Result<Duration, Error> {
-        let Some((scope, key, limits)) = self.find(subject) else { return Ok(Duration::ZERO) };
-        let rate = limits.requests.unwrap_or(scope.requests);
+        let Some((scope, key, Rates { requests: rate, .. })) = self.find(subject) else { return Ok(Duration::ZERO) };
         if rate == 0 {
             return Ok(Duration::ZERO);
         }

@@ -30,6 +30,16 @@ fn default_settings_limit_and_track_nothing() {
 }
 
 #[test]
+fn new_limits_apply_to_the_next_request() {
+    let (limiter, clock) = start("");
+    for (settings, admitted) in [("user_requests = 10", 10), ("users.alice.requests = 2", 2), ("", 100)] {
+        limiter.set_limits(&parse(settings));
+        clock.advance(1000);
+        assert_eq!(burst(&limiter, "alice", "b"), admitted, "{settings}");
+    }
+}
+
+#[test]
 fn allowance_refills_at_the_rate_up_to_one_second() {
     let (limiter, clock) = start("user_requests = 10");
     for (idle_ms, admitted) in [(0, 10), (99, 0), (1, 1), (500, 5), (60_000, 10)] {

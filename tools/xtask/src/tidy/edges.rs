@@ -100,6 +100,7 @@ const SERVER_DEPENDENCIES: &[&str] = &[
     "ozone-rpc",
     "ozone-consensus",
     "ozone-kvstore",
+    "ozone-iam",
     "ozone-om",
     "ozone-scm",
     "ozone-datanode",
