@@ -54,7 +54,7 @@ pub mod om {
 pub mod scm {
     pub mod v1 {
         tonic::include_proto!("ozone.scm.v1");
-        redacted_debug!(AuthoritySeed, CreatedJoinToken, JoinRequest, KeyVersion);
+        redacted_debug!(AuthoritySeed, CreatedJoinToken, JoinHostRequest, JoinRequest, KeyVersion);
     }
 }
 

@@ -92,7 +92,10 @@ pub fn load_or_create(env: &Env, dir: &Path, role: &str, cluster: ClusterId) -> 
 }
 
 /// Permits a member with an empty directory to found the group if no other member belongs to one.
-pub(crate) fn permit_founding(env: &Env, dir: &Path, role: &str) -> Result<()> {
+///
+/// # Errors
+/// Fails if the directory cannot be written.
+pub fn permit_founding(env: &Env, dir: &Path, role: &str) -> Result<()> {
     let written = env.disk.create_dir_all(dir).and_then(|()| env.disk.write_atomic(&dir.join(INIT), b""));
     written.map_err(|error| dir_error(role, dir)(&error))
 }

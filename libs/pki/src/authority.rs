@@ -7,6 +7,7 @@ use rcgen::{
     KeyUsagePurpose, PublicKeyData, SanType,
 };
 use ring::digest::{SHA256, digest};
+use ring::hmac;
 use ring::rand::SystemRandom;
 use time::OffsetDateTime;
 
@@ -15,6 +16,11 @@ use crate::{Certificate, CertificateRole, PrivateKey, SigningRequest, Subject};
 
 /// How long before its issue a certificate becomes valid, in milliseconds. This is the tolerated clock skew.
 pub const BACKDATE_MS: u64 = 5 * 60 * 1000;
+
+/// The validity period of a derived root, from 2025 to 2125. It cannot depend on when the root is derived.
+const DERIVED_VALIDITY_MS: (u64, u64) = (1_735_689_600_000, 4_891_363_200_000);
+/// The encoding of an Ed25519 private key in PKCS #8, up to its 32 bytes (RFC 8410, section 7).
+const ED25519_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
 /// A root certificate with its private key.
 #[derive(Clone, Debug)]
@@ -36,6 +42,24 @@ impl Authority {
         let params = root_params(cluster, &pair, now_ms, now_ms.saturating_add(lifetime_ms))?;
         let certificate = Certificate::from_der(params.self_signed(&pair).map_err(signing_error)?.der())?;
         Ok(Self { certificate, key })
+    }
+
+    /// Derives a cluster's ID and its root from a random secret. Every holder of the secret gets the same certificate,
+    /// because Ed25519 signatures are deterministic.
+    ///
+    /// # Errors
+    /// `Internal` if the certificate cannot be signed.
+    pub fn derive(secret: &[u8]) -> Result<(ClusterId, Self), Error> {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret);
+        let mut id = [0; 16];
+        id.copy_from_slice(&hmac::sign(&secret, b"ozone bootstrap cluster ID").as_ref()[..16]);
+        let seed = hmac::sign(&secret, b"ozone bootstrap root key");
+        let key = PrivateKey::from_pkcs8([&ED25519_PREFIX[..], seed.as_ref()].concat());
+        let (cluster, pair) = (ClusterId::from_bytes(id), key.key_pair()?);
+        let mut params = root_params(cluster, &pair, DERIVED_VALIDITY_MS.0, DERIVED_VALIDITY_MS.1)?;
+        params.serial_number = Some(vec![1_u8].into());
+        let certificate = Certificate::from_der(params.self_signed(&pair).map_err(signing_error)?.der())?;
+        Ok((cluster, Self { certificate, key }))
     }
 
     /// Issues a certificate for the key of `request`. It ends after `lifetime_ms`, or with the root if that is earlier.
@@ -178,6 +202,18 @@ mod tests {
             assert!(parsed.is_err() || parsed.unwrap().public_key() == request.public_key(), "{position}");
         }
         assert!(SigningRequest::from_der(&[0; SigningRequest::SIZE_MAX + 1]).unwrap_err().message.contains("maximum"));
+    }
+
+    #[test]
+    fn derived_root_depends_only_on_the_secret() {
+        let [(cluster, first), (same, second), (other, third)] =
+            [b"one", b"one", b"two"].map(|secret| Authority::derive(secret).unwrap());
+        assert_eq!((cluster, &first.certificate), (same, &second.certificate));
+        assert!(cluster != other && first.key != third.key);
+        let subject = Subject::new(cluster, CertificateRole::Om, "om").unwrap();
+        assert_eq!(first.issue_with_key(&subject, NOW_MS, 1000).unwrap().0.issuer, second.certificate.name);
+        let request = SigningRequest::from_der(&first.key.signing_request().unwrap()).unwrap();
+        assert_eq!(request.public_key(), first.certificate.public_key);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use ozone_common::Error;
 
-use crate::Fingerprint;
+use crate::{CertificateRole, Fingerprint};
 
 const PREFIX: &str = "o3join-";
 
@@ -25,6 +25,11 @@ impl JoinToken {
     /// Returns the text form, which includes the secret.
     pub fn expose(&self) -> String {
         format!("{PREFIX}{}-{}", self.root, hex::encode(self.secret))
+    }
+
+    /// Returns the hash of the secret, by which the SCM knows the token.
+    pub fn hash(&self) -> [u8; 32] {
+        Fingerprint::of(&self.secret).0
     }
 }
 
@@ -46,6 +51,54 @@ impl FromStr for JoinToken {
         };
         parse().ok_or_else(|| {
             Error::invalid("invalid join token: copy all of the text that `ozone admin token create` printed")
+        })
+    }
+}
+
+/// The certificates that one use of a join token obtains.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TokenScope {
+    /// One certificate for this role.
+    Role(CertificateRole),
+    /// The certificates of a datanode and of both gateways.
+    Host,
+    /// The certificates of an OM and an SCM, and those of [`Self::Host`].
+    Manager,
+}
+
+impl TokenScope {
+    /// Returns all scopes.
+    pub fn all() -> impl Iterator<Item = Self> {
+        [Self::Host, Self::Manager].into_iter().chain(CertificateRole::ALL.map(Self::Role))
+    }
+
+    /// Returns the name in commands and in the SCM's records.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Role(role) => role.name(),
+            Self::Host => "host",
+            Self::Manager => "manager",
+        }
+    }
+
+    /// Returns whether the token obtains a certificate for `role`.
+    pub fn includes(self, role: CertificateRole) -> bool {
+        use CertificateRole::{Admin, Datanode, FsGateway, Om, S3Gateway, Scm};
+        match (self, role) {
+            (Self::Role(own), _) => own == role,
+            (Self::Host | Self::Manager, Datanode | S3Gateway | FsGateway) | (Self::Manager, Om | Scm) => true,
+            (Self::Host, Om | Scm) | (Self::Host | Self::Manager, Admin) => false,
+        }
+    }
+}
+
+impl FromStr for TokenScope {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        Self::all().find(|scope| scope.name() == text).ok_or_else(|| {
+            let names = Self::all().map(Self::name).collect::<Vec<_>>().join(", ");
+            Error::invalid(format!("unknown role `{}`; expected one of {names}", text.escape_debug()))
         })
     }
 }

@@ -12,6 +12,6 @@ mod subject;
 
 pub use authority::{Authority, BACKDATE_MS};
 pub use certificate::{Certificate, Fingerprint};
-pub use join_token::JoinToken;
+pub use join_token::{JoinToken, TokenScope};
 pub use key::{PrivateKey, SigningRequest};
 pub use subject::{CertificateRole, ID_LENGTH_MAX, Subject};

@@ -4,7 +4,10 @@ use bytes::Bytes;
 use ozone_common::id::DatanodeId;
 use ozone_common::keyring::Purpose;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_proto::scm::v1::{IssueCertificate, IssuedCertificate, JoinRequest, RenewCertificate, RevokeCertificate};
+use ozone_proto::scm::v1::{
+    IssueCertificate, IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost, RenewCertificate, RevokeCertificate,
+    RoleRequest,
+};
 use ozone_rpc::pki::{CertificateRole, SigningRequest, Subject};
 
 use super::{active_root, authority, generate_key, issued, read, roots_pem, rotation, secrets, submit, tokens, trust};
@@ -15,21 +18,48 @@ use crate::tables::security::{Holder, Issued, NamedRow, Revocation, Secrets, Sta
 
 /// Exchanges a join token for a certificate, and returns it with its subject.
 pub(crate) async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, IssuedCertificate)> {
+    let token = find_token(scm, &request.secret)?;
+    let (subject, key) = parse_request(scm, &token, &request.role, &request.id, &request.signing_request)?;
+    let certificate = enroll(scm, &subject, &key, lifetime_ms(scm, subject.role), Some(token.hash)).await?;
+    Ok((subject, certificate))
+}
+
+/// Exchanges one use of a join token for the certificates of a host, and returns them with their IDs.
+pub(crate) async fn join_host(scm: &Scm, request: &JoinHostRequest) -> Result<(Vec<String>, JoinedHost)> {
+    let token = find_token(scm, &request.secret)?;
+    let mut enrollees = Vec::new();
+    for RoleRequest { signing_request, role, id } in &request.roles {
+        let (subject, key) = parse_request(scm, &token, role, id, signing_request)?;
+        enrollees.push(sign(scm, &subject, &key, lifetime_ms(scm, subject.role))?);
+    }
+    let ids: Vec<String> = enrollees.iter().map(|enrollee| enrollee.id.clone()).collect();
+    submit(scm, SecurityChange::EnrollHost { enrollees, token_hash: token.hash }).await?;
+    let joined = JoinedHost {
+        certificates: ids.iter().map(|id| recorded(scm, id)).collect::<Result<_>>()?,
+        cluster: scm.cluster.to_string(),
+        roots: roots_pem(&secrets(scm)?),
+        scm_addresses: scm.config.members.clone(),
+    };
+    Ok((ids, joined))
+}
+
+/// Returns the token with this secret. One that is no longer usable still serves the retry of a join that succeeded.
+fn find_token(scm: &Scm, secret: &[u8]) -> Result<Token> {
     active_root(&secrets(scm)?)?;
-    let hash = tokens::hash(&request.secret);
-    // A token that is no longer usable still serves the retry of a join that succeeded.
-    let token = read(scm, |view| match Token::get(view, &Token::name(&hash))? {
+    let hash = tokens::hash(secret);
+    read(scm, |view| match Token::get(view, &Token::name(&hash))? {
         Some(token) if token.hash == hash => Ok(token),
         _ => usable_token(view, &hash, scm.now_ms()),
-    })?;
-    let (role, key) = (request.role.parse::<CertificateRole>()?, SigningRequest::from_der(&request.signing_request)?);
-    let id = match (request.id.as_str(), token.id.as_str()) {
+    })
+}
+
+fn parse_request(scm: &Scm, token: &Token, role: &str, id: &str, der: &[u8]) -> Result<(Subject, SigningRequest)> {
+    let (role, key) = (role.parse::<CertificateRole>()?, SigningRequest::from_der(der)?);
+    let id = match (id, token.id.as_str()) {
         ("", "") => format!("{role}-{}", Token::name(&tokens::hash(key.public_key()))),
         ("", id) | (id, _) => id.to_owned(),
     };
-    let subject = Subject::new(scm.cluster, role, &id)?;
-    let certificate = enroll(scm, &subject, &key, lifetime_ms(scm, role), Some(hash)).await?;
-    Ok((subject, certificate))
+    Ok((Subject::new(scm.cluster, role, &id)?, key))
 }
 
 /// Issues the certificate of an admin.
@@ -52,9 +82,13 @@ async fn enroll(
 ) -> Result<IssuedCertificate> {
     let enrollee = sign(scm, subject, key, lifetime_ms)?;
     submit(scm, SecurityChange::Enroll { enrollee, token_hash }).await?;
-    // A retry gets the certificate of the first attempt, which is the one on record.
-    let (holder, secrets) = read(scm, |view| Ok((Holder::get(view, &subject.id)?, Secrets::read(view)?)))?;
-    let holder = holder.ok_or_else(|| Error::internal(format!("the certificate of {subject} was not recorded")))?;
+    recorded(scm, &subject.id)
+}
+
+/// Returns the certificate on record, so that a retry gets the certificate of the first attempt.
+fn recorded(scm: &Scm, id: &str) -> Result<IssuedCertificate> {
+    let (holder, secrets) = read(scm, |view| Ok((Holder::get(view, id)?, Secrets::read(view)?)))?;
+    let holder = holder.ok_or_else(|| Error::internal(format!("the certificate of `{id}` was not recorded")))?;
     Ok(with_chain(&holder.latest, &secrets))
 }
 

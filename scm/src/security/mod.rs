@@ -5,6 +5,8 @@
 //! generates and signs; [`crate::core::security`] decides what is stored.
 
 pub(crate) mod certificates;
+#[cfg(test)]
+mod host_test;
 pub(crate) mod report;
 pub(crate) mod rotation;
 #[cfg(test)]

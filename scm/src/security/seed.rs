@@ -10,7 +10,7 @@ use ozone_rpc::pki::{Certificate, PrivateKey, SigningRequest};
 
 use super::{first_certificate, issued, root_row};
 use crate::core::security::{Enrollee, Seed};
-use crate::tables::security::{KeyVersion, Root, Secrets, Stage};
+use crate::tables::security::{KeyVersion, Root, Secrets, Stage, Token};
 
 /// Validates a seed.
 ///
@@ -28,7 +28,18 @@ pub(super) fn parse(seed: &AuthoritySeed, cluster: ClusterId) -> Result<Seed> {
         let role = subject.role.name().to_owned();
         holders.push(Enrollee { id: subject.id, role, certificate: issued(&certificate, &roots)? });
     }
-    Ok(Seed { roots, keys: parse_keys(&seed.keys)?, defaults: Vec::new(), revoked: seed.revoked.clone(), holders })
+    let root = roots.last().map(|active| active.fingerprint.clone()).unwrap_or_default();
+    let to_row = |wire::SeedToken { hash, role, expires_ms, uses, created_by }| Token {
+        hash,
+        role,
+        expires_ms,
+        uses,
+        created_by,
+        root: root.clone(),
+        ..Token::default()
+    };
+    let (keys, tokens) = (parse_keys(&seed.keys)?, seed.tokens.iter().cloned().map(to_row).collect());
+    Ok(Seed { roots, keys, defaults: Vec::new(), revoked: seed.revoked.clone(), holders, tokens })
 }
 
 fn parse_roots(seed: &AuthoritySeed) -> Result<Vec<Root>> {
@@ -83,6 +94,7 @@ pub(super) fn export(secrets: &Secrets, revoked: &[String]) -> AuthoritySeed {
         keys: secrets.keys.iter().map(wire_key).collect(),
         revoked: revoked.to_vec(),
         certificates: Vec::new(),
+        tokens: Vec::new(),
     }
 }
 

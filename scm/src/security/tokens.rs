@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ozone_common::{Error, Result};
 use ozone_proto::scm::v1::{CreateJoinToken, CreatedJoinToken, JoinTokenInfo, JoinTokenList};
-use ozone_rpc::pki::{CertificateRole, JoinToken, Subject};
+use ozone_rpc::pki::{JoinToken, Subject, TokenScope};
 use ring::digest::{SHA256, digest};
 
 use super::{active_root, read, secrets, submit};
@@ -23,7 +23,7 @@ pub(crate) fn hash(secret: &[u8]) -> Bytes {
 
 /// Creates a token. If the response is lost, the token is unusable, because its secret is stored nowhere.
 pub(crate) async fn create(scm: &Scm, caller: &Subject, request: &CreateJoinToken) -> Result<CreatedJoinToken> {
-    let role: CertificateRole = request.role.parse()?;
+    let scope: TokenScope = request.role.parse()?;
     if !(1..=TTL_MAX_MS).contains(&request.ttl_ms) {
         return Err(Error::invalid("the TTL of a join token must be greater than 0 and at most 30 days"));
     }
@@ -31,6 +31,9 @@ pub(crate) async fn create(scm: &Scm, caller: &Subject, request: &CreateJoinToke
         return Err(Error::invalid(format!("the number of uses of a join token must be between 1 and {USES_MAX}")));
     }
     if !request.id.is_empty() {
+        let TokenScope::Role(role) = scope else {
+            return Err(Error::invalid("a token for a whole host cannot fix an ID, because each role gets its own"));
+        };
         Subject::new(scm.cluster, role, &request.id)?;
     }
     let root = active_root(&secrets(scm)?)?.fingerprint.clone();
@@ -47,7 +50,8 @@ pub(crate) async fn create(scm: &Scm, caller: &Subject, request: &CreateJoinToke
         root,
     };
     submit(scm, SecurityChange::CreateToken(row.clone())).await?;
-    Ok(CreatedJoinToken { token: token.expose(), info: Some(info(row, scm.now_ms())) })
+    let (info, scm_addresses) = (Some(info(row, scm.now_ms())), scm.config.members.clone());
+    Ok(CreatedJoinToken { token: token.expose(), info, scm_addresses })
 }
 
 pub(crate) fn list(scm: &Scm) -> Result<JoinTokenList> {

@@ -211,7 +211,7 @@ pub struct Token {
     /// The SHA-256 of the token's secret.
     #[prost(bytes = "bytes", tag = "1")]
     pub hash: Bytes,
-    /// The role of the certificates that the token obtains.
+    /// The role of the certificates that the token obtains, or `host` or `manager` for the roles of such a host.
     #[prost(string, tag = "2")]
     pub role: String,
     /// The only ID that the token can obtain. Empty for any ID.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ozone_common::id::DatanodeId;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::Read;
+use ozone_rpc::pki::TokenScope;
 
 use super::{Enrollee, Failure, Revoke, Transaction};
 use crate::tables::security::{Binding, Holder, NamedRow, Revocation, Stage, Token};
@@ -122,7 +123,7 @@ impl Transaction<'_> {
             let token = usable_token(self.view, &hash, self.now_ms)?;
             let name = Token::name(&hash);
             let denied = |text| Err(Error::new(ErrorCode::PermissionDenied, text).into());
-            if token.role != role {
+            if !token.role.parse::<TokenScope>()?.includes(role.parse()?) {
                 return denied(format!("join token {name} is for the role {}, not {role}", token.role));
             }
             if !token.id.is_empty() && token.id != id {
@@ -137,6 +138,26 @@ impl Transaction<'_> {
         }
         self.require_active_root(&certificate.root)?;
         Holder { role, latest: certificate, previous: None, token_hash: hash }.put(&mut self.rows, &id);
+        Ok(())
+    }
+
+    pub(super) fn enroll_host(&mut self, enrollees: Vec<Enrollee>, token_hash: &Bytes) -> Result<(), Failure> {
+        // The view lacks the rows of this change. Each enrollment therefore counts the same use of the token, and none
+        // of them sees the IDs of the others.
+        let mut new_ids = 0;
+        for (index, Enrollee { id, role, .. }) in enrollees.iter().enumerate() {
+            if enrollees[..index].iter().any(|other| other.id == *id || other.role == *role) {
+                return Err(Error::invalid(format!("the request repeats the role {role} or the ID `{id}`")).into());
+            }
+            new_ids += usize::from(Holder::get(self.view, id)?.is_none());
+        }
+        for enrollee in enrollees {
+            self.enroll(enrollee, Some(token_hash.clone()))?;
+        }
+        if new_ids > 1 && Holder::count(self.view)? + new_ids > HOLDERS_MAX {
+            let text = format!("the host's certificate IDs would exceed the SCM's maximum of {HOLDERS_MAX}");
+            return Err(Error::new(ErrorCode::LimitExceeded, text).into());
+        }
         Ok(())
     }
 

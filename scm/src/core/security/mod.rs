@@ -39,6 +39,8 @@ pub struct Seed {
     pub revoked: Vec<String>,
     /// The certificates that were issued from the seed.
     pub holders: Vec<Enrollee>,
+    /// The first join tokens.
+    pub tokens: Vec<Token>,
 }
 
 /// The revocation of a certificate ID.
@@ -74,6 +76,13 @@ pub enum SecurityChange {
         enrollee: Enrollee,
         /// The hash of the join token that is spent on it. `None` if an admin issues it.
         token_hash: Option<Bytes>,
+    },
+    /// Records the first certificates of a host's roles, all or none, for one use of a join token.
+    EnrollHost {
+        /// The certificates.
+        enrollees: Vec<Enrollee>,
+        /// The hash of the join token.
+        token_hash: Bytes,
     },
     /// Records a renewed certificate.
     Renew(Enrollee),
@@ -160,6 +169,7 @@ pub fn rows(view: &dyn Read, now_ms: u64, change: SecurityChange) -> Result<Batc
         SecurityChange::CreateToken(token) => tx.create_token(&token)?,
         SecurityChange::DeleteToken(name) => tx.delete_token(&name)?,
         SecurityChange::Enroll { enrollee, token_hash } => tx.enroll(enrollee, token_hash)?,
+        SecurityChange::EnrollHost { enrollees, token_hash } => tx.enroll_host(enrollees, &token_hash)?,
         SecurityChange::Renew(enrollee) => tx.renew(enrollee)?,
         SecurityChange::Report(enrollee) => tx.report(enrollee)?,
         SecurityChange::Revoke(revoke) => tx.revoke(*revoke)?,

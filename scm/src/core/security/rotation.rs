@@ -47,13 +47,19 @@ pub fn dependents(view: &dyn Read, root: &Root, now_ms: u64) -> ozone_kvstore::R
 }
 
 impl Transaction<'_> {
-    pub(super) fn import(&mut self, Seed { roots, keys, defaults, revoked, holders }: Seed) -> Result<(), Failure> {
+    pub(super) fn import(
+        &mut self,
+        Seed { roots, keys, defaults, revoked, holders, tokens }: Seed,
+    ) -> Result<(), Failure> {
         let (since_ms, version) = (self.now_ms, self.version);
         let before = self.secrets.clone();
         if before.keys.is_empty() {
             self.secrets.roots = roots.into_iter().map(|root| Root { since_ms, version, ..root }).collect();
             for Enrollee { id, role, certificate } in holders {
                 Holder { role, latest: certificate, previous: None, token_hash: Bytes::new() }.put(&mut self.rows, &id);
+            }
+            for token in tokens {
+                token.put(&mut self.rows, &Token::name(&token.hash));
             }
         }
         for key in keys {
