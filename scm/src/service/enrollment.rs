@@ -48,7 +48,7 @@ impl Enrollment for EnrollmentService {
     }
 }
 
-fn audit(who: &str, role: &str, secret: &[u8], outcome: Outcome, client: Option<IpAddr>) {
+fn audit(who: &str, role: &str, secret: &[u8], outcome: Outcome<'_>, client: Option<IpAddr>) {
     let role: String = role.chars().take(16).collect();
     let resource = &format!("{role} token {}", Token::name(&tokens::hash(secret)));
     let record = Record { role: "scm", who, op: "JOIN", resource, outcome, request_id: "" };
