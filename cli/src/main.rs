@@ -18,6 +18,7 @@ mod exit;
 mod freon;
 mod fs;
 mod getconf;
+mod host;
 mod init;
 mod login;
 mod man_pages;

@@ -9,6 +9,9 @@ pub enum Error {
     /// The settings cannot be read or parsed.
     #[error(transparent)]
     Config(#[from] ozone_common::config::ConfigError),
+    /// A command that sets up or locks a host failed.
+    #[error("{0}")]
+    Host(String),
     /// A role failed.
     #[error("{role}: {message}")]
     Role {

@@ -6,6 +6,7 @@
 mod certificates;
 mod error;
 mod formats;
+mod host;
 mod offline;
 mod origins;
 mod paths;
@@ -18,6 +19,7 @@ mod start;
 pub use certificates::{Holder, Issuer, TokenSource};
 pub use error::Error;
 pub use formats::{FORMAT_VERSIONS, FormatVersions};
+pub use host::{DEFAULT_SETTINGS_FILE, HostLock, HostRole, become_owner, settings_file};
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
 pub use origins::{Origin, Origins};
 pub use ozone_om::bulk::FillOptions;

@@ -10,6 +10,7 @@ use ozone_scm::observe::topology::Table;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
+use crate::host::HostRole;
 use crate::paths::{Resolver, may_exist};
 use crate::role::{Role, RoleCounts};
 use crate::security::DEFAULT_CERTIFICATES;
@@ -57,6 +58,12 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
+    /// Directory for this host's state. It is the default parent of `om/`, `scm/`, `datanode/` and `certificates/`.
+    pub data: Option<PathBuf>,
+    /// Roles that `ozone server` runs on this host, from `scm`, `om`, `datanode`, `s3g` and `httpfs`. If empty, a
+    /// manager runs all five, and any other host the last three.
+    #[serde(deserialize_with = "ozone_common::config::list::values")]
+    pub roles: Vec<HostRole>,
     /// Directory in which each role of this host keeps its certificate and keys, in a subdirectory such as `om`. The
     /// roles must be able to write to it. Certificates imply `security.enabled`. If this is not set, the roles use the
     /// directory `cluster.certificates` beside the settings file if it exists, and otherwise `secret_file`.
@@ -76,7 +83,15 @@ pub struct ClusterConfig {
 impl Default for ClusterConfig {
     fn default() -> Self {
         let secret_file = "cluster.secret".into();
-        Self { certificates: None, ca_file: None, certificate_file: None, key_file: None, secret_file }
+        Self {
+            data: None,
+            roles: Vec::new(),
+            certificates: None,
+            ca_file: None,
+            certificate_file: None,
+            key_file: None,
+            secret_file,
+        }
     }
 }
 
@@ -174,6 +189,7 @@ impl Settings {
     pub fn load(sources: &Sources) -> Result<Self, Error> {
         let mut settings: Self = load(sources)?;
         settings.resolve_paths(sources.file.as_deref())?;
+        settings.apply_data_directory(sources)?;
         for (group, users) in &mut settings.om.groups {
             let names = ozone_common::config::list::split_names(users.as_slice());
             *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
@@ -196,6 +212,7 @@ impl Settings {
         let home = std::env::home_dir().filter(|home| home.is_absolute());
         let mut resolver = Resolver { base, home, working_directory, warnings: Vec::new() };
         for (name, path) in [
+            ("cluster.data", self.cluster.data.as_mut()),
             ("cluster.secret_file", Some(&mut self.cluster.secret_file)),
             ("cluster.certificates", self.cluster.certificates.as_mut()),
             ("cluster.ca_file", self.cluster.ca_file.as_mut()),

@@ -1,0 +1,52 @@
+//! The commands that set up and run a whole host, and the options that select a host's settings.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use ozone_common::config::Sources;
+use ozone_server::{DEFAULT_SETTINGS_FILE, Settings, settings_file};
+
+use crate::exit::Usage;
+use crate::role::parse_setting;
+
+// The options of every command that reads all settings of this host.
+#[derive(Args, Clone, Debug)]
+pub struct SettingsArgs {
+    /// Settings file, in TOML [default: /etc/ozone/ozone.toml, if it exists]
+    #[arg(long, env = "OZONE_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Override a setting of the file or the environment, such as `cluster.host=h1`; can be repeated
+    #[arg(long, value_name = "SECTION.KEY=VALUE", value_parser = parse_setting)]
+    set: Vec<(String, String)>,
+}
+
+impl SettingsArgs {
+    /// Returns the settings file, the environment and the flags.
+    pub fn sources(&self) -> Sources {
+        Sources { flags: self.set.clone(), ..Sources::of_process(settings_file(self.config.clone())) }
+    }
+
+    /// Loads the settings.
+    ///
+    /// # Errors
+    /// See [`load`].
+    pub fn load(&self) -> Result<Settings> {
+        load(&self.sources())
+    }
+}
+
+/// Loads the settings of a command that uses the host's directories.
+///
+/// # Errors
+/// Fails if the settings are invalid, or if the directories would depend on the working directory.
+pub fn load(sources: &Sources) -> Result<Settings> {
+    let settings = Settings::load(sources)?;
+    if sources.file.is_none() && settings.cluster.data.is_none() {
+        let text = format!(
+            "no settings file: give --config FILE, create `{DEFAULT_SETTINGS_FILE}`, or set OZONE__CLUSTER__DATA"
+        );
+        return Err(Usage(text).into());
+    }
+    Ok(settings)
+}
