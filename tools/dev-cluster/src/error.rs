@@ -125,7 +125,7 @@ pub enum Error {
 impl From<ozone_server::Error> for Error {
     fn from(error: ozone_server::Error) -> Self {
         match error {
-            ozone_server::Error::Settings(message) => Self::Settings(message),
+            ozone_server::Error::Settings(message) | ozone_server::Error::Host(message) => Self::Settings(message),
             ozone_server::Error::Config(error) => Self::Config(error),
             ozone_server::Error::Role { role, message } => Self::Role { role, message },
         }
