@@ -10,6 +10,7 @@
 //!   cache eviction.
 
 mod options;
+mod read_only;
 mod reads;
 mod resident;
 mod sorted;
@@ -32,6 +33,7 @@ use reads::{ReadMetrics, skipped_deletes};
 use resident::ResidentTables;
 
 pub use options::{MemoryBudget, RocksOptions};
+pub use read_only::ReadOnlyStore;
 pub use reads::{BlocksRead, count_blocks_read};
 pub use sorted::SortedWriter;
 pub use verify::verify;
@@ -149,31 +151,9 @@ impl RocksStore {
         direction: Direction,
     ) -> Result<Rows<'_>> {
         let family = self.family(table, "scan rows")?;
-        // RocksDB's lower bound is inclusive and its upper bound is exclusive. Appending a zero byte to a key gives its
-        // immediate successor.
-        let successor = |key: &[u8]| [key, &[0]].concat();
-        let lower = match start {
-            Bound::Included(key) => key.to_vec(),
-            Bound::Excluded(key) => successor(key),
-            Bound::Unbounded => Vec::new(),
-        };
-        let upper = match end {
-            Bound::Included(key) => Some(successor(key)),
-            Bound::Excluded(key) => Some(key.to_vec()),
-            Bound::Unbounded => None,
-        };
-        if upper.as_ref().is_some_and(|upper| lower >= *upper) {
-            return Ok(Box::new(std::iter::empty()));
-        }
-        let mut options = ReadOptions::default();
+        let Some(mut options) = bounded(start, end) else { return Ok(Box::new(std::iter::empty())) };
         if let Some(snapshot) = snapshot {
             options.set_snapshot(snapshot);
-        }
-        if !lower.is_empty() {
-            options.set_iterate_lower_bound(lower);
-        }
-        if let Some(upper) = upper {
-            options.set_iterate_upper_bound(upper);
         }
         // Read the counter before the first seek, which may skip most of the deleted rows.
         let skipped_before = skipped_deletes();
@@ -199,6 +179,34 @@ fn first_with_rows<'a>(path: &Path, families: &'a [String]) -> Result<Option<&'a
         }
     }
     Ok(None)
+}
+
+/// Returns the options of a scan between two bounds, or `None` if no key lies between them.
+fn bounded(start: Bound<&[u8]>, end: Bound<&[u8]>) -> Option<ReadOptions> {
+    // RocksDB's lower bound is inclusive and its upper bound is exclusive. Appending a zero byte to a key gives its
+    // immediate successor.
+    let successor = |key: &[u8]| [key, &[0]].concat();
+    let lower = match start {
+        Bound::Included(key) => key.to_vec(),
+        Bound::Excluded(key) => successor(key),
+        Bound::Unbounded => Vec::new(),
+    };
+    let upper = match end {
+        Bound::Included(key) => Some(successor(key)),
+        Bound::Excluded(key) => Some(key.to_vec()),
+        Bound::Unbounded => None,
+    };
+    if upper.as_ref().is_some_and(|upper| lower >= *upper) {
+        return None;
+    }
+    let mut options = ReadOptions::default();
+    if !lower.is_empty() {
+        options.set_iterate_lower_bound(lower);
+    }
+    if let Some(upper) = upper {
+        options.set_iterate_upper_bound(upper);
+    }
+    Some(options)
 }
 
 fn convert_error(attempted: String, error: &rocksdb::Error) -> Error {

@@ -10,6 +10,7 @@ pub(crate) mod corruption;
 mod export;
 mod health;
 mod inbox;
+pub mod inspect;
 pub(crate) mod marks;
 mod member;
 mod metrics;

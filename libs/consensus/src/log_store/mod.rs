@@ -22,6 +22,7 @@ mod format;
 mod model_test;
 mod recover;
 mod segment;
+pub(crate) mod tail;
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
