@@ -1,7 +1,7 @@
 //! Connects a command to a cluster: resolves the manager addresses, the [credential](crate::credential) and the timeout.
 //!
 //! The addresses come from the first of these sources that has them: the command's argument (`o3://host:port/...`), the
-//! flags, the environment, the `[client]` section of the settings file, and the default ports on localhost.
+//! flags, the environment, the `[client]` section or `cluster.managers` in the settings file, and localhost.
 //! A [service ID](crate::service) stands for the configured addresses.
 
 use std::future::Future;
@@ -15,12 +15,11 @@ use ozone_client::credentials::Source;
 use ozone_client::proto::om::v1::GetCaller;
 use ozone_client::{CallContext, Client, Config, Identity, UserCredential};
 use ozone_cluster::invoking_user;
-use ozone_common::config::{Sources, TimeSpan, load};
+use ozone_common::config::{Sources, TimeSpan};
 use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use ozone_common::{Error, ErrorCode};
 use ozone_server::ClientConfig;
-use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
@@ -321,13 +320,7 @@ impl ClusterArgs {
     }
 
     fn settings(&self) -> Result<ClientConfig> {
-        /// Only the `[client]` section is parsed. The roles validate the other sections.
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct File {
-            client: ClientConfig,
-        }
-        Ok(load::<File>(&Sources::of_process(self.config.clone()))?.client)
+        Ok(ClientConfig::load(&Sources::of_process(self.config.clone()))?)
     }
 }
 

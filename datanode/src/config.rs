@@ -27,7 +27,7 @@ pub struct Config {
     /// Address of the metrics and health endpoints.
     pub http_bind: String,
     /// Host name or IP address that clients use to reach this datanode. If empty, the IP address of `data_bind` is
-    /// used.
+    /// used, or for a wildcard address the name or address under which the SCMs reach this host.
     pub host: String,
     /// Directory for the datanode's own state, such as its identity and the SCM's latest term.
     pub data: PathBuf,
@@ -131,6 +131,8 @@ impl Config {
         let is_one_host =
             !self.host.contains(['/', ',', ' ']) && !self.host.contains("]:") && self.host.matches(':').count() != 1;
         check(is_one_host, "host: must be one host name or IP address, without a scheme or a port")?;
+        let is_wildcard = !self.host.is_empty() && ozone_rpc::address::is_wildcard(&self.host);
+        check(!is_wildcard, "host: clients cannot connect to a wildcard address")?;
         check(self.volumes.len() <= VOLUMES_MAX, "volumes: must contain at most 64 directories")?;
         let paths = || self.volumes.iter().map(|volume| volume.path.as_path());
         let mut sorted: Vec<&Path> = paths().collect();

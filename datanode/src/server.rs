@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::heartbeat::{CommandExecutor, MarkFile, NodeInstance, ReportHub, Reporter, TermGuard};
+use crate::heartbeat::{CommandExecutor, MarkFile, NodeInstance, ReportHub, Reporter, Targets, TermGuard};
 use crate::identity::Identity;
 use crate::metrics::HeartbeatMetrics;
 use crate::replication::{DegradedReader, Replicator};
@@ -77,6 +77,7 @@ pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown:
     // ORDER: bind the ports first, so that a second process with the same settings fails before it touches a directory.
     let listeners = Listeners::bind(&config.data_bind, &config.http_bind, config.security_enabled).await?;
     let (data_address, http_address) = listeners.addresses()?;
+    let host = ozone_rpc::address::advertised_host(&config.host, data_address, &config.scm_addresses).await?;
     let opening = {
         let (config, env) = (config.clone(), env.clone());
         tokio::task::spawn_blocking(move || {
@@ -110,7 +111,6 @@ pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown:
     transport.tls = credentials.tls().cloned();
     tasks.spawn(serve(listeners.service, transport, Arc::new(service), shutdown.clone()));
 
-    let host = if config.host.is_empty() { data_address.ip().to_string() } else { config.host.clone() };
     let mut incarnation = [0; 16];
     env.rng.fill(&mut incarnation);
     let presence =
@@ -121,9 +121,8 @@ pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown:
         CommandExecutor::new(store.clone(), copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
     let reporter = Reporter::new(presence, credentials.clone(), env, hub.clone(), command_handler, metrics);
     tasks.spawn(hub.run(shutdown.clone()));
-    for address in config.scm_addresses {
-        tasks.spawn(reporter.clone().run(address, shutdown.clone()));
-    }
+    let targets = Targets { seeds: config.scm_addresses, members: credentials.membership().scm.clone() };
+    tasks.spawn(targets.run(reporter.clone(), tasks.clone(), shutdown.clone()));
     let status = status_http::serve(listeners.status, readiness_check(reporter, store.clone()), shutdown.clone());
     track_status_server("datanode", &tasks, status);
     tracing::info!(%data_address, %http_address, %datanode, cluster = %credentials.cluster, "datanode started");

@@ -38,6 +38,8 @@ pub struct Config {
     pub ofs_bind: String,
     /// Address on which `hdfs://` and `ofs://` clients read and write file data.
     pub data_bind: String,
+    /// Host name or IP address at which clients and other gateways reach `data_bind`. If empty, it is detected.
+    pub host: String,
     /// Address of the metrics and health endpoints.
     pub http_bind: String,
     /// The filesystem's root directory: either `/VOLUME/BUCKET`, a bucket that is created if it does not exist, or `/`
@@ -47,7 +49,7 @@ pub struct Config {
     /// entries in it. The first user in `om.admins` owns the root.
     pub root_mode: u32,
     /// The `data_bind` addresses of other gateways, as clients reach them. If this gateway stops responding, clients
-    /// continue their reads and writes on those gateways.
+    /// continue their reads and writes on those gateways. If the list is empty, the gateways discover each other.
     #[serde(deserialize_with = "ozone_common::config::list::gateway_addresses")]
     pub peer_gateways: Vec<String>,
     /// Addresses of the OMs.
@@ -71,6 +73,11 @@ pub struct Config {
     pub stall_timeout: TimeSpan,
     /// Timeout for an operation, not counting the transfer of file data.
     pub request_timeout: TimeSpan,
+    /// How long the gateway keeps accepting requests after SIGTERM while it reports that it is not ready, so that load
+    /// balancers can react. With `cluster.managers`, the default is 2s.
+    pub drain_delay: TimeSpan,
+    /// How long in-flight requests and HDFS streams may take to finish after `drain_delay`.
+    pub drain_timeout: TimeSpan,
     /// Whether to issue delegation tokens to clients that request them even if `security.enabled` is false.
     pub always_issue_tokens: bool,
     /// Addresses or CIDR ranges whose clients may use simple authentication although `security.enabled` is true. Such a
@@ -149,6 +156,7 @@ impl Default for Config {
             rpc_bind: "127.0.0.1:8020".into(),
             ofs_bind: "127.0.0.1:8021".into(),
             data_bind: "127.0.0.1:9866".into(),
+            host: String::new(),
             http_bind: "127.0.0.1:14002".into(),
             root: "/s3v/hdfs".into(),
             root_mode: 755,
@@ -161,6 +169,8 @@ impl Default for Config {
             cache_max: ByteSize::mib(256),
             stall_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),
+            drain_delay: TimeSpan::secs(0),
+            drain_timeout: TimeSpan::secs(60),
             always_issue_tokens: false,
             simple_auth_networks: Vec::new(),
             rpc_protection: Protection::ALL.into(),
@@ -189,6 +199,9 @@ impl Config {
         self.client.validate().map_err(|error| error.context("fs.client"))?;
         self.root()?;
         self.root_mode()?;
+        if !self.host.is_empty() {
+            ozone_rpc::address::check_host("fs.host", &self.host)?;
+        }
         if self.om_addresses.is_empty() {
             return Err(Error::invalid("fs.om_addresses: must contain at least one address"));
         }

@@ -27,6 +27,7 @@ pub(crate) enum Exception {
     SnapshotAccessControl,
     StartAfterNotFound,
     Retriable,
+    Standby,
     Eof,
     Io,
 }
@@ -57,6 +58,7 @@ impl Exception {
             Self::StartAfterNotFound => "org.apache.hadoop.fs.DirectoryListingStartAfterNotFoundException",
             Self::SnapshotAccessControl => "org.apache.hadoop.hdfs.protocol.SnapshotAccessControlException",
             Self::Retriable => "org.apache.hadoop.ipc.RetriableException",
+            Self::Standby => "org.apache.hadoop.ipc.StandbyException",
             Self::Eof => "java.io.EOFException",
             Self::Io => "java.io.IOException",
         }

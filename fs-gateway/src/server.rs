@@ -12,6 +12,7 @@ use ozone_common::env::Env;
 use ozone_common::keyring::Purpose;
 use ozone_common::telemetry::install_metrics;
 use ozone_gssapi::Acceptor;
+use ozone_rpc::address::{advertised_host, with_port};
 use ozone_rpc::https::{Certificate, HTTP_1};
 use ozone_rpc::listener;
 use ozone_rpc::startup::wait_for_shutdown;
@@ -20,7 +21,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::state::{Gateway, topology};
+use crate::state::topology::{self, Topology};
+use crate::state::{Gateway, discovery};
 use crate::{data, rpc, webhdfs};
 
 /// A running gateway.
@@ -94,17 +96,24 @@ pub async fn start(
     };
     let client = Client::connect_with(client, Authentication::Role(credentials.clone()), env.clone())?;
     let fs = FileSystem::new(client, config.root()?);
-    let gateway = Gateway::new(fs, env, config, &credentials, kerberos, data_address.port());
+    let host = advertised_host(&config.host, data_address, &config.om_addresses).await?;
+    let announced = config.peer_gateways.is_empty().then(|| with_port(&host, data_address.port()));
+    let mut topology = Topology::new(data_address.port(), &config.peer_gateways);
+    if announced.is_some() || !config.host.is_empty() {
+        topology = topology.with_host(host, !config.host.is_empty());
+    }
+    let gateway = Gateway::new(fs, env, config, &credentials, kerberos, topology);
 
-    let tasks = TaskTracker::new();
+    let (tasks, drain) = (TaskTracker::new(), gateway.drain.clone());
     let limited = gateway.clone();
     let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
-    let context = (&tasks, &gateway, &shutdown);
+    let (hdfs_closing, expired) = (CancellationToken::new(), CancellationToken::new());
+    let (web_context, context) = ((&gateway, &drain.closing, &expired), (&gateway, &hdfs_closing, &expired));
     let router = webhdfs::router(gateway.clone());
     let listen_web = |listener: TcpListener, certificate: Option<Arc<Certificate>>| {
         let router = router.clone();
-        listen(context, listener, "WebHDFS", move |stream, gateway, shutdown| {
+        listen(web_context, listener, "WebHDFS", move |stream, gateway, shutdown| {
             webhdfs::serve(stream, certificate.clone(), router.clone(), gateway, shutdown)
         });
     };
@@ -121,15 +130,40 @@ pub async fn start(
     listen(context, data, "HDFS data", data::serve);
     let shared = gateway.clone();
     let refresh_topology = async move { topology::refresh_loop(&shared.topology, shared.fs.client()).await };
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh_topology));
-    tasks.spawn(health::serve(http, gateway.fs.client().clone(), shutdown.clone()));
+    tasks.spawn(drain.finished.clone().run_until_cancelled_owned(refresh_topology));
+    if let Some(address) = announced {
+        let shared = gateway.clone();
+        let discover = async move { discovery::run(&shared, address).await };
+        tasks.spawn(drain.finished.clone().run_until_cancelled_owned(discover));
+    }
+    let client = gateway.fs.client().clone();
+    tasks.spawn(health::serve_draining(http, client, drain.requested.clone(), drain.finished.clone()));
+    tasks.spawn(drain.finished.clone().run_until_cancelled_owned(end_streams(gateway.clone(), hdfs_closing, expired)));
+    tasks.spawn(drain.run(shutdown.clone(), gateway.config.drain_delay.duration()));
     tracing::info!(?address, ?tls_address, %rpc_address, %data_address, "filesystem gateway started");
     Ok(Handle { address, rpc_address, tasks, shutdown, gateway })
 }
 
-/// Spawns a task that accepts connections on `listener` and runs `serve` for each of them.
+/// Closes the HDFS ports of a draining gateway once its streams have ended, because a stream needs a call and a new
+/// connection for each block. Cancels `expired` at the end of `drain_timeout`.
+async fn end_streams(gateway: Arc<Gateway>, hdfs_closing: CancellationToken, expired: CancellationToken) {
+    gateway.drain.requested.cancelled().await;
+    gateway.topology.start_draining();
+    gateway.drain.closing.cancelled().await;
+    let deadline = tokio::time::Instant::now() + gateway.config.drain_timeout.duration();
+    if tokio::time::timeout_at(deadline, gateway.transfers.wait_until_idle()).await.is_ok() {
+        hdfs_closing.cancel();
+        tokio::time::sleep_until(deadline).await;
+    }
+    tracing::warn!("closing the connections whose requests did not finish within fs.drain_timeout");
+    hdfs_closing.cancel();
+    expired.cancel();
+}
+
+/// Spawns a task that accepts connections on `listener` and runs `serve` for each of them. `shutdown` closes the
+/// listener and the idle connections, and `expired` all others.
 fn listen<F>(
-    (tasks, gateway, shutdown): (&TaskTracker, &Arc<Gateway>, &CancellationToken),
+    (gateway, shutdown, expired): (&Arc<Gateway>, &CancellationToken, &CancellationToken),
     listener: TcpListener,
     name: &'static str,
     serve: impl Fn(TcpStream, Arc<Gateway>, CancellationToken) -> F + Send + Sync + 'static,
@@ -138,13 +172,15 @@ fn listen<F>(
 {
     // LIMIT: further connections wait in the listener's backlog.
     let connections_max = gateway.config.connections_max;
+    let (servers, expired) = (gateway.drain.servers.clone(), expired.clone());
     let (gateway, connection_shutdown) = (gateway.clone(), shutdown.clone());
     let accept_shutdown = shutdown.clone();
-    tasks.spawn(async move {
+    servers.spawn(async move {
         let serve_connection = move |stream| {
             let serving = serve(stream, gateway.clone(), connection_shutdown.clone());
+            let serving = expired.clone().run_until_cancelled_owned(Box::pin(serving));
             async move {
-                if let Err(error) = serving.await {
+                if let Some(Err(error)) = serving.await {
                     tracing::debug!(%error, server = name, "connection closed with an error");
                 }
             }

@@ -69,7 +69,7 @@ pub async fn fill(config: &Config, credentials: &Credentials, env: &Env, fill: F
     create_bucket(config, credentials, env, &address).await?;
     let stored = identity::load(env, &config.data, "OM", credentials.cluster)?;
     let identity = stored.ok_or_else(|| Error::internal("the OM's data directory has no identity file"))?;
-    let group = member_config(config, config.rpc_bind.clone()).group_config(credentials.cluster, &identity);
+    let group = member_config(config, config.advertised_address()).group_config(credentials.cluster, &identity);
     let load = |store: &RocksStore, first, dir: &Path| Ok(load(&fill, &address, store, first, dir)?);
     bulk::load(&group, env, &store_options(config), load)
 }
@@ -78,7 +78,7 @@ pub async fn fill(config: &Config, credentials: &Credentials, env: &Env, fill: F
 async fn create_bucket(config: &Config, credentials: &Credentials, env: &Env, address: &Address) -> Result<(), Error> {
     let stopped = CancellationToken::new();
     let member =
-        open_member(config, config.rpc_bind.clone(), credentials, env, Default::default(), stopped.clone()).await?;
+        open_member(config, config.advertised_address(), credentials, env, Default::default(), stopped.clone()).await?;
     let create = Command::CreateBucket(CreateBucket {
         address: address.clone(),
         owner: config.admins.first().cloned().unwrap_or_default(),

@@ -8,6 +8,7 @@ use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::limits::{CLOCK_SKEW_MS, INLINE_LENGTH_MAX};
 use ozone_common::replication::Replication;
 use ozone_consensus::network::{StartMode, check_address};
+use ozone_rpc::address::MemberAddress;
 use ozone_rpc::rate_limit::Limits;
 use serde::{Deserialize, Serialize};
 
@@ -26,12 +27,13 @@ const STORE_MEMORY_MIN: u64 = 16 << 20;
 pub struct Config {
     /// Address on which the OM accepts RPCs from clients and gateways. Port 0 selects a free port.
     pub rpc_bind: String,
+    /// Host name or IP address at which other hosts reach this OM. If empty, the host of `rpc_bind` is used.
+    pub host: String,
     /// Address of the HTTP server for metrics and health checks.
     pub http_bind: String,
     /// Directory in which the OM stores its data.
     pub data: PathBuf,
-    /// The `rpc_bind` addresses of all OMs in the group, which they use to find each other. Leave it empty for a single
-    /// OM.
+    /// Advertised addresses of the OMs in the group, which they use to find each other. A single OM needs none.
     #[serde(deserialize_with = "ozone_common::config::list::om_addresses")]
     pub members: Vec<String>,
     /// Addresses of all SCMs.
@@ -122,6 +124,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             rpc_bind: "127.0.0.1:9862".into(),
+            host: String::new(),
             http_bind: "127.0.0.1:9874".into(),
             data: PathBuf::from("om"),
             members: Vec::new(),
@@ -161,6 +164,15 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns the address at which other hosts reach this OM, as far as the settings determine it.
+    pub fn advertised_address(&self) -> String {
+        self.member_address().configured()
+    }
+
+    pub(crate) fn member_address(&self) -> MemberAddress<'_> {
+        MemberAddress { host: &self.host, bind: &self.rpc_bind, members: &self.members }
+    }
+
     /// Calls `read` with `admins` as of the latest reload.
     pub(crate) fn with_admins<T>(&self, read: impl FnOnce(&[String]) -> T) -> T {
         read(&self.updates.latest().as_deref().unwrap_or(self).admins)
@@ -222,7 +234,7 @@ impl Config {
     /// # Errors
     /// `InvalidArgument`, with a message that names the invalid setting and its allowed values.
     pub fn validate(&self) -> Result<(), Error> {
-        check_address("om.rpc_bind", &self.rpc_bind, &self.members)?;
+        check_address("om", self.member_address())?;
         if self.grant_ttl.as_millis() < 2 * CLOCK_SKEW_MS {
             return Err(Error::invalid("om.grant_ttl: must be at least 60s, because write tokens expire 30s earlier"));
         }

@@ -56,7 +56,7 @@ pub async fn init_member(
     env: &Env,
     founding: network::FoundingPolicy,
 ) -> Result<String, Error> {
-    network::init(&member_config(config, config.rpc_bind.clone()), credentials, env, founding).await
+    network::init(&member_config(config, config.advertised_address()), credentials, env, founding).await
 }
 
 /// Makes this stopped member the only voter of its group. See [`network::recover`].
@@ -64,7 +64,7 @@ pub async fn init_member(
 /// # Errors
 /// Returns the errors of [`network::recover`].
 pub async fn recover(config: &Config, credentials: &Credentials, env: &Env) -> Result<String, Error> {
-    network::recover(&member_config(config, config.rpc_bind.clone()), credentials, env).await
+    network::recover(&member_config(config, config.advertised_address()), credentials, env).await
 }
 
 /// Starts an OM on the state in its data directory. Creates the state if the directory is missing or empty.
@@ -91,10 +91,11 @@ pub async fn start(
     }
     // ORDER: install the recorder before any component creates its metric handles.
     install_metrics();
-    let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await?;
+    let rpc_bind = config.member_address().listen(config.security_enabled).await;
+    let listeners = Listeners::bind(&rpc_bind, &config.http_bind, config.security_enabled).await?;
     let scm = Arc::new(ScmClient::connect(config.scm_addresses.clone(), credentials.clone(), env.clone())?);
     let wakers = Arc::new(Wakers::default());
-    let address = listener::local_address(&listeners.service)?.to_string();
+    let address = config.member_address().advertised(listener::local_address(&listeners.service)?).await?;
     let member = open_member_on(
         Some(&listeners.service),
         &config,

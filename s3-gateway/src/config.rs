@@ -114,7 +114,10 @@ pub struct Config {
     /// Replication for each storage class, such as `STANDARD_IA = "EC/rs-6-3-1024k@HDD"`. `STANDARD` and unlisted
     /// classes use the bucket's replication.
     pub storage_classes: BTreeMap<String, String>,
-    /// How long in-flight requests may take to finish when the gateway shuts down.
+    /// How long the gateway keeps accepting requests after SIGTERM while it reports that it is not ready, so that load
+    /// balancers can react. With `cluster.managers`, the default is 2s.
+    pub drain_delay: TimeSpan,
+    /// How long in-flight requests may take to finish after `drain_delay`. With `cluster.managers`, the default is 60s.
     pub drain_timeout: TimeSpan,
     /// An OpenID Connect provider that authenticates external users, for `AssumeRoleWithWebIdentity`.
     pub oidc: Oidc,
@@ -186,6 +189,7 @@ impl Default for Config {
             kms_impersonation: KmsImpersonation::default(),
             plain_customer_keys: false,
             storage_classes: BTreeMap::new(),
+            drain_delay: TimeSpan::secs(0),
             drain_timeout: TimeSpan::secs(10),
             oidc: Oidc::default(),
             oidc_providers: BTreeMap::new(),

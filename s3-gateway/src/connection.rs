@@ -172,11 +172,16 @@ async fn serve_http1<B: Backend>(
     let service = service_fn(move |request: http::Request<Incoming>| {
         let continue_sender = expects_continue_without_body(&request).then(|| continue_sender.clone());
         let response = Box::pin(exchange::handle_request(gateway.clone(), request, peer));
+        let gateway = gateway.clone();
         async move {
-            let response = response.await;
+            let mut response = response.await;
             // A rejected request gets no `100 Continue`. Its response closes the connection instead.
             if let Some(sender) = continue_sender.filter(|_| !response.headers().contains_key(header::CONNECTION)) {
                 sender.send().await;
+            }
+            // A client cannot safely retry a request that crosses the closing of an idle connection.
+            if gateway.shutdown.requested.is_cancelled() {
+                response.headers_mut().insert(header::CONNECTION, http::HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(response)
         }

@@ -52,6 +52,8 @@ pub(crate) struct Gateway<B = Client> {
     pub http2_executor: RequestExecutor,
     /// Reads and discards the bodies of requests that ended early.
     pub drain: Drain,
+    /// The phases of the gateway's shutdown.
+    pub shutdown: ozone_rpc::drain::Drain,
     /// The key that signs continuation tokens, so that invalid tokens are detected. All gateways of a cluster use the
     /// same key.
     pub token_key: hmac::Key,
@@ -94,6 +96,7 @@ impl<B> Gateway<B> {
             limiter: Limiter::new(&config.limits, env.clock.clone()),
             http2_executor: RequestExecutor::default(),
             drain: Drain::default(),
+            shutdown: ozone_rpc::drain::Drain::default(),
             md5: Pool::default(),
             memory: Memory::new(
                 config.memory_max,

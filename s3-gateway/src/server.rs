@@ -50,8 +50,8 @@ impl Handle {
         self.http_address
     }
 
-    /// Waits until the gateway has stopped. It stops when the token passed to [`start`] is cancelled, and gives
-    /// in-flight requests `drain_timeout` to finish.
+    /// Waits until the gateway has stopped. It stops when the token passed to [`start`] is cancelled. It then serves
+    /// for another `drain_delay`, and gives in-flight requests `drain_timeout` to finish.
     ///
     /// # Errors
     /// Never fails. The signature matches that of the other roles.
@@ -106,20 +106,21 @@ pub async fn start(
     let fetch_secret = secret_fetcher(client.clone(), config.request_timeout.duration());
     let gateway = Gateway::new(client, env, config, fetch_secret, token_key, session_keys, keyring)?;
 
-    let tasks = TaskTracker::new();
+    let (tasks, drain) = (TaskTracker::new(), gateway.shutdown.clone());
     let limited = gateway.clone();
     let reload = gateway.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
     if let Some(plain) = plain {
-        tasks.spawn(connection::accept(plain, None, gateway.clone(), shutdown.clone()));
+        drain.servers.spawn(connection::accept(plain, None, gateway.clone(), drain.closing.clone()));
     }
     if let (Some(tls), Some(certificate)) = (tls, certificate) {
         let broken = metrics::gauge!("ozone_s3g_certificate_broken");
         tasks.spawn(certificate.clone().reload_periodically(broken, shutdown.clone()));
-        tasks.spawn(connection::accept(tls, Some(certificate), gateway.clone(), shutdown.clone()));
+        drain.servers.spawn(connection::accept(tls, Some(certificate), gateway.clone(), drain.closing.clone()));
     }
-    tasks.spawn(gateway.clone().deliver_logs(shutdown.clone()));
-    tasks.spawn(health::serve(http, gateway.client.clone(), shutdown.clone()));
+    tasks.spawn(gateway.clone().deliver_logs(drain.finished.clone()));
+    tasks.spawn(health::serve_draining(http, gateway.client.clone(), drain.requested.clone(), drain.finished.clone()));
+    tasks.spawn(drain.run(shutdown.clone(), gateway.config.drain_delay.duration()));
     tracing::info!(?address, ?tls_address, %http_address, "S3 gateway started");
     Ok(Handle { address, tls_address, http_address, tasks, shutdown, gateway })
 }

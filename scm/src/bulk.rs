@@ -40,13 +40,13 @@ pub async fn load_containers(
     let stopped = CancellationToken::new();
     let wakeups = Default::default();
     // Opening the member creates its data directory.
-    let member = open_member(config, config.rpc_bind.clone(), credentials, env, wakeups, stopped.clone()).await?;
+    let member = open_member(config, config.advertised_address(), credentials, env, wakeups, stopped.clone()).await?;
     stopped.cancel();
     member.close().await?;
     drop(member);
     let found = identity::load(env, &config.data, "SCM", credentials.cluster)?;
     let identity = found.ok_or_else(|| Error::internal("the SCM's data directory has no identity file"))?;
-    let group = member_config(config, config.rpc_bind.clone()).group_config(credentials.cluster, &identity);
+    let group = member_config(config, config.advertised_address()).group_config(credentials.cluster, &identity);
     bulk::load(&group, env, &store_options(config), |store, _, directory| ingest(store, directory, count, container))
 }
 

@@ -7,6 +7,7 @@ use ozone_common::config::{ByteSize, TimeSpan, Updates};
 use ozone_common::{Error, Result};
 use ozone_consensus::network::{StartMode, check_address};
 use ozone_proto::scm::v1::AuthoritySeed;
+use ozone_rpc::address::MemberAddress;
 use serde::{Deserialize, Serialize};
 
 /// Valid range of the balancer's threshold, as a fraction of disk capacity.
@@ -21,11 +22,13 @@ pub struct Config {
     /// Users who may run admin commands that change the SCM's state or the membership of its group.
     #[serde(deserialize_with = "ozone_common::config::list::names")]
     pub admins: Vec<String>,
-    /// Addresses (`rpc_bind`) of all SCMs in the group, which they use to find each other. A single SCM needs none.
+    /// Advertised addresses of the SCMs in the group, which they use to find each other. A single SCM needs none.
     #[serde(deserialize_with = "ozone_common::config::list::scm_addresses")]
     pub members: Vec<String>,
     /// gRPC listen address for the OM, datanodes and admins. Port 0 selects a free port.
     pub rpc_bind: String,
+    /// Host name or IP address at which other hosts reach this SCM. If empty, the host of `rpc_bind` is used.
+    pub host: String,
     /// HTTP listen address for metrics and health checks.
     pub http_bind: String,
     /// Whether an SCM with an empty data directory creates a new group or joins an existing one.
@@ -110,6 +113,7 @@ impl Default for Config {
             admins: vec!["root".into()],
             members: Vec::new(),
             rpc_bind: "127.0.0.1:9860".into(),
+            host: String::new(),
             http_bind: "127.0.0.1:9876".into(),
             beginning: StartMode::default(),
             security_enabled: false,
@@ -146,12 +150,21 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Returns the address at which other hosts reach this SCM, as far as the settings determine it.
+    pub fn advertised_address(&self) -> String {
+        self.member_address().configured()
+    }
+
+    pub(crate) fn member_address(&self) -> MemberAddress<'_> {
+        MemberAddress { host: &self.host, bind: &self.rpc_bind, members: &self.members }
+    }
+
     /// Validates the settings and their combinations.
     ///
     /// # Errors
     /// `InvalidArgument` with a one-line message that names the invalid setting.
     pub fn validate(&self) -> Result<()> {
-        check_address("scm.rpc_bind", &self.rpc_bind, &self.members)?;
+        check_address("scm", self.member_address())?;
         let check =
             |is_valid: bool, text: &str| if is_valid { Ok(()) } else { Err(Error::invalid(format!("scm: {text}"))) };
         check(self.heartbeat.as_millis() > 0, "heartbeat must be greater than 0")?;

@@ -19,6 +19,7 @@ use crate::leadership::LeaderTerm;
 use crate::leadership::Leadership;
 use crate::log::{SharedLog, Wakeups};
 use crate::metrics::Metrics;
+use crate::observe::gateways::Gateways;
 use crate::observe::node_health::{HealthTimeouts, NodeHealth};
 use crate::observe::nodes::Nodes;
 use crate::observe::replica_map::ReplicaMap;
@@ -78,6 +79,9 @@ pub(crate) struct Scm {
     pub topology_error: Mutex<Option<String>>,
     /// The result of the replication manager's latest scan. Lock it before `topology` and `observed`.
     pub replication_report: Mutex<HealthReport>,
+    pub gateways: Mutex<Gateways>,
+    /// A random ID of this process. It is not 0.
+    pub instance: u64,
     pub metrics: Metrics,
     /// The boot time at which this process started. Safe mode and the wait for datanodes count from here rather than
     /// from an election, because they depend only on the reports that this process has received.
@@ -126,6 +130,8 @@ impl Scm {
         };
         let scm = Arc::new(Self {
             security: Security::new(&config, cluster)?,
+            gateways: Mutex::default(),
+            instance: env.rng.below(u64::MAX) + 1,
             config,
             cluster,
             env,

@@ -58,7 +58,7 @@ pub async fn init_member(
     env: &Env,
     founding: network::FoundingPolicy,
 ) -> Result<String> {
-    network::init(&member_config(config, config.rpc_bind.clone()), credentials, env, founding).await
+    network::init(&member_config(config, config.advertised_address()), credentials, env, founding).await
 }
 
 /// Makes this stopped member the only voter of its group; see [`network::recover`].
@@ -66,7 +66,7 @@ pub async fn init_member(
 /// # Errors
 /// See [`network::recover`].
 pub async fn recover(config: &Config, credentials: &Credentials, env: &Env) -> Result<String> {
-    network::recover(&member_config(config, config.rpc_bind.clone()), credentials, env).await
+    network::recover(&member_config(config, config.advertised_address()), credentials, env).await
 }
 
 /// Starts an SCM on the state in its data directory. New state is created if the directory is missing or empty.
@@ -90,9 +90,10 @@ pub(crate) async fn open(
     config.validate()?;
     // ORDER: install the metrics recorder before any code looks up its metric handles.
     ozone_common::telemetry::install_metrics();
-    let listeners = Listeners::bind(&config.rpc_bind, &config.http_bind, config.security_enabled).await?;
+    let rpc_bind = config.member_address().listen(config.security_enabled).await;
+    let listeners = Listeners::bind(&rpc_bind, &config.http_bind, config.security_enabled).await?;
     let wakeups = Arc::new(Wakeups::default());
-    let address = listener::local_address(&listeners.service)?.to_string();
+    let address = config.member_address().advertised(listener::local_address(&listeners.service)?).await?;
     let member = open_member_on(
         Some(&listeners.service),
         &config,

@@ -17,9 +17,23 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves metrics and health checks on `listener` until `shutdown` is cancelled.
 pub async fn serve(listener: TcpListener, client: Client, shutdown: CancellationToken) {
+    serve_draining(listener, client, CancellationToken::new(), shutdown).await;
+}
+
+/// Like [`serve`], and reports the gateway as not ready once `draining` is cancelled.
+pub async fn serve_draining(
+    listener: TcpListener,
+    client: Client,
+    draining: CancellationToken,
+    shutdown: CancellationToken,
+) {
     let reasons = Arc::new(Mutex::new(vec!["waiting for the first response from the OM".to_owned()]));
     let shared_reasons = reasons.clone();
-    let status = status_http::serve(listener, Arc::new(move || shared_reasons.lock().clone()), shutdown.clone());
+    let readiness = move || match draining.is_cancelled() {
+        true => vec!["the gateway is shutting down".to_owned()],
+        false => shared_reasons.lock().clone(),
+    };
+    let status = status_http::serve(listener, Arc::new(readiness), shutdown.clone());
     let probe = shutdown.run_until_cancelled(async {
         loop {
             let ctx = CallContext::new("probe", None, PROBE_TIMEOUT);

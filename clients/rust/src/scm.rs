@@ -153,6 +153,8 @@ operations! {
     retire_roots: RetireRoots => Security(scm::SecurityReport);
     /// Returns the state of the roots and keys, without their secrets. For admins only.
     security_status: SecurityStatus => Security(scm::SecurityReport);
+    /// Announces a filesystem gateway, and returns the other ones. For filesystem gateways only.
+    announce_gateway: AnnounceGateway => Gateways(scm::GatewayList);
     /// Returns the SCM's status.
     status: Status => Status(scm::StatusReply);
 }

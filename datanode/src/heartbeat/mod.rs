@@ -19,6 +19,7 @@ mod marks;
 mod pending;
 mod register;
 mod session;
+mod targets;
 mod term;
 
 pub(crate) use commands::CommandExecutor;
@@ -26,4 +27,5 @@ pub(crate) use hub::ReportHub;
 pub(crate) use marks::MarkFile;
 pub(crate) use register::NodeInstance;
 pub(crate) use session::Reporter;
+pub(crate) use targets::Targets;
 pub(crate) use term::TermGuard;

@@ -2,7 +2,6 @@
 //! ends.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ozone_common::backoff::Backoff;
@@ -16,6 +15,7 @@ use ozone_proto::scm::v1::{NodeCommand, NodeReport, Registered, node_command::Co
 use ozone_rpc::Credentials;
 use ozone_rpc::channel;
 use ozone_rpc::pki::CertificateRole;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,10 +26,13 @@ use super::backoff::RECONNECT;
 use super::commands::CommandExecutor;
 use super::hub::{ReportHub, Subscription};
 use super::register::NodeInstance;
+use super::targets::Targets;
 use crate::metrics::HeartbeatMetrics;
 
 /// Timeout for connecting to an SCM.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the datanode checks whether an address still leads to an SCM that it reaches under another address.
+const ALIAS_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for the response to a registration, which the SCM first writes to its Raft log.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// LIMIT: maximum number of queued reports. While the queue is full, no new report is built.
@@ -46,15 +49,19 @@ pub(crate) struct Reporter {
     hub: Arc<ReportHub>,
     executor: Arc<CommandExecutor>,
     metrics: Arc<HeartbeatMetrics>,
-    registered: AtomicUsize,
+    /// The SCM's instance ID for each registered stream. It is 0 for an SCM of release 0.1.0.
+    registered: Mutex<Vec<u64>>,
 }
 
 /// Counts a stream as registered until it is dropped.
-struct RegistrationGuard<'a>(&'a Reporter);
+struct RegistrationGuard<'a>(&'a Reporter, u64);
 
 impl Drop for RegistrationGuard<'_> {
     fn drop(&mut self) {
-        self.0.registered.fetch_sub(1, Ordering::Relaxed);
+        let mut registered = self.0.registered.lock();
+        if let Some(index) = registered.iter().position(|instance| *instance == self.1) {
+            registered.swap_remove(index);
+        }
         self.0.metrics.registered.decrement(1.0);
     }
 }
@@ -69,30 +76,37 @@ impl Reporter {
         executor: Arc<CommandExecutor>,
         metrics: Arc<HeartbeatMetrics>,
     ) -> Arc<Self> {
-        Arc::new(Self { instance, credentials, env, hub, executor, metrics, registered: AtomicUsize::new(0) })
+        Arc::new(Self { instance, credentials, env, hub, executor, metrics, registered: Mutex::default() })
     }
 
     /// Returns whether the datanode has a registered stream to at least one SCM.
     pub fn is_registered(&self) -> bool {
-        self.registered.load(Ordering::Relaxed) > 0
+        !self.registered.lock().is_empty()
     }
 
-    /// Keeps a stream to one SCM open until shutdown.
-    pub async fn run(self: Arc<Self>, address: String, shutdown: CancellationToken) {
+    /// Keeps a stream to one SCM open until shutdown. An SCM ends a datanode's older stream, so the loop pauses while
+    /// another one serves the same SCM under another address.
+    pub async fn run(self: Arc<Self>, address: String, targets: Arc<Targets>, shutdown: CancellationToken) {
         let warnings = RateLimit::every_ms(30_000);
         let reconnect_loop = async {
             let mut backoff = Backoff::new(RECONNECT);
             let started = Instant::now();
+            let mut instance = 0;
             loop {
+                let is_served = instance != 0 && self.registered.lock().contains(&instance);
+                if is_served || targets.is_alias_of_seed(&address).await {
+                    tokio::time::sleep(ALIAS_INTERVAL).await;
+                    continue;
+                }
                 self.metrics.attempts.increment(1);
-                let registered = AtomicBool::new(false);
-                let error = self.run_stream(&address, &registered).await;
-                if registered.into_inner() {
-                    backoff = Backoff::new(RECONNECT);
+                let (registered, error) = self.run_stream(&address).await;
+                if let Some(registered) = registered {
+                    (instance, backoff) = (registered, Backoff::new(RECONNECT));
                 }
                 // When a whole cluster starts at once, the SCM may not be up yet. Do not warn during the first seconds.
                 let is_starting = error.code == ErrorCode::Unavailable && started.elapsed() < CONNECT_TIMEOUT * 3;
-                match if is_starting { None } else { warnings.pass() } {
+                let is_obsolete = self.is_registered() && targets.is_unlisted(&address);
+                match if is_starting || is_obsolete { None } else { warnings.pass() } {
                     Some(suppressed) => {
                         tracing::warn!(
                             scm = address,
@@ -109,23 +123,23 @@ impl Reporter {
         shutdown.run_until_cancelled::<_>(reconnect_loop).await;
     }
 
-    /// Runs one stream from its registration to its end. Returns the error that ended it.
-    async fn run_stream(&self, address: &str, registered: &AtomicBool) -> Error {
+    /// Runs one stream from its registration to its end. Returns the SCM's instance ID if the SCM accepted the
+    /// registration, and the error that ended the stream.
+    async fn run_stream(&self, address: &str) -> (Option<u64>, Error) {
         match self.open(address).await {
             Ok((reports, mut commands, subscription, handshake)) => {
-                registered.store(true, Ordering::Relaxed);
-                self.registered.fetch_add(1, Ordering::Relaxed);
+                self.registered.lock().push(handshake.instance);
                 self.metrics.registered.increment(1.0);
-                let _guard = RegistrationGuard(self);
+                let _guard = RegistrationGuard(self, handshake.instance);
                 tracing::info!(scm = address, datanode = %self.instance.datanode, "registered with the SCM");
                 let heartbeat =
                     Duration::from_millis(handshake.heartbeat_ms.into()).clamp(HEARTBEAT_MIN, HEARTBEAT_MAX);
                 match self.heartbeat_loop(reports, &mut commands, &subscription, heartbeat).await {
                     Ok(never) => match never {},
-                    Err(error) => error,
+                    Err(error) => (Some(handshake.instance), error),
                 }
             }
-            Err(error) => error,
+            Err(error) => (None, error),
         }
     }
 

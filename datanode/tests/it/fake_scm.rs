@@ -84,6 +84,7 @@ async fn serve(
                     None => node_command::Command::Registered(Registered {
                         cluster: Bytes::copy_from_slice(cluster.as_bytes()),
                         heartbeat_ms: HEARTBEAT_MS,
+                        instance: 0,
                     }),
                 });
             }

@@ -60,8 +60,6 @@ const REQUEST_MAX: usize = 64 << 10;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which the writer of a block may send nothing. Clients send a heartbeat every 30 s.
 const WRITER_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time that a block transfer in progress gets to finish when the gateway shuts down.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The halves of a socket, with or without TLS.
 type ReadHalf = Box<dyn AsyncRead + Send + Sync + Unpin>;
@@ -104,14 +102,7 @@ pub(crate) async fn serve(stream: TcpStream, gateway: Arc<Gateway>, shutdown: Ca
         }
     }
     let connection = Connection::new(stream, stall_timeout)?;
-    let drained = async {
-        shutdown.cancelled().await;
-        tokio::time::sleep(DRAIN_TIMEOUT).await;
-    };
-    tokio::select! {
-        ended = connection.pacing.clone().scope(Box::pin(serve_operations(connection, &gateway, &shutdown))) => ended,
-        () = drained => Err(io::Error::new(io::ErrorKind::TimedOut, "block transfer timed out during shutdown")),
-    }
+    connection.pacing.clone().scope(Box::pin(serve_operations(connection, &gateway, &shutdown))).await
 }
 
 async fn serve_operations(
@@ -139,6 +130,7 @@ async fn serve_operations(
             let text = format!("unsupported data transfer protocol version {version}; expected {VERSION}");
             return connection.send_error(&Error::new(ErrorCode::NotSupported, text)).await;
         }
+        let _transfer = (operation != STAND_BY).then(|| gateway.transfers.begin());
         let action = match operation {
             READ_BLOCK => {
                 let request = connection.read_request().await?;

@@ -31,6 +31,7 @@ const OVERWRITE: u32 = 2;
 const APPEND: u32 = 4;
 
 pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatusResponse> {
+    refuse_if_closing(call)?;
     let (ec_policy, storage_policy) = (request.ec_policy_name().to_owned(), request.storage_policy().to_owned());
     let CreateRequest { src, masked, client_name, create_flag, create_parent, block_size, unmasked, .. } = request;
     let location = call.resolve_for_write("create", &src).await?;
@@ -82,6 +83,7 @@ fn open_file_status(status: &Inode) -> crate::hadoop::FileStatus {
 
 /// Opens a file for appending. The appended data always starts a new block, so earlier small blocks are merged first.
 pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendResponse> {
+    refuse_if_closing(call)?;
     let AppendRequest { src, client_name: holder } = request;
     let ResolvedPath::In(bucket, path) = call.resolve_for_write("append to", &src).await? else {
         return Err(HdfsError::append_to_directory(&src));
@@ -147,6 +149,14 @@ async fn held_lease(call: &Call, location: &ResolvedPath, status: &Inode, src: &
     let claims = BlockClaims { lease: status.lease, ..call.block_claims(location, 0) };
     call.gateway.resume(&claims, holder, 0).await.map_err(|error| HdfsError::with_path(error, src))?;
     Ok(status.lease)
+}
+
+/// Refuses a new stream while the gateway waits for its last ones. The exception makes the client fail over.
+fn refuse_if_closing(call: &Call) -> HdfsResult<()> {
+    match call.gateway.drain.closing.is_cancelled() {
+        true => Err(HdfsError::new(Exception::Standby, "the gateway is shutting down; use another one")),
+        false => Ok(()),
+    }
 }
 
 pub async fn add_block(call: &Call, request: AddBlockRequest) -> HdfsResult<LocatedBlockResponse> {

@@ -1,11 +1,13 @@
 //! The state that all connections share. This module imports no protocol module.
 
+pub(crate) mod discovery;
 mod fifo_cache;
 pub(crate) mod inodes;
 mod pending_creates;
 mod renames;
 pub(crate) mod standby_buffers;
 pub(crate) mod topology;
+mod transfers;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,6 +29,7 @@ use ozone_common::telemetry::Protocol;
 use ozone_common::{Error, ErrorCode};
 use ozone_gssapi::Acceptor;
 use ozone_rpc::Credentials;
+use ozone_rpc::drain::Drain;
 use ozone_rpc::rate_limit::Limiter;
 use ozone_rpc::tls::Tls;
 use tokio::sync::OnceCell;
@@ -37,6 +40,7 @@ use self::pending_creates::PendingCreates;
 use self::renames::RenameLog;
 use self::standby_buffers::StandbyBuffers;
 use self::topology::Topology;
+use self::transfers::Transfers;
 use crate::block_token::{BlockClaims, Layout};
 use crate::config::Config;
 use crate::error::{Exception, HdfsError, HdfsResult};
@@ -121,6 +125,10 @@ pub(crate) struct Gateway {
     pub block_pool_id: String,
     /// The gateways that are reported to clients as DataNodes.
     pub topology: Topology,
+    /// The phases of the gateway's shutdown.
+    pub drain: Drain,
+    /// The running HDFS block transfers.
+    pub transfers: Transfers,
     /// The open files by lease. Each entry includes the bucket, because leases can be guessed: used with another
     /// bucket, a lease must appear to have ended.
     pub open_files: FifoCache<u64, (BucketAddress, OpenFile)>,
@@ -154,7 +162,7 @@ impl Gateway {
         config: Config,
         credentials: &Credentials,
         kerberos: Option<Acceptor>,
-        data_port: u16,
+        topology: Topology,
     ) -> Arc<Self> {
         Arc::new(Self {
             limiter: Limiter::new(&config.limits, env.clock.clone()),
@@ -171,7 +179,9 @@ impl Gateway {
                 metrics::counter!("ozone_fs_message_memory_waits_total"),
             ),
             standby_buffers: StandbyBuffers::new(config.standby_memory_max),
-            topology: Topology::new(data_port, &config.peer_gateways),
+            topology,
+            drain: Drain::default(),
+            transfers: Transfers::default(),
             config,
             keys: credentials.keys().clone(),
             tls: credentials.tls().cloned(),

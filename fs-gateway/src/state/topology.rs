@@ -7,10 +7,12 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use ozone_client::proto::scm::v1::ListNodes;
 use ozone_client::{CallContext, Client};
+use ozone_rpc::address::is_loopback;
 use parking_lot::RwLock;
 use tokio::net::{TcpStream, lookup_host};
 
@@ -39,8 +41,14 @@ impl ConnectionAddresses {
 pub(crate) struct Topology {
     /// This gateway's data transfer port.
     port: u16,
-    /// The hosts and data transfer ports of the gateways in `fs.peer_gateways`.
-    others: Vec<(String, u16)>,
+    /// This gateway's advertised host, if it is configured or announced to the other gateways.
+    host: Option<String>,
+    /// Whether `host` is configured. Otherwise, a sole gateway reports the address at which the client reached it.
+    is_host_configured: bool,
+    /// The hosts and data transfer ports of the gateways that were discovered or are in `fs.peer_gateways`.
+    others: RwLock<Vec<(String, u16)>>,
+    /// Whether this gateway sends its clients to the other gateways, because it is shutting down.
+    is_draining: AtomicBool,
     /// The rack of each datanode host.
     racks: RwLock<HashMap<String, String>>,
     addresses: RwLock<HashMap<String, Vec<IpAddr>>>,
@@ -57,20 +65,45 @@ impl Topology {
     pub fn new(port: u16, others: &[String]) -> Self {
         Self {
             port,
-            others: others.iter().filter_map(|other| split_address(other)).collect(),
+            host: None,
+            is_host_configured: false,
+            others: RwLock::new(others.iter().filter_map(|other| split_address(other)).collect()),
+            is_draining: AtomicBool::new(false),
             racks: RwLock::default(),
             addresses: RwLock::default(),
         }
     }
 
-    /// Returns whether other gateways are configured.
+    /// Sets the host under which the other gateways know this one.
+    pub fn with_host(self, host: String, is_configured: bool) -> Self {
+        Self { host: Some(host), is_host_configured: is_configured, ..self }
+    }
+
+    /// Replaces the other gateways. Returns whether they have changed.
+    pub fn set_others(&self, others: &[String]) -> bool {
+        let others: Vec<_> = others.iter().filter_map(|other| split_address(other)).collect();
+        self.addresses.write().retain(|host, _| others.iter().any(|(other, _)| other == host));
+        let previous = std::mem::replace(&mut *self.others.write(), others.clone());
+        previous != others
+    }
+
+    /// Lists this gateway last from now on, so that clients use it only if the others fail.
+    pub fn start_draining(&self) {
+        self.is_draining.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether other gateways are known.
     pub fn has_others(&self) -> bool {
-        !self.others.is_empty()
+        !self.others.read().is_empty()
     }
 
     /// Returns whether a client that connects to `address`, which is `host:port`, reaches this gateway at `local`.
     pub fn is_this_gateway(&self, address: &str, local: IpAddr) -> bool {
-        split_address(address).is_some_and(|(host, port)| port == self.port && self.resolves_to(&host, local))
+        split_address(address).is_some_and(|(host, port)| self.is_own(&host, port, local))
+    }
+
+    fn is_own(&self, host: &str, port: u16, local: IpAddr) -> bool {
+        port == self.port && (self.host.as_deref() == Some(host) || self.resolves_to(host, local))
     }
 
     /// Returns all gateways: first the ones on the client's host, then this gateway, then the rest.
@@ -89,14 +122,24 @@ impl Topology {
         limit: usize,
         is_preferred: impl Fn(&str) -> bool,
     ) -> Vec<DatanodeInfo> {
-        let listed =
-            self.others.iter().find(|(host, port)| *port == self.port && self.resolves_to(host, addresses.local));
-        let local = listed.cloned().unwrap_or_else(|| (addresses.local.to_canonical().to_string(), self.port));
-        let mut chosen: Vec<_> =
-            [&local].into_iter().chain(self.others.iter().filter(|other| **other != local)).collect();
+        let others = self.others.read();
+        let listed = others.iter().find(|(host, port)| self.is_own(host, *port, addresses.local));
+        let local_ip = addresses.local.to_canonical();
+        let advertised = self.host.as_ref().filter(|host| {
+            (self.is_host_configured || !others.is_empty()) && (local_ip.is_loopback() || !is_loopback(host))
+        });
+        let own = || (advertised.cloned().unwrap_or_else(|| local_ip.to_string()), self.port);
+        let local = listed.cloned().unwrap_or_else(own);
+        let mut chosen: Vec<_> = [&local].into_iter().chain(others.iter().filter(|other| **other != local)).collect();
         chosen.sort_by_key(|(host, _)| !is_preferred(host));
         chosen.truncate(limit);
-        chosen.sort_by_key(|(host, _)| !self.resolves_to(host, addresses.client));
+        let is_draining = self.is_draining.load(Ordering::Relaxed);
+        chosen.sort_by_key(|gateway| match *gateway == &local {
+            true => {
+                (is_draining, addresses.client != addresses.local && !self.resolves_to(&gateway.0, addresses.client))
+            }
+            false => (false, !self.resolves_to(&gateway.0, addresses.client)),
+        });
         chosen.into_iter().map(|(host, port)| self.datanode_info(host, *port)).collect()
     }
 
@@ -106,13 +149,14 @@ impl Topology {
     }
 
     /// Resolves the host names of the other gateways again.
-    async fn resolve(&self) {
-        for (host, port) in &self.others {
+    pub async fn resolve(&self) {
+        let others = self.others.read().clone();
+        for (host, port) in &others {
             match lookup_host((host.as_str(), *port)).await {
                 Ok(found) => {
                     drop(self.addresses.write().insert(host.clone(), found.map(|address| address.ip()).collect()))
                 }
-                Err(error) => tracing::warn!(%error, host, "failed to resolve a host in fs.peer_gateways"),
+                Err(error) => tracing::warn!(%error, host, "failed to resolve the host of another filesystem gateway"),
             }
         }
     }
@@ -166,6 +210,19 @@ mod tests {
         {
             assert_eq!(topology.is_this_gateway(address, [127, 0, 0, 1].into()), expected, "{address}");
         }
+    }
+
+    #[test]
+    fn discovered_gateways_follow_this_one_until_it_drains() {
+        let topology = Topology::new(9, &[]).with_host("h3".into(), false);
+        let addresses = ConnectionAddresses { local: [192, 0, 2, 3].into(), client: [192, 0, 2, 9].into() };
+        let all = || topology.all(addresses).into_iter().map(|node| node.id.datanode_uuid).collect::<Vec<_>>();
+        assert_eq!(all(), ["192.0.2.3:9"]);
+        assert!(topology.set_others(&["h1:9".into()]) && !topology.set_others(&["h1:9".into()]));
+        assert_eq!(all(), ["h3:9", "h1:9"]);
+        assert!(topology.is_this_gateway("h3:9", addresses.local));
+        topology.start_draining();
+        assert_eq!(all(), ["h1:9", "h3:9"]);
     }
 
     #[test]

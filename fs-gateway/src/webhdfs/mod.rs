@@ -59,8 +59,6 @@ const JSON: &str = "application/json";
 const OCTET_STREAM: &str = "application/octet-stream";
 /// Time for which a connection may be idle, or may take to send a request's headers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time that a request in progress gets to finish when the gateway shuts down.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size in bytes of a request's headers, of one read of a body, and of the response data that hyper queues.
 const BUFFER_MAX: usize = 256 << 10;
 
@@ -99,7 +97,15 @@ pub(crate) enum Reply {
 /// Builds the router that all WebHDFS connections share.
 pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
     // The `op` parameter selects the operation, and a wrong method gets a `RemoteException` instead of status 405.
-    routes(any(handle_operation)).with_state(gateway)
+    let draining = gateway.drain.requested.clone();
+    // A client cannot safely retry a request that crosses the closing of an idle connection.
+    let end_keep_alive = move |mut response: Response| {
+        if draining.is_cancelled() {
+            response.headers_mut().insert(header::CONNECTION, http::HeaderValue::from_static("close"));
+        }
+        std::future::ready(response)
+    };
+    routes(any(handle_operation)).with_state(gateway).layer(axum::middleware::map_response(end_keep_alive))
 }
 
 /// Routes [`PREFIX`] and every path below it to `operations`.
@@ -164,10 +170,7 @@ async fn serve_http(
         () = shutdown.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();
-    match tokio::time::timeout(DRAIN_TIMEOUT, pacing.scope(connection)).await {
-        Ok(ended) => ended.map_err(io::Error::other),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "request timed out during shutdown")),
-    }
+    pacing.scope(connection).await.map_err(io::Error::other)
 }
 
 async fn handle_operation(

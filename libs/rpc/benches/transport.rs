@@ -162,7 +162,7 @@ impl Sessions for Grpc {
                 let response = if call.request.is_empty() { chunk.clone() } else { Bytes::new() };
                 Reply { sequence: call.sequence, outcome: Some(reply::Outcome::Response(response)) }
             });
-            Ok(ReplyBatch { hello: None, replies: replies.collect() })
+            Ok(ReplyBatch { hello: None, replies: replies.collect(), members: None })
         });
         Ok(tonic::Response::new(Box::pin(replies)))
     }

@@ -6,6 +6,7 @@ use ozone_common::keyring::KeyRing;
 use ozone_common::peer::ClusterSecret;
 use ozone_common::token::TokenKey;
 
+use crate::membership::Membership;
 use crate::tls::Tls;
 
 /// The credentials of a role: a certificate, or the secret that the whole cluster shares. Clones share all updates.
@@ -15,6 +16,7 @@ pub struct Credentials {
     pub cluster: ClusterId,
     proof: Proof,
     keys: KeyRing,
+    membership: Membership,
 }
 
 #[derive(Clone, Debug)]
@@ -25,7 +27,8 @@ enum Proof {
 
 impl From<ClusterSecret> for Credentials {
     fn from(secret: ClusterSecret) -> Self {
-        Self { cluster: secret.cluster, keys: KeyRing::from_secret(&secret), proof: Proof::Secret(secret) }
+        let (cluster, keys) = (secret.cluster, KeyRing::from_secret(&secret));
+        Self { cluster, keys, proof: Proof::Secret(secret), membership: Membership::default() }
     }
 }
 
@@ -36,7 +39,7 @@ impl Credentials {
     /// `InvalidArgument` if `tls` has no certificate.
     pub fn with_certificate(tls: Tls, keys: KeyRing) -> Result<Self, Error> {
         let subject = tls.subject().ok_or_else(|| Error::invalid("a role needs a certificate of its own"))?;
-        Ok(Self { cluster: subject.cluster, proof: Proof::Certificate(tls), keys })
+        Ok(Self { cluster: subject.cluster, proof: Proof::Certificate(tls), keys, membership: Membership::default() })
     }
 
     /// Returns the TLS configuration, if the cluster uses certificates.
@@ -58,6 +61,11 @@ impl Credentials {
     /// Returns the role's keys.
     pub const fn keys(&self) -> &KeyRing {
         &self.keys
+    }
+
+    /// Returns the managers' addresses that the sessions with these credentials have learned.
+    pub const fn membership(&self) -> &Membership {
+        &self.membership
     }
 
     /// Returns the key for block tokens, which follows the rotations of [`Self::keys`].

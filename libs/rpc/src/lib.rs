@@ -3,6 +3,9 @@
 //! - [`session`]: numbered calls to the OM and the SCM, multiplexed on one gRPC stream and batched in both directions.
 //! - [`data`], [`frame`]: the framed TCP protocol that carries block data to and from datanodes.
 //! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
+//! - [`address`]: host names, and the address that a role advertises.
+//! - [`membership`]: the OMs and SCMs that a process has learned from the cluster.
+//! - [`drain`]: the phases of a gateway's shutdown.
 //! - [`address_range`]: ranges of IP addresses in settings.
 //! - [`grpc`]: the gRPC server of the OM and the SCM, with its limits on connections and first messages.
 //! - [`https`]: the reloadable certificate of a gateway's HTTPS endpoint.
@@ -15,16 +18,19 @@
 //! - [`status_http`]: the HTTP endpoints for metrics and health checks.
 //! - [`tls`], [`Credentials`]: mutual TLS, and what a role holds to authenticate.
 
+pub mod address;
 pub mod address_range;
 pub mod channel;
 mod credentials;
 pub mod data;
+pub mod drain;
 pub mod frame;
 #[cfg(test)]
 mod fuzz_test;
 pub mod grpc;
 pub mod https;
 pub mod listener;
+pub mod membership;
 pub mod pacing;
 pub mod rate_limit;
 pub mod session;

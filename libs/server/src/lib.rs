@@ -7,6 +7,8 @@ mod certificates;
 mod error;
 mod formats;
 mod host;
+mod known_managers;
+mod network;
 mod offline;
 mod origins;
 mod paths;

@@ -43,7 +43,7 @@ impl Settings {
     /// Returns the addresses at which `role` reaches the SCMs.
     pub(crate) fn scm_addresses(&self, role: Role) -> Vec<String> {
         match role {
-            Role::Scm(_) if self.scm.members.is_empty() => vec![self.scm.rpc_bind.clone()],
+            Role::Scm(_) if self.scm.members.is_empty() => vec![self.scm.advertised_address()],
             Role::Scm(_) => self.scm.members.clone(),
             Role::Om(_) => self.om.scm_addresses.clone(),
             Role::Datanode(_) => self.datanode.scm_addresses.clone(),

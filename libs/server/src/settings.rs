@@ -1,5 +1,7 @@
 //! The settings file `ozone.toml`, which has one section per role and several shared sections.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use ozone_client::Tuning;
@@ -52,12 +54,26 @@ pub struct Settings {
     /// Messages about paths that [`Settings::load`] accepted with an outdated meaning.
     #[serde(skip)]
     pub warnings: Vec<String>,
+    /// The settings that [`Settings::load`] derived from another one, each with the name of its source.
+    #[serde(skip)]
+    pub derived: BTreeMap<String, &'static str>,
 }
 
 /// The `[cluster]` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
+    /// Names or IP addresses of the hosts that run an OM and an SCM. This is the default of every member list and address
+    /// list. Other hosts use them only to find the cluster, and then follow its current members.
+    #[serde(deserialize_with = "ozone_common::config::list::names")]
+    pub managers: Vec<String>,
+    /// Name or IP address at which other hosts reach this one. With `managers`, it is detected if it is empty.
+    pub host: String,
+    /// IP address on which all roles listen by default. With `managers`, the default is `0.0.0.0`.
+    pub bind: Option<IpAddr>,
+    /// The entry of `managers` that is this host.
+    #[serde(skip)]
+    pub manager_name: Option<String>,
     /// Directory for this host's state. It is the default parent of `om/`, `scm/`, `datanode/` and `certificates/`.
     pub data: Option<PathBuf>,
     /// Roles that `ozone server` runs on this host, from `scm`, `om`, `datanode`, `s3g` and `httpfs`. If empty, a
@@ -84,6 +100,10 @@ impl Default for ClusterConfig {
     fn default() -> Self {
         let secret_file = "cluster.secret".into();
         Self {
+            managers: Vec::new(),
+            host: String::new(),
+            bind: None,
+            manager_name: None,
             data: None,
             roles: Vec::new(),
             certificates: None,
@@ -188,6 +208,7 @@ impl Settings {
     /// Returns a one-line error that names the invalid setting, its source and the expected value.
     pub fn load(sources: &Sources) -> Result<Self, Error> {
         let mut settings: Self = load(sources)?;
+        settings.derive_addresses(&crate::Origins::load(sources)?)?;
         settings.resolve_paths(sources.file.as_deref())?;
         settings.apply_data_directory(sources)?;
         for (group, users) in &mut settings.om.groups {

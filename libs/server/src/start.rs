@@ -5,8 +5,10 @@ use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use ozone_rpc::Credentials;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::certificates::Agent;
+use crate::known_managers::{KnownManagers, follow_scms};
 use crate::permissions::{data_directories, restrict_or_warn};
 use crate::security::SHARED_SECRET_WARNING;
 use crate::{Error, Role, Settings, TokenSource};
@@ -36,7 +38,8 @@ async fn load(
     env: &Env,
 ) -> Result<(Credentials, Option<Agent>), Error> {
     if let Some(directory) = settings.certificate_directory(role) {
-        let agent = Agent::start(role, settings, &directory, token, env).await;
+        let settings = KnownManagers::load(role, settings, env).with_stored_scms(role, settings);
+        let agent = Agent::start(role, &settings, &directory, token, env).await;
         let agent = agent.map_err(|error| Error::role(role.to_string(), error.message))?;
         return Ok((agent.credentials.clone(), Some(agent)));
     }
@@ -95,6 +98,10 @@ async fn start_with(
 ) -> Result<RoleFuture, Error> {
     let role_error = |error: ozone_common::Error| Error::role(role.to_string(), error.message);
     let directories = data_directories(role, &settings);
+    let known_managers = KnownManagers::load(role, &settings, &env);
+    known_managers.share(&credentials);
+    let following = follow_scms(role, &settings, &credentials, &env).map_err(role_error)?;
+    let discovery = futures::future::join(following, known_managers.save_changes(credentials.clone()));
     let running: RoleFuture = match role {
         Role::Om(_) => {
             let handle = ozone_om::start(settings.om, credentials, env, stop).await.map_err(role_error)?;
@@ -124,5 +131,10 @@ async fn start_with(
             restrict_or_warn(directory);
         }
     });
-    Ok(running)
+    // ORDER: the known managers are stored only now, because the role refuses a new directory that is not empty.
+    let discovery = AbortOnDropHandle::new(tokio::spawn(discovery));
+    Ok(Box::pin(async move {
+        let _discovery = discovery;
+        running.await
+    }))
 }

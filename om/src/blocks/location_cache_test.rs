@@ -48,8 +48,8 @@ impl Scm for FakeScm {
         async move { response }.boxed()
     }
 
-    fn members(&self) -> &[Arc<dyn Scm>] {
-        &self.members
+    fn members(&self) -> Vec<Arc<dyn Scm>> {
+        self.members.clone()
     }
 }
 

@@ -48,8 +48,9 @@ pub(super) async fn locate(scm: &dyn Scm, ids: &[u64], leader_wait: Duration, li
         Ok(Err(error)) => Some(error),
         Err(_) => None,
     };
+    let sessions = scm.members();
     let query = |member| list(member, scm_request::Op::LocateContainers(request.clone()));
-    let mut members: FuturesUnordered<_> = scm.members().iter().map(|member| query(&**member)).collect();
+    let mut members: FuturesUnordered<_> = sessions.iter().map(|member| query(&**member)).collect();
     let (mut containers, mut missing) = (Vec::new(), ids.iter().copied().collect::<BTreeSet<u64>>());
     while leader_error.is_none() || !members.is_empty() {
         if leader_error.is_some() {

@@ -1,5 +1,7 @@
 //! The OM's client for the SCM.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use ozone_common::{Error, ErrorCode};
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -23,16 +26,19 @@ pub trait Scm: Send + Sync + 'static {
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>>;
 
     /// Returns a client for each individual SCM member, for operations that need no leader.
-    fn members(&self) -> &[Arc<dyn Scm>] {
-        &[]
+    fn members(&self) -> Vec<Arc<dyn Scm>> {
+        Vec::new()
     }
 }
 
-/// Implements [`Scm`] over an RPC session.
+/// Implements [`Scm`] over RPC sessions.
 pub struct ScmClient {
-    session: SessionClient,
-    request_id: Arc<str>,
-    members: Vec<Arc<dyn Scm>>,
+    group: Session,
+    seeds: Vec<String>,
+    credentials: Credentials,
+    env: Env,
+    /// A session with each member, by its address.
+    members: Mutex<BTreeMap<String, Arc<dyn Scm>>>,
 }
 
 impl ScmClient {
@@ -41,25 +47,55 @@ impl ScmClient {
     /// # Errors
     /// Fails if an address is malformed.
     pub fn connect(addresses: Vec<String>, credentials: Credentials, env: Env) -> Result<Self, Error> {
-        let mut group = Self::session(addresses.clone(), credentials.clone(), env.clone())?;
-        for address in addresses {
-            group.members.push(Arc::new(Self::session(vec![address], credentials.clone(), env.clone())?));
-        }
-        Ok(group)
-    }
-
-    fn session(addresses: Vec<String>, credentials: Credentials, env: Env) -> Result<Self, Error> {
-        let identity = Identity::Role(PeerRole::Om, credentials);
-        let session = SessionClient::connect("scm.Sessions", addresses, identity, env, SessionOptions::default())?;
-        Ok(Self { session, request_id: Arc::from("om"), members: Vec::new() })
+        let group = Session::connect(addresses.clone(), &credentials, &env, true)?;
+        Ok(Self { group, seeds: addresses, credentials, env, members: Mutex::default() })
     }
 }
 
 impl Scm for ScmClient {
-    fn members(&self) -> &[Arc<dyn Scm>] {
-        &self.members
+    fn members(&self) -> Vec<Arc<dyn Scm>> {
+        let addresses = self.credentials.membership().scm.with_seeds(&self.seeds);
+        let mut members = self.members.lock();
+        members.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            if let Entry::Vacant(entry) = members.entry(address) {
+                match Session::connect(vec![entry.key().clone()], &self.credentials, &self.env, false) {
+                    Ok(session) => {
+                        entry.insert(Arc::new(session));
+                    }
+                    Err(error) => tracing::warn!(%error, "failed to create a session with an SCM"),
+                }
+            }
+        }
+        members.values().cloned().collect()
     }
 
+    fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>> {
+        self.group.call(op)
+    }
+}
+
+/// A session with the group or with one member.
+struct Session {
+    session: SessionClient,
+    request_id: Arc<str>,
+}
+
+impl Session {
+    fn connect(
+        addresses: Vec<String>,
+        credentials: &Credentials,
+        env: &Env,
+        follow_members: bool,
+    ) -> Result<Self, Error> {
+        let identity = Identity::Role(PeerRole::Om, credentials.clone());
+        let options = SessionOptions { follow_members, ..SessionOptions::default() };
+        let session = SessionClient::connect("scm.Sessions", addresses, identity, env.clone(), options)?;
+        Ok(Self { session, request_id: Arc::from("om") })
+    }
+}
+
+impl Scm for Session {
     fn call(&self, op: scm_request::Op) -> BoxFuture<'_, Result<scm_response::Op, Error>> {
         let request = scm::ScmRequest { op: Some(op) }.encode_to_vec().into();
         let options =

@@ -32,7 +32,7 @@ impl MarkedScm {
 }
 
 impl Scm for MarkedScm {
-    fn members(&self) -> &[Arc<dyn Scm>] {
+    fn members(&self) -> Vec<Arc<dyn Scm>> {
         self.inner.members()
     }
 

@@ -12,6 +12,8 @@ use ozone_rpc::session::{Peer, PeerCredential};
 pub(super) enum RequiredCaller {
     /// Only the OM, for operations that allocate or delete blocks or report on writes.
     Om,
+    /// Only a filesystem gateway, because clients are sent to the addresses that it announces.
+    FsGateway,
     /// Only admins, for operations that change the cluster or the group.
     Admin,
     /// Any role or admin, for read-only operations. Without security, the session layer also admits any user.
@@ -51,6 +53,7 @@ pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         Op::SafeModeStatus(_) => ("IN_SAFE_MODE", Anyone),
         Op::ListNodes(_) => ("LIST_NODE", Anyone),
         Op::ListContainers(_) => ("LIST_CONTAINER", Anyone),
+        Op::AnnounceGateway(_) => ("ANNOUNCE_GATEWAY", RequiredCaller::FsGateway),
         Op::Status(_) => ("GET_SCM_INFO", Anyone),
         Op::CloseContainers(_) => ("CLOSE_CONTAINER", Admin),
         Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", Admin),
@@ -106,6 +109,9 @@ pub(super) fn authorize(required: RequiredCaller, peer: &Peer, user: &str, admin
     let is_allowed = match required {
         RequiredCaller::Anyone | RequiredCaller::Holder => true,
         RequiredCaller::Om => peer.authenticated && peer.role == PeerRole::Om,
+        RequiredCaller::FsGateway => {
+            role.map_or(peer.authenticated && peer.role == PeerRole::Gateway, |role| role == CertificateRole::FsGateway)
+        }
         RequiredCaller::Admin | RequiredCaller::AdminCertificate => is_admin,
         RequiredCaller::Issuer | RequiredCaller::Backup => is_admin || role == Some(CertificateRole::Scm),
     };
@@ -114,6 +120,7 @@ pub(super) fn authorize(required: RequiredCaller, peer: &Peer, user: &str, admin
         _ if required == RequiredCaller::Om => {
             format!("only an authenticated OM may call this operation; the caller's role is {:?}", peer.role)
         }
+        _ if required == RequiredCaller::FsGateway => "only a filesystem gateway may call this operation".to_owned(),
         None | Some(CertificateRole::Admin) => {
             format!("user `{user}` is not an admin of the SCM; admins are listed in `scm.admins`")
         }

@@ -30,7 +30,8 @@ const OTHER_PROTOS: [&str; 3] = [
 
 const HOLDERS: &str = "om scm datanode s3g httpfs admin";
 /// The callers that may run the operations of a session. All others must be refused.
-const OPERATIONS: [(&str, &str); 5] = [
+const OPERATIONS: [(&str, &str); 6] = [
+    ("httpfs", "announce_gateway"),
     ("om", "allocate_blocks report_failed_replicas queue_deletes compare_marks"),
     (
         HOLDERS,

@@ -46,7 +46,7 @@ impl RequestHandler {
             // call.
             self.0.require_leader().await?;
         }
-        let is_read = required == RequiredCaller::Anyone
+        let is_read = matches!(required, RequiredCaller::Anyone | RequiredCaller::FsGateway)
             || reads_checkpoint
             || matches!(op, Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_));
         // The OM compares marks several times a second, which would fill the audit log.
@@ -155,6 +155,10 @@ impl RequestHandler {
                 let caller = call.peer.certificate().ok_or_else(|| Error::internal("the caller has no certificate"))?;
                 security::dispatch(scm, caller, &op).await.map(encode)
             }
+            Op::AnnounceGateway(request) => super::gateways::announce(scm, request, call.peer.address)
+                .await
+                .map(scm_response::Op::Gateways)
+                .map(encode),
             Op::Group(command) => scm.log.administer(command).await.map(scm_response::Op::Group).map(encode),
         }
     }

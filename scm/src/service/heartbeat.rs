@@ -110,6 +110,7 @@ async fn serve(
     let response = Registered {
         cluster: Bytes::copy_from_slice(scm.cluster.as_bytes()),
         heartbeat_ms: u32::try_from(scm.config.heartbeat.as_millis()).unwrap_or(u32::MAX),
+        instance: scm.instance,
     };
     // ORDER: queue `Registered` before any other command can be queued.
     send(&queue, scm, node_command::Command::Registered(response)).await;
@@ -193,6 +194,9 @@ async fn register(
         .as_ref()
         .ok_or_else(|| Error::invalid("the first report of a heartbeat stream must contain a registration"))?;
     let node = parse_registration(scm, authenticator, connection, register)?;
+    let stored = node::get(&*scm.log.store(), node.id).map_err(storage_error)?;
+    let is_new_host = stored.is_none_or(|stored| stored.host != node.host);
+    super::advertised::check("datanode", &node.host, connection.address, is_new_host).await?;
     wait_until_recorded(scm, connection, &node).await?;
     let stream = {
         let topology = scm.topology.lock();

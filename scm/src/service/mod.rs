@@ -2,6 +2,7 @@
 //! authorize and respond.
 
 pub mod admin;
+mod advertised;
 mod allocate;
 mod authorize;
 #[cfg(test)]
@@ -14,6 +15,7 @@ pub mod enrollment;
 mod full_report_test;
 #[cfg(test)]
 mod fuzz_test;
+mod gateways;
 pub mod heartbeat;
 mod locate;
 mod nodes;

@@ -2,7 +2,7 @@
 //! after the whole group restarts.
 //!
 //! Addresses are not replicated state. A wrong or missing address only causes a delay, because each member advertises
-//! its own address whenever it connects to another.
+//! its own address whenever it connects to another, and passes on the addresses of the rest.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -63,8 +63,21 @@ impl AddressBook {
         self.builds.lock().insert(member, build);
     }
 
+    /// Returns all stored addresses, which may include those of former members.
+    pub fn addresses(&self) -> Vec<String> {
+        self.addresses.lock().values().cloned().collect()
+    }
+
+    /// Records a member's address without waiting for the write, because only later connections need the address.
+    pub fn learn(self: &Arc<Self>, member: MemberId, address: &str) {
+        if !address.is_empty() && self.get(member).as_deref() != Some(address) {
+            let (book, address) = (self.clone(), address.to_owned());
+            tokio::task::spawn_blocking(move || book.set_address(member, &address));
+        }
+    }
+
     /// Records a member's address. If the address has changed, writes the file, which blocks.
-    pub fn set_address(&self, member: MemberId, address: &str) {
+    fn set_address(&self, member: MemberId, address: &str) {
         // Hold the lock while writing, so that the file ends up with the latest addresses. Addresses rarely change.
         let mut addresses = self.addresses.lock();
         if addresses.get(&member).is_some_and(|previous| previous == address) {

@@ -13,6 +13,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_kvstore::{Table, TableOptions};
 use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_rpc::Credentials;
+use ozone_rpc::address::{MemberAddress, check_host, host_of, is_wildcard};
 use ozone_rpc::session::hello::PeerAuthenticator;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -44,19 +45,21 @@ pub enum StartMode {
     Join,
 }
 
-/// Checks that other members can connect to `address`, which this member advertises to them. `setting` is the setting's
-/// name for the error message.
+/// Checks that other members can connect to the address that this member advertises. `section` is the role's section
+/// of the settings.
 ///
 /// # Errors
-/// `InvalidArgument` if there are other members and `address` is a wildcard address.
-pub fn check_address(setting: &str, address: &str, members: &[String]) -> Result<()> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    if members.iter().any(|member| member != address) && ["0.0.0.0", "[::]", "*", ""].contains(&host) {
-        let text = format!(
-            "{setting}: the other members cannot connect to the wildcard address `{address}`; set a specific address \
-             of this machine"
-        );
-        return Err(Error::invalid(text));
+/// `InvalidArgument` if the host is invalid, or if there are other members and the address is a wildcard address.
+pub fn check_address(section: &str, settings: MemberAddress<'_>) -> Result<()> {
+    if !settings.host.is_empty() {
+        return check_host(&format!("{section}.host"), settings.host);
+    }
+    let address = settings.bind;
+    if settings.members.iter().any(|member| member != address) && is_wildcard(host_of(address)) {
+        return Err(Error::invalid(format!(
+            "{section}.rpc_bind: the other members cannot connect to the wildcard address `{address}`; set a specific \
+             address of this machine, or its name in cluster.host or {section}.host"
+        )));
     }
     Ok(())
 }
@@ -305,7 +308,10 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         // Even corrupt files are kept if the other members have fewer entries.
         let committed = self.with_disk(CommitMarks::read).await?.highest();
         let local = self.local_member(ClientId::random(&*self.env.rng));
-        let founder = join::find_founder(&local, &self.config.members, committed).await.map_err(rejoin_error)?;
+        let mut seeds = AddressBook::open(self.env.disk.clone(), &self.config.dir)?.addresses();
+        seeds.retain(|address| !self.config.members.contains(address));
+        let seeds = [self.config.members.clone(), seeds].concat();
+        let founder = join::find_founder(&local, &seeds, committed).await.map_err(rejoin_error)?;
         self.with_disk(corruption::quarantine).await?;
         let identity = self.create_joining_identity(founder).await?;
         self.with_disk(corruption::remove_marker).await?;
@@ -337,7 +343,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         let service = Service {
             local: local.clone(),
             authenticator,
-            address_book,
+            address_book: address_book.clone(),
             connected_members: ConnectedMembers::default(),
             group: group.clone(),
             tasks: tasks.clone(),
@@ -347,7 +353,8 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX);
         let (seeds, dir) = (config.members.clone(), config.dir.clone());
-        tasks.spawn(Monitor { local: local.clone(), group: group.clone(), seeds, dir }.run(stopped.clone()));
+        let monitor = Monitor { local: local.clone(), group: group.clone(), address_book, seeds, dir };
+        tasks.spawn(monitor.run(stopped.clone()));
         if identity.joining {
             let join_task = JoinTask { local, seeds: config.members, dir: config.dir, identity };
             // The join makes progress only once the role serves this member's service, which happens shortly.

@@ -1,7 +1,9 @@
-//! Requests a report from every other member twice a second, and keeps the commit marks on disk up to date.
+//! Requests a report from every other member twice a second, and keeps the commit marks on disk up to date. Also
+//! learns the members' addresses from the reports, and publishes them to the role's clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -14,12 +16,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
+use super::address_book::AddressBook;
 use super::codec::decode_entry_id;
 use super::peers::LocalMember;
 use crate::core::{EntryId, MemberId, REPORT_WAIT, Report, Term};
 use crate::executor::Executor;
 use crate::group::marks::CommitMarks;
-use crate::group::{Group, GroupStatus};
+use crate::group::{Group, GroupStatus, Health};
 
 /// The delay between two rounds of requests.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -34,6 +37,7 @@ type Connection = MembersClient<Channel>;
 pub(super) struct Monitor<E: Executor> {
     pub local: LocalMember,
     pub group: Group<E>,
+    pub address_book: Arc<AddressBook>,
     /// The members' addresses from the settings.
     pub seeds: Vec<String>,
     pub dir: PathBuf,
@@ -48,6 +52,7 @@ impl<E: Executor> Monitor<E> {
             let is_starting = !all_responded && started.elapsed() < REPORT_WAIT;
             match stopped.run_until_cancelled(self.group.status()).await {
                 Some(Ok(status)) => {
+                    self.publish_members(&status);
                     saved = self.save_marks(&status, saved).await;
                     let round = self.poll(&status, &mut connections, !all_responded);
                     all_responded = stopped.run_until_cancelled(round).await.unwrap_or(false);
@@ -59,6 +64,27 @@ impl<E: Executor> Monitor<E> {
             let pause = if is_starting { INTERVAL_AT_START } else { INTERVAL };
             if stopped.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
                 return;
+            }
+        }
+    }
+
+    /// Publishes the members' addresses, unless this member's view may be outdated or incomplete.
+    fn publish_members(&self, status: &GroupStatus) {
+        let members = &status.group.members;
+        let is_current =
+            members.iter().any(|member| member.leader) && members.iter().any(|member| member.id == status.id);
+        let addresses = members.iter().filter(|_| is_current).filter_map(|member| member.address.clone());
+        self.local.credentials.membership().published.set(addresses.collect());
+    }
+
+    /// Adopts the addresses in another member's `reply` for the members that this one cannot reach. Two members that
+    /// joined through different seeds would otherwise never find each other.
+    fn learn_addresses(&self, status: &GroupStatus, reply: &Description) {
+        for (member, state) in status.group.members.iter().zip(&status.health) {
+            let Some(listed) = reply.members.iter().find(|listed| listed.id == member.id.0) else { continue };
+            let has_moved = matches!(state.health, Health::Unreachable) && listed.health == Health::Healthy.name();
+            if member.id != status.id && (member.address.is_none() || has_moved) {
+                self.address_book.learn(member.id, &listed.address);
             }
         }
     }
@@ -131,6 +157,7 @@ impl<E: Executor> Monitor<E> {
             return Err(Error::invalid("the process at its address does not belong to this group"));
         }
         if status.group.members.iter().any(|listed| listed.id == member) {
+            self.learn_addresses(status, &reply);
             self.group.peer_reported(member, report(&reply), reply.time.as_ref().map(|time| time.clock_ms));
         }
         Ok((member, connection))

@@ -273,11 +273,14 @@ impl Shared {
                 Ok(outcome) => outcome,
                 Err(_) => Err(Error::new(ErrorCode::Unavailable, "connection timeout")),
             };
-            let checked = outcome
-                .and_then(|(response, value)| Ok((self.local.verify_response(&greeting, response.as_ref())?, value)));
+            let checked = outcome.and_then(|(response, value)| {
+                let responder = self.local.verify_response(&greeting, response.as_ref())?;
+                // The dialed address may be an alias, but a member is always listed under its advertised address.
+                self.address_book.learn(responder, response.as_ref().map_or(address, |response| &response.address));
+                Ok((responder, value))
+            });
             match checked {
                 Ok((responder, value)) => {
-                    self.save_address(responder, address.clone());
                     if responder == member {
                         return Ok(value);
                     }
@@ -290,14 +293,6 @@ impl Shared {
             }
         }
         Err(last_error)
-    }
-
-    fn save_address(&self, member: MemberId, address: String) {
-        if self.address_book.get(member).as_ref() != Some(&address) {
-            let address_book = self.address_book.clone();
-            // The write is not awaited, because only later connections need the address.
-            tokio::task::spawn_blocking(move || address_book.set_address(member, &address));
-        }
     }
 }
 

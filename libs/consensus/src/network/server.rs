@@ -68,10 +68,7 @@ impl<E: Executor> Service<E> {
         // Record the address only if no other process is connected with the same member ID.
         let connected = self.connected_members.register(member, &greeting.address)?;
         self.address_book.set_build(member, Build { version: hello.version.clone(), layout: greeting.layout });
-        if self.address_book.get(member).as_ref() != Some(&greeting.address) {
-            let (address_book, address) = (self.address_book.clone(), greeting.address.clone());
-            tokio::task::spawn_blocking(move || address_book.set_address(member, &address));
-        }
+        self.address_book.learn(member, &greeting.address);
         let LocalMember { role, member: own_id, credentials, service, env, .. } = &self.local;
         Ok((
             member,

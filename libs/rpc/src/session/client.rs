@@ -7,6 +7,8 @@
 //! If the service has several members, the client gives up on an unresponsive one sooner than on a single server. It
 //! also ignores a hint to a member that has just failed, because followers still name the dead leader during an
 //! election.
+//!
+//! The configured addresses are seeds. Each member reports the group's current members, which the client tries first.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX, SESSION_SPAN_MAX}
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_pki::CertificateRole;
 use ozone_proto::rpc::v1::sessions_client::SessionsClient;
-use ozone_proto::rpc::v1::{CallBatch, Hello, ReplyBatch, reply};
+use ozone_proto::rpc::v1::{CallBatch, Hello, MemberAddresses, ReplyBatch, reply};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -32,6 +34,7 @@ use tonic::transport::Channel;
 use super::CALL_BYTES_MAX;
 use super::client_state::{PendingCall, State};
 use super::hello::{Identity, client_hello, verify_server_hello};
+use crate::membership::MemberList;
 use crate::tls::ChannelBinding;
 use crate::{channel, status};
 
@@ -53,6 +56,9 @@ pub struct SessionOptions {
     pub backoff_max: Duration,
     /// The maximum number of calls in flight. Further calls wait.
     pub calls_max: usize,
+    /// Whether the session also uses the members that the service reports. If false, it tries only its configured
+    /// addresses and the leader to which they redirect it.
+    pub follow_members: bool,
 }
 
 impl Default for SessionOptions {
@@ -62,6 +68,7 @@ impl Default for SessionOptions {
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_secs(1),
             calls_max: SESSION_CALLS_MAX,
+            follow_members: true,
         }
     }
 }
@@ -89,7 +96,10 @@ struct Shared {
     service: &'static str,
     /// The role that the certificate of every member must have.
     server_role: CertificateRole,
-    addresses: Vec<String>,
+    /// The configured addresses. There is at least one.
+    seeds: Vec<String>,
+    /// The members that the service has reported. All sessions of a role share this list.
+    members: MemberList,
     identity: Identity,
     env: Env,
     options: SessionOptions,
@@ -146,10 +156,19 @@ impl SessionClient {
             channel::endpoint(address, options.connect_timeout)?;
         }
         let client = ClientId::fresh(env.clock.now_ms(), &*env.rng);
+        let is_scm = service.starts_with("scm.");
+        let members = match &identity {
+            Identity::Role(_, credentials) if options.follow_members => {
+                let membership = credentials.membership();
+                if is_scm { membership.scm.clone() } else { membership.om.clone() }
+            }
+            _ => MemberList::default(),
+        };
         let shared = Arc::new(Shared {
             service,
-            server_role: if service.starts_with("scm.") { CertificateRole::Scm } else { CertificateRole::Om },
-            addresses,
+            server_role: if is_scm { CertificateRole::Scm } else { CertificateRole::Om },
+            seeds: addresses,
+            members,
             identity,
             env,
             state: Mutex::new(State::new(client)),
@@ -308,7 +327,7 @@ impl Shared {
         let message = format!(
             "{} at {}: timeout after {:.1} s{last_failure}",
             self.service,
-            self.addresses.join(", "),
+            self.members.with_seeds(&self.seeds).join(", "),
             started.elapsed().as_secs_f64(),
         );
         if sent {
@@ -331,13 +350,15 @@ impl Shared {
         let mut outage_start: Option<Instant> = None;
         loop {
             self.wait_for_work().await;
-            let address = hint.take().unwrap_or_else(|| self.addresses[next_index % self.addresses.len()].clone());
-            let stream_end = self.run_stream(&address, failures / self.addresses.len()).await;
+            let addresses = self.members.with_seeds(&self.seeds);
+            let address = hint.take().unwrap_or_else(|| addresses[next_index % addresses.len()].clone());
+            let stream_end = self.run_stream(&address, failures / addresses.len()).await;
             self.end_stream();
+            let addresses = self.members.with_seeds(&self.seeds);
             if stream_end.made_progress() {
                 (redirects, failures, outage_start) = (0, 0, None);
                 unreachable.clear();
-                next_index = self.addresses.iter().position(|configured| *configured == address).unwrap_or(next_index);
+                next_index = addresses.iter().position(|listed| *listed == address).unwrap_or(next_index);
             }
             match stream_end {
                 StreamEnd::Redirect { leader: Some(leader), .. }
@@ -356,14 +377,14 @@ impl Shared {
                 StreamEnd::Failed { error, progress } => {
                     tracing::debug!(service = self.service, address, error = %error, "session stream failed");
                     rejections = if error.retry == RetryClass::Never { rejections + 1 } else { 0 };
-                    if rejections >= self.addresses.len() {
+                    if rejections >= addresses.len() {
                         // Every member has rejected this client permanently, so fail the calls without waiting for
                         // their deadlines.
                         rejections = 0;
                         self.fail_all(&error);
                     }
                     self.state.lock().last_error = Some(error);
-                    if progress && self.addresses.len() == 1 {
+                    if progress && addresses.len() == 1 {
                         continue;
                     }
                     // Try the other members first, because a stream to the leader usually fails because the leader has
@@ -395,7 +416,7 @@ impl Shared {
             next_index += 1;
             failures += 1;
             let outage_start = *outage_start.get_or_insert_with(Instant::now);
-            if failures % self.addresses.len() == 0 {
+            if failures % addresses.len() == 0 {
                 unreachable.clear();
                 tokio::time::sleep(self.backoff(outage_start.elapsed())).await;
             }
@@ -423,9 +444,20 @@ impl Shared {
 
     /// Returns the connect timeout after `rounds` rounds in which all members failed.
     fn connect_timeout(&self, rounds: usize) -> Duration {
-        match self.addresses.len() {
-            1 => self.options.connect_timeout,
-            _ => self.options.connect_timeout / (4 >> rounds.min(2)),
+        match self.has_several_members() {
+            false => self.options.connect_timeout,
+            true => self.options.connect_timeout / (4 >> rounds.min(2)),
+        }
+    }
+
+    /// Returns whether another member can take over. A seed may be just another name of the only member.
+    fn has_several_members(&self) -> bool {
+        self.seeds.len() > 1 || self.members.get().len() > 1
+    }
+
+    fn learn(&self, members: Option<MemberAddresses>) {
+        if let Some(members) = members.filter(|_| self.options.follow_members) {
+            self.members.set(members.addresses);
         }
     }
 
@@ -436,9 +468,9 @@ impl Shared {
         let mut is_server_trusted = false;
         let opening = async {
             // Errors of the connection attempt already name the address.
-            let endpoint = match self.addresses.len() {
-                1 => channel::endpoint(address, timeout)?,
-                _ => channel::member_endpoint(address, timeout)?,
+            let endpoint = match self.has_several_members() {
+                false => channel::endpoint(address, timeout)?,
+                true => channel::member_endpoint(address, timeout)?,
             };
             let (channel, binding) = channel::open(address, endpoint, self.identity.tls(), self.server_role).await?;
             is_server_trusted = true;
@@ -493,8 +525,9 @@ impl Shared {
             .into_inner();
         let first = inbound.message().await.map_err(|status| status::from_status(&status))?;
         match first {
-            Some(ReplyBatch { hello: Some(server_hello), .. }) => {
+            Some(ReplyBatch { hello: Some(server_hello), members, .. }) => {
                 verify_server_hello(&hello, &server_hello, &self.identity, client, self.service, &self.env)?;
+                self.learn(members);
                 Ok(inbound)
             }
             _ => Err(Error::new(ErrorCode::Unavailable, "the server sent no handshake response")),
@@ -512,7 +545,7 @@ impl Shared {
                     Err(_) => return StreamEnd::Expired,
                 },
             };
-            let batch = match message {
+            let mut batch = match message {
                 Ok(Some(batch)) => batch,
                 Ok(None) => return StreamEnd::Closed { progress },
                 Err(status) => {
@@ -520,6 +553,7 @@ impl Shared {
                     return StreamEnd::Failed { error, progress };
                 }
             };
+            self.learn(batch.members.take());
             match self.dispatch(batch, &mut progress) {
                 DispatchOutcome::Continue => {}
                 DispatchOutcome::Redirect(leader) => return StreamEnd::Redirect { leader, progress },

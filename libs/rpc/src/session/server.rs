@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
+use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, Stream, StreamExt};
 use metrics::{Counter, Gauge};
 use ozone_common::env::Env;
@@ -21,7 +21,7 @@ use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX, USER_LENGTH_MAX};
 use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
-use ozone_proto::rpc::v1::{Call, CallBatch, Hello, Reply, ReplyBatch, reply};
+use ozone_proto::rpc::v1::{Call, CallBatch, Hello, MemberAddresses, Reply, ReplyBatch, reply};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tokio_util::task::AbortOnDropHandle;
@@ -254,6 +254,7 @@ pub struct SessionStream {
     peer: Arc<Peer>,
     watch: Option<Watch>,
     hello: Option<Hello>,
+    members: BoxStream<'static, MemberAddresses>,
     lowest_unanswered: u64,
     running: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
     running_bytes: usize,
@@ -275,7 +276,9 @@ impl SessionStream {
     ) -> Self {
         shared.sessions.increment(1.0);
         let stopping = Box::pin(shared.config.shutdown.clone().cancelled_owned());
+        let members = shared.config.credentials.membership().published.updates_for(peer.address);
         Self {
+            members,
             shared,
             inbound,
             inbound_ended: false,
@@ -440,7 +443,7 @@ impl SessionStream {
     fn take_ready(&mut self) -> ReplyBatch {
         self.has_yielded = false;
         self.ready_bytes = 0;
-        ReplyBatch { hello: None, replies: std::mem::take(&mut self.ready).into() }
+        ReplyBatch { hello: None, replies: std::mem::take(&mut self.ready).into(), members: None }
     }
 }
 
@@ -449,8 +452,12 @@ impl Stream for SessionStream {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if let Some(hello) = this.hello.take() {
-            return Poll::Ready(Some(Ok(ReplyBatch { hello: Some(hello), replies: Vec::new() })));
+        let members = match this.members.poll_next_unpin(cx) {
+            Poll::Ready(members) => members,
+            Poll::Pending => None,
+        };
+        if this.hello.is_some() || members.is_some() {
+            return Poll::Ready(Some(Ok(ReplyBatch { hello: this.hello.take(), replies: Vec::new(), members })));
         }
         if this.watch.as_mut().is_some_and(|watch| watch.is_finished() || watch.poll_unpin(cx).is_ready()) {
             return Poll::Ready(None);
