@@ -148,9 +148,12 @@ fn jar(release: &Release, work: &Path) -> Result<String> {
     let mut maven = Command::new("mvn");
     maven.args(["--quiet", "--batch-mode", "--file", "java", "--projects", "ozonefs", "package"]);
     output(maven.arg(format!("-Dout={}", build.display())).current_dir(&release.root))?;
-    let name = format!("ozonefs-{VERSION}.jar");
-    tree::copy(&build.join("ozonefs").join(&name), &work.join(&name))
-        .context("check that the files java/**/pom.xml have the version of Cargo.toml")?;
+    // The jar has its own version, because it changes less often than the program.
+    let files = tree::files(&build)?;
+    let jar = files.iter().find(|path| path.extension().is_some_and(|extension| extension == "jar"));
+    let jar = jar.context("Maven built no jar")?;
+    let name = jar.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    tree::copy(jar, &work.join(&name))?;
     Ok(name)
 }
 
