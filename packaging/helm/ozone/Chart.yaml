@@ -1,0 +1,7 @@
+apiVersion: v2
+name: ozone
+description: O3, a distributed object store for S3 and HDFS clients
+type: application
+version: 0.1.1
+appVersion: 0.1.1
+kubeVersion: ">= 1.25.0-0"

@@ -1,0 +1,68 @@
+{{/* The prefix of all object names. A StatefulSet's name, with its suffix, may have at most 52 characters. */}}
+{{- define "ozone.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-ozone" .Release.Name) (contains "ozone" .Release.Name) -}}
+{{- if gt (len $name) 43 }}{{ fail (printf "the name %s is longer than 43 characters; shorten the release's name" $name) }}{{ end -}}
+{{- $name -}}
+{{- end -}}
+
+{{- define "ozone.selector" -}}
+app.kubernetes.io/name: ozone
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "ozone.labels" -}}
+{{ include "ozone.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- end -}}
+
+{{/* The components of the selected mode, each with its roles. */}}
+{{- define "ozone.components" -}}
+{{- if eq .Values.mode "single" -}}
+single: [scm, om, datanode, s3g, httpfs]
+{{- else -}}
+manager: [scm, om]
+datanode: [datanode]
+gateway: [s3g, httpfs]
+{{- end -}}
+{{- end -}}
+
+{{/* The port of each role for health checks and metrics. */}}
+{{- define "ozone.statusPorts" -}}
+scm: 9876
+om: 9874
+datanode: 9882
+s3g: 19878
+httpfs: 14002
+{{- end -}}
+
+{{/* The DNS domain of a component's pods. The argument is a list of the root context and the component. */}}
+{{- define "ozone.domain" -}}
+{{- $ := first . -}}
+{{ include "ozone.name" $ }}-{{ last . }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
+{{- end -}}
+
+{{/* The value of `cluster.managers`. */}}
+{{- define "ozone.managers" -}}
+{{- $component := ternary "single" "manager" (eq .Values.mode "single") -}}
+{{- $hosts := list -}}
+{{- range until (int (default 1 (get .Values $component).replicas)) -}}
+{{- $hosts = append $hosts (printf "%s-%s-%d.%s" (include "ozone.name" $) $component . (include "ozone.domain" (list $ $component))) -}}
+{{- end -}}
+{{- join "," $hosts -}}
+{{- end -}}
+
+{{/* A volume claim template. The argument is a list of the claim's name and its values. */}}
+{{- define "ozone.claim" -}}
+- metadata:
+    name: {{ first . }}
+  spec:
+    accessModes: [ReadWriteOnce]
+    {{- with (last .).className }}
+    storageClassName: {{ quote . }}
+    {{- end }}
+    resources:
+      requests:
+        storage: {{ (last .).size | quote }}
+{{- end -}}

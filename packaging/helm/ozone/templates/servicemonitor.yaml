@@ -1,0 +1,16 @@
+{{- if .Values.serviceMonitor.enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ include "ozone.name" . }}
+  labels: {{- merge (include "ozone.labels" . | fromYaml) .Values.serviceMonitor.labels | toYaml | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "ozone.selector" . | nindent 6 }}
+  endpoints:
+    {{- range $role, $port := include "ozone.statusPorts" . | fromYaml }}
+    - port: status-{{ $role }}
+      path: /metrics
+      interval: {{ $.Values.serviceMonitor.interval }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,173 @@
+{{- $ports := include "ozone.statusPorts" . | fromYaml }}
+{{- range $component, $roles := include "ozone.components" . | fromYaml }}
+{{- $values := get $.Values $component }}
+{{- $name := printf "%s-%s" (include "ozone.name" $) $component }}
+{{- $manager := has "om" $roles }}
+{{- $gateway := has "s3g" $roles }}
+{{- $paused := and $manager $.Values.paused }}
+{{- $disks := list }}
+{{- range until (int (default dict $values.disks).count) }}{{ $disks = append $disks (printf "disk%d" (add1 .)) }}{{ end }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "ozone.labels" $ | nindent 4 }}
+    app.kubernetes.io/component: {{ $component }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ default 1 $values.replicas }}
+  # No manager is ready until a quorum runs, so the pods must start together. Updates still replace one at a time.
+  podManagementPolicy: Parallel
+  # Writers avoid a restarted datanode for 30 s, and must use it again before the next one stops.
+  minReadySeconds: {{ ternary 30 5 (eq $component "datanode") }}
+  selector:
+    matchLabels: {{- include "ozone.selector" $ | nindent 6 }}
+      app.kubernetes.io/component: {{ $component }}
+  template:
+    metadata:
+      labels: {{- include "ozone.selector" $ | nindent 8 }}
+        app.kubernetes.io/component: {{ $component }}
+      annotations:
+        checksum/settings: {{ print $.Values.settings (ternary $.Values.apply "" $gateway) | sha256sum | quote }}
+        {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      automountServiceAccountToken: false
+      # Service links would define variables whose names start with OZONE_.
+      enableServiceLinks: false
+      # The paused command ignores SIGTERM.
+      terminationGracePeriodSeconds: {{ ternary 1 180 $paused }}
+      {{- with $.Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      imagePullSecrets: {{- toYaml $.Values.image.pullSecrets | nindent 8 }}
+      nodeSelector: {{- toYaml $values.nodeSelector | nindent 8 }}
+      tolerations: {{- toYaml $values.tolerations | nindent 8 }}
+      {{- $selector := set (include "ozone.selector" $ | fromYaml) "app.kubernetes.io/component" $component }}
+      {{- $term := dict "topologyKey" $.Values.antiAffinity.topologyKey "labelSelector" (dict "matchLabels" $selector) }}
+      affinity:
+        podAntiAffinity:
+          {{- /* Gateways store no data, so there may be more of them than failure domains. */}}
+          {{- if and $.Values.antiAffinity.required (not $gateway) }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+          {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: {type: RuntimeDefault}
+        # `Always` would open the private keys to the group at each start, and the roles would refuse them.
+        fsGroupChangePolicy: OnRootMismatch
+        {{- with $.Values.podSecurityContext }}{{ toYaml . | nindent 8 }}{{ end }}
+      containers:
+        - name: ozone
+          image: {{ printf "%s:%s" $.Values.image.repository (default $.Chart.AppVersion $.Values.image.tag) | quote }}
+          imagePullPolicy: {{ $.Values.image.pullPolicy }}
+          {{- if $paused }}
+          command: [sleep, infinity]
+          {{- else if eq $component "single" }}
+          command: [ozone, server, --standalone]
+          {{- else }}
+          command: [ozone, server, --bootstrap-secret-file, /run/secrets/ozone/bootstrap-secret]
+          {{- end }}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          resources: {{- toYaml $values.resources | nindent 12 }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: OZONE__CLUSTER__HOST
+              value: $(POD_NAME).{{ include "ozone.domain" (list $ $component) }}
+            - name: OZONE__CLUSTER__MANAGERS
+              value: {{ include "ozone.managers" $ }}
+            - name: OZONE__CLUSTER__ROLES
+              value: {{ join "," $roles }}
+            - {name: OZONE__CLUSTER__DATA, value: /var/lib/ozone}
+            {{- if $disks }}
+            - name: OZONE__DATANODE__VOLUMES
+              value: {{ range $index, $disk := $disks }}{{ if $index }},{{ end }}/mnt/{{ $disk }}/ozone{{ end }}
+            {{- end }}
+            {{- if $gateway }}
+            - {name: OZONE_ROOT_ACCESS_KEY_FILE, value: /run/secrets/ozone/root-access-key}
+            - {name: OZONE_ROOT_SECRET_KEY_FILE, value: /run/secrets/ozone/root-secret-key}
+            # A stopping gateway serves new requests until every node has removed it from the Services.
+            - {name: OZONE__S3__DRAIN_DELAY, value: 5s}
+            - {name: OZONE__FS__DRAIN_DELAY, value: 5s}
+            {{- if $.Values.apply }}
+            - {name: OZONE__CLUSTER__APPLY, value: /etc/ozone/apply.toml}
+            {{- end }}
+            {{- if $.Values.tlsSecretName }}
+            - {name: OZONE__S3__TLS_CERTIFICATE, value: /run/secrets/tls/tls.crt}
+            - {name: OZONE__S3__TLS_KEY, value: /run/secrets/tls/tls.key}
+            {{- end }}
+            {{- end }}
+            {{- if and $manager (or $.Values.backup.target $.Values.backup.claimName) }}
+            - {name: OZONE__BACKUP__TARGET, value: {{ default "/mnt/backup" $.Values.backup.target | quote }}}
+            - {name: OZONE__BACKUP__INTERVAL, value: {{ quote $.Values.backup.interval }}}
+            - {name: OZONE__BACKUP__RETENTION, value: {{ quote $.Values.backup.retention }}}
+            {{- end }}
+            {{- with $.Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          ports:
+            {{- range $roles }}
+            - {name: status-{{ . }}, containerPort: {{ get $ports . }}}
+            {{- end }}
+          {{- if not $paused }}
+          # Recovery after a crash takes longer with more data. This allows it a day.
+          startupProbe:
+            httpGet: {path: /health/live, port: status-{{ first $roles }}}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 43200
+          livenessProbe:
+            httpGet: {path: /health/live, port: status-{{ first $roles }}}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 12
+          readinessProbe:
+            exec: {command: [ozone, health]}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          {{- end }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/ozone}
+            {{- range $disks }}
+            - {name: {{ . }}, mountPath: /mnt/{{ . }}}
+            {{- end }}
+            # A file under `subPath` does not change in a running pod. New settings thus reach one pod at a time.
+            - {name: settings, mountPath: /etc/ozone/ozone.toml, subPath: ozone.toml, readOnly: true}
+            {{- if and $gateway $.Values.apply }}
+            - {name: settings, mountPath: /etc/ozone/apply.toml, subPath: apply.toml, readOnly: true}
+            {{- end }}
+            - {name: secrets, mountPath: /run/secrets/ozone, readOnly: true}
+            {{- if and $gateway $.Values.tlsSecretName }}
+            - {name: tls, mountPath: /run/secrets/tls, readOnly: true}
+            {{- end }}
+            {{- if and $manager $.Values.backup.claimName }}
+            - {name: backup, mountPath: /mnt/backup}
+            {{- end }}
+            - {name: tmp, mountPath: /tmp}
+            {{- with $.Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - name: settings
+          configMap: {name: {{ include "ozone.name" $ }}}
+        - name: secrets
+          secret: {secretName: {{ quote $.Values.secretName }}, defaultMode: 288} # 0440
+        {{- if and $gateway $.Values.tlsSecretName }}
+        - name: tls
+          secret: {secretName: {{ quote $.Values.tlsSecretName }}, defaultMode: 288}
+        {{- end }}
+        {{- if and $manager $.Values.backup.claimName }}
+        - name: backup
+          persistentVolumeClaim: {claimName: {{ quote $.Values.backup.claimName }}}
+        {{- end }}
+        - name: tmp
+          emptyDir: {}
+        {{- with $.Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+  volumeClaimTemplates:
+    {{- include "ozone.claim" (list "data" $values.storage) | nindent 4 }}
+    {{- range $disks }}
+    {{- include "ozone.claim" (list . $values.disks) | nindent 4 }}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,109 @@
+# docs/operations/kubernetes.md describes how to use this chart.
+
+# `single` runs all roles in one pod, with one copy of the data. `ha` runs managers, datanodes and gateways in separate
+# pods, with three copies. A release cannot change its mode.
+mode: single
+
+image:
+  # Required. Build the image from packaging/container/Containerfile, and push it to your registry.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Required. An existing Secret with the keys `root-access-key` and `root-secret-key`, and in mode `ha` also
+# `bootstrap-secret`. All its keys are mounted read-only in /run/secrets/ozone.
+secretName: ""
+
+# The text of /etc/ozone/ozone.toml. The chart sets hosts, roles and directories in variables, which override the file.
+settings: ""
+
+# Volumes, buckets, users and policies, in the format of `ozone apply`. Each gateway applies them when it starts.
+apply: ""
+
+backup:
+  # Either an s3:// URL, or an existing PersistentVolumeClaim that all managers can mount. Without both, no backups.
+  target: ""
+  claimName: ""
+  interval: 24h
+  retention: 7d
+
+# An existing Secret of type kubernetes.io/tls. With it, S3 is also served over HTTPS, on port 9879.
+tlsSecretName: ""
+
+# The S3 Service.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+# Keeps the pods of one component in different failure domains. Set `required` to false only for tests.
+antiAffinity:
+  required: true
+  topologyKey: kubernetes.io/hostname
+
+# Refuse an upgrade while a pod is not ready, or if it would remove datanodes. Turn this off for a single upgrade, to
+# repair a broken release or to remove decommissioned datanodes.
+upgradeChecks: true
+
+# Run the pods of the managers (or the single pod) without their roles, for `ozone restore` and `ozone recover`.
+paused: false
+
+clusterDomain: cluster.local
+podAnnotations: {}
+priorityClassName: ""
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+
+# The components. Each role sizes its caches by its pod's memory limit. Kubernetes does not let an upgrade change
+# `storage` or `disks`. An empty `className` selects the default StorageClass.
+single:
+  storage: {size: 100Gi, className: ""}
+  resources:
+    requests: {cpu: 500m, memory: 4Gi}
+    limits: {memory: 4Gi}
+  nodeSelector: {}
+  tolerations: []
+
+manager:
+  # 3 or 5. A release cannot change this number.
+  replicas: 3
+  storage: {size: 50Gi, className: ""}
+  resources:
+    requests: {cpu: "1", memory: 4Gi}
+    limits: {memory: 4Gi}
+  nodeSelector: {}
+  tolerations: []
+
+datanode:
+  replicas: 3
+  # The datanode's identity and certificate.
+  storage: {size: 1Gi, className: ""}
+  # The object data.
+  disks: {count: 1, size: 500Gi, className: ""}
+  resources:
+    requests: {cpu: "1", memory: 4Gi}
+    limits: {memory: 4Gi}
+  nodeSelector: {}
+  tolerations: []
+
+gateway:
+  replicas: 2
+  # The gateway's certificates.
+  storage: {size: 1Gi, className: ""}
+  resources:
+    requests: {cpu: "1", memory: 2Gi}
+    limits: {memory: 2Gi}
+  nodeSelector: {}
+  tolerations: []
