@@ -18,6 +18,7 @@ mod exit;
 mod freon;
 mod fs;
 mod getconf;
+mod health;
 mod host;
 mod init;
 mod login;
@@ -96,6 +97,11 @@ enum Command {
     S3g(role::RoleArgs),
     /// Run a filesystem gateway, which serves HDFS and WebHDFS clients
     Httpfs(role::RoleArgs),
+    /// Check whether the roles of this host are ready
+    ///
+    /// Queries /health/ready of each role that `ozone server` runs on this host, and fails unless all are ready.
+    /// Needs no credentials.
+    Health(health::HealthArgs),
     /// Exchange an OpenID Connect token or a Kerberos ticket for a session
     ///
     /// Saves the session in OZONE_SESSION_FILE, by default ~/.config/ozone/session. Later commands use it unless an
@@ -150,6 +156,7 @@ impl Command {
             Self::Datanode(args) => role::run(Role::Datanode(1), &args),
             Self::S3g(args) => role::run(Role::S3g, &args),
             Self::Httpfs(args) => role::run(Role::Httpfs, &args),
+            Self::Health(health) => health.run(),
             Self::Login(login) => login.run(),
             Self::Logout(logout) => logout.run(),
             Self::Whoami(whoami) => whoami.run(),
