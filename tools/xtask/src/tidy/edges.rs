@@ -54,6 +54,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-kms",
         ],
     ),
+    ("ozone-backup", &["ozone-common", "ozone-client", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
     ("ozone-bench", &["ozone-common", "ozone-client"]),
     ("ozone-server", SERVER_DEPENDENCIES),
@@ -77,6 +78,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "ozone-cli",
         &[
+            "ozone-backup",
             "ozone-bench",
             "ozone-cluster",
             "ozone-common",
@@ -95,6 +97,7 @@ const SHARED_DEV_DEPENDENCY: &str = "ozone-fuzz";
 
 const ROLE_DEPENDENCIES: &[&str] = &["ozone-common", "ozone-proto", "ozone-rpc", "ozone-consensus", "ozone-kvstore"];
 const SERVER_DEPENDENCIES: &[&str] = &[
+    "ozone-backup",
     "ozone-common",
     "ozone-proto",
     "ozone-rpc",

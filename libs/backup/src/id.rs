@@ -1,0 +1,78 @@
+//! The IDs of backups.
+
+use std::fmt;
+use std::str::FromStr;
+
+use ozone_common::Error;
+use ozone_common::time::Utc;
+use serde::{Deserialize, Serialize};
+
+/// A backup's ID and directory name, such as `20260131T120000123Z-9f3a`. IDs are ordered by time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct BackupId {
+    /// The OM's time at the start of the backup, in UTC milliseconds.
+    pub created_ms: u64,
+    /// Distinguishes backups with the same time.
+    pub random: u16,
+}
+
+impl fmt::Display for BackupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = Utc::from_ms(self.created_ms).to_string().replace(['-', ':', '.'], "");
+        write!(f, "{time}-{:04x}", self.random)
+    }
+}
+
+impl FromStr for BackupId {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let parse = || {
+            let two_digits = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
+            let time = Utc {
+                year: text.get(..4)?.parse().ok()?,
+                month: two_digits(4)?,
+                day: two_digits(6)?,
+                hour: two_digits(9)?,
+                minute: two_digits(11)?,
+                second: two_digits(13)?,
+                millisecond: text.get(15..18)?.parse().ok()?,
+            };
+            Some(Self { created_ms: time.to_ms()?, random: u16::from_str_radix(text.get(20..)?, 16).ok()? })
+        };
+        let id = parse().filter(|id| id.to_string() == text);
+        id.ok_or_else(|| Error::invalid(format!("`{text}` is not a backup ID, such as 20260131T120000123Z-9f3a")))
+    }
+}
+
+impl TryFrom<String> for BackupId {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self, Error> {
+        text.parse()
+    }
+}
+
+impl From<BackupId> for String {
+    fn from(id: BackupId) -> Self {
+        id.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_canonical_form_is_an_id() {
+        let id = BackupId { created_ms: 1_769_860_800_123, random: 0x9f3a };
+        assert_eq!(id.to_string(), "20260131T120000123Z-9f3a");
+        assert_eq!(id.to_string().parse::<BackupId>().unwrap(), id);
+        for text in
+            ["", "..", "20260131T120000123Z-9F3A", "20260131/120000123Z-9f3a", "20260231T120000123Z-9f3a", "2026é"]
+        {
+            assert!(text.parse::<BackupId>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Decides when the next backup is due and which ones have expired. This module is pure.
+
+use ozone_common::id::ClusterId;
+
+use crate::{BackupId, Entry, Manifest, State};
+
+/// A backup that is dated further in the future than this was made under a wrong clock, in milliseconds.
+const FUTURE_MAX_MS: u64 = 5 * 60_000;
+/// An incomplete backup of this age is taken to be abandoned, in milliseconds.
+const ABANDONED_AFTER_MS: u64 = 24 * 3_600_000;
+
+fn own_manifest(entry: &Entry, cluster: ClusterId) -> Option<&Manifest> {
+    entry.manifest().filter(|manifest| manifest.cluster().is_ok_and(|other| other == cluster))
+}
+
+/// Returns the time of the cluster's newest complete backup. One that is dated in the future does not count, because it
+/// would suspend the schedule until then.
+pub fn last_success_ms(entries: &[Entry], cluster: ClusterId, now_ms: u64) -> Option<u64> {
+    let times = entries.iter().filter_map(|entry| own_manifest(entry, cluster)).map(|manifest| manifest.id.created_ms);
+    times.filter(|created_ms| *created_ms <= now_ms.saturating_add(FUTURE_MAX_MS)).max()
+}
+
+/// Returns the backups that the schedule deletes after it has made and verified the backup `latest`. `expiry_ms` is the
+/// OM's expiry time, which a wrong clock cannot advance.
+pub fn expired(entries: &[Entry], cluster: ClusterId, latest: BackupId, expiry_ms: u64) -> Vec<BackupId> {
+    let is_expired = |entry: &&Entry| match (&entry.state, own_manifest(entry, cluster)) {
+        (State::Incomplete, _) => entry.id.created_ms.saturating_add(ABANDONED_AFTER_MS) <= expiry_ms,
+        (_, Some(manifest)) => manifest.expires_ms != 0 && manifest.expires_ms <= expiry_ms,
+        (_, None) => false,
+    };
+    entries.iter().filter(is_expired).map(|entry| entry.id).filter(|id| *id != latest).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup_test::{CLUSTER, manifest};
+
+    const NOW: u64 = 10 * ABANDONED_AFTER_MS;
+
+    fn complete(created_ms: u64, expires_ms: u64, cluster: ClusterId) -> Entry {
+        let manifest = Manifest { expires_ms, cluster: cluster.to_string(), ..manifest(created_ms) };
+        Entry { id: manifest.id, state: State::Complete(manifest) }
+    }
+
+    fn other(created_ms: u64, state: State) -> Entry {
+        Entry { id: manifest(created_ms).id, state }
+    }
+
+    #[test]
+    fn expires_only_old_scheduled_and_abandoned_backups() {
+        let latest = complete(7, 8, CLUSTER);
+        for (entry, is_expired) in [
+            (complete(1, NOW, CLUSTER), true),
+            (complete(1, NOW + 1, CLUSTER), false),
+            (complete(1, 0, CLUSTER), false),
+            (complete(1, 2, ClusterId::from_bytes([9; 16])), false),
+            (latest.clone(), false),
+            (other(NOW - ABANDONED_AFTER_MS, State::Incomplete), true),
+            (other(NOW - ABANDONED_AFTER_MS + 1, State::Incomplete), false),
+            (other(1, State::Unreadable(crate::corrupt("another key"))), false),
+        ] {
+            let ids = expired(std::slice::from_ref(&entry), CLUSTER, latest.id, NOW);
+            assert_eq!(!ids.is_empty(), is_expired, "{entry:?}");
+        }
+    }
+
+    #[test]
+    fn last_success_ignores_foreign_incomplete_and_future_backups() {
+        let entries = [
+            complete(5, 0, CLUSTER),
+            complete(6, 0, ClusterId::from_bytes([9; 16])),
+            other(7, State::Incomplete),
+            complete(NOW + FUTURE_MAX_MS + 1, 0, CLUSTER),
+        ];
+        assert_eq!(last_success_ms(&entries, CLUSTER, NOW), Some(5));
+        assert_eq!(last_success_ms(&entries[1..], CLUSTER, NOW), None);
+    }
+}

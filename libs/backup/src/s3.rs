@@ -1,0 +1,132 @@
+//! Connects to the S3 service of a target.
+//!
+//! The endpoint and the credentials always come from the settings. Without credentials, `object_store` would query the
+//! instance metadata service.
+
+use std::path::Path;
+use std::time::Duration;
+
+use http::Uri;
+use http_body_util::BodyExt;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use object_store::{ClientOptions, RetryConfig};
+use ozone_common::peer::read_private;
+use ozone_common::{Error, Result};
+use ozone_http_client::{BodyLimit, Client};
+
+use crate::Config;
+use crate::target::FILE_BYTES_MAX;
+
+pub(crate) const SCHEME: &str = "s3://";
+/// The timeout of one request, which transfers at most one part.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// LIMIT: how often a failed request is repeated.
+const RETRIES_MAX: usize = 6;
+/// LIMIT: the maximum size of the credentials file and of the CA file, in bytes.
+const SETTINGS_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Splits `s3://BUCKET/PREFIX` into the bucket and the prefix.
+pub(crate) fn split(location: &str) -> Result<(&str, object_store::path::Path)> {
+    let rest = location.strip_prefix(SCHEME).unwrap_or_default();
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    match object_store::path::Path::parse(prefix) {
+        Ok(prefix) if !bucket.is_empty() && bucket.bytes().all(is_allowed) => Ok((bucket, prefix)),
+        _ => Err(Error::invalid("invalid S3 location: expected s3://BUCKET or s3://BUCKET/PREFIX")),
+    }
+}
+
+/// Validates the endpoint, and returns the path of the credentials file.
+pub(crate) fn required_settings(config: &Config) -> Result<&Path> {
+    let is_valid = config.s3_endpoint.parse::<Uri>().is_ok_and(|uri| {
+        let has_plain_host = uri.authority().is_some_and(|authority| !authority.as_str().contains('@'));
+        matches!(uri.scheme_str(), Some("http" | "https")) && has_plain_host && uri.query().is_none()
+    });
+    if !is_valid {
+        return Err(Error::invalid("an s3:// target needs backup.s3_endpoint, as https://HOST or http://HOST:PORT"));
+    }
+    let file = config.s3_credentials_file.as_deref();
+    file.ok_or_else(|| Error::invalid("an s3:// target needs backup.s3_credentials_file"))
+}
+
+/// Returns the value of the only line `name = value` in a credentials file.
+fn credential<'a>(text: &'a str, name: &str) -> Result<&'a str> {
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    let mut values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim());
+    match (values.next().map(|value| value.trim_matches(['"', '\''])), values.next()) {
+        (Some(value), None) if !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(value),
+        _ => Err(Error::invalid(format!("backup.s3_credentials_file must have exactly one line `{name} = VALUE`"))),
+    }
+}
+
+/// Creates the client of a bucket. Blocks on disk I/O.
+pub(crate) fn connect(bucket: &str, config: &Config) -> Result<AmazonS3> {
+    let text = read_private(required_settings(config)?, SETTINGS_FILE_BYTES_MAX);
+    let text = text.map_err(|error| Error::invalid(format!("backup.s3_credentials_file: {error}")))?;
+    let mut client = Client::new(REQUEST_TIMEOUT, BodyLimit::Reject(FILE_BYTES_MAX));
+    if let Some(path) = &config.s3_ca_file {
+        let invalid = |reason: String| Error::invalid(format!("backup.s3_ca_file `{}`: {reason}", path.display()));
+        let pem = ozone_common::text::read_file(path, SETTINGS_FILE_BYTES_MAX);
+        let pem = pem.map_err(|error| invalid(error.to_string()))?;
+        client = client.with_extra_ca(pem.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+    }
+    AmazonS3Builder::new()
+        .with_endpoint(config.s3_endpoint.as_str())
+        .with_region(config.s3_region.as_str())
+        .with_bucket_name(bucket)
+        .with_access_key_id(credential(&text, "aws_access_key_id")?)
+        .with_secret_access_key(credential(&text, "aws_secret_access_key")?)
+        .with_disable_bulk_delete(true)
+        .with_retry(RetryConfig { max_retries: RETRIES_MAX, ..RetryConfig::default() })
+        .with_http_connector(Transport(client))
+        .build()
+        .map_err(|error| Error::invalid(format!("invalid settings for the S3 target: {error}")))
+}
+
+/// Sends the requests of `object_store` with the HTTP client that follows no redirects and uses no proxy.
+#[derive(Clone, Debug)]
+struct Transport(Client);
+
+impl HttpConnector for Transport {
+    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
+        let (head, body) = request.into_parts();
+        let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
+        match self.0.send(request).await {
+            Ok(response) => Ok(response.map(Into::into)),
+            // All requests of a backup are idempotent, so this kind makes `object_store` repeat them.
+            Err(error @ (ozone_http_client::Error::Timeout(_) | ozone_http_client::Error::Transport(_))) => {
+                Err(HttpError::new(HttpErrorKind::Request, error))
+            }
+            Err(error) => Err(HttpError::new(HttpErrorKind::Unknown, error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_credential_must_occur_exactly_once() {
+        for (text, expected) in [
+            ("[default]\r\naws_access_key_id = a=b\r\n", Some("a=b")),
+            ("AWS_ACCESS_KEY_ID=\"a\"", Some("a")),
+            ("# aws_access_key_id = a", None),
+            ("aws_access_key_id =", None),
+            ("aws_access_key_id = a # mine", None),
+            ("[a]\naws_access_key_id = a\n[b]\naws_access_key_id = b", None),
+        ] {
+            assert_eq!(credential(text, "aws_access_key_id").ok(), expected, "{text}");
+        }
+    }
+}
