@@ -4,8 +4,9 @@
 //! flags, the environment, the `[client]` section or `cluster.managers` in the settings file, and localhost.
 //! A [service ID](crate::service) stands for the configured addresses.
 
+use std::fs::File;
 use std::future::Future;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ pub struct ClusterArgs {
     /// Address of one OM, which overrides `--om`; the default port is 9862 (also `-host`)
     #[arg(long, global = true, value_name = "HOST[:PORT]", value_parser = parse_om_host)]
     service_host: Option<String>,
-    /// Settings file from which to read the `[client]` section
+    /// Settings file with the cluster's addresses [default: /etc/ozone/ozone.toml, if it is readable]
     #[arg(long, global = true, env = "OZONE_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
     /// User to run the command as [default: the credential's user, or the current user]
@@ -168,7 +169,7 @@ impl ClusterArgs {
         let ca_setting = settings.ca_file.clone();
         let mut config = self.config_for(settings, manager, om)?;
         self.check_addresses(manager, &config)?;
-        let credential = self.credential.select(ca_setting.as_deref())?.map(Arc::new);
+        let credential = self.credential.select(ca_setting.as_deref(), self.host_admin()?.as_deref())?.map(Arc::new);
         if manager == Manager::Scm && credential.as_deref().is_some_and(Selected::is_user) {
             let text = "this command requires an admin's certificate; use --certificates or OZONE_CERTIFICATES";
             return Err(Error::new(ErrorCode::PermissionDenied, text).into());
@@ -238,14 +239,25 @@ impl ClusterArgs {
         Ok(())
     }
 
-    /// Returns the path of the settings file, if one was given.
+    /// Returns the path of the given settings file, or of the default one if the user can read it.
     pub fn settings_file(&self) -> Option<PathBuf> {
-        self.config.clone()
+        self.config.clone().or_else(|| ozone_server::settings_file(None).filter(|path| File::open(path).is_ok()))
     }
 
-    /// Returns the directory with an admin's certificate, if one was given.
-    pub fn certificates(&self) -> Option<&Path> {
-        self.credential.certificates()
+    /// Returns the directory with the admin certificate that was given, or else with this host's.
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid.
+    pub fn certificates(&self) -> Result<Option<PathBuf>> {
+        self.credential.certificates().map_or_else(|| self.host_admin(), |directory| Ok(Some(directory.to_owned())))
+    }
+
+    /// Returns the directory with this host's admin certificate, unless the options select another credential.
+    fn host_admin(&self) -> Result<Option<PathBuf>> {
+        if self.secret_file.is_some() || self.credential.certificates().is_some() {
+            return Ok(None);
+        }
+        Ok(ozone_server::admin_directory(&Sources::of_process(self.settings_file()))?)
     }
 
     /// Returns options that authenticate as the user of `credential`, whatever the flags and variables select.
@@ -320,7 +332,7 @@ impl ClusterArgs {
     }
 
     fn settings(&self) -> Result<ClientConfig> {
-        Ok(ClientConfig::load(&Sources::of_process(self.config.clone()))?)
+        Ok(ClientConfig::load(&Sources::of_process(self.settings_file()))?)
     }
 }
 

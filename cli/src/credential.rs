@@ -6,6 +6,7 @@
 //! | `--certificates` | The admin in the certificate |
 //! | A CA file | The user whose credential [`Sources::load`] finds |
 //! | `--secret-file` | Any user, with the cluster secret |
+//! | None of these, on a manager | The admin in the host's own certificate |
 //! | None of these | Any user, without a credential |
 //!
 //! The first row that applies wins.
@@ -57,6 +58,14 @@ fn non_empty(path: Option<&OsString>) -> Option<&Path> {
     path.filter(|path| !path.is_empty()).map(Path::new)
 }
 
+/// Reads a certificate directory. Root reads it as its owner, because only the owner may use a private key.
+pub fn read_directory(directory: &Path) -> Result<Tls> {
+    match Tls::from_directory(directory) {
+        Ok(tls) => Ok(tls),
+        Err(_) => Ok(ozone_server::as_owner(directory, || Tls::from_directory(directory))??),
+    }
+}
+
 impl CredentialArgs {
     /// Returns the directory with an admin's certificate, if one was given.
     pub fn certificates(&self) -> Option<&Path> {
@@ -74,11 +83,13 @@ impl CredentialArgs {
         self.chosen = Some((credential, source));
     }
 
-    /// Returns the credential, or `None` if the options describe a cluster without certificates.
+    /// Returns the credential, or `None` if the options describe a cluster without certificates. `host_admin` is the
+    /// directory with this host's admin certificate.
     ///
     /// # Errors
     /// Fails if a file cannot be read, or if the user has no credential.
-    pub fn select(&self, ca_setting: Option<&Path>) -> Result<Option<Selected>> {
+    pub fn select(&self, ca_setting: Option<&Path>, host_admin: Option<&Path>) -> Result<Option<Selected>> {
+        let host_admin = host_admin.filter(|_| self.ca_file(ca_setting).is_none());
         let parts = |loaded: Loaded| (loaded.credential, loaded.source);
         let explicit = match (&self.chosen, &self.profile, &self.token_file) {
             (Some(chosen), ..) => Some(chosen.clone()),
@@ -86,8 +97,8 @@ impl CredentialArgs {
             (.., Some(path)) => Some(parts(credentials::load_token_file(path)?)),
             _ => None,
         };
-        if let Some(directory) = self.certificates().filter(|_| explicit.is_none()) {
-            let tls = Tls::from_directory(directory)?;
+        if let Some(directory) = self.certificates().or(host_admin).filter(|_| explicit.is_none()) {
+            let tls = read_directory(directory)?;
             // An SCM's certificate may issue an admin's, in case no admin has a valid one.
             let authentication = match tls.subject().is_some_and(|subject| subject.role == pki::CertificateRole::Scm) {
                 true => Authentication::Role(ozone_client::Credentials::with_certificate(tls, Default::default())?),
@@ -99,7 +110,7 @@ impl CredentialArgs {
                 remedy: "use a valid admin certificate of this cluster",
             }));
         }
-        let Some(ca_file) = self.ca_file(ca_setting) else {
+        let Some(ca_file) = self.ca_file(ca_setting).or_else(|| Some(host_admin?.join(pki::files::ROOTS))) else {
             let missing = Usage("a user's credential requires --ca-file, OZONE_CA_FILE or `client.ca_file`".into());
             return if explicit.is_some() { Err(missing.into()) } else { Ok(None) };
         };

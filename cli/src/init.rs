@@ -8,21 +8,25 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use ozone_client::pki::{CertificateRole, files};
 use ozone_cluster::invoking_user;
-use ozone_common::config::{self, Sources};
+use ozone_common::config;
 use ozone_common::env::Env;
 use ozone_common::peer::{ClusterSecret, load_secret, save_secret};
 use ozone_server::{DEFAULT_CERTIFICATES, Holder, Issuer, Settings, new_secret};
 use serde::Deserialize;
 
+use crate::host::{self, SettingsArgs, found};
 use crate::render::TEXT_OUTPUT;
 
 /// The arguments of `ozone init`.
 #[derive(Args)]
 pub struct InitArgs {
-    /// Settings file, in TOML
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// User name in the first admin's certificate [default: the current user]
+    /// Hosts that run an OM and an SCM, starting with this one; added to the settings file as `cluster.managers`
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', conflicts_with = "migrate")]
+    managers: Vec<String>,
+    #[command(flatten)]
+    settings: SettingsArgs,
+    /// User name in the first admin's certificate [default: the first of `scm.admins`, or without managers the current
+    /// user]
     #[arg(long, value_name = "USER", conflicts_with = "shared_secret")]
     admin: Option<String>,
     /// Create the file `cluster.secret_file` instead of certificates; traffic between roles is then not encrypted
@@ -54,8 +58,25 @@ struct ExplicitSecurity {
 
 /// Runs the command. Fails if the cluster's credentials already exist.
 pub fn run(args: &InitArgs) -> Result<ExitCode> {
-    let sources = Sources::of_process(Some(args.config.clone()));
-    let (settings, explicit): (Settings, Explicit) = (Settings::load(&sources)?, config::load(&sources)?);
+    let sources = args.settings.sources();
+    let (settings, explicit): (Settings, Explicit) = (host::load(&sources)?, config::load(&sources)?);
+    let has_managers = !args.managers.is_empty() || !settings.cluster.managers.is_empty();
+    if has_managers && !args.migrate && settings.cluster.ca_file.is_none() {
+        let request = found::Request {
+            managers: &args.managers,
+            admin: args.admin.as_deref(),
+            shared_secret: args.shared_secret,
+        };
+        return found::run(&sources, settings, &request);
+    }
+    ensure!(args.managers.is_empty(), "--managers cannot be used with `cluster.ca_file`; edit the settings file");
+    if settings.cluster.data.is_some() {
+        ensure!(
+            args.migrate || !settings.scm.members.is_empty(),
+            "name the hosts that run an OM and an SCM, starting with this one: `ozone init --managers h1,h2,h3`"
+        );
+        ozone_server::become_owner(&settings)?;
+    }
     let secret_file = &settings.cluster.secret_file;
     if args.migrate {
         ensure!(
@@ -101,7 +122,10 @@ fn create_certificates(args: &InitArgs, settings: &Settings, secret: Option<&Clu
     let env = Env::system();
     let base = match &settings.cluster.certificates {
         Some(base) => base.clone(),
-        None => std::path::absolute(&args.config)?.with_file_name(DEFAULT_CERTIFICATES),
+        None => {
+            let file = args.settings.sources().file.context("set `cluster.certificates`")?;
+            std::path::absolute(file)?.with_file_name(DEFAULT_CERTIFICATES)
+        }
     };
     if env.disk.exists(&base) {
         let names = env.disk.list(&base).with_context(|| format!("failed to list `{}`", base.display()))?;

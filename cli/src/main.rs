@@ -79,14 +79,26 @@ enum Command {
     /// At the first start, a default port that is in use is replaced by a free port. The exception is the S3 port: if
     /// 9878 is in use, choose another port with --s3-port.
     Dev(dev::DevArgs),
-    /// Create the certificate authority and the keys of a new cluster
+    /// Create a new cluster, on its first host
     ///
-    /// Writes a certificate directory for each SCM and for an admin into `cluster.certificates`, and prints the next
-    /// steps. Never replaces existing files.
+    /// With --managers or `cluster.managers`, creates the certificate authority and this host's certificates, founds
+    /// the OM and SCM groups, and prints the command with which the other managers join. Never replaces a cluster.
+    ///
+    /// Without managers, only writes a certificate directory for each SCM and for an admin into `cluster.certificates`.
     ///
     /// Creates a shared secret instead if the settings name `cluster.secret_file` or set `security.enabled = false`,
     /// unless they also name `cluster.certificates`.
     Init(init::InitArgs),
+    /// Add this host to a cluster
+    ///
+    /// Gets a certificate for each of this host's roles, and adds `cluster.managers` to the settings file if it is not
+    /// set. Valid certificates are kept, so the command can be repeated.
+    Join(host::join::JoinArgs),
+    /// Run all roles of this host
+    ///
+    /// Runs each of `cluster.roles` as a child process, and restarts a role that exits. SIGHUP is forwarded to the
+    /// roles. SIGTERM and SIGINT stop the gateways first, and then the OM, the datanode and the SCM.
+    Server(host::server::ServerArgs),
     /// Run an Ozone Manager (OM), which stores the namespace
     Om(role::RoleArgs),
     /// Run a Storage Container Manager (SCM), which tracks datanodes and containers
@@ -151,6 +163,8 @@ impl Command {
         match self {
             Self::Dev(args) => dev::run(&args),
             Self::Init(args) => init::run(&args),
+            Self::Join(args) => host::join::run(&args),
+            Self::Server(args) => host::server::run(&args),
             Self::Om(args) => role::run(Role::Om(1), &args),
             Self::Scm(args) => role::run(Role::Scm(1), &args),
             Self::Datanode(args) => role::run(Role::Datanode(1), &args),

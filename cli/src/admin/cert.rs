@@ -6,7 +6,6 @@ use anyhow::{Context, Result};
 use clap::Subcommand;
 use ozone_client::pki::{Certificate, CertificateRole, PrivateKey, files};
 use ozone_client::proto::scm::v1 as scm;
-use ozone_client::tls::Tls;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
 use ozone_common::peer::write_private;
@@ -17,6 +16,7 @@ use super::rotation::{self, Wait};
 use super::token::role_parser;
 use crate::confirm::confirm;
 use crate::connect::{ClusterArgs, Connection, Manager};
+use crate::credential::read_directory;
 use crate::exit::Usage;
 use crate::render::{self, Column, Output};
 
@@ -113,12 +113,12 @@ impl Command {
                     Ok(output.show(&entry, || rotation::with_progress(text, &report))?)
                 }
                 Self::Issue { name, directory, ttl } => {
-                    let certificate = issue(&connection, own_directory(cluster)?, name, &directory, ttl).await?;
+                    let certificate = issue(&connection, &own_directory(cluster)?, name, &directory, ttl).await?;
                     show_stored(output, &certificate, &directory)
                 }
                 Self::Renew => {
                     let directory = own_directory(cluster)?;
-                    show_stored(output, &renew(&connection, directory).await?, directory)
+                    show_stored(output, &renew(&connection, &directory).await?, &directory)
                 }
                 Self::Ca => {
                     let roots = roots(&rotation::status(&connection).await?)?;
@@ -139,9 +139,9 @@ impl Command {
     }
 }
 
-fn own_directory(cluster: &ClusterArgs) -> Result<&Path> {
+fn own_directory(cluster: &ClusterArgs) -> Result<PathBuf> {
     let missing = || Usage("this command needs your certificate: set --certificates or OZONE_CERTIFICATES".into());
-    Ok(cluster.certificates().ok_or_else(missing)?)
+    Ok(cluster.certificates()?.ok_or_else(missing)?)
 }
 
 async fn issue(
@@ -157,7 +157,7 @@ async fn issue(
     }
     // The certificate reserves its ID, so find out first whether it can be stored.
     disk.create_dir_all(directory).with_context(|| format!("failed to create `{}`", directory.display()))?;
-    let roots: String = Tls::from_directory(own)?.roots().iter().map(Certificate::to_pem).collect();
+    let roots: String = read_directory(own)?.roots().iter().map(Certificate::to_pem).collect();
     write_private(&directory.join(files::ROOTS), roots.as_bytes())?;
     let key = PrivateKey::generate()?;
     let lifetime_ms = ttl.map_or(0, |ttl| ttl.as_millis().max(1));
@@ -166,12 +166,13 @@ async fn issue(
 }
 
 async fn renew(connection: &Connection, directory: &Path) -> Result<Certificate> {
-    if Tls::from_directory(directory)?.subject().is_none_or(|subject| subject.role != CertificateRole::Admin) {
+    if read_directory(directory)?.subject().is_none_or(|subject| subject.role != CertificateRole::Admin) {
         return Err(Usage(format!("`{}` belongs to a node, which renews by itself", directory.display())).into());
     }
     let (client, key) = (connection.client.scm()?, PrivateKey::generate()?);
     let request = scm::RenewCertificate { signing_request: key.signing_request()?.into() };
-    let certificate = store(directory, &key, &client.renew_certificate(&connection.context(), request).await?)?;
+    let issued = client.renew_certificate(&connection.context(), request).await?;
+    let certificate = ozone_server::as_owner(directory, || store(directory, &key, &issued))??;
     // The SCM keeps the root of the earlier certificate until it learns that the new one is in use.
     let request = scm::SyncTrust { version: 0, certificate: certificate.to_pem() };
     let reported = client.sync_trust(&connection.context(), request).await;

@@ -3,12 +3,13 @@
 use anyhow::Result;
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use ozone_client::pki::CertificateRole;
+use ozone_client::pki::{CertificateRole, TokenScope};
 use ozone_client::proto::scm::v1::{CreateJoinToken, JoinTokenInfo, ListJoinTokens, RevokeJoinToken};
 use ozone_common::config::TimeSpan;
 use serde::Serialize;
 
 use crate::connect::{ClusterArgs, Manager};
+use crate::host::join::join_command;
 use crate::render::{self, Column, Output};
 
 /// The subcommands of `ozone admin token`.
@@ -16,15 +17,16 @@ use crate::render::{self, Column, Output};
 pub enum Command {
     /// Create a join token and print it
     ///
-    /// The SCM stores only a hash of the token, so it cannot be shown again.
+    /// For `host` and `manager`, prints the whole `ozone join` command. The SCM stores only a hash of the token, so it
+    /// cannot be shown again.
     Create {
-        /// Role of the nodes that join with the token
-        #[arg(long, value_parser = role_parser())]
-        role: CertificateRole,
+        /// One role, or `host` for a datanode and both gateways, or `manager` for those and an OM and an SCM
+        #[arg(long, value_parser = scope_parser())]
+        role: TokenScope,
         /// Time until the token expires, at most 30d
         #[arg(long, value_name = "DURATION", default_value = "1h")]
         ttl: TimeSpan,
-        /// Number of nodes that can join with the token
+        /// Number of nodes or hosts that can join with the token
         #[arg(long, value_name = "N", default_value_t = 1)]
         uses: u32,
         /// Certificate ID that the node gets [default: the node chooses]
@@ -46,6 +48,10 @@ pub(super) fn role_parser() -> impl TypedValueParser<Value = CertificateRole> {
         .try_map(|name| name.parse::<CertificateRole>())
 }
 
+fn scope_parser() -> impl TypedValueParser<Value = TokenScope> {
+    PossibleValuesParser::new(TokenScope::all().map(TokenScope::name)).try_map(|name| name.parse::<TokenScope>())
+}
+
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
@@ -53,12 +59,18 @@ impl Command {
             let (scm, context) = (connection.client.scm()?, connection.context());
             match self {
                 Self::Create { role, ttl, uses, id } => {
-                    let (role, id) = (role.to_string(), id.unwrap_or_default());
-                    let request = CreateJoinToken { role, ttl_ms: ttl.as_millis(), uses, id };
+                    let (name, id) = (role.name().to_owned(), id.unwrap_or_default());
+                    let request = CreateJoinToken { role: name, ttl_ms: ttl.as_millis(), uses, id };
                     let created = scm.create_join_token(&context, request).await?;
-                    let json =
-                        TokenJson { token: Some(created.token.clone()), ..created.info.unwrap_or_default().into() };
-                    output.show(&json, || created.token)?;
+                    let mut addresses = created.scm_addresses;
+                    if addresses.is_empty() {
+                        addresses = cluster.config()?.scm_addresses;
+                    }
+                    let is_for_host = !matches!(role, TokenScope::Role(_));
+                    let command = is_for_host.then(|| join_command(&addresses, &created.token));
+                    let text = command.clone().unwrap_or_else(|| created.token.clone());
+                    let info = created.info.unwrap_or_default();
+                    output.show(&TokenJson { token: Some(created.token), command, ..info.into() }, || text)?;
                 }
                 Self::List => {
                     let tokens = scm.list_join_tokens(&context, ListJoinTokens {}).await?.tokens;
@@ -83,6 +95,9 @@ struct TokenJson {
     /// The token itself, which only `create` knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
+    /// The command that joins a host with the token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
     name: String,
     role: String,
     id: Option<String>,
@@ -96,7 +111,7 @@ struct TokenJson {
 impl From<JoinTokenInfo> for TokenJson {
     fn from(JoinTokenInfo { name, role, id, expires_ms, uses, used, created_by, state }: JoinTokenInfo) -> Self {
         let (id, expires) = (Some(id).filter(|id| !id.is_empty()), render::time(expires_ms));
-        Self { token: None, name, role, id, state, uses, used, expires, created_by }
+        Self { token: None, command: None, name, role, id, state, uses, used, expires, created_by }
     }
 }
 

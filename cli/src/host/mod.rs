@@ -1,11 +1,17 @@
 //! The commands that set up and run a whole host, and the options that select a host's settings.
 
+pub mod found;
+pub mod join;
+mod output;
+pub mod server;
+pub mod supervisor;
+
 use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Args;
 use ozone_common::config::Sources;
-use ozone_server::{DEFAULT_SETTINGS_FILE, Settings, settings_file};
+use ozone_server::{DEFAULT_SETTINGS_FILE, Settings, TokenSource, settings_file};
 
 use crate::exit::Usage;
 use crate::role::parse_setting;
@@ -49,4 +55,32 @@ pub fn load(sources: &Sources) -> Result<Settings> {
         return Err(Usage(text).into());
     }
     Ok(settings)
+}
+
+/// Returns `sources` with a flag that sets `cluster.managers`.
+fn with_managers(sources: &Sources, managers: &[String]) -> Sources {
+    let mut sources = sources.clone();
+    sources.flags.push(("cluster.managers".to_owned(), managers.join(",")));
+    sources
+}
+
+// The options of every command that can join a cluster.
+#[derive(Args, Clone)]
+pub struct TokenArgs {
+    /// Join the cluster with this token from `ozone admin token create`, unless the certificates are valid
+    ///
+    /// Other users of the host can see a command line, so prefer the environment variable or --join-token-file.
+    #[arg(long, value_name = "TOKEN", env = "OZONE_JOIN_TOKEN", hide_env_values = true)]
+    join_token: Option<String>,
+    /// Read the join token from this private file, which is needed only for the join
+    #[arg(long, value_name = "FILE")]
+    join_token_file: Option<PathBuf>,
+}
+
+impl TokenArgs {
+    /// Returns where to find the token, if there is one.
+    pub fn source(&self) -> Option<TokenSource> {
+        let text = || self.join_token.clone().filter(|text| !text.is_empty()).map(TokenSource::Text);
+        self.join_token_file.clone().map(TokenSource::File).or_else(text)
+    }
 }

@@ -1,28 +1,21 @@
 //! Runs one server role in this process until SIGTERM or SIGINT.
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use ozone_common::config::Sources;
 use ozone_common::env::Env;
-use ozone_server::{
-    DEFAULT_CERTIFICATES, Role, Settings, TokenSource, init_member, load_credentials, recover_group, start_role,
-};
+use ozone_server::{DEFAULT_CERTIFICATES, Role, init_member, load_credentials, recover_group, start_role};
 use tokio_util::sync::CancellationToken;
 
+use crate::host::{self, SettingsArgs, TokenArgs};
 use crate::render::TEXT_OUTPUT;
 use crate::runtime;
 
 /// The arguments of `ozone om`, `ozone scm`, `ozone datanode`, `ozone s3g` and `ozone httpfs`.
 #[derive(Args)]
 pub struct RoleArgs {
-    /// Settings file, in TOML; `ozone config default` lists all settings and their defaults
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// Override a setting of the file or the environment, such as `om.rpc_bind=127.0.0.1:9862`; can be repeated
-    #[arg(long, value_name = "SECTION.KEY=VALUE", value_parser = parse_setting)]
-    set: Vec<(String, String)>,
+    #[command(flatten)]
+    settings: SettingsArgs,
     /// Initialize an empty data directory and exit (OM and SCM only)
     ///
     /// If a configured member already belongs to a Raft group, this member joins that group when it starts. Otherwise
@@ -43,14 +36,11 @@ pub struct RoleArgs {
     /// Join the existing group of the configured members if the data directory is empty (OM and SCM only)
     #[arg(long)]
     bootstrap: bool,
-    /// Join the cluster with this token from `ozone admin token create`, unless the role has a valid certificate
-    ///
-    /// Other users of the host can see a command line, so prefer the environment variable or --join-token-file.
-    #[arg(long, value_name = "TOKEN", env = "OZONE_JOIN_TOKEN", hide_env_values = true)]
-    join_token: Option<String>,
-    /// Read the join token from this private file, which is needed only until the role has joined
-    #[arg(long, value_name = "FILE")]
-    join_token_file: Option<PathBuf>,
+    #[command(flatten)]
+    token: TokenArgs,
+    /// Process ID of the `ozone server` that started this role
+    #[arg(long, hide = true, value_name = "PID")]
+    supervisor: Option<i32>,
 }
 
 /// Splits `section.key=value` into the setting's name and its value.
@@ -64,12 +54,14 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
 /// Runs the role, or only initializes or recovers its data directory if `--init` or `--recover` is given.
 pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     ozone_server::keep_new_files_private();
-    let file = Some(args.config.clone());
-    let mut settings = Settings::load(&Sources { flags: args.set.clone(), ..Sources::of_process(file) })?;
-    let token = args.join_token_file.clone().map(TokenSource::File);
-    let token = token.or_else(|| args.join_token.clone().filter(|text| !text.is_empty()).map(TokenSource::Text));
-    if token.is_some() && !settings.uses_certificates() {
-        settings.use_certificates(std::path::absolute(&args.config)?.with_file_name(DEFAULT_CERTIFICATES));
+    let sources = args.settings.sources();
+    let (mut settings, token) = (host::load(&sources)?, args.token.source());
+    if settings.cluster.data.is_some() {
+        ozone_server::become_owner(&settings)?;
+    }
+    args.supervisor.map_or(Ok(()), host::supervisor::end_with)?;
+    if let Some(file) = sources.file.as_ref().filter(|_| token.is_some() && !settings.uses_certificates()) {
+        settings.use_certificates(std::path::absolute(file)?.with_file_name(DEFAULT_CERTIFICATES));
     }
     if args.init || args.recover {
         let (runtime, env) = (runtime::build()?, Env::system());

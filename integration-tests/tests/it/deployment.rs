@@ -1,4 +1,4 @@
-//! Tests how clusters get their certificates. The scenarios in `clients/deployment` start each role separately, as the
+//! Tests how clusters get their certificates. The scenarios in `clients/deployment` set up hosts and roles as the
 //! manual describes. `scripts/deployment-tests.sh` runs the slow ones.
 
 use std::process::Command;
@@ -9,6 +9,21 @@ fn scenario(name: &str) {
     let mut command = Command::new(tool("python3"));
     command.arg("-B").arg(root().join("integration-tests/clients/deployment/main.py")).arg(name);
     assert_eq!(run(command.env("OZONE_PROGRAM", program())), format!("{name}: passed\n"));
+}
+
+#[test]
+fn hosts_are_set_up_with_one_command_each() {
+    scenario("init_and_join");
+}
+
+#[test]
+fn standalone_server_supervises_its_roles() {
+    scenario("standalone");
+}
+
+#[test]
+fn bootstrap_secret_never_founds_a_second_cluster() {
+    scenario("bootstrap_secret");
 }
 
 #[test]

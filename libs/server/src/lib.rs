@@ -18,10 +18,13 @@ mod security;
 mod settings;
 mod start;
 
-pub use certificates::{Holder, Issuer, TokenSource};
+pub use certificates::{ADMIN_DIRECTORY, Holder, HostCertificates, Issuer, TokenSource, find_managers};
 pub use error::Error;
 pub use formats::{FORMAT_VERSIONS, FormatVersions};
-pub use host::{DEFAULT_SETTINGS_FILE, HostLock, HostRole, become_owner, settings_file};
+pub use host::{
+    DEFAULT_SETTINGS_FILE, Founded, Founding, HostLock, HostRole, admin_directory, as_owner, become_owner, bootstrap,
+    check_set_up, load_bootstrap_secret, settings_file, write_managers,
+};
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
 pub use origins::{Origin, Origins};
 pub use ozone_om::bulk::FillOptions;

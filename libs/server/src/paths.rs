@@ -49,6 +49,15 @@ fn path_of_url(rest: &str) -> Result<&str, &'static str> {
 }
 
 impl Resolver {
+    /// Returns the resolver for the paths in the settings `file`.
+    pub fn new(file: Option<&Path>) -> Self {
+        let working_directory = std::env::current_dir().unwrap_or_default();
+        let directory = file.and_then(Path::parent).unwrap_or(Path::new(""));
+        let base = std::path::absolute(directory).unwrap_or_else(|_| working_directory.clone());
+        let home = std::env::home_dir().filter(|home| home.is_absolute());
+        Self { base, home, working_directory, warnings: Vec::new() }
+    }
+
     /// Returns the absolute path that `text` means, or the reason why its meaning is unclear.
     fn interpret(&self, text: &str) -> Result<PathBuf, String> {
         let text = text.trim();

@@ -81,8 +81,9 @@ pub struct ClusterConfig {
     #[serde(deserialize_with = "ozone_common::config::list::values")]
     pub roles: Vec<HostRole>,
     /// Directory in which each role of this host keeps its certificate and keys, in a subdirectory such as `om`. The
-    /// roles must be able to write to it. Certificates imply `security.enabled`. If this is not set, the roles use the
-    /// directory `cluster.certificates` beside the settings file if it exists, and otherwise `secret_file`.
+    /// roles must be able to write to it. Certificates imply `security.enabled`. The default is `certificates` in
+    /// `data`, or else the directory `cluster.certificates` beside the settings file. A host that lacks this directory
+    /// uses `secret_file` if that is set or exists, or if neither `data` nor `managers` is set.
     pub certificates: Option<PathBuf>,
     /// PEM file with the root certificates of the site's own PKI, if the SCM is not to issue certificates. This file,
     /// `certificate_file` and `key_file` can be replaced at any time, and are reloaded within seconds.
@@ -210,7 +211,7 @@ impl Settings {
         let mut settings: Self = load(sources)?;
         settings.derive_addresses(&crate::Origins::load(sources)?)?;
         settings.resolve_paths(sources.file.as_deref())?;
-        settings.apply_data_directory(sources)?;
+        settings.derive_directories(sources)?;
         for (group, users) in &mut settings.om.groups {
             let names = ozone_common::config::list::split_names(users.as_slice());
             *users = names.map_err(|reason| Error::Settings(format!("om.groups.{group}: {reason}")))?;
@@ -227,11 +228,7 @@ impl Settings {
     }
 
     fn resolve_paths(&mut self, file: Option<&Path>) -> Result<(), Error> {
-        let working_directory = std::env::current_dir().unwrap_or_default();
-        let directory = file.and_then(Path::parent).unwrap_or(Path::new(""));
-        let base = std::path::absolute(directory).unwrap_or_else(|_| working_directory.clone());
-        let home = std::env::home_dir().filter(|home| home.is_absolute());
-        let mut resolver = Resolver { base, home, working_directory, warnings: Vec::new() };
+        let mut resolver = Resolver::new(file);
         for (name, path) in [
             ("cluster.data", self.cluster.data.as_mut()),
             ("cluster.secret_file", Some(&mut self.cluster.secret_file)),

@@ -2,19 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use ozone_client::proto::scm::v1::{AuthoritySeed, KeyVersion, Trust};
+use ozone_client::proto::scm::v1::{AuthoritySeed, KeyVersion, SeedToken, Trust};
 use ozone_common::Result;
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::keyring::{KeyRing, Purpose};
 use ozone_common::peer::ClusterSecret;
-use ozone_rpc::pki::{Authority, Certificate, CertificateRole, PrivateKey, Subject};
+use ozone_rpc::pki::{Authority, Certificate, CertificateRole, JoinToken, PrivateKey, Subject, TokenScope};
 
 use super::directory::Directory;
 use super::identity::Identity;
 
 /// The lifetime of a cluster's first root: ten years.
 const ROOT_LIFETIME_MS: u64 = 3653 * 24 * 3_600_000;
+
+/// The lifetime of the join token that `ozone init` prints: one day.
+const FIRST_TOKEN_TTL_MS: u64 = 24 * 3_600_000;
 
 /// A role or an admin that gets a certificate directory.
 #[derive(Clone, Debug)]
@@ -73,6 +76,32 @@ impl Issuer {
         Ok(issuer)
     }
 
+    /// Derives the certificate authority from a bootstrap secret. The seed has no keys; the SCM generates them.
+    pub(super) fn derive(secret: &[u8], env: &Env) -> Result<Self> {
+        let (cluster, Authority { certificate, key }) = Authority::derive(secret)?;
+        let seed = AuthoritySeed { root: certificate.to_pem(), root_key: key.to_pem(), ..AuthoritySeed::default() };
+        Ok(Self { cluster, seed, env: env.clone() })
+    }
+
+    /// Makes a new token for `uses` managers the only token of the seed.
+    pub(super) fn first_token(&mut self, uses: u32, admin: &str) -> Result<JoinToken> {
+        let mut token = JoinToken { root: self.root()?.fingerprint(), secret: [0; 32] };
+        self.env.rng.fill(&mut token.secret);
+        self.seed.tokens = vec![SeedToken {
+            hash: token.hash().to_vec().into(),
+            role: TokenScope::Manager.name().to_owned(),
+            expires_ms: self.env.clock.now_ms() + FIRST_TOKEN_TTL_MS,
+            uses,
+            created_by: admin.to_owned(),
+        }];
+        Ok(token)
+    }
+
+    /// Returns the root that issues certificates.
+    pub(super) fn root(&self) -> Result<Certificate> {
+        Ok(Certificate::from_pem(&self.seed.root)?.swap_remove(0))
+    }
+
     /// Loads the newest seed in the certificate directories of these SCMs. Returns `None` if none of them has one.
     ///
     /// # Errors
@@ -100,11 +129,15 @@ impl Issuer {
             CertificateRole::Admin => config.admin_certificate_lifetime,
             _ => config.certificate_lifetime,
         };
-        let certificate = Certificate::from_pem(&self.seed.root)?.swap_remove(0);
-        let authority = Authority { certificate, key: PrivateKey::from_pem(&self.seed.root_key)? };
+        let authority = Authority { certificate: self.root()?, key: PrivateKey::from_pem(&self.seed.root_key)? };
         let subject = Subject::new(self.cluster, role, id)?;
         let (certificate, key) = authority.issue_with_key(&subject, self.env.clock.now_ms(), lifetime.as_millis())?;
         Identity::new(&(certificate.to_pem() + &self.seed.cross_certificates), key)
+    }
+
+    /// Returns whether `role` gets a trust file. A role without one waits for its keys from the SCM.
+    fn has_keys_for(&self, role: CertificateRole) -> bool {
+        role == CertificateRole::Scm || role != CertificateRole::Admin && !self.seed.keys.is_empty()
     }
 
     /// Returns the part of the seed that `role` may have.
@@ -139,7 +172,7 @@ impl Issuer {
                 directory.save_roots(&self.roots())?;
                 directory.save_identity(identity)?;
             }
-            if holder.role != CertificateRole::Admin {
+            if self.has_keys_for(holder.role) {
                 directory.save_trust(self.cluster, &self.trust_of(holder.role))?;
             }
         }
@@ -153,7 +186,7 @@ impl Issuer {
     /// Fails if a file is corrupt or cannot be written.
     pub fn refresh(&self, holder: &Holder, config: &ozone_scm::Config) -> Result<()> {
         let (directory, now_ms) = (Directory::new(&holder.directory, &self.env), self.env.clock.now_ms());
-        let root = Certificate::from_pem(&self.seed.root)?.swap_remove(0);
+        let root = self.root()?;
         let is_usable = |identity: Identity| {
             let is_fresh = identity.check_validity(now_ms).is_ok() && !identity.is_due(now_ms);
             is_fresh && identity.subject.id == holder.id && identity.certificate().issuer == root.name
@@ -162,7 +195,7 @@ impl Issuer {
         if !directory.identity()?.is_some_and(is_usable) {
             directory.save_identity(&self.issue(holder.role, &holder.id, config)?)?;
         }
-        if holder.role != CertificateRole::Admin && directory.trust()?.is_none() {
+        if self.has_keys_for(holder.role) && directory.trust()?.is_none() {
             directory.save_trust(self.cluster, &self.trust_of(holder.role))?;
         }
         Ok(())

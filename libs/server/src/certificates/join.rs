@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ozone_client::proto::scm::v1::enrollment_client::EnrollmentClient;
-use ozone_client::proto::scm::v1::{IssuedCertificate, JoinRequest};
+use ozone_client::proto::scm::v1::{IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost, RoleRequest};
 use ozone_common::peer::read_private;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::pki::{CertificateRole, JoinToken, PrivateKey};
@@ -29,7 +29,11 @@ pub enum TokenSource {
 }
 
 impl TokenSource {
-    pub(super) fn read(&self) -> Result<JoinToken> {
+    /// Returns the token.
+    ///
+    /// # Errors
+    /// Fails if the token is malformed, or if its file is unreadable or not private.
+    pub fn read(&self) -> Result<JoinToken> {
         match self {
             Self::Text(text) => text.parse(),
             Self::File(path) => {
@@ -39,9 +43,13 @@ impl TokenSource {
     }
 }
 
+#[derive(Clone)]
+enum Request {
+    Role(JoinRequest),
+    Host(JoinHostRequest),
+}
+
 /// Requests a certificate for `key` from the leader of the SCMs at `addresses`. An empty `id` lets the SCM choose.
-///
-/// The token's secret is sent only to an SCM whose certificate leads to the root that the token names.
 pub(super) async fn join(
     addresses: &[String],
     token: &JoinToken,
@@ -55,6 +63,24 @@ pub(super) async fn join(
         role: role.name().to_owned(),
         id: id.to_owned(),
     };
+    let mut joined = call_leader(addresses, token, Request::Role(request)).await?;
+    joined.certificates.pop().ok_or_else(|| Error::internal("the SCM's response has no certificate"))
+}
+
+/// Requests the certificates of a host's `roles`. Without roles, this only describes the cluster.
+pub(super) async fn join_host(addresses: &[String], token: &JoinToken, roles: Vec<RoleRequest>) -> Result<JoinedHost> {
+    let count = roles.len();
+    let request = JoinHostRequest { secret: token.secret.to_vec().into(), roles };
+    let joined = call_leader(addresses, token, Request::Host(request)).await?;
+    match joined.certificates.len() {
+        issued if issued == count => Ok(joined),
+        issued => Err(Error::internal(format!("the SCM issued {issued} certificates instead of {count}"))),
+    }
+}
+
+/// Sends `request` to the leader. The token's secret is sent only to an SCM whose certificate leads to the root that
+/// the token names.
+async fn call_leader(addresses: &[String], token: &JoinToken, request: Request) -> Result<JoinedHost> {
     let (tls, deadline) = (Tls::pinned(token.root), Instant::now() + STARTUP_TIMEOUT);
     loop {
         let mut failures = Vec::new();
@@ -81,11 +107,21 @@ pub(super) async fn join(
 }
 
 /// Calls one SCM. The outer error is a failure to connect, and the inner one is the result of the call.
-async fn call(address: &str, tls: &Tls, request: JoinRequest) -> Result<Result<IssuedCertificate>> {
+async fn call(address: &str, tls: &Tls, request: Request) -> Result<Result<JoinedHost>> {
     let channel = channel::connect(address, REQUEST_TIMEOUT, Some(tls), CertificateRole::Scm).await?;
-    let response = timeout(REQUEST_TIMEOUT, EnrollmentClient::new(channel).join(request)).await;
+    let mut client = EnrollmentClient::new(channel);
+    let response = async {
+        match request {
+            Request::Role(request) => {
+                let issued = client.join(request).await;
+                issued.map(|issued| JoinedHost { certificates: vec![issued.into_inner()], ..JoinedHost::default() })
+            }
+            Request::Host(request) => client.join_host(request).await.map(|joined| joined.into_inner()),
+        }
+    };
+    let response = timeout(REQUEST_TIMEOUT, response).await;
     let response = response.map_err(|_| Error::new(ErrorCode::Unavailable, format!("{address} did not respond")))?;
-    Ok(response.map(|response| response.into_inner()).map_err(|status| status::from_status(&status)))
+    Ok(response.map_err(|status| status::from_status(&status)))
 }
 
 fn is_transient(error: &Error) -> bool {

@@ -3,6 +3,7 @@
 //! - `directory`: the files in which a role keeps its certificate, and the keys and revocations of the SCM.
 //! - `issuer`: issues certificates without a running SCM, for `ozone init`, `ozone dev` and expired SCMs.
 //! - `join`: exchanges a join token for a certificate.
+//! - `host`: obtains the certificates of all roles of a host, and of a manager's admin.
 //! - `source`: obtains the certificate with which a role starts.
 //! - `agent`: keeps a role's credentials up to date while it runs.
 
@@ -10,6 +11,7 @@ mod agent;
 #[cfg(test)]
 mod certificates_test;
 mod directory;
+mod host;
 mod identity;
 mod issuer;
 mod join;
@@ -19,6 +21,7 @@ mod trust;
 use std::time::Duration;
 
 pub(crate) use agent::Agent;
+pub use host::{ADMIN_DIRECTORY, HostCertificates, find_managers};
 pub use issuer::{Holder, Issuer};
 pub use join::TokenSource;
 use ozone_common::{Error, Result};

@@ -110,7 +110,8 @@ impl Source {
 }
 
 fn token_advice(role: Role) -> String {
-    format!("run `ozone admin token create --role {}`, and start the role with --join-token", role.command())
+    let role = role.command();
+    format!("run `ozone admin token create --role {role}` and start the role with --join-token, or run `ozone join`")
 }
 
 fn check_role(identity: &Identity, role: Role) -> Result<()> {

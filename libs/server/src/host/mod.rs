@@ -1,9 +1,13 @@
 //! A host as a whole: its roles, its data directory, and the user who owns that directory.
 
+mod founding;
 mod layout;
 mod lock;
+mod managers_line;
 mod owner;
 
-pub use layout::{DEFAULT_SETTINGS_FILE, HostRole, settings_file};
+pub use founding::{Founded, Founding, bootstrap, check_set_up, load_bootstrap_secret};
+pub use layout::{DEFAULT_SETTINGS_FILE, HostRole, admin_directory, settings_file};
 pub use lock::HostLock;
-pub use owner::become_owner;
+pub use managers_line::write_managers;
+pub use owner::{as_owner, become_owner};

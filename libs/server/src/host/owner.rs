@@ -23,6 +23,21 @@ pub fn become_owner(settings: &Settings) -> Result<(), Error> {
     directories.find(|directory| directory.exists()).map_or(Ok(()), |directory| switch_to_owner(directory))
 }
 
+/// Runs `work` on another thread, which acts as the owner of `path` if the caller is root and `path` exists.
+///
+/// # Errors
+/// Returns [`Error::Host`] if the kernel refuses the change.
+pub fn as_owner<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, Error> {
+    let switch_and_work = || -> Result<T, Error> {
+        if path.exists() {
+            switch_to_owner(path)?;
+        }
+        Ok(work())
+    };
+    let outcome = std::thread::scope(|scope| scope.spawn(switch_and_work).join());
+    outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// Gives the calling thread the user and the groups of the owner of `path`, if the thread runs as root.
 fn switch_to_owner(path: &Path) -> Result<(), Error> {
     let failed = |error: std::io::Error| {

@@ -1,0 +1,80 @@
+//! `ozone init` on the first of a cluster's managers.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, ensure};
+use ozone_client::pki::files;
+use ozone_common::config::Sources;
+use ozone_common::env::Env;
+use ozone_server::{Founded, Founding, HostLock, Settings, become_owner, write_managers};
+
+use super::join::{START_ADVICE, join_command};
+use super::with_managers;
+use crate::connect::block_on;
+use crate::render::TEXT_OUTPUT;
+
+/// The options of `ozone init` that apply to a cluster with managers.
+pub struct Request<'a> {
+    /// The value of `--managers`, which may be empty.
+    pub managers: &'a [String],
+    /// The value of `--admin`.
+    pub admin: Option<&'a str>,
+    /// Whether `--shared-secret` was given.
+    pub shared_secret: bool,
+}
+
+/// Creates the cluster. `stored` are the settings without `--managers`.
+pub fn run(sources: &Sources, stored: Settings, request: &Request<'_>) -> Result<ExitCode> {
+    let env = Env::system();
+    let settings = match request.managers {
+        [] => stored.clone(),
+        managers => Settings::load(&with_managers(sources, managers))?,
+    };
+    let (old, new) = (&stored.cluster.managers, &settings.cluster.managers);
+    ensure!(!new.is_empty(), "--managers names no host");
+    ensure!(
+        old.is_empty() || old == new,
+        "--managers differs from `cluster.managers`, which is {}; change the setting, or omit the option",
+        old.join(",")
+    );
+    match settings.uses_certificates() {
+        true => ensure!(!request.shared_secret, "to use a shared secret, set `cluster.secret_file` on every host"),
+        false => ensure!(request.admin.is_none(), "--admin needs certificates, but the settings select a secret"),
+    }
+    let founding = Founding { settings: &settings, admin: request.admin, env: &env };
+    block_on(async { Ok(founding.check().await?) })?;
+    if old.is_empty() {
+        let file = sources.file.as_ref().context("without a settings file, set OZONE__CLUSTER__MANAGERS instead")?;
+        write_managers(file, new, &env)?;
+    }
+    become_owner(&settings)?;
+    let _lock = HostLock::exclusive(&settings, &env)?;
+    ensure!(founding.existing()?.is_none(), "another command has just created a cluster on this host");
+    TEXT_OUTPUT.line(describe(&settings, &founding.create()?))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the result and the next steps.
+fn describe(settings: &Settings, Founded { cluster, token }: &Founded) -> String {
+    let others = settings.cluster.managers.get(1..).unwrap_or_default().join(", ");
+    let mut steps = vec![format!("Start this host: {START_ADVICE}.")];
+    if let Some(token) = token {
+        let command = join_command(&[settings.scm.advertised_address()], &token.expose());
+        steps.push(format!("On {others}, run this within 24 hours, and then start them too:\n\n     {command}\n"));
+    }
+    match &settings.cluster.certificates {
+        Some(base) => steps.extend([
+            "Check the cluster with `ozone admin datanode list`.".to_owned(),
+            "Create an S3 key with `ozone s3 getsecret -u USER`.".to_owned(),
+            format!("Give `{}` to users of the command line on other machines.", base.join(files::ROOTS).display()),
+            "To add a host, run `ozone admin token create --role host`.".to_owned(),
+        ]),
+        None => steps.push(format!(
+            "Copy `{}` and the settings to every other host, and start them too. With a shared secret, traffic \
+             between roles is not encrypted.",
+            settings.cluster.secret_file.display()
+        )),
+    }
+    let steps: String = (1..).zip(steps).map(|(number, step): (u32, String)| format!("\n  {number}. {step}")).collect();
+    format!("Created the new cluster {cluster} in `{}`. Next steps:{steps}", settings.data_directory().display())
+}

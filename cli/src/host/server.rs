@@ -1,0 +1,155 @@
+//! `ozone server`: sets up this host if it is asked to, and runs its roles.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use ozone_client::pki::JoinToken;
+use ozone_common::ErrorCode;
+use ozone_common::config::Sources;
+use ozone_common::env::Env;
+use ozone_server::{
+    Founding, HostCertificates, HostLock, Origins, Settings, become_owner, bootstrap, check_set_up,
+    load_bootstrap_secret, restrict_or_warn,
+};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::join::NO_AUTHORITY;
+use super::supervisor::Supervisor;
+use super::{SettingsArgs, TokenArgs};
+use crate::runtime;
+
+/// The settings of `--standalone`, which apply unless a source names them.
+const STANDALONE: [(&str, &str); 2] = [("cluster.managers", "localhost"), ("om.replication", "RATIS/ONE")];
+/// The pause after no SCM has responded to a join.
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between two checks of the admin's certificate.
+const ADMIN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The arguments of `ozone server`.
+#[derive(Args)]
+pub struct ServerArgs {
+    #[command(flatten)]
+    settings: SettingsArgs,
+    /// Run a cluster of this host alone, and create it if the data directory is empty
+    ///
+    /// `cluster.managers` defaults to localhost, and `om.replication` to RATIS/ONE, which stores only one replica.
+    #[arg(long, conflicts_with_all = ["bootstrap_secret_file", "join_token_file"])]
+    standalone: bool,
+    /// Derive the certificate authority from this private file, which has the same random text on every host
+    ///
+    /// Replaces `ozone init` and `ozone join`. The cluster is created once all managers are running without data.
+    #[arg(long, value_name = "FILE", env = "OZONE_BOOTSTRAP_SECRET_FILE")]
+    bootstrap_secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    token: TokenArgs,
+}
+
+/// Runs the command until SIGTERM or SIGINT.
+pub fn run(args: &ServerArgs) -> Result<ExitCode> {
+    let mut sources = args.settings.sources();
+    if args.standalone {
+        let origins = Origins::load(&sources)?;
+        let defaults = STANDALONE.into_iter().filter(|(name, _)| !origins.is_set(name));
+        sources.flags.extend(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+    let (settings, env) = (super::load(&sources)?, Env::system());
+    ensure!(
+        settings.cluster.ca_file.is_none() || settings.roles().len() == 1,
+        "with `cluster.ca_file`, each role needs its own `cluster.certificate_file`; run each with its own command"
+    );
+    ensure!(
+        !args.standalone || settings.cluster.managers.len() == 1,
+        "--standalone needs this host as the only one in `cluster.managers`; use --bootstrap-secret-file for several"
+    );
+    // ORDER: the files may be readable only for root. A token that is not needed may be missing.
+    let secret = args.bootstrap_secret_file.as_deref().map(load_bootstrap_secret).transpose()?;
+    let token = args.token.source().map(|source| source.read());
+    become_owner(&settings)?;
+    let _lock = HostLock::exclusive(&settings, &env)?;
+    runtime::init_logging(&settings.telemetry)?;
+    let runtime = runtime::build()?;
+    let outcome = runtime.block_on(async {
+        let shutdown = CancellationToken::new();
+        runtime::stop_on_signal(&shutdown)?;
+        // With a handler, a SIGHUP before the roles have started does not end the process.
+        let _hangups = signal(SignalKind::hangup())?;
+        let setup = set_up(&settings, args.standalone, secret, token, &env);
+        match shutdown.run_until_cancelled(setup).await {
+            Some(outcome) => outcome?,
+            None => return Ok(ExitCode::SUCCESS),
+        }
+        serve(&sources, &settings, &env, &shutdown).await.map(|()| ExitCode::SUCCESS)
+    });
+    runtime::shutdown(runtime);
+    outcome
+}
+
+/// Creates or joins the cluster if the options say so, and checks that every role has credentials.
+async fn set_up(
+    settings: &Settings,
+    standalone: bool,
+    secret: Option<Vec<u8>>,
+    token: Option<ozone_common::Result<JoinToken>>,
+    env: &Env,
+) -> Result<()> {
+    // Kubernetes may have opened the files of a volume to a group.
+    settings.cluster.certificates.iter().filter(|base| base.exists()).for_each(|base| restrict_or_warn(base));
+    let founding = Founding { settings, admin: None, env };
+    if standalone && founding.existing()?.is_none() {
+        founding.check().await?;
+        let cluster = founding.create()?.cluster;
+        tracing::info!(%cluster, "created a new cluster");
+    }
+    // A token comes first, because the cluster may have replaced the root that the secret yields.
+    if let Some(token) = token {
+        let certificates = HostCertificates::new(settings, env).context(NO_AUTHORITY)?;
+        if certificates.needs_join()? {
+            join(&certificates, &token?).await.context("failed to join the cluster")?;
+        }
+    } else if let Some(secret) = secret {
+        bootstrap(settings, &secret, env)?;
+    }
+    Ok(check_set_up(settings, env)?)
+}
+
+/// Joins the cluster, and waits for its SCMs for as long as necessary.
+async fn join(certificates: &HostCertificates<'_>, token: &JoinToken) -> Result<()> {
+    loop {
+        match certificates.join(&[], token).await {
+            Ok(_) => break,
+            Err(error) if error.code != ErrorCode::Unavailable => return Err(error.into()),
+            Err(error) => tracing::warn!(%error, "failed to join the cluster; retrying"),
+        }
+        tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
+    }
+    tracing::info!("joined the cluster");
+    Ok(())
+}
+
+/// Runs the roles until `shutdown` is cancelled and all have stopped.
+async fn serve(sources: &Sources, settings: &Settings, env: &Env, shutdown: &CancellationToken) -> Result<()> {
+    // Settings without managers describe a cluster whose admins keep their own certificates.
+    if !settings.cluster.managers.is_empty() {
+        let task = maintain_admin(settings.clone(), env.clone());
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(task));
+    }
+    Supervisor::new(sources, settings, shutdown)?.run().await
+}
+
+/// Keeps the certificate with which commands on a manager authenticate valid.
+async fn maintain_admin(settings: Settings, env: Env) {
+    let refresh = || HostCertificates::new(&settings, &env).map_or(Ok(()), |certificates| certificates.refresh_admin());
+    let mut has_failed = false;
+    loop {
+        let outcome = tokio::task::block_in_place(refresh);
+        if let Some(error) = outcome.as_ref().err().filter(|_| !has_failed) {
+            tracing::warn!(%error, "failed to renew the admin's certificate of this host; retrying");
+        }
+        has_failed = outcome.is_err();
+        tokio::time::sleep(ADMIN_INTERVAL).await;
+    }
+}

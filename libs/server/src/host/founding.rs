@@ -1,0 +1,236 @@
+//! Creates a cluster on its first host, and keeps a host from creating a second one.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::join_all;
+use ozone_common::env::Env;
+use ozone_common::id::ClusterId;
+use ozone_common::peer::{load_secret, read_private, save_secret};
+use ozone_consensus::identity;
+use ozone_rpc::pki::JoinToken;
+use tokio::net::TcpStream;
+
+use crate::permissions::data_directories;
+use crate::{Error, HostCertificates, Role, Settings, new_secret};
+
+/// The file in the data directory that exists while a cluster is being created.
+const UNFINISHED: &str = "INITIALIZING";
+/// How long another manager may take to accept a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// LIMIT: the minimum length of a bootstrap secret, in bytes.
+const SECRET_LENGTH_MIN: usize = 32;
+/// LIMIT: the maximum size of the file with a bootstrap secret, in bytes.
+const SECRET_FILE_MAX: u64 = 4096;
+
+fn host_error(error: ozone_common::Error) -> Error {
+    Error::Host(error.message)
+}
+
+fn io_error(path: &Path) -> impl Fn(std::io::Error) -> Error {
+    move |error| Error::Host(format!("failed to access `{}`: {error}", path.display()))
+}
+
+/// Returns the data directories of the host's managers, each with its label.
+fn manager_directories(settings: &Settings) -> Vec<(PathBuf, &'static str)> {
+    let managers = settings.roles().into_iter().filter(|role| matches!(role, Role::Scm(_) | Role::Om(_)));
+    managers.flat_map(|role| data_directories(role, settings)).collect()
+}
+
+/// Returns a file which shows that a role of this host has stored data for a cluster.
+fn find_data(settings: &Settings) -> Result<Option<PathBuf>, Error> {
+    let roles = [Role::Scm(1), Role::Om(1), Role::Datanode(1)];
+    for (directory, name) in roles.into_iter().flat_map(|role| data_directories(role, settings)) {
+        let path = directory.join(name);
+        if path.try_exists().map_err(io_error(&path))? {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the names in a directory. A missing directory has none.
+fn list(directory: &Path, env: &Env) -> Result<Vec<String>, Error> {
+    match env.disk.list(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        names => names.map_err(io_error(directory)),
+    }
+}
+
+/// A cluster that was just created.
+pub struct Founded {
+    /// The cluster's ID.
+    pub cluster: ClusterId,
+    /// The token with which the other managers join, if there are any and the cluster has certificates.
+    pub token: Option<JoinToken>,
+}
+
+/// The creation of a cluster on the first host of `cluster.managers`.
+pub struct Founding<'a> {
+    /// The host's settings.
+    pub settings: &'a Settings,
+    /// The name of the first admin, if it is not the first of `scm.admins`.
+    pub admin: Option<&'a str>,
+    /// The host's clock, random numbers and disk.
+    pub env: &'a Env,
+}
+
+impl Founding<'_> {
+    fn marker(&self) -> PathBuf {
+        self.settings.data_directory().join(UNFINISHED)
+    }
+
+    /// Returns the path of the credentials or data of a cluster that this host already belongs to.
+    ///
+    /// # Errors
+    /// Fails if a directory cannot be examined.
+    pub fn existing(&self) -> Result<Option<PathBuf>, Error> {
+        let cluster = &self.settings.cluster;
+        match &cluster.certificates {
+            _ if self.marker().exists() => Ok(None),
+            Some(base) if !list(base, self.env)?.is_empty() => Ok(Some(base.clone())),
+            _ if cluster.secret_file.exists() => Ok(Some(cluster.secret_file.clone())),
+            _ => find_data(self.settings),
+        }
+    }
+
+    /// Checks that this host may create the cluster. Changes nothing.
+    ///
+    /// # Errors
+    /// Returns [`Error::Host`] if the host already belongs to a cluster, is not the first manager, or finds another
+    /// manager running.
+    pub async fn check(&self) -> Result<(), Error> {
+        let settings = self.settings;
+        let refuse = |text: String| Err(Error::Host(text));
+        if let Some(path) = self.existing()? {
+            return refuse(format!(
+                "this host already belongs to a cluster, because `{}` exists; nothing was changed. Start it with \
+                 `ozone server`, and add hosts with `ozone admin token create`",
+                path.display()
+            ));
+        }
+        // Two hosts that are not running yet cannot find each other, so only one of them may create the cluster.
+        let first = settings.cluster.managers.first().map_or("", String::as_str);
+        if settings.manager_name() != Some(first) {
+            return refuse(format!(
+                "only `{first}`, the first of `cluster.managers`, creates the cluster, and this host is `{}`; run \
+                 `ozone join` here, or set `cluster.host` if this host is `{first}`",
+                settings.cluster.host
+            ));
+        }
+        let directories = manager_directories(settings);
+        if directories.len() < 2 {
+            return refuse("the host that creates the cluster needs `scm` and `om` in `cluster.roles`".to_owned());
+        }
+        for (directory, _) in directories.iter().filter(|_| !self.marker().exists()) {
+            if !list(directory, self.env)?.is_empty() {
+                return refuse(format!("the data directory `{}` is not empty", directory.display()));
+            }
+        }
+        let certificates = HostCertificates::new(settings, self.env);
+        certificates.map_or(Ok(()), |certificates| certificates.check_admin(self.admin)).map_err(host_error)?;
+        let own = [settings.scm.advertised_address(), settings.om.advertised_address()];
+        let others = settings.scm.members.iter().chain(&settings.om.members).filter(|member| !own.contains(*member));
+        match join_all(others.map(|address| probe(address))).await.into_iter().flatten().next() {
+            None => Ok(()),
+            Some(address) => refuse(format!(
+                "a manager is running at {address}, so the cluster already exists; nothing was changed. Run `ozone \
+                 admin token create --role manager` on that host, and the command that it prints on this one"
+            )),
+        }
+    }
+
+    /// Creates the credentials and founds both groups with this host as their only member. The caller must have passed
+    /// [`Self::check`] and hold the host's lock. An interrupted call can be repeated.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn create(&self) -> Result<Founded, Error> {
+        let (settings, env, marker) = (self.settings, self.env, self.marker());
+        env.disk.write_atomic(&marker, b"").map_err(io_error(&marker))?;
+        let (cluster, token) = match HostCertificates::new(settings, env) {
+            Some(certificates) => certificates.found(self.admin).map_err(host_error)?,
+            None => (self.create_secret()?, None),
+        };
+        for (directory, label) in manager_directories(settings) {
+            identity::load_or_create(env, &directory, label, cluster).map_err(host_error)?;
+        }
+        // ORDER: the marker's removal is durable before a role runs, or a second call could replace live certificates.
+        let removed = env.disk.remove_file(&marker).and_then(|()| env.disk.sync_dir(settings.data_directory()));
+        removed.map_err(io_error(&marker))?;
+        Ok(Founded { cluster, token })
+    }
+
+    fn create_secret(&self) -> Result<ClusterId, Error> {
+        let path = &self.settings.cluster.secret_file;
+        let saved = if path.exists() { Ok(()) } else { save_secret(path, &new_secret(self.env)) };
+        let secret = saved.and_then(|()| load_secret(path));
+        secret.map(|secret| secret.cluster).map_err(|error| Error::Host(error.to_string()))
+    }
+}
+
+/// Returns `address` if it accepts a connection.
+async fn probe(address: &str) -> Option<&str> {
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))).then_some(address)
+}
+
+/// Reads the secret from which every host of a cluster derives its root certificate.
+///
+/// # Errors
+/// Fails if the file is unreadable or not private, or if the secret is too short.
+pub fn load_bootstrap_secret(path: &Path) -> Result<Vec<u8>, Error> {
+    let text = read_private(path, SECRET_FILE_MAX).map_err(|error| Error::Host(error.to_string()))?;
+    if text.trim().len() < SECRET_LENGTH_MIN {
+        return Err(Error::Host(format!(
+            "the bootstrap secret in `{}` must have at least {SECRET_LENGTH_MIN} random characters; generate it with \
+             `openssl rand -hex 32`",
+            path.display()
+        )));
+    }
+    Ok(text.trim().as_bytes().to_vec())
+}
+
+/// Issues the host's certificates from a bootstrap secret. A manager without any data may then found the groups, but
+/// does so only once all other managers have responded that they have none either.
+///
+/// # Errors
+/// Fails if the settings select other credentials, or if a file cannot be written.
+pub fn bootstrap(settings: &Settings, secret: &[u8], env: &Env) -> Result<(), Error> {
+    let certificates = HostCertificates::new(settings, env).filter(|_| !settings.cluster.managers.is_empty());
+    let Some(certificates) = certificates else {
+        let text = "a bootstrap secret needs `cluster.managers`, and excludes a shared secret and `cluster.ca_file`";
+        return Err(Error::Host(text.to_owned()));
+    };
+    if find_data(settings)?.is_none() {
+        for (directory, label) in manager_directories(settings) {
+            identity::permit_founding(env, &directory, label).map_err(host_error)?;
+        }
+    }
+    certificates.issue_from_secret(secret).map_err(host_error)
+}
+
+/// Checks that every role of the host has credentials.
+///
+/// # Errors
+/// Returns [`Error::Host`] with the command that the host needs.
+pub fn check_set_up(settings: &Settings, env: &Env) -> Result<(), Error> {
+    if settings.data_directory().join(UNFINISHED).exists() {
+        return Err(Error::Host("`ozone init` was interrupted on this host; run it again".to_owned()));
+    }
+    let missing = match HostCertificates::new(settings, env).map(|certificates| certificates.missing()) {
+        Some(roles) if !roles.is_empty() => {
+            let names: Vec<&str> = roles.iter().map(|role| role.command()).collect();
+            format!("this host has no certificate for {}", names.join(", "))
+        }
+        None if !settings.uses_certificates() && !settings.cluster.secret_file.exists() => {
+            format!("the secret file `{}` is missing", settings.cluster.secret_file.display())
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::Host(format!(
+        "{missing}; check that `{}` is mounted, run `ozone join` to join a cluster, or run `ozone init` on the first \
+         host of a new one",
+        settings.data_directory().display()
+    )))
+}
