@@ -9,14 +9,13 @@ from capture import capture
 from expiry import expiry
 from lifecycle import lifecycle
 from migration import migration
+from restarts import restarts
 from servers import bootstrap_secret, init_and_join, standalone
 from site_pki import site_pki
 from unprivileged import WORK
 
-SCENARIOS = {
-    scenario.__name__: scenario
-    for scenario in (init_and_join, standalone, bootstrap_secret, lifecycle, migration, site_pki, expiry, capture)
-}
+ALL = (init_and_join, standalone, bootstrap_secret, lifecycle, migration, site_pki, restarts, expiry, capture)
+SCENARIOS = {scenario.__name__: scenario for scenario in ALL}
 
 if __name__ == "__main__":
     os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use ozone_integration_tests::{Cluster, Options, program, python, root, run, tool};
 
-fn scenario(name: &str) {
+pub fn scenario(name: &str) {
     let mut command = Command::new(tool("python3"));
     command.arg("-B").arg(root().join("integration-tests/clients/deployment/main.py")).arg(name);
     assert_eq!(run(command.env("OZONE_PROGRAM", program())), format!("{name}: passed\n"));

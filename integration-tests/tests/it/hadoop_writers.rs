@@ -164,6 +164,22 @@ fn writes_complete_when_either_gateway_dies() {
 }
 
 #[test]
+fn sole_gateway_finishes_a_stream_after_sigterm() {
+    let cluster = Cluster::start(Options::processes());
+    let gateways = [gateway(&cluster)];
+    let mut client = HadoopClient::start(&gateways);
+    client.run_steps("create /last; write 1000; hsync");
+    run(Command::new("kill").arg(cluster.pid("httpfs").to_string()));
+    let webhdfs = cluster.variable("OZONE_WEBHDFS_ENDPOINT").replace("http://", "");
+    eventually("the gateway drains", || std::net::TcpStream::connect(&webhdfs).is_err().then_some(()));
+    // The stream needs a second block, and therefore further calls and a new connection.
+    client.run_steps(&format!("write {}; close", 49 * MIB));
+    eventually("the gateway stops", || std::net::TcpStream::connect(&gateways[0]).is_err().then_some(()));
+    let info: serde_json::Value = serde_json::from_str(&ok(&cluster, "sh key info /s3v/hdfs/last --json")).unwrap();
+    assert_eq!(info["dataSize"], 49 * MIB + 1000);
+}
+
+#[test]
 fn erasure_coded_file_is_readable_without_two_datanodes() {
     let mut cluster = Cluster::start(Options { datanodes: 5, ..Options::processes() });
     ok(&cluster, "sh volume create /vol1");

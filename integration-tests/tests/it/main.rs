@@ -34,6 +34,7 @@ mod manager_failures;
 mod manager_restore;
 mod memory;
 mod native;
+mod network;
 mod notifications;
 mod object_store;
 mod ozone_commands;

@@ -411,3 +411,27 @@ async fn shutdown_lets_calls_in_progress_finish() {
     ended.expect("the server stops soon").unwrap().unwrap();
     assert_eq!(session.call("y".into(), &options(200)).await.unwrap_err().code, ErrorCode::Unavailable);
 }
+
+#[tokio::test]
+async fn session_follows_the_published_members_unless_it_is_for_one_member() {
+    let credentials = secret();
+    let (seed, successor) = (serve(|config| config.credentials = credentials.clone()).await, serve(|_| {}).await);
+    let own = secret();
+    let connect = |follow_members| {
+        let (identity, addresses) = (Identity::Role(PeerRole::Gateway, own.clone()), vec![seed.address.clone()]);
+        let options = SessionOptions { follow_members, ..SessionOptions::default() };
+        SessionClient::connect(SERVICE, addresses, identity, Env::system(), options).unwrap()
+    };
+    let (following, idle, pinned) = (connect(true), connect(true), connect(false));
+    following.call(Bytes::new(), &options(60_000)).await.unwrap();
+    let mut learned = own.membership().om.subscribe();
+    credentials.membership().published.set(vec![successor.address.clone()]);
+    tokio::time::timeout(Duration::from_secs(60), learned.changed()).await.unwrap().unwrap();
+    seed.shutdown.cancel();
+    seed.task.await.unwrap().unwrap();
+    for session in [following, idle] {
+        session.call(Bytes::new(), &options(60_000)).await.unwrap();
+    }
+    assert_eq!(pinned.call(Bytes::new(), &options(100)).await.unwrap_err().code, ErrorCode::Unavailable);
+    assert_eq!(successor.fake.executed.load(Ordering::SeqCst), 2);
+}
