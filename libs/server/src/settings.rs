@@ -63,8 +63,8 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// Names or IP addresses of the hosts that run an OM and an SCM. This is the default of every member list and address
-    /// list. Other hosts use them only to find the cluster, and then follow its current members.
+    /// Names or IP addresses of the hosts that run an OM and an SCM. This is the default of every member list and
+    /// address list. Other hosts use them only to find the cluster, and then follow its current members.
     #[serde(deserialize_with = "ozone_common::config::list::names")]
     pub managers: Vec<String>,
     /// Name or IP address at which other hosts reach this one. With `managers`, it is detected if it is empty.

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use ozone_common::{Error, Result};
 use ozone_rpc::address::{is_local, is_loopback, is_wildcard, parse_ip};
 
-/// Checks the host that a role at `peer` advertises. `section` is the role's section of the settings. A name is resolved
-/// only if it `is_new`, so that a DNS outage cannot lock out the registered datanodes.
+/// Checks the host that a role at `peer` advertises. `section` is the role's section of the settings. A name is
+/// resolved only if it `is_new`, so that a DNS outage cannot lock out the registered datanodes.
 ///
 /// A role on the SCM's own machine may advertise any host, because the whole cluster may be on that machine.
 ///
@@ -28,8 +28,8 @@ pub(super) async fn check(section: &str, host: &str, peer: Option<IpAddr>, is_ne
         return Ok(());
     };
     Err(Error::invalid(format!(
-        "the host at {peer} advertises `{host}`, which {cause}; set cluster.host or {section}.host to a name or address \
-         that other hosts can reach"
+        "the host at {peer} advertises `{host}`, which {cause}; set cluster.host or {section}.host to a name or \
+         address that other hosts can reach"
     )))
 }
 
