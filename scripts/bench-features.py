@@ -3,7 +3,7 @@
 
 usage: bench-features.py PROGRAM
 
-PROGRAM is the release build of `ozone`. Two runs differ by more than a feature may cost, so this takes shares of one: the cluster's stacks are sampled, and a sample
+PROGRAM is `ozone`, built with `--profile profiling`. Two runs differ by more than a feature may cost, so this takes shares of one: the cluster's stacks are sampled, and a sample
 is a feature's where the innermost line of a role's own code is in one of its files; so what that calls of libraries and kernel counts too. Needs perf and llvm-addr2line.
 """
 import collections

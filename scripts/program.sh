@@ -51,7 +51,10 @@ case $name in
     helm) path=bin/helm install=(install_conda kubernetes-helm) ;;
     kube-apiserver) path=bin/kube-apiserver install=(install_conda kubernetes-server kubernetes-client etcd) ;;
     docker-compose) path=bin/docker-compose install=(install_conda docker-compose) ;;
-    *) echo "usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu|helm|kube-apiserver|docker-compose" >&2; exit 2 ;;
+    *)
+        echo "usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu|helm|kube-apiserver|docker-compose" >&2
+        exit 2
+        ;;
 esac
 
 directory=$cache/program-$name

@@ -22,12 +22,13 @@ settings: ""
 # Volumes, buckets, users and policies, in the format of `ozone apply`. Each gateway applies them when it starts.
 apply: ""
 
+# Scheduled backups of the metadata. Set one of the two targets, and add `backup-key` to the Secret. The interval and
+# the retention are in `settings`.
 backup:
-  # Either an s3:// URL, or an existing PersistentVolumeClaim that all managers can mount. Without both, no backups.
+  # An s3:// URL. Also needs `backup-s3-credentials` in the Secret, and `backup.s3_endpoint` in `settings`.
   target: ""
+  # An existing PersistentVolumeClaim that all managers can mount.
   claimName: ""
-  interval: 24h
-  retention: 7d
 
 # An existing Secret of type kubernetes.io/tls. With it, S3 is also served over HTTPS, on port 9879.
 tlsSecretName: ""

@@ -1,7 +1,9 @@
 {{/* The prefix of all object names. A StatefulSet's name, with its suffix, may have at most 52 characters. */}}
 {{- define "ozone.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-ozone" .Release.Name) (contains "ozone" .Release.Name) -}}
-{{- if gt (len $name) 43 }}{{ fail (printf "the name %s is longer than 43 characters; shorten the release's name" $name) }}{{ end -}}
+{{- if gt (len $name) 43 -}}
+{{- fail (printf "the name %s is longer than 43 characters; shorten the release's name" $name) -}}
+{{- end -}}
 {{- $name -}}
 {{- end -}}
 
@@ -46,9 +48,10 @@ httpfs: 14002
 {{/* The value of `cluster.managers`. */}}
 {{- define "ozone.managers" -}}
 {{- $component := ternary "single" "manager" (eq .Values.mode "single") -}}
+{{- $domain := include "ozone.domain" (list $ $component) -}}
 {{- $hosts := list -}}
 {{- range until (int (default 1 (get .Values $component).replicas)) -}}
-{{- $hosts = append $hosts (printf "%s-%s-%d.%s" (include "ozone.name" $) $component . (include "ozone.domain" (list $ $component))) -}}
+{{- $hosts = append $hosts (printf "%s-%s-%d.%s" (include "ozone.name" $) $component . $domain) -}}
 {{- end -}}
 {{- join "," $hosts -}}
 {{- end -}}

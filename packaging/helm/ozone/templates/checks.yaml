@@ -1,27 +1,32 @@
 {{- /* Refuses values and upgrades that would take data offline. `lookup` finds nothing under `helm template`. */ -}}
 {{- $_ := required "set image.repository to the image that you built" .Values.image.repository -}}
-{{- $_ := required "set secretName to a Secret with root-access-key, root-secret-key and bootstrap-secret" .Values.secretName -}}
-{{- if and .Values.backup.target .Values.backup.claimName }}{{ fail "set only one of backup.target and backup.claimName" }}{{ end -}}
+{{- $_ := required "set secretName to an existing Secret; values.yaml lists its keys" .Values.secretName -}}
+{{- if and .Values.backup.target .Values.backup.claimName -}}
+  {{- fail "set only one of backup.target and backup.claimName" -}}
+{{- end -}}
 
 {{- $components := include "ozone.components" . | fromYaml -}}
+{{- $override := "pass --set upgradeChecks=false" -}}
 {{- range $component := list "single" "manager" "datanode" "gateway" -}}
 {{- $name := printf "%s-%s" (include "ozone.name" $) $component -}}
 {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $name -}}
   {{- $current := int .spec.replicas -}}
+  {{- $ready := int .status.readyReplicas -}}
   {{- $wanted := int (default 1 (get $.Values $component).replicas) -}}
   {{- if not (hasKey $components $component) -}}
-    {{- fail (printf "%s exists, so the mode cannot change to %s; install a new release and copy the data" $name $.Values.mode) -}}
+    {{- fail (printf "%s exists, so the mode cannot change; install a new release and copy the data" $name) -}}
   {{- end -}}
   {{- if and (eq $component "manager") (gt $current 0) (ne $current $wanted) -}}
     {{- fail (printf "%s has %d replicas, and this number cannot change" $name $current) -}}
   {{- end -}}
   {{- if $.Values.upgradeChecks -}}
     {{- if and (eq $component "datanode") (lt $wanted $current) -}}
-      {{- fail (printf "%s has %d replicas; decommission those to be removed, then pass --set upgradeChecks=false" $name $current) -}}
+      {{- fail (printf "%s has %d replicas; decommission those to be removed, then %s" $name $current $override) -}}
     {{- end -}}
-    {{- /* A rolling update does not wait for an unready pod whose ordinal is lower, so it would stop a second pod. */ -}}
-    {{- if and (has $component (list "manager" "datanode")) (lt (int .status.readyReplicas) $current) -}}
-      {{- fail (printf "only %d of the %d pods of %s are ready, and restarting another could take data offline; repair them, or pass --set upgradeChecks=false" (int .status.readyReplicas) $current $name) -}}
+    {{- /* A rolling update does not wait for an unready pod of a lower ordinal, so it would stop a second pod. */ -}}
+    {{- if and (has $component (list "manager" "datanode")) (lt $ready $current) -}}
+      {{- $problem := printf "only %d of the %d pods of %s are ready" $ready $current $name -}}
+      {{- fail (printf "%s, and restarting another could take data offline; repair them, or %s" $problem $override) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}

@@ -6,7 +6,9 @@
 {{- $gateway := has "s3g" $roles }}
 {{- $paused := and $manager $.Values.paused }}
 {{- $disks := list }}
-{{- range until (int (default dict $values.disks).count) }}{{ $disks = append $disks (printf "disk%d" (add1 .)) }}{{ end }}
+{{- range until (int (default dict $values.disks).count) }}
+{{- $disks = append $disks (printf "disk%d" (add1 .)) }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -44,7 +46,8 @@ spec:
       nodeSelector: {{- toYaml $values.nodeSelector | nindent 8 }}
       tolerations: {{- toYaml $values.tolerations | nindent 8 }}
       {{- $selector := set (include "ozone.selector" $ | fromYaml) "app.kubernetes.io/component" $component }}
-      {{- $term := dict "topologyKey" $.Values.antiAffinity.topologyKey "labelSelector" (dict "matchLabels" $selector) }}
+      {{- $term := dict "labelSelector" (dict "matchLabels" $selector) }}
+      {{- $_ := set $term "topologyKey" $.Values.antiAffinity.topologyKey }}
       affinity:
         podAntiAffinity:
           {{- /* Gateways store no data, so there may be more of them than failure domains. */}}
@@ -105,8 +108,10 @@ spec:
             {{- end }}
             {{- if and $manager (or $.Values.backup.target $.Values.backup.claimName) }}
             - {name: OZONE__BACKUP__TARGET, value: {{ default "/mnt/backup" $.Values.backup.target | quote }}}
-            - {name: OZONE__BACKUP__INTERVAL, value: {{ quote $.Values.backup.interval }}}
-            - {name: OZONE__BACKUP__RETENTION, value: {{ quote $.Values.backup.retention }}}
+            - {name: OZONE__BACKUP__KEY_FILE, value: /run/secrets/ozone/backup-key}
+            {{- if $.Values.backup.target }}
+            - {name: OZONE__BACKUP__S3_CREDENTIALS_FILE, value: /run/secrets/ozone/backup-s3-credentials}
+            {{- end }}
             {{- end }}
             {{- with $.Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:

@@ -1,0 +1,294 @@
+"""Installs, disrupts, upgrades and restores releases of the Helm chart."""
+
+import functools
+import json
+import os
+import random
+import secrets
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from common import ACCESS_KEY, ROOT, SECRET_KEY, Objects, first_object, run, s3, wait_for
+from container import Image
+from control_plane import CORE, NAMESPACE, Api, control_plane
+from kubelet import HTTP, Kubelet
+
+CHART = ROOT / "packaging/helm/ozone"
+MONITORS = f"/apis/monitoring.coreos.com/v1/namespaces/{NAMESPACE}/servicemonitors"
+REQUIRED = {"image": {"repository": "localhost/ozone"}, "secretName": "ozone"}
+HA = REQUIRED | {
+    "mode": "ha",
+    "apply": "[buckets.declared]",
+    "backup": {"claimName": "backups"},
+    "datanode": {"disks": {"count": 2}},
+    "serviceMonitor": {"enabled": True},
+}
+cached_client = functools.cache(s3)
+
+
+class Release:
+    """The release `ozone`, and the cluster that it runs in."""
+
+    def __init__(self, api: Api, kubelet: Kubelet, directory: Path) -> None:
+        self.api, self.kubelet, self.directory = api, kubelet, directory
+
+    def helm(self, *words: str | Path, values: Any = None) -> subprocess.CompletedProcess[str]:
+        command = [os.environ["HELM"], *words, *([] if values is None else ["--values", "-"])]
+        environment = {"KUBECONFIG": str(self.api.kubeconfig), "HOME": str(self.directory)}
+        return subprocess.run(command, input=json.dumps(values), env=environment, capture_output=True, text=True)
+
+    def upgrade(self, values: Any) -> None:
+        result = self.helm("upgrade", "--install", "ozone", CHART, values=values)
+        assert result.returncode == 0, result.stderr
+
+    def refuses(self, values: Any, reason: str) -> None:
+        result = self.helm("upgrade", "--install", "ozone", CHART, values=values)
+        assert result.returncode != 0 and reason in result.stderr, f"{values}: {result.stderr}"
+
+    def uninstall(self) -> None:
+        result = self.helm("uninstall", "ozone")
+        assert result.returncode == 0, result.stderr
+        self.wait("the pods to end", lambda: not self.pods())
+
+    def wait(self, what: str, condition: Callable[[], Any]) -> None:
+        print(f"waiting for {what}", flush=True)
+        wait_for(what, lambda: self.kubelet.check() or condition(), 600)
+
+    def pods(self) -> dict[str, Any]:
+        return {pod["metadata"]["name"]: pod for pod in self.api.list(f"{CORE}/pods")}
+
+    def addresses(self) -> set[str]:
+        return {pod["status"].get("podIP") for pod in self.pods().values()}
+
+    def wait_for_rollout(self, *components: str) -> None:
+        def is_complete(stateful_set: Any) -> bool:
+            status, replicas = stateful_set["status"], stateful_set["spec"]["replicas"]
+            counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "availableReplicas")}
+            return status.get("observedGeneration") == stateful_set["metadata"]["generation"] and counts == {replicas}
+
+        def all_complete() -> bool:
+            sets = self.api.list(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets")
+            sets = [one for one in sets if not components or one["metadata"]["name"].endswith(components)]
+            is_ending = any("deletionTimestamp" in pod["metadata"] for pod in self.pods().values())
+            return bool(sets) and all(map(is_complete, sets)) and not is_ending
+
+        self.wait("the rollout", all_complete)
+
+    def targets(self, service: str, port_name: str) -> list[str]:
+        """Returns the addresses to which the Service sends connections."""
+        return [
+            f"{endpoint['addresses'][0]}:{port['port']}"
+            for endpoints in self.api.endpoint_slices(service)
+            for port in endpoints["ports"] or []
+            for endpoint in endpoints["endpoints"] or []
+            if port["name"] == port_name and endpoint["conditions"]["ready"]
+        ]
+
+    def s3(self) -> Any:
+        return cached_client(f"http://{random.choice(self.targets('ozone-s3', 'http'))}")
+
+    def exec(self, pod: str, line: str) -> str:
+        result = self.kubelet.containers[pod].exec(line.split())
+        assert result.returncode == 0, f"{pod}: {line}: {result.stdout}{result.stderr}"
+        return result.stdout
+
+    def evict(self, pod: str) -> int:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        return self.api.attempt("POST", f"{CORE}/pods/{pod}/eviction", eviction)[0]
+
+    def delete_pods(self, component: str) -> None:
+        self.api.call("DELETE", f"{CORE}/pods?labelSelector=app.kubernetes.io/component={component}")
+
+    @contextmanager
+    def load(self, objects: Objects) -> Iterator[None]:
+        """Writes and reads objects through the Service. No request may fail."""
+        done = threading.Event()
+
+        def work() -> None:
+            while not done.wait(0.5):
+                objects.put(self.s3())
+                objects.check(self.s3(), random.choice(list(objects.stored)))
+
+        with ThreadPoolExecutor(1) as thread:
+            before, future = len(objects.stored), thread.submit(work)
+            try:
+                yield
+            finally:
+                done.set()
+            future.result()
+        assert len(objects.stored) > before
+        objects.check(self.s3())
+
+
+def prepare(api: Api, directory: Path) -> None:
+    """Creates what the chart expects of the cluster."""
+    keys = {"root-access-key": ACCESS_KEY, "root-secret-key": SECRET_KEY, "bootstrap-secret": secrets.token_hex(32)}
+    run(directory / "image/usr/bin/ozone", "admin", "backup", "keygen", directory / "backup.key")
+    keys["backup-key"] = (directory / "backup.key").read_text()
+    api.call("POST", f"{CORE}/secrets", {"metadata": {"name": "ozone"}, "stringData": keys})
+    names = ",".join(f"IP:192.0.2.{number}" for number in range(1, 254))
+    request = f"req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=s3 -addext subjectAltName={names}"
+    run("openssl", *request.split(), "-keyout", "tls.key", "-out", "tls.crt", cwd=directory)
+    files = {name: (directory / name).read_text() for name in ("tls.key", "tls.crt")}
+    api.call("POST", f"{CORE}/secrets", {"metadata": {"name": "tls"}, "type": "kubernetes.io/tls", "stringData": files})
+    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    api.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": claim})
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    definition = {
+        "group": "monitoring.coreos.com",
+        "scope": "Namespaced",
+        "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+    }
+    metadata = {"name": "servicemonitors.monitoring.coreos.com"}
+    api.call(
+        "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {"metadata": metadata, "spec": definition}
+    )
+
+
+def invalid_values(release: Release) -> None:
+    pod = {"metadata": {"name": "unrestricted"}, "spec": {"containers": [{"name": "a", "image": "localhost/a"}]}}
+    status, response = release.api.attempt("POST", f"{CORE}/pods", pod)
+    assert status == 403 and "restricted" in response["message"], "the namespace does not enforce Pod Security"
+    for values in (REQUIRED, HA):
+        result = release.helm("lint", "--strict", CHART, values=values)
+        assert result.returncode == 0, result.stdout
+    release.refuses({"secretName": "ozone"}, "set image.repository")
+    release.refuses({"image": REQUIRED["image"]}, "set secretName")
+    release.refuses(HA | {"datanodes": {"replicas": 4}}, "datanodes")
+    release.refuses(HA | {"manager": {"replicas": 2}}, "replicas")
+    release.refuses(HA | {"datanode": {"replicas": 2}}, "replicas")
+    release.refuses(HA | {"datanode": {"disks": {"size": "500"}}}, "size")
+    release.refuses(HA | {"backup": {"target": "/tmp/backups"}}, "target")
+    release.refuses(HA | {"backup": {"target": "s3://b", "claimName": "b"}}, "only one of")
+    assert not release.api.endpoint_slices()
+
+
+def single_pod(release: Release) -> None:
+    release.upgrade(REQUIRED | {"tlsSecretName": "tls"})
+    release.wait_for_rollout()
+    objects, before = first_object(release.s3()), release.addresses()
+    assert release.evict("ozone-single-0") == 201
+    release.wait_for_rollout()
+    assert not before & release.addresses()
+    objects.put(release.s3())
+    objects.check(s3(f"https://{release.targets('ozone-s3', 'https')[0]}", release.directory / "tls.crt"))
+    release.refuses(HA, "the mode cannot change")
+    release.uninstall()
+
+
+def placement_and_metrics(release: Release) -> None:
+    for component in ("manager", "datanode"):
+        nodes = {pod["spec"]["nodeName"] for name, pod in release.pods().items() if component in name}
+        assert len(nodes) == 3, f"{component}: {nodes}"
+    (monitor,) = release.api.list(MONITORS)
+    selector = ",".join(f"{name}={value}" for name, value in monitor["spec"]["selector"]["matchLabels"].items())
+    urls = [
+        f"http://{target}{endpoint['path']}"
+        for service in release.api.list(f"{CORE}/services?labelSelector={selector}")
+        for endpoint in monitor["spec"]["endpoints"]
+        for target in release.targets(service["metadata"]["name"], endpoint["port"])
+    ]
+    assert len(urls) == 3 * 2 + 3 + 2 * 2, urls
+    for url in urls:
+        assert b"\nozone_" in HTTP.open(url, timeout=30).read(), url
+
+
+def evictions(release: Release) -> None:
+    """Drains one pod of each component. Until they are back, nothing else may stop."""
+    before, names = release.addresses(), {"ozone-manager-0", "ozone-datanode-0", "ozone-gateway-0"}
+    release.kubelet.held |= names
+    for name in names:
+        assert release.evict(name) == 201
+        assert release.evict(name.replace("-0", "-1")) == 429
+
+    def are_pending() -> bool:
+        return {name for name, pod in release.pods().items() if pod["status"]["phase"] == "Pending"} == names
+
+    release.wait("the evicted pods to end", are_pending)
+    release.refuses(HA | {"settings": "# changed"}, "only 2 of the 3 pods")
+    release.kubelet.held.clear()
+    release.wait_for_rollout()
+    assert len(release.addresses() - before) == len(names)
+
+
+def lost_node(release: Release, objects: Objects) -> None:
+    """Replaces the volumes of one pod of each component with empty ones."""
+    before, names = release.addresses(), ("ozone-manager-0", "ozone-datanode-0", "ozone-gateway-0")
+    release.kubelet.held.update(names)
+    for name in names:
+        release.api.call("DELETE", f"{CORE}/pods/{name}")
+    release.wait("the pods to end", lambda: release.kubelet.containers.keys().isdisjoint(names))
+    for name in names:
+        release.kubelet.erase_volumes(name)
+    release.kubelet.held.clear()
+    release.wait_for_rollout()
+    assert len(release.addresses() - before) == len(names)
+    objects.put(release.s3())
+    objects.check(release.s3())
+
+
+def restore(release: Release, objects: Objects) -> None:
+    """Follows the manual's steps for offline commands."""
+    release.exec("ozone-manager-0", "ozone admin backup create")
+    release.s3().delete_object(Bucket=objects.bucket, Key=next(iter(objects.stored)))
+    release.upgrade(HA | {"paused": True, "upgradeChecks": False})
+    release.delete_pods("manager")
+    release.wait_for_rollout("manager")
+    release.exec("ozone-manager-0", "ozone restore --yes")
+    for number in (1, 2):
+        release.exec(f"ozone-manager-{number}", "ozone recover rejoin --yes")
+    release.upgrade(HA | {"upgradeChecks": False})
+    release.delete_pods("manager")
+    release.wait_for_rollout()
+    objects.check(release.s3())
+
+
+def high_availability(release: Release) -> None:
+    release.upgrade(HA)
+    release.wait_for_rollout()
+    objects = Objects("declared")
+    objects.check(release.s3(), objects.put(release.s3()))
+    placement_and_metrics(release)
+    with release.load(objects):
+        evictions(release)
+        before = release.addresses()
+        release.upgrade(HA | {"settings": '[telemetry]\nlog_filter = "info"\n'})
+        release.wait_for_rollout()
+        assert not before & release.addresses()
+
+    # The volumes outlive the release.
+    release.uninstall()
+    four = HA | {"datanode": {"replicas": 4, "disks": {"count": 2}}}
+    release.upgrade(four)
+    release.wait_for_rollout()
+    objects.check(release.s3())
+    datanodes = json.loads(release.exec("ozone-manager-1", "ozone admin datanode list --json"))
+    assert len(datanodes) == 4, datanodes
+    release.refuses(four | {"manager": {"replicas": 5}}, "this number cannot change")
+    release.refuses(HA, "decommission")
+    name = f"ozone-datanode-3.ozone-datanode.{NAMESPACE}.svc.cluster.local"
+    release.exec("ozone-manager-0", f"ozone admin datanode decommission {name}")
+    release.wait("the drain", lambda: "DECOMMISSIONED" in release.exec("ozone-manager-0", "ozone admin datanode list"))
+    release.upgrade(HA | {"upgradeChecks": False})
+    release.wait_for_rollout()
+    restore(release, objects)
+    lost_node(release, objects)
+
+
+def test(directory: Path) -> None:
+    image = Image(directory)
+    with control_plane(directory) as api:
+        prepare(api, directory)
+        kubelet = Kubelet(api, image, nodes=4)
+        try:
+            for scenario in (invalid_values, single_pod, high_availability):
+                scenario(Release(api, kubelet, directory))
+                kubelet.check()
+        finally:
+            kubelet.stop()

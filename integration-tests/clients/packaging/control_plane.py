@@ -1,0 +1,108 @@
+"""A real Kubernetes control plane on loopback: etcd, the API server, the controller manager and the scheduler."""
+
+import json
+import os
+import secrets
+import ssl
+import subprocess
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from common import run, wait_for
+
+SERVER = "https://127.0.0.1:6443"
+NAMESPACE = "storage"
+CORE = f"/api/v1/namespaces/{NAMESPACE}"
+# Without the node lifecycle controller, the nodes need no heartbeats.
+CONTROLLERS = "statefulset,endpointslice,disruption,serviceaccount,garbagecollector,persistentvolume-binder"
+
+
+class Api:
+    def __init__(self, token: str, certificate: Path, kubeconfig: Path) -> None:
+        self.kubeconfig, self._token = kubeconfig, token
+        tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=certificate))
+        self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
+
+    def attempt(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
+        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": kind}
+        data = None if body is None else json.dumps(body).encode()
+        try:
+            with self._opener.open(
+                urllib.request.Request(SERVER + path, data, headers, method=method), timeout=60
+            ) as r:
+                return r.status, json.load(r)
+        except urllib.error.HTTPError as error:
+            return error.code, json.load(error)
+
+    def call(self, method: str, path: str, body: Any = None) -> Any:
+        status, response = self.attempt(method, path, body)
+        assert status < 300, f"{method} {path}: {response}"
+        return response
+
+    def list(self, path: str) -> Any:
+        return self.call("GET", path)["items"]
+
+    def endpoint_slices(self, service: str | None = None) -> Any:
+        query = f"?labelSelector=kubernetes.io/service-name={service}" if service else ""
+        return self.list(f"/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices{query}")
+
+
+@contextmanager
+def control_plane(directory: Path) -> Iterator[Api]:
+    """Yields the API of a cluster whose namespace enforces the Pod Security level `restricted`."""
+    programs = Path(os.environ["KUBE_APISERVER"]).parent
+    token, key, certificate = secrets.token_hex(16), directory / "key.pem", directory / "certificate.pem"
+    (directory / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
+    request = "req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+    run("openssl", *request.split(), "-keyout", key, "-out", certificate)
+    kubeconfig = directory / "kubeconfig"
+    config = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "test", "cluster": {"server": SERVER, "certificate-authority": str(certificate)}}],
+        "users": [{"name": "test", "user": {"token": token}}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": NAMESPACE}}],
+        "current-context": "test",
+    }
+    kubeconfig.touch(0o600)
+    kubeconfig.write_text(json.dumps(config))
+    api = Api(token, certificate, kubeconfig)
+
+    with ExitStack() as stack:
+
+        def start(name: str, flags: str) -> None:
+            with (directory / f"{name}.out").open("wb") as log:
+                process = subprocess.Popen(
+                    [programs / name, *flags.split()], stdout=log, stderr=log, cwd=directory, env={}
+                )
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+
+        def is_serving() -> bool:
+            try:
+                return api.attempt("GET", "/api/v1/namespaces/default")[0] == 200
+            except (OSError, ValueError):
+                return False
+
+        start("etcd", "--data-dir=etcd --unsafe-no-fsync")
+        start(
+            "kube-apiserver",
+            "--etcd-servers=http://127.0.0.1:2379 --bind-address=127.0.0.1 --advertise-address=127.0.0.1"
+            " --endpoint-reconciler-type=none --service-cluster-ip-range=198.51.100.0/24 --token-auth-file=tokens.csv"
+            " --tls-cert-file=certificate.pem --tls-private-key-file=key.pem --authorization-mode=RBAC"
+            " --service-account-issuer=test --service-account-key-file=key.pem"
+            " --service-account-signing-key-file=key.pem --disable-admission-plugins=TaintNodesByCondition",
+        )
+        wait_for("the API server", is_serving)
+        common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
+        start("kube-controller-manager", f"{common} --controllers={CONTROLLERS} --pvclaimbinder-sync-period=1s")
+        start("kube-scheduler", common)
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        api.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
+        wait_for("the service account", lambda: api.list(f"{CORE}/serviceaccounts"))
+        yield api
