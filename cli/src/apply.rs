@@ -1,0 +1,63 @@
+//! `ozone apply`: creates and updates the volumes, buckets, users, groups, access keys and policies that a file declares.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Args;
+use ozone_server::apply::{Change, Declarations, Target};
+use serde::Serialize;
+
+use crate::connect::{ClusterArgs, Manager};
+use crate::render::Output;
+
+/// The arguments of `ozone apply`.
+#[derive(Args, Debug)]
+pub struct Apply {
+    /// File with the declarations, in TOML
+    file: PathBuf,
+    /// Print the changes without making them
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report<'a> {
+    dry_run: bool,
+    changes: &'a [Change],
+}
+
+impl Apply {
+    /// Runs the command.
+    pub fn run(self) -> Result<ExitCode> {
+        let declarations = Declarations::load(&self.file)?;
+        let mut changes = Vec::new();
+        let outcome = self.cluster.run(Manager::Om, None, async |connection| {
+            let context = || connection.context();
+            let target = Target { client: &connection.client, context: &context, default_owner: "" };
+            match self.dry_run {
+                true => changes = declarations.plan(target).await?,
+                false => declarations.apply(target, |change| changes.push(change)).await?,
+            }
+            Ok(())
+        });
+        // After a failure, the changes that were made before it are still printed.
+        if outcome.is_ok() || !changes.is_empty() {
+            self.output.show(&Report { dry_run: self.dry_run, changes: &changes }, || {
+                let lines: String = changes.iter().map(|change| format!("{change}\n")).collect();
+                match (changes.len(), self.dry_run) {
+                    (0, _) => "nothing to change".to_owned(),
+                    (count, true) => format!("{lines}changes to make: {count} (dry run)"),
+                    (count, false) => format!("{lines}changes made: {count}"),
+                }
+            })?;
+        }
+        outcome.map(|()| ExitCode::SUCCESS)
+    }
+}

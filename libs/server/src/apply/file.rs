@@ -1,0 +1,339 @@
+//! Parses and validates a file of declarations, with the files and variables that it refers to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use ozone_client::proto::om::v1::{self as om, Versioning};
+use ozone_common::config::{ByteSize, parse};
+use ozone_common::name::{BucketName, S3_VOLUME, VolumeName};
+use ozone_common::replication::Replication;
+use ozone_common::{Error, Result};
+use ozone_iam::Policy;
+use ozone_om::{PER_IDENTITY_MAX, check_access_key, check_identity_name, check_name, check_policy};
+use serde::{Deserialize, Deserializer, de};
+
+pub(super) const OBJECT_STORE: &str = "OBJECT_STORE";
+pub(super) const FILE_SYSTEM_OPTIMIZED: &str = "FILE_SYSTEM_OPTIMIZED";
+/// LIMIT: size in bytes of the file, and of each file that it refers to.
+const FILE_MAX: u64 = 4 << 20;
+
+/// Returns the value of an environment variable.
+pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The validated contents of a file. A property that is `None` is left as it is in the cluster.
+#[derive(Default)]
+pub struct Declarations {
+    /// The documents of the policies, by name.
+    pub(super) policies: BTreeMap<String, String>,
+    pub(super) users: BTreeMap<String, User>,
+    pub(super) groups: BTreeMap<String, Group>,
+    pub(super) access_keys: Vec<om::PutAccessKey>,
+    pub(super) volumes: BTreeMap<String, Volume>,
+    /// The buckets, by paths of the form `/VOLUME/BUCKET`.
+    pub(super) buckets: BTreeMap<String, Bucket>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Volume {
+    pub owner: Option<String>,
+    pub space_quota: Option<ByteSize>,
+    pub namespace_quota: Option<u64>,
+}
+
+pub(super) struct Bucket {
+    pub address: om::BucketAddress,
+    pub owner: Option<String>,
+    pub layout: Option<&'static str>,
+    pub replication: Option<Replication>,
+    pub space_quota: Option<ByteSize>,
+    pub namespace_quota: Option<u64>,
+    pub versioning: Option<Versioning>,
+    pub block_public_access: Option<bool>,
+    /// The policy's document, which is empty if the bucket must have no policy.
+    pub policy: Option<String>,
+    pub is_policy_public: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct User {
+    pub policies: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Group {
+    pub users: Option<Vec<String>>,
+    pub policies: Option<Vec<String>>,
+}
+
+/// The file as it is written.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct File {
+    policies: BTreeMap<String, PolicyEntry>,
+    users: BTreeMap<String, User>,
+    groups: BTreeMap<String, Group>,
+    access_keys: BTreeMap<String, Quiet<KeyEntry>>,
+    volumes: BTreeMap<String, Volume>,
+    buckets: BTreeMap<String, BucketEntry>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PolicyEntry {
+    document: Option<String>,
+    file: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeyEntry {
+    user: Option<String>,
+    secret: Option<String>,
+    secret_file: Option<PathBuf>,
+    secret_env: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BucketEntry {
+    owner: Option<String>,
+    layout: Option<String>,
+    replication: Option<String>,
+    space_quota: Option<ByteSize>,
+    namespace_quota: Option<u64>,
+    versioning: Option<String>,
+    block_public_access: Option<bool>,
+    policy: Option<String>,
+    policy_file: Option<PathBuf>,
+}
+
+/// An access key's entry, whose parse errors do not quote a value that may be the secret.
+struct Quiet<T>(T);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Quiet<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        let expected = "expected a section with `user` and one of `secret`, `secret_file` and `secret_env`, in quotes";
+        T::deserialize(deserializer).map(Self).map_err(|_| de::Error::custom(expected))
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<String> {
+    let text = ozone_common::text::read_file(path, FILE_MAX);
+    text.map_err(|error| Error::invalid(format!("failed to read `{}`: {error}", path.display())))
+}
+
+impl Declarations {
+    /// Reads and validates a file. Relative paths in it start at its directory. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// `InvalidArgument`, naming the first invalid declaration.
+    pub fn load(path: &Path) -> Result<Self> {
+        Self::parse(path, &read(path)?, &|name| std::env::var(name).ok())
+    }
+
+    fn parse(path: &Path, text: &str, variables: Variables<'_>) -> Result<Self> {
+        let file: File = parse(path, text).map_err(|error| Error::invalid(error.to_string()))?;
+        let directory = path.parent().unwrap_or(Path::new(""));
+        let within = |section: &str, name: &str, error: Error| {
+            error.context(format_args!("`{}`: {section}.{}", path.display(), name.escape_debug()))
+        };
+        let mut all = Self { users: file.users, groups: file.groups, ..Self::default() };
+        for (name, entry) in file.policies {
+            let document = entry.resolve(&name, directory).map_err(|error| within("policies", &name, error))?;
+            all.policies.insert(name, document);
+        }
+        for (name, user) in &all.users {
+            check_identity(name, "user", user.policies.as_deref(), None)
+                .map_err(|error| within("users", name, error))?;
+        }
+        for (name, Group { users, policies }) in &all.groups {
+            let checked = check_identity(name, "group", policies.as_deref(), users.as_deref());
+            checked.map_err(|error| within("groups", name, error))?;
+        }
+        for (name, Quiet(entry)) in file.access_keys {
+            let key = entry.resolve(&name, directory, variables);
+            all.access_keys.push(key.map_err(|error| within("access_keys", &name, error))?);
+        }
+        for (name, volume) in file.volumes {
+            let checked =
+                check_owner(volume.owner.as_ref()).and_then(|()| VolumeName::new(name.trim_start_matches('/')));
+            let checked = checked.map_err(|error| within("volumes", &name, error))?;
+            if all.volumes.insert(checked.as_str().to_owned(), volume).is_some() {
+                return Err(within("volumes", &name, Error::invalid("the volume is declared twice")));
+            }
+        }
+        for (name, entry) in file.buckets {
+            let bucket = entry.resolve(&name, directory).map_err(|error| within("buckets", &name, error))?;
+            let full_name = format!("/{}/{}", bucket.address.volume, bucket.address.bucket);
+            if all.buckets.insert(full_name, bucket).is_some() {
+                return Err(within("buckets", &name, Error::invalid("the bucket is declared twice")));
+            }
+        }
+        Ok(all)
+    }
+}
+
+fn check_owner(owner: Option<&String>) -> Result<()> {
+    owner.map_or(Ok(()), |owner| check_identity_name(owner.clone(), "owner").map(drop))
+}
+
+fn check_identity(name: &str, kind: &str, policies: Option<&[String]>, users: Option<&[String]>) -> Result<()> {
+    check_identity_name(name.to_owned(), kind)?;
+    let (policies, users) = (policies.unwrap_or_default(), users.unwrap_or_default());
+    if policies.len() > PER_IDENTITY_MAX {
+        return Err(Error::invalid(format!("a {kind} can have at most {PER_IDENTITY_MAX} policies")));
+    }
+    for names in [policies, users] {
+        let mut seen = BTreeSet::new();
+        if let Some(name) = names.iter().find(|name| !seen.insert(*name)) {
+            return Err(Error::invalid(format!("`{name}` is listed twice")));
+        }
+    }
+    policies.iter().try_for_each(|policy| check_name(policy.clone(), "policy").map(drop))?;
+    users.iter().try_for_each(|user| check_identity_name(user.clone(), "user").map(drop))
+}
+
+/// Returns a policy's document, which is given either as text or as a file. Line endings do not count as a change.
+fn document(text: Option<String>, file: Option<PathBuf>, directory: &Path) -> Result<Option<String>> {
+    let text = match (text, file) {
+        (Some(_), Some(_)) => return Err(Error::invalid("give the policy either as text or as a file, not both")),
+        (None, Some(file)) => match read(&directory.join(&file))? {
+            // An empty text removes a bucket's policy, but an empty file is more likely a mistake.
+            text if text.trim().is_empty() => return Err(Error::invalid(format!("`{}` is empty", file.display()))),
+            text => Some(text),
+        },
+        (text, None) => text,
+    };
+    Ok(text.map(|text| text.trim().replace("\r\n", "\n")))
+}
+
+impl PolicyEntry {
+    fn resolve(self, name: &str, directory: &Path) -> Result<String> {
+        check_name(name.to_owned(), "policy")?;
+        let document = document(self.document, self.file, directory)?;
+        let document = document.ok_or_else(|| Error::invalid("set `document` or `file`"))?;
+        check_policy(&document).map(|()| document)
+    }
+}
+
+impl KeyEntry {
+    fn resolve(self, name: &str, directory: &Path, variables: Variables<'_>) -> Result<om::PutAccessKey> {
+        let secret_key = match (self.secret, self.secret_file, self.secret_env) {
+            (Some(secret), None, None) => secret,
+            (None, Some(file), None) => read(&directory.join(file))?.trim().to_owned(),
+            (None, None, Some(variable)) => {
+                let unset = || Error::invalid(format!("the environment variable `{variable}` is not set"));
+                variables(&variable).ok_or_else(unset)?.trim().to_owned()
+            }
+            _ => return Err(Error::invalid("set exactly one of `secret`, `secret_file` and `secret_env`")),
+        };
+        let user = self.user.unwrap_or_else(|| name.to_owned());
+        let key = om::PutAccessKey { user, access_key: name.to_owned(), secret_key, is_root: false, dry_run: false };
+        check_access_key(&key).map(|()| key)
+    }
+}
+
+impl BucketEntry {
+    fn resolve(self, name: &str, directory: &Path) -> Result<Bucket> {
+        let (volume, bucket) = match name.trim_start_matches('/').split_once('/') {
+            Some(names) => names,
+            None if name.starts_with('/') => return Err(Error::invalid("expected BUCKET or /VOLUME/BUCKET")),
+            None => (S3_VOLUME, name),
+        };
+        VolumeName::new(volume)?;
+        BucketName::new(bucket)?;
+        check_owner(self.owner.as_ref())?;
+        let layout = match self.layout.map(|layout| layout.to_ascii_uppercase()).as_deref() {
+            None => None,
+            Some(OBJECT_STORE | "OBS") => Some(OBJECT_STORE),
+            Some(FILE_SYSTEM_OPTIMIZED | "FSO") => Some(FILE_SYSTEM_OPTIMIZED),
+            Some(_) => return Err(Error::invalid("layout: expected OBJECT_STORE or FILE_SYSTEM_OPTIMIZED")),
+        };
+        let versioning = match self.versioning.map(|versioning| versioning.to_ascii_lowercase()).as_deref() {
+            None => None,
+            Some("off") => Some(Versioning::Off),
+            Some("enabled") => Some(Versioning::Enabled),
+            Some("suspended") => Some(Versioning::Suspended),
+            Some(_) => return Err(Error::invalid("versioning: expected enabled, suspended or off")),
+        };
+        let policy = document(self.policy, self.policy_file, directory)?;
+        let parsed = policy.as_deref().filter(|text| !text.is_empty()).map(|text| parse_bucket_policy(text, bucket));
+        Ok(Bucket {
+            address: om::BucketAddress { volume: volume.to_owned(), bucket: bucket.to_owned() },
+            owner: self.owner,
+            layout,
+            replication: self.replication.as_deref().map(Replication::parse_requested).transpose()?,
+            space_quota: self.space_quota,
+            namespace_quota: self.namespace_quota,
+            versioning,
+            block_public_access: self.block_public_access,
+            is_policy_public: parsed.transpose()?.is_some_and(|policy| policy.is_public()),
+            policy,
+        })
+    }
+}
+
+fn parse_bucket_policy(text: &str, bucket: &str) -> Result<Policy> {
+    let policy = Policy::parse_bucket_policy(text, bucket).and_then(Policy::reject_ambiguous);
+    policy.map_err(|error| Error::invalid(format!("policy: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_text(text: &str) -> Result<Declarations> {
+        Declarations::parse(Path::new("/missing/a.toml"), text, &|name| (name == "SET").then(|| "12345678\n".into()))
+    }
+
+    #[test]
+    fn names_and_values_are_normalized() {
+        let text = "
+            buckets.logs = { layout = 'obs', versioning = 'Enabled' }
+            buckets.'lake/raw' = { space_quota = '1TB' }
+            volumes.'/lake' = {}
+            access_keys.app = { secret_env = 'SET' }";
+        let all = parse_text(text).unwrap();
+        assert_eq!(
+            all.buckets.keys().chain(all.volumes.keys()).collect::<Vec<_>>(),
+            ["/lake/raw", "/s3v/logs", "lake"]
+        );
+        let logs = &all.buckets["/s3v/logs"];
+        assert_eq!((logs.layout, logs.versioning), (Some(OBJECT_STORE), Some(Versioning::Enabled)));
+        assert_eq!([all.access_keys[0].user.as_str(), all.access_keys[0].secret_key.as_str()], ["app", "12345678"]);
+    }
+
+    #[test]
+    fn errors_name_the_declaration_and_never_the_secret() {
+        let eleven = format!("users.a.policies = {:?}", (0..11).map(|n| n.to_string()).collect::<Vec<_>>());
+        for (text, expected) in [
+            ("[bucket.logs]", "line 1: unknown setting `bucket`; did you mean `buckets`?"),
+            ("[buckets.logs]\nversoning = 'enabled'", "line 2: unknown setting `versoning`"),
+            ("[buckets.Logs]", "buckets.Logs: "),
+            ("[buckets.'/logs']", "expected BUCKET or /VOLUME/BUCKET"),
+            ("[buckets.logs]\n[buckets.'/s3v/logs']", "declared twice"),
+            ("buckets.logs.layout = 'flat'", "layout: expected"),
+            ("buckets.logs.replication = 'many'", "buckets.logs: "),
+            ("buckets.logs.policy = '{}'", "buckets.logs: policy: "),
+            ("buckets.logs.policy_file = 'p.json'", "failed to read `/missing/p.json`"),
+            ("volumes.lake.owner = ''", "invalid owner name"),
+            ("[policies.read]", "policies.read: set `document` or `file`"),
+            ("policies.read.document = '{'", "policies.read: "),
+            ("groups.dev.users = ['a', 'a']", "`a` is listed twice"),
+            ("groups.dev.users = ['a,b']", "invalid user name"),
+            (eleven.as_str(), "at most 10 policies"),
+            ("[access_keys.app]", "set exactly one of"),
+            ("access_keys.app.secret = 12345678", "expected a section with `user`"),
+            ("access_keys.app = '12345678'", "expected a section with `user`"),
+            ("access_keys.app.secret = '12345678 9'", "8 to 128 visible"),
+            ("access_keys.app.secret_env = 'UNSET'", "`UNSET` is not set"),
+            ("access_keys.'a$b' = { user = 'c', secret = '12345678' }", "must not contain `$`"),
+        ] {
+            let error = parse_text(text).err().unwrap_or_else(|| panic!("{text} was accepted")).message;
+            assert!(error.contains(expected) && !error.contains("12345678"), "{text}: {error}");
+        }
+    }
+}
