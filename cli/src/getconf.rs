@@ -5,12 +5,13 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use ozone_common::config::{Sources, load};
+use ozone_common::config::Sources;
 use ozone_common::{Error, ErrorCode};
 use ozone_server::Settings;
 use serde_json::Value;
 
 use crate::address::split_port;
+use crate::config::show::effective_values;
 use crate::connect::ClusterArgs;
 
 /// The keys of Apache Ozone that have an equivalent setting.
@@ -36,7 +37,7 @@ pub struct Getconf {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Print the value of a setting, from the settings file, the environment or the defaults
+    /// Print the effective value of a setting; tokens and passwords are hidden
     #[command(name = "confKey")]
     ConfKey {
         /// Name of the setting, such as om.replication
@@ -57,7 +58,7 @@ impl Getconf {
             Command::Ozonemanagers => hosts(&config.om_addresses),
             Command::Storagecontainermanagers => hosts(&config.scm_addresses),
             Command::ConfKey { key } => {
-                let mut settings: Settings = load(&Sources::of_process(self.cluster.settings_file()))?;
+                let mut settings = Settings::load(&Sources::of_process(self.cluster.settings_file()))?;
                 settings.client.om_addresses = config.om_addresses;
                 settings.client.scm_addresses = config.scm_addresses;
                 find(&settings, &key)?
@@ -71,13 +72,17 @@ impl Getconf {
 /// Returns the text of a setting. The items of a list are separated by commas.
 fn find(settings: &Settings, key: &str) -> Result<String> {
     let name = OZONE_KEYS.iter().find(|(ozone, _)| *ozone == key).map_or(key, |(_, name)| name);
-    let mut all = serde_json::to_value(settings)?;
-    all["om"]["acl_enabled"] = settings.om.enforces_acls().into();
+    let all = effective_values(settings)?;
+    // The name may continue into a setting that is a table, as in `om.groups.dev`.
+    let found = all.iter().find_map(|(setting, value)| match name.strip_prefix(setting.as_str())? {
+        "" => Some(value),
+        rest => rest.strip_prefix('.')?.split('.').try_fold(value, |table, part| table.get(part)),
+    });
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    match name.split('.').try_fold(&all, |section, part| section.get(part)) {
+    match found {
         Some(Value::Array(items)) => Ok(items.iter().map(text).collect::<Vec<_>>().join(",")),
         None | Some(Value::Null | Value::Object(_)) => {
-            let message = format!("setting `{key}` does not exist or is not set; `ozone config default` lists all");
+            let message = format!("setting `{key}` does not exist or is not set; `ozone config show --all` lists all");
             Err(Error::new(ErrorCode::EntityNotFound, message).into())
         }
         Some(value) => Ok(text(value)),
@@ -92,7 +97,10 @@ mod tests {
     fn finds_settings_by_their_own_and_by_apache_ozones_names() {
         let mut settings = Settings::default();
         settings.client.om_addresses = vec!["a:1".into(), "b:2".into()];
+        let webhook = "om.webhooks.a = { url = 'http://hooks/', token = 'secret' }";
+        settings.om = ozone_common::config::parse::<Settings>("x".as_ref(), webhook).unwrap().om;
         for (key, expected) in [
+            ("om.webhooks.a.token", Some("<hidden>")),
             ("ozone.om.address", Some("a:1,b:2")),
             ("om.replication", Some("RATIS/THREE")),
             ("ozone.security.enabled", Some("false")),

@@ -6,6 +6,7 @@
 
 mod address;
 mod admin;
+mod apply;
 #[cfg(test)]
 mod compatibility;
 mod completion;
@@ -134,9 +135,14 @@ enum Command {
     S3(s3::S3),
     /// Manage tenants, whose users keep their S3 buckets in a separate volume
     Tenant(tenant::Tenant),
+    /// Create and update the volumes, buckets, users, groups, access keys and policies that a file declares
+    ///
+    /// Validates the whole file before it changes anything, and leaves alone what the file does not mention. It never
+    /// deletes data, and a second run changes nothing.
+    Apply(apply::Apply),
     /// Run load generators and benchmarks
     Freon(freon::Freon),
-    /// Print the default settings or validate a settings file
+    /// Print the default or the effective settings, or check them
     Config(config::Config),
     /// Print a setting or the addresses of the managers
     Getconf(getconf::Getconf),
@@ -179,6 +185,7 @@ impl Command {
             Self::Admin(admin) => admin.run(),
             Self::S3(s3) => s3.run(),
             Self::Tenant(tenant) => tenant.run(),
+            Self::Apply(apply) => apply.run(),
             Self::Freon(freon) => freon.run(),
             Self::Config(config) => config.run(),
             Self::Getconf(getconf) => getconf.run(),

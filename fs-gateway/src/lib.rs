@@ -49,4 +49,4 @@ mod hadoop {
 
 pub use config::{Config, ProxyUser};
 pub use protection::Protection;
-pub use server::{Handle, start};
+pub use server::{Handle, check_files, start};

@@ -56,6 +56,22 @@ impl Handle {
     }
 }
 
+fn load_keytab(config: &Config) -> Result<Option<Acceptor>, Error> {
+    let acceptor = config.kerberos.is_enabled().then(|| Acceptor::new(&config.kerberos)).transpose();
+    acceptor.map_err(|error| Error::invalid(format!("fs.kerberos: {error}")))
+}
+
+/// Reads the files that the settings name, as [`start`] does. Blocks on disk I/O.
+///
+/// # Errors
+/// Fails if the TLS certificate or the keytab cannot be used.
+pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
+    if let (Some(chain), Some(key)) = (&config.tls_certificate, &config.tls_key) {
+        Certificate::load(env.disk.clone(), "fs", chain, key, &[HTTP_1])?;
+    }
+    load_keytab(config).map(drop)
+}
+
 /// Starts a gateway for the cluster that `credentials` belong to. The cluster does not have to be reachable.
 ///
 /// # Errors
@@ -67,8 +83,7 @@ pub async fn start(
     shutdown: CancellationToken,
 ) -> Result<Handle, Error> {
     config.validate()?;
-    let kerberos = config.kerberos.is_enabled().then(|| Acceptor::new(&config.kerberos)).transpose();
-    let kerberos = kerberos.map_err(|error| Error::invalid(format!("fs.kerberos: {error}")))?;
+    let kerberos = load_keytab(&config)?;
     install_metrics();
     let secure = config.security_enabled;
     let bind = async |address: &str| listener::bind(address, secure).await;

@@ -26,6 +26,7 @@ mod server;
 mod service;
 pub mod tables;
 
+pub use self::core::identity::policy::PER_IDENTITY_MAX;
 pub use config::Config;
-pub use server::{Handle, init, init_member, recover, start};
+pub use server::{Handle, check_files, init, init_member, recover, start};
 pub use service::{check_access_key, check_identity_name, check_name, check_policy};

@@ -67,6 +67,15 @@ pub async fn recover(config: &Config, credentials: &Credentials, env: &Env) -> R
     network::recover(&member_config(config, config.advertised_address()), credentials, env).await
 }
 
+/// Reads the files that the settings name, as [`start`] does.
+///
+/// # Errors
+/// Fails if a file of a notification target or of the KMS cannot be used.
+pub async fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
+    notify::check_files(config, env).await?;
+    ozone_kms::find(&config.kms, env).map(drop)
+}
+
 /// Starts an OM on the state in its data directory. Creates the state if the directory is missing or empty.
 ///
 /// # Errors

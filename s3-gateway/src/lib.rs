@@ -46,4 +46,4 @@ mod xml;
 
 pub use config::Config;
 pub use proxy::AddressRange;
-pub use server::{Handle, start};
+pub use server::{Handle, check_files, start};

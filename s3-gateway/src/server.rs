@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::connection;
 use crate::encryption::Keyring;
 use crate::gateway::Gateway;
+use crate::sts::OidcProviders;
 use crate::tls::load_certificate;
 
 /// Label with which the key for continuation tokens is derived from the cluster secret.
@@ -62,6 +63,18 @@ impl Handle {
         self.gateway.client.shutdown().await;
         Ok(())
     }
+}
+
+/// Reads the files that the settings name, as [`start`] does. Blocks on disk I/O.
+///
+/// # Errors
+/// Fails if the TLS certificate, a file of the KMS or a file of an identity provider cannot be used.
+pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
+    if let (Some(chain), Some(key)) = (&config.tls_certificate, &config.tls_key) {
+        load_certificate(env.disk.clone(), chain, key)?;
+    }
+    ozone_kms::find(&config.kms_settings(), env)?;
+    OidcProviders::new(config, env).map(drop)
 }
 
 /// Starts a gateway for the cluster that `credentials` belong to. The cluster does not have to be reachable.

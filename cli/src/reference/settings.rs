@@ -1,16 +1,16 @@
-//! Generates `settings.md` from the output of `ozone config default` and the table of aliases.
+//! Generates `settings.md` from the catalog of settings and the table of aliases.
 
 use ozone_common::config::ALIASES;
 
 use super::Page;
-use crate::config::default_file;
+use crate::config::catalog::Setting;
+use crate::config::sections;
 
-/// A section of the settings file.
-struct Section<'a> {
-    name: &'a str,
-    about: String,
-    /// One list item per setting.
-    settings: Vec<String>,
+fn list_item(name: &str, setting: &Setting) -> String {
+    match &setting.default {
+        Some(default) => format!("`{name}` (default `{default}`): {}", setting.about.join(" ")),
+        None => format!("`{name}` (no default): {}", setting.about.join(" ")),
+    }
 }
 
 #[test]
@@ -18,25 +18,35 @@ fn the_settings_reference_is_up_to_date() {
     let mut page = Page::new("Settings reference");
     page.paragraph(
         "O3 reads its settings from a TOML file. Each role uses its own section and the shared sections, so one file can \
-         serve all roles. `ozone config default` prints a file with every setting, and `ozone config check FILE` \
-         validates a file.",
+         serve all roles. [Configuration](../operations/configuration.md) explains how to check, show and \
+         reload the settings.",
     );
     page.paragraph(
         "An environment variable such as `OZONE__OM__RPC_BIND` overrides the file, and a flag such as \
          `--set om.rpc_bind=ADDRESS` overrides both. A size is a number of bytes or a string such as `\"256MiB\"`. A \
          duration is a number of seconds or a string such as `\"1500ms\"`.",
     );
-    let file = default_file().unwrap();
-    let sections = sections(&file);
-    for (index, section) in sections.iter().enumerate() {
-        page.block(&format!("## `[{}]`", section.name));
-        page.paragraph(&section.about);
-        match sections[..index].iter().find(|earlier| earlier.settings == section.settings) {
-            Some(earlier) => {
-                page.paragraph(&format!("The settings and defaults are the same as in `[{}]`.", earlier.name))
-            }
-            None => page.list(section.settings.clone()),
+    let sections = sections().unwrap();
+    page.block("## Normal settings");
+    page.paragraph("Most clusters need only some of these. The sections that follow list the advanced settings.");
+    let normal = sections.iter().flat_map(|section| &section.settings).filter(|setting| setting.is_normal());
+    page.list(normal.map(|setting| list_item(&setting.name, setting)).collect::<Vec<_>>());
+    let mut listed: Vec<(&str, Vec<String>)> = Vec::new();
+    for section in &sections {
+        let advanced = section.settings.iter().filter(|setting| !setting.is_normal());
+        let items: Vec<String> = advanced.map(|setting| list_item(setting.key(), setting)).collect();
+        if items.is_empty() {
+            continue;
         }
+        page.block(&format!("## `[{}]`", section.name));
+        page.paragraph(&section.about.join(" "));
+        match listed.iter().find(|(_, earlier)| *earlier == items) {
+            Some((earlier, _)) => {
+                page.paragraph(&format!("The settings and defaults are the same as in `[{earlier}]`."))
+            }
+            None => page.list(items.clone()),
+        }
+        listed.push((section.name.as_str(), items));
     }
 
     page.block("## Aliases");
@@ -47,26 +57,4 @@ fn the_settings_reference_is_up_to_date() {
     let rows = ALIASES.iter().map(|alias| format!("\n| `{0}.{1}` | `{0}.{2}` |", alias.section, alias.old, alias.new));
     page.block(&format!("| Old name | Current name |\n| --- | --- |{}", rows.collect::<String>()));
     page.check("settings.md");
-}
-
-/// Parses the default settings file. The comment lines above a section or a setting describe it.
-fn sections(file: &str) -> Vec<Section<'_>> {
-    let (mut sections, mut comment) = (Vec::<Section<'_>>::new(), Vec::new());
-    for line in file.lines() {
-        if line == "#" || line.starts_with("# ") {
-            comment.push(line[1..].trim());
-            continue;
-        }
-        let about = std::mem::take(&mut comment).join(" ");
-        if line.starts_with('[') {
-            sections.push(Section { name: line.trim_matches(['[', ']']), about, settings: Vec::new() });
-        } else if let Some(setting) = line.strip_prefix('#') {
-            let item = match setting.split_once(" = ") {
-                Some((name, default)) => format!("`{name}` (default `{default}`): {about}"),
-                None => format!("`{}` (no default): {about}", setting.split(' ').next().unwrap()),
-            };
-            sections.last_mut().unwrap().settings.push(item);
-        }
-    }
-    sections
 }

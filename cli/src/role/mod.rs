@@ -1,10 +1,13 @@
-//! Runs one server role in this process until SIGTERM or SIGINT.
+//! Runs one server role in this process until SIGTERM or SIGINT. SIGHUP reloads its settings.
 
 use std::process::ExitCode;
 
 use clap::Args;
 use ozone_common::env::Env;
-use ozone_server::{DEFAULT_CERTIFICATES, Role, init_member, load_credentials, recover_group, start_role};
+use ozone_server::apply::Startup;
+use ozone_server::{
+    DEFAULT_CERTIFICATES, Hangups, Role, Settings, init_member, load_credentials, recover_group, start_role,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::host::{self, SettingsArgs, TokenArgs};
@@ -82,6 +85,8 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
         runtime::stop_on_signal(&shutdown)?;
         // A role that fails cancels only this child token, which distinguishes a failure from a requested shutdown.
         let stop = shutdown.child_token();
+        Hangups::listen()?.reload(&mut settings, vec![role], move || Settings::load(&sources))?;
+        stop.run_until_cancelled(Startup::run(role, &settings, &Env::system())).await.transpose()?;
         let running = start_role(role, settings, token, Env::system(), stop).await?;
         running.await.map_err(|error| anyhow::anyhow!("{role}: {error}"))?;
         anyhow::ensure!(shutdown.is_cancelled(), "{role} stopped unexpectedly; see its log for the cause");

@@ -3,33 +3,41 @@
 //! [`Settings`] combines the sections of all roles into `ozone.toml`, and [`start_role`] starts one role from them. The
 //! `ozone` binary and the development cluster both start roles through this crate, the only one that imports them all.
 
+pub mod apply;
 mod certificates;
+mod check;
 mod error;
 mod formats;
 mod host;
 mod known_managers;
+mod memory;
 mod network;
 mod offline;
 mod origins;
 mod paths;
 mod permissions;
+mod reload;
 mod role;
 mod security;
 mod settings;
 mod start;
+mod values;
 
 pub use certificates::{ADMIN_DIRECTORY, Holder, HostCertificates, Issuer, TokenSource, find_managers};
+pub use check::{CheckOptions, Findings};
 pub use error::Error;
 pub use formats::{FORMAT_VERSIONS, FormatVersions};
 pub use host::{
     DEFAULT_SETTINGS_FILE, Founded, Founding, HostLock, HostRole, admin_directory, as_owner, become_owner, bootstrap,
     check_set_up, load_bootstrap_secret, settings_file, write_managers,
 };
+pub use memory::is_memory_budget;
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
 pub use origins::{Origin, Origins};
 pub use ozone_om::bulk::FillOptions;
 pub use ozone_rpc::set_version;
 pub use permissions::{keep_new_files_private, restrict_or_warn};
+pub use reload::{Hangups, is_reloadable};
 pub use role::{Role, RoleCounts};
 pub use security::DEFAULT_CERTIFICATES;
 pub use settings::{ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, MANAGERS_MAX, Settings};

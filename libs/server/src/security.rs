@@ -1,6 +1,5 @@
 //! The parts of the settings that select how roles authenticate: with certificates, or with a shared secret.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::{Error, Role, Settings};
@@ -63,41 +62,9 @@ impl Settings {
         }
     }
 
-    /// Returns a warning for a shared secret, or one for each listener that cannot start without security.
+    /// Returns a warning if the roles authenticate with a shared secret.
     pub(crate) fn security_warnings(&self) -> Vec<String> {
-        if self.security.enabled {
-            return Vec::from_iter((!self.uses_certificates()).then(|| SHARED_SECRET_WARNING.to_owned()));
-        }
-        let Self { om, scm, datanode, s3, fs, .. } = self;
-        let listeners = [
-            ("om.rpc_bind", &om.rpc_bind, true),
-            ("om.http_bind", &om.http_bind, true),
-            ("scm.rpc_bind", &scm.rpc_bind, true),
-            ("scm.http_bind", &scm.http_bind, true),
-            ("datanode.data_bind", &datanode.data_bind, true),
-            ("datanode.http_bind", &datanode.http_bind, true),
-            ("s3.bind", &s3.bind, s3.plain),
-            ("s3.tls_bind", &s3.tls_bind, s3.tls_certificate.is_some()),
-            ("s3.http_bind", &s3.http_bind, true),
-            ("fs.bind", &fs.bind, fs.plain),
-            ("fs.tls_bind", &fs.tls_bind, fs.tls_certificate.is_some()),
-            ("fs.rpc_bind", &fs.rpc_bind, true),
-            ("fs.ofs_bind", &fs.ofs_bind, true),
-            ("fs.data_bind", &fs.data_bind, true),
-            ("fs.http_bind", &fs.http_bind, true),
-        ];
-        // Names are not resolved, because the settings may be meant for another machine.
-        let is_loopback = |bind: &str| {
-            bind.starts_with("localhost:") || bind.parse::<SocketAddr>().is_ok_and(|bind| bind.ip().is_loopback())
-        };
-        let public = listeners.into_iter().filter(|(_, bind, is_open)| *is_open && !is_loopback(bind));
-        let warning = |(name, bind, _)| {
-            format!(
-                "{name}: `{bind}` is not a loopback address, and a role without security refuses to listen on any \
-                 other; set `cluster.certificates`"
-            )
-        };
-        public.map(warning).collect()
+        Vec::from_iter((self.security.enabled && !self.uses_certificates()).then(|| SHARED_SECRET_WARNING.to_owned()))
     }
 }
 
@@ -132,21 +99,5 @@ mod tests {
         assert_eq!(directory("cluster.secret_file = 'secret'"), Some(default.join("datanode")));
         let error = load(root.path(), "cluster.key_file = 'key.pem'").unwrap_err().to_string();
         assert!(error.contains("must be set together"), "{error}");
-    }
-
-    #[test]
-    fn check_reports_a_shared_secret_and_public_addresses_without_security() {
-        let root = tempfile::tempdir().unwrap();
-        for (text, expected) in [
-            ("om.rpc_bind = 'localhost:1'\nscm.rpc_bind = '[::1]:1'\ns3.tls_bind = '0.0.0.0:1'", None),
-            ("om.rpc_bind = 'h1:1'", Some("om.rpc_bind: `h1:1` is not a loopback address")),
-            ("s3.bind = '0.0.0.0:1'", Some("s3.bind: `0.0.0.0:1` is not a loopback address")),
-            ("s3.bind = '0.0.0.0:1'\nsecurity.enabled = true", Some("the cluster uses a shared secret")),
-            ("s3.bind = '0.0.0.0:1'\ncluster.certificates = 'certificates'", None),
-        ] {
-            let warnings = load(root.path(), text).unwrap().security_warnings();
-            assert_eq!(warnings.len(), usize::from(expected.is_some()), "{text}: {warnings:?}");
-            assert!(expected.is_none_or(|start| warnings[0].starts_with(start)), "{text}: {warnings:?}");
-        }
     }
 }

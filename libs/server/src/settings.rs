@@ -5,10 +5,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use ozone_client::Tuning;
-use ozone_common::config::{SecurityConfig, Sources, load};
+use ozone_common::config::{ByteSize, SecurityConfig, Sources, Updates, load};
 use ozone_common::telemetry::{LogFilter, TelemetryConfig};
 use ozone_consensus::network::StartMode;
-use ozone_scm::observe::topology::Table;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
@@ -57,6 +56,9 @@ pub struct Settings {
     /// The settings that [`Settings::load`] derived from another one, each with the name of its source.
     #[serde(skip)]
     pub derived: BTreeMap<String, &'static str>,
+    /// The settings of later reloads, which [`crate::start_role`] passes on to the role.
+    #[serde(skip)]
+    pub updates: Updates<Settings>,
 }
 
 /// The `[cluster]` section.
@@ -80,6 +82,11 @@ pub struct ClusterConfig {
     /// manager runs all five, and any other host the last three.
     #[serde(deserialize_with = "ozone_common::config::list::values")]
     pub roles: Vec<HostRole>,
+    /// Memory that the roles of this host share. The caches and buffers that are not set get shares of it. If it is not
+    /// set, it is the machine's memory, or the limit of the cgroup if that is lower.
+    pub memory: Option<ByteSize>,
+    /// File for `ozone apply`, whose volumes, buckets, users, groups, access keys and policies are applied at startup.
+    pub apply: Option<PathBuf>,
     /// Directory in which each role of this host keeps its certificate and keys, in a subdirectory such as `om`. The
     /// roles must be able to write to it. Certificates imply `security.enabled`. The default is `certificates` in
     /// `data`, or else the directory `cluster.certificates` beside the settings file. A host that lacks this directory
@@ -107,6 +114,8 @@ impl Default for ClusterConfig {
             manager_name: None,
             data: None,
             roles: Vec::new(),
+            memory: None,
+            apply: None,
             certificates: None,
             ca_file: None,
             certificate_file: None,
@@ -209,7 +218,9 @@ impl Settings {
     /// Returns a one-line error that names the invalid setting, its source and the expected value.
     pub fn load(sources: &Sources) -> Result<Self, Error> {
         let mut settings: Self = load(sources)?;
-        settings.derive_addresses(&crate::Origins::load(sources)?)?;
+        let origins = crate::Origins::load(sources)?;
+        settings.derive_addresses(&origins)?;
+        settings.share_memory(&origins)?;
         settings.resolve_paths(sources.file.as_deref())?;
         settings.derive_directories(sources)?;
         for (group, users) in &mut settings.om.groups {
@@ -229,6 +240,10 @@ impl Settings {
 
     fn resolve_paths(&mut self, file: Option<&Path>) -> Result<(), Error> {
         let mut resolver = Resolver::new(file);
+        self.cluster.apply.take_if(|path| path.as_os_str().is_empty());
+        if let Some(path) = &mut self.cluster.apply {
+            resolver.path_or_working_directory("cluster.apply", path)?;
+        }
         for (name, path) in [
             ("cluster.data", self.cluster.data.as_mut()),
             ("cluster.secret_file", Some(&mut self.cluster.secret_file)),
@@ -276,26 +291,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Checks the topology table, and returns all warnings about the settings. Blocks on disk I/O.
-    ///
-    /// # Errors
-    /// Returns [`Error::Settings`] if the table has an invalid line or encoding.
-    pub fn check(&self) -> Result<Vec<String>, Error> {
-        let mut warnings = [self.warnings.clone(), self.log_filter()?.warnings, self.s3.warnings()].concat();
-        warnings.extend(self.security_warnings());
-        if let Some(path) = &self.scm.topology_table {
-            let in_table = |message: &String| format!("scm.topology_table `{}`: {message}", path.display());
-            match std::fs::read(path).map(|bytes| Table::decode(&bytes)) {
-                // The settings may be meant for another machine.
-                Err(error) => warnings.push(in_table(&error.to_string())),
-                Ok(table) if table.errors.is_empty() => warnings.extend(table.warnings.iter().map(in_table)),
-                Ok(table) => return Err(Error::Settings(in_table(&table.errors.join("; ")))),
-            }
-        }
-        Ok(warnings)
-    }
-
-    fn log_filter(&self) -> Result<LogFilter, Error> {
+    pub(crate) fn log_filter(&self) -> Result<LogFilter, Error> {
         let filter = LogFilter::parse(&self.telemetry.log_filter);
         filter.map_err(|reason| Error::Settings(format!("telemetry.log_filter: {reason}")))
     }
@@ -492,15 +488,8 @@ mod tests {
     }
 
     #[test]
-    fn check_reports_the_log_filter_and_the_topology_table() {
+    fn an_unknown_log_level_is_refused() {
         let directory = tempfile::tempdir().unwrap();
-        let check = |table: &str| {
-            let settings = load_text(directory.path(), "scm.topology_table = 'table'", table).unwrap();
-            settings.check().map_err(|error| error.to_string())
-        };
-        assert_eq!(check("\u{feff}h1 /r1\r\n"), Ok(Vec::new()));
-        assert!(check("").unwrap()[0].contains("lists no datanodes"));
-        assert!(check("h1 /r1\nh2 r2").unwrap_err().contains("table`: line 2"));
         let error = load_text(directory.path(), "telemetry.log_filter = 'inof'", "").unwrap_err();
         assert!(error.starts_with("telemetry.log_filter: unknown log level `inof`"), "{error}");
     }

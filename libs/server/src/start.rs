@@ -63,6 +63,7 @@ pub async fn start_role(
     env: Env,
     stop: CancellationToken,
 ) -> Result<RoleFuture, Error> {
+    settings.share_updates();
     for warning in &settings.warnings {
         tracing::warn!(%role, "{warning}");
     }

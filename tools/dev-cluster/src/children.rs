@@ -26,6 +26,13 @@ pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role
     command.arg(role.command()).arg("--config").arg(home.settings_file());
     // A role with a join token would switch to certificates.
     command.env_remove("OZONE_JOIN_TOKEN");
+    // `ozone dev` itself applies the declarations, for the invoking user.
+    for variable in ozone_server::apply::ROOT_VARIABLES {
+        command.env_remove(variable);
+    }
+    if settings.cluster.apply.is_some() {
+        command.args(["--set", "cluster.apply="]);
+    }
     let mut set = |name: &str, value: &str| {
         command.arg("--set").arg(format!("{name}={value}"));
     };

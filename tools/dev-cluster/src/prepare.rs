@@ -8,9 +8,10 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 use ozone_client::Credentials;
-use ozone_common::config::{Sources, load, parse};
+use ozone_common::config::{Sources, parse};
 use ozone_common::env::Env;
-use ozone_server::{Role, Settings, found_group, restrict_or_warn};
+use ozone_server::apply::Startup;
+use ozone_server::{Origins, Role, Settings, found_group, restrict_or_warn};
 
 use crate::env_file::write_private_file;
 use crate::home::{DirectoryState, Home, Lock};
@@ -19,7 +20,8 @@ use crate::user::invoking_user;
 use crate::{ClusterSpec, Error, credentials};
 
 const SETTINGS_HEADER: &str = "\
-# The settings that this cluster used at its latest start. Changes to this file take effect at the next start.
+# The settings that this cluster used at its latest start. Changes to this file take effect at the next start,
+# or on SIGHUP if they are reloadable.
 # Environment variables (OZONE__SECTION__KEY) and flags override this file. `ozone dev` sets the data directories.
 
 ";
@@ -30,6 +32,8 @@ pub(crate) struct Prepared {
     pub settings: Settings,
     /// The secret, or the admin's certificate.
     pub credentials: Credentials,
+    /// The root credentials and `cluster.apply`.
+    pub declared: Startup,
     pub lock: Lock,
     /// The port reservations, which must be kept until the roles listen.
     pub reservations: Vec<Reservation>,
@@ -49,6 +53,7 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
     let is_initialized = is_restart && lock.is_some();
     let mut settings = load_settings(file, spec)?;
     apply_spec(&mut settings, spec, &home, is_restart)?;
+    let declared = Startup::load(&settings)?;
     let reservations = reserve_ports(&mut settings, spec, is_restart, env)?;
     share_addresses(&mut settings);
     settings.validate()?;
@@ -75,15 +80,16 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
         }
     }
     save_settings(&home, &settings)?;
-    Ok(Prepared { home, settings, credentials, lock, reservations })
+    Ok(Prepared { home, settings, credentials, declared, lock, reservations })
 }
 
 /// Loads the saved settings, the environment and the flags. Unless one of them sets `fs.root_mode`, every user may write
 /// to the HDFS root.
 fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec) -> Result<Settings, Error> {
     let sources = Sources { flags: spec.set.clone(), ..Sources::of_process(file) };
-    let (mut settings, named) = (Settings::load(&sources)?, load::<toml::Table>(&sources)?);
-    if named.get("fs").and_then(|fs| fs.get("root_mode")).is_none() {
+    let (mut settings, origins) = (Settings::load(&sources)?, Origins::load(&sources)?);
+    settings.cap_memory_budgets(&origins);
+    if !origins.is_set("fs.root_mode") {
         (settings.fs.root_mode, settings.om.filesystem_root_mode) = (1777, 0o1777);
     }
     Ok(settings)

@@ -10,6 +10,7 @@ use ozone_client::proto::scm::v1::{ListNodes, RollbackStatus};
 use ozone_client::{Authentication, CallContext, Client, Config, Credentials, Identity, pki};
 use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
+use ozone_server::apply::Startup;
 use ozone_server::{Role, Settings};
 use tokio::time::Instant;
 
@@ -142,6 +143,19 @@ async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
     group.is_ok_and(|group| {
         group.members.iter().any(|member| member.leader) && group.members.iter().all(|member| member.address != address)
     })
+}
+
+/// Applies the root credentials and `cluster.apply`, for the current user.
+pub(crate) async fn apply(
+    declared: &Startup,
+    settings: &Settings,
+    credentials: &Credentials,
+    env: &Env,
+) -> Result<(), Error> {
+    let (client, user) = (connect(settings, credentials, env)?, invoking_user());
+    let applied = declared.apply(&client.acting_as(&user), &user).await;
+    client.shutdown().await;
+    applied.map_err(|error| Error::Settings(error.message))
 }
 
 /// Gets the current user's S3 credentials, creating them at the first start, and writes `cluster.env`.

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use ozone_common::config::Sources;
 use ozone_common::env::Env;
-use ozone_server::{Role, Settings};
+use ozone_server::{Hangups, Role, Settings};
+use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
 use crate::children::Children;
@@ -33,7 +35,7 @@ pub struct Cluster {
 
 enum Roles {
     InProcess { roles: InProcess, _lock: Lock },
-    Processes(Children),
+    Processes(Children, Hangups),
 }
 
 impl Cluster {
@@ -49,8 +51,13 @@ impl Cluster {
         stop: &CancellationToken,
         before_start: impl FnOnce(&Home, &Settings) -> Result<(), Error>,
     ) -> Result<Self, Error> {
-        let Prepared { home, settings, credentials, lock, reservations } = prepare(spec, env)?;
+        let hangups = Hangups::listen()?;
+        let Prepared { home, mut settings, credentials, declared, lock, reservations } = prepare(spec, env)?;
         before_start(&home, &settings)?;
+        // The flags of this start have been saved in the file.
+        let (sources, all) =
+            (Sources::of_process(Some(home.settings_file())), Role::all(settings.dev.counts()).collect());
+        hangups.reload(&mut settings, all, move || Settings::load(&sources))?;
         let pids = Pids(vec![("all".into(), Process::current())]);
         home.save_pids(&pids)?;
         let roles = InProcess::start(&home, &settings, env).await?;
@@ -60,6 +67,7 @@ impl Cluster {
                 check_interrupted(stop).and_then(|()| roles.check())
             })
             .await?;
+            readiness::apply(&declared, &settings, &credentials, env).await?;
             readiness::write_env_file(&home, &settings, &credentials, env, pids.to_string()).await
         };
         match startup.await {
@@ -85,7 +93,8 @@ impl Cluster {
         stop: &CancellationToken,
         program: &Path,
     ) -> Result<Self, Error> {
-        let Prepared { home, settings, credentials, lock, reservations } = prepare(spec, env)?;
+        let hangups = Hangups::listen()?;
+        let Prepared { home, settings, credentials, declared, lock, reservations } = prepare(spec, env)?;
         let mut children = Children::start(program, &home, &settings, &lock)?;
         let pids = children.pids();
         let startup = async {
@@ -94,11 +103,14 @@ impl Cluster {
                 check_interrupted(stop).and_then(|()| children.check(&home))
             })
             .await?;
+            readiness::apply(&declared, &settings, &credentials, env).await?;
             readiness::write_env_file(&home, &settings, &credentials, env, pids.to_string()).await
         };
         match startup.await {
             // From here on, the roles' processes hold the directory's lock.
-            Ok(connection_info) => Ok(Self { home, settings, connection_info, roles: Roles::Processes(children) }),
+            Ok(connection_info) => {
+                Ok(Self { home, settings, connection_info, roles: Roles::Processes(children, hangups) })
+            }
             Err(error) => {
                 drop(reservations);
                 if let Err(error) = children.stop().await {
@@ -141,8 +153,15 @@ impl Cluster {
                 let stopped = roles.stop().await;
                 failure.map_or(stopped, Err)
             }
-            Roles::Processes(mut children) => {
+            Roles::Processes(mut children, mut hangups) => {
+                let pids = children.pids();
+                let forward_hangups = async {
+                    while hangups.next().await.is_some() {
+                        pids.alive().for_each(|(_, process)| process.signal(Signal::HUP));
+                    }
+                };
                 tokio::select! {
+                    () = forward_hangups => children.stop().await,
                     () = shutdown.cancelled() => children.stop().await,
                     () = children.wait(&self.home, on_failure) => Ok(()),
                 }

@@ -16,7 +16,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use super::file::{Variables, read};
 use super::{Declarations, Target};
 use crate::paths::may_exist;
-use crate::{Role, Settings};
+use crate::{ADMIN_DIRECTORY, Role, Settings};
 
 /// The variables that give the root credentials.
 pub const ROOT_VARIABLES: [&str; 4] =
@@ -143,7 +143,7 @@ impl Startup {
 
 /// Returns whether this host can authenticate as an admin.
 fn has_credentials(settings: &Settings) -> bool {
-    settings.cluster.certificates.as_ref().is_none_or(|directory| may_exist(&directory.join("admin")))
+    settings.cluster.certificates.as_ref().is_none_or(|directory| may_exist(&directory.join(ADMIN_DIRECTORY)))
 }
 
 fn connect(role: Role, settings: &Settings, admin: &str, env: Env) -> Result<Client> {
@@ -157,7 +157,7 @@ fn connect(role: Role, settings: &Settings, admin: &str, env: Env) -> Result<Cli
         let secret = load_secret(&settings.cluster.secret_file).map_err(|error| Error::invalid(error.to_string()))?;
         return Ok(Client::connect_with(config, Authentication::Role(secret.into()), env)?.acting_as(admin));
     };
-    Client::connect_with(config, Authentication::Admin(Tls::from_directory(&directory.join("admin"))?), env)
+    Client::connect_with(config, Authentication::Admin(Tls::from_directory(&directory.join(ADMIN_DIRECTORY))?), env)
 }
 
 #[cfg(test)]

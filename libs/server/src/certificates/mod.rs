@@ -25,6 +25,7 @@ pub use host::{ADMIN_DIRECTORY, HostCertificates, find_managers};
 pub use issuer::{Holder, Issuer};
 pub use join::TokenSource;
 use ozone_common::{Error, Result};
+pub(crate) use source::check_site_files;
 
 /// LIMIT: how long a starting role waits for the SCM if it has no certificate or no keys yet.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);

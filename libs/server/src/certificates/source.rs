@@ -45,6 +45,14 @@ impl SiteFiles {
     }
 }
 
+/// Reads the files of the site's own PKI as a role does at startup, if the settings name any. Blocks on disk I/O.
+pub(crate) fn check_site_files(settings: &Settings) -> Result<()> {
+    match Source::new(settings)? {
+        Source::Site(files) => files.read().map(drop),
+        Source::Scm => Ok(()),
+    }
+}
+
 impl Source {
     pub fn new(settings: &Settings) -> Result<Self> {
         let cluster = settings.cluster.clone();

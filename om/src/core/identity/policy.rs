@@ -16,7 +16,7 @@ use crate::tables::identity::{self, IdentityKind, IdentityRow, PolicyRow};
 use crate::tables::{corrupt, decode, encode};
 
 /// LIMIT: policies per user or group, and groups per user. Both limits are 10 in IAM.
-const PER_IDENTITY_MAX: usize = 10;
+pub const PER_IDENTITY_MAX: usize = 10;
 /// LIMIT: users per group. IAM has this limit per account.
 const USERS_MAX: usize = 5000;
 /// LIMIT: policies per page of a listing. Each policy can be 6 KiB long.

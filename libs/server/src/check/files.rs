@@ -1,0 +1,145 @@
+//! Checks the directories that a host's roles write to, and the files that they read.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use ozone_common::env::Env;
+use ozone_common::peer::load_secret;
+use ozone_scm::observe::topology::Table;
+use rustix::fs::{Access, access};
+
+use super::Check;
+use crate::apply::Startup;
+use crate::certificates::check_site_files;
+use crate::paths::may_exist;
+use crate::permissions::data_directories;
+use crate::{Role, Settings};
+
+/// Checks that `path` is a writable directory, or could be created as one.
+fn check_directory(path: &Path) -> io::Result<()> {
+    let existing = path.ancestors().find(|ancestor| may_exist(ancestor)).unwrap_or(path);
+    if !existing.metadata()?.is_dir() {
+        return Err(io::Error::other(format!("`{}` is not a directory", existing.display())));
+    }
+    Ok(access(existing, Access::WRITE_OK | Access::EXEC_OK)?)
+}
+
+/// Checks that lines could be appended to `path`.
+fn check_log_file(path: &Path) -> io::Result<()> {
+    match path.metadata() {
+        Ok(metadata) if metadata.is_dir() => Err(io::Error::other("it is a directory")),
+        Ok(_) => Ok(access(path, Access::WRITE_OK)?),
+        Err(_) => check_directory(path.parent().unwrap_or(path)),
+    }
+}
+
+/// Returns whether `program` is an executable file, or the name of one in `PATH`.
+fn is_executable(program: &Path) -> bool {
+    let search = std::env::var_os("PATH").unwrap_or_default();
+    // Joining an absolute path yields that path.
+    let mut candidates = std::env::split_paths(&search).map(|directory| directory.join(program));
+    candidates.any(|path| path.is_file() && access(&path, Access::EXEC_OK).is_ok())
+}
+
+impl Check<'_> {
+    pub(super) fn distinct_directories(&mut self) {
+        let all: Vec<_> = self
+            .roles
+            .iter()
+            .flat_map(|role| data_directories(*role, self.settings).into_iter().map(move |(path, _)| (*role, path)))
+            .collect();
+        for (index, (role, path)) in all.iter().enumerate() {
+            if let Some((other, _)) = all[..index].iter().find(|(other, used)| other != role && used == path) {
+                let (first, second, path) = (other.command(), role.command(), path.display());
+                let text = format!("the {first} and the {second} cannot share the directory `{path}` on one host");
+                self.findings.add(self.are_roles_known, text);
+            }
+        }
+    }
+
+    pub(super) fn directories(&mut self) {
+        let Settings { cluster, telemetry, om, scm, datanode, .. } = self.settings;
+        for role in self.roles.clone() {
+            let (name, path) = match role {
+                Role::Om(_) => ("om.data", &om.data),
+                Role::Scm(_) => ("scm.data", &scm.data),
+                Role::Datanode(_) => {
+                    // A datanode starts as long as one of its volumes is usable.
+                    let is_fatal = datanode.volumes.iter().all(|volume| check_directory(&volume.path).is_err());
+                    for volume in &datanode.volumes {
+                        self.writable("datanode.volumes", &volume.path, check_directory(&volume.path), is_fatal);
+                    }
+                    ("datanode.data", &datanode.data)
+                }
+                Role::S3g | Role::Httpfs => continue,
+            };
+            self.writable(name, path, check_directory(path), true);
+        }
+        if let Some(path) = &cluster.certificates {
+            // Each role writes only to its own subdirectory.
+            for own in self.roles.iter().map(|role| path.join(role.command())).collect::<Vec<_>>() {
+                self.writable("cluster.certificates", path, check_directory(&own), true);
+            }
+        }
+        for (name, path) in
+            [("telemetry.log_file", &telemetry.log_file), ("telemetry.audit_file", &telemetry.audit_file)]
+        {
+            if let Some(path) = path {
+                self.writable(name, path, check_log_file(path), true);
+            }
+        }
+    }
+
+    /// Reports a path that cannot be written. Missing permissions are a warning, because the roles may run as another
+    /// user than the check.
+    fn writable(&mut self, name: &str, path: &Path, outcome: io::Result<()>, is_fatal: bool) {
+        if let Err(error) = outcome {
+            let is_error = is_fatal && error.kind() != ErrorKind::PermissionDenied;
+            self.findings.add(is_error, format!("{name}: cannot write to `{}`: {error}", path.display()));
+        }
+    }
+
+    pub(super) async fn files(&mut self, env: &Env) {
+        let settings = self.settings;
+        self.findings.require(check_site_files(settings));
+        // A secret that does not exist yet is created by `ozone init`.
+        if !settings.uses_certificates()
+            && access(&settings.cluster.secret_file, Access::READ_OK).is_ok()
+            && let Err(error) = load_secret(&settings.cluster.secret_file)
+        {
+            self.findings.add(true, format!("cluster.secret_file: {error}"));
+        }
+        for role in self.roles.clone() {
+            match role {
+                Role::Om(_) => {
+                    self.findings.require(ozone_om::check_files(&settings.om, env).await);
+                    if let Err(error) = Startup::load(settings) {
+                        self.findings.add(true, error.to_string());
+                    }
+                }
+                Role::Scm(_) => self.topology(),
+                Role::Datanode(_) => {}
+                Role::S3g => self.findings.require(ozone_s3_gateway::check_files(&settings.s3, env)),
+                Role::Httpfs => self.findings.require(ozone_fs_gateway::check_files(&settings.fs, env)),
+            }
+        }
+    }
+
+    /// An SCM starts without its topology, but then places all replicas as if there were one rack.
+    fn topology(&mut self) {
+        let scm = &self.settings.scm;
+        if let Some(script) = scm.topology_script.as_ref().filter(|script| !is_executable(script)) {
+            self.findings.add(true, format!("scm.topology_script: `{}` is not an executable file", script.display()));
+        }
+        let Some(path) = &scm.topology_table else { return };
+        let (errors, warnings) = match std::fs::read(path).map(|bytes| Table::decode(&bytes)) {
+            Ok(table) => (table.errors, table.warnings),
+            Err(error) => (vec![error.to_string()], Vec::new()),
+        };
+        for (is_error, messages) in [(true, errors), (false, warnings)] {
+            for message in messages {
+                self.findings.add(is_error, format!("scm.topology_table `{}`: {message}", path.display()));
+            }
+        }
+    }
+}
