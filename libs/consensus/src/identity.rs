@@ -19,6 +19,8 @@ use crate::core::MemberId;
 
 /// The marker file with which `--init` permits a member with an empty directory to found the group.
 const INIT: &str = "INIT";
+/// The prefix of the directories into which `ozone recover` moves a member's files.
+pub(crate) const ASIDE_PREFIX: &str = "before-recovery-";
 /// The marker file of a restore that has not finished. See [`crate::group::Restore`].
 pub(crate) const RESTORING: &str = "RESTORING";
 
@@ -37,6 +39,11 @@ fn dir_error(role: &str, dir: &Path) -> impl Fn(&dyn std::fmt::Display) -> Error
     move |reason| Error::invalid(format!("{role} data directory `{}`: {reason}", dir.display()))
 }
 
+/// Returns whether an entry of a data directory stays in place when a member's files are moved aside.
+pub(crate) fn is_leftover(name: &str) -> bool {
+    ["LOCK", "lost+found"].contains(&name) || name.starts_with("before-restore-") || name.starts_with(ASIDE_PREFIX)
+}
+
 /// Reads the identity file of a directory. Returns `None` if the directory is missing or empty. `role` is a label such
 /// as `OM`.
 ///
@@ -51,8 +58,10 @@ pub fn load(env: &Env, dir: &Path, role: &str, cluster: ClusterId) -> Result<Opt
     if !env.disk.exists(&path) {
         // A temporary identity file left by a crash does not count as content.
         let temp_name = path.with_extension("tmp").file_name().map(|name| name.to_string_lossy().into_owned());
-        let has_other_files =
-            |names: Vec<String>| names.into_iter().any(|name| !name.starts_with(INIT) && Some(name) != temp_name);
+        let is_preliminary = |name: &str| name.starts_with(INIT) || name.starts_with(crate::generation::FILE);
+        let has_other_files = |names: Vec<String>| {
+            names.into_iter().any(|name| !is_preliminary(&name) && !is_leftover(&name) && Some(name) != temp_name)
+        };
         if env.disk.exists(dir) && has_other_files(env.disk.list(dir).map_err(|e| dir_error(&e))?) {
             return Err(dir_error(&format!("is not empty and does not belong to an {role}")));
         }

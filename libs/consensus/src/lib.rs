@@ -8,6 +8,7 @@
 mod call;
 pub mod core;
 pub mod executor;
+pub mod generation;
 pub mod group;
 pub mod identity;
 pub mod log_store;

@@ -116,6 +116,7 @@ async fn call_method(cluster: &TestCluster, method: &str, tls: &Tls, n: u8) -> R
         // A member that is authenticated fails on this address, and so does not join the group.
         address: String::new(),
         layout: 1,
+        generation: None,
     };
     let mut members = MembersClient::new(cluster.channel(tls).await?);
     let outcome = match method {

@@ -6,6 +6,7 @@ use super::marks::CommitMarks;
 use super::snapshots::GroupDirs;
 use super::{GroupConfig, StopReason};
 use crate::core::{Entry, EntryId, HardState, Membership, Payload};
+use crate::generation;
 use crate::log_store::{Identity, LogStore};
 
 /// Appends a membership entry that contains only this member to its log. Returns the ID of the preceding entry.
@@ -14,8 +15,10 @@ pub(crate) fn make_sole_voter(config: &GroupConfig, env: &Env) -> Result<EntryId
     let _lock = dirs.prepare()?;
     let identity = Identity { group: config.group, member: config.member };
     let mut log = LogStore::open(env.disk.clone(), env.rng.clone(), &dirs.log(), identity, config.limits.log)?;
-    let failed = |source| StopReason::Disk { attempted: "reset the commit marks in", path: config.dir.clone(), source };
+    let failed = |source| StopReason::Disk { attempted: "recover the member in", path: config.dir.clone(), source };
     let marks = CommitMarks::read(&*env.disk, &config.dir).map_err(failed)?;
+    // ORDER: the generation first, so that no other member takes the sole voter for one of its own group.
+    generation::advance(env, &config.dir).map_err(|error| failed(std::io::Error::other(error.message)))?;
     let last = log.last();
     let term = log.hard_state().term.max(last.term).max(marks.highest().term).next();
     let entry = Entry {

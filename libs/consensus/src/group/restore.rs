@@ -31,7 +31,7 @@ const ASIDE_PREFIX: &str = "before-restore-";
 
 /// Returns whether a restore leaves this entry of the data directory where it is.
 fn stays(name: &str) -> bool {
-    [STAGING, "LOCK", "lost+found"].contains(&name) || name.starts_with(RESTORING) || name.starts_with(ASIDE_PREFIX)
+    name == STAGING || name.starts_with(RESTORING) || identity::is_leftover(name)
 }
 
 /// The restore of one data directory. Call the methods in the order of their definitions. All of them block.

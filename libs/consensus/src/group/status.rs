@@ -88,7 +88,7 @@ impl GroupStatus {
         let voters = self.group.members.iter().zip(&self.health).filter(|(member, _)| member.voter);
         let total = voters.clone().count();
         let reachable = voters.filter(|(_, state)| state.health != Health::Unreachable).count();
-        let recover = format!("run `ozone {role} --recover` on the member with the most entries");
+        let recover = format!("run `ozone recover {role}` on the member with the most entries");
         let is_behind = self.report.last < self.floor;
         // A member whose log lost its own promotion has an outdated list of voters.
         let knows_voters = !is_behind || self.group.members.iter().any(|member| member.voter && member.id == self.id);

@@ -1,4 +1,4 @@
-//! `--init` and `--recover`: the two ways to create a group, and the checks that keep them from creating a second one.
+//! Creates a group with `--init`, with the checks that keep it from creating a second one.
 //!
 //! A member with an empty directory cannot distinguish a new cluster from a lost disk while other members are
 //! unreachable. So `--init` only permits a member to found the group. At startup, the member founds the group once
@@ -31,11 +31,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::join::{self, FIND_TIMEOUT, RETRY_DELAY};
+use super::join::{self, Lineage, RETRY_DELAY};
 use super::member::MemberConfig;
 use super::peers::LocalMember;
-use crate::core::MemberId;
-use crate::group::recover::make_sole_voter;
 use crate::identity;
 
 /// How long a member may take to respond.
@@ -45,10 +43,10 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The result of probing one configured member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum PeerState {
-    /// The member belongs to the group that `founder` founded. `has_leader` is set if that group has a leader at an
-    /// address other than the probing member's.
-    InGroup { founder: MemberId, has_leader: bool },
+pub(super) enum PeerState {
+    /// The member belongs to a group. `has_leader` is set if that group has a leader at an address other than the
+    /// probing member's.
+    InGroup { group: Lineage, has_leader: bool },
     /// The member has no group and may found one. The string is its advertised address.
     Candidate(String),
     /// The member has no group and is waiting to join one, or it is the probing member itself.
@@ -62,20 +60,26 @@ enum PeerState {
 enum Decision {
     /// Found a new group.
     Found,
-    /// Join the group of this founder.
-    Join(MemberId),
+    /// Join this group.
+    Join(Lineage),
     /// Wait for the given reason, then probe again.
     Wait(String),
 }
 
-/// Decides whether the member at `own_address` founds the group, given the states of all other configured members.
-fn decide(own_address: &str, may_found: bool, states: &[(String, PeerState)]) -> Decision {
-    let leader = states.iter().find_map(|(_, state)| match state {
-        PeerState::InGroup { founder, has_leader: true } => Some(*founder),
+/// Returns the latest generation among the probed members and the address of one of its members, if it has a leader.
+pub(super) fn joinable_group(states: &[(String, PeerState)]) -> Option<(&str, Lineage)> {
+    let groups = states.iter().filter_map(|(address, state)| match state {
+        PeerState::InGroup { group, has_leader } => Some((address.as_str(), *group, *has_leader)),
         _ => None,
     });
-    if let Some(founder) = leader {
-        return Decision::Join(founder);
+    let (address, group, has_leader) = groups.max_by_key(|(_, group, has_leader)| (group.generation, *has_leader))?;
+    has_leader.then_some((address, group))
+}
+
+/// Decides whether the member at `own_address` founds the group, given the states of all other configured members.
+fn decide(own_address: &str, may_found: bool, states: &[(String, PeerState)]) -> Decision {
+    if let Some((_, group)) = joinable_group(states) {
+        return Decision::Join(group);
     }
     let blocker = |(address, state): &(String, PeerState)| match state {
         PeerState::InGroup { .. } => Some(format!("{address} belongs to a group that has no leader")),
@@ -94,7 +98,7 @@ fn decide(own_address: &str, may_found: bool, states: &[(String, PeerState)]) ->
 }
 
 /// Probes all configured members concurrently. Fails if one of them rejects this member's credentials.
-async fn probe_all(local: &LocalMember, seeds: &[String]) -> Result<Vec<(String, PeerState)>> {
+pub(super) async fn probe_all(local: &LocalMember, seeds: &[String]) -> Result<Vec<(String, PeerState)>> {
     let mut requests = Vec::new();
     for seed in seeds.iter().filter(|seed| **seed != local.address) {
         requests.push(probe(local, seed));
@@ -116,59 +120,50 @@ async fn probe(local: &LocalMember, address: &str) -> Result<(String, PeerState)
 fn classify(local: &LocalMember, reply: &Description) -> PeerState {
     let other = reply.answer.as_ref().filter(|answer| answer.member != local.member.as_bytes()[..]);
     match (reply.unfounded, other) {
-        (None, _) => {
-            PeerState::InGroup { founder: MemberId(reply.founder), has_leader: join::has_leader(local, reply) }
-        }
+        (None, _) => PeerState::InGroup { group: Lineage::of(reply), has_leader: join::has_leader(local, reply) },
         (Some(Unfounded { may_found: true }), Some(other)) => PeerState::Candidate(other.address.clone()),
         (Some(_), _) => PeerState::Empty,
     }
 }
 
-/// Probes the configured members until this member can found the group or join it. Returns the founder's ID if this
-/// member joins.
-///
-/// A member that may found the group waits indefinitely. Any other member gives up after a minute in which no member
-/// may found it.
+/// Probes the configured members until this member can found the group or join it. Returns the group if this member
+/// joins. The wait has no time limit, because an admin may first have to recover the group on another member.
 pub(super) async fn negotiate(
     local: &LocalMember,
     config: &MemberConfig,
     may_found: bool,
     listener: Option<&TcpListener>,
-) -> Result<Option<MemberId>> {
-    let (mut deadline, mut remind_at) = (Instant::now() + FIND_TIMEOUT, Instant::now() + RESPONSE_TIMEOUT);
-    let (mut server, mut is_founding) = (None, may_found);
-    let founder = loop {
-        if let Some(listener) = listener.filter(|_| is_founding && server.is_none()) {
+) -> Result<Option<Lineage>> {
+    let (mut remind_at, mut server, mut is_waiting) = (Instant::now() + RESPONSE_TIMEOUT, None, may_found);
+    let group = loop {
+        if let Some(listener) = listener.filter(|_| is_waiting && server.is_none()) {
             server = Some(TemporaryServer::start(local, may_found, listener)?);
         }
         let states = probe_all(local, &config.members).await?;
         let reason = match decide(&local.address, may_found, &states) {
             Decision::Wait(reason) => reason,
             Decision::Found => break None,
-            Decision::Join(founder) => break Some(founder),
+            Decision::Join(group) => break Some(group),
         };
-        is_founding = may_found || states.iter().any(|(_, state)| matches!(state, PeerState::Candidate(_)));
+        is_waiting = true;
         let name = config.name;
         let text = format!(
             "cannot found or join the {name} group: {reason}; start all members in `{name}.members`; if a majority \
-             of an existing group has lost its data, run `ozone {name} --recover` on a member that has it"
+             of an existing group has lost its data, run `ozone recover {name}` on a member that has it"
         );
-        let now = Instant::now();
-        if is_founding {
-            deadline = now + FIND_TIMEOUT;
-        } else if now >= deadline || states.is_empty() {
+        if states.is_empty() {
             return Err(Error::new(ErrorCode::Unavailable, text));
         }
-        if now >= remind_at {
+        if Instant::now() >= remind_at {
             tracing::warn!("{text}");
-            remind_at = now + REMINDER_INTERVAL;
+            remind_at = Instant::now() + REMINDER_INTERVAL;
         }
         tokio::time::sleep(RETRY_DELAY).await;
     };
     if let Some(server) = server {
         server.stop().await;
     }
-    Ok(founder)
+    Ok(group)
 }
 
 /// Whether `--init` may lead to a new group.
@@ -224,34 +219,6 @@ pub async fn init(
             dir.display()
         ),
     })
-}
-
-/// Makes a stopped member the only voter of its group, and returns a message that tells the admin what to do next.
-///
-/// # Errors
-/// Fails if a configured member is running, the directory is empty or in use, or the log is corrupt.
-pub async fn recover(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<String> {
-    let recovery_error =
-        |reason: String| Error::invalid(format!("cannot recover from `{}`: {reason}", config.dir.display()));
-    let identity = identity::load(env, &config.dir, &config.label(), credentials.cluster)?;
-    let identity = identity.ok_or_else(|| recovery_error("the directory is empty".to_owned()))?;
-    let states =
-        probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &config.members).await?;
-    if let Some((address, _)) = states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. })) {
-        return Err(recovery_error(format!("the member at {address} is running; stop all members of the group first")));
-    }
-    let last = make_sole_voter(&config.group_config(credentials.cluster, &identity), env)?;
-    identity::save(
-        env,
-        &config.dir,
-        &config.label(),
-        credentials.cluster,
-        &identity::Identity { joining: false, ..identity },
-    )?;
-    Ok(format!(
-        "this member is now the only voter, with the entries up to {last}; start it, then move the other members' \
-         directories away and start them with --bootstrap"
-    ))
 }
 
 /// A server on the role's port that responds that this member has no group.
@@ -352,6 +319,7 @@ mod tests {
     use ozone_rpc::pki::CertificateRole;
 
     use super::*;
+    use crate::core::MemberId;
 
     #[tokio::test]
     async fn member_without_a_group_tells_clients_to_retry() {
@@ -362,18 +330,20 @@ mod tests {
             member: ClientId::random(&*env.rng),
             address: listener.local_addr().unwrap().to_string(),
             layout: 1,
+            generation: None,
             credentials: ClusterSecret::new(ClusterId::from_bytes([1; 16]), [1; 32]).into(),
             env,
         };
         let _server = TemporaryServer::start(&local, true, &listener).unwrap();
-        let channel = channel::connect(&local.address, FIND_TIMEOUT, None, CertificateRole::Om).await.unwrap();
+        let channel = channel::connect(&local.address, join::FIND_TIMEOUT, None, CertificateRole::Om).await.unwrap();
         let opened = SessionsClient::new(channel).open(futures::stream::iter([CallBatch::default()])).await;
         assert_eq!(ozone_rpc::status::from_status(&opened.map(drop).unwrap_err()).code, ErrorCode::Unavailable);
     }
 
     #[test]
     fn only_lowest_candidate_founds_and_only_if_no_group_exists() {
-        let group = |has_leader| PeerState::InGroup { founder: MemberId(7), has_leader };
+        let lineage = Lineage { founder: MemberId(7), generation: 0 };
+        let group = |has_leader| PeerState::InGroup { group: lineage, has_leader };
         let candidate = |address: &str| PeerState::Candidate(address.to_owned());
         let kinds = [
             group(true),
@@ -388,8 +358,17 @@ mod tests {
                 let decision = decide("b", may_found, &pair.clone().map(|state| ("x:1".to_owned(), state)));
                 let yields = |state: &PeerState| [candidate("c"), PeerState::Empty].contains(state);
                 assert_eq!(decision == Decision::Found, may_found && pair.iter().all(yields), "{pair:?}");
-                assert_eq!(decision == Decision::Join(MemberId(7)), pair.contains(&group(true)), "{pair:?}");
+                assert_eq!(decision == Decision::Join(lineage), pair.contains(&group(true)), "{pair:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_member_joins_only_the_latest_generation() {
+        let lineage = |generation| Lineage { founder: MemberId(7), generation };
+        let state =
+            |generation, has_leader| ("x:1".to_owned(), PeerState::InGroup { group: lineage(generation), has_leader });
+        assert_eq!(decide("b", false, &[state(5, true), state(0, true)]), Decision::Join(lineage(5)));
+        assert!(matches!(decide("b", false, &[state(5, false), state(0, true)]), Decision::Wait(_)));
     }
 }

@@ -51,13 +51,26 @@ pub(super) fn has_leader(local: &LocalMember, group: &Group) -> bool {
     group.members.iter().any(|member| member.leader && member.address != local.address)
 }
 
-/// Returns the founder of the group at `seeds`, as reported by a member that has a leader and whose log reaches
-/// `committed`.
+/// Identifies the group that a new member joins.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Lineage {
+    pub founder: MemberId,
+    pub generation: u64,
+}
+
+impl Lineage {
+    pub fn of(group: &Group) -> Self {
+        let generation = group.answer.as_ref().and_then(|answer| answer.generation).unwrap_or(0);
+        Self { founder: MemberId(group.founder), generation }
+    }
+}
+
+/// Returns the group at `seeds`, as reported by a member that has a leader and whose log reaches `committed`.
 ///
 /// # Errors
 /// Returns the last member's error if no such member is found within a minute. Fails immediately on an authentication
 /// error or if no other member is configured.
-pub(super) async fn find_founder(local: &LocalMember, seeds: &[String], committed: EntryId) -> Result<MemberId> {
+pub(super) async fn find_group(local: &LocalMember, seeds: &[String], committed: EntryId) -> Result<Lineage> {
     let deadline = Instant::now() + FIND_TIMEOUT;
     loop {
         let mut last_error = Error::invalid("no other member is configured");
@@ -68,7 +81,7 @@ pub(super) async fn find_founder(local: &LocalMember, seeds: &[String], committe
                         format!("the member's log lacks the committed entry {committed}; it may be an older copy");
                     last_error = Error::new(ErrorCode::Unavailable, text).context(seed);
                 }
-                Ok(group) if has_leader(local, &group) => return Ok(MemberId(group.founder)),
+                Ok(group) if has_leader(local, &group) => return Ok(Lineage::of(&group)),
                 Ok(_) => last_error = Error::new(ErrorCode::Unavailable, "the member knows of no leader").context(seed),
                 Err(error) if error.code == ErrorCode::Unauthenticated => return Err(error.context(seed)),
                 Err(error) => last_error = error.context(seed),

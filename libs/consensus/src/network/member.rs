@@ -3,7 +3,7 @@
 //! If a member's files are corrupt and the other members are intact, it discards its state and rejoins as a new member.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ozone_common::env::{Disk, Env};
 use ozone_common::id::{ClientId, ClusterId};
@@ -22,12 +22,13 @@ use tokio_util::task::TaskTracker;
 use super::address_book::AddressBook;
 use super::connections::ConnectedMembers;
 use super::init;
-use super::join;
+use super::join::{self, Lineage};
 use super::monitor::Monitor;
 use super::peers::{GrpcTransport, LocalMember};
 use super::server::Service;
 use crate::core::MemberId;
 use crate::executor::Executor;
+use crate::generation;
 use crate::group::marks::CommitMarks;
 use crate::group::{Group, GroupConfig, Limits, OpenStore, StopReason, corruption};
 use crate::identity::{self, Identity};
@@ -113,7 +114,16 @@ impl MemberConfig {
     pub(super) fn local_member(&self, member: ClientId, credentials: &Credentials, env: &Env) -> LocalMember {
         let Self { service, role, address, layout, .. } = self;
         let (credentials, env) = (credentials.clone(), env.clone());
-        LocalMember { service, role: *role, member, address: address.clone(), layout: *layout, credentials, env }
+        LocalMember {
+            service,
+            role: *role,
+            member,
+            address: address.clone(),
+            layout: *layout,
+            generation: None,
+            credentials,
+            env,
+        }
     }
 
     /// Returns whether the settings name any other member.
@@ -129,6 +139,8 @@ pub struct Member<E: Executor> {
     /// The gRPC service for the other members, which the role must add to its server.
     pub service: MembersServer<Service<E>>,
     tasks: TaskTracker,
+    /// The reason why the member stopped, if it met a later generation of its group.
+    superseded: Arc<OnceLock<Error>>,
 }
 
 impl<E: Executor + Clone> Member<E> {
@@ -187,11 +199,12 @@ impl<E: Executor> Member<E> {
     /// Returns a future that waits for the member's tasks and then closes the group. `stopped` must already be
     /// cancelled, and nothing else may still use the member.
     pub fn close(&self) -> impl Future<Output = Result<()>> + Send + use<E> {
-        let (group, tasks) = (self.group.clone(), self.tasks.clone());
+        let (group, tasks, superseded) = (self.group.clone(), self.tasks.clone(), self.superseded.clone());
         async move {
             tasks.close();
             tasks.wait().await;
-            group.close().await
+            group.close().await?;
+            superseded.get().cloned().map_or(Ok(()), Err)
         }
     }
 }
@@ -247,7 +260,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
             let stopped = || Error::new(ErrorCode::ShuttingDown, "stopped while waiting for the other members");
             return match self.stopped.run_until_cancelled(negotiation).await.ok_or_else(stopped)?? {
                 None => self.with_dir(identity::load_or_create).await,
-                Some(founder) => self.create_joining_identity(founder).await,
+                Some(group) => self.create_joining_identity(group).await,
             };
         }
         if self.config.has_others() || self.config.start_mode == StartMode::RequireExisting {
@@ -262,9 +275,11 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
     }
 
     /// Writes the identity of a new member that has yet to join the group.
-    async fn create_joining_identity(&self, founder: MemberId) -> Result<Identity> {
+    async fn create_joining_identity(&self, group: Lineage) -> Result<Identity> {
+        // ORDER: the generation first, because a member with an identity takes part in the group.
+        self.with_dir(move |env, dir, _, _| generation::save(env, dir, group.generation)).await?;
         let member = ClientId::random(&*self.env.rng);
-        let identity = Identity { member, founder, joining: true };
+        let identity = Identity { member, founder: group.founder, joining: true };
         let saved = identity.clone();
         self.with_dir(move |env, dir, role, cluster| identity::save(env, dir, role, cluster, &saved)).await?;
         Ok(identity)
@@ -299,7 +314,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         self.with_disk(move |disk, dir| corruption::write_marker(disk, dir, &text)).await?;
         let rejoin_error = |error: Error| {
             let name = self.config.name;
-            let advice = format!("start the other members, or run `ozone {name} --recover` on one with intact files");
+            let advice = format!("start the other members, or run `ozone recover {name}` on one with intact files");
             Error::new(
                 error.code,
                 format!("{detail}; cannot recover from the other members: {}; {advice}", error.message),
@@ -311,16 +326,17 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         let mut seeds = AddressBook::open(self.env.disk.clone(), &self.config.dir)?.addresses();
         seeds.retain(|address| !self.config.members.contains(address));
         let seeds = [self.config.members.clone(), seeds].concat();
-        let founder = join::find_founder(&local, &seeds, committed).await.map_err(rejoin_error)?;
+        let group = join::find_group(&local, &seeds, committed).await.map_err(rejoin_error)?;
         self.with_disk(corruption::quarantine).await?;
-        let identity = self.create_joining_identity(founder).await?;
+        let identity = self.create_joining_identity(group).await?;
         self.with_disk(corruption::remove_marker).await?;
         Ok(identity)
     }
 
     /// Opens the group's files under this identity and starts the member's thread.
     async fn open(&self, identity: &Identity) -> Result<Result<(Group<E>, LocalMember, Arc<AddressBook>), StopReason>> {
-        let local = self.local_member(identity.member);
+        let generation = Some(self.with_dir(|env, dir, _, _| generation::load(env, dir)).await?);
+        let local = LocalMember { generation, ..self.local_member(identity.member) };
         let address_book = Arc::new(AddressBook::open(self.env.disk.clone(), &self.config.dir)?);
         let transport = Arc::new(GrpcTransport::new(local.clone(), address_book.clone(), self.config.members.clone()));
         let group = self.config.group_config(self.credentials.cluster, identity);
@@ -353,14 +369,22 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX);
         let (seeds, dir) = (config.members.clone(), config.dir.clone());
-        let monitor = Monitor { local: local.clone(), group: group.clone(), address_book, seeds, dir };
+        let superseded = Arc::new(OnceLock::new());
+        let monitor = Monitor {
+            local: local.clone(),
+            group: group.clone(),
+            address_book,
+            seeds,
+            dir,
+            superseded: superseded.clone(),
+        };
         tasks.spawn(monitor.run(stopped.clone()));
         if identity.joining {
             let join_task = JoinTask { local, seeds: config.members, dir: config.dir, identity };
             // The join makes progress only once the role serves this member's service, which happens shortly.
             tasks.spawn(stopped.run_until_cancelled_owned(join_task.run()));
         }
-        Member { group, service, tasks }
+        Member { group, service, tasks, superseded }
     }
 }
 

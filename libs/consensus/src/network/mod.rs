@@ -18,10 +18,12 @@ mod member;
 mod monitor;
 mod peers;
 mod queue;
+pub mod recovery;
 mod server;
 mod snapshot;
 
 pub use admin::administer;
-pub use init::{FoundingPolicy, init, recover};
+pub use init::{FoundingPolicy, init};
 pub use member::{Member, MemberConfig, StartMode, check_address};
+pub use recovery::recover;
 pub use server::Service;

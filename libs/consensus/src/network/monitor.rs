@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -41,10 +41,12 @@ pub(super) struct Monitor<E: Executor> {
     /// The members' addresses from the settings.
     pub seeds: Vec<String>,
     pub dir: PathBuf,
+    /// Set once a member of a later generation has responded.
+    pub superseded: Arc<OnceLock<Error>>,
 }
 
 impl<E: Executor> Monitor<E> {
-    /// Runs until `stopped` is cancelled.
+    /// Runs until `stopped` is cancelled. Cancels it if the group has a later generation.
     pub async fn run(self, stopped: CancellationToken) {
         let (started, mut connections) = (Instant::now(), BTreeMap::new());
         let (mut saved, mut all_responded) = (CommitMarks::default(), false);
@@ -60,6 +62,10 @@ impl<E: Executor> Monitor<E> {
                 Some(Err(error)) if error.code == ErrorCode::Overloaded => {}
                 // The member has stopped and has logged the reason.
                 Some(Err(_)) | None => return,
+            }
+            if let Some(error) = self.superseded.get() {
+                tracing::error!("{}", error.message);
+                return stopped.cancel();
             }
             let pause = if is_starting { INTERVAL_AT_START } else { INTERVAL };
             if stopped.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
@@ -153,6 +159,12 @@ impl<E: Executor> Monitor<E> {
         let greeting = self.local.greeting();
         let reply = connection.describe(greeting.clone()).await.map_err(|status| from_status(&status))?.into_inner();
         let member = self.local.verify_response(&greeting, reply.answer.as_ref())?;
+        if let Some(other) = reply.answer.as_ref().and_then(|answer| self.local.other_generation(answer)) {
+            if Some(other) > self.local.generation {
+                self.superseded.get_or_init(|| superseded_error(&self.local, address));
+            }
+            return Err(Error::invalid("the process at its address belongs to another generation of this group"));
+        }
         if reply.founder != status.group.founder.0 {
             return Err(Error::invalid("the process at its address does not belong to this group"));
         }
@@ -162,6 +174,14 @@ impl<E: Executor> Monitor<E> {
         }
         Ok((member, connection))
     }
+}
+
+fn superseded_error(local: &LocalMember, address: &str) -> Error {
+    let name = format!("{:?}", local.role).to_ascii_lowercase();
+    Error::invalid(format!(
+        "the {name} group was recovered or restored at {address}, so this member has an abandoned state and stops. \
+         Run `ozone recover rejoin {name}` on this host. If the recovery was a mistake, stop that member instead"
+    ))
 }
 
 /// Extracts the report from a member's response. An earlier release sends indexes without terms.

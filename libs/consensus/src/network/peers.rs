@@ -57,6 +57,8 @@ pub(super) struct LocalMember {
     pub address: String,
     /// The latest layout version that this build supports.
     pub layout: u32,
+    /// The generation of this member's group, or `None` if it has no group.
+    pub generation: Option<u64>,
     pub credentials: Credentials,
     pub env: Env,
 }
@@ -98,7 +100,18 @@ impl LocalMember {
     /// Wraps a signed `hello` in a handshake message with this member's ID, address and layout version.
     pub fn greeting_with(&self, hello: ozone_proto::rpc::v1::Hello) -> Greeting {
         let member = bytes::Bytes::copy_from_slice(self.member.as_bytes());
-        Greeting { hello: Some(hello), member, address: self.address.clone(), layout: self.layout }
+        Greeting {
+            hello: Some(hello),
+            member,
+            address: self.address.clone(),
+            layout: self.layout,
+            generation: self.generation,
+        }
+    }
+
+    /// Returns the generation of the sender of `greeting` if it differs from this member's.
+    pub fn other_generation(&self, greeting: &Greeting) -> Option<u64> {
+        greeting.generation.filter(|other| self.generation.is_some_and(|own| own != *other))
     }
 
     /// Verifies the response to the handshake `sent`, and returns the ID of the member that responded.

@@ -58,6 +58,12 @@ impl<E: Executor> Service<E> {
         if greeting.address.is_empty() || greeting.address.len() > ADDRESS_MAX || greeting.address.contains('\n') {
             return Err(Error::invalid("invalid member address: it is empty, too long or contains a newline"));
         }
+        if self.local.other_generation(greeting).is_some() {
+            return Err(Error::invalid(format!(
+                "the member at {} belongs to another generation of this group; see `ozone recover rejoin --help`",
+                greeting.address
+            )));
+        }
         let member = MemberId::from_identity(peer.client);
         if member == MemberId::from_identity(self.local.member) {
             return Err(Error::invalid(format!(
@@ -75,6 +81,15 @@ impl<E: Executor> Service<E> {
             self.local.greeting_with(server_hello(hello, *own_id, *role, credentials, service, env)),
             connected,
         ))
+    }
+
+    /// Responds to a member of another generation with only the handshake, which names this member's generation.
+    fn greet_other_generation(&self, greeting: &Greeting, connection: &ConnectionInfo) -> Result<GroupReply> {
+        self.local.authenticate(&self.authenticator, greeting, connection)?;
+        let LocalMember { role, member, credentials, service, env, .. } = &self.local;
+        let hello = required(greeting.hello.as_ref(), "greeting.hello")?;
+        let response = self.local.greeting_with(server_hello(hello, *member, *role, credentials, service, env));
+        Ok(GroupReply { answer: Some(response), ..GroupReply::default() })
     }
 
     async fn receive_messages(
@@ -179,8 +194,11 @@ impl<E: Executor> Members for Service<E> {
     }
 
     async fn describe(&self, request: Request<Greeting>) -> Result<Response<GroupReply>, Status> {
-        let (_, response, _connected) =
-            self.authenticate(Some(request.get_ref()), &ConnectionInfo::of(&request)).map_err(to_status)?;
+        let (greeting, connection) = (request.get_ref(), ConnectionInfo::of(&request));
+        if self.local.other_generation(greeting).is_some() {
+            return self.greet_other_generation(greeting, &connection).map(Response::new).map_err(to_status);
+        }
+        let (_, response, _connected) = self.authenticate(Some(greeting), &connection).map_err(to_status)?;
         self.reply(response).await
     }
 

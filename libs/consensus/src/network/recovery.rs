@@ -1,0 +1,173 @@
+//! The offline steps that recover a group after it has lost its quorum (docs/operations/recovery.md).
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ozone_common::env::Env;
+use ozone_common::id::ClientId;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_rpc::Credentials;
+use tokio::time::Instant;
+
+use super::init::{PeerState, joinable_group, probe_all};
+use super::join::RETRY_DELAY;
+use super::member::MemberConfig;
+use crate::core::EntryId;
+use crate::generation;
+use crate::group::marks::CommitMarks;
+use crate::group::recover::make_sole_voter;
+use crate::identity::{self, ASIDE_PREFIX, Identity, is_leftover};
+
+/// LIMIT: how long [`find_running_group`] waits for a leader.
+const LEADER_WAIT: Duration = Duration::from_secs(15);
+/// The directory into which files are being moved. It gets its final name once it has all of them.
+const PARTIAL: &str = "before-recovery-partial";
+
+fn refusal(config: &MemberConfig, reason: &dyn std::fmt::Display) -> Error {
+    Error::invalid(format!("{} data directory `{}`: {reason}", config.label(), config.dir.display()))
+}
+
+fn require_unused(config: &MemberConfig, env: &Env) -> Result<()> {
+    env.disk.lock(&config.dir).map(drop).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => refusal(config, &"is in use; stop this member first"),
+        _ => refusal(config, &error),
+    })
+}
+
+async fn probe(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<Vec<(String, PeerState)>> {
+    probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &config.members).await
+}
+
+/// Checks that no other configured member is running with a state. Members that are waiting to join do not count.
+///
+/// # Errors
+/// Fails if one is, or if a member rejects the credentials.
+pub async fn require_stopped_group(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<()> {
+    let states = probe(config, credentials, env).await?;
+    if let Some((address, _)) = joinable_group(&states) {
+        return Err(Error::invalid(format!(
+            "the member at {address} is running and has a leader, so the {} group needs no recovery; to join it, run \
+             `ozone recover rejoin {}`",
+            config.label(),
+            config.name
+        )));
+    }
+    match states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. })) {
+        Some((address, _)) => Err(Error::invalid(format!(
+            "the member at {address} is running; stop all members of the {} group that have data first",
+            config.label()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that [`recover`] can run, and returns the last entry that the member is known to have applied.
+///
+/// # Errors
+/// Fails if a configured member is running, or if the directory is empty or in use.
+pub async fn check_survivor(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<EntryId> {
+    load_survivor(config, credentials, env)?;
+    require_unused(config, env)?;
+    require_stopped_group(config, credentials, env).await?;
+    Ok(CommitMarks::read(&*env.disk, &config.dir).map_err(|error| refusal(config, &error))?.applied)
+}
+
+fn load_survivor(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<Identity> {
+    let identity = identity::load(env, &config.dir, &config.label(), credentials.cluster)?;
+    identity.ok_or_else(|| refusal(config, &"the directory is empty; recover on a member that still has its data"))
+}
+
+/// Makes a stopped member the only voter of its group, and returns a message that tells the admin what to do next.
+///
+/// # Errors
+/// Fails if a configured member is running, the directory is empty or in use, or the log is corrupt.
+pub async fn recover(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<String> {
+    check_survivor(config, credentials, env).await?;
+    let identity = load_survivor(config, credentials, env)?;
+    let last = make_sole_voter(&config.group_config(credentials.cluster, &identity), env)?;
+    identity::save(env, &config.dir, &config.label(), credentials.cluster, &Identity { joining: false, ..identity })?;
+    Ok(format!(
+        "this member is now the only voter, with the entries up to {last}; start it, then move the other members' \
+         directories away and start them with --bootstrap"
+    ))
+}
+
+/// Returns the address of another configured member that has a leader, and whether the member in `config.dir` belongs
+/// to the same generation.
+///
+/// # Errors
+/// Fails if there is no such member within 15 s.
+pub async fn find_running_group(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<(String, bool)> {
+    let deadline = Instant::now() + LEADER_WAIT;
+    loop {
+        let states = probe(config, credentials, env).await?;
+        if let Some((address, group)) = joinable_group(&states) {
+            return Ok((address.to_owned(), group.generation == generation::load(env, &config.dir)?));
+        }
+        if states.is_empty() || Instant::now() >= deadline {
+            let text = format!(
+                "no other member of the {} group has a leader, so `{}` may hold its only state and was not changed; \
+                 start the recovered or restored member first",
+                config.label(),
+                config.dir.display()
+            );
+            return Err(Error::new(ErrorCode::Unavailable, text));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+fn list(config: &MemberConfig, env: &Env) -> Result<Vec<String>> {
+    if !env.disk.exists(&config.dir) {
+        return Ok(Vec::new());
+    }
+    env.disk.list(&config.dir).map_err(|error| refusal(config, &error))
+}
+
+/// Returns whether the data directory has files for [`set_aside`] to move.
+///
+/// # Errors
+/// Fails if the directory is in use, or has files that are not those of this role.
+pub fn has_files(config: &MemberConfig, env: &Env) -> Result<bool> {
+    let names = list(config, env)?;
+    if names.iter().all(|name| is_leftover(name) && name != PARTIAL) {
+        return Ok(false);
+    }
+    let own = [config.label(), PARTIAL.into(), "BEGUN".into(), "INIT".into(), generation::FILE.into()];
+    if !names.iter().any(|name| own.contains(name)) {
+        return Err(refusal(config, &format_args!("is not empty and does not belong to an {}", config.label())));
+    }
+    require_unused(config, env)?;
+    Ok(true)
+}
+
+/// Moves a stopped member's files into a new subdirectory, so that its data directory counts as empty. Returns that
+/// subdirectory, or `None` if there were no files. A repeated call completes an interrupted one.
+///
+/// # Errors
+/// See [`has_files`]. Also fails on a disk error.
+pub fn set_aside(config: &MemberConfig, env: &Env) -> Result<Option<PathBuf>> {
+    if !has_files(config, env)? {
+        return Ok(None);
+    }
+    let (disk, dir) = (&env.disk, &config.dir);
+    let mut names = list(config, env)?;
+    names.retain(|name| !is_leftover(name));
+    // ORDER: the identity file first. A member does not start on the remaining files without it.
+    names.sort_by_key(|name| *name != config.label());
+    let (partial, aside) = (dir.join(PARTIAL), dir.join(format!("{ASIDE_PREFIX}{}", env.clock.now_ms())));
+    let move_all = || -> io::Result<()> {
+        let _lock = disk.lock(dir)?;
+        disk.create_dir_all(&partial)?;
+        for name in &names {
+            disk.rename(&dir.join(name), &partial.join(name))?;
+            disk.sync_dir(&partial)?;
+            disk.sync_dir(dir)?;
+        }
+        disk.rename(&partial, &aside)?;
+        disk.sync_dir(dir)
+    };
+    move_all().map_err(|error| refusal(config, &format_args!("failed to move its files aside: {error}")))?;
+    Ok(Some(aside))
+}
