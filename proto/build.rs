@@ -16,6 +16,7 @@ const FILES: &[&str] = &[
     "om/v1/identity.proto",
     "om/v1/setting.proto",
     "scm/v1/scm.proto",
+    "scm/v1/label.proto",
     "scm/v1/rollback.proto",
     "scm/v1/security.proto",
     "datanode/v1/data.proto",

@@ -40,6 +40,11 @@ impl Leadership {
         self.current.borrow().filter(|_| !self.is_suspended.load(Ordering::SeqCst))
     }
 
+    /// Returns the current leader term like [`Leadership::current`], but also while the leader's work is suspended.
+    pub fn even_if_suspended(&self) -> Option<LeaderTerm> {
+        *self.current.borrow()
+    }
+
     /// Suspends or resumes all work that only a leader may do.
     pub fn suspend(&self, is_suspended: bool) {
         if self.is_suspended.swap(is_suspended, Ordering::SeqCst) && !is_suspended {

@@ -32,7 +32,9 @@ mod service;
 pub mod tables;
 
 pub use config::Config;
-pub use server::{Handle, init, init_member, recover, start};
+pub use rollback::offline::request_recovery;
+pub use server::{Handle, init, init_member, member_config, recover, start};
+pub use tables::recovery::mark_restored;
 
 #[cfg(test)]
 mod group_test;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::config::Config;
+use crate::execute::adopter::Adoptions;
 use crate::execute::delete_tracker::DeleteTracker;
 use crate::execute::health_check::HealthReport;
 use crate::execute::queue::Queues;
@@ -65,6 +66,7 @@ pub(crate) struct Scm {
     pub log: SharedLog,
     pub leadership: Leadership,
     pub witnesses: Witnesses,
+    pub adoptions: Adoptions,
     pub security: Security,
     pub wakeups: Arc<Wakeups>,
     /// Hold this lock only briefly, and never across an await.
@@ -138,6 +140,7 @@ impl Scm {
             log,
             leadership: Leadership::default(),
             witnesses: Witnesses::default(),
+            adoptions: Adoptions::default(),
             wakeups,
             observed: Mutex::new(observed),
             full_reports: Semaphore::new(1),
@@ -150,6 +153,8 @@ impl Scm {
             started,
         });
         scm.update_safe_mode();
+        // ORDER: before any loop starts, so that none acts on the records of an unfinished recovery.
+        crate::rollback::review(&scm)?;
         Ok(scm)
     }
 

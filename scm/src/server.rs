@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
-use crate::execute::{closer, deleter, packer, refill, replicator, topology};
+use crate::execute::{adopter, closer, deleter, labeler, packer, refill, replicator, topology};
 use crate::executor::ScmExecutor;
 use crate::leadership;
 use crate::log::{SharedLog, Wakeups};
@@ -127,7 +127,7 @@ pub(crate) fn store_options(config: &Config) -> RocksOptions {
 }
 
 /// Returns the consensus settings of this member, which the other members reach at `address`.
-pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
+pub fn member_config(config: &Config, address: String) -> MemberConfig {
     MemberConfig {
         name: "scm",
         service: MEMBERS_SERVICE,
@@ -143,7 +143,6 @@ pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
 }
 
 /// Opens this SCM's Raft member and replays its log.
-#[cfg(feature = "test-util")]
 pub(crate) async fn open_member(
     config: &Config,
     address: String,
@@ -212,6 +211,8 @@ pub(crate) async fn serve(
     spawn_grpc_server("SCM", &tasks, listeners.service, channel::high_fan_in_server(), routes, tls, shutdown.clone());
     tasks.spawn(leadership::run(scm.clone(), shutdown.clone()));
     tasks.spawn(rollback::monitor::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(adopter::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(labeler::run(scm.clone(), shutdown.clone()));
     tasks.spawn(closer::run(scm.clone(), shutdown.clone()));
     tasks.spawn(deleter::run(scm.clone(), shutdown.clone()));
     tasks.spawn(replicator::run(scm.clone(), shutdown.clone()));

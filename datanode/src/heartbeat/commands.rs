@@ -10,7 +10,8 @@ use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1::{
-    CloseContainer, DeleteBlocks, DeleteReplica, Marks, NodeMarks, PackContainer, ReplicateContainer,
+    CloseContainer, DeleteBlocks, DeleteReplica, Marks, NodeMarks, PackContainer, ReplicaDescription, ReplicaLabel,
+    ReplicateContainer,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -37,6 +38,8 @@ pub(crate) struct CommandExecutor {
     /// leader resends those of the old one. The key includes the containers, because the SCM can resend a transaction
     /// with more containers if this datanode has received another replica in the meantime.
     running_deletes: Mutex<BTreeMap<(u64, Vec<u64>), Vec<Arc<Subscriber>>>>,
+    /// Held while labels are written.
+    labeling: Mutex<()>,
     replicator: Arc<Replicator>,
     tasks: TaskTracker,
     metrics: Arc<HeartbeatMetrics>,
@@ -63,6 +66,7 @@ impl CommandExecutor {
             clock,
             permits,
             running_deletes: Mutex::default(),
+            labeling: Mutex::default(),
             replicator,
             tasks,
             metrics,
@@ -93,6 +97,35 @@ impl CommandExecutor {
         self.tasks.spawn_blocking(move || {
             if let Err(error) = executor.marks.update(marks, term, &executor.term) {
                 executor.record_failure("store marks", Subject::Term(term), &error);
+            }
+            drop(permit);
+        });
+    }
+
+    /// Stores labels, unless an earlier command is still doing so. The SCM sends the missing ones again.
+    pub fn label(self: &Arc<Self>, labels: Vec<ReplicaLabel>, permit: OwnedSemaphorePermit) {
+        let executor = self.clone();
+        self.tasks.spawn_blocking(move || {
+            let Some(_labeling) = executor.labeling.try_lock() else { return };
+            for label in labels {
+                if let Err(error) = executor.store.set_label(&label) {
+                    executor.record_failure("label", Subject::Container(label.container), &error);
+                }
+            }
+            drop(permit);
+        });
+    }
+
+    /// Describes replicas on `subscriber`'s stream.
+    pub fn describe(self: &Arc<Self>, containers: Vec<u64>, subscriber: Arc<Subscriber>, permit: OwnedSemaphorePermit) {
+        let executor = self.clone();
+        self.tasks.spawn_blocking(move || {
+            for container in containers {
+                let described = container_id(container).and_then(|id| executor.store.describe_replica(id));
+                subscriber.add_description(described.unwrap_or_else(|error| {
+                    executor.record_failure("describe", Subject::Container(container), &error);
+                    ReplicaDescription { container, ..ReplicaDescription::default() }
+                }));
             }
             drop(permit);
         });

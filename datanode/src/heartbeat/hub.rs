@@ -123,6 +123,7 @@ impl Subscription {
         let replicas = pending.next_report(REPLICAS_MAX, |after, limit| self.hub.store.report_after(after, limit));
         drop(state);
         let (corrupt, delete_acks) = (std::mem::take(&mut pending.corrupt), std::mem::take(&mut pending.delete_acks));
+        let descriptions = std::mem::take(&mut pending.descriptions);
         pending.volumes_changed = false;
         if !pending.all_replicas_sent() {
             self.subscriber.changed.notify_one();
@@ -145,6 +146,7 @@ impl Subscription {
                 .collect(),
             copying: self.hub.replicator.in_progress().into_iter().map(ContainerId::get).collect(),
             packed: self.hub.replicator.packed().into_iter().map(ContainerId::get).collect(),
+            descriptions,
             ..replicas
         }
     }
@@ -156,6 +158,12 @@ impl Subscription {
 }
 
 impl Subscriber {
+    /// Queues the description of a replica that the SCM requested.
+    pub fn add_description(&self, description: wire::ReplicaDescription) {
+        self.pending.lock().descriptions.push(description);
+        self.changed.notify_one();
+    }
+
     /// Queues the acknowledgement of a delete transaction that is durable.
     pub fn acknowledge_delete(&self, transaction: u64) {
         self.pending.lock().delete_acks.insert(transaction);

@@ -22,6 +22,7 @@ pub(super) struct PendingReport {
     replicas: BTreeMap<ContainerId, ReplicaReport>,
     pub corrupt: BTreeMap<BlockId, String>,
     pub delete_acks: BTreeSet<u64>,
+    pub descriptions: Vec<wire::ReplicaDescription>,
     pub volumes_changed: bool,
     /// During a full report, the last container ID that was sent, or 0 at the start.
     full_report_cursor: Option<u64>,
@@ -40,7 +41,11 @@ impl PendingReport {
 
     /// Returns whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
-        self.all_replicas_sent() && self.corrupt.is_empty() && self.delete_acks.is_empty() && !self.volumes_changed
+        self.all_replicas_sent()
+            && self.corrupt.is_empty()
+            && self.delete_acks.is_empty()
+            && self.descriptions.is_empty()
+            && !self.volumes_changed
     }
 
     /// Returns whether no replicas remain to be reported.
@@ -95,6 +100,7 @@ fn replica_to_proto(replica: &ReplicaReport) -> wire::ContainerReplicaReport {
         block_ids: replica.block_ids,
         merged: replica.merged,
         revision: replica.revision,
+        label: replica.label as i32,
     }
 }
 
@@ -117,6 +123,7 @@ mod tests {
             block_ids: 0,
             merged: 0,
             revision: 0,
+            label: wire::LabelState::Missing,
             container,
             state,
             epoch: 1,

@@ -238,6 +238,10 @@ impl Reporter {
                         Some(Command::Pack(pack)) => self.executor.pack(term, pack),
                         Some(Command::DeleteReplica(delete)) => self.executor.remove(term, delete, permit),
                         Some(Command::Marks(marks)) => self.executor.store_marks(term, marks, permit),
+                        Some(Command::Label(command)) => self.executor.label(command.labels, permit),
+                        Some(Command::Describe(command)) => {
+                            self.executor.describe(command.containers, subscription.subscriber.clone(), permit);
+                        }
                         Some(Command::FullReport(_)) => subscription.start_full_report(),
                         Some(Command::Refused(refused)) => {
                             let text = format!("the SCM closed the heartbeat stream: {}", refused.reason);

@@ -9,6 +9,7 @@ use ozone_common::env::DiskFile;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_kvstore::Batch;
 
+use crate::format::label;
 use crate::format::manifest::{Corruption, Manifest};
 use crate::format::record::{Header, Kind, SEGMENT_HEADER_BYTES};
 use crate::format::row::{CountsRow, SegmentRow, container_key_ranges, id_hash};
@@ -41,6 +42,7 @@ pub(super) fn open_replica(
     now_ms: u64,
 ) -> Result<Arc<Replica>, Error> {
     let replica = Arc::new(Replica::new(id, volume.number, dir, manifest.epoch, manifest.members()));
+    replica.state.lock().label = label::state(label::load(&*volume.disk, &replica.dir, id).as_ref());
     let mut recovery = Recovery {
         volume,
         replica: &replica,

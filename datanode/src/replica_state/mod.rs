@@ -18,6 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
+use ozone_proto::scm::v1::LabelState;
 use parking_lot::Mutex;
 
 use self::local_set::LocalSet;
@@ -85,6 +86,8 @@ pub(crate) struct State {
     pub merged: u32,
     /// See [`ReplicaReport::revision`].
     pub revision: u32,
+    /// The state of the label in the replica's directory.
+    pub label: LabelState,
 }
 
 /// The in-memory copy of a segment's index row, and its type.
@@ -155,6 +158,7 @@ impl Replica {
             is_dropped: false,
             merged: 0,
             revision: 0,
+            label: LabelState::Missing,
         };
         let totals = Totals { next_segment: 1, ..Totals::default() };
         Self { id, volume, dir, state: Mutex::new(state), totals: Mutex::new(totals), manifest_lock: Mutex::new(()) }
@@ -222,6 +226,7 @@ impl Replica {
             block_ids: totals.counts.ids,
             merged: state.merged,
             revision: state.revision,
+            label: state.label,
         })
     }
 

@@ -24,6 +24,7 @@
 //!   CLOSING until the SCM closes them. Unfinished blocks can still be sealed at their recovered length.
 //! - Operations on the replicas of a failed volume fail with `VolumeFailed`. The other volumes keep working.
 
+mod label;
 mod replicas;
 mod restore;
 #[cfg(test)]

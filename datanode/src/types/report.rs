@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use ozone_common::id::{BlockId, ContainerId, DiskVolumeId};
 use ozone_common::media::Media;
+use ozone_proto::scm::v1::LabelState;
 
 /// State of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +49,8 @@ pub struct ReplicaReport {
     pub merged: u32,
     /// Number of merges that added blocks since the datanode started.
     pub revision: u32,
+    /// Whether the replica has a label.
+    pub label: LabelState,
 }
 
 impl ReplicaReport {
@@ -66,6 +69,7 @@ impl ReplicaReport {
             block_ids: 0,
             merged: 0,
             revision: 0,
+            label: LabelState::Missing,
         }
     }
 }

@@ -16,6 +16,8 @@ use crate::tables::switch::{BackgroundService, Switch};
 pub enum Command {
     /// Stores high-water marks, or accepts a rollback.
     Marks(super::marks::MarkChange),
+    /// Writes the record of a container from its reported replicas, after the SCM has lost state.
+    Adopt(Box<super::adoption::Adoption>),
     /// Changes certificates, join tokens, roots or keys.
     Security(super::security::SecurityChange),
     /// Allocates block IDs.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ozone_common::id::{ContainerId, DatanodeId};
+use ozone_common::id::{ContainerId, DatanodeId, LOCAL_MAX};
 use ozone_common::replication::Redundancy;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Batch, Read, Result};
@@ -12,6 +12,7 @@ use super::{Hint, Outcome, Reply};
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::deleted_block::{self, Deletion, Range};
 use crate::tables::packing;
+use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
 
 pub(super) fn queue_deletes(
@@ -23,21 +24,27 @@ pub(super) fn queue_deletes(
     if om_sequence <= Sequence::OmDelete.last(view)? {
         return Ok(Outcome::success(rows, Reply::Empty));
     }
-    let mut containers: BTreeMap<ContainerId, (Container, Vec<Range>)> = BTreeMap::new();
+    let mut containers: BTreeMap<ContainerId, (Option<Container>, Vec<Range>)> = BTreeMap::new();
+    let last_lost = Recovery::read(view)?.last_container;
     let ids: Vec<ContainerId> = deletes.iter().map(|(id, _)| *id).collect();
     for (found, (id, ranges)) in container::get_many(view, &ids).zip(deletes) {
         // An ID that was never allocated means that the OM's metadata is wrong. Reject the command, because skipping
         // the ID would hide leaked space or lost data.
-        let (_, Some(container)) = found? else {
+        let (_, container) = found?;
+        if container.is_none() && id.get() > last_lost {
             let text = format!("cannot delete blocks of container {id}: the container does not exist");
             return Ok(Outcome::reject(Error::new(ErrorCode::ContainerNotFound, text)));
-        };
-        if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
+        }
+        if container
+            .as_ref()
+            .is_some_and(|container| matches!(container.replication.redundancy, Redundancy::EcPacked(_)))
+        {
             return Ok(super::packing::reject_packed_id(id));
         }
+        let next_local = container.as_ref().map_or(LOCAL_MAX + 1, |container| container.next_local);
         for range in &ranges {
             let end = range.first.checked_add(range.count);
-            if range.first == 0 || range.count == 0 || end.is_none_or(|end| end > container.next_local) {
+            if range.first == 0 || range.count == 0 || end.is_none_or(|end| end > next_local) {
                 let text = format!(
                     "cannot delete {} blocks from local ID {} of container {id}: the range was never allocated",
                     range.count, range.first
@@ -56,6 +63,11 @@ pub(super) fn queue_deletes(
     Sequence::DeleteTransaction.set(&mut rows, transaction);
     let mut live = Vec::with_capacity(containers.len());
     for (id, (container, ranges)) in containers {
+        let Some(container) = container else {
+            // The record was lost in a rollback. The delete waits until a datanode reports the container.
+            packing::put_delete(&mut rows, id, transaction, &ranges);
+            continue;
+        };
         if let Some(packing) = packing::get(view, id)? {
             packing.record_delete(&mut rows, transaction, &ranges);
         }

@@ -1,19 +1,19 @@
 //! Commands that store high-water marks and accept a rollback (docs/operations/rollback.md).
 
 use bytes::Bytes;
-use ozone_common::id::{DatanodeId, LOCAL_MAX};
+use ozone_common::id::DatanodeId;
 use ozone_consensus::executor::Stamp;
 use ozone_consensus::timeline::Mark;
 use ozone_kvstore::{Batch, Read, Result};
 
-use super::{Hint, Outcome, Reply};
-use crate::tables::container::{self, Container, ContainerState, Phase};
+use super::{Hint, Outcome, Reply, adoption};
 use crate::tables::marks::{self, NodeMark, TIMELINE};
+use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
 
 /// Number of container IDs and delete transactions to skip after a rollback, beyond the highest that any role reported.
-/// The lost history may have issued a few more after the last mark was stored.
-const SKIPPED_IDS: u64 = 10_000;
+/// The datanodes with the latest marks may be offline.
+const SKIPPED_IDS: u64 = 1_000_000;
 
 /// A change to the stored high-water marks.
 #[derive(Clone, Debug)]
@@ -24,6 +24,10 @@ pub enum MarkChange {
     RecordNodes(Vec<NodeProgress>),
     /// Continues with the current state although other roles have seen a later one.
     AcceptScmRollback(HighWater),
+    /// Makes the SCM accept its state by itself once the other roles have reported.
+    RequestRecovery,
+    /// Resumes the SCM's work after the reported containers have been adopted.
+    FinishAdoption,
     /// Clears the list of datanodes that started on older files.
     AcceptNodeRollbacks,
 }
@@ -82,6 +86,8 @@ pub(super) fn apply_change(view: &dyn Read, stamp: Stamp, apply_change: MarkChan
             }
         }
         MarkChange::AcceptScmRollback(seen) => return accept_scm_rollback(view, stamp, seen),
+        MarkChange::RequestRecovery => Recovery { is_requested: true, ..Recovery::read(view)? }.put(&mut rows),
+        MarkChange::FinishAdoption => Recovery { is_adopting: false, ..Recovery::read(view)? }.put(&mut rows),
         MarkChange::AcceptNodeRollbacks => {
             for (node, mark) in marks::rolled_back(view)? {
                 NodeMark { rolled_back_ms: 0, last_container: 0, ..mark }.put(&mut rows, node);
@@ -107,28 +113,16 @@ fn record_node(view: &dyn Read, stamp: Stamp, progress: NodeProgress, rows: &mut
     Ok(())
 }
 
-/// The lost history may have issued any remaining block ID of the containers that were filling. This closes those
-/// containers and counts all their IDs as issued, so that no ID is issued twice and the SCM accepts the OM's deletes of
-/// those blocks.
+/// Skips all IDs that the lost history may have issued, and begins the adoption of the reported containers.
 fn accept_scm_rollback(view: &dyn Read, stamp: Stamp, seen: HighWater) -> Result<Outcome> {
-    let (mut rows, mut closed) = (Batch::new(), Vec::new());
-    for phase in [Phase::Filling, Phase::Spent, Phase::Closing] {
-        for before in container::in_phase(view, phase, None)? {
-            let after = Container {
-                state: ContainerState::Closing,
-                next_local: LOCAL_MAX + 1,
-                spent_ms: before.spent_ms.max(1),
-                ..before.clone()
-            };
-            after.put(&mut rows, Some(&before));
-            closed.push(before.id);
-        }
-    }
-    for (sequence, seen) in
-        [(Sequence::Container, seen.container), (Sequence::DeleteTransaction, seen.delete_transaction)]
-    {
-        sequence.set(&mut rows, sequence.last(view)?.max(seen).saturating_add(SKIPPED_IDS));
-    }
+    let mut rows = Batch::new();
+    let closed = adoption::distrust_unsettled(view, &mut rows)?;
+    let skip =
+        |sequence: Sequence, seen: u64| sequence.last(view).map(|last| last.max(seen).saturating_add(SKIPPED_IDS));
+    let last_container = skip(Sequence::Container, seen.container)?;
+    Sequence::Container.set(&mut rows, last_container);
+    Sequence::DeleteTransaction.set(&mut rows, skip(Sequence::DeleteTransaction, seen.delete_transaction)?);
+    Recovery { is_requested: false, is_adopting: true, last_container }.put(&mut rows);
     TIMELINE.accept_loss(view, stamp, seen.mark, &mut rows)?;
     Ok(Outcome::success(rows, Reply::Empty).with_hint(Hint::Containers(closed)))
 }

@@ -7,6 +7,7 @@ pub mod command;
 #[cfg(test)]
 pub mod invariants;
 
+pub mod adoption;
 mod allocate;
 mod container;
 pub mod deletion_log;
@@ -102,6 +103,7 @@ pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcom
 fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     match command {
         Command::Marks(change) => marks::apply_change(view, stamp, change),
+        Command::Adopt(adopted) => adoption::adopt(view, stamp, *adopted),
         Command::Security(change) => security::apply_change(view, stamp, change),
         Command::AllocateBlocks(request) => allocate::allocate_blocks(view, stamp, request),
         Command::ReportFailedReplicas { container, epoch, failed } => {

@@ -15,7 +15,7 @@ use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{ErrorCode, Result};
-use ozone_proto::scm::v1::{CloseContainer, DeleteReplica, node_command};
+use ozone_proto::scm::v1::{CloseContainer, DeleteReplica, ReplicaState, node_command};
 use tokio_util::sync::CancellationToken;
 
 use crate::core::Command;
@@ -28,6 +28,7 @@ use crate::plan::container_close::{CloseLimits, Content, LossAction, Replica, St
 use crate::plan::marks;
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, Container, ContainerState, Phase};
+use crate::tables::recovery::Recovery;
 
 /// Maximum interval between reviews of all active containers and all datanodes. A short `stale_after` shortens it.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
@@ -240,7 +241,10 @@ impl Closer {
         for container in container::get_many(&*store, &ids) {
             let (id, container) = container.map_err(storage_error)?;
             let Some(container) = container else {
-                self.warn_unknown_container(id);
+                match id.get() <= Recovery::read(&*store).map_err(storage_error)?.last_container {
+                    true => self.scm.adoptions.add_unrecorded(id),
+                    false => self.warn_unknown_container(id),
+                }
                 continue;
             };
             let is_open = container.state == ContainerState::Open;
@@ -321,10 +325,13 @@ impl Closer {
         let all_deleted = deleted
             .iter()
             .any(|count| *count == container.next_local.checked_sub(1).filter(|ids| *ids > 0) && count.is_some());
+        let is_closed = |replica: &Replica| replica.state == ReplicaState::Closed;
         match step {
             _ if all_deleted && !matches!(container.replication.redundancy, Redundancy::EcPacked(_)) => Step::Delete,
             // Replicas that were rolled back also look empty, and the up-to-date replicas may still return.
             Step::Delete if !deleted.iter().any(|count| marks::explains_emptiness(container, *count)) => Step::Nothing,
+            // Without the time of opening, no datanode can confirm that its placeholder never had a block.
+            Step::CloseReplicas(_) if container.opened_ms == 0 && replicas.iter().all(is_closed) => Step::Nothing,
             step => step,
         }
     }

@@ -1,11 +1,13 @@
 //! The background tasks that carry out the planners' decisions, and the command queues to datanodes.
 
+pub mod adopter;
 pub mod closer;
 pub mod decommission_status;
 pub mod delete_tracker;
 pub mod deleter;
 pub mod health_check;
 mod in_flight;
+pub mod labeler;
 pub mod packer;
 mod pending_deletes;
 pub mod queue;

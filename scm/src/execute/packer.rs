@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::core::Command;
 use crate::core::packing::Step;
+use crate::execute::labeler;
 use crate::execute::pending_deletes::Sweep;
 use crate::execute::reconcile::observed_replicas;
 use crate::executor::address;
@@ -121,6 +122,10 @@ impl Packer {
                 continue;
             };
             if let Some(step) = self.next_step(leading, &packing, target, active)? {
+                // ORDER: the labels before the switch, because they are the only other record of the new location.
+                if step == Step::Activate && !labeler::finalize(&self.scm, leading, &self.get(target)?, id).await {
+                    continue;
+                }
                 tracing::info!(container = %id, packed_container = %target, ?step, "advancing the packing of small blocks");
                 self.scm.log.propose(None, Command::AdvancePacking { container: id, target, step }).await?;
             }

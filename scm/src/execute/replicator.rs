@@ -149,7 +149,7 @@ impl Replicator {
             self.scm.log.propose(None, Command::SetContainerMarks { containers: containers.to_vec() }).await?;
         }
         let is_new_loss = |(_, before, after): &&(_, Option<Mark>, Mark)| {
-            after.is_lost && before.as_ref().is_none_or(|before| !before.is_lost)
+            after.is_lost && !after.is_provisional && before.as_ref().is_none_or(|before| !before.is_lost)
         };
         for (id, ..) in result.marks.iter().filter(is_new_loss) {
             tracing::error!(

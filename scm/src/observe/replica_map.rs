@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use ozone_common::id::{ContainerId, DatanodeId};
-use ozone_proto::scm::v1::{ContainerReplicaReport, ReplicaState};
+use ozone_proto::scm::v1::{ContainerReplicaReport, LabelState, ReplicaState};
 
 use super::full_report::ReportRange;
 use super::id_set::IdSet;
@@ -26,6 +26,7 @@ pub struct ReportedReplica {
     digest: Option<[u8; 32]>,
     state: u8,
     position: u8,
+    label: u8,
 }
 
 // The size matters: sixteen million replicas take one gigabyte.
@@ -55,7 +56,16 @@ impl ReportedReplica {
             digest: report.digest[..].try_into().ok(),
             state: report.state as u8,
             position: u8::try_from(report.place).unwrap_or_default(),
+            label: report.label() as u8,
         }
+    }
+    /// Returns the state of the replica's label.
+    pub fn label(&self) -> LabelState {
+        LabelState::try_from(i32::from(self.label)).unwrap_or(LabelState::Unspecified)
+    }
+    /// Returns whether the replica's datanode supports labels, but has no final label for it.
+    pub fn lacks_label(&self) -> bool {
+        matches!(self.label(), LabelState::Missing | LabelState::Incomplete)
     }
     /// Returns the replica's state on its datanode.
     pub fn state(&self) -> ReplicaState {
@@ -104,6 +114,8 @@ struct NodeContainers {
     all: IdSet,
     /// The containers whose replica may still accept writes.
     writable: BTreeSet<ContainerId>,
+    /// The containers whose replica lacks a final label.
+    unlabeled: IdSet,
 }
 
 /// All reported replicas, indexed by container and by datanode.
@@ -124,7 +136,12 @@ impl ReplicaMap {
     fn node_number(&mut self, node: DatanodeId) -> u32 {
         let nodes = &mut self.nodes;
         *self.numbers.entry(node).or_insert_with(|| {
-            nodes.push(NodeContainers { node, all: IdSet::default(), writable: BTreeSet::new() });
+            nodes.push(NodeContainers {
+                node,
+                all: IdSet::default(),
+                writable: BTreeSet::new(),
+                unlabeled: IdSet::default(),
+            });
             nodes.len() as u32 - 1
         })
     }
@@ -178,6 +195,10 @@ impl ReplicaMap {
             true => node_containers.writable.insert(id),
             false => node_containers.writable.remove(&id),
         };
+        match reported.lacks_label() {
+            true => node_containers.unlabeled.insert(id),
+            false => node_containers.unlabeled.remove(id),
+        };
         let stored = self.containers.entry(id).or_default();
         match stored.iter_mut().find(|replica| replica.node == reported.node) {
             Some(replica) if *replica == reported => return false,
@@ -191,6 +212,7 @@ impl ReplicaMap {
     fn remove(&mut self, id: ContainerId, number: u32) -> bool {
         let node_containers = &mut self.nodes[number as usize];
         node_containers.all.remove(id);
+        node_containers.unlabeled.remove(id);
         if node_containers.writable.remove(&id) {
             self.lost_writable.insert((id, node_containers.node));
         }
@@ -241,6 +263,16 @@ impl ReplicaMap {
     /// Returns the number of replicas on a datanode.
     pub fn count(&self, node: DatanodeId) -> usize {
         self.containers_of(node).map_or(0, |containers| containers.all.len())
+    }
+
+    /// Returns the containers with IDs up to `last` of which a datanode has a replica.
+    pub fn up_to(&self, node: DatanodeId, last: u64) -> impl Iterator<Item = ContainerId> {
+        self.containers_of(node).into_iter().flat_map(move |containers| containers.all.range(0, last))
+    }
+
+    /// Returns the containers with IDs above `after` whose replica on a datanode lacks a final label, in order.
+    pub fn unlabeled(&self, node: DatanodeId, after: u64) -> impl Iterator<Item = ContainerId> {
+        self.containers_of(node).into_iter().flat_map(move |containers| containers.unlabeled.range(after + 1, u64::MAX))
     }
 
     /// Returns the containers whose replica on a datanode may still accept writes.

@@ -39,7 +39,7 @@ pub fn is_short(container: &Container, position: u32, blocks: u64) -> bool {
 /// Returns whether deletes explain why a replica has no blocks. Returns true if the mark cannot decide this.
 pub fn explains_emptiness(container: &Container, deleted: Option<u32>) -> bool {
     let (Some(mark), Some(deleted)) = (&container.mark, deleted) else { return true };
-    !mark.is_lost && !is_below(mark, 0, deleted)
+    !mark.is_lost && !mark.is_provisional && !is_below(mark, 0, deleted)
 }
 
 /// Returns the new mark for a replica that takes over after all members were lost, if the current mark cannot prove
@@ -62,6 +62,8 @@ pub fn review(comparison: Comparison<'_>, awaits_member: bool) -> MarkReview {
     let container = comparison.container;
     let mark = container.mark.clone().unwrap_or_default();
     let review = match (container.replication.redundancy, container.state) {
+        (_, ContainerState::Closed) if mark.is_provisional => review_provisional(comparison, &mark),
+        _ if mark.is_provisional => MarkReview::default(),
         (Redundancy::EcPacked(_), ContainerState::Closed) => review_packed(comparison, &mark),
         (Redundancy::EcPacked(_), _) => MarkReview::default(),
         (_, ContainerState::Closed) => review_closed(comparison, &mark, awaits_member),
@@ -80,6 +82,15 @@ fn raise(mark: &Mark, members: &[&ReplicaSummary], is_final: bool) -> Option<Mar
     // `None` is the smallest `Option`, so one datanode that does not count tombstones prevents a new mark.
     let deleted = members.iter().map(|member| member.deleted).min()??;
     (!is_below(mark, blocks, deleted)).then(|| Mark { blocks, deleted, is_final, ..Mark::default() })
+}
+
+/// Reviews a closed container whose members may lack blocks. With a single replica it counts as incomplete, which is
+/// recorded before that replica is copied.
+fn review_provisional(comparison: Comparison<'_>, mark: &Mark) -> MarkReview {
+    let holders = comparison.replicas.iter().filter(|replica| !replica.is_placeholder()).count();
+    let is_lost = mark.is_lost || holders == 1;
+    let update = Mark { is_lost, is_provisional: is_lost || holders == 0, ..mark.clone() };
+    MarkReview { rolled_back: is_lost, update: Some(update) }
 }
 
 fn review_closed(comparison: Comparison<'_>, mark: &Mark, awaits_member: bool) -> MarkReview {

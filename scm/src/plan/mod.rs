@@ -1,6 +1,9 @@
 //! The SCM's decisions as pure functions of their inputs. They are recomputed rather than stored, and covered by
 //! property tests.
 
+pub mod adoption;
+#[cfg(test)]
+mod adoption_test;
 pub mod allocation;
 pub mod availability;
 pub mod compare;

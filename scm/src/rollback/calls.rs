@@ -1,7 +1,10 @@
 //! The calls of the OM and of admins that concern high-water marks.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use metrics::counter;
+use ozone_common::id::ContainerId;
 use ozone_common::{Error, Result};
 use ozone_consensus::timeline::Mark;
 use ozone_proto::consensus::v1::LogMark;
@@ -10,14 +13,21 @@ use ozone_proto::scm::v1::{self as wire, ScmResponse, scm_response};
 use prost::Message;
 
 use super::monitor::update_affected;
-use super::{Evidence, Witness, check_behind, current_marks, datanodes_pending, observe, require_current};
+use super::{
+    ADOPTING, Evidence, Witness, accept_older_state, check_behind, current_marks, datanodes_pending, is_recovering,
+    observe, require_current,
+};
 use crate::core::Command;
-use crate::core::marks::{HighWater, MarkChange};
+use crate::core::marks::MarkChange;
 use crate::executor::address;
 use crate::scm::{Scm, storage_error};
 use crate::tables::marks::{self, TIMELINE};
+use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
 use crate::tables::{container, node};
+
+/// How often, and for how many rounds, an accepted rollback waits for the adoption before it responds.
+const ADOPTION_POLL: (Duration, u32) = (Duration::from_millis(50), 100);
 
 /// Rejects a change that the OM requests if the SCM lacks state that the OM or a datanode has seen.
 pub(crate) async fn admit_om(scm: &Scm, marks: Option<wire::Marks>) -> Result<()> {
@@ -40,6 +50,7 @@ pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<w
     let datanodes_pending = datanodes_pending(scm)?;
     scm.log.read_barrier().await?;
     observe(scm, Witness::Om, Evidence::from_marks(request.marks));
+    scm.witnesses.0.lock().has_heard_from_om = true;
     let scm_behind = check_behind(scm).await?;
     let om_witnessed: Vec<LogMark> = {
         let unverified = &mut scm.witnesses.0.lock().om_unverified;
@@ -55,6 +66,7 @@ pub(crate) async fn compare(scm: &Scm, request: &wire::CompareMarks) -> Result<w
     Ok(wire::MarksCompared {
         marks: Some(current_marks(scm)?),
         om_delete_sequence: Sequence::OmDelete.last(&*scm.log.store()).map_err(storage_error)?,
+        scm_recovering: scm_behind.as_deref().is_some_and(is_recovering),
         scm_behind: scm_behind.unwrap_or_default(),
         datanodes_pending,
         om_witnessed,
@@ -82,32 +94,38 @@ pub(crate) async fn status(scm: &Scm) -> Result<wire::RollbackReport> {
     })
 }
 
-/// Counts the containers that datanodes report and that have no record. Only a rollback of the SCM leaves any.
+/// Counts the containers that have blocks but no record. Only a rollback of the SCM leaves any.
 async fn count_unrecorded(scm: &Scm, is_behind: bool) -> Result<u64> {
     let store = scm.log.store();
     if !is_behind && TIMELINE.head(&*store).map_err(storage_error)?.recovery == 0 {
         return Ok(0);
     }
     let mut reported = scm.observed.lock().replicas.reported_containers();
-    let counting = tokio::task::spawn_blocking(move || {
+    let scan = tokio::task::spawn_blocking(move || {
         reported.sort_unstable();
-        container::get_many(&*store, &reported).try_fold(0, |count, found| Ok(count + u64::from(found?.1.is_none())))
+        let unrecorded = container::get_many(&*store, &reported).filter(|found| !matches!(found, Ok((_, Some(_)))));
+        unrecorded.map(|found| found.map(|(id, _)| id)).collect::<ozone_kvstore::Result<Vec<_>>>()
     });
-    let count = counting.await;
-    count
-        .map_err(|error| Error::internal(format!("the scan of containers was interrupted: {error}")))?
-        .map_err(storage_error)
+    let scanned =
+        scan.await.map_err(|error| Error::internal(format!("the scan of containers was interrupted: {error}")))?;
+    let has_blocks = |id: &ContainerId| scm.observed.lock().replicas.get(*id).any(|(_, replica)| replica.blocks() > 0);
+    Ok(scanned.map_err(storage_error)?.into_iter().filter(has_blocks).count() as u64)
 }
 
 pub(crate) async fn accept(scm: &Scm, request: &wire::AcceptRollback) -> Result<wire::RollbackReport> {
     if request.scm {
-        if check_behind(scm).await?.is_none() {
-            return Err(Error::invalid("the SCM is not behind, so there is no rollback to accept"));
+        match check_behind(scm).await? {
+            None => return Err(Error::invalid("the SCM is not behind, so there is no rollback to accept")),
+            Some(cause) if cause == ADOPTING => {}
+            Some(_) => accept_older_state(scm).await?,
         }
-        let seen =
-            scm.witnesses.0.lock().ahead.values().fold(HighWater::default(), |all, evidence| all.merge(evidence.seen));
-        scm.log.propose(None, Command::Marks(MarkChange::AcceptScmRollback(seen))).await?;
-        tracing::warn!(lost = %seen.mark, "an admin accepted the rollback of the SCM; it continues with its older state");
+        let (pause, rounds) = ADOPTION_POLL;
+        for _ in 0..rounds {
+            if check_behind(scm).await?.is_none() {
+                break;
+            }
+            tokio::time::sleep(pause).await;
+        }
     }
     if request.datanodes {
         scm.log.propose(None, Command::Marks(MarkChange::AcceptNodeRollbacks)).await?;
@@ -115,28 +133,15 @@ pub(crate) async fn accept(scm: &Scm, request: &wire::AcceptRollback) -> Result<
     status(scm).await
 }
 
-/// Leaves out the deletes of containers whose records were lost in an accepted rollback, because they would block the
-/// OM's delete queue forever. Their blocks keep their space, which is logged and counted.
-pub(crate) fn without_unrecorded(scm: &Scm, mut request: wire::QueueDeletes) -> Result<wire::QueueDeletes> {
+/// Counts the deleted blocks that keep their space until a datanode reports their container, whose record was lost.
+pub(crate) fn count_waiting_deletes(scm: &Scm, request: &wire::QueueDeletes) -> Result<()> {
     let store = scm.log.store();
-    if TIMELINE.head(&*store).map_err(storage_error)?.recovery == 0 {
-        return Ok(request);
-    }
-    let last = Sequence::Container.last(&*store).map_err(storage_error)?;
-    let mut skipped = 0;
-    for blocks in std::mem::take(&mut request.containers) {
-        let id = container_id(blocks.container)?;
-        match id.get() > last || container::get(&*store, id).map_err(storage_error)?.is_some() {
-            true => request.containers.push(blocks),
-            false => skipped += blocks.ranges.iter().map(|range| u64::from(range.count)).sum::<u64>(),
+    let last_lost = Recovery::read(&*store).map_err(storage_error)?.last_container;
+    for blocks in request.containers.iter().filter(|blocks| blocks.container <= last_lost) {
+        if container::get(&*store, container_id(blocks.container)?).map_err(storage_error)?.is_none() {
+            let count = blocks.ranges.iter().map(|range| u64::from(range.count)).sum();
+            counter!("ozone_scm_unrecorded_deletes_total").increment(count);
         }
     }
-    if skipped > 0 {
-        counter!("ozone_scm_unrecorded_deletes_total").increment(skipped);
-        tracing::warn!(
-            blocks = skipped,
-            "deleted blocks keep their space, because the records of their containers were lost in a rollback of the SCM"
-        );
-    }
-    Ok(request)
+    Ok(())
 }

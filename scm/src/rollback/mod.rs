@@ -10,6 +10,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod monitor;
+pub(crate) mod offline;
 #[cfg(test)]
 mod rollback_test;
 
@@ -24,11 +25,17 @@ use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{Marks, NodeMarks, NodeReport};
 use parking_lot::Mutex;
 
-use crate::core::marks::HighWater;
+use crate::core::Command;
+use crate::core::marks::{HighWater, MarkChange};
+use crate::plan::placement::RETRY_AFTER_MS;
 use crate::scm::{Scm, storage_error};
 use crate::tables::marks::{self, TIMELINE};
 use crate::tables::node;
+use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
+
+const AWAITING_REPORTS: &str = "the SCM is recovering, and waits for the OM and the datanodes to report; start them";
+const ADOPTING: &str = "the SCM is recovering, and is adopting the containers that the datanodes report";
 
 /// A role that holds a mark of the SCM.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -89,6 +96,8 @@ struct State {
     /// Marks of the OM that datanodes registered with, until the OM has verified that its history contains them. They
     /// are not merged with the stored mark, because a restored OM can overtake them.
     om_unverified: BTreeMap<DatanodeId, Mark>,
+    /// Whether the OM has presented its marks.
+    has_heard_from_om: bool,
     /// A lower bound of the container sequence, which saves reading it for each report.
     container_floor: u64,
     /// The cause, while the SCM is known to be behind rather than lagging.
@@ -98,6 +107,15 @@ struct State {
 }
 
 impl Witnesses {
+    pub(crate) fn has_heard_from_om(&self) -> bool {
+        self.0.lock().has_heard_from_om
+    }
+
+    /// Returns the number of accepted rollbacks in a datanode's mark of the SCM, if the datanode has marks.
+    pub(crate) fn recovery_of(&self, node: DatanodeId) -> Option<u64> {
+        self.0.lock().nodes.get(&node).map(|(marks, _)| Evidence::from_marks(marks.marks).seen.mark.recovery)
+    }
+
     /// Returns the cause and the next step if the SCM was behind at the last check after a read barrier.
     pub(crate) fn confirmed_behind(&self) -> Option<String> {
         self.0.lock().confirmed.clone()
@@ -157,6 +175,13 @@ pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, report: &NodeReport) {
 pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
     let mut state = scm.witnesses.0.lock();
     let (store, term) = (scm.log.store(), scm.log.status().term);
+    let recovery = Recovery::read(&*store).map_err(storage_error)?;
+    if recovery.is_running() {
+        scm.leadership.suspend(true);
+    }
+    if recovery.is_requested {
+        return Ok(Some(AWAITING_REPORTS.to_owned()));
+    }
     while let Some((witness, evidence)) = state.ahead.first_key_value() {
         if let Some(missing) = evidence.missing_from(&*store, term).map_err(storage_error)? {
             let witness = match witness {
@@ -170,6 +195,9 @@ pub(crate) fn review(scm: &Scm) -> Result<Option<String>> {
             )));
         }
         state.ahead.pop_first();
+    }
+    if recovery.is_adopting {
+        return Ok(Some(ADOPTING.to_owned()));
     }
     state.confirmed = None;
     scm.leadership.suspend(false);
@@ -188,22 +216,41 @@ pub(crate) async fn check_behind(scm: &Scm) -> Result<Option<String>> {
     let before = scm.witnesses.0.lock().ahead.clone();
     scm.log.read_barrier().await?;
     let (store, term) = (scm.log.store(), scm.log.status().term);
+    let mut is_behind = Recovery::read(&*store).map_err(storage_error)?.is_running();
     for evidence in before.values() {
-        if evidence.missing_from(&*store, term).map_err(storage_error)?.is_some() {
-            let cause = review(scm)?;
-            scm.witnesses.0.lock().confirmed.clone_from(&cause);
-            return Ok(cause);
-        }
+        is_behind |= evidence.missing_from(&*store, term).map_err(storage_error)?.is_some();
     }
-    review(scm).map(|_| None)
+    let cause = review(scm)?.filter(|_| is_behind);
+    if is_behind {
+        scm.witnesses.0.lock().confirmed.clone_from(&cause);
+    }
+    Ok(cause)
+}
+
+/// Returns whether a cause from [`check_behind`] ends without an admin.
+fn is_recovering(cause: &str) -> bool {
+    [AWAITING_REPORTS, ADOPTING].contains(&cause)
+}
+
+/// Continues with the current state, gives up everything later that the witnesses have seen, and begins the adoption.
+pub(crate) async fn accept_older_state(scm: &Scm) -> Result<()> {
+    let seen = scm.witnesses.0.lock().ahead.values().fold(HighWater::default(), |all, it| all.merge(it.seen));
+    scm.log.propose(None, Command::Marks(MarkChange::AcceptScmRollback(seen))).await?;
+    tracing::warn!(lost = %seen.mark, "the SCM continues with its older state, and adopts the reported containers");
+    Ok(())
 }
 
 /// Rejects a change while the SCM is behind.
 ///
 /// # Errors
-/// `SafeMode` with the cause and the next step. A retry is pointless until an admin acts.
+/// `SafeMode` with the cause and the next step. Unless the SCM is recovering, a retry is pointless until an admin acts.
 pub(crate) async fn require_current(scm: &Scm) -> Result<()> {
     match check_behind(scm).await? {
+        Some(cause) if is_recovering(&cause) => {
+            let mut error = Error::new(ErrorCode::SafeMode, cause);
+            error.retry_after_ms = Some(RETRY_AFTER_MS);
+            Err(error)
+        }
         Some(cause) => Err(Error::new(ErrorCode::SafeMode, cause).with_retry(RetryClass::Never)),
         None => Ok(()),
     }

@@ -13,12 +13,13 @@ use ozone_kvstore::Read;
 use ozone_proto::scm::v1::{Marks, NodeMarks, node_command};
 use tokio_util::sync::CancellationToken;
 
-use super::{check_behind, current_marks};
+use super::{ADOPTING, check_behind, current_marks, is_recovering};
 use crate::core::Command;
 use crate::core::marks::{MarkChange, NodeProgress};
 use crate::scm::{Scm, storage_error};
 use crate::tables::container::{self, ContainerState};
 use crate::tables::marks::{self, NodeMark};
+use crate::tables::recovery::Recovery;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Number of sends allowed in a burst after a quiet period. Sends are rate-limited, because each new set of marks costs
@@ -77,10 +78,13 @@ impl Monitor {
         gauge!("ozone_scm_state_behind").set(f64::from(u8::from(cause.is_some())));
         if let Some(cause) = cause {
             static LIMIT: RateLimit = RateLimit::every_ms(60_000);
-            if LIMIT.pass().is_some() {
-                tracing::error!("{cause}");
+            match LIMIT.pass() {
+                Some(_) if is_recovering(&cause) => tracing::warn!("{cause}"),
+                Some(_) => tracing::error!("{cause}"),
+                None => {}
             }
-            return Ok(());
+            let adopting = self.scm.leadership.even_if_suspended().filter(|_| cause == ADOPTING);
+            return adopting.map_or(Ok(()), |leading| self.send_marks(leading.term));
         }
         let Some(leading) = self.scm.leadership.current() else { return Ok(()) };
         let is_new_term = leading.term != self.term;
@@ -101,7 +105,12 @@ impl Monitor {
             return Ok(());
         }
         let (marks, mut is_any_sent) = (current_marks(&self.scm)?, false);
+        let has_lost_state = Recovery::read(&*self.scm.log.store()).map_err(storage_error)?.last_container > 0;
         for (node, stream) in self.scm.queues.nodes() {
+            // Its old marks show that a datanode's replicas predate the recovery, so it keeps them until the adoption.
+            if has_lost_state && !self.scm.adoptions.is_examined(node, stream) {
+                continue;
+            }
             let state = self.scm.witnesses.0.lock();
             // A datanode must keep its mark of the OM until the OM has verified it, so do not send a replacement.
             let marks = Marks { om: marks.om.filter(|_| !state.om_unverified.contains_key(&node)), ..marks };

@@ -100,7 +100,10 @@ impl RequestHandler {
                 admin::get_replicas(scm, &request).map(scm_response::Op::Containers).map(encode)
             }
             Op::ReportFailedReplicas(request) => block::report_failed_replicas(scm, id, &request).await,
-            Op::QueueDeletes(request) => block::queue_deletes(scm, id, &marks::without_unrecorded(scm, request)?).await,
+            Op::QueueDeletes(request) => {
+                marks::count_waiting_deletes(scm, &request)?;
+                block::queue_deletes(scm, id, &request).await
+            }
             Op::GetContainers(request) => {
                 admin::get_containers(scm, &request).await.map(scm_response::Op::Containers).map(encode)
             }

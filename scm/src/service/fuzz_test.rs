@@ -126,6 +126,7 @@ fn reports() -> Vec<NodeReport> {
         block_ids: 5,
         merged: 6,
         revision: 1,
+        label: wire::LabelState::Unspecified as i32,
     };
     let register = wire::Register {
         cluster: vec![7; 16].into(),

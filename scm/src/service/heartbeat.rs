@@ -387,6 +387,7 @@ impl Scm {
         if self.observed.lock().safe_mode.is_on() {
             self.update_safe_mode();
         }
+        self.adoptions.receive(node, report.descriptions);
         if !report.delete_transactions_done.is_empty() {
             let mut tracker = self.deletes.lock();
             for transaction in report.delete_transactions_done {

@@ -96,7 +96,7 @@ pub struct Container {
     pub reserved_bytes: u64,
     /// Local ID of the next block. Starts at 1; all lower IDs have been allocated.
     pub next_local: u32,
-    /// When the container was opened, in UTC milliseconds.
+    /// When the container was opened, in UTC milliseconds; 0 if its history was lost in a rollback of the SCM.
     pub opened_ms: u64,
     /// When the container became spent, in UTC milliseconds; 0 if it still has space. From DELETING on, the time at
     /// which deletion began.
@@ -243,6 +243,14 @@ impl Container {
             }
         }
         batch.put(CONTAINERS, self.id.get().to_be_bytes().to_vec(), self.encode());
+    }
+
+    /// Removes the record and its row in the index.
+    pub(crate) fn remove(&self, batch: &mut Batch) {
+        if let Some(key) = self.active_key() {
+            batch.delete(ACTIVE, key);
+        }
+        batch.delete(CONTAINERS, self.id.get().to_be_bytes().to_vec());
     }
 }
 

@@ -24,4 +24,8 @@ pub struct Mark {
     /// `blocks` is lowered by the same amount.
     #[prost(uint32, tag = "6")]
     pub held: u32,
+    /// Whether the members may lack acknowledged blocks, because the SCM lost the record of which replica was dropped
+    /// from a write. A second replica from before the loss rules that out.
+    #[prost(bool, tag = "7")]
+    pub is_provisional: bool,
 }

@@ -11,6 +11,7 @@ pub mod marks;
 pub mod node;
 pub mod operational_state;
 pub mod packing;
+pub mod recovery;
 pub mod security;
 pub mod sequence;
 pub mod switch;

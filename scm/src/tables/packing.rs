@@ -69,10 +69,14 @@ impl Packing {
 
     /// Records the blocks that a transaction deleted.
     pub(crate) fn record_delete(&self, batch: &mut Batch, transaction: u64, ranges: &[Range]) {
-        let value = deleted_block::encode_ranges(self.container, ranges);
-        batch.put(PACKED_DELETES, delete_key(self.container, transaction), value);
+        put_delete(batch, self.container, transaction, ranges);
         Self { deleted: self.deleted.saturating_add(count_blocks(ranges)), ..*self }.put(batch);
     }
+}
+
+/// Records the blocks of an original container that a transaction deleted.
+pub(crate) fn put_delete(batch: &mut Batch, container: ContainerId, transaction: u64, ranges: &[Range]) {
+    batch.put(PACKED_DELETES, delete_key(container, transaction), deleted_block::encode_ranges(container, ranges));
 }
 
 /// Returns the packing of an original container, if it has one.

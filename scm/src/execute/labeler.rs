@@ -1,0 +1,138 @@
+//! Sends each replica the label from which its container's record can be rebuilt (docs/internals/adoption.md).
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::id::{ContainerId, DatanodeId};
+use ozone_common::replication::Redundancy;
+use ozone_common::telemetry::RateLimit;
+use ozone_common::{Error, Result};
+use ozone_proto::scm::v1::{LabelReplicas, LabelState, ReplicaLabel, node_command};
+use tokio_util::sync::CancellationToken;
+
+use crate::leadership::LeaderTerm;
+use crate::scm::{Scm, storage_error};
+use crate::tables::container::{self, Container, ContainerState};
+use crate::tables::packing;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// LIMIT: maximum number of labels that a datanode is sent per interval. Each costs it a synced write.
+const LABELS_MAX: usize = 32;
+/// How often, and for how many rounds, [`finalize`] checks whether the datanodes have stored their labels.
+const FINAL_POLL: (Duration, u32) = (Duration::from_millis(50), 20);
+
+/// Runs until shutdown.
+pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let mut labeler = Labeler { scm, cursors: BTreeMap::new(), origins: HashMap::new() };
+    let work = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if let Err(error) = labeler.tick().await {
+                static LIMIT: RateLimit = RateLimit::every_ms(10_000);
+                if let Some(suppressed) = LIMIT.pass() {
+                    tracing::warn!(%error, suppressed, "failed to label replicas; retrying");
+                }
+            }
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+fn label_of(container: &Container) -> ReplicaLabel {
+    ReplicaLabel {
+        container: container.id.get(),
+        replication: container.replication.number(),
+        large_blocks: container.large_blocks,
+        ..ReplicaLabel::default()
+    }
+}
+
+fn send(scm: &Scm, leading: LeaderTerm, node: DatanodeId, labels: Vec<ReplicaLabel>) {
+    // A dropped command is sent again, because the datanode still reports the labels as missing.
+    scm.queues.send(node, leading.term, node_command::Command::Label(LabelReplicas { labels }));
+}
+
+/// Labels all replicas of a packed container as a complete copy of the blocks of `origin`. Returns whether all have
+/// stored that label, after which the source may be deleted.
+pub(super) async fn finalize(scm: &Scm, leading: LeaderTerm, packed: &Container, origin: ContainerId) -> bool {
+    let (pause, rounds) = FINAL_POLL;
+    for _ in 0..rounds {
+        let lacking: Vec<DatanodeId> = {
+            let seen = scm.observed.lock();
+            let replicas = seen.replicas.get(packed.id);
+            replicas.filter(|(node, it)| it.lacks_label() && packed.has_member(*node)).map(|(node, _)| node).collect()
+        };
+        if lacking.is_empty() {
+            return true;
+        }
+        for node in lacking {
+            send(scm, leading, node, vec![ReplicaLabel { origin: origin.get(), ..label_of(packed) }]);
+        }
+        tokio::time::sleep(pause).await;
+    }
+    false
+}
+
+struct Labeler {
+    scm: Arc<Scm>,
+    /// For each datanode, the container after which the next batch starts.
+    cursors: BTreeMap<DatanodeId, u64>,
+    /// The original container of each packed one. It takes a scan to build, and is kept while replicas lack labels.
+    origins: HashMap<ContainerId, ContainerId>,
+}
+
+impl Labeler {
+    async fn tick(&mut self) -> Result<()> {
+        let Some(leading) = self.scm.leadership.current() else { return Ok(()) };
+        let mut is_idle = true;
+        for (node, _) in self.scm.queues.nodes() {
+            let after = self.cursors.remove(&node).unwrap_or(0);
+            let ids: Vec<ContainerId> =
+                self.scm.observed.lock().replicas.unlabeled(node, after).take(LABELS_MAX).collect();
+            self.cursors.extend(ids.get(LABELS_MAX - 1).map(|last| (node, last.get())));
+            let mut labels = Vec::new();
+            for id in ids {
+                let record = container::get(&*self.scm.log.store(), id).map_err(storage_error)?;
+                if let Some(record) = record.filter(|record| record.state < ContainerState::Deleting) {
+                    is_idle = false;
+                    labels.extend(self.due_label(node, &record).await?);
+                }
+            }
+            if !labels.is_empty() {
+                send(&self.scm, leading, node, labels);
+            }
+        }
+        if is_idle {
+            self.origins = HashMap::new();
+        }
+        Ok(())
+    }
+
+    /// Returns the label for the replica on `node`, unless it has that label already.
+    async fn due_label(&mut self, node: DatanodeId, record: &Container) -> Result<Option<ReplicaLabel>> {
+        if !matches!(record.replication.redundancy, Redundancy::EcPacked(_)) {
+            return Ok(Some(label_of(record)));
+        }
+        if !self.origins.contains_key(&record.id) {
+            self.load_origins().await?;
+        }
+        let Some(origin) = self.origins.get(&record.id).copied() else { return Ok(None) };
+        let packing = packing::get(&*self.scm.log.store(), origin).map_err(storage_error)?;
+        let incomplete = packing.is_none_or(|packing| packing.packed != Some(record.id));
+        let seen = self.scm.observed.lock();
+        let is_missing = seen.replicas.get(record.id).any(|(on, it)| on == node && it.label() == LabelState::Missing);
+        Ok((is_missing || !incomplete).then(|| ReplicaLabel { origin: origin.get(), incomplete, ..label_of(record) }))
+    }
+
+    async fn load_origins(&mut self) -> Result<()> {
+        let store = self.scm.log.store();
+        let scan = tokio::task::spawn_blocking(move || packing::all(&*store)).await;
+        let all = scan.map_err(|error| Error::internal(format!("the scan of packings was interrupted: {error}")))?;
+        self.origins = HashMap::new();
+        for packing in all.map_err(storage_error)? {
+            self.origins.extend(packing.packed.into_iter().chain(packing.next).map(|id| (id, packing.container)));
+        }
+        Ok(())
+    }
+}
