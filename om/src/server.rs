@@ -132,7 +132,7 @@ pub(crate) fn store_options(config: &Config) -> RocksOptions {
 }
 
 /// Returns the configuration of this OM as a group member that the other members reach at `address`.
-pub(crate) fn member_config(config: &Config, address: String) -> MemberConfig {
+pub fn member_config(config: &Config, address: String) -> MemberConfig {
     MemberConfig {
         name: "om",
         service: MEMBERS_SERVICE,
@@ -232,7 +232,7 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(reload));
     let cluster = om.cluster;
     let group = om.clone();
-    let warnings = Arc::new(move || group.log.problems().warnings);
+    let warnings = Arc::new(move || [group.log.problems().warnings, Vec::from_iter(group.restore_warning())].concat());
     let status = status_http::serve_with_warnings(listeners.status, readiness_check(om), warnings, shutdown.clone());
     track_status_server("OM", &tasks, status);
     tracing::info!(%rpc_address, %http_address, %cluster, "OM started");

@@ -538,6 +538,8 @@ operations! {
     rollback_status: RollbackStatus => Status(om::StatusReply);
     /// Continues with the OM's current state although it is older than the cluster's. For admins only.
     accept_rollback: AcceptRollback => Status(om::StatusReply);
+    /// Lets the OM free blocks again after a restore from a backup. Only admins may call this.
+    release_restore: ReleaseRestore => Empty(om::Empty);
     /// Returns the user that the OM has authenticated, with the user's groups.
     get_caller: GetCaller => Caller(om::CallerInfo);
     /// Returns the groups of a user, and whether the user is an admin. Only gateways may call this.

@@ -257,6 +257,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::RemoveEvents { rows } => event::queue::remove(tx, rows),
         Command::Checkpoint { scm } => rollback::checkpoint(tx, scm),
         Command::AcceptRollback { lost, .. } => rollback::accept_rollback(tx, lost),
+        Command::ReleaseRestore => rollback::release_restore(tx),
         Command::RepairTimes(repair) => time_repair::repair(tx, repair),
         Command::AddShard => shard::add(tx),
         Command::SetMeta(set) => metadata::set(tx, &set),

@@ -327,6 +327,7 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::GetShardMap(_)
         | Op::AddShard(_)
         | Op::AcceptRollback(_)
+        | Op::ReleaseRestore(_)
         | Op::RollbackStatus(_)
         | Op::Group(_) => Ok(Vec::new()),
     }

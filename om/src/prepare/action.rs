@@ -211,6 +211,8 @@ actions! {
     AddShard = "ADD_SHARD", true;
     /// Accept a rollback and continue with the older state.
     AcceptRollback = "ACCEPT_ROLLBACK", true;
+    /// Let the OM free blocks again after a restore.
+    ReleaseRestore = "RELEASE_RESTORE", true;
     /// Describe the members of the OM group.
     DescribeGroup = "DESCRIBE_GROUP", false;
     /// Change the members or the leader of the OM group.
@@ -374,6 +376,7 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::GetCapacity(_) => (Action::GetCapacity, Resource::Cluster),
         Op::DescribeUser(r) => (Action::DescribeUser, Resource::Identity(r.user.clone())),
         Op::GetShardMap(_) => (Action::GetShardMap, Resource::Cluster),
+        Op::ReleaseRestore(_) => (Action::ReleaseRestore, Resource::Cluster),
         Op::AcceptRollback(_) => (Action::AcceptRollback, Resource::Cluster),
         Op::AddShard(_) => (Action::AddShard, Resource::Cluster),
         Op::Group(r) => match r.command {

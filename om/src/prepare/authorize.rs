@@ -70,7 +70,7 @@ pub const fn rule(action: Action) -> Rule {
         A::GetSecret | A::SetSecret | A::RevokeSecret | A::CancelUserTokens => Rule::Secret,
         A::PutAccessKey | A::CheckAccessKey => Rule::Secret,
         A::PutPolicy | A::ListPolicies | A::ChangeIdentity => Rule::Admin,
-        A::ChangeGroup | A::AddShard | A::AcceptRollback => Rule::Admin,
+        A::ChangeGroup | A::AddShard | A::AcceptRollback | A::ReleaseRestore => Rule::Admin,
         A::CreateCheckpoint | A::ReadCheckpoint | A::PinBlocks | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
         A::LookupSecret => Rule::S3Gateway,
         A::LookupToken => Rule::FsGateway,

@@ -28,6 +28,7 @@ use crate::error::store;
 use crate::log::Log;
 use crate::service::Om;
 use crate::tables::marks::{self, TIMELINE};
+use crate::tables::restore;
 
 /// How often the leader checks for changes that need a checkpoint. A rollback by less than this interval cannot be
 /// detected.
@@ -43,6 +44,9 @@ const FIRST_COMPARISON_WAIT_MIN: Duration = Duration::from_secs(1);
 /// from sequence numbers, and the lost history may have issued more of them after its last checkpoint.
 const SKIPPED_SEQUENCES: u64 = 1 << 24;
 
+/// The reason why a restored OM refuses changes at first.
+const AWAITING_MARKS: &str = "the OM was restored from a backup, and waits for the SCM and the datanodes; start them";
+
 /// The result of the last comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 enum Verdict {
@@ -53,6 +57,17 @@ enum Verdict {
     Current,
     /// The SCM is behind. The string describes the cause and the admin's next step.
     ScmBehind(String),
+    /// The SCM is adopting containers, which ends without an admin. The string describes its progress.
+    ScmRecovering(String),
+    /// This OM was restored from a backup, and accepts its older state once the SCM has heard from the datanodes.
+    Restored {
+        /// The latest mark that the SCM or a datanode holds.
+        lost: Mark,
+        /// The highest sequence number of the OM that they have seen.
+        sequence: u64,
+        /// Whether the SCM is current and knows the datanodes' marks.
+        can_accept: bool,
+    },
     /// This OM is behind.
     Behind {
         /// The mark that the SCM holds.
@@ -97,7 +112,11 @@ impl Fence {
 
     /// Returns a message with the cause and the admin's next step if this OM is behind.
     pub fn behind_reason(&self) -> Option<String> {
-        let Verdict::Behind { lost, sequence } = *self.verdict.lock() else { return None };
+        let (lost, sequence) = match *self.verdict.lock() {
+            Verdict::Behind { lost, sequence } => (lost, sequence),
+            Verdict::Restored { .. } => return Some(AWAITING_MARKS.to_owned()),
+            _ => return None,
+        };
         let seen = if sequence > lost.sequence { format!("command {sequence}") } else { lost.to_string() };
         Some(format!(
             "the OM's state is older than the cluster's, so it refuses changes and frees no blocks: the SCM has seen \
@@ -107,12 +126,17 @@ impl Fence {
     }
 
     fn refuse_if_behind(&self) -> Result<(), Error> {
-        self.behind_reason().map_or(Ok(()), |cause| Err(fenced_error(cause)))
+        match self.behind_reason() {
+            Some(cause) if cause == AWAITING_MARKS => Err(Error::new(ErrorCode::SafeMode, cause)),
+            cause => cause.map_or(Ok(()), |cause| Err(fenced_error(cause))),
+        }
     }
 
     fn refuse_if_either_is_behind(&self) -> Result<(), Error> {
-        if let Verdict::ScmBehind(cause) = &*self.verdict.lock() {
-            return Err(fenced_error(cause.clone()));
+        match &*self.verdict.lock() {
+            Verdict::ScmBehind(cause) => return Err(fenced_error(cause.clone())),
+            Verdict::ScmRecovering(cause) => return Err(Error::new(ErrorCode::SafeMode, cause.clone())),
+            _ => {}
         }
         self.refuse_if_behind()
     }
@@ -122,7 +146,7 @@ impl Fence {
     }
 
     fn set_verdict(&self, verdict: Verdict) {
-        let is_behind = matches!(verdict, Verdict::Behind { .. });
+        let is_behind = matches!(verdict, Verdict::Behind { .. } | Verdict::Restored { .. });
         let mut current = self.verdict.lock();
         self.is_open.store(!is_behind, Ordering::Relaxed);
         *current = verdict;
@@ -151,12 +175,33 @@ impl<L: Log> Om<L> {
                 Ok(compared) => compared.err().map(|error| error.to_string()),
                 Err(elapsed) => Some(elapsed.to_string()),
             };
+            if self.fence.is_unknown() && self.awaits_acceptance()? {
+                return Err(Error::new(ErrorCode::SafeMode, AWAITING_MARKS));
+            }
             let verdict = self.fence.verdict.lock();
             if *verdict == Verdict::Unknown && !self.fence.is_open.swap(true, Ordering::Relaxed) {
                 tracing::warn!(cause, "failed to compare marks with the SCM; accepting changes that need no blocks");
             }
         }
         self.fence.refuse_if_behind()
+    }
+
+    /// Returns whether this OM was restored from a backup and has not accepted its older state yet.
+    fn awaits_acceptance(&self) -> Result<bool, Error> {
+        Ok(restore::get(&*self.log.store()).map_err(|error| store(&error))?.is_some_and(|row| !row.is_accepted))
+    }
+
+    /// Returns a health warning while a restore keeps the OM from freeing blocks.
+    pub(crate) fn restore_warning(&self) -> Option<String> {
+        match restore::get(&*self.log.store()) {
+            Ok(row) => row.map(|row| {
+                format!(
+                    "no space is freed since the restore of backup {}; see `ozone admin restore status`",
+                    row.backup
+                )
+            }),
+            Err(error) => Some(format!("failed to read the state of the last restore: {error}")),
+        }
     }
 
     /// Returns whether background tasks may change the state, which requires that this member leads and is not behind.
@@ -206,13 +251,26 @@ impl<L: Log> Om<L> {
     pub(crate) async fn accept_rollback(&self) -> Result<(), Error> {
         let mut exchange = self.fence.exchange.lock().await;
         self.compare(&mut exchange).await?;
-        let Verdict::Behind { lost, sequence } = *self.fence.verdict.lock() else {
+        self.accept_older_state(&mut exchange).await
+    }
+
+    async fn accept_older_state(&self, exchange: &mut Exchange) -> Result<(), Error> {
+        let (Verdict::Behind { lost, sequence } | Verdict::Restored { lost, sequence, .. }) =
+            *self.fence.verdict.lock()
+        else {
             return Err(Error::invalid("the OM is not behind, so there is no rollback to accept"));
         };
         let next_sequence = sequence.saturating_add(SKIPPED_SEQUENCES);
         self.log.propose_internal(Command::AcceptRollback { lost, next_sequence }).await?;
-        tracing::warn!(%lost, "an admin accepted the rollback of the OM; it continues with its older state");
-        self.compare(&mut exchange).await
+        tracing::warn!(%lost, "the OM continues with its older state");
+        self.compare(exchange).await
+    }
+
+    /// Compares the marks, and accepts the state of a restore once the other roles' marks are known.
+    async fn compare_and_recover(&self, exchange: &mut Exchange) -> Result<(), Error> {
+        self.compare(exchange).await?;
+        let can_accept = matches!(*self.fence.verdict.lock(), Verdict::Restored { can_accept: true, .. });
+        if can_accept && self.log.state().leader { self.accept_older_state(exchange).await } else { Ok(()) }
     }
 
     /// Compares the marks unless another caller has done so meanwhile.
@@ -261,7 +319,8 @@ impl<L: Log> Om<L> {
         // State written by an earlier SCM release has no mark, only the position of the last delete. The leader's
         // checkpoint is newer than any delete that its history sent to the SCM, but a follower's may not be.
         let lacks_deletes = state.leader && mark_at_scm.sequence == 0 && reply.om_delete_sequence > head.sequence;
-        let is_current = missing.is_empty() && !lacks_deletes;
+        let is_restored = self.awaits_acceptance()?;
+        let is_current = missing.is_empty() && !lacks_deletes && !is_restored;
         let lost = missing.into_iter().fold(mark_at_scm, Mark::later);
         exchange.verified = is_current.then_some(mark_at_scm);
         exchange.is_recorded = is_current && mark_at_scm.later(head) == mark_at_scm && reply.om_witnessed.is_empty();
@@ -270,8 +329,12 @@ impl<L: Log> Om<L> {
         if reply.scm_behind.is_empty() {
             self.fence.scm.raise(marks.into());
         }
+        let sequence = lost.sequence.max(reply.om_delete_sequence);
+        let can_accept = !reply.datanodes_pending && reply.scm_behind.is_empty();
         self.fence.set_verdict(match is_current {
-            false => Verdict::Behind { lost, sequence: lost.sequence.max(reply.om_delete_sequence) },
+            false if is_restored => Verdict::Restored { lost, sequence: sequence.max(head.sequence), can_accept },
+            false => Verdict::Behind { lost, sequence },
+            true if reply.scm_recovering => Verdict::ScmRecovering(reply.scm_behind),
             true if reply.scm_behind.is_empty() => Verdict::Current,
             true => Verdict::ScmBehind(reply.scm_behind),
         });
@@ -290,7 +353,8 @@ pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken
             let has_changes = state.leader && is_current && (state.applied > exchange.covered || !exchange.is_recorded);
             // A follower that was current stays current by replicating its leader, so it needs no further comparisons.
             let is_idle_due = state.has_leader && (state.leader || !is_current) && now >= next_idle;
-            let compared = if has_changes || is_idle_due { Some(om.compare(&mut exchange).await) } else { None };
+            let compared =
+                if has_changes || is_idle_due { Some(om.compare_and_recover(&mut exchange).await) } else { None };
             drop(exchange);
             if let Some(compared) = compared {
                 next_idle = now + IDLE_INTERVAL;

@@ -150,7 +150,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("uorciK", "ChangeTenantUser"),
     ("rcK", "PutAccessKey CheckAccessKey"),
     ("urcK", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
-    ("rcsK", "PutPolicy ListPolicies ChangeIdentity ChangeGroup AddShard AcceptRollback"),
+    ("rcsK", "PutPolicy ListPolicies ChangeIdentity ChangeGroup AddShard AcceptRollback ReleaseRestore"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks UnpinBlocks ListDeleteHolds"),
     ("SAKJ", "LookupSecret"),
     ("FNKJ", "LookupToken"),

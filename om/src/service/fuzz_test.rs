@@ -172,6 +172,7 @@ fn samples() -> Vec<Op> {
         Op::GetShardMap(om::GetShardMap {}),
         Op::AddShard(om::AddShard {}),
         Op::AcceptRollback(om::AcceptRollback {}),
+        Op::ReleaseRestore(om::ReleaseRestore {}),
         Op::UpdateVolume(om::UpdateVolume {
             volume: "s3v".into(),
             owner: Some("bob".into()),

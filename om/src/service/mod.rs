@@ -385,6 +385,7 @@ impl<L: Log> Om<L> {
                 Ok(reply(om_response::Op::Status(self.local_status()?)))
             }
             Op::RollbackStatus(_) => Ok(reply(om_response::Op::Status(self.local_status()?))),
+            Op::ReleaseRestore(_) => self.propose_change(context, Command::ReleaseRestore).await,
             Op::GetCaller(_) => Ok(authentication::describe_caller(context)),
             Op::GetCapacity(_) => self.capacity().await,
             Op::GetShardMap(_) => self.shard_map().await,

@@ -12,7 +12,7 @@ use super::{Om, reply};
 use crate::blocks::scm_client::unexpected_response;
 use crate::core::ShardMap;
 use crate::log::Log;
-use crate::tables::marks;
+use crate::tables::{marks, restore};
 
 /// Time for which the OM caches the SCM's safe mode status and the cluster's capacity.
 const CACHE_TTL_MS: u64 = 200;
@@ -67,7 +67,13 @@ impl<L: Log> Om<L> {
     pub(super) fn local_status(&self) -> Result<om::StatusReply, Error> {
         let state = self.log.state();
         let scm_mark = marks::scm(&*self.log.store()).map_err(|error| crate::error::store(&error))?;
+        let restore = restore::get(&*self.log.store()).map_err(|error| crate::error::store(&error))?;
         Ok(om::StatusReply {
+            restore: restore.map(|row| om::RestoreInfo {
+                backup: row.backup,
+                created_ms: row.created_ms,
+                accepted: row.is_accepted,
+            }),
             cluster: Bytes::copy_from_slice(self.cluster.as_bytes()),
             behind: self.fence.behind_reason().unwrap_or_default(),
             knows_scm: scm_mark != marks::ScmMark::default(),

@@ -21,6 +21,7 @@ pub mod meta;
 pub mod open;
 pub mod part;
 pub mod past;
+pub mod restore;
 pub mod secret;
 pub mod setting;
 pub mod snapshot;

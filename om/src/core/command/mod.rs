@@ -300,6 +300,8 @@ pub enum Command {
         /// The sequence number with which the OM continues. It is higher than any issued in the lost history.
         next_sequence: u64,
     },
+    /// Ends the hold that a restore put on the queue of deleted blocks.
+    ReleaseRestore,
     /// Adds a shard for new buckets.
     AddShard,
     /// Replaces a key's tags or S3 ACL, or changes its object lock.

@@ -22,6 +22,7 @@ impl Command {
             | Self::ChangePins(_)
             | Self::Checkpoint { .. }
             | Self::AcceptRollback { .. }
+            | Self::ReleaseRestore
             | Self::DeferDeletes { .. }
             | Self::Expire { .. }
             | Self::RemoveEvents { .. }

@@ -1,11 +1,13 @@
 //! Commands that advance the OM's timeline and accept a rollback (docs/operations/rollback.md).
 
+use ozone_common::Error;
 use ozone_consensus::timeline::Mark;
 use ozone_proto::om::v1::om_response::Op;
 
-use crate::core::CoreError;
 use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, Hint};
 use crate::tables::marks::{self, ScmMark, TIMELINE};
+use crate::tables::restore::{self, RestoreRow};
 
 /// Makes this command the OM's latest mark, and raises the stored mark of the SCM to `scm`.
 pub(crate) fn checkpoint(tx: &mut Tx<'_>, scm: ScmMark) -> Result<Op, CoreError> {
@@ -20,5 +22,18 @@ pub(crate) fn checkpoint(tx: &mut Tx<'_>, scm: ScmMark) -> Result<Op, CoreError>
 /// Continues with the current state although the SCM has seen the OM at `lost`.
 pub(crate) fn accept_rollback(tx: &mut Tx<'_>, lost: Mark) -> Result<Op, CoreError> {
     TIMELINE.accept_loss(tx.view, tx.stamp, lost, &mut tx.batch)?;
+    if let Some(row) = restore::get(tx.view)? {
+        restore::put(&mut tx.batch, &RestoreRow { is_accepted: true, ..row });
+    }
+    Ok(empty_response())
+}
+
+/// Ends the hold that a restore put on the queue of deleted blocks.
+pub(crate) fn release_restore(tx: &mut Tx<'_>) -> Result<Op, CoreError> {
+    if !restore::get(tx.view)?.is_some_and(|row| row.is_accepted) {
+        return Err(Error::invalid("no completed restore holds any blocks, so there is nothing to release").into());
+    }
+    restore::remove(&mut tx.batch);
+    tx.hints.push(Hint::DeletedBlocks);
     Ok(empty_response())
 }

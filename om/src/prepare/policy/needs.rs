@@ -422,6 +422,7 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
         | Op::GetShardMap(_)
         | Op::AddShard(_)
         | Op::AcceptRollback(_)
+        | Op::ReleaseRestore(_)
         | Op::RollbackStatus(_)
         | Op::Group(_) => return Ok(None),
     }))
