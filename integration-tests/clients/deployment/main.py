@@ -10,12 +10,13 @@ from expiry import expiry
 from lifecycle import lifecycle
 from migration import migration
 from restarts import restarts
-from servers import bootstrap_secret, init_and_join, standalone
+from servers import bootstrap_secret, first_put, init_and_join, standalone
 from site_pki import site_pki
 from unprivileged import WORK
 
-ALL = (init_and_join, standalone, bootstrap_secret, lifecycle, migration, site_pki, restarts, expiry, capture)
-SCENARIOS = {scenario.__name__: scenario for scenario in ALL}
+WHOLE_HOSTS = (first_put, init_and_join, standalone, bootstrap_secret)
+SEPARATE_ROLES = (lifecycle, migration, site_pki, restarts, expiry, capture)
+SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_ROLES}
 
 if __name__ == "__main__":
     os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}

@@ -9,6 +9,7 @@ import random
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -153,6 +154,29 @@ def servers(root: Path, count: int) -> Iterator[list[Server]]:
             host.kill()
 
 
+def join_command(output: str) -> str:
+    """Returns the command that `ozone init` printed."""
+    return next(line.strip() for line in output.splitlines() if "ozone join" in line)
+
+
+def first_put(root: Path) -> None:
+    """Prints the time from three installed hosts to the first object, with the default timers."""
+    with servers(root, 3) as hosts:
+        start, first = time.monotonic(), hosts[0]
+        join = join_command(first.run(f"init --managers {','.join(host.address for host in hosts)}"))
+        first.start()
+        for host in hosts[1:]:
+            host.run(join)
+            host.start()
+        for host in hosts:
+            host.run("health --wait 1min")
+        s3 = first.s3()
+        s3.create_bucket(Bucket="first")
+        s3.put_object(Bucket="first", Key="key", Body=bytes(100_000))
+        print(f"first PUT after {time.monotonic() - start:.1f} s")
+        assert s3.get_object(Bucket="first", Key="key")["Body"].read() == bytes(100_000)
+
+
 def init_and_join(root: Path) -> None:
     with servers(root, 4) as (h1, h2, h3, h4):
         init = f"init --managers {h1.address},{h2.address},{h3.address}"
@@ -160,7 +184,7 @@ def init_and_join(root: Path) -> None:
         h1.fails("init", "ozone init --managers")
         h1.fails(f"{init} --admin a/b", "invalid certificate ID")
         h2.fails(init, "the first of `cluster.managers`")
-        join = next(line.strip() for line in h1.run(init).splitlines() if "ozone join" in line)
+        join = join_command(h1.run(init))
         h1.fails(init, "already belongs to a cluster")
         h1.fails(f"init --managers {h1.address}", "differs from `cluster.managers`")
         h1.start()
