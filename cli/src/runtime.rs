@@ -44,6 +44,14 @@ pub fn init_logging(telemetry: &TelemetryConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Keeps SIGHUP from ending this process, also before its runtime exists. Starts no thread.
+pub fn survive_hangups() -> anyhow::Result<()> {
+    let runtime = Builder::new_current_thread().enable_io().build().context("failed to start the async runtime")?;
+    let _context = runtime.enter();
+    // Tokio's handler stays installed after its receiver and its runtime are dropped.
+    Ok(signal(SignalKind::hangup()).map(drop)?)
+}
+
 /// Cancels `stop` at the first SIGTERM or SIGINT. Must be called inside the runtime.
 pub fn stop_on_signal(stop: &CancellationToken) -> anyhow::Result<()> {
     let (mut term, mut int) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);

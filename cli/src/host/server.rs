@@ -10,11 +10,11 @@ use ozone_client::pki::JoinToken;
 use ozone_common::ErrorCode;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
+use ozone_server::apply::Startup;
 use ozone_server::{
-    Founding, HostCertificates, HostLock, Origins, Settings, become_owner, bootstrap, check_set_up,
+    Founding, Hangups, HostCertificates, HostLock, Origins, Role, Settings, become_owner, bootstrap, check_set_up,
     load_bootstrap_secret, restrict_or_warn,
 };
-use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::join::NO_AUTHORITY;
@@ -50,13 +50,14 @@ pub struct ServerArgs {
 
 /// Runs the command until SIGTERM or SIGINT.
 pub fn run(args: &ServerArgs) -> Result<ExitCode> {
+    runtime::survive_hangups()?;
     let mut sources = args.settings.sources();
     if args.standalone {
         let origins = Origins::load(&sources)?;
         let defaults = STANDALONE.into_iter().filter(|(name, _)| !origins.is_set(name));
         sources.flags.extend(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
-    let (settings, env) = (super::load(&sources)?, Env::system());
+    let (mut settings, env) = (super::load(&sources)?, Env::system());
     ensure!(
         settings.cluster.ca_file.is_none() || settings.roles().len() == 1,
         "with `cluster.ca_file`, each role needs its own `cluster.certificate_file`; run each with its own command"
@@ -69,14 +70,19 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
     let secret = args.bootstrap_secret_file.as_deref().map(load_bootstrap_secret).transpose()?;
     let token = args.token.source().map(|source| source.read());
     become_owner(&settings)?;
+    if settings.roles().contains(&Role::Om(1)) {
+        // The OM would otherwise fail on invalid declarations at every restart.
+        Startup::load(&settings)?;
+    }
     let _lock = HostLock::exclusive(&settings, &env)?;
     runtime::init_logging(&settings.telemetry)?;
     let runtime = runtime::build()?;
     let outcome = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         runtime::stop_on_signal(&shutdown)?;
-        // With a handler, a SIGHUP before the roles have started does not end the process.
-        let _hangups = signal(SignalKind::hangup())?;
+        // This reloads the supervisor's own logging. It forwards the signal to the roles.
+        let reloaded = sources.clone();
+        Hangups::listen()?.reload(&mut settings, Vec::new(), move || Settings::load(&reloaded))?;
         let setup = set_up(&settings, args.standalone, secret, token, &env);
         match shutdown.run_until_cancelled(setup).await {
             Some(outcome) => outcome?,

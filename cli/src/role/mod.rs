@@ -56,6 +56,7 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
 
 /// Runs the role, or only initializes or recovers its data directory if `--init` or `--recover` is given.
 pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
+    runtime::survive_hangups()?;
     ozone_server::keep_new_files_private();
     let sources = args.settings.sources();
     let (mut settings, token) = (host::load(&sources)?, args.token.source());

@@ -6,6 +6,7 @@ import tempfile
 from pathlib import Path
 
 from capture import capture
+from configuration import declarations, development_cluster
 from expiry import expiry
 from lifecycle import lifecycle
 from migration import migration
@@ -17,6 +18,7 @@ from unprivileged import WORK
 WHOLE_HOSTS = (first_put, init_and_join, standalone, bootstrap_secret)
 SEPARATE_ROLES = (lifecycle, migration, site_pki, restarts, expiry, capture)
 SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_ROLES}
+SCENARIOS |= {scenario.__name__: scenario for scenario in (declarations, development_cluster)}
 
 if __name__ == "__main__":
     os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}

@@ -27,6 +27,16 @@ fn bootstrap_secret_never_founds_a_second_cluster() {
 }
 
 #[test]
+fn server_applies_declarations_and_reloads_its_settings() {
+    scenario("declarations");
+}
+
+#[test]
+fn development_cluster_has_root_credentials_and_reopens_its_logs() {
+    scenario("development_cluster");
+}
+
+#[test]
 fn nodes_join_rotate_under_load_and_are_revoked() {
     scenario("lifecycle");
 }
