@@ -17,6 +17,7 @@ const FILES: &[&str] = &[
     "om/v1/setting.proto",
     "scm/v1/scm.proto",
     "scm/v1/label.proto",
+    "scm/v1/nodes.proto",
     "scm/v1/rollback.proto",
     "scm/v1/security.proto",
     "datanode/v1/data.proto",

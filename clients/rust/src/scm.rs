@@ -115,6 +115,12 @@ operations! {
     accept_container_loss: AcceptContainerLoss => Containers(scm::ContainerList);
     /// Puts datanodes into service or maintenance, or decommissions them. For admins only.
     set_node_operation: SetNodeOperation => Empty(scm::Empty);
+    /// Lists or changes the disk volumes of a datanode. For admins only.
+    manage_disk: ManageDisk => Disks(scm::DiskReport);
+    /// Removes a stopped datanode from the list of datanodes. For admins only.
+    remove_node: RemoveNode => RemovedNode(scm::RemovedNode);
+    /// Returns the reasons why datanodes cannot be stopped together. For admins only.
+    check_stop: CheckStop => Stop(scm::StopReport);
     /// Returns the replication health of the closed containers.
     replication_status: ReplicationStatus => Replication(scm::ReplicationReport);
     /// Starts or stops the replication manager, which repairs containers. For admins only.
