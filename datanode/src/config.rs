@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::volume::VolumeFolder;
 
 /// LIMIT: maximum number of disk volumes per datanode.
-const VOLUMES_MAX: usize = 64;
+pub(crate) const VOLUMES_MAX: usize = 64;
 /// LIMIT: maximum length of the advertised host name, in bytes.
 const HOST_MAX: usize = 253;
 /// Valid range of the disk balancer's threshold, as a fraction of a disk volume's capacity.

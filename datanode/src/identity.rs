@@ -31,12 +31,11 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Loads the identity from the directory `data`, and checks that the known disk volumes among `folders` are not
-    /// empty. Creates a new identity if `data` is missing or contains only mount points.
+    /// Loads the identity from the directory `data`. Creates a new identity if `data` is missing or contains only the
+    /// mount points of `folders`.
     ///
     /// # Errors
-    /// Fails with a one-line message if the directory belongs to another cluster or role, if it cannot be accessed, or
-    /// if a disk volume that was in use is now empty.
+    /// Fails with a one-line message if the directory belongs to another cluster or role, or cannot be accessed.
     pub fn load_or_create(env: &Env, data: &Path, folders: &[PathBuf], cluster: ClusterId) -> Result<Self> {
         let fail = |reason: &dyn Display| directory_error(data, reason);
         let path = data.join(FILE);
@@ -63,29 +62,17 @@ impl Identity {
         if found.cluster != cluster {
             return Err(fail(&format!("belongs to cluster {}, not to {cluster}", found.cluster)));
         }
-        for dir in folders.iter().filter(|dir| found.volumes.contains(&*dir.to_string_lossy())) {
-            let has_data = match env.disk.exists(dir).then(|| env.disk.list(dir)) {
-                // A new file system can contain `lost+found`.
-                Some(Ok(names)) => names.iter().any(|name| name != "lost+found"),
-                // An unreadable directory is a failed disk, which must not prevent startup.
-                Some(Err(_)) => true,
-                None => false,
-            };
-            if !has_data {
-                return Err(Error::invalid(format!(
-                    "disk volume `{}` held data of this datanode but is now empty: is its disk mounted? \
-                     If the disk was replaced, remove its line from `{}`",
-                    dir.display(),
-                    path.display()
-                )));
-            }
-        }
         Ok(found)
     }
 
     /// Returns whether no disk volume has ever been in use.
     pub fn is_new(&self) -> bool {
         self.volumes.is_empty()
+    }
+
+    /// Returns whether the directory has ever been a disk volume of this datanode.
+    pub fn was_used(&self, path: &Path) -> bool {
+        self.volumes.iter().any(|volume| Path::new(volume) == path)
     }
 
     /// Adds the disk volumes that are now in use to the identity file.
@@ -177,19 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn detects_an_unmounted_disk() {
+    fn remembers_the_volumes_that_were_in_use() {
         let env = env();
         let mut identity = load(&env, "/dn", &["/disk1"], OURS).unwrap();
-        identity.record_volumes(&env, Path::new("/dn"), ["/disk1".into(), "/disk2".into()].into_iter()).unwrap();
-        assert_rejected(&env, "/dn", &["/disk1"], OURS, "`/disk1` held data of this datanode");
-        for disk in ["/disk1", "/disk2"] {
-            env.disk.create_dir_all(&Path::new(disk).join("lost+found")).unwrap();
-        }
-        assert_rejected(&env, "/dn", &["/disk1"], OURS, "is its disk mounted?");
-        env.disk.write_atomic(Path::new("/disk1/x"), b"x").unwrap();
-        load(&env, "/dn", &["/disk1"], OURS).unwrap();
-        load(&env, "/dn", &["/disk1", "/disk3"], OURS).unwrap();
-        assert_rejected(&env, "/dn", &["/disk1", "/disk2"], OURS, "`/disk2` held");
+        identity.record_volumes(&env, Path::new("/dn"), ["/disk1".into(), "/disk2/".into()].into_iter()).unwrap();
+        let identity = load(&env, "/dn", &["/disk1", "/disk3"], OURS).unwrap();
+        let was_used = ["/disk1", "/disk2", "/disk3"].map(|path| identity.was_used(Path::new(path)));
+        assert_eq!(was_used, [true, true, false]);
     }
 
     proptest! {

@@ -14,9 +14,10 @@
 //! | Replica | `recovery` | Opening a volume's replicas after a shutdown or crash |
 //! | | `replica` | The replica registry; write, seal, delete, close, relocate, remove |
 //! | Store | [`store`] | The storage API that the services use |
-//! | Background work | `background` | Maintenance, compaction, scanner, disk balancer, watchdog |
+//! | Background work | `background` | Maintenance, compaction, scanner, disk balancer, drain, watchdog |
 //! | | `startup` | `Store::open`: opens the volumes and starts the store's threads |
 //! | Services | `config`, `identity`, `metrics`, `volume_history` | Settings, metrics and node-level state files |
+//! | | `disks` | Which directories are disk volumes; adding, replacing, enabling and removing them |
 //! | | `replication` | Copying, reconstructing, merging and packing replicas |
 //! | | `service`, `heartbeat` | Client requests; reports to the SCM and its commands |
 //! | | `server` | Starting and stopping the datanode |
@@ -27,6 +28,7 @@
 mod background;
 mod config;
 mod disk_error;
+mod disks;
 mod format;
 mod heartbeat;
 mod identity;

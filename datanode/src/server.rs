@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ozone_common::config::Updates;
 use ozone_common::env::Env;
 use ozone_common::id::DatanodeId;
 use ozone_common::{Error, Result};
@@ -16,16 +17,15 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
+use crate::disks::Disks;
 use crate::heartbeat::{CommandExecutor, MarkFile, NodeInstance, ReportHub, Reporter, Targets, TermGuard};
 use crate::identity::Identity;
 use crate::metrics::HeartbeatMetrics;
 use crate::replication::{DegradedReader, Replicator};
 use crate::service::access::Authorizer;
 use crate::service::data::DataService;
-use crate::store::{Options, Owner, Store, VolumeConfig};
+use crate::store::{Options, Owner, Store};
 use crate::throttle::{BandwidthLimiter, ClientLatency};
-use crate::volume::VolumeFolder;
-use crate::volume_history;
 
 /// A running datanode.
 pub struct Handle {
@@ -84,20 +84,23 @@ pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown:
             open_storage(&config, credentials.cluster, &env).map(|opened| (opened, credentials))
         })
     };
-    let ((identity, store, term, marks), credentials) =
+    let ((datanode, disks, term, marks), credentials) =
         opening.await.map_err(|error| Error::internal(format!("failed to open the store: {error}")))??;
-    let (datanode, store) = (identity.datanode, Arc::new(store));
+    let (store, disks) = (disks.store.clone(), Arc::new(disks));
 
     let tasks = TaskTracker::new();
     let foreground = Arc::new(ClientLatency::new(Instant::now()));
-    let copy_bandwidth = Arc::new(AtomicU64::new(config.copy_bandwidth.get()));
+    let copy_bandwidth = store.shared().options.copy_bandwidth.clone();
     let (copy_rate, balancer_rate) = (copy_bandwidth.clone(), store.shared().options.balancer_bandwidth.clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(config.updates.clone().for_each(move |config| {
         copy_rate.store(config.copy_bandwidth.get(), Ordering::Relaxed);
         balancer_rate.store(config.balancer_bandwidth.get(), Ordering::Relaxed);
     })));
+    let volume_settings = follow_volume_settings(disks.clone(), config.updates.clone());
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(volume_settings));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(disks.clone().watch()));
     let new_limiter = || BandwidthLimiter::following(copy_bandwidth.clone()).yielding_to(foreground.clone());
-    let copier = Replicator::new(store.clone(), &credentials, datanode, env.clone(), new_limiter());
+    let copier = Replicator::new(&disks, &credentials, datanode, env.clone(), new_limiter());
     let copier = Arc::new(copier);
     let decoder = DegradedReader::new(copier.clone(), config.scm_addresses.clone(), credentials.clone(), env.clone())?;
     let access = Authorizer::new(credentials.token_key(), env.clock.clone(), datanode);
@@ -118,12 +121,13 @@ pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown:
     let metrics = Arc::new(HeartbeatMetrics::new());
     let hub = ReportHub::new(store.clone(), copier.clone());
     let command_handler =
-        CommandExecutor::new(store.clone(), copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
+        CommandExecutor::new(disks, copier, term, marks, env.clock.clone(), metrics.clone(), tasks.clone());
     let reporter = Reporter::new(presence, credentials.clone(), env, hub.clone(), command_handler, metrics);
     tasks.spawn(hub.run(shutdown.clone()));
     let targets = Targets { seeds: config.scm_addresses, members: credentials.membership().scm.clone() };
     tasks.spawn(targets.run(reporter.clone(), tasks.clone(), shutdown.clone()));
-    let status = status_http::serve(listeners.status, readiness_check(reporter, store.clone()), shutdown.clone());
+    let (ready, warnings) = (readiness_check(reporter, store.clone()), warnings(store.clone()));
+    let status = status_http::serve_with_warnings(listeners.status, ready, warnings, shutdown.clone());
     track_status_server("datanode", &tasks, status);
     tracing::info!(%data_address, %http_address, %datanode, cluster = %credentials.cluster, "datanode started");
     Ok(Handle { data_address, http_address, datanode, store, tasks, shutdown })
@@ -134,15 +138,11 @@ fn open_storage(
     config: &Config,
     cluster: ozone_common::id::ClusterId,
     env: &Env,
-) -> Result<(Identity, Store, TermGuard, MarkFile)> {
-    let folders = config.volume_folders();
-    let paths: Vec<_> = folders.iter().map(|dir| dir.path.clone()).collect();
-    let mut identity = Identity::load_or_create(env, &config.data, &paths, cluster)?;
+) -> Result<(DatanodeId, Disks, TermGuard, MarkFile)> {
+    let paths: Vec<_> = config.volume_folders().into_iter().map(|dir| dir.path).collect();
+    let identity = Identity::load_or_create(env, &config.data, &paths, cluster)?;
     let term = TermGuard::load(env, &config.data)?;
     let marks = MarkFile::load(env, &config.data)?;
-    let reserved_bytes = config.reserved.get();
-    let volume = |VolumeFolder { path, media }| VolumeConfig { path, media, reserved_bytes };
-    let volumes = folders.into_iter().map(volume).collect();
     let owner = Owner { cluster, datanode: identity.datanode };
     // Make the queue large enough that a writer with flow-control credit always finds space, alongside small blocks and
     // replication traffic.
@@ -154,24 +154,40 @@ fn open_storage(
         metadata_scan_interval_ms: config.metadata_scan_interval.as_millis(),
         balancer_bandwidth: Arc::new(AtomicU64::new(config.balancer_bandwidth.get())),
         balancer_threshold: config.balancer_threshold,
+        copy_bandwidth: Arc::new(AtomicU64::new(config.copy_bandwidth.get())),
         ..Options::default()
     };
-    let store = Store::open(volumes, owner, options, env.clone())?;
-    store.set_complete_since(volume_history::complete_since(env, &config.data, &store.usage(), identity.is_new())?);
-    let healthy_volumes = store.usage().into_iter().filter(|volume| volume.failed.is_none()).map(|volume| volume.path);
-    identity.record_volumes(env, &config.data, healthy_volumes)?;
-    Ok((identity, store, term, marks))
+    Ok((owner.datanode, Disks::open(config, identity, owner, options, env)?, term, marks))
 }
 
-/// Returns the readiness check. The datanode is ready if it is registered with an SCM and no disk volume has failed.
+/// Adds the new disk volumes of each reload of the settings.
+async fn follow_volume_settings(disks: Arc<Disks>, mut updates: Updates<Config>) {
+    while let Some(config) = updates.next().await {
+        let disks = disks.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || disks.reload(&config)).await {
+            tracing::error!(%error, "failed to add the disk volumes of the reloaded settings");
+        }
+    }
+}
+
+/// Returns the readiness check. The datanode is ready if it is registered with an SCM and has a working disk volume.
 fn readiness_check(reporter: Arc<Reporter>, store: Arc<Store>) -> status_http::ReadinessCheck {
     Arc::new(move || {
         let mut reasons = Vec::new();
         if !reporter.is_registered() {
             reasons.push("not registered with an SCM".to_owned());
         }
-        let failed = store.usage().into_iter().filter_map(|volume| volume.failed.map(|reason| (volume.path, reason)));
-        reasons.extend(failed.map(|(path, reason)| format!("disk volume `{}` has failed: {reason}", path.display())));
+        if store.usage().iter().all(|volume| volume.failed.is_some()) {
+            reasons.push("all disk volumes have failed".to_owned());
+        }
         reasons
+    })
+}
+
+/// Returns the check that names each failed disk volume.
+fn warnings(store: Arc<Store>) -> status_http::ReadinessCheck {
+    Arc::new(move || {
+        let failed = store.usage().into_iter().filter_map(|volume| volume.failed.map(|reason| (volume.path, reason)));
+        failed.map(|(path, reason)| format!("disk volume `{}` has failed: {reason}", path.display())).collect()
     })
 }

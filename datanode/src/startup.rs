@@ -1,4 +1,5 @@
-//! Starts the store. All disk volumes are opened in parallel, and a volume that fails or hangs is left out.
+//! Starts the store, and adds volumes to it later. All disk volumes are opened in parallel, and a volume that fails or
+//! hangs is left out.
 //!
 //! Opening a volume is safe to interrupt at any point, because a crash can do so. After a recoverable error (a corrupt
 //! index or a full disk), the volume is therefore simply opened again from the beginning.
@@ -21,12 +22,14 @@ use crate::background::scanner::Scanner;
 use crate::background::watchdog;
 use crate::format::row::TABLES;
 use crate::recovery::open_replicas;
-use crate::replica::registry::{Shared, VolumeSlot};
+use crate::replica::adopt::adopt;
+use crate::replica::registry::Shared;
 use crate::replica::relocate;
 use crate::replica::segment_writer::SegmentWriter;
+use crate::replica::volumes::VolumeSlot;
 use crate::replica_state::Replica;
 use crate::store::{Options, Owner, Store, VolumeConfig};
-use crate::volume::{DiskVolume, IoTracker, OpenError, OpenIndex};
+use crate::volume::{DiskVolume, IoTracker, OpenError, OpenIndex, VolumeOpener};
 
 /// Interval between checks for whether a volume hangs while it is being opened.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,8 +44,8 @@ impl Store {
     /// seconds after a crash.
     ///
     /// # Errors
-    /// Fails if no volume is usable, or if a volume belongs to another cluster or datanode. If only some volumes fail
-    /// to open, the store starts and reports them as failed.
+    /// Fails if no volume is usable, or if a new volume belongs to another cluster or datanode. If only some volumes
+    /// fail to open, the store starts and reports them as failed.
     pub fn open(volumes: Vec<VolumeConfig>, owner: Owner, options: Options, env: Env) -> Result<Self, Error> {
         let memory = MemoryBudget::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
         let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
@@ -50,55 +53,79 @@ impl Store {
             Ok(Arc::new(RocksStore::open(path, TABLES, &options)?))
         };
         let open_index: Arc<OpenIndex> = Arc::new(open_index);
-        let (shared, writers, workers) = open_parts(&volumes, &owner, options, &env, &open_index)?;
-        let scan_enabled = shared.options.scan_bandwidth > 0;
-        let scanned_volumes = shared.volumes().filter(|_| scan_enabled).cloned();
-        let scanners: Vec<_> = scanned_volumes.map(|volume| Scanner::new(shared.clone(), volume)).collect();
-        let balancer_enabled = shared.slots.len() > 1;
-        let balancer = balancer_enabled.then(|| Balancer::new(shared.clone()));
-        let store = Self::new(shared);
-        for (number, writer) in writers.into_iter().enumerate() {
-            store.spawn(format!("dn-lane-{number}"), Some(writer.volume.clone()), move || writer.run())?;
-        }
-        for worker in workers {
-            store.spawn("dn-upkeep".into(), Some(worker.volume.clone()), move || worker.run())?;
-        }
-        for scanner in scanners {
-            store.spawn("dn-scan".into(), Some(scanner.volume.clone()), move || scanner.run())?;
+        let opener = VolumeOpener { owner, env, open_index };
+        let store = Self::new(open_shared(&volumes, options, &opener)?, opener);
+        for volume in store.shared().volumes() {
+            store.start_threads(&volume)?;
         }
         let watched = store.shared().clone();
         store.spawn("dn-watch".into(), None, move || watchdog::run(&watched))?;
-        if let Some(balancer) = balancer {
-            store.spawn("dn-balance".into(), None, move || balancer.run())?;
-        }
+        let balancer = Balancer::new(store.shared().clone());
+        store.spawn("dn-balance".into(), None, move || balancer.run())?;
         Ok(store)
+    }
+
+    /// Opens one more volume in a running store. Blocks on disk I/O. Calls must not overlap.
+    ///
+    /// If the volume has replicas, they are registered while the guard that `pause_replication` returns is held.
+    ///
+    /// # Errors
+    /// Fails if the volume cannot be opened, or if a replica cannot be registered. In the second case, the caller must
+    /// retire the volume.
+    pub(crate) fn attach<G>(&self, config: &VolumeConfig, pause_replication: impl FnOnce() -> G) -> Result<(), Error> {
+        let shared = self.shared();
+        let number = shared.slots.read().len();
+        let opened = start_open(number, config, &shared.options, &self.opener)?.wait(shared.options.disk_timeout);
+        let (volume, found) = opened.map_err(|(OpenError::Foreign(error) | OpenError::Failed(error))| error)?;
+        let _paused = (!found.is_empty()).then(pause_replication);
+        let volume = Arc::new(volume);
+        shared.slots.write().push(VolumeSlot::InUse(volume.clone()));
+        shared.changes.record_volume_change(std::iter::empty());
+        self.start_threads(&volume)?;
+        found.iter().try_for_each(|replica| adopt(shared, replica))
+    }
+
+    fn start_threads(&self, volume: &Arc<DiskVolume>) -> Result<(), Error> {
+        let shared = self.shared();
+        for paged in [false, true] {
+            let writer = SegmentWriter::new(shared.clone(), volume.clone(), paged);
+            let name = format!("dn-lane-{}", 2 * volume.number + usize::from(paged));
+            self.spawn(name, Some(volume), move || writer.run())?;
+        }
+        let worker = MaintenanceWorker::new(shared.clone(), volume.clone());
+        self.spawn("dn-upkeep".into(), Some(volume), move || worker.run())?;
+        if shared.options.scan_bandwidth > 0 {
+            let scanner = Scanner::new(shared.clone(), volume.clone());
+            self.spawn("dn-scan".into(), Some(volume), move || scanner.run())?;
+        }
+        Ok(())
     }
 }
 
-/// Opens the volumes and their replicas. Returns the shared state, and the segment writers and maintenance workers that
-/// still need threads.
-fn open_parts(
-    configs: &[VolumeConfig],
-    owner: &Owner,
-    options: Options,
-    env: &Env,
-    open_index: &Arc<OpenIndex>,
-) -> Result<(Arc<Shared>, Vec<SegmentWriter>, Vec<MaintenanceWorker>), Error> {
+/// Starts to open a volume on its own thread, so that a slow disk does not delay the others.
+fn start_open(
+    number: usize,
+    config: &VolumeConfig,
+    options: &Options,
+    opener: &VolumeOpener,
+) -> Result<PendingOpen, Error> {
+    let (config, queue_bytes) = (config.clone(), options.write_queue_bytes);
+    let VolumeOpener { owner, env, open_index } = opener.clone();
+    PendingOpen::spawn(env, move |env, accesses| {
+        let open = || DiskVolume::open(number, &config, &owner, queue_bytes, env, accesses, &*open_index);
+        retry_with_reserve(&config, env, || open_and_recover(env, open))
+    })
+}
+
+/// Opens the volumes and their replicas.
+fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener) -> Result<Arc<Shared>, Error> {
     let mut slots = Vec::new();
     let mut replicas: BTreeMap<ContainerId, Arc<Replica>> = BTreeMap::new();
     // A container can have two local replicas after a crash during a move between volumes, or after a failed disk comes
     // back.
     let mut duplicates = Vec::new();
-    // Each volume is opened on its own thread, so that a slow disk does not delay the others.
-    let start_open = |(number, config): (usize, &VolumeConfig)| {
-        let (config, owner, env, open_index) = (config.clone(), *owner, env.clone(), open_index.clone());
-        let queue_bytes = options.write_queue_bytes;
-        PendingOpen::spawn(env, move |env, accesses| {
-            let open = || DiskVolume::open(number, &config, &owner, queue_bytes, env, accesses, &*open_index);
-            retry_with_reserve(&config, env, || open_and_recover(env, open))
-        })
-    };
-    let pending = configs.iter().enumerate().map(start_open).collect::<Result<Vec<_>, _>>()?;
+    let pending = configs.iter().enumerate().map(|(number, config)| start_open(number, config, &options, opener));
+    let pending = pending.collect::<Result<Vec<_>, _>>()?;
     let opened: Vec<_> = pending.into_iter().map(|task| task.wait(options.disk_timeout)).collect();
     for (config, opened) in configs.iter().zip(opened) {
         match opened {
@@ -121,31 +148,26 @@ fn open_parts(
                     %error,
                     "failed to open a disk volume; starting without it"
                 );
-                slots.push(VolumeSlot::Failed { path: config.path.clone(), reason: error.message });
+                slots.push(VolumeSlot::unopened(config.path.clone(), error.message));
             }
         }
     }
     let first_failure = slots.iter().find_map(|slot| match slot {
-        VolumeSlot::Failed { reason: why, .. } => Some(why.clone()),
-        VolumeSlot::InUse(_) => None,
+        VolumeSlot::Failed { report, .. } => report.failed.clone(),
+        VolumeSlot::InUse(_) | VolumeSlot::Retired { .. } => None,
     });
     if !slots.iter().any(|slot| matches!(slot, VolumeSlot::InUse(_))) {
         let reason = first_failure.unwrap_or_else(|| "none is configured".into());
         return Err(Error::new(ErrorCode::VolumeFailed, format!("no usable disk volume: {reason}")));
     }
-    let shared = Arc::new(Shared::new(owner.datanode, env.clock.clone(), options, slots, replicas));
+    let shared = Arc::new(Shared::new(opener.owner.datanode, opener.env.clock.clone(), options, slots, replicas));
     // LIMIT: a disk that starts to hang at this point blocks startup.
     for duplicate in duplicates {
         relocate::resolve_duplicate(&shared, &duplicate);
     }
     // Corrupt replicas close without a command from the SCM.
     shared.all_replicas().iter().for_each(|replica| shared.schedule_close_or_removal(replica));
-    let mut writers = Vec::new();
-    for volume in shared.volumes() {
-        writers.extend([false, true].map(|paged| SegmentWriter::new(shared.clone(), volume.clone(), paged)));
-    }
-    let workers = shared.volumes().map(|volume| MaintenanceWorker::new(shared.clone(), volume.clone())).collect();
-    Ok((shared, writers, workers))
+    Ok(shared)
 }
 
 /// A volume that is being opened on its own thread.
@@ -236,7 +258,13 @@ impl Store {
         env: &Env,
         open_index: &Arc<OpenIndex>,
     ) -> Result<(Self, Vec<SegmentWriter>, Vec<MaintenanceWorker>), Error> {
-        let (shared, writers, workers) = open_parts(configs, owner, options, env, open_index)?;
-        Ok((Self::new(shared), writers, workers))
+        let opener = VolumeOpener { owner: *owner, env: env.clone(), open_index: open_index.clone() };
+        let shared = open_shared(configs, options, &opener)?;
+        let mut writers = Vec::new();
+        for volume in shared.volumes() {
+            writers.extend([false, true].map(|paged| SegmentWriter::new(shared.clone(), volume.clone(), paged)));
+        }
+        let workers = shared.volumes().map(|volume| MaintenanceWorker::new(shared.clone(), volume)).collect();
+        Ok((Self::new(shared, opener), writers, workers))
     }
 }

@@ -49,6 +49,16 @@ pub(crate) fn complete_since(env: &Env, data: &Path, volumes: &[VolumeReport], i
     Ok(Some(since))
 }
 
+/// Restarts the time, because a volume is given up. The file may not list that volume, if it was added while another
+/// was out of use.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub(crate) fn reset(env: &Env, data: &Path) -> Result<()> {
+    let written = env.disk.write_atomic(&data.join(FILE), format!("{HEADER}\n").as_bytes());
+    written.map_err(|error| Error::invalid(format!("datanode directory `{}`: {error}", data.display())))
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;

@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use crate::config::Config;
 use crate::execute::adopter::Adoptions;
 use crate::execute::delete_tracker::DeleteTracker;
+use crate::execute::disk_commands::DiskCommands;
 use crate::execute::health_check::HealthReport;
 use crate::execute::queue::Queues;
 use crate::leadership::LeaderTerm;
@@ -75,6 +76,7 @@ pub(crate) struct Scm {
     pub full_reports: Semaphore,
     pub deletes: Mutex<DeleteTracker>,
     pub queues: Queues,
+    pub disk_commands: DiskCommands,
     /// The most recently loaded topology. Lock it before `observed`.
     pub topology: Mutex<Topology>,
     /// The reason why the topology is incomplete or outdated, if it is.
@@ -146,6 +148,7 @@ impl Scm {
             full_reports: Semaphore::new(1),
             deletes: Mutex::default(),
             queues: Queues::default(),
+            disk_commands: DiskCommands::default(),
             topology: Mutex::default(),
             topology_error: Mutex::default(),
             replication_report: Mutex::default(),
@@ -211,6 +214,13 @@ impl Scm {
         Ok(all.filter(|id| now.saturating_sub(last_heartbeat(*id)) >= self.health_timeouts().stale).collect())
     }
 
+    /// Returns the datanodes that an admin has removed, except for any that connected during the removal.
+    pub(crate) fn removed_datanodes(&self) -> Result<BTreeSet<DatanodeId>> {
+        let mut removed = node::removed(&*self.log.store()).map_err(storage_error)?;
+        removed.retain(|id| self.queues.stream(*id).is_none());
+        Ok(removed)
+    }
+
     /// Returns the current repair settings. The read is linearizable, so it includes admin commands to earlier leaders.
     pub(crate) async fn repair_settings(&self) -> Result<RepairSettings> {
         self.log.read_barrier().await?;
@@ -234,7 +244,9 @@ impl Scm {
             return Ok(());
         }
         let is_within_timeout = self.env.clock.boot().saturating_sub(self.started) < SAFE_MODE_WAIT_MAX;
-        let nodes = node::all(&*self.log.store()).map_err(storage_error)?;
+        let mut nodes = node::all(&*self.log.store()).map_err(storage_error)?;
+        let removed = self.removed_datanodes()?;
+        nodes.retain(|node| !removed.contains(&node.id));
         let mut observed = self.observed.lock();
         let has_reported = |node: &Node| observed.nodes.get(node.id).is_some_and(|seen| seen.has_full_report);
         if !is_within_timeout || nodes.iter().all(has_reported) {

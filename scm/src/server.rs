@@ -235,7 +235,13 @@ pub(crate) async fn serve(
 fn warnings(scm: Arc<Scm>) -> status_http::ReadinessCheck {
     Arc::new(move || {
         let topology = Vec::from_iter(scm.topology_error.lock().clone());
-        [scm.log.problems().warnings, scm.replication_report.lock().warnings(), topology].concat()
+        [
+            scm.log.problems().warnings,
+            crate::service::disks::warnings(&scm),
+            scm.replication_report.lock().warnings(),
+            topology,
+        ]
+        .concat()
     })
 }
 

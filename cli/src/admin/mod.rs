@@ -50,7 +50,7 @@ enum Command {
     /// The SCM starts in safe mode, and allocates no blocks until enough datanodes have reported.
     #[command(subcommand)]
     Safemode(safemode::Command),
-    /// List, decommission and maintain datanodes
+    /// List, decommission and maintain datanodes and their disks
     #[command(subcommand)]
     Datanode(datanode::Command),
     /// Show the rack and machine of each datanode

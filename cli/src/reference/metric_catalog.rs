@@ -194,6 +194,7 @@ const DATANODE: &[Metric] = &[
     counter("ozone_datanode_decoded_reads_total", "Reads served by reconstructing a block from erasure-coded shards."),
     counter("ozone_datanode_segments_compacted_total", "Segment files rewritten to free the space of deleted blocks."),
     counter("ozone_datanode_segments_removed_total", "Segment files deleted."),
+    gauge("ozone_datanode_volumes_failed", "Disk volumes that have failed or are missing."),
     counter("ozone_datanode_volume_failures_total", "Disk volumes that failed and were taken out of use."),
 ];
 

@@ -5,6 +5,8 @@
 //!
 //! New replicas go to the volume with the most free space, so disks normally fill evenly. Moves are needed to fill a
 //! disk that was added or replaced.
+//!
+//! While a volume is being [drained](super::drain), the balancer's thread does that instead.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use std::time::Duration;
 use ozone_common::id::ContainerId;
 use ozone_common::media::Media;
 
+use super::drain::{self, Drain};
 use crate::replica::registry::Shared;
 use crate::replica::relocate;
 use crate::throttle::BandwidthLimiter;
@@ -20,6 +23,8 @@ use crate::volume::DiskVolume;
 
 /// Interval between checks for work while the balancer is idle.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between checks for a volume to drain.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause between the steps of a move, in which the segment writers do their part. It is short because deletes wait
 /// during a move.
 const MOVE_STEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -85,13 +90,20 @@ impl Balancer {
 
     /// Runs until the store stops.
     pub(crate) fn run(mut self) {
+        let mut drain = Drain::new(&self.shared);
+        let mut idle_until = Duration::ZERO;
         loop {
             let pause = if relocate::advance(&self.shared) {
                 MOVE_STEP_INTERVAL
-            } else if self.step() {
-                Duration::ZERO
+            } else if drain::is_active(&self.shared) {
+                if drain.step(&self.shared) { Duration::ZERO } else { DRAIN_INTERVAL }
+            } else if self.shared.clock.boot() < idle_until {
+                DRAIN_INTERVAL
             } else {
-                IDLE_INTERVAL
+                if !self.step() {
+                    idle_until = self.shared.clock.boot() + IDLE_INTERVAL;
+                }
+                Duration::ZERO
             };
             if self.shared.sleep_or_stop(pause) {
                 return;
@@ -102,12 +114,12 @@ impl Balancer {
     /// Copies the next replica that should move. Returns `false` if there is nothing to do for now.
     pub(crate) fn step(&mut self) -> bool {
         let Self { shared, limiter, skipped } = self;
-        if limiter.is_disabled() || shared.relocation.lock().is_some() {
+        if limiter.is_disabled() || shared.volumes().count() < 2 || shared.relocation.lock().is_some() {
             return false;
         }
         let spaces = |media| -> Vec<VolumeSpace> {
             let same_media = shared.volumes().filter(|volume| volume.media == media);
-            let space = |volume: &Arc<DiskVolume>| {
+            let space = |volume: Arc<DiskVolume>| {
                 let report = volume.report();
                 let is_healthy = report.failed.is_none() && report.capacity_bytes > 0;
                 is_healthy.then_some(VolumeSpace {
@@ -136,10 +148,13 @@ impl Balancer {
         };
         let target = shared.volumes().find(|volume| volume.number == target);
         let mut throttle = |bytes| {
-            limiter.is_disabled() || limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause))
+            limiter.is_disabled()
+                || drain::is_active(shared)
+                || limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause))
         };
         let found = shared.get(container).zip(target);
-        let is_copied = found.is_some_and(|(replica, target)| relocate::start(shared, &replica, target, &mut throttle));
+        let is_copied =
+            found.is_some_and(|(replica, target)| relocate::start(shared, &replica, &target, &mut throttle));
         if !is_copied {
             skipped.insert(container);
         }

@@ -25,6 +25,8 @@ use crate::volume::tasks::PendingTasks;
 
 /// Interval between test writes, which detect a failed disk even if no client writes to it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum interval between checks that the disk is still mounted.
+const PRESENCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between checks of free space and of closing replicas.
 const TICK: Duration = Duration::from_secs(1);
 /// Delay before retrying work that failed because the disk was full.
@@ -37,7 +39,7 @@ const INDEX_UNFLUSHED_MAX: u64 = 16 << 20;
 /// The state of one disk volume's maintenance thread.
 pub(crate) struct MaintenanceWorker {
     shared: Arc<Shared>,
-    pub(crate) volume: Arc<DiskVolume>,
+    volume: Arc<DiskVolume>,
     /// Replicas that are waiting to close. They are checked on every tick.
     closing: BTreeSet<ContainerId>,
     sparse: BTreeSet<ContainerId>,
@@ -52,6 +54,8 @@ pub(crate) struct MaintenanceWorker {
     discarded: Vec<(Arc<Replica>, u64)>,
     /// The time of the last test write.
     probed_at: Duration,
+    /// The time of the last check that the disk is still mounted.
+    present_at: Duration,
 }
 
 /// Returns whether a short deadline is still ahead. One that is more than an hour ahead came from a wrong clock.
@@ -77,6 +81,7 @@ impl MaintenanceWorker {
             pressure: Pressure::None,
             discarded,
             probed_at,
+            present_at: probed_at,
         }
     }
 
@@ -92,7 +97,7 @@ impl MaintenanceWorker {
         self.shut_down();
     }
 
-    /// Ends maintenance of the volume. If the index is corrupt, marks it to be rebuilt at the next startup.
+    /// Ends maintenance of the volume. If the index is corrupt, marks it to be rebuilt at the next opening.
     pub(crate) fn shut_down(&self) {
         self.volume.mark_index_if_corrupt();
     }
@@ -100,6 +105,13 @@ impl MaintenanceWorker {
     /// Runs the given tasks and the periodic checks once.
     pub(crate) fn tick(&mut self, tasks: PendingTasks) {
         let (shared, volume) = (self.shared.clone(), self.volume.clone());
+        let now = shared.clock.boot();
+        if now.saturating_sub(self.present_at) >= PRESENCE_INTERVAL {
+            self.present_at = now;
+            if let Err(error) = volume.check_present() {
+                shared.handle_disk_error(&volume, &error);
+            }
+        }
         for id in tasks.ended {
             if let Some(replica) = self.replica_on_volume(id) {
                 close::finish(&shared, &replica);
@@ -138,7 +150,7 @@ impl MaintenanceWorker {
         let (volume, now) = (&self.volume, self.shared.clock.boot());
         // This also covers corruption that only a read has encountered.
         if volume.index.is_corrupt() {
-            return Err(volume.error("the block index is corrupt; restart the datanode to rebuild it"));
+            return Err(volume.error("the block index is corrupt; `ozone admin datanode disk enable` rebuilds it"));
         }
         volume.refresh_space(now).map_err(|error| volume.error(format_args!("failed to query free space: {error}")))?;
         if now.saturating_sub(self.probed_at) >= PROBE_INTERVAL {

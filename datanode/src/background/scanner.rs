@@ -83,7 +83,7 @@ struct Scan {
 /// Runs the metadata scan and the data scan of one disk volume.
 pub(crate) struct Scanner {
     shared: Arc<Shared>,
-    pub(crate) volume: Arc<DiskVolume>,
+    volume: Arc<DiskVolume>,
     scans: [Scan; 2],
     limiter: BandwidthLimiter,
 }
@@ -118,7 +118,7 @@ impl Scanner {
                     IDLE_INTERVAL
                 }
             };
-            if self.shared.sleep_or_stop(pause) || self.volume.failure().is_some() {
+            if self.shared.sleep_or_stop(pause) || self.volume.is_out_of_use() {
                 return;
             }
         }
@@ -187,7 +187,7 @@ impl Scan {
         Ok(next.is_some())
     }
 
-    /// Scans one replica. Returns `false` if the store stopped before the end.
+    /// Scans one replica. Returns `false` if the store or the volume stopped before the end.
     fn scan_replica(
         &mut self,
         shared: &Shared,
@@ -201,7 +201,7 @@ impl Scan {
         let mut throttle = |bytes| {
             *cost_bytes = cost_bytes.saturating_add(bytes);
             metrics::counter!("ozone_datanode_scanned_bytes_total").increment(bytes);
-            limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause))
+            volume.is_out_of_use() || limiter.pause_after(bytes).is_some_and(|pause| shared.sleep_or_stop(pause))
         };
         let mut is_intact = true;
         let is_complete = self.checker.verify_replica(&source, &source, &mut throttle, |block, offset| {

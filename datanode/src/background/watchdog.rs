@@ -1,5 +1,5 @@
 //! The watchdog: takes disk volumes that hang out of use. The kernel can block an access to a failing disk for minutes,
-//! or forever.
+//! or forever. It also closes the files of failed volumes.
 //!
 //! Each volume has its own threads, so the other volumes keep working. Requests queued for the hung volume are refused.
 //!
@@ -24,6 +24,7 @@ pub(crate) fn run(shared: &Shared) {
     let mut last_check = shared.clock.boot();
     while !shared.sleep_or_stop(TICK) {
         last_check = check_volumes(shared, last_check);
+        shared.release_failed_volumes();
     }
 }
 
@@ -33,24 +34,24 @@ pub(crate) fn check_volumes(shared: &Shared, last_check: Duration) -> Duration {
     let reset_timeout =
         |volume: &DiskVolume| volume.ignore_delays_until_ms.store(now.as_millis() as u64, Ordering::Relaxed);
     if now.saturating_sub(last_check) > SUSPEND_THRESHOLD {
-        shared.volumes().for_each(|volume| reset_timeout(volume));
+        shared.volumes().for_each(|volume| reset_timeout(&volume));
     }
     // An index that waits for free space is not hung, and neither are the accesses queued behind it. Refreshing the
     // space releases reserved space to them.
     for volume in shared.volumes().filter(|volume| volume.index.is_waiting_for_space()) {
-        reset_timeout(volume);
+        reset_timeout(&volume);
         if let Err(error) = volume.refresh_space(now) {
             tracing::debug!(volume = %volume.path.display(), %error, "failed to query the free space of a full disk");
         }
     }
-    let is_hung = |volume: &&Arc<DiskVolume>| {
+    let is_hung = |volume: &Arc<DiskVolume>| {
         let excused_until = Duration::from_millis(volume.ignore_delays_until_ms.load(Ordering::Relaxed));
         volume.io_tracker.longest_in_progress().min(now.saturating_sub(excused_until)) >= shared.options.disk_timeout
     };
     for volume in shared.volumes().filter(|volume| volume.failure().is_none()).filter(is_hung) {
         let seconds = volume.io_tracker.longest_in_progress().as_secs();
         let error = volume.error(format_args!("timeout: a disk access has been hanging for {seconds} s"));
-        shared.handle_disk_error(volume, &error);
+        shared.handle_disk_error(&volume, &error);
         volume.read_permits.close();
         [&volume.small_queue, &volume.bulk_queue].into_iter().for_each(|queue| queue.reject_all(&error));
     }

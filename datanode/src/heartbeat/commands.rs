@@ -10,8 +10,8 @@ use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1::{
-    CloseContainer, DeleteBlocks, DeleteReplica, Marks, NodeMarks, PackContainer, ReplicaDescription, ReplicaLabel,
-    ReplicateContainer,
+    CloseContainer, DeleteBlocks, DeleteReplica, DiskCommand, DiskResult, Marks, NodeMarks, PackContainer,
+    ReplicaDescription, ReplicaLabel, ReplicateContainer,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -20,6 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::hub::Subscriber;
 use super::marks::MarkFile;
 use super::term::TermGuard;
+use crate::disks::Disks;
 use crate::metrics::HeartbeatMetrics;
 use crate::replication::Replicator;
 use crate::store::{LocalRange, Store};
@@ -30,6 +31,7 @@ const COMMANDS_MAX: usize = 256;
 /// Executes the commands of all heartbeat streams.
 pub(crate) struct CommandExecutor {
     store: Arc<Store>,
+    disks: Arc<Disks>,
     term: TermGuard,
     marks: MarkFile,
     clock: Arc<dyn Clock>,
@@ -49,7 +51,7 @@ pub(crate) struct CommandExecutor {
 impl CommandExecutor {
     /// Creates an executor that spawns its tasks on `tasks`.
     pub fn new(
-        store: Arc<Store>,
+        disks: Arc<Disks>,
         replicator: Arc<Replicator>,
         term: TermGuard,
         marks: MarkFile,
@@ -60,7 +62,8 @@ impl CommandExecutor {
         let permits = Arc::new(Semaphore::new(COMMANDS_MAX));
         let failure_log_limit = RateLimit::every_ms(10_000);
         Arc::new(Self {
-            store,
+            store: disks.store.clone(),
+            disks,
             term,
             marks,
             clock,
@@ -204,6 +207,35 @@ impl CommandExecutor {
             }
             drop(permit);
         });
+    }
+
+    /// Runs an admin's disk command, and passes the result to `respond`. The command has its own thread, which shutdown
+    /// does not wait for, because it may access a disk that hangs.
+    pub fn manage_disk(
+        self: &Arc<Self>,
+        term: u64,
+        command: DiskCommand,
+        respond: impl FnOnce(DiskResult) + Send + 'static,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let executor = self.clone();
+        let work = move || {
+            let (id, request) = (command.id, command.request.unwrap_or_default());
+            let outcome =
+                executor.term.admit(term).and_then(|()| executor.disks.execute(&request, command.may_give_up));
+            respond(match outcome {
+                Ok(gives_up) => DiskResult { id, gives_up, disks: executor.disks.describe(), ..DiskResult::default() },
+                Err(error) => {
+                    tracing::warn!(action = ?request.action(), %error, "failed to execute a disk command");
+                    DiskResult { id, error_code: error.code as u32, error: error.message, ..DiskResult::default() }
+                }
+            });
+            drop(permit);
+        };
+        if let Err(error) = std::thread::Builder::new().name("disk-command".into()).spawn(work) {
+            let error = Error::internal(format!("failed to start a thread: {error}"));
+            self.record_failure("manage a disk", Subject::Term(term), &error);
+        }
     }
 
     /// Deletes blocks, and then acknowledges the transaction on `subscriber`'s stream and on every other stream that

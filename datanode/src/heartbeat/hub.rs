@@ -125,7 +125,11 @@ impl Subscription {
         let (corrupt, delete_acks) = (std::mem::take(&mut pending.corrupt), std::mem::take(&mut pending.delete_acks));
         let descriptions = std::mem::take(&mut pending.descriptions);
         pending.volumes_changed = false;
-        if !pending.all_replicas_sent() {
+        // ORDER: the SCM acts on a result, so it must first have the changes that the command caused.
+        let mut disk_results = Vec::new();
+        if pending.all_replicas_sent() {
+            disk_results = std::mem::take(&mut pending.disk_results);
+        } else {
             self.subscriber.changed.notify_one();
         }
         drop(pending);
@@ -136,9 +140,11 @@ impl Subscription {
             available: volume.available_bytes,
             failed: volume.failed.is_some(),
             media: Media::from(volume.media) as i32,
+            path: volume.path.display().to_string(),
         });
         NodeReport {
             volumes: volumes.collect(),
+            disk_results,
             delete_transactions_done: delete_acks.into_iter().collect(),
             corrupt: corrupt
                 .into_iter()
@@ -148,6 +154,16 @@ impl Subscription {
             packed: self.hub.replicator.packed().into_iter().map(ContainerId::get).collect(),
             descriptions,
             ..replicas
+        }
+    }
+
+    /// Returns a function that reports the result of a disk command on this stream.
+    pub fn disk_result_sender(&self) -> impl FnOnce(wire::DiskResult) + Send + use<> {
+        let (hub, subscriber) = (self.hub.clone(), self.subscriber.clone());
+        move |result| {
+            hub.distribute_changes();
+            subscriber.pending.lock().disk_results.push(result);
+            subscriber.changed.notify_one();
         }
     }
 

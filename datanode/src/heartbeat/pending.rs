@@ -24,6 +24,7 @@ pub(super) struct PendingReport {
     pub delete_acks: BTreeSet<u64>,
     pub descriptions: Vec<wire::ReplicaDescription>,
     pub volumes_changed: bool,
+    pub disk_results: Vec<wire::DiskResult>,
     /// During a full report, the last container ID that was sent, or 0 at the start.
     full_report_cursor: Option<u64>,
 }
@@ -46,6 +47,7 @@ impl PendingReport {
             && self.delete_acks.is_empty()
             && self.descriptions.is_empty()
             && !self.volumes_changed
+            && self.disk_results.is_empty()
     }
 
     /// Returns whether no replicas remain to be reported.

@@ -242,6 +242,9 @@ impl Reporter {
                         Some(Command::Describe(command)) => {
                             self.executor.describe(command.containers, subscription.subscriber.clone(), permit);
                         }
+                        Some(Command::Disk(command)) => {
+                            self.executor.manage_disk(term, command, subscription.disk_result_sender(), permit);
+                        }
                         Some(Command::FullReport(_)) => subscription.start_full_report(),
                         Some(Command::Refused(refused)) => {
                             let text = format!("the SCM closed the heartbeat stream: {}", refused.reason);

@@ -46,8 +46,8 @@ impl ChangeLog {
         self.notify.notify_one();
     }
 
-    /// Records that a disk volume failed and that its replicas are lost.
-    pub(crate) fn record_volume_failure(&self, replicas: impl Iterator<Item = ContainerId>) {
+    /// Records that a disk volume was added or taken out of use, and the replicas that were lost with it.
+    pub(crate) fn record_volume_change(&self, replicas: impl Iterator<Item = ContainerId>) {
         let mut pending = self.pending.lock();
         pending.volumes = true;
         pending.containers.extend(replicas);

@@ -37,7 +37,7 @@ pub(crate) enum CloseAttempt {
 /// Starts closing a replica, unless jobs are in flight or an open block is within its grace period.
 pub(crate) fn try_close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> CloseAttempt {
     let volume = match shared.volume_of(replica) {
-        Ok(volume) => volume.clone(),
+        Ok(volume) => volume,
         Err(_) => return CloseAttempt::Done,
     };
     if let Err(error) = shared.ensure_on_disk(&volume, replica) {
@@ -144,8 +144,8 @@ fn push_or_reject(queue: &crate::volume::write_queue::WriteQueue, job: Job) {
 /// CLOSED.
 pub(crate) fn finish(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let Ok(volume) = shared.volume_of(replica) else { return };
-    let outcome = compute_digest(&volume.index, replica).inspect_err(|error| shared.handle_disk_error(volume, error));
-    let outcome = outcome.and_then(|()| shared.save_closed(volume, replica));
+    let outcome = compute_digest(&volume.index, replica).inspect_err(|error| shared.handle_disk_error(&volume, error));
+    let outcome = outcome.and_then(|()| shared.save_closed(&volume, replica));
     if let Err(error) = outcome {
         return retry_close(shared, replica, &error);
     }

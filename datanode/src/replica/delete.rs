@@ -33,7 +33,7 @@ pub(crate) fn delete(
     let validate = || {
         let ranges = merge_ranges(container, ranges)?;
         let replica = shared.get_or_create_empty(container, 0, NewReplica::default())?;
-        let volume = shared.volume_of(&replica)?.clone();
+        let volume = shared.volume_of(&replica)?;
         Ok((replica, volume, ranges))
     };
     let (replica, volume, ranges) = match validate() {

@@ -3,6 +3,7 @@
 //!
 //! The store calls these operations for requests, and the background threads call them for maintenance.
 
+pub(crate) mod adopt;
 pub(crate) mod changes;
 pub(crate) mod close;
 pub(crate) mod delete;
@@ -11,4 +12,5 @@ pub(crate) mod relocate;
 pub(crate) mod remove;
 mod seal;
 pub(crate) mod segment_writer;
+pub(crate) mod volumes;
 mod write_batch;

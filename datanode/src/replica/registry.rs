@@ -5,23 +5,23 @@ use std::io;
 use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use metrics::Histogram;
 use ozone_common::env::Clock;
-use ozone_common::id::{BlockId, ContainerId, DatanodeId, DiskVolumeId};
-use ozone_common::limits::CLOCK_SKEW_MS;
+use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use super::changes::ChangeLog;
 use super::relocate::Relocation;
-use super::remove;
-use crate::disk_error::{is_transient, is_unreadable};
+use super::volumes::VolumeSlot;
+use crate::disk_error::is_unreadable;
 use crate::format::manifest::{Closed, ClosedSegment, Corruption, Manifest};
 use crate::replica_state::{Phase, Removal, Replica, parse_members};
-use crate::types::{NewReplica, Options, VolumeReport};
+use crate::types::{NewReplica, Options};
 use crate::volume::DiskVolume;
 use crate::volume::tasks::PendingTasks;
 use crate::volume::write_queue::Callback;
@@ -39,32 +39,24 @@ const MISSING_VOLUME_GRACE: Duration = Duration::from_secs(30);
 /// A replica is reported again once its size has changed by this many bytes.
 const REPORT_THRESHOLD_BYTES: u64 = 16 << 20;
 
-/// A configured disk volume.
-pub(crate) enum VolumeSlot {
-    InUse(Arc<DiskVolume>),
-    /// The volume could not be opened.
-    Failed {
-        path: PathBuf,
-        reason: String,
-    },
-}
-
 /// The registry of disk volumes and replicas, shared by the store and its threads.
 pub(crate) struct Shared {
     /// The ID of this datanode.
     pub datanode: DatanodeId,
     pub clock: Arc<dyn Clock>,
     pub options: Options,
-    pub slots: Vec<VolumeSlot>,
+    pub slots: RwLock<Vec<VolumeSlot>>,
+    /// The threads that close released volumes, each with the volume's directory.
+    pub(super) closing: Mutex<Vec<(PathBuf, JoinHandle<()>)>>,
     pub changes: ChangeLog,
     pub sync_seconds: Histogram,
     /// Callbacks that wait for the removal of a replica, by container.
     pub removals: Mutex<HashMap<ContainerId, Vec<Callback>>>,
     /// The move to another disk volume that is in progress, if any.
     pub relocation: Mutex<Option<Relocation>>,
-    replicas: RwLock<BTreeMap<ContainerId, Arc<Replica>>>,
+    pub(super) replicas: RwLock<BTreeMap<ContainerId, Arc<Replica>>>,
     /// Containers whose disk volume has failed since startup, with the number of that volume.
-    lost: Mutex<HashMap<ContainerId, usize>>,
+    pub(super) lost: Mutex<HashMap<ContainerId, usize>>,
     stopping: Mutex<bool>,
     stopped: Condvar,
     /// The startup time, by the monotonic boot clock.
@@ -86,7 +78,8 @@ impl Shared {
             started: clock.boot(),
             clock,
             options,
-            slots,
+            slots: RwLock::new(slots),
+            closing: Mutex::default(),
             changes: ChangeLog::default(),
             sync_seconds: metrics::histogram!("ozone_datanode_segment_sync_seconds"),
             removals: Mutex::default(),
@@ -97,94 +90,6 @@ impl Shared {
             stopped: Condvar::new(),
             all_volumes_since_ms: AtomicU64::new(u64::MAX),
         }
-    }
-
-    // ---- volumes
-
-    /// Returns the volumes that opened successfully. They may have failed since.
-    pub(crate) fn volumes(&self) -> impl Iterator<Item = &Arc<DiskVolume>> {
-        self.slots.iter().filter_map(|slot| match slot {
-            VolumeSlot::InUse(volume) => Some(volume),
-            VolumeSlot::Failed { .. } => None,
-        })
-    }
-
-    /// Returns the volume that stores a replica.
-    ///
-    /// # Errors
-    /// `VolumeFailed` if the volume is out of use.
-    pub(crate) fn volume_of(&self, replica: &Replica) -> Result<&Arc<DiskVolume>, Error> {
-        match self.slots.get(replica.volume) {
-            Some(VolumeSlot::InUse(volume)) => volume.check().map(|()| volume),
-            _ => Err(Error::internal("a replica refers to a disk volume that is not open")),
-        }
-    }
-
-    /// Returns a report for every configured volume.
-    pub(crate) fn usage(&self) -> Vec<VolumeReport> {
-        let report = |slot: &VolumeSlot| match slot {
-            VolumeSlot::InUse(volume) => volume.report(),
-            VolumeSlot::Failed { path, reason } => VolumeReport {
-                id: DiskVolumeId::from_bytes([0; 16]),
-                path: path.clone(),
-                media: None,
-                capacity_bytes: 0,
-                used_bytes: 0,
-                available_bytes: 0,
-                failed: Some(reason.clone()),
-            },
-        };
-        self.slots.iter().map(report).collect()
-    }
-
-    /// Unregisters the replicas of a volume that was taken out of use. They may later be replicated to other volumes.
-    pub(crate) fn handle_volume_failure(&self, number: usize) {
-        let mut replicas = self.replicas.write();
-        let on_volume = replicas.values().filter(|replica| replica.volume == number);
-        let lost: Vec<ContainerId> = on_volume.map(|replica| replica.id).collect();
-        // ORDER: mark the replicas as lost before unregistering them. Otherwise a late write could find neither entry
-        // and create a new replica.
-        self.lost.lock().extend(lost.iter().map(|id| (*id, number)));
-        lost.iter().for_each(|id| drop(replicas.remove(id)));
-        drop(replicas);
-        // Complete any pending removals of these replicas.
-        lost.iter().for_each(|id| remove::notify_waiters(self, *id, &Ok(())));
-        self.changes.record_volume_failure(lost.into_iter());
-    }
-
-    /// Returns the volume's error if the container's replica was lost because its volume failed.
-    pub(crate) fn lost_replica_error(&self, container: ContainerId) -> Option<Error> {
-        let number = *self.lost.lock().get(&container)?;
-        match self.slots.get(number) {
-            Some(VolumeSlot::InUse(volume)) => volume.check().err(),
-            _ => None,
-        }
-    }
-
-    /// Records that a container whose replica was lost with its disk volume has a complete replica again.
-    pub(crate) fn clear_lost(&self, container: ContainerId) {
-        self.lost.lock().remove(&container);
-    }
-
-    /// Takes a volume out of use after a disk error, unless the error is transient (a full disk or too many open
-    /// files). Operations that hit a transient error are retried.
-    pub(crate) fn handle_disk_error(&self, volume: &DiskVolume, error: &Error) {
-        if is_transient(error) {
-            tracing::debug!(%error, "disk operation failed: disk full or too many open files");
-        } else if volume.fail(&error.message) {
-            self.handle_volume_failure(volume.number);
-        }
-    }
-
-    /// Returns whether all volumes that this datanode had at `then_ms` are still in use. The time is in UTC
-    /// milliseconds by another node's clock.
-    pub(crate) fn has_all_volumes_since(&self, then_ms: u64) -> bool {
-        let since = self.all_volumes_since_ms.load(Ordering::Relaxed).saturating_add(CLOCK_SKEW_MS);
-        since <= then_ms && self.has_all_volumes()
-    }
-
-    fn has_all_volumes(&self) -> bool {
-        self.slots.iter().all(|slot| matches!(slot, VolumeSlot::InUse(volume) if volume.failure().is_none()))
     }
 
     // ---- replicas
@@ -286,12 +191,7 @@ impl Shared {
     /// Returns whether an unknown container may have a replica from before the startup on a disk volume that failed to
     /// open.
     fn may_be_on_offline_volume(&self) -> bool {
-        self.started_with_offline_volume() && self.clock.boot().saturating_sub(self.started) < MISSING_VOLUME_GRACE
-    }
-
-    /// Returns whether any disk volume failed to open at startup.
-    fn started_with_offline_volume(&self) -> bool {
-        self.slots.iter().any(|slot| matches!(slot, VolumeSlot::Failed { .. }))
+        self.has_unopened_volume() && self.clock.boot().saturating_sub(self.started) < MISSING_VOLUME_GRACE
     }
 
     /// Returns a container's replica, creating it in memory if needed. Its first record creates it on disk.
@@ -319,17 +219,19 @@ impl Shared {
         epoch: u32,
         new: NewReplica<'_>,
     ) -> Result<Arc<Replica>, Error> {
-        self.get(id).map_or_else(|| self.create_replica(id, epoch, new, self.healthy_volumes_for(id).collect()), Ok)
+        self.get(id).map_or_else(|| self.create_replica(id, epoch, new, self.healthy_volumes_for(id)), Ok)
     }
 
     /// Returns the disk volumes that have space for a new replica. Call this before taking any lock, because it
     /// accesses disks that may hang.
-    pub(crate) fn candidate_volumes(&self, id: ContainerId) -> Vec<&Arc<DiskVolume>> {
-        self.healthy_volumes_for(id).filter(|volume| volume.available() > 0).collect()
+    pub(crate) fn candidate_volumes(&self, id: ContainerId) -> Vec<Arc<DiskVolume>> {
+        self.healthy_volumes_for(id).into_iter().filter(|volume| volume.available() > 0).collect()
     }
 
-    fn healthy_volumes_for(&self, id: ContainerId) -> impl Iterator<Item = &Arc<DiskVolume>> {
-        self.volumes().filter(move |volume| volume.failure().is_none() && volume.can_create_replica(id))
+    /// Returns the disk volumes that may get a replica of the container, including the full ones.
+    pub(crate) fn healthy_volumes_for(&self, id: ContainerId) -> Vec<Arc<DiskVolume>> {
+        let working = self.volumes().filter(|volume| volume.failure().is_none() && !volume.is_draining());
+        working.filter(|volume| volume.can_create_replica(id)).collect()
     }
 
     /// Creates a replica in memory on the best of the `candidates`, or returns the existing replica if there is one by
@@ -342,7 +244,7 @@ impl Shared {
         id: ContainerId,
         epoch: u32,
         new: NewReplica<'_>,
-        mut candidates: Vec<&Arc<DiskVolume>>,
+        mut candidates: Vec<Arc<DiskVolume>>,
     ) -> Result<Arc<Replica>, Error> {
         let members = parse_members(new.members)?;
         let mut replicas = self.replicas.write();
@@ -350,15 +252,15 @@ impl Shared {
             return Ok(replica.clone());
         }
         // ORDER: check for failures while holding the registry lock, so that a volume that fails later also unregisters
-        // this replica.
-        candidates.retain(|volume| volume.failure().is_none());
+        // this replica, and so that a completed drain is final.
+        candidates.retain(|volume| volume.failure().is_none() && !volume.is_draining());
         let open_replicas = |volume: &DiskVolume| {
             let on_volume = replicas.values().filter(|replica| replica.volume == volume.number);
             on_volume.filter(|replica| replica.state.lock().phase == Phase::Open).count()
         };
         let has_other_media = |volume: &DiskVolume| new.media.is_some_and(|media| media != volume.media);
         let rank =
-            |volume: &&Arc<DiskVolume>| (has_other_media(volume), open_replicas(volume), u64::MAX - volume.available());
+            |volume: &Arc<DiskVolume>| (has_other_media(volume), open_replicas(volume), u64::MAX - volume.available());
         let best = candidates.into_iter().min_by_key(rank).ok_or_else(|| {
             if self.volumes().all(|volume| volume.failure().is_some()) {
                 return Error::new(ErrorCode::VolumeFailed, "all disk volumes have failed");
@@ -368,7 +270,7 @@ impl Shared {
         let replica = Arc::new(Replica::new(id, best.number, best.container_dir(id), epoch, members));
         // A replica that stands in for an offline, lost or removed one exists only for deletes and replication. It must
         // not be open, so that late writes are rejected.
-        let may_be_offline = new.members.is_empty() && self.started_with_offline_volume();
+        let may_be_offline = new.members.is_empty() && self.has_unopened_volume();
         if may_be_offline || self.lost.lock().contains_key(&id) || self.was_recently_removed(id) {
             replica.state.lock().phase = Phase::Closing { requested: false };
         }

@@ -92,8 +92,10 @@ pub(crate) fn start(
         release(shared, original);
         return false;
     }
-    let mut pace = |bytes| pace(bytes) || !is_movable(original);
-    let (from, to) = (RecordReader { volume, replica: original }, RecordReader { volume: target, replica: &copy });
+    let is_obsolete = || !is_movable(original) || volume.is_out_of_use() || target.is_out_of_use();
+    let mut pace = |bytes| pace(bytes) || is_obsolete();
+    let (from, to) =
+        (RecordReader { volume: &volume, replica: original }, RecordReader { volume: target, replica: &copy });
     let created = shared.ensure_on_disk(target, &copy).map_err(CopyError::Copy);
     let copied =
         created.and_then(|()| copy_segments(&from, &to, &mut pace)).and_then(|()| verify_copy(&from, &to, &mut pace));
@@ -150,7 +152,7 @@ pub(crate) fn advance(shared: &Arc<Shared>) -> bool {
     // next startup must not find it once it is stale.
     match shared
         .volume_of(&copy)
-        .map(|target| rename_for_removal(target, &copy).inspect_err(|error| shared.handle_disk_error(target, error)))
+        .map(|target| rename_for_removal(&target, &copy).inspect_err(|error| shared.handle_disk_error(&target, error)))
     {
         Ok(Err(error)) if is_transient(&error) => set_next(shared, &original, NextStep::Abort(failure)),
         _ => abort(shared, &original, &copy, &failure),
@@ -177,14 +179,14 @@ fn end_original_segments(shared: &Arc<Shared>, original: &Arc<Replica>) {
             ended.map_or_else(|error| NextStep::Abort(CopyError::Original(error)), |()| NextStep::Switch),
         );
     };
-    end_segments(volume, original, Box::new(ended));
+    end_segments(&volume, original, Box::new(ended));
 }
 
 /// Completes the copy and registers it as the replica.
 fn switch(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>) -> Result<(), CopyError> {
-    let volume = shared.volume_of(original).map_err(CopyError::Original)?;
-    let target = shared.volume_of(copy).map_err(CopyError::Copy)?;
-    if !is_movable(original) {
+    let volume = &shared.volume_of(original).map_err(CopyError::Original)?;
+    let target = &shared.volume_of(copy).map_err(CopyError::Copy)?;
+    if !is_movable(original) || target.is_draining() {
         return Err(CopyError::Stopped);
     }
     let (from, to) = (RecordReader { volume, replica: original }, RecordReader { volume: target, replica: copy });
@@ -227,8 +229,8 @@ fn abort(shared: &Shared, original: &Arc<Replica>, copy: &Arc<Replica>, failure:
         CopyError::Stopped => {}
         // Verify the original block to find out which side is corrupt.
         CopyError::Corrupt(block) => shared.schedule_verification(*block, 0),
-        CopyError::Original(error) => drop(shared.volume_of(original).map(|volume| fail_volume(volume, error))),
-        CopyError::Copy(error) => drop(shared.volume_of(copy).map(|volume| fail_volume(volume, error))),
+        CopyError::Original(error) => drop(shared.volume_of(original).map(|volume| fail_volume(&volume, error))),
+        CopyError::Copy(error) => drop(shared.volume_of(copy).map(|volume| fail_volume(&volume, error))),
     }
     shared.discard(copy, 0);
     release(shared, original);
@@ -243,7 +245,7 @@ fn release(shared: &Shared, original: &Arc<Replica>) {
     shared.schedule_reclaim(original.id);
 }
 
-/// Resolves a duplicate: `duplicate` is the lower-ranked of two replicas of a container that startup found.
+/// Resolves a duplicate: `duplicate` is the lower-ranked of two replicas of a container.
 ///
 /// One replica may have been created while the other's disk was offline. This function applies the duplicate's deletes
 /// to the registered replica. It then discards the duplicate, unless the duplicate has blocks that the registered
@@ -251,7 +253,7 @@ fn release(shared: &Shared, original: &Arc<Replica>) {
 pub(crate) fn resolve_duplicate(shared: &Arc<Shared>, duplicate: &Arc<Replica>) {
     let Ok(volume) = shared.volume_of(duplicate) else { return };
     let is_redundant =
-        shared.get(duplicate.id).map_or(Ok(false), |primary| contains_all_blocks(shared, &primary, volume, duplicate));
+        shared.get(duplicate.id).map_or(Ok(false), |primary| contains_all_blocks(shared, &primary, &volume, duplicate));
     let found = is_redundant.and_then(|is_redundant| Ok((is_redundant, volume.index.deleted_ranges(duplicate.id)?)));
     let (is_redundant, deleted) = match found {
         Ok(found) => found,

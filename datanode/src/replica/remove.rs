@@ -46,7 +46,7 @@ pub(crate) fn request(shared: &Arc<Shared>, replica: &Arc<Replica>, done: Callba
 /// Performs the next step of a removal. The maintenance thread calls this whenever the removal may be able to proceed.
 pub(crate) fn advance(shared: &Arc<Shared>, replica: &Arc<Replica>) {
     let volume = match shared.volume_of(replica) {
-        Ok(volume) => volume.clone(),
+        Ok(volume) => volume,
         Err(error) => return notify_waiters(shared, replica.id, &Err(error)),
     };
     if shared.relocation.lock().as_ref().is_some_and(|relocation| relocation.container() == replica.id) {

@@ -129,7 +129,7 @@ impl Totals {
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub id: ContainerId,
-    /// Index of the replica's disk volume in the configuration.
+    /// The number of the replica's disk volume.
     pub volume: usize,
     pub dir: PathBuf,
     pub state: Mutex<State>,

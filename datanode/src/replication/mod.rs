@@ -46,6 +46,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 pub(crate) use self::degraded_read::DegradedReader;
 use self::source::Source;
+use crate::disks::Disks;
 use crate::store::{LocalRange, NewReplica, ReplicaCondition, Store};
 use crate::throttle::BandwidthLimiter;
 
@@ -71,6 +72,8 @@ pub(crate) struct Replicator {
     env: Env,
     task_permits: Semaphore,
     merge_permits: Semaphore,
+    /// See [`crate::disks::Disks::replication_lock`].
+    replication_lock: Arc<tokio::sync::RwLock<()>>,
     /// Containers with a running or queued task.
     in_progress: Mutex<BTreeSet<ContainerId>>,
     /// Packed containers that this datanode has recently finished writing.
@@ -81,12 +84,13 @@ pub(crate) struct Replicator {
 impl Replicator {
     /// Creates a replicator. `datanode` is the ID of this datanode.
     pub fn new(
-        store: Arc<Store>,
+        disks: &Disks,
         credentials: &Credentials,
         datanode: DatanodeId,
         env: Env,
         limiter: BandwidthLimiter,
     ) -> Self {
+        let store = disks.store.clone();
         let mut id = [0; 16];
         env.rng.fill(&mut id);
         let options = DataOptions { tls: credentials.tls().cloned(), ..DataOptions::default() };
@@ -101,6 +105,7 @@ impl Replicator {
             env,
             task_permits,
             merge_permits: Semaphore::new(MERGES_MAX),
+            replication_lock: disks.replication_lock.clone(),
             in_progress,
             packed,
             limiter,
@@ -219,6 +224,7 @@ impl Replicator {
     async fn run_task(&self, container: ContainerId, command: &ReplicateContainer) -> Result<()> {
         let permits = if command.only_deletes { &self.merge_permits } else { &self.task_permits };
         let _permit = permits.acquire().await.expect("the semaphore is never closed");
+        let _running = self.replication_lock.read().await;
         let mut sources = Vec::with_capacity(command.sources.len());
         for (index, source) in command.sources.iter().enumerate() {
             let shard = command.shards.get(index).copied().unwrap_or(0);

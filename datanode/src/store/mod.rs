@@ -31,8 +31,8 @@ mod restore;
 pub(crate) mod tests;
 mod writer;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,12 +47,12 @@ use crate::replica::delete::delete;
 use crate::replica::registry::Shared;
 use crate::replica_state::{self, OpenBlockState, Phase, Removal, Replica, State};
 use crate::segment::read::BlockReader;
-use crate::volume::DiskVolume;
 use crate::volume::write_queue::{Job, Rejected, WriteQueue};
+use crate::volume::{DiskVolume, VolumeOpener};
 
 pub use crate::types::{
-    Changes, CorruptBlock, Durability, LocalRange, NewReplica, Options, Owner, Read, ReadChunk, ReplicaReport,
-    ReplicaState, Seal, VolumeConfig, VolumeReport,
+    Admission, Changes, CorruptBlock, Durability, LocalRange, NewReplica, Options, Owner, Read, ReadChunk,
+    ReplicaReport, ReplicaState, Seal, VolumeConfig, VolumeReport,
 };
 pub(crate) use replicas::ReplicaCondition;
 pub use replicas::{BlockPage, StoredBlock};
@@ -141,8 +141,9 @@ impl ReadPlan {
 /// All replicas of this datanode. Can be shared between threads.
 pub struct Store {
     shared: Arc<Shared>,
+    pub(crate) opener: VolumeOpener,
     /// Each thread with its disk volume, or with `None` if it works on all volumes.
-    threads: Mutex<Vec<(Option<Arc<DiskVolume>>, std::thread::JoinHandle<()>)>>,
+    threads: Mutex<Vec<(Option<Weak<DiskVolume>>, std::thread::JoinHandle<()>)>>,
 }
 
 /// Queues a job that has been validated and counted as in flight.
@@ -179,8 +180,8 @@ fn verify_checksums(block: BlockId, data: &[u8], crcs: &[u32]) -> Result<(), Err
 
 impl Store {
     /// Creates a store without threads. [`Store::open`], in the `startup` module, starts them.
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, threads: Mutex::default() }
+    pub(crate) fn new(shared: Arc<Shared>, opener: VolumeOpener) -> Self {
+        Self { shared, opener, threads: Mutex::default() }
     }
 
     /// Returns the state that the store shares with its threads.
@@ -192,12 +193,12 @@ impl Store {
     pub(crate) fn spawn(
         &self,
         name: String,
-        volume: Option<Arc<DiskVolume>>,
+        volume: Option<&Arc<DiskVolume>>,
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), Error> {
         let thread = std::thread::Builder::new().name(name).spawn(work);
         let thread = thread.map_err(|error| Error::internal(format!("failed to start a store thread: {error}")))?;
-        self.threads.lock().push((volume, thread));
+        self.threads.lock().push((volume.map(Arc::downgrade), thread));
         Ok(())
     }
 
@@ -251,7 +252,7 @@ impl Store {
         length: u64,
     ) -> Result<WriteTarget, Error> {
         let replica = self.shared.replica_for_write(block.container(), epoch, new_replica)?;
-        let volume = self.shared.volume_of(&replica)?.clone();
+        let volume = self.shared.volume_of(&replica)?;
         volume.check_space(length)?;
         Ok((replica, volume))
     }
@@ -272,7 +273,7 @@ impl Store {
             }
             state.writing.insert(block.local(), open.clone());
         }
-        Ok(Writer::new(self.shared.clone(), volume, replica, open))
+        Ok(Writer::new(self.shared.clone(), replica, open))
     }
 
     /// Durably promises to reject writes to the block below the seal's epoch. If the seal has a length, also truncates
@@ -304,7 +305,7 @@ impl Store {
             (None, None) => self.shared.replica_for_write(block.container(), seal.epoch, NewReplica::default())?,
             (None, Some(_)) => return Err(not_found()),
         };
-        let volume = self.shared.volume_of(&replica)?.clone();
+        let volume = self.shared.volume_of(&replica)?;
         let mut state = replica.state.lock();
         let busy = |reason: &str| Error::new(ErrorCode::Overloaded, format!("block {block}: {reason}"));
         if state.removal != Removal::NotRequested {
@@ -349,7 +350,7 @@ impl Store {
             None => Error::new(ErrorCode::BlockNotFound, format!("block {block}: container replica not found")),
         };
         let replica = self.shared.get(block.container()).ok_or_else(not_found)?;
-        let volume = self.shared.volume_of(&replica)?.clone();
+        let volume = self.shared.volume_of(&replica)?;
         // A replica that was created by a delete does not know its shard number, and reports 0.
         if read.shard != 0 && ![0, read.shard].contains(&replica.member_position(self.shared.datanode)) {
             let text = format!("block {block}: shard {} not found on this datanode", read.shard);
@@ -370,7 +371,7 @@ impl Store {
     /// transaction ID.
     ///
     /// If the disk volume that may hold the blocks is out of use, the tombstones are stored on another volume. They are
-    /// applied at the first startup at which the disk is back.
+    /// applied when the disk is back.
     ///
     /// # Errors
     /// `InvalidArgument` for an empty or invalid range. After `VolumeFailed`, `DiskFull` or `Overloaded` the blocks may
@@ -416,7 +417,7 @@ impl Store {
 
     /// Sets the time since which no disk volume has been lost, in UTC milliseconds. `None` means unknown.
     pub(crate) fn set_complete_since(&self, since_ms: Option<u64>) {
-        self.shared.all_volumes_since_ms.store(since_ms.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.shared.all_volumes_since_ms.store(since_ms.unwrap_or(u64::MAX), Ordering::SeqCst);
     }
 
     fn begin_close(&self, container: ContainerId, epoch: u32, members: &[Bytes]) -> Result<(), Error> {
@@ -490,7 +491,7 @@ impl Store {
         }
     }
 
-    /// Returns a report of every disk volume, in the configured order.
+    /// Returns a report of every disk volume, in the order in which they were opened.
     pub fn usage(&self) -> Vec<VolumeReport> {
         self.shared.usage()
     }
@@ -507,11 +508,13 @@ impl Store {
             [&volume.small_queue, &volume.bulk_queue].into_iter().for_each(|queue| queue.close(stopping()));
         }
         self.shared.stop();
-        let is_hung =
-            |volume: &Arc<DiskVolume>| volume.failure().is_some() && !volume.io_tracker.longest_in_progress().is_zero();
+        let is_hung = |volume: &Weak<DiskVolume>| {
+            volume.upgrade().is_some_and(|it| it.failure().is_some() && !it.io_tracker.longest_in_progress().is_zero())
+        };
+        let volumes: Vec<Weak<DiskVolume>> = threads.iter().filter_map(|(volume, _)| volume.clone()).collect();
         for (volume, thread) in threads {
             // A thread that works on all volumes can be abandoned without losing acknowledged data.
-            let may_hang = volume.as_ref().map_or_else(|| self.shared.volumes().any(is_hung), is_hung);
+            let may_hang = volume.as_ref().map_or_else(|| volumes.iter().any(is_hung), is_hung);
             if may_hang && !thread.is_finished() {
                 std::thread::sleep(HUNG_THREAD_TIMEOUT);
                 if !thread.is_finished() {

@@ -110,7 +110,8 @@ impl Store {
     pub(crate) fn has_space_for(&self, container: ContainerId, bytes: u64) -> bool {
         let existing = self.shared.get(container).map(|replica| (replica.volume, replica.totals.lock().counts.used));
         // Skip volumes without free space, because it is unknown how much of their reserve they have used.
-        self.shared.volumes().filter(|volume| volume.failure().is_none() && volume.available() > 0).any(|volume| {
+        let working = self.shared.volumes().filter(|volume| volume.failure().is_none() && !volume.is_draining());
+        working.filter(|volume| volume.available() > 0).any(|volume| {
             let freed = existing.filter(|(on, _)| *on == volume.number).map_or(0, |(_, used)| used);
             volume.available().saturating_add(freed) >= bytes
         })

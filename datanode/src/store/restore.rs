@@ -20,7 +20,7 @@ use crate::volume::write_queue::{Job, Rejected};
 impl Store {
     fn restore_target(&self, container: ContainerId) -> Result<WriteTarget, Error> {
         let replica = self.shared.get(container).ok_or_else(|| replica_not_found(container))?;
-        let volume = self.shared.volume_of(&replica)?.clone();
+        let volume = self.shared.volume_of(&replica)?;
         replica.state.lock().check_restore(container)?;
         Ok((replica, volume))
     }
@@ -102,7 +102,7 @@ impl Store {
         }
         let state = Mutex::new(OpenBlockState::new(self.shared.clock.now_ms()));
         let open = Arc::new(OpenBlock { id: block, epoch, durability: Durability::Disk, state });
-        Ok(Writer::new(self.shared.clone(), volume, replica, open).restoring())
+        Ok(Writer::new(self.shared.clone(), replica, open).restoring())
     }
 
     /// Ends the segments that a merge wrote to, and raises the revision if it added blocks.

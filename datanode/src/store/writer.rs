@@ -17,10 +17,9 @@ use crate::volume::write_queue::Job;
 /// The only writer of an open block. Its calls take effect in order.
 ///
 /// Dropping the writer means that the connection broke. The appended data is kept, and can be sealed until the replica
-/// is CLOSED.
+/// is CLOSED. An idle writer holds no reference to the disk volume, which would keep a failed volume from closing.
 pub struct Writer {
     shared: Arc<Shared>,
-    volume: Arc<DiskVolume>,
     replica: Arc<Replica>,
     open: Arc<replica_state::OpenBlock>,
     /// Whether a merge is adding the block to a closed replica.
@@ -28,13 +27,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(
-        shared: Arc<Shared>,
-        volume: Arc<DiskVolume>,
-        replica: Arc<Replica>,
-        open: Arc<replica_state::OpenBlock>,
-    ) -> Self {
-        Self { shared, volume, replica, open, is_restore: false }
+    pub(super) fn new(shared: Arc<Shared>, replica: Arc<Replica>, open: Arc<replica_state::OpenBlock>) -> Self {
+        Self { shared, replica, open, is_restore: false }
     }
 
     /// Turns this into the writer of a block that a merge adds to a closed replica.
@@ -68,8 +62,8 @@ impl Writer {
         data: Bytes,
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
-        let block_crc = match self.accept_chunk(offset, &crcs, &data) {
-            Ok(block_crc) => block_crc,
+        let (volume, block_crc) = match self.accept_chunk(offset, &crcs, &data) {
+            Ok(accepted) => accepted,
             Err(error) => {
                 self.open.state.lock().fenced.get_or_insert_with(|| error.clone());
                 return done(Err(error));
@@ -77,13 +71,13 @@ impl Writer {
         };
         let (replica, open) = (self.replica.clone(), self.open.clone());
         let job = Job::Chunk { replica, open, offset, crcs, block_crc, data, done: Box::new(done) };
-        if let Err(error) = submit(&self.shared, &self.volume.bulk_queue, job) {
+        if let Err(error) = submit(&self.shared, &volume.bulk_queue, job) {
             self.open.state.lock().fenced.get_or_insert(error);
         }
     }
 
-    /// Validates a chunk and counts it as in flight. Returns the block's checksum including this chunk.
-    fn accept_chunk(&self, offset: u64, crcs: &[u32], data: &Bytes) -> Result<u32, Error> {
+    /// Validates a chunk and counts it as in flight. Returns the volume, and the block's checksum including this chunk.
+    fn accept_chunk(&self, offset: u64, crcs: &[u32], data: &Bytes) -> Result<(Arc<DiskVolume>, u32), Error> {
         let block = self.open.id;
         let length = data.len() as u64;
         if data.is_empty() {
@@ -97,8 +91,8 @@ impl Writer {
             return Err(Error::new(ErrorCode::TooLarge, text));
         }
         verify_checksums(block, data, crcs)?;
-        self.volume.check()?;
-        self.volume.check_space(length)?;
+        let volume = self.shared.volume_of(&self.replica)?;
+        volume.check_space(length)?;
         let mut state = self.replica.state.lock();
         self.check_writable(&state)?;
         let mut open = self.open.state.lock();
@@ -115,7 +109,7 @@ impl Writer {
         open.ended = !data.len().is_multiple_of(BYTES_PER_CHECKSUM);
         open.last_write_ms = self.shared.clock.now_ms();
         state.in_flight += 1;
-        Ok(open.crc)
+        Ok((volume, open.crc))
     }
 
     /// Makes the block final at `length`, with the durability that it was opened with.
@@ -124,7 +118,7 @@ impl Writer {
     /// The same as [`Writer::append`]. `OutOfOrder` if the block is empty or its length is not `length`.
     pub fn finish(self, length: u64, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
         let validate = || {
-            self.volume.check()?;
+            let volume = self.shared.volume_of(&self.replica)?;
             let mut state = self.replica.state.lock();
             self.check_writable(&state)?;
             let open = self.open.state.lock();
@@ -137,15 +131,16 @@ impl Writer {
                 return Err(Error::new(ErrorCode::OutOfOrder, text));
             }
             state.in_flight += 1;
-            Ok(())
+            Ok(volume)
         };
-        if let Err(error) = validate() {
-            return done(Err(error));
-        }
+        let volume = match validate() {
+            Ok(volume) => volume,
+            Err(error) => return done(Err(error)),
+        };
         let (replica, open) = (self.replica.clone(), self.open.clone());
         let job = Job::Finish { replica, open, length, done: Box::new(done) };
         // If the queue refused the job, `done` has received the error.
-        let _ = submit(&self.shared, &self.volume.bulk_queue, job);
+        let _ = submit(&self.shared, &volume.bulk_queue, job);
     }
 
     /// Abandons the block, so that a closing replica does not wait for it.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::buffers::PayloadLocation;
-use ozone_common::id::{BlockId, ClusterId, DatanodeId};
+use ozone_common::id::{BlockId, ClusterId, DatanodeId, DiskVolumeId};
 use ozone_common::media::Media;
 
 pub use report::{Changes, CorruptBlock, ReplicaReport, ReplicaState, VolumeReport};
@@ -17,12 +17,25 @@ pub use report::{Changes, CorruptBlock, ReplicaReport, ReplicaState, VolumeRepor
 /// A directory in which replicas are stored, usually a whole disk.
 #[derive(Clone, Debug)]
 pub struct VolumeConfig {
-    /// The directory. It is created if it does not exist.
+    /// The directory. It is created if it does not exist and `admission` allows that.
     pub path: PathBuf,
     /// The media type, or `None` to query the kernel.
     pub media: Option<Media>,
     /// Bytes of the file system that new data must leave free, for the index, for deletes and for other programs.
     pub reserved_bytes: u64,
+    /// What the directory may contain.
+    pub admission: Admission,
+}
+
+/// Restricts the volumes that a directory may hold. The default accepts an empty directory and any volume of the owner.
+#[derive(Clone, Default, Debug)]
+pub struct Admission {
+    /// Why an empty or missing directory must not become a new volume.
+    pub not_new: Option<String>,
+    /// If set, only these volumes are accepted.
+    pub known: Option<Vec<DiskVolumeId>>,
+    /// The volumes that an admin has replaced or removed.
+    pub retired: Vec<DiskVolumeId>,
 }
 
 /// The owner of a store. Directories that belong to another cluster or datanode are rejected.
@@ -55,6 +68,8 @@ pub struct Options {
     pub balancer_bandwidth: Arc<AtomicU64>,
     /// How far a volume's utilization may differ from the overall utilization, as a fraction of its capacity.
     pub balancer_threshold: f64,
+    /// Bytes per second that replication transfers, and that the drain of a volume copies and reads back.
+    pub copy_bandwidth: Arc<AtomicU64>,
 }
 
 impl Default for Options {
@@ -68,6 +83,7 @@ impl Default for Options {
             metadata_scan_interval_ms: 3 * 3_600_000,
             balancer_bandwidth: Arc::new(AtomicU64::new(10 << 20)),
             balancer_threshold: 0.1,
+            copy_bandwidth: Arc::new(AtomicU64::new(100 << 20)),
         }
     }
 }

@@ -90,7 +90,7 @@ pub struct Changes {
     pub replicas: Vec<ReplicaReport>,
     /// Newly found corrupt blocks.
     pub corrupt: Vec<CorruptBlock>,
-    /// Whether a volume has failed.
+    /// Whether a volume has failed, or was added or removed.
     pub volumes_changed: bool,
 }
 

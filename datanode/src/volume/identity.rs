@@ -7,59 +7,107 @@
 //! volume 03d4…
 //! ```
 
+use std::io;
 use std::path::Path;
 
-use ozone_common::env::Env;
+use ozone_common::env::{Disk, Env};
 use ozone_common::id::DiskVolumeId;
 use ozone_common::{Error, ErrorCode};
 
-use crate::types::Owner;
+use super::OpenError;
+use crate::types::{Admission, Owner};
 
 const FILE: &str = "VOLUME";
 const FIRST_LINE: &str = "ozone-disk-volume 1";
 
-/// The reason why a directory cannot be used as a disk volume.
-pub(super) enum IdentityError {
-    /// The directory belongs to another owner or is not a disk volume. The datanode must not start.
-    Foreign(Error),
-    /// The disk failed. The datanode can start with its other volumes.
-    Failed(Error),
+/// What a directory contains.
+pub(crate) enum Contents {
+    /// The directory is empty or does not exist.
+    Empty,
+    /// A disk volume of this datanode.
+    Volume(DiskVolumeId),
+    /// Anything else. The text is a predicate, such as "belongs to cluster X".
+    Foreign(String),
 }
 
-/// Reads and validates the identity of the volume at `path`. Creates an identity if the directory is missing or empty.
-pub(super) fn load_or_create(env: &Env, path: &Path, owner: &Owner) -> Result<DiskVolumeId, IdentityError> {
-    let io_error = |error: std::io::Error| {
-        IdentityError::Failed(Error::new(
-            ErrorCode::VolumeFailed,
-            format!("failed to read or create the identity of disk volume `{}`: {error}", path.display()),
-        ))
+/// Returns whether the directory is a disk volume of any datanode.
+pub(crate) fn is_volume(disk: &dyn Disk, path: &Path) -> bool {
+    disk.exists(&path.join(FILE))
+}
+
+/// Returns what the directory `path` contains.
+///
+/// # Errors
+/// `VolumeFailed` if it cannot be read.
+pub(crate) fn inspect(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Contents, Error> {
+    let io_error = |error: io::Error| {
+        let text = format!("failed to read the identity of disk volume `{}`: {error}", path.display());
+        Error::new(ErrorCode::VolumeFailed, text)
     };
-    let foreign =
-        |reason: String| IdentityError::Foreign(Error::invalid(format!("disk volume `{}` {reason}", path.display())));
-    let file = path.join(FILE);
-    if env.disk.exists(&file) {
-        let bytes = env.disk.read(&file).map_err(io_error)?;
-        let (found, id) = parse(&bytes).ok_or_else(|| foreign(format!("has a corrupt `{FILE}` file")))?;
-        if found.cluster != owner.cluster {
-            return Err(foreign(format!("belongs to cluster {}, not to {}", found.cluster, owner.cluster)));
-        }
-        if found.datanode != owner.datanode {
-            return Err(foreign(format!("belongs to datanode {}, not to {}", found.datanode, owner.datanode)));
-        }
-        return Ok(id);
+    if is_volume(disk, path) {
+        return Ok(match parse(&disk.read(&path.join(FILE)).map_err(io_error)?) {
+            None => Contents::Foreign(format!("has a corrupt `{FILE}` file")),
+            Some((found, _)) if found.cluster != owner.cluster => {
+                Contents::Foreign(format!("belongs to cluster {}, not to {}", found.cluster, owner.cluster))
+            }
+            Some((found, _)) if found.datanode != owner.datanode => {
+                Contents::Foreign(format!("belongs to datanode {}, not to {}", found.datanode, owner.datanode))
+            }
+            Some((_, id)) => Contents::Volume(id),
+        });
     }
-    if env.disk.exists(path) {
-        let names = env.disk.list(path).map_err(io_error)?;
-        // Ignore `lost+found`, which a new file system may contain, and the temporary file of an interrupted creation.
-        if let Some(name) = names.iter().find(|name| *name != "lost+found" && *name != "VOLUME.tmp") {
-            return Err(foreign(format!("has no `{FILE}` file but contains `{name}`; use an empty directory")));
-        }
-    }
-    env.disk.create_dir_all(path).map_err(io_error)?;
-    let id = DiskVolumeId::random(&*env.rng);
+    let names = if disk.exists(path) { disk.list(path).map_err(io_error)? } else { Vec::new() };
+    // Ignore `lost+found`, which a new file system may contain, and the temporary file of an interrupted creation.
+    Ok(match names.iter().find(|name| *name != "lost+found" && *name != "VOLUME.tmp") {
+        Some(name) => Contents::Foreign(format!("has no `{FILE}` file but contains `{name}`; use an empty directory")),
+        None => Contents::Empty,
+    })
+}
+
+/// Makes an empty or missing directory the disk volume `id`.
+pub(crate) fn create(disk: &dyn Disk, path: &Path, owner: &Owner, id: DiskVolumeId) -> io::Result<()> {
+    disk.create_dir_all(path)?;
     let text = format!("{FIRST_LINE}\ncluster {}\ndatanode {}\nvolume {id}\n", owner.cluster, owner.datanode);
-    env.disk.write_atomic(&file, text.as_bytes()).map_err(io_error)?;
-    Ok(id)
+    disk.write_atomic(&path.join(FILE), text.as_bytes())
+}
+
+/// Checks that the volume `id` is still at `path`. A file that is corrupt or has a bad sector does not show that the
+/// volume is gone.
+pub(super) fn check_present(disk: &dyn Disk, path: &Path, id: DiskVolumeId) -> io::Result<()> {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    let is_gone = match disk.read(&path.join(FILE)) {
+        Ok(bytes) => parse(&bytes).is_some_and(|(_, found)| found != id),
+        Err(error) => matches!(error.kind(), NotFound | NotADirectory | PermissionDenied),
+    };
+    if is_gone { Err(io::Error::other("the disk was unmounted or swapped")) } else { Ok(()) }
+}
+
+/// Reads and validates the identity of the volume at `path`. Creates an identity if the directory is missing or empty,
+/// and `admission` allows that.
+pub(super) fn load_or_create(
+    env: &Env,
+    path: &Path,
+    owner: &Owner,
+    admission: &Admission,
+) -> Result<DiskVolumeId, OpenError> {
+    let failed = |text: String| OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text));
+    let describe = |reason: &str| format!("disk volume `{}` {reason}", path.display());
+    let is_accepted = |id: &DiskVolumeId| {
+        !admission.retired.contains(id) && admission.known.as_ref().is_none_or(|known| known.contains(id))
+    };
+    match (inspect(&*env.disk, path, owner).map_err(OpenError::Failed)?, &admission.not_new) {
+        (Contents::Volume(id), _) if is_accepted(&id) => Ok(id),
+        (Contents::Volume(_), _) => Err(failed(describe("holds a disk that was replaced or removed"))),
+        // The wrong disk is mounted in place of a known one, which is no reason to stop serving the others.
+        (Contents::Foreign(reason), Some(_)) => Err(failed(describe(&reason))),
+        (Contents::Foreign(reason), None) => Err(OpenError::Foreign(Error::invalid(describe(&reason)))),
+        (Contents::Empty, Some(reason)) => Err(failed(reason.clone())),
+        (Contents::Empty, None) => {
+            let id = DiskVolumeId::random(&*env.rng);
+            let created = create(&*env.disk, path, owner, id);
+            created.map(|()| id).map_err(|error| failed(describe(&format!("could not be created: {error}"))))
+        }
+    }
 }
 
 fn parse(bytes: &[u8]) -> Option<(Owner, DiskVolumeId)> {
@@ -77,7 +125,6 @@ fn parse(bytes: &[u8]) -> Option<(Owner, DiskVolumeId)> {
 mod tests {
     use std::sync::Arc;
 
-    use ozone_common::env::Disk;
     use ozone_common::env::mem_disk::MemDisk;
     use ozone_common::env::{ManualClock, SeededRng};
     use ozone_common::id::{ClusterId, DatanodeId};
@@ -94,9 +141,9 @@ mod tests {
             datanode: DatanodeId::from_bytes([datanode; 16]),
         };
         let path = Path::new("/disks/1");
-        let load = |owner| load_or_create(&env, path, &owner);
+        let load = |owner| load_or_create(&env, path, &owner, &Admission::default());
         let rejection = |owner| match load(owner) {
-            Err(IdentityError::Foreign(error)) => error.message,
+            Err(OpenError::Foreign(error)) => error.message,
             _ => panic!("expected the directory to be rejected as foreign"),
         };
         let id = load(owner(1, 1)).ok().unwrap();
@@ -109,6 +156,7 @@ mod tests {
         disk.open(&path.join("holiday.jpg"), true).unwrap();
         assert!(rejection(owner(1, 1)).contains("`holiday.jpg`"));
         disk.faults.fail_syncs_after(0);
-        assert!(matches!(load_or_create(&env, Path::new("/disks/2"), &owner(1, 1)), Err(IdentityError::Failed(_))));
+        let created = load_or_create(&env, Path::new("/disks/2"), &owner(1, 1), &Admission::default());
+        assert!(matches!(created, Err(OpenError::Failed(_))));
     }
 }

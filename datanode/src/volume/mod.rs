@@ -13,10 +13,11 @@
 //! ```
 
 mod file_cache;
-mod identity;
+pub(crate) mod identity;
 mod index_dir;
 mod io_tracker;
 mod media;
+mod mount_guard;
 pub(crate) mod pressure;
 mod removed;
 pub(crate) mod tasks;
@@ -28,8 +29,8 @@ pub use media::VolumeFolder;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ozone_common::env::{Disk, Env};
@@ -41,6 +42,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::media::detect_media;
+use self::mount_guard::MountGuard;
 use self::pressure::Pressure;
 use self::removed::RemovedContainers;
 use self::tasks::TaskQueue;
@@ -52,6 +54,14 @@ use crate::types::{Owner, VolumeConfig, VolumeReport};
 /// A function that opens the index tables in a directory, creating them if they do not exist.
 pub(crate) type OpenIndex = dyn Fn(&Path) -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> + Send + Sync;
 
+/// What opening a volume requires besides its configuration.
+#[derive(Clone)]
+pub(crate) struct VolumeOpener {
+    pub owner: Owner,
+    pub env: Env,
+    pub open_index: Arc<OpenIndex>,
+}
+
 /// The reason why a volume cannot be opened.
 pub(crate) enum OpenError {
     /// The directory belongs to another owner or is not a disk volume. The datanode must not start.
@@ -62,7 +72,7 @@ pub(crate) enum OpenError {
 
 /// An open disk volume.
 pub(crate) struct DiskVolume {
-    /// The volume's index in the configuration.
+    /// The index of the volume's slot in the store.
     pub number: usize,
     pub id: DiskVolumeId,
     pub path: PathBuf,
@@ -94,7 +104,10 @@ pub(crate) struct DiskVolume {
     /// again, to protect it from other programs.
     reserved: u64,
     reserve: Mutex<Reserve>,
-    failed: Mutex<Option<String>>,
+    failed: OnceLock<String>,
+    /// Whether an admin is removing the volume, so that it gets no new replicas.
+    draining: AtomicBool,
+    stopped: AtomicBool,
 }
 
 impl DiskVolume {
@@ -108,11 +121,8 @@ impl DiskVolume {
         io_tracker: &Arc<IoTracker>,
         open_index: &OpenIndex,
     ) -> Result<Self, OpenError> {
-        let id = identity::load_or_create(env, &config.path, owner).map_err(|error| match error {
-            identity::IdentityError::Foreign(error) => OpenError::Foreign(error),
-            identity::IdentityError::Failed(error) => OpenError::Failed(error),
-        })?;
-        let disk = env.disk.clone();
+        let id = identity::load_or_create(env, &config.path, owner, &config.admission)?;
+        let disk: Arc<dyn Disk> = Arc::new(MountGuard { disk: env.disk.clone(), path: config.path.clone(), id });
         let open_error = |error: &dyn std::fmt::Display| {
             let text = format!("failed to open disk volume `{}`: {error}", config.path.display());
             OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text))
@@ -149,7 +159,9 @@ impl DiskVolume {
             available: AtomicU64::new(0),
             reserved: config.reserved_bytes,
             reserve: Mutex::new(reserve),
-            failed: Mutex::new(None),
+            failed: OnceLock::new(),
+            draining: AtomicBool::new(false),
+            stopped: AtomicBool::new(false),
         };
         volume.refresh_space(env.clock.boot()).map_err(|error| open_error(&error))?;
         Ok(volume)
@@ -185,8 +197,7 @@ impl DiskVolume {
 
     /// Takes the volume out of use. Only the first reason is kept. Returns true if the volume was still in use.
     pub(crate) fn fail(&self, reason: &str) -> bool {
-        let mut failed = self.failed.lock();
-        if failed.is_some() {
+        if self.failed.set(reason.to_owned()).is_err() {
             return false;
         }
         tracing::error!(
@@ -195,11 +206,40 @@ impl DiskVolume {
             "disk volume failed and was taken out of use; this datanode has lost its replicas"
         );
         metrics::counter!("ozone_datanode_volume_failures_total").increment(1);
-        *failed = Some(reason.to_owned());
         true
     }
 
-    /// Writes a marker file if the index is corrupt, so that the next startup rebuilds the index.
+    /// Rejects all queued and further jobs, and makes the volume's threads exit.
+    pub(crate) fn stop(&self) {
+        self.stopped.store(true, Ordering::Relaxed);
+        let error = self.check().err().unwrap_or_else(|| self.error("the volume was removed"));
+        [&self.small_queue, &self.bulk_queue].into_iter().for_each(|queue| queue.reject_all(&error));
+        self.index.stop();
+        self.tasks.update(|tasks| tasks.stop = true);
+    }
+
+    /// Returns whether the volume has failed or was stopped, so that background work on it must end.
+    pub(crate) fn is_out_of_use(&self) -> bool {
+        self.failed.get().is_some() || self.stopped.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        self.draining.store(is_draining, Ordering::SeqCst);
+    }
+
+    /// Checks that the volume's disk is still mounted at its path.
+    ///
+    /// # Errors
+    /// `VolumeFailed` if the disk was unmounted or swapped.
+    pub(crate) fn check_present(&self) -> Result<(), Error> {
+        identity::check_present(&*self.disk, &self.path, self.id).map_err(|error| self.error(error))
+    }
+
+    /// Writes a marker file if the index is corrupt, so that opening the volume again rebuilds the index.
     pub(crate) fn mark_index_if_corrupt(&self) {
         if self.index.is_corrupt()
             && let Err(error) = index_dir::mark_corrupt(&*self.disk, &self.path)
@@ -214,7 +254,7 @@ impl DiskVolume {
 
     /// Returns the reason why the volume is out of use, or `None` if it is healthy.
     pub(crate) fn failure(&self) -> Option<String> {
-        self.failed.lock().clone()
+        self.failed.get().cloned()
     }
 
     /// Checks that the volume is in use.
@@ -222,7 +262,7 @@ impl DiskVolume {
     /// # Errors
     /// `VolumeFailed` if the volume has failed.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        match &*self.failed.lock() {
+        match self.failed.get() {
             None => Ok(()),
             Some(reason) => Err(self.error(format_args!("out of use after a failure: {reason}"))),
         }
@@ -363,13 +403,15 @@ impl DiskVolume {
     /// Returns the volume's report for the SCM.
     pub(crate) fn report(&self) -> VolumeReport {
         let failed = self.failure();
+        let used_bytes = self.used.load(Ordering::Relaxed);
         VolumeReport {
             id: self.id,
             path: self.path.clone(),
             media: Some(self.media),
-            capacity_bytes: self.capacity.load(Ordering::Relaxed),
-            used_bytes: self.used.load(Ordering::Relaxed),
-            available_bytes: if failed.is_some() { 0 } else { self.available() },
+            // The free space of a draining volume is neither available nor used.
+            capacity_bytes: if self.is_draining() { used_bytes } else { self.capacity() },
+            used_bytes,
+            available_bytes: if failed.is_some() || self.is_draining() { 0 } else { self.available() },
             failed,
         }
     }

@@ -45,6 +45,10 @@ impl RemovedContainers {
         self.containers.lock().contains_key(&id)
     }
 
+    pub(crate) fn all(&self) -> Vec<ContainerId> {
+        self.containers.lock().keys().copied().collect()
+    }
+
     /// Durably records the removal of a container's replica.
     pub(crate) fn add(&self, id: ContainerId, now_ms: u64) -> io::Result<()> {
         self.add_with(id, now_ms, |lines| self.disk.write_atomic(&self.path, lines))

@@ -148,6 +148,7 @@ pub fn disks(datanode: usize) -> Vec<DiskVolumeReport> {
         available: (7 << 40) - ((datanode as u64 % 100) << 30),
         failed: false,
         media: Media::Hdd as i32,
+        path: format!("/data{n}"),
     };
     (0..12).map(disk).collect()
 }

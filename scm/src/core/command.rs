@@ -127,6 +127,11 @@ pub enum Command {
         /// The transactions, each with the datanodes that have applied it durably.
         done: Vec<(u64, Vec<DatanodeId>)>,
     },
+    /// Hides a datanode from admins until it registers again.
+    RemoveNode {
+        /// The datanode to remove.
+        node: DatanodeId,
+    },
     /// Registers a new or reconnecting datanode.
     RegisterNode {
         /// The datanode's record. The state machine sets `registered_ms`.

@@ -132,6 +132,7 @@ fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> 
         Command::DeleteEmptied { containers } => packing::delete_emptied(view, stamp, &containers),
         Command::MarkDeleted { containers } => container::mark_deleted(view, &containers),
         Command::FinishDeletes { done } => deletion_log::finish_deletes(view, &done),
+        Command::RemoveNode { node } => Ok(node::remove(stamp, node)),
         Command::RegisterNode { node } => node::register(view, stamp, node),
     }
 }

@@ -11,9 +11,10 @@ use ozone_kvstore::{Batch, Read, Result};
 
 use super::{Hint, Outcome, Reply};
 use crate::tables::container::{self, Container, ContainerState, Phase};
-use crate::tables::node::{self, Node};
+use crate::tables::node::{self, Node, Removal};
 use crate::tables::operational_state::{self, OperationalState};
 use crate::tables::packing::{self, Packing};
+use crate::tables::security::NamedRow;
 
 /// Changes the operational state of datanodes. Skips a datanode that is no longer in the expected state.
 pub(super) fn set_operational_state(
@@ -27,6 +28,12 @@ pub(super) fn set_operational_state(
         }
     }
     Ok(Outcome::success(rows, Reply::Empty))
+}
+
+pub(super) fn remove(stamp: Stamp, node: DatanodeId) -> Outcome {
+    let mut rows = Batch::new();
+    Removal { removed_ms: stamp.now_ms }.put(&mut rows, &node.to_string());
+    Outcome::success(rows, Reply::Empty)
 }
 
 /// Marks the packings whose target includes the restarted `node` as not written, so that they are redone.
@@ -61,6 +68,9 @@ pub(super) fn register(view: &dyn Read, stamp: Stamp, mut node: Node) -> Result<
     let (mut rows, mut closed) = (Batch::new(), Vec::new());
     if before.as_ref() != Some(&node) {
         node.put(&mut rows);
+    }
+    if node::is_removed(view, node.id)? {
+        Removal::delete(&mut rows, &node.id.to_string());
     }
     let has_restarted = before.is_some_and(|before| before.incarnation != node.incarnation);
     if has_restarted {

@@ -104,7 +104,7 @@ impl Closer {
         self.sent.retain(|_, (_, at)| now.saturating_sub(*at) < RESEND_AFTER);
         self.scm.stop_awaiting_lost_containers()?;
         self.scm.update_safe_mode();
-        self.update_node_health(now);
+        self.update_node_health(now, &self.scm.removed_datanodes()?);
         let mut ids = self.scm.wakeups.take_for_closer();
         self.prune_failed_disk_replicas()?;
         let Some(leading) = self.scm.leadership.current() else {
@@ -144,7 +144,7 @@ impl Closer {
         Ok(())
     }
 
-    fn update_node_health(&self, now: Duration) {
+    fn update_node_health(&self, now: Duration, removed: &BTreeSet<DatanodeId>) {
         let scm = &self.scm;
         let intervals = scm.health_timeouts();
         let (worsened, counts) = {
@@ -155,9 +155,9 @@ impl Closer {
                     scm.wakeups.replicas_lost(&seen.replicas.remove_datanode(*node));
                 }
             }
-            let counts = [NodeHealth::Healthy, NodeHealth::Stale, NodeHealth::Dead]
-                .map(|h| seen.nodes.count(h, now, &intervals));
-            (worsened, counts)
+            let listed = || seen.nodes.iter().filter(|(id, _)| !removed.contains(id));
+            let count = |health| listed().filter(|(_, node)| node.health(now, &intervals) == health).count();
+            (worsened, [NodeHealth::Healthy, NodeHealth::Stale, NodeHealth::Dead].map(count))
         };
         let gauges = [&scm.metrics.nodes_healthy, &scm.metrics.nodes_stale, &scm.metrics.nodes_dead];
         for (gauge, count) in gauges.into_iter().zip(counts) {

@@ -5,6 +5,7 @@ pub mod closer;
 pub mod decommission_status;
 pub mod delete_tracker;
 pub mod deleter;
+pub mod disk_commands;
 pub mod health_check;
 mod in_flight;
 pub mod labeler;

@@ -27,7 +27,7 @@ const PER_NODE_MAX: usize = 64;
 const BACKOFF: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 
 /// Returns the reported replicas of a container.
-pub(super) fn observed_replicas(
+pub(crate) fn observed_replicas(
     seen: &ObservedState,
     id: ContainerId,
     stale: &BTreeSet<DatanodeId>,

@@ -22,6 +22,8 @@ const CORRUPT_REMEMBERED_MAX: usize = 10_000;
 pub struct ObservedNode {
     /// Identifies one run of the datanode's process.
     pub incarnation: [u8; 16],
+    /// The boot time at which this SCM first heard from that run.
+    pub running_since: Duration,
     /// The datanode's rack and machine.
     pub failure_domain: FailureDomain,
     /// Number of the datanode's current heartbeat stream, or 0 if it has none. Reports on a replaced stream are
@@ -127,6 +129,7 @@ impl Nodes {
         self.last_stream += 1;
         let node = self.by_id.entry(id).or_insert_with(|| ObservedNode {
             incarnation,
+            running_since: now,
             failure_domain: FailureDomain::default(),
             stream: 0,
             last_heartbeat: now,
@@ -142,7 +145,9 @@ impl Nodes {
             corrupt_logged: BTreeSet::new(),
             handled_health: NodeHealth::Healthy,
         });
-        node.incarnation = incarnation;
+        if node.incarnation != incarnation {
+            (node.incarnation, node.running_since) = (incarnation, now);
+        }
         (node.stream, node.is_report_current) = (self.last_stream, false);
         node.report_progress = ReportProgress::default();
         node.last_heartbeat = now;

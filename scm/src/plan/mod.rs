@@ -15,6 +15,7 @@ pub mod replication;
 pub mod safemode;
 mod shards;
 pub mod spread;
+pub mod stop;
 
 #[cfg(test)]
 mod compare_test;

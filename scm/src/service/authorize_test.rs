@@ -40,7 +40,8 @@ const OPERATIONS: [(&str, &str); 6] = [
     ),
     (
         "admin",
-        "set_node_operation close_containers reconcile_containers accept_container_loss set_replication_manager \
+        "manage_disk remove_node check_stop \
+         set_node_operation close_containers reconcile_containers accept_container_loss set_replication_manager \
          set_container_balancer plan_container_balancer exit_safe_mode accept_rollback group",
     ),
     (

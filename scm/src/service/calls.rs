@@ -50,8 +50,8 @@ impl RequestHandler {
             || reads_checkpoint
             || matches!(op, Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_));
         // The OM compares marks several times a second, which would fill the audit log.
-        let is_routine = matches!(op, Op::CompareMarks(_));
-        let resource = security::resource(&op);
+        let is_routine = matches!(op, Op::CompareMarks(_)) || super::disks::is_polled(&op);
+        let resource = super::disks::resource(&op).unwrap_or_else(|| security::resource(&op));
         let outcome = match allowed {
             Ok(()) => self.dispatch(op, &call).await,
             Err(error) => Err(error),
@@ -129,6 +129,15 @@ impl RequestHandler {
             Op::SetNodeOperation(request) => {
                 nodes::set_operation(scm, &request).await.map(|()| encode(scm_response::Op::Empty(Empty {})))
             }
+            Op::ManageDisk(request) => {
+                super::disks::manage(scm, request).await.map(scm_response::Op::Disks).map(encode)
+            }
+            Op::RemoveNode(request) => {
+                super::node_checks::remove(scm, &request).await.map(scm_response::Op::RemovedNode).map(encode)
+            }
+            Op::CheckStop(request) => {
+                super::node_checks::check_stop(scm, &request).await.map(scm_response::Op::Stop).map(encode)
+            }
             Op::ReplicationStatus(_) => {
                 admin::replication_status(scm).await.map(scm_response::Op::Replication).map(encode)
             }
@@ -188,6 +197,8 @@ async fn require_current_state(scm: &Scm, op: &Op) -> Result<()> {
         Op::CloseContainers(_)
         | Op::ReconcileContainers(_)
         | Op::SetNodeOperation(_)
+        | Op::RemoveNode(_)
+        | Op::CheckStop(_)
         | Op::ExitSafeMode(_)
         | Op::ReplicationStatus(_) => rollback::require_current(scm).await,
         _ => Ok(()),

@@ -224,6 +224,7 @@ async fn wait_until_recorded(scm: &Scm, connection: &ConnectionInfo, node: &Node
         let stored = node::get(&*scm.log.store(), node.id).map_err(storage_error)?;
         if stored.is_some_and(|stored| Node { registered_ms: stored.registered_ms, ..node.clone() } == stored)
             && is_bound(scm, connection, node.id)?
+            && !node::is_removed(&*scm.log.store(), node.id).map_err(storage_error)?
         {
             return Ok(());
         }
@@ -388,6 +389,7 @@ impl Scm {
             self.update_safe_mode();
         }
         self.adoptions.receive(node, report.descriptions);
+        report.disk_results.into_iter().for_each(|result| self.disk_commands.complete(node, result));
         if !report.delete_transactions_done.is_empty() {
             let mut tracker = self.deletes.lock();
             for transaction in report.delete_transactions_done {

@@ -10,6 +10,7 @@ mod authorize_test;
 mod backup;
 pub mod block;
 pub mod calls;
+pub mod disks;
 pub mod enrollment;
 #[cfg(test)]
 mod full_report_test;
@@ -18,6 +19,7 @@ mod fuzz_test;
 mod gateways;
 pub mod heartbeat;
 mod locate;
+mod node_checks;
 mod nodes;
 pub mod repair_control;
 mod security;

@@ -24,6 +24,7 @@ pub(super) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wi
     let nodes = registered_nodes(scm)?;
     let operations: BTreeMap<DatanodeId, OperationalState> =
         operational_state::all(&*scm.log.store()).map_err(storage_error)?.into_iter().collect();
+    let removed = scm.removed_datanodes()?;
     let now = scm.env.clock.boot();
     let timeouts = scm.health_timeouts();
     let report = scm.replication_report.lock();
@@ -63,7 +64,9 @@ pub(super) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wi
             machine: topology.machine(node).to_owned(),
         }
     };
-    Ok(wire::NodeList { nodes: nodes.values().map(&mut describe_node).collect() })
+    Ok(wire::NodeList {
+        nodes: nodes.values().filter(|node| !removed.contains(&node.id)).map(&mut describe_node).collect(),
+    })
 }
 
 fn describe_waits(waits: Blockers, nodes: &BTreeMap<DatanodeId, Node>) -> Vec<wire::Wait> {

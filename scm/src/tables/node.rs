@@ -1,11 +1,14 @@
 //! Records of all datanodes that have ever registered, with their addresses and current incarnations.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use ozone_common::id::DatanodeId;
 use ozone_kvstore::{Batch, Read, Result, Table};
 use prost::Message;
 
 use super::corrupt;
+use super::security::NamedRow;
 
 /// Datanode ID (16 bytes) → [`Node`].
 pub const NODES: Table = Table("node");
@@ -77,6 +80,29 @@ impl Node {
     pub(crate) fn put(&self, batch: &mut Batch) {
         batch.put(NODES, self.id.as_bytes().to_vec(), self.encode());
     }
+}
+
+/// Marks a datanode that an admin has removed, until it registers again. The row's name is the datanode's ID in its text
+/// form. The datanode keeps its [`Node`] record, because the records of deleted containers still refer to it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Removal {
+    /// When the datanode was removed, in UTC milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub removed_ms: u64,
+}
+
+impl NamedRow for Removal {
+    const PREFIX: &'static str = "removed_datanode/";
+}
+
+/// Returns whether an admin has removed the datanode.
+pub fn is_removed(view: &dyn Read, id: DatanodeId) -> Result<bool> {
+    Ok(Removal::get(view, &id.to_string())?.is_some())
+}
+
+/// Returns the datanodes that an admin has removed.
+pub fn removed(view: &dyn Read) -> Result<BTreeSet<DatanodeId>> {
+    Removal::all(view)?.into_iter().map(|(name, _)| name.parse().map_err(|error| corrupt(NODES, error))).collect()
 }
 
 /// Returns a datanode's record.

@@ -1,11 +1,14 @@
 //! `ozone admin datanode status`: shows the progress of datanodes that are being decommissioned or entering
 //! maintenance.
 
-use ozone_client::proto::scm::v1::{NodeInfo, Wait};
+use anyhow::{Result, bail};
+use ozone_client::proto::scm::v1::{ListNodes, NodeInfo, Wait};
 use serde::Serialize;
 
-use super::{host_and_port, node_address, uuid};
-use crate::render::{self, Column};
+use super::wait::Waiter;
+use super::{NodeJson, host_and_port, node_address, uuid};
+use crate::connect::Connection;
+use crate::render::{self, Column, Output};
 
 /// Returns the percentage of bytes that no longer depend on the datanode, or `None` if no bytes ever did.
 pub(super) fn percent_done(node: &NodeInfo) -> Option<u64> {
@@ -39,6 +42,32 @@ pub(super) fn describe(nodes: &[NodeInfo]) -> String {
         node.waits.iter().for_each(|wait| text.push_str(&format!("  {}\n", format_wait(wait))));
     }
     text
+}
+
+/// Waits until the datanodes with these IDs are DECOMMISSIONED.
+pub(super) async fn wait_until_decommissioned(
+    connection: &Connection,
+    output: Output,
+    ids: &[String],
+    mut waiter: Waiter,
+) -> Result<()> {
+    loop {
+        let listed = connection.client.scm()?.list_nodes(&connection.context(), ListNodes { waits: true }).await;
+        let Some(mut nodes) = waiter.tolerate(listed).await?.map(|list| list.nodes) else { continue };
+        nodes.retain(|node| ids.contains(&uuid(node)));
+        if let Some(node) = nodes.iter().find(|node| !node.operation.starts_with("DECOMMISSION")) {
+            bail!("the decommission of {} was canceled: it is {}", node_address(node), node.operation);
+        }
+        if nodes.iter().all(|node| node.operation == "DECOMMISSIONED") {
+            let json: Vec<_> = nodes.iter().map(NodeJson::from).collect();
+            let line =
+                |node: &NodeInfo| format!("datanode {} ({}) is DECOMMISSIONED\n", uuid(node), node_address(node));
+            return Ok(output.show(&json, || nodes.iter().map(line).collect())?);
+        }
+        if !waiter.pause(&describe(&nodes)).await {
+            bail!("the decommission has not finished in time, and continues; see `ozone admin datanode status`");
+        }
+    }
 }
 
 fn format_wait(wait: &Wait) -> String {

@@ -1,7 +1,11 @@
-//! `ozone admin datanode`: lists datanodes, and takes them out of service or back into it.
+//! `ozone admin datanode`: lists datanodes, manages their disks, and takes them out of service or back into it.
 
+mod disk;
 mod drain;
+mod remove;
+mod stop;
 mod usage;
+mod wait;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
@@ -43,11 +47,26 @@ pub enum Command {
     UsageInfo(usage::UsageArgs),
     /// Remove datanodes permanently, after copying their replicas to other datanodes
     ///
-    /// The command returns at once. Use `ozone admin datanode status decommission` to follow the progress.
+    /// Without `--wait`, the command returns at once. `ozone admin datanode status` shows the progress.
     Decommission {
         #[command(flatten)]
         nodes: NodeArgs,
+        #[command(flatten)]
+        wait: wait::WaitArgs,
     },
+    /// Remove a dead or decommissioned datanode from the list and the metrics
+    ///
+    /// This destroys no data. A removed datanode that starts again is listed again. Its certificate stays valid until
+    /// you revoke it.
+    Remove(remove::RemoveArgs),
+    /// Check whether hosts can be stopped together; exit with 0 if they can, and with 1 if not
+    ///
+    /// They can if every container keeps a spare complete replica, writes stay possible, and the OM and the SCM keep
+    /// their quorums.
+    OkToStop(stop::StopArgs),
+    /// List, add, replace, enable and remove the disks of a running datanode
+    #[command(subcommand)]
+    Disk(disk::Command),
     /// Take datanodes out of service temporarily
     ///
     /// The SCM first copies the containers that would have too few replicas without these datanodes. Use `ozone admin
@@ -198,7 +217,18 @@ impl Command {
                     let selected = args.select(&nodes);
                     Ok(output.show(&selected, || usage::describe(&selected))?)
                 }
-                Self::Decommission { nodes } => set_state(nodes, "DECOMMISSIONING", 0).await,
+                Self::Decommission { nodes: targets, wait } => {
+                    let ids =
+                        targets.nodes.iter().map(|name| find(&nodes, name).map(uuid)).collect::<Result<Vec<_>>>()?;
+                    set_state(targets, "DECOMMISSIONING", 0).await?;
+                    match wait.start() {
+                        Some(waiter) => drain::wait_until_decommissioned(&connection, output, &ids, waiter).await,
+                        None => Ok(()),
+                    }
+                }
+                Self::Remove(args) => args.run(&connection, output, &nodes).await,
+                Self::OkToStop(args) => args.run(&connection, output).await,
+                Self::Disk(command) => command.run(&connection, output, &nodes).await,
                 Self::Recommission { nodes } => set_state(nodes, "IN_SERVICE", 0).await,
                 Self::Maintenance { nodes, end } => {
                     let until_ms = match end.as_millis() {
@@ -272,10 +302,28 @@ fn is_on_host(node: &NodeInfo, host: &str) -> bool {
     node.address.as_ref().is_some_and(|address| address.host == host)
 }
 
+fn has_name(node: &NodeInfo, name: &str) -> bool {
+    uuid(node) == name || node_address(node) == name || is_on_host(node, name)
+}
+
+/// Returns the ID of a datanode as requests carry it.
+fn wire_id(node: &NodeInfo) -> bytes::Bytes {
+    node.address.as_ref().map(|address| address.datanode.clone()).unwrap_or_default()
+}
+
+/// Works like [`find`], but first tries only the `preferred` datanodes. A reinstalled host has a dead and a running
+/// datanode with the same address.
+fn find_preferring<'a>(nodes: &'a [NodeInfo], name: &str, preferred: fn(&NodeInfo) -> bool) -> Result<&'a NodeInfo> {
+    let mut found = nodes.iter().filter(|node| has_name(node, name) && preferred(node));
+    match (found.next(), found.next()) {
+        (Some(node), None) => Ok(node),
+        _ => find(nodes, name),
+    }
+}
+
 /// Returns the single datanode whose ID, address or host is `name`.
 fn find<'a>(nodes: &'a [NodeInfo], name: &str) -> Result<&'a NodeInfo> {
-    let mut found =
-        nodes.iter().filter(|node| uuid(node) == name || node_address(node) == name || is_on_host(node, name));
+    let mut found = nodes.iter().filter(|node| has_name(node, name));
     match (found.next(), found.next()) {
         (Some(node), None) => Ok(node),
         (None, _) => bail!("datanode `{name}` not found; `datanode list` shows the IDs and addresses"),
@@ -363,6 +411,7 @@ struct NodeJson {
 #[serde(rename_all = "camelCase")]
 struct VolumeJson {
     id: String,
+    path: String,
     capacity: u64,
     used: u64,
     available: u64,
@@ -377,6 +426,7 @@ impl From<&NodeInfo> for NodeJson {
         let volumes = node.volumes.iter().map(|volume| VolumeJson {
             id: DatanodeId::from_slice(&volume.volume)
                 .map_or_else(|_| hex::encode(&volume.volume), |id| id.to_string()),
+            path: volume.path.clone(),
             capacity: volume.capacity,
             used: volume.used,
             available: volume.available,

@@ -122,7 +122,12 @@ impl Fixture {
     }
 
     pub(crate) fn try_open(&mut self) -> Result<(), Error> {
-        let config = |number| VolumeConfig { path: Self::volume_path(number), media: None, reserved_bytes: 1 << 20 };
+        let config = |number| VolumeConfig {
+            path: Self::volume_path(number),
+            media: None,
+            reserved_bytes: 1 << 20,
+            admission: Default::default(),
+        };
         let configs: Vec<VolumeConfig> = (0..self.indexes.len()).map(config).collect();
         let owner = Owner { cluster: ClusterId::from_bytes([1; 16]), datanode: DatanodeId::from_bytes([2; 16]) };
         let (indexes, disk, broken) = (self.indexes.clone(), self.disk.clone(), self.broken_volume);

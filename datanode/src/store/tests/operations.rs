@@ -629,7 +629,7 @@ fn does_not_create_replica_on_a_disk_that_just_failed() {
     for remaining in [1, 0] {
         let candidates = shared.candidate_volumes(container(1));
         assert_eq!(candidates.len(), remaining + 1);
-        shared.handle_disk_error(candidates[0], &candidates[0].error("simulated failure"));
+        shared.handle_disk_error(&candidates[0], &candidates[0].error("simulated failure"));
         let created = shared.create_replica(container(1), 1, NewReplica::default(), candidates);
         if remaining == 0 {
             assert_eq!(error_code(created), ErrorCode::VolumeFailed);

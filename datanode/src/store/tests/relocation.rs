@@ -44,7 +44,7 @@ fn start_move(fixture: &Fixture, target: usize, mut on_chunk: impl FnMut()) -> b
     let shared = fixture.store().shared();
     let Some(replica) = shared.get(container(1)) else { return false };
     let Some(target) = shared.volumes().find(|volume| volume.number == target) else { return false };
-    relocate::start(shared, &replica, target, &mut |_| {
+    relocate::start(shared, &replica, &target, &mut |_| {
         on_chunk();
         false
     })

@@ -353,7 +353,7 @@ fn emptied_corrupt_replica_becomes_healthy_unless_blocks_were_lost() {
             let shared = fixture.store().shared();
             let replica = shared.get(container(1)).unwrap();
             shared.quarantine(
-                shared.volume_of(&replica).unwrap(),
+                &shared.volume_of(&replica).unwrap(),
                 &replica,
                 Corruption { reason: "rot".into(), index_complete: lists_all },
             );

@@ -22,6 +22,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["background"],
             &["startup"],
             &["config", "identity", "metrics", "volume_history"],
+            &["disks"],
             &["replication"],
             &["service", "heartbeat"],
             &["server"],

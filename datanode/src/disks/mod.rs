@@ -1,0 +1,242 @@
+//! Decides which directories are the datanode's disk volumes, and changes them while the datanode runs.
+//!
+//! All hosts may share one settings file, so each datanode records its own deviations from `datanode.volumes` in the
+//! [`list`]. Every change is recorded before it takes effect.
+
+mod commands;
+mod list;
+mod location;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ozone_common::env::Env;
+use ozone_common::id::DiskVolumeId;
+use ozone_common::{Error, Result};
+use ozone_proto::common::v1::Media;
+use ozone_proto::scm::v1::{DiskInfo, DiskState};
+use parking_lot::Mutex;
+
+use self::list::{DiskList, Intent};
+use crate::background::drain;
+use crate::config::Config;
+use crate::identity::Identity;
+use crate::replica_state::Phase;
+use crate::store::{Admission, Options, Owner, Store, VolumeConfig};
+use crate::volume::{DiskVolume, VolumeFolder};
+use crate::volume_history;
+
+/// Interval between checks for completed drains.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The disk volumes of a running datanode.
+pub(crate) struct Disks {
+    pub store: Arc<Store>,
+    /// Replication tasks hold this lock for reading. The replicas of a returning volume are registered under it.
+    pub replication_lock: Arc<tokio::sync::RwLock<()>>,
+    env: Env,
+    data: PathBuf,
+    owner: Owner,
+    reserved_bytes: u64,
+    /// Held for the whole of a change, so that only one runs at a time.
+    identity: Mutex<Identity>,
+    /// Changed only under the lock of `identity`, and never held during I/O.
+    list: Mutex<DiskList>,
+    configured: Mutex<Vec<VolumeFolder>>,
+}
+
+/// The replicas on one disk volume.
+#[derive(Clone, Copy, Default)]
+struct Contents {
+    replicas: u64,
+    bytes: u64,
+    unclosed: u64,
+    corrupt: u64,
+}
+
+impl Disks {
+    /// Opens the store on the configured and the added disk volumes. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if a state file is corrupt or cannot be written, or like [`Store::open`].
+    pub fn open(config: &Config, mut identity: Identity, owner: Owner, options: Options, env: &Env) -> Result<Self> {
+        let (configured, reserved_bytes) = (config.volume_folders(), config.reserved.get());
+        let stored = DiskList::load(&*env.disk, &config.data)?;
+        let volume_config = |VolumeFolder { path, media }| {
+            let admission = admission(&stored, &identity, &path);
+            VolumeConfig { path, media, reserved_bytes, admission }
+        };
+        let volumes = stored.folders(&configured).into_iter().map(volume_config).collect();
+        let store = Arc::new(Store::open(volumes, owner, options, env.clone())?);
+        let since = volume_history::complete_since(env, &config.data, &store.usage(), identity.is_new())?;
+        store.set_complete_since(since);
+
+        let mut list = stored.clone();
+        let is_configured = |path: &PathBuf| configured.iter().any(|folder| folder.path == *path);
+        list.entries.retain(|path, entry| entry.intent != Intent::Ignore || is_configured(path));
+        let working: Vec<_> = store.shared().volumes().filter(|volume| volume.failure().is_none()).collect();
+        for volume in &working {
+            let entry = list.place(&volume.path, volume.id);
+            entry.mount_point = location::mount_point(&volume.path);
+            volume.set_draining(entry.intent == Intent::Drain);
+        }
+        if list != stored {
+            list.save(&*env.disk, &config.data)?;
+        }
+        identity.record_volumes(env, &config.data, working.iter().map(|volume| volume.path.clone()))?;
+        Ok(Self {
+            store,
+            replication_lock: Arc::default(),
+            env: env.clone(),
+            data: config.data.clone(),
+            owner,
+            reserved_bytes,
+            identity: Mutex::new(identity),
+            list: Mutex::new(list),
+            configured: Mutex::new(configured),
+        })
+    }
+
+    /// Completes drains and updates the metric of failed volumes. Never returns.
+    pub async fn watch(self: Arc<Self>) {
+        let failed = metrics::gauge!("ozone_datanode_volumes_failed");
+        loop {
+            failed.set(self.store.usage().iter().filter(|volume| volume.failed.is_some()).count() as f64);
+            if self.store.shared().volumes().any(|volume| volume.is_draining()) {
+                let disks = self.clone();
+                let finished = tokio::task::spawn_blocking(move || disks.finish_drains()).await;
+                if let Err(error) = finished.unwrap_or_else(|error| Err(Error::internal(error.to_string()))) {
+                    tracing::warn!(%error, "failed to remove a drained disk volume; retrying");
+                }
+            }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    }
+
+    fn finish_drains(&self) -> Result<()> {
+        let Some(_change) = self.identity.try_lock() else { return Ok(()) };
+        let shared = self.store.shared();
+        for volume in shared.volumes().filter(|volume| drain::is_complete(shared, volume)) {
+            self.forget(volume.number, &volume.path)?;
+        }
+        Ok(())
+    }
+
+    /// Stops using a volume that is drained or has failed, also after a restart.
+    fn forget(&self, number: usize, path: &Path) -> Result<()> {
+        volume_history::reset(&self.env, &self.data)?;
+        self.update_list(|list| list.remove(path))?;
+        tracing::info!(volume = %path.display(), "removed a disk volume");
+        self.retire(Some(number), path)
+    }
+
+    /// Retires the slot of an earlier opening, if there is one, and updates the time since which no volume was lost.
+    fn retire(&self, number: Option<usize>, path: &Path) -> Result<()> {
+        self.store.set_complete_since(None);
+        if let Some(number) = number {
+            self.store.shared().retire_volume(number, path);
+        }
+        let since = volume_history::complete_since(&self.env, &self.data, &self.store.usage(), false)?;
+        self.store.set_complete_since(since);
+        Ok(())
+    }
+
+    /// Changes the list durably. The caller must hold the lock of `identity`.
+    fn update_list(&self, change: impl FnOnce(&mut DiskList)) -> Result<()> {
+        let mut list = self.list.lock().clone();
+        change(&mut list);
+        list.save(&*self.env.disk, &self.data)?;
+        *self.list.lock() = list;
+        Ok(())
+    }
+
+    /// Returns the replicas on each volume, by its number.
+    fn contents(&self) -> BTreeMap<usize, Contents> {
+        let mut by_volume = BTreeMap::<usize, Contents>::new();
+        for replica in self.store.shared().all_replicas() {
+            let contents = by_volume.entry(replica.volume).or_default();
+            contents.replicas += 1;
+            contents.bytes += replica.totals.lock().counts.used;
+            let state = replica.state.lock();
+            contents.unclosed += u64::from(state.phase != Phase::Closed);
+            contents.corrupt += u64::from(state.corruption.is_some());
+        }
+        by_volume
+    }
+
+    /// Returns the free bytes of the volumes that can take the replicas of `volume`, or `None` if there are none.
+    fn space_besides(&self, volume: &DiskVolume) -> Option<u64> {
+        let others = self.store.shared().volumes().filter(|other| other.number != volume.number);
+        let usable = others.filter(|other| other.failure().is_none() && !other.is_draining());
+        usable.map(|other| other.available()).reduce(u64::saturating_add)
+    }
+
+    /// Describes all disk volumes in path order, including the removed ones. Does not access the disks.
+    pub fn describe(&self) -> Vec<DiskInfo> {
+        let (list, contents, shared) = (self.list.lock().clone(), self.contents(), self.store.shared());
+        let mut disks = BTreeMap::new();
+        for (path, _) in list.entries.iter().filter(|(_, entry)| entry.intent == Intent::Ignore) {
+            disks.insert(path.clone(), DiskInfo { state: DiskState::Removed.into(), ..DiskInfo::default() });
+        }
+        for (number, report) in shared.numbered_usage() {
+            let contents = contents.get(&number).copied().unwrap_or_default();
+            let volume = shared.volume(number).ok();
+            let (state, detail) = match &volume {
+                None => (DiskState::Failed, report.failed.unwrap_or_default()),
+                Some(volume) if volume.is_draining() => (DiskState::Draining, self.drain_obstacle(volume, contents)),
+                Some(_) => (DiskState::Healthy, String::new()),
+            };
+            let id = list.entries.get(&report.path).and_then(|entry| entry.id);
+            let info = DiskInfo {
+                path: String::new(),
+                volume: id.map(|id| Bytes::copy_from_slice(id.as_bytes())).unwrap_or_default(),
+                state: state.into(),
+                detail,
+                media: Media::from(report.media).into(),
+                capacity: volume.map_or(0, |volume| volume.capacity()),
+                available: report.available_bytes,
+                replicas: contents.replicas,
+                used: contents.bytes,
+            };
+            disks.insert(report.path, info);
+        }
+        let with_path = |(path, info): (PathBuf, DiskInfo)| DiskInfo {
+            path: location::absolute(&path).display().to_string(),
+            ..info
+        };
+        disks.into_iter().map(with_path).collect()
+    }
+
+    /// Returns what a drain is waiting for, other than its moves.
+    fn drain_obstacle(&self, volume: &DiskVolume, contents: Contents) -> String {
+        if self.space_besides(volume).is_none_or(|available| available < contents.bytes) {
+            "the other disk volumes lack free space; add a disk".to_owned()
+        } else if contents.corrupt > 0 {
+            format!("waiting for the SCM to replace {} corrupt replicas", contents.corrupt)
+        } else if contents.unclosed > 0 {
+            format!("waiting for {} replicas to close", contents.unclosed)
+        } else {
+            String::new()
+        }
+    }
+}
+
+/// Returns which volumes the directory `path` may hold at startup.
+fn admission(list: &DiskList, identity: &Identity, path: &Path) -> Admission {
+    let (was_used, retired) = (identity.was_used(path), list.retired.iter().copied().collect());
+    if !was_used {
+        let not_new = location::check_mounted(list, path).err().map(|error| error.message);
+        return Admission { not_new, known: None, retired };
+    }
+    let not_new = format!(
+        "disk volume `{}` held data of this datanode but is now empty or missing: is its disk mounted?",
+        path.display()
+    );
+    // The IDs are unknown until a volume has been opened by a release that records them.
+    let is_recorded = list.entries.get(path).is_some_and(|entry| entry.id.is_some());
+    let known: Vec<DiskVolumeId> = list.entries.values().filter_map(|entry| entry.id).collect();
+    Admission { not_new: Some(not_new), known: is_recorded.then_some(known), retired }
+}
