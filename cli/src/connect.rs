@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::future::Future;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -242,6 +242,11 @@ impl ClusterArgs {
     /// Returns the path of the given settings file, or of the default one if the user can read it.
     pub fn settings_file(&self) -> Option<PathBuf> {
         self.config.clone().or_else(|| ozone_server::settings_file(None).filter(|path| File::open(path).is_ok()))
+    }
+
+    /// Returns the file with the cluster secret, if one was given.
+    pub fn secret_file(&self) -> Option<&Path> {
+        self.secret_file.as_deref()
     }
 
     /// Returns the directory with the admin certificate that was given, or else with this host's.

@@ -30,6 +30,7 @@ mod reference;
 mod render;
 #[cfg(test)]
 mod repository;
+mod restore;
 mod role;
 mod runtime;
 mod s3;
@@ -131,6 +132,11 @@ enum Command {
     Fs(fs::Fs),
     /// Inspect and administer a cluster
     Admin(admin::Admin),
+    /// Replace the state of this host's OM and SCM with a backup
+    ///
+    /// Stop all managers first. The backup is verified before anything changes, and the old files are moved aside. This
+    /// host becomes the only member of each restored group. If the command is interrupted, run it again.
+    Restore(restore::RestoreArgs),
     /// Manage S3 credentials, identity policies, users and groups
     S3(s3::S3),
     /// Manage tenants, whose users keep their S3 buckets in a separate volume
@@ -183,6 +189,7 @@ impl Command {
             Self::Sh(shell) => shell.run(),
             Self::Fs(fs) => fs.run(),
             Self::Admin(admin) => admin.run(),
+            Self::Restore(args) => restore::run(&args),
             Self::S3(s3) => s3.run(),
             Self::Tenant(tenant) => tenant.run(),
             Self::Apply(apply) => apply.run(),

@@ -13,6 +13,7 @@
 //!
 //! In a cluster with certificates, `security/` also issues them and rotates the keys of all roles.
 
+mod backup_host;
 #[cfg(feature = "test-util")]
 pub mod bulk;
 pub mod config;
@@ -31,6 +32,7 @@ pub mod server;
 mod service;
 pub mod tables;
 
+pub use backup_host::BackupHost;
 pub use config::Config;
 pub use rollback::offline::request_recovery;
 pub use server::{Handle, init, init_member, member_config, recover, start};

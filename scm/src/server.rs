@@ -240,6 +240,7 @@ fn warnings(scm: Arc<Scm>) -> status_http::ReadinessCheck {
             crate::service::disks::warnings(&scm),
             scm.replication_report.lock().warnings(),
             topology,
+            Vec::from_iter(scm.backup_warning.lock().clone()),
         ]
         .concat()
     })

@@ -1,5 +1,6 @@
 //! `ozone admin`: commands with which operators inspect and manage the cluster.
 
+mod backup;
 mod balancer;
 mod cert;
 mod container;
@@ -77,6 +78,9 @@ enum Command {
     /// Control the container balancer, which moves replicas from fuller to emptier datanodes
     #[command(subcommand, name = "containerbalancer")]
     ContainerBalancer(balancer::Command),
+    /// Create, list, verify and delete backups of the metadata
+    #[command(subcommand)]
+    Backup(backup::Command),
     /// Inspect or accept a rollback, in which a role started on older state
     #[command(subcommand)]
     Rollback(rollback::Command),
@@ -114,6 +118,7 @@ impl Admin {
             Command::Pipeline(command) => command.run(&self.cluster, output),
             Command::ReplicationManager(command) => command.run(&self.cluster, output),
             Command::ContainerBalancer(command) => command.run(&self.cluster, output),
+            Command::Backup(command) => command.run(&self.cluster, output),
             Command::Rollback(command) => command.run(&self.cluster, output),
             Command::Cert(command) => command.run(&self.cluster, output),
             Command::Token(command) => command.run(&self.cluster, output),

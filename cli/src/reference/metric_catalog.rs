@@ -117,6 +117,12 @@ const OM: &[Metric] = &[
 ];
 
 const SCM: &[Metric] = &[
+    gauge(
+        "ozone_scm_backup_last_success_timestamp_seconds",
+        "Unix time of the newest complete backup in `backup.target`; 0 on followers.",
+    ),
+    gauge("ozone_scm_backup_overdue", "1 on the leader if there is no backup from the last two `backup.interval`s."),
+    counter("ozone_scm_backup_failures_total", "Failed attempts of the backup schedule."),
     gauge("ozone_scm_safe_mode", "1 while the SCM is in safe mode."),
     gauge("ozone_scm_nodes", "Datanodes that are `HEALTHY`, `STALE` or `DEAD`.").by(&["health"]),
     counter("ozone_scm_node_commands_dropped_total", "Commands dropped because a datanode's command queue was full."),

@@ -5,6 +5,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from backups import backup_and_restore, backup_of_three_managers, backup_schedule
 from capture import capture
 from configuration import declarations, development_cluster
 from expiry import expiry
@@ -17,7 +18,8 @@ from unprivileged import WORK
 
 WHOLE_HOSTS = (first_put, init_and_join, standalone, bootstrap_secret)
 SEPARATE_ROLES = (lifecycle, migration, site_pki, restarts, expiry, capture)
-SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_ROLES}
+BACKUPS = (backup_and_restore, backup_schedule, backup_of_three_managers)
+SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_ROLES + BACKUPS}
 SCENARIOS |= {scenario.__name__: scenario for scenario in (declarations, development_cluster)}
 
 if __name__ == "__main__":

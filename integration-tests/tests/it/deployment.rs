@@ -52,6 +52,16 @@ fn site_pki_replaces_the_certificate_authority() {
 }
 
 #[test]
+fn backup_restores_a_host_that_lost_its_managers_and_keys() {
+    scenario("backup_and_restore");
+}
+
+#[test]
+fn backup_schedule_warns_and_expires_backups_in_s3() {
+    scenario("backup_schedule");
+}
+
+#[test]
 fn secure_start_migrates_cluster_of_release_d36e603() {
     // The open upload and the open file must not expire, however old the fixture is.
     let set = ["om.admins=['fixture']", "om.multipart_upload_ttl=0s", "om.lease_hard_limit=36500d"];

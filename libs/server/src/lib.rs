@@ -4,6 +4,7 @@
 //! `ozone` binary and the development cluster both start roles through this crate, the only one that imports them all.
 
 pub mod apply;
+mod backup;
 mod certificates;
 mod check;
 mod error;
@@ -23,6 +24,7 @@ mod settings;
 mod start;
 mod values;
 
+pub use backup::{Restore, RestoredRole};
 pub use certificates::{ADMIN_DIRECTORY, Holder, HostCertificates, Issuer, TokenSource, find_managers};
 pub use check::{CheckOptions, Findings};
 pub use error::Error;

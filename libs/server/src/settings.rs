@@ -46,6 +46,8 @@ pub struct Settings {
     pub s3: ozone_s3_gateway::Config,
     /// The filesystem gateway, which serves HDFS and WebHDFS clients.
     pub fs: ozone_fs_gateway::Config,
+    /// Backups of the metadata, which the leading SCM makes on a schedule.
+    pub backup: ozone_backup::Config,
     /// The connection that command-line tools such as `ozone sh` and `ozone admin` make to the cluster.
     pub client: ClientConfig,
     /// The layout that `ozone dev` saves between starts. The roles ignore this section.
@@ -254,6 +256,9 @@ impl Settings {
             ("om.data", Some(&mut self.om.data)),
             ("scm.data", Some(&mut self.scm.data)),
             ("datanode.data", Some(&mut self.datanode.data)),
+            ("backup.key_file", Some(&mut self.backup.key_file)),
+            ("backup.s3_credentials_file", self.backup.s3_credentials_file.as_mut()),
+            ("backup.s3_ca_file", self.backup.s3_ca_file.as_mut()),
             ("telemetry.log_file", self.telemetry.log_file.as_mut()),
             ("telemetry.audit_file", self.telemetry.audit_file.as_mut()),
             ("s3.tls_certificate", self.s3.tls_certificate.as_mut()),
@@ -280,6 +285,11 @@ impl Settings {
         }
         if let Some(script) = &mut self.scm.topology_script {
             resolver.program("scm.topology_script", script)?;
+        }
+        if self.backup.has_directory_target() {
+            let mut target = PathBuf::from(&self.backup.target);
+            resolver.path("backup.target", &mut target)?;
+            self.backup.target = target.to_string_lossy().into_owned();
         }
         resolver.location("s3.kms", &mut self.s3.kms)?;
         let others = self.s3.oidc_providers.iter_mut().map(|(name, oidc)| (format!("s3.oidc_providers.{name}"), oidc));
@@ -317,6 +327,7 @@ impl Settings {
         self.datanode.validate().map_err(invalid)?;
         self.s3.validate().map_err(invalid)?;
         self.fs.validate().map_err(invalid)?;
+        self.backup.validate().map_err(invalid)?;
         for (name, count) in [("dev.oms", self.dev.oms), ("dev.scms", self.dev.scms)] {
             if !(1..=MANAGERS_MAX).contains(&count) {
                 return Err(Error::Settings(format!("{name} must be between 1 and {MANAGERS_MAX}")));

@@ -7,6 +7,7 @@ use ozone_rpc::Credentials;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::backup::Schedule;
 use crate::certificates::Agent;
 use crate::known_managers::{KnownManagers, follow_scms};
 use crate::permissions::{data_directories, restrict_or_warn};
@@ -108,10 +109,10 @@ async fn start_with(
             let handle = ozone_om::start(settings.om, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
-        Role::Scm(_) => {
-            let handle = ozone_scm::start(settings.scm, credentials, env, stop).await.map_err(role_error)?;
-            Box::pin(handle.join())
-        }
+        Role::Scm(_) => match Schedule::new(&settings, &credentials, &env).map_err(role_error)? {
+            Some(schedule) => schedule.start_with_scm(settings.scm, stop).await.map_err(role_error)?,
+            None => Box::pin(ozone_scm::start(settings.scm, credentials, env, stop).await.map_err(role_error)?.join()),
+        },
         Role::Datanode(_) => {
             let handle = ozone_datanode::start(settings.datanode, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())

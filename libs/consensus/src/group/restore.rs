@@ -22,6 +22,7 @@ use super::position::{GROUP_TABLES, Position};
 use super::snapshots::{BEGUN, GroupDirs};
 use super::{GroupConfig, StopReason};
 use crate::core::{EntryId, HardState, MemberId, Membership};
+use crate::generation;
 use crate::identity::{self, Identity, RESTORING};
 use crate::log_store::{self, LogStore};
 use crate::network::MemberConfig;
@@ -60,7 +61,7 @@ impl Restore {
         let has = |name: &str| names.iter().any(|other| other == name);
         let is_other_role = ["OM", "SCM"].into_iter().any(|other| other != label && has(other));
         let is_own = has(&label) || has(BEGUN) || has(RESTORING);
-        let is_empty = names.iter().all(|name| stays(name) || name.starts_with("INIT"));
+        let is_empty = names.iter().all(|name| stays(name) || name.starts_with("INIT") || name == generation::FILE);
         if is_other_role || !(is_own || is_empty) {
             return Err(restore.error(format_args!("is not empty and does not belong to an {label}")));
         }
@@ -101,6 +102,9 @@ impl Restore {
         let identity = Identity { member, founder: MemberId::from_identity(member), joining: false };
         let config = GroupConfig { dir: self.staging(), ..self.config.group_config(self.cluster, &identity) };
         build_member(&config, &self.env, edit)?;
+        // A corrupt generation must not prevent the restore that replaces it.
+        generation::save(&self.env, &config.dir, generation::load(&self.env, &self.config.dir).unwrap_or(0))?;
+        generation::advance(&self.env, &config.dir)?;
         identity::save(&self.env, &config.dir, &self.label(), self.cluster, &identity)
     }
 

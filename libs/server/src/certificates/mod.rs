@@ -5,6 +5,7 @@
 //! - `join`: exchanges a join token for a certificate.
 //! - `host`: obtains the certificates of all roles of a host, and of a manager's admin.
 //! - `source`: obtains the certificate with which a role starts.
+//! - `restore`: recreates a host's directories from a backup.
 //! - `agent`: keeps a role's credentials up to date while it runs.
 
 mod agent;
@@ -15,6 +16,7 @@ mod host;
 mod identity;
 mod issuer;
 mod join;
+mod restore;
 mod source;
 mod trust;
 
@@ -25,6 +27,7 @@ pub use host::{ADMIN_DIRECTORY, HostCertificates, find_managers};
 pub use issuer::{Holder, Issuer};
 pub use join::TokenSource;
 use ozone_common::{Error, Result};
+pub(crate) use restore::RestoredCertificates;
 pub(crate) use source::check_site_files;
 
 /// LIMIT: how long a starting role waits for the SCM if it has no certificate or no keys yet.

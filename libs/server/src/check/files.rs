@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use ozone_backup::{Key, Target};
 use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
 use ozone_scm::observe::topology::Table;
@@ -117,11 +118,24 @@ impl Check<'_> {
                         self.findings.add(true, error.to_string());
                     }
                 }
-                Role::Scm(_) => self.topology(),
+                Role::Scm(_) => {
+                    self.topology();
+                    self.backups();
+                }
                 Role::Datanode(_) => {}
                 Role::S3g => self.findings.require(ozone_s3_gateway::check_files(&settings.s3, env)),
                 Role::Httpfs => self.findings.require(ozone_fs_gateway::check_files(&settings.fs, env)),
             }
+        }
+    }
+
+    /// An SCM starts although its backups cannot work.
+    fn backups(&mut self) {
+        let config = &self.settings.backup;
+        if config.is_scheduled()
+            && let Err(error) = Key::load(&config.key_file).and_then(|_| Target::open(&config.target, config))
+        {
+            self.findings.add(false, format!("scheduled backups will fail: {}", error.message));
         }
     }
 

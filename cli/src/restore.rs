@@ -1,0 +1,144 @@
+//! `ozone restore`: replaces the state of this host's stopped managers with a backup.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+use ozone_backup::{Key, Manifest, Target};
+use ozone_common::env::Env;
+use ozone_server::{DEFAULT_CERTIFICATES, HostLock, Restore, RestoredRole, Role, become_owner};
+use serde::Serialize;
+
+use crate::confirm::confirm;
+use crate::host::SettingsArgs;
+use crate::render::{self, Output};
+use crate::runtime;
+
+/// The arguments of `ozone restore`.
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    /// One backup, or a target to restore its newest backup; a directory or s3://BUCKET/PREFIX
+    source: String,
+    /// Restore only this manager
+    #[arg(long, value_name = "ROLE")]
+    only: Option<Only>,
+    /// File with the backup key [default: the `backup.key_file` setting]
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Verify the backup and show what would be replaced, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the output as JSON
+    #[arg(short, long)]
+    json: bool,
+    #[command(flatten)]
+    settings: SettingsArgs,
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum Only {
+    /// The Ozone Manager, which stores the namespace
+    Om,
+    /// The Storage Container Manager, which tracks containers
+    Scm,
+}
+
+/// The outcome of a restore, which is also the JSON output.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    backup: String,
+    cluster: String,
+    created: String,
+    dry_run: bool,
+    roles: Vec<RestoredRole>,
+    key_files: Vec<PathBuf>,
+    warnings: Vec<String>,
+}
+
+impl Report {
+    fn describe(&self) -> String {
+        let mut pairs =
+            vec![("Backup", self.backup.clone()), ("Cluster", self.cluster.clone()), ("Created", self.created.clone())];
+        for RestoredRole { role, directory, had_files, moved_to } in &self.roles {
+            let old = match moved_to {
+                Some(path) => format!("its old files are in `{}`", path.display()),
+                None if *had_files && self.dry_run => "its files would be moved aside".to_owned(),
+                None => "it was empty".to_owned(),
+            };
+            pairs.push((if *role == "om" { "OM" } else { "SCM" }, format!("`{}`; {old}", directory.display())));
+        }
+        pairs.extend(self.key_files.iter().map(|path| ("Keys", format!("`{}`", path.display()))));
+        pairs.extend(self.warnings.iter().map(|warning| ("Warning", warning.clone())));
+        let only = if let [only] = &self.roles[..] { format!(" {}", only.role) } else { String::new() };
+        let next = match self.dry_run {
+            true => "The backup is intact. Nothing was changed.".to_owned(),
+            false => format!(
+                "Restored. Next:\n  \
+                 1. Start this host (`systemctl start ozone`), and all hosts that are not managers.\n  \
+                 2. On each other manager, run `ozone recover rejoin{only}`, and start it.\n  \
+                 3. Run `ozone admin restore report`. No space is freed until `ozone admin restore release`."
+            ),
+        };
+        format!("{}\n{next}", render::pairs(pairs))
+    }
+}
+
+/// Returns what a restore of `roles` gives up.
+fn effect(manifest: &Manifest, roles: &[RestoredRole]) -> String {
+    let directories: Vec<String> = roles.iter().map(|role| format!("`{}`", role.directory.display())).collect();
+    let loss = match roles.iter().any(|role| role.role == "om") {
+        true => "All keys, buckets and users that were written since then are lost",
+        false => "Changes to certificates and datanode states since then are lost",
+    };
+    format!(
+        "This replaces {} with the backup from {}, and moves the old files aside. {loss}",
+        directories.join(" and "),
+        render::time(manifest.id.created_ms)
+    )
+}
+
+/// Runs the command.
+pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
+    let mut settings = args.settings.load()?;
+    // ORDER: read the key and the S3 credentials first, because they may be private to root.
+    let key = Key::load(args.key_file.as_ref().unwrap_or(&settings.backup.key_file))?;
+    let target = Target::open(&args.source, &settings.backup)?;
+    become_owner(&settings)?;
+    let _lock = HostLock::offline(&settings)?;
+    let roles: &[Role] = match args.only {
+        None => &[Role::Om(1), Role::Scm(1)],
+        Some(Only::Om) => &[Role::Om(1)],
+        Some(Only::Scm) => &[Role::Scm(1)],
+    };
+    let (runtime, env) = (runtime::build()?, Env::system());
+    let backup = runtime.block_on(target.select(&key))?;
+    // A host that has lost the default certificate directory no longer shows that it had one.
+    if let Some(file) = args.settings.sources().file.filter(|_| !settings.uses_certificates())
+        && runtime.block_on(backup.keys())?.trust.is_some()
+    {
+        settings.use_certificates(std::path::absolute(file)?.with_file_name(DEFAULT_CERTIFICATES));
+    }
+    let mut restore = runtime.block_on(Restore::plan(&settings, &backup, roles, &env))?;
+    if !args.dry_run {
+        if !args.yes {
+            confirm(&effect(&backup.manifest, &restore.roles()))?;
+        }
+        runtime.block_on(restore.run())?;
+    }
+    let report = Report {
+        backup: backup.location.to_string(),
+        cluster: backup.manifest.cluster()?.to_string(),
+        created: render::time(backup.manifest.id.created_ms),
+        dry_run: args.dry_run,
+        roles: restore.roles(),
+        key_files: restore.key_files(),
+        warnings: restore.warnings(),
+    };
+    Output { json: args.json }.show(&report, || report.describe())?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,149 @@
+//! Restores the stopped managers of this host from a backup.
+//!
+//! Everything that can fail because of the backup happens before a role's files change. From then on, a marker in each
+//! data directory keeps the role from starting until all directories are in place.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::future::join_all;
+use ozone_backup::{Backup, Section};
+use ozone_common::env::Env;
+use ozone_common::time::Utc;
+use ozone_common::{Error, Result};
+use ozone_consensus::group::Restore as DirectoryRestore;
+use serde::Serialize;
+use tokio::net::TcpStream;
+
+use super::keys::KeyFiles;
+use crate::{Role, Settings};
+
+/// How long another member may take to accept a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A manager that a restore replaces.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoredRole {
+    /// `om` or `scm`.
+    pub role: &'static str,
+    /// The data directory.
+    pub directory: PathBuf,
+    /// Whether the directory had files.
+    pub had_files: bool,
+    /// Where those files are after the restore.
+    pub moved_to: Option<PathBuf>,
+}
+
+struct Manager {
+    section: Section,
+    directory: DirectoryRestore,
+    summary: RestoredRole,
+}
+
+/// A restore whose checks have passed. It holds the locks of the data directories.
+pub struct Restore<'a> {
+    settings: &'a Settings,
+    backup: &'a Backup,
+    managers: Vec<Manager>,
+    keys: KeyFiles,
+    env: &'a Env,
+}
+
+impl<'a> Restore<'a> {
+    /// Checks that `roles`, each an OM or an SCM, can be restored, and verifies the whole backup. Changes nothing.
+    ///
+    /// # Errors
+    /// Fails if the backup is damaged, too new or of another cluster, or if a member of a restored group is running.
+    pub async fn plan(settings: &'a Settings, backup: &'a Backup, roles: &[Role], env: &'a Env) -> Result<Self> {
+        let (manifest, host_roles) = (&backup.manifest, settings.roles());
+        let (cluster, mut managers) = (manifest.cluster()?, Vec::new());
+        for role in roles {
+            if !host_roles.contains(role) {
+                return Err(Error::invalid(format!("this host does not run the role {role}; restore on a manager")));
+            }
+            let (section, layout, config) = match role {
+                Role::Om(_) => (Section::Om, manifest.om_layout, ozone_om::member_config(&settings.om, String::new())),
+                _ => (Section::Scm, manifest.scm_layout, ozone_scm::member_config(&settings.scm, String::new())),
+            };
+            let (path, members) = (config.dir.clone(), config.members.clone());
+            let directory = DirectoryRestore::check(config, cluster, layout, env)?;
+            if let Some(address) = find_running(&members).await {
+                let text = format!("the {role} at {address} is running; stop it on all managers first");
+                return Err(Error::invalid(text));
+            }
+            let had_files = directory.has_old_files();
+            let summary = RestoredRole { role: role.command(), directory: path, had_files, moved_to: None };
+            managers.push(Manager { section, directory, summary });
+        }
+        // Only a host that gets the root's key issues certificates for its other roles.
+        let certified = if roles.contains(&Role::Scm(1)) { &host_roles[..] } else { roles };
+        let keys = KeyFiles::plan(settings, cluster, backup.keys().await?, certified, env)?;
+        backup.verify().await?;
+        Ok(Self { settings, backup, managers, keys, env })
+    }
+
+    /// Returns the managers that are replaced.
+    pub fn roles(&self) -> Vec<RestoredRole> {
+        self.managers.iter().map(|manager| manager.summary.clone()).collect()
+    }
+
+    /// Returns the key files and certificate directories that are written.
+    pub fn key_files(&self) -> Vec<PathBuf> {
+        self.keys.paths()
+    }
+
+    /// Returns what the backup lacks, and which of its keys are not restored.
+    pub fn warnings(&self) -> Vec<String> {
+        [self.backup.manifest.warnings.clone(), self.keys.warnings.clone()].concat()
+    }
+
+    /// Performs the restore. Blocks on disk I/O between its awaits.
+    ///
+    /// cancel-safe: the restore can be planned and run again after an interruption at any point.
+    ///
+    /// # Errors
+    /// Fails if the backup or a disk fails.
+    pub async fn run(&mut self) -> Result<()> {
+        if let Err(mut error) = self.prepare().await {
+            for failed in self.managers.iter().filter_map(|manager| manager.directory.discard().err()) {
+                error.message.push_str(&format!("; {}", failed.message));
+            }
+            return Err(error.context("the managers' data was not changed"));
+        }
+        self.install().map_err(|error| error.context("the restore is incomplete; run it again"))
+    }
+
+    /// Builds the new members beside the old files, and adds the keys that the host lacks.
+    async fn prepare(&mut self) -> Result<()> {
+        let (id, env) = (self.backup.manifest.id, self.env);
+        for Manager { section, directory, .. } in &mut self.managers {
+            self.backup.extract(*section, &directory.begin()?, &env.disk).await?;
+            let mark_restored = match *section {
+                Section::Om => ozone_om::mark_restored,
+                _ => ozone_scm::mark_restored,
+            };
+            directory.build(|view, batch| mark_restored(view, batch, &id.to_string(), id.created_ms))?;
+        }
+        self.keys.write(self.settings)
+    }
+
+    fn install(&mut self) -> Result<()> {
+        let suffix = Utc::from_ms(self.env.clock.now_ms()).to_string().replace(['-', ':', '.'], "");
+        // ORDER: every directory is marked before any changes, and all have changed before any role may start.
+        self.managers.iter().try_for_each(|manager| manager.directory.mark(&suffix))?;
+        for manager in &mut self.managers {
+            manager.summary.moved_to = manager.directory.install()?;
+        }
+        self.managers.iter().try_for_each(|manager| manager.directory.finish())
+    }
+}
+
+/// Returns an address that accepts connections. This needs no credentials, which the host may have lost.
+async fn find_running(addresses: &[String]) -> Option<&String> {
+    let probes = addresses.iter().map(|address| async move {
+        let connected = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address.as_str())).await;
+        matches!(connected, Ok(Ok(_))).then_some(address)
+    });
+    join_all(probes).await.into_iter().flatten().next()
+}

@@ -1,0 +1,220 @@
+//! Makes backups at `backup.interval`, in the process of the SCM that leads.
+//!
+//! The schedule has no state of its own. A new leader finds the time of the last backup in the target.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use metrics::{counter, gauge};
+use ozone_backup::{Cluster, Config, Key, Request, Target};
+use ozone_client::{Authentication, Client, Identity};
+use ozone_common::env::Env;
+use ozone_common::time::Utc;
+use ozone_common::{Error, Result};
+use ozone_rpc::Credentials;
+use ozone_scm::BackupHost;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::{Role, Settings};
+
+/// How often the leadership and the age of the last backup are checked.
+const TICK: Duration = Duration::from_millis(500);
+/// The range of the pause after a failure. The pause doubles with each further failure.
+const RETRY_MIN: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
+/// The target is listed at least this often, which reveals backups that an admin made or deleted.
+const LIST_INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
+/// The timeout of each call to a manager.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What this process knows about the backups.
+#[derive(Clone, Default)]
+struct Progress {
+    last_success_ms: Option<u64>,
+    /// The cause of the last attempt's failure.
+    failure: Option<String>,
+}
+
+impl Progress {
+    /// Returns the warning if there is no backup from the last two intervals.
+    fn overdue(&self, now_ms: u64, interval_ms: u64) -> Option<String> {
+        let cause = self.failure.as_ref().map(|cause| format!("; the last attempt failed: {cause}"));
+        match self.last_success_ms {
+            None => cause.map(|cause| format!("backup overdue: none was found{cause}")),
+            Some(last_ms) if now_ms.saturating_sub(last_ms) <= interval_ms.saturating_mul(2) => None,
+            Some(last_ms) => {
+                Some(format!("backup overdue: the last is from {}{}", Utc::from_ms(last_ms), cause.unwrap_or_default()))
+            }
+        }
+    }
+}
+
+/// The backup schedule of one SCM.
+pub(crate) struct Schedule {
+    config: Config,
+    kms: String,
+    cluster: Cluster,
+    credentials: Credentials,
+    env: Env,
+    progress: watch::Sender<Progress>,
+}
+
+impl Schedule {
+    /// Returns the schedule, or `None` if the settings have none.
+    pub fn new(settings: &Settings, credentials: &Credentials, env: &Env) -> Result<Option<Self>> {
+        if !settings.backup.is_scheduled() {
+            return Ok(None);
+        }
+        let oms = if settings.om.members.is_empty() { &settings.client.om_addresses } else { &settings.om.members };
+        let config = ozone_client::Config::new(oms.clone(), Identity::User(String::new()));
+        let config = ozone_client::Config { scm_addresses: settings.scm_addresses(Role::Scm(1)), ..config };
+        let client = Client::connect_with(config, Authentication::Role(credentials.clone()), env.clone())?;
+        // The secret does not identify an SCM, so its holder acts as an admin.
+        let user = |admins: &[String]| -> Option<Arc<str>> {
+            admins.first().filter(|_| credentials.secret().is_some()).map(|admin| admin.as_str().into())
+        };
+        let (om_user, scm_user) = (user(&settings.om.admins), user(&settings.scm.admins));
+        Ok(Some(Self {
+            config: settings.backup.clone(),
+            kms: settings.s3.kms.clone(),
+            cluster: Cluster { client, om_user, scm_user, timeout: CALL_TIMEOUT },
+            credentials: credentials.clone(),
+            env: env.clone(),
+            progress: watch::Sender::new(Progress::default()),
+        }))
+    }
+
+    /// Starts the SCM and the schedule. The returned future completes when both have stopped.
+    pub async fn start_with_scm(
+        self,
+        config: ozone_scm::Config,
+        stop: CancellationToken,
+    ) -> Result<BoxFuture<'static, Result<()>>> {
+        let (scm, host) = BackupHost::start(config, self.credentials.clone(), self.env.clone(), stop.clone()).await?;
+        let schedule = tokio::spawn(stop.run_until_cancelled_owned(async move {
+            tokio::join!(self.make_backups(&host), self.report(&host));
+        }));
+        Ok(Box::pin(async move {
+            let outcome = scm.join().await;
+            schedule.abort();
+            match schedule.await {
+                Err(error) if error.is_panic() => Err(Error::internal(format!("the backup schedule failed: {error}"))),
+                _ => outcome,
+            }
+        }))
+    }
+
+    /// Updates the metrics and the warning, also while a backup hangs.
+    async fn report(&self, host: &BackupHost) {
+        let last_success = gauge!("ozone_scm_backup_last_success_timestamp_seconds");
+        let overdue = gauge!("ozone_scm_backup_overdue");
+        loop {
+            let progress = if host.is_leader() { self.progress.borrow().clone() } else { Progress::default() };
+            let warning = progress.overdue(host.now_ms(), self.config.interval.as_millis());
+            last_success.set((progress.last_success_ms.unwrap_or(0) / 1000) as f64);
+            overdue.set(f64::from(u8::from(warning.is_some())));
+            host.set_warning(warning);
+            sleep(TICK).await;
+        }
+    }
+
+    async fn make_backups(&self, host: &BackupHost) {
+        let failures = counter!("ozone_scm_backup_failures_total");
+        let mut retry = RETRY_MIN;
+        loop {
+            if !host.is_leader() {
+                self.progress.send_replace(Progress::default());
+                sleep(TICK).await;
+                continue;
+            }
+            let outcome = self.step(host.now_ms()).await;
+            let failure = outcome.as_ref().err().map(|error| error.message.clone());
+            self.progress.send_modify(|progress| progress.failure = failure);
+            let pause = match outcome {
+                Ok(pause) => {
+                    retry = RETRY_MIN;
+                    pause.min(LIST_INTERVAL_MAX)
+                }
+                Err(error) => {
+                    failures.increment(1);
+                    let pause = retry.min(self.config.interval.duration());
+                    tracing::error!(%error, retry_s = pause.as_secs(), "the scheduled backup failed; retrying");
+                    retry = (retry * 2).min(RETRY_MAX);
+                    pause
+                }
+            };
+            let stepped_down = async {
+                while host.is_leader() {
+                    sleep(TICK).await;
+                }
+            };
+            // Either outcome ends the pause.
+            let _stepped_down = tokio::time::timeout(pause, stepped_down).await;
+        }
+    }
+
+    /// Makes a backup if one is due, and then deletes the expired ones. Returns the pause until the next step.
+    async fn step(&self, now_ms: u64) -> Result<Duration> {
+        let (config, cluster) = (self.config.clone(), self.credentials.cluster);
+        // The files are read for each backup, so that they can be replaced without a restart.
+        let open = move || Ok::<_, Error>((Key::load(&config.key_file)?, Target::open(&config.target, &config)?));
+        let opened = tokio::task::spawn_blocking(open).await;
+        let (key, target) = opened.map_err(|panic| Error::internal(panic.to_string()))??;
+        let entries = target.list(Some(&key)).await?;
+        let last_success_ms = ozone_backup::last_success_ms(&entries, cluster, now_ms);
+        self.progress.send_modify(|progress| progress.last_success_ms = last_success_ms);
+        let due_ms = last_success_ms.map_or(0, |last_ms| last_ms.saturating_add(self.config.interval.as_millis()));
+        if due_ms > now_ms {
+            return Ok(Duration::from_millis(due_ms - now_ms));
+        }
+        let retention = self.config.retention.duration();
+        let request = Request {
+            target: &target,
+            key: &key,
+            secret: self.credentials.secret(),
+            kms: &self.kms,
+            pin: self.config.pin.then_some(retention),
+            retention: Some(retention),
+            bandwidth: self.config.bandwidth.get(),
+        };
+        let manifest = self.cluster.create(&request, &self.env).await?.manifest;
+        tracing::info!(backup = %manifest.id, bytes = manifest.bytes(), "made a backup");
+        for warning in &manifest.warnings {
+            tracing::warn!(backup = %manifest.id, "{warning}");
+        }
+        self.progress.send_modify(|progress| progress.last_success_ms = Some(manifest.id.created_ms));
+        let expiry_ms = self.cluster.holds().await?.expiry_ms;
+        for id in ozone_backup::expired(&entries, cluster, manifest.id, expiry_ms) {
+            // ORDER: the pin goes last, so that a backup that looks complete has it.
+            target.delete(id).await?;
+            self.cluster.unpin(id).await?;
+            tracing::info!(backup = %id, "deleted an expired backup");
+        }
+        // A pause of its own keeps the backups apart even if the OM's time, which dates them, differs from the SCM's.
+        Ok(self.config.interval.duration())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_overdue_after_two_intervals_or_if_the_first_fails() {
+        for (last_success_ms, failure, is_overdue) in [
+            (None, None, false),
+            (None, Some("no key"), true),
+            (Some(80), Some("no key"), false),
+            (Some(79), Some("no key"), true),
+            (Some(79), None, true),
+            (Some(200), None, false),
+        ] {
+            let warning = Progress { last_success_ms, failure: failure.map(str::to_owned) }.overdue(100, 10);
+            assert_eq!(warning.is_some(), is_overdue, "{last_success_ms:?} {failure:?}");
+            assert!(warning.is_none_or(|warning| warning.contains(failure.unwrap_or_default())));
+        }
+    }
+}

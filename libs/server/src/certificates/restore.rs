@@ -1,0 +1,157 @@
+//! Recreates a host's certificate directories from the SCM's trust in a backup.
+
+use std::path::PathBuf;
+
+use ozone_client::proto::scm::v1::{AuthoritySeed, Trust};
+use ozone_common::env::Env;
+use ozone_common::id::ClusterId;
+use ozone_common::{Error, Result};
+use ozone_rpc::pki::CertificateRole;
+use prost::Message;
+
+use super::directory::{Directory, TRUST};
+use super::{ADMIN_DIRECTORY, Holder, Issuer, trust};
+use crate::{Role, Settings};
+
+const SCM: Role = Role::Scm(1);
+
+/// The changes that a restore makes to the certificate directories.
+pub(crate) struct RestoredCertificates {
+    cluster: ClusterId,
+    /// The SCM's trust, with the keys and revocations of the backup and of all roles of the host.
+    merged: Trust,
+    /// The SCM's directory, if its trust file is missing or lacks something.
+    scm: Option<Directory>,
+    /// The roles and the admin that have no valid certificate.
+    holders: Vec<Holder>,
+    env: Env,
+}
+
+/// Adds the revocations of `other`, and its keys that protect stored data, to the seed of `merged`.
+fn merge(merged: &mut Trust, other: &Trust) {
+    let keys = [other.keys.clone(), other.seed.iter().flat_map(|seed| seed.keys.clone()).collect()].concat();
+    let seed = Some(AuthoritySeed { keys, ..AuthoritySeed::default() });
+    trust::keep_data_keys(merged, &Trust { seed, ..Trust::default() });
+    let revoked = &mut merged.seed.get_or_insert_default().revoked;
+    let known: std::collections::BTreeSet<String> = revoked.iter().cloned().collect();
+    revoked.extend(other.revoked.iter().filter(|id| !known.contains(*id)).cloned());
+}
+
+impl RestoredCertificates {
+    /// Reads the host's directories, and changes nothing. `backup` is the encoded trust, which a backup from before the
+    /// migration to certificates lacks. `roles` are those that need a certificate.
+    pub fn plan(
+        settings: &Settings,
+        cluster: ClusterId,
+        backup: Option<&[u8]>,
+        roles: &[Role],
+        env: &Env,
+    ) -> Result<Self> {
+        let base = settings.cluster.certificates.as_ref().ok_or_else(|| {
+            Error::invalid("the backup is of a cluster with certificates, but `cluster.certificates` is not set")
+        })?;
+        let backup = backup.map(Trust::decode).transpose();
+        let backup = backup.map_err(|error| Error::invalid(format!("the backup's keys are invalid: {error}")))?;
+        let (mut stored, mut own, mut holders) = (Vec::new(), None, Vec::new());
+        let (now_ms, suffix) = (env.clock.now_ms(), env.rng.next_u64() as u32);
+        for role in [SCM, Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs] {
+            let directory = Directory::new(&base.join(role.command()), env);
+            let unreadable = |error: Error| error.context("move the unreadable file away, and restore again");
+            let (trust, identity) = (directory.trust().map_err(unreadable)?, directory.identity().map_err(unreadable)?);
+            let clusters = [trust.as_ref().map(|(id, _)| *id), identity.as_ref().map(|own| own.subject.cluster)];
+            if let Some(other) = clusters.into_iter().flatten().find(|other| *other != cluster) {
+                let path = directory.path().display();
+                return Err(Error::invalid(format!(
+                    "`{path}` belongs to cluster {other}, but the backup to {cluster}"
+                )));
+            }
+            if let Some((_, trust)) = trust {
+                if role == SCM {
+                    own = Some(trust.clone());
+                }
+                stored.push(trust);
+            }
+            if roles.contains(&role) && identity.as_ref().is_none_or(|own| own.is_expired(now_ms)) {
+                let id = identity.map_or_else(|| format!("{}-{suffix:08x}", role.command()), |own| own.subject.id);
+                holders.push(Holder { directory: directory.path().to_owned(), role: role.certificate_role(), id });
+            }
+        }
+        // The host's own seed is at least as new as the backup's, so its root and its current keys win.
+        let mut merged = own.iter().chain(&backup).find(|trust| trust.seed.is_some()).cloned();
+        if merged.is_none() && holders.is_empty() {
+            merged = Some(Trust::default());
+        }
+        let mut merged = merged.ok_or_else(|| {
+            Error::invalid(
+                "the backup is of a cluster with a shared secret, but the settings select certificates, which this host \
+                 lacks; use the settings from the time of the backup",
+            )
+        })?;
+        let has_seed = merged.seed.is_some();
+        backup.iter().chain(&stored).for_each(|other| merge(&mut merged, other));
+        let restores_scm = roles.contains(&SCM) && has_seed;
+        let admin = Directory::new(&base.join(ADMIN_DIRECTORY), env);
+        if restores_scm && admin.identity().is_ok_and(|identity| identity.is_none()) {
+            let id = settings.scm.admins.first().cloned().unwrap_or_else(|| "root".to_owned());
+            holders.push(Holder { directory: admin.path().to_owned(), role: CertificateRole::Admin, id });
+        }
+        // Certificates from the site's own PKI are the site's to restore.
+        if settings.cluster.ca_file.is_some() || merged.seed.as_ref().is_none_or(|seed| seed.root.is_empty()) {
+            holders.clear();
+        }
+        let scm = (restores_scm && own.as_ref() != Some(&merged)).then(|| Directory::new(&base.join("scm"), env));
+        Ok(Self { cluster, merged, scm, holders, env: env.clone() })
+    }
+
+    /// Returns the files and directories that [`Self::write`] changes.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let trust = self.scm.iter().map(|directory| directory.path().join(TRUST));
+        trust.chain(self.holders.iter().map(|holder| holder.directory.clone())).collect()
+    }
+
+    /// Stores the SCM's trust, and issues the certificates.
+    pub fn write(&self, config: &ozone_scm::Config) -> Result<()> {
+        if let Some(directory) = &self.scm {
+            directory.save_trust(self.cluster, &self.merged)?;
+        }
+        let Some(issuer) = Issuer::from_trust(self.cluster, &self.merged, &self.env) else { return Ok(()) };
+        self.holders.iter().try_for_each(|holder| issuer.refresh(holder, config))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_client::proto::scm::v1::KeyVersion;
+    use ozone_common::keyring::Purpose;
+
+    use super::*;
+
+    #[test]
+    fn restores_lost_certificates_and_keeps_newer_keys_and_revocations() {
+        let (root, env) = (tempfile::tempdir().unwrap(), Env::system());
+        let mut settings = Settings::default();
+        settings.use_certificates(root.path().join("host"));
+        let mut issuer = Issuer::generate(None, &env).unwrap();
+        let original = Holder { directory: root.path().join("original"), role: CertificateRole::Scm, id: "scm".into() };
+        issuer.create(std::slice::from_ref(&original), &settings.scm).unwrap();
+        let backup = Directory::new(&original.directory, &env).trust().unwrap().unwrap().1.encode_to_vec();
+
+        let directory = |name: &str| Directory::new(&root.path().join("host").join(name), &env);
+        let purpose = Purpose::ObjectEncryption.name().to_owned();
+        let newer = KeyVersion { purpose, id: 0, secret: vec![7; 32].into(), current: true };
+        let gateway = Trust { keys: vec![newer.clone()], revoked: vec!["stolen".into()], ..Trust::default() };
+        directory("s3g").save_trust(issuer.cluster, &gateway).unwrap();
+        let plan = |cluster| RestoredCertificates::plan(&settings, cluster, Some(&backup), &[SCM, Role::Om(1)], &env);
+        assert!(plan(ClusterId::from_bytes([2; 16])).err().unwrap().message.contains("belongs to cluster"));
+
+        plan(issuer.cluster).unwrap().write(&settings.scm).unwrap();
+        for name in ["scm", "om", "admin"] {
+            assert_eq!(directory(name).identity().unwrap().unwrap().subject.cluster, issuer.cluster, "{name}");
+        }
+        let seed = directory("scm").trust().unwrap().unwrap().1.seed.unwrap();
+        assert!(seed.keys.contains(&KeyVersion { current: false, ..newer }));
+        assert_eq!((seed.keys.len(), seed.revoked), (Purpose::ALL.len() + 1, vec!["stolen".to_owned()]));
+        assert_eq!(directory("s3g").trust().unwrap().unwrap().1, gateway);
+        assert_eq!(plan(issuer.cluster).unwrap().paths(), Vec::<PathBuf>::new());
+    }
+}

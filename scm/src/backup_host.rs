@@ -1,0 +1,44 @@
+//! The part of a running SCM that the backup schedule beside it uses.
+
+use std::sync::Arc;
+
+use ozone_common::Result;
+use ozone_common::env::Env;
+use ozone_rpc::Credentials;
+use tokio_util::sync::CancellationToken;
+
+use crate::scm::Scm;
+use crate::{Config, Handle, server};
+
+/// A running SCM, as the backup schedule sees it.
+pub struct BackupHost(Arc<Scm>);
+
+impl BackupHost {
+    /// Starts an SCM like [`crate::start`].
+    ///
+    /// # Errors
+    /// See [`crate::start`].
+    pub async fn start(
+        config: Config,
+        credentials: Credentials,
+        env: Env,
+        shutdown: CancellationToken,
+    ) -> Result<(Handle, Self)> {
+        server::open(config, credentials, env, shutdown).await.map(|(handle, scm)| (handle, Self(scm)))
+    }
+
+    /// Returns whether this SCM leads its group.
+    pub fn is_leader(&self) -> bool {
+        self.0.log.status().leader
+    }
+
+    /// Returns the group's time in UTC milliseconds.
+    pub fn now_ms(&self) -> u64 {
+        self.0.now_ms()
+    }
+
+    /// Sets or clears the warning about backups in `/health/ready`.
+    pub fn set_warning(&self, warning: Option<String>) {
+        *self.0.backup_warning.lock() = warning;
+    }
+}
