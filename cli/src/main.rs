@@ -25,6 +25,7 @@ mod init;
 mod login;
 mod man_pages;
 mod progress;
+mod recover;
 #[cfg(test)]
 mod reference;
 mod render;
@@ -101,6 +102,11 @@ enum Command {
     /// Runs each of `cluster.roles` as a child process, and restarts a role that exits. SIGHUP is forwarded to the
     /// roles. SIGTERM and SIGINT stop the gateways first, and then the OM, the datanode and the SCM.
     Server(host::server::ServerArgs),
+    /// Recover a manager group that has lost its quorum or all its data
+    ///
+    /// These commands work on the files of this host, whose roles must be stopped.
+    #[command(subcommand)]
+    Recover(recover::Command),
     /// Run an Ozone Manager (OM), which stores the namespace
     Om(role::RoleArgs),
     /// Run a Storage Container Manager (SCM), which tracks datanodes and containers
@@ -177,6 +183,7 @@ impl Command {
             Self::Init(args) => init::run(&args),
             Self::Join(args) => host::join::run(&args),
             Self::Server(args) => host::server::run(&args),
+            Self::Recover(command) => command.run(),
             Self::Om(args) => role::run(Role::Om(1), &args),
             Self::Scm(args) => role::run(Role::Scm(1), &args),
             Self::Datanode(args) => role::run(Role::Datanode(1), &args),

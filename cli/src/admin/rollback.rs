@@ -33,7 +33,7 @@ pub enum Command {
 pub enum Role {
     /// Keys written since the older state are lost, and keys deleted since then reappear but may be unreadable
     Om,
-    /// Containers created since the older state are no longer repaired or freed; write their keys again
+    /// Open containers are closed, and the records of later containers are rebuilt from the datanodes
     Scm,
     /// Clear the warning; blocks that no datanode has any more stay unreadable
     Datanodes,
@@ -119,8 +119,10 @@ impl Status {
         let mut pairs = vec![("OM", om), ("SCM", state(&self.scm_behind))];
         if self.unrecorded_containers > 0 {
             let count = self.unrecorded_containers;
-            pairs
-                .push(("Containers", format!("{count} have no record in the SCM, and are neither repaired nor freed")));
+            pairs.push((
+                "Containers",
+                format!("{count} have no record in the SCM, and are adopted once enough datanodes report them"),
+            ));
         }
         if self.datanodes.is_empty() {
             pairs.push(("Datanodes", "current".into()));

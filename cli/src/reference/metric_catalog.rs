@@ -152,7 +152,7 @@ const SCM: &[Metric] = &[
     counter("ozone_scm_delete_transactions_finished_total", "Delete transactions completed."),
     counter(
         "ozone_scm_unrecorded_deletes_total",
-        "Deleted blocks that were not freed because the SCM has no record of their container.",
+        "Deleted blocks that had to wait for the SCM to adopt their container.",
     ),
     gauge("ozone_scm_state_behind", "1 if the SCM started on older state than the rest of the cluster."),
     gauge("ozone_scm_datanodes_rolled_back", "Datanodes that started on older state."),

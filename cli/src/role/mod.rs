@@ -33,7 +33,7 @@ pub struct RoleArgs {
     force: bool,
     /// Make this stopped member the only voter of its group and exit (OM and SCM only)
     ///
-    /// Use this only if the other members have lost their data. All members must be stopped.
+    /// Use this only if the other members have lost their data. All members must be stopped. See also `ozone recover`.
     #[arg(long, conflicts_with = "init")]
     recover: bool,
     /// Join the existing group of the configured members if the data directory is empty (OM and SCM only)

@@ -103,7 +103,8 @@ pub async fn find_running_group(config: &MemberConfig, credentials: &Credentials
     loop {
         let states = probe(config, credentials, env).await?;
         if let Some((address, group)) = joinable_group(&states) {
-            return Ok((address.to_owned(), group.generation == generation::load(env, &config.dir)?));
+            let is_moving = env.disk.exists(&config.dir.join(PARTIAL));
+            return Ok((address.to_owned(), !is_moving && group.generation == generation::load(env, &config.dir)?));
         }
         if states.is_empty() || Instant::now() >= deadline {
             let text = format!(

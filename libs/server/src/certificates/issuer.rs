@@ -76,6 +76,15 @@ impl Issuer {
         Ok(issuer)
     }
 
+    /// Continues a cluster with the keys and revocations of `seed`, and with a new root if `has_authority` is set.
+    pub(super) fn resume(cluster: ClusterId, mut seed: AuthoritySeed, has_authority: bool, env: &Env) -> Result<Self> {
+        if has_authority {
+            let authority = Authority::generate(cluster, env.clock.now_ms(), ROOT_LIFETIME_MS)?;
+            (seed.root, seed.root_key) = (authority.certificate.to_pem(), authority.key.to_pem());
+        }
+        Ok(Self { cluster, seed, env: env.clone() })
+    }
+
     /// Derives the certificate authority from a bootstrap secret. The seed has no keys; the SCM generates them.
     pub(super) fn derive(secret: &[u8], env: &Env) -> Result<Self> {
         let (cluster, Authority { certificate, key }) = Authority::derive(secret)?;

@@ -4,6 +4,7 @@
 //! - `issuer`: issues certificates without a running SCM, for `ozone init`, `ozone dev` and expired SCMs.
 //! - `join`: exchanges a join token for a certificate.
 //! - `host`: obtains the certificates of all roles of a host, and of a manager's admin.
+//! - `reseed`: replaces a lost seed from the keys of the other roles of a host.
 //! - `source`: obtains the certificate with which a role starts.
 //! - `restore`: recreates a host's directories from a backup.
 //! - `agent`: keeps a role's credentials up to date while it runs.
@@ -16,6 +17,7 @@ mod host;
 mod identity;
 mod issuer;
 mod join;
+mod reseed;
 mod restore;
 mod source;
 mod trust;
@@ -27,6 +29,7 @@ pub use host::{ADMIN_DIRECTORY, HostCertificates, find_managers};
 pub use issuer::{Holder, Issuer};
 pub use join::TokenSource;
 use ozone_common::{Error, Result};
+pub(crate) use reseed::Reseed;
 pub(crate) use restore::RestoredCertificates;
 pub(crate) use source::check_site_files;
 
