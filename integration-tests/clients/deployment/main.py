@@ -8,6 +8,7 @@ from pathlib import Path
 from backups import backup_and_restore, backup_of_three_managers, backup_schedule
 from capture import capture
 from configuration import declarations, development_cluster
+from disks import disks, nodes
 from expiry import expiry
 from lifecycle import lifecycle
 from migration import migration
@@ -21,6 +22,7 @@ SEPARATE_ROLES = (lifecycle, migration, site_pki, restarts, expiry, capture)
 BACKUPS = (backup_and_restore, backup_schedule, backup_of_three_managers)
 SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_ROLES + BACKUPS}
 SCENARIOS |= {scenario.__name__: scenario for scenario in (declarations, development_cluster)}
+SCENARIOS |= {scenario.__name__: scenario for scenario in (disks, nodes)}
 
 if __name__ == "__main__":
     os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}

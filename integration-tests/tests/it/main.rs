@@ -13,6 +13,7 @@ mod client_workloads;
 mod decommission;
 mod deployment;
 mod dev_command;
+mod disks;
 mod docs;
 mod encryption;
 mod encryption_model;
