@@ -1,5 +1,5 @@
-//! The admin commands that add, replace, enable and remove a disk volume. Each can be repeated after it succeeded or
-//! was interrupted. All functions block on disk I/O.
+//! The admin commands that add, replace, enable and remove a disk volume. Each can be run again after an
+//! interruption. All functions block on disk I/O.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -19,12 +19,8 @@ fn scenario_with_mounts(name: &str) {
 }
 
 #[test]
-fn disks_are_added_replaced_enabled_and_drained_without_a_restart() {
+fn routine_work_on_disks_and_datanodes_loses_no_object() {
     scenario_with_mounts("disks");
-}
-
-#[test]
-fn hosts_restart_in_turn_and_datanodes_are_removed_under_load() {
     if std::env::var_os("OZONE_TEST_LONG").is_some() {
         scenario_with_mounts("nodes");
     }
