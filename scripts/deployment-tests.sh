@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the slow deployment tests: certificates that expire, backups under failovers, and a capture of the traffic
-# between network namespaces. Also prints the time from three installed hosts to the first PUT.
+# Runs the slow deployment tests: certificates that expire, backups under failovers, recoveries, and a capture of the
+# traffic between network namespaces. Also prints the time from three installed hosts to the first PUT.
 # OZONE_PROGRAM names the program to test. Exits with 1 if a test fails, or else with 2 if the capture was skipped.
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -18,6 +18,7 @@ skip() {
 }
 
 "${tests[@]}" first_put expiry backup_of_three_managers
+"${tests[@]}" rebuild_scm rebuild_with_new_root restore_older_scm restore_and_release
 command -v ip >/dev/null || skip "the package iproute2 is not installed"
 command -v tcpdump >/dev/null || skip "the package tcpdump is not installed"
 unshare --net --mount true 2>/dev/null || skip "creating network namespaces is not permitted; run this script as root"

@@ -12,6 +12,7 @@ from disks import disks, nodes
 from expiry import expiry
 from lifecycle import lifecycle
 from migration import migration
+from recovery import lost_quorum, rebuild_scm, rebuild_with_new_root, restore_and_release, restore_older_scm
 from restarts import restarts
 from servers import bootstrap_secret, first_put, init_and_join, standalone
 from site_pki import site_pki
@@ -23,6 +24,8 @@ BACKUPS = (backup_and_restore, backup_schedule, backup_of_three_managers)
 SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_ROLES + BACKUPS}
 SCENARIOS |= {scenario.__name__: scenario for scenario in (declarations, development_cluster)}
 SCENARIOS |= {scenario.__name__: scenario for scenario in (disks, nodes)}
+RECOVERIES = (lost_quorum, rebuild_scm, rebuild_with_new_root, restore_older_scm, restore_and_release)
+SCENARIOS |= {scenario.__name__: scenario for scenario in RECOVERIES}
 
 if __name__ == "__main__":
     os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}

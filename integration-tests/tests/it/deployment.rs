@@ -62,6 +62,11 @@ fn backup_schedule_warns_and_expires_backups_in_s3() {
 }
 
 #[test]
+fn lost_quorum_is_recovered_from_one_member() {
+    scenario("lost_quorum");
+}
+
+#[test]
 fn secure_start_migrates_cluster_of_release_d36e603() {
     // The open upload and the open file must not expire, however old the fixture is.
     let set = ["om.admins=['fixture']", "om.multipart_upload_ttl=0s", "om.lease_hard_limit=36500d"];

@@ -162,11 +162,11 @@ fn admin_can_accept_new_scm_and_keys_stay_readable() {
     fixture.ozone("admin rollback accept scm --yes").unwrap();
     fixture.write("new");
     fixture.verify(&["early", "late", "later", "new"]);
-    // Datanodes accept the new SCM's commands although its term is lower, and containers unknown to the SCM do not
-    // block deletes.
+    // Datanodes accept the new SCM's commands although its term is lower, and the adopted containers are freed.
     fixture.delete("early");
     fixture.delete("new");
-    fixture.wait_for_block_count(0);
+    fixture.close_containers();
+    fixture.wait_for_block_count(2);
     fixture.verify(&["late", "later"]);
 }
 

@@ -1,0 +1,328 @@
+"""Recovers clusters as docs/operations/recovery.md describes, and compares them with a model of their objects."""
+
+import json
+import random
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from botocore.exceptions import ClientError
+from hosts import ENVIRONMENT, wait_for
+from servers import OZONE, Server, join_command, servers
+
+SETTINGS = {
+    "OZONE__CLUSTER__ROLES": "scm,om,datanode,s3g",
+    "OZONE__SCM__HEARTBEAT": "200ms",
+    "OZONE__SCM__STALE_AFTER": "3s",
+    "OZONE__SCM__DEAD_AFTER": "10s",
+    "OZONE__SCM__PACK_AFTER": "0s",
+    "OZONE__OM__READ_TOKEN_TTL": "1s",
+    "OZONE__OM__LOCATION_CACHE_TTL": "1s",
+}
+CODE = "xor-2-1-1024k"
+# Each kind of object has a bucket, with this replication, object size and number of objects per set.
+KINDS = {"replicated": ("THREE", 50_000, 8), "sharded": (CODE, 2_500_000, 2), "packed": (CODE, 200_000, 30)}
+
+
+class Model:
+    """The objects whose writes were acknowledged, and the cluster that must have them."""
+
+    def __init__(self, hosts: list[Server]) -> None:
+        self.hosts, self.first, self.s3 = hosts, hosts[0], hosts[0].s3()
+        self.objects: dict[tuple[str, str], bytes] = {}
+        for bucket, (replication, _, _) in KINDS.items():
+            self.first.run(f"sh bucket create /s3v/{bucket} --replication {replication} --user alice")
+
+    def write(self, name: str, **options: str) -> None:
+        for bucket, (_, size, count) in KINDS.items():
+            for key in (f"{name}/{number}" for number in range(count)):
+                body = random.Random(bucket + key).randbytes(size)
+                self.s3.put_object(Bucket=bucket, Key=key, Body=body, **options)
+                self.objects[bucket, key] = body
+
+    def delete(self, name: str) -> None:
+        for bucket, key in [address for address in self.objects if address[1].startswith(f"{name}/")]:
+            self.s3.delete_object(Bucket=bucket, Key=key)
+            del self.objects[bucket, key]
+
+    def verify(self) -> None:
+        for bucket in KINDS:
+            listed = [entry["Key"] for entry in self.s3.list_objects_v2(Bucket=bucket).get("Contents", [])]
+            assert listed == sorted(key for owner, key in self.objects if owner == bucket), bucket
+        for (bucket, key), body in self.objects.items():
+            assert self.s3.get_object(Bucket=bucket, Key=key)["Body"].read() == body, (bucket, key)
+
+    def containers(self, replication: str = "") -> list[Any]:
+        """Returns the containers that have a replica with blocks."""
+        found = self.first.json("admin container list -a")
+        with_blocks = (it for it in found if any(replica["numberOfBlocks"] for replica in it["replicas"]))
+        return [it for it in with_blocks if it["replication"].startswith(replication)]
+
+    def close(self) -> None:
+        for container in self.first.json("admin container list -a"):
+            if container["state"] == "OPEN" and not container["replication"].startswith("EC-PACKED"):
+                self.first.run(f"admin container close {container['containerID']}")
+
+    def pack(self) -> None:
+        """Closes all containers, and waits until the small blocks exist only in packed containers."""
+        self.close()
+        wait_for("the small blocks are packed", lambda: not self.containers("EC-SMALL"))
+
+    def wait_until_repaired(self, without: Server | None = None) -> None:
+        """Waits until every container with blocks is closed, with a closed replica on each of its members."""
+
+        def is_repaired(container: Any) -> bool:
+            replicas = container["replicas"]
+            is_settled = all(it["state"] == "CLOSED" and it["member"] for it in replicas)
+            has_left = without is None or without.address not in json.dumps(replicas)
+            expected = 2 if container["replication"].startswith("EC-SMALL") else 3
+            return container["state"] == "CLOSED" and is_settled and has_left and len(replicas) == expected
+
+        self.close()
+        wait_for("the containers are repaired", lambda: all(map(is_repaired, self.containers())))
+
+    def wait_until_current(self) -> None:
+        def is_current() -> bool:
+            status = self.first.json("admin rollback status")
+            return not any(status[field] for field in ("omBehind", "omError", "scmBehind"))
+
+        wait_for("both managers are current", is_current)
+
+    def check_freed(self) -> None:
+        """Deletes all objects, and waits until no datanode stores any of their blocks."""
+        for name in {key.split("/")[0] for _, key in self.objects}:
+            self.delete(name)
+        self.close()
+        wait_for("the blocks are freed", lambda: not self.containers())
+        assert self.first.json("admin rollback status")["unrecordedContainers"] == 0
+
+
+@contextmanager
+def cluster(root: Path, count: int) -> Iterator[Model]:
+    """Yields a running cluster with three managers among its hosts."""
+    with servers(root, count) as hosts:
+        for host in hosts:
+            host.variables |= SETTINGS if host in hosts[:3] else SETTINGS | {"OZONE__CLUSTER__ROLES": "datanode"}
+        join = join_command(hosts[0].run(f"init --managers {','.join(host.address for host in hosts[:3])}"))
+        hosts[0].start()
+        for host in hosts[1:]:
+            host.run(join if host in hosts[:3] else hosts[0].run("admin token create --role host"))
+            host.start()
+        hosts[0].wait_for_voters(3)
+        wait_for("all datanodes have registered", lambda: len(hosts[0].json("admin datanode list")) == count)
+        hosts[0].wait_until_ready()
+        yield Model(hosts)
+
+
+def lose(hosts: list[Server], *directories: str) -> None:
+    """Kills the hosts, and deletes directories of each."""
+    for host in hosts:
+        host.kill()
+    for path in (host.data / directory for host in hosts for directory in directories):
+        shutil.rmtree(path)
+
+
+def names_in(directory: Path) -> set[Path]:
+    return set(directory.rglob("*"))
+
+
+def lost_quorum(root: Path) -> None:
+    """One member survives with an older state, one has lost its disk, and one returns with the abandoned state."""
+    with cluster(root, 3) as model:
+        first, wiped, returning = model.hosts
+        model.write("early")
+        first.fails("recover om --yes", "`ozone server` is running")
+        first.kill()
+        first.fails("recover om --yes", "needs no recovery")
+        assert "already belongs" in first.run("recover rejoin --yes")
+        returning.run("sh volume create /given-up")
+        lose([wiped], "om", "scm")
+        first.fails("recover om --yes", "is running")
+        returning.kill()
+        wiped.fails("recover om --yes", "the directory is empty")
+        wiped.start()
+
+        before = names_in(first.data)
+        first.fails("recover om", "Pass --yes")
+        assert "nothing was changed" in first.run("recover om --dry-run")
+        assert names_in(first.data) == before
+        first.run("recover om --yes")
+        first.run("recover scm --yes")
+        first.start()
+        returning.start()
+        wait_for("the abandoned members stop", lambda: "Run `ozone recover rejoin om`" in returning.log.read_text())
+        wait_for("the OM is behind", lambda: first.json("admin rollback status")["omBehind"])
+        first.run("admin rollback accept om --yes")
+        returning.kill()
+        returning.run("recover rejoin --yes")
+        assert all(list((returning.data / role).glob("before-recovery-*/log")) for role in ("om", "scm"))
+        returning.start()
+        first.wait_for_voters(3)
+        model.wait_until_current()
+        first.fails("sh volume info /given-up", "VOLUME_NOT_FOUND")
+        model.write("late")
+        model.verify()
+
+
+def rebuild_with_new_root(root: Path) -> None:
+    """All SCMs lose their data and their certificates, so the other datanodes report only after the rebuild."""
+    with cluster(root, 3) as model:
+        first, *others = model.hosts
+        model.write("plain")
+        first.run("admin key rotate object-encryption --wait")
+        model.write("encrypted", ServerSideEncryption="AES256")
+        first.run("admin cert revoke stolen --role datanode --yes")
+        lose([first], "scm", "certificates/scm", "certificates/admin")
+        first.fails("recover scm --rebuild --yes", "the cluster's keys are not lost")
+        lose(others, "scm", "certificates/scm", "certificates/admin")
+        assert "NEW ROOT" in first.run("recover scm --rebuild --dry-run")
+        first.run("recover scm --rebuild --yes")
+        first.start()
+        model.wait_until_current()
+        for host in others:
+            host.run(first.run("admin token create --role manager"))
+            host.start()
+        first.wait_for_voters(3)
+        first.wait_until_ready()
+        assert first.json("admin cert info stolen")["state"] == "REVOKED"
+        model.verify()
+        model.write("new")
+        model.verify()
+
+
+def rebuild_scm(root: Path) -> None:
+    """All SCMs lose their data after deletes, packings and repairs, and while a datanode is offline."""
+    with cluster(root, 4) as model:
+        first, managers, late = model.first, model.hosts[:3], model.hosts[3]
+        model.write("early")
+        model.write("deleted")
+        model.pack()
+        model.write("closed")
+        late.kill()
+        model.delete("deleted")
+        model.wait_until_repaired(without=late)
+        late.start()
+        late.wait_until_ready()
+        model.write("open")
+        lose([late])
+        lose(managers, "scm")
+        # The datanodes of release 0.1.0 stored no labels. The SCM can then identify all but packed containers.
+        for label in (path for host in model.hosts for path in host.data.rglob("label")):
+            if is_unpacked(label):
+                label.unlink()
+
+        for _ in range(2):
+            first.run("recover scm --rebuild --yes")
+        for host in managers:
+            host.start()
+        model.wait_until_current()
+        model.verify()
+        model.write("new")
+        late.start()
+        first.wait_for_voters(3)
+        model.wait_until_repaired()
+        model.verify()
+        managers[2].kill()
+        model.wait_until_repaired(without=managers[2])
+        model.verify()
+        managers[2].start()
+        first.run("admin fsck --repair --yes")
+        model.check_freed()
+
+
+def is_unpacked(label: Path) -> bool:
+    """Returns whether a label has a replication number below those of packed containers."""
+    return label.read_bytes()[22] < 48
+
+
+def back_up(model: Model, root: Path) -> str:
+    """Makes a backup that pins no blocks, and returns its target."""
+    target = model.first.data / "backups"
+    model.first.variables["OZONE__BACKUP__KEY_FILE"] = str(root / "backup.key")
+    model.first.run("admin backup keygen")
+    model.first.run(f"admin backup create {target} --pin-for 0s")
+    return str(target)
+
+
+def restore(model: Model, command: str) -> None:
+    first, *others = model.hosts
+    lose(model.hosts)
+    first.run(command)
+    first.start()
+    for host in others:
+        host.run("recover rejoin --yes")
+        host.start()
+    model.wait_until_current()
+    first.wait_for_voters(3)
+
+
+def restore_older_scm(root: Path) -> None:
+    """The SCM alone goes back to a backup from before writes, deletes, packings and repairs."""
+    with cluster(root, 4) as model:
+        model.write("early")
+        model.write("deleted")
+        model.pack()
+        model.write("open")
+        target = back_up(model, root)
+        model.write("late")
+        model.delete("deleted")
+        model.pack()
+        model.hosts[3].kill()
+        model.wait_until_repaired(without=model.hosts[3])
+        model.write("last")
+        restore(model, f"restore {target} --only scm --yes")
+        model.verify()
+        assert not model.first.json("admin restore status")["held"]
+        model.write("new")
+        model.wait_until_repaired()
+        model.verify()
+        model.first.run("admin fsck --repair --yes")
+        model.check_freed()
+
+
+def restore_and_release(root: Path) -> None:
+    """Both managers go back to a backup. The keys that were freed since are reported, and the later blocks are held."""
+    with cluster(root, 3) as model:
+        first = model.first
+        model.write("deleted")
+        model.pack()
+        model.write("early")
+        target, backed_up = back_up(model, root), dict(model.objects)
+        model.write("late")
+        first.fails("admin restore release --yes", "nothing to release")
+        before = {container["containerID"] for container in model.containers("EC-PACKED")}
+        model.delete("deleted")
+        model.pack()
+        wait_for("the deleted keys are freed", lambda: not before & {it["containerID"] for it in model.containers()})
+        restore(model, f"restore {target} --yes")
+
+        command = [OZONE, "admin", "restore", "report", "--json"]
+        report = subprocess.run(command, env=ENVIRONMENT | first.variables, capture_output=True, timeout=120)
+        assert report.returncode == 0, report
+        reported = {(key["bucket"], key["key"]) for key in json.loads(report.stdout)["affectedKeys"]}
+        assert reported == {address for address in backed_up if address[1].startswith("deleted/")}, reported
+        assert not is_readable(model, "replicated", "deleted/0")
+        model.objects = backed_up
+        model.delete("deleted")
+        model.write("new")
+        model.verify()
+        assert first.json("admin restore status")["held"]
+        assert "ozone admin restore status" in first.run("health")
+        first.fails("admin restore release", "Pass --yes")
+        orphans = first.json("admin restore release --dry-run")["orphanBlocks"]
+        assert orphans > 0 and first.json("admin restore release --dry-run")["orphanBlocks"] == orphans
+        assert first.json("admin restore release --yes")["freedBlocks"] == orphans
+        assert not first.json("admin restore status")["held"]
+        model.verify()
+        model.check_freed()
+
+
+def is_readable(model: Model, bucket: str, key: str) -> bool:
+    try:
+        model.s3.get_object(Bucket=bucket, Key=key)["Body"].read()
+    except ClientError:
+        return False
+    return True
