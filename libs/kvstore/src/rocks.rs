@@ -167,7 +167,7 @@ impl RocksStore {
 }
 
 /// Returns the first of `families` that has a row. Does not modify the store.
-fn first_with_rows<'a>(path: &Path, families: &'a [String]) -> Result<Option<&'a String>, rocksdb::Error> {
+fn first_with_rows<'a>(path: &Path, families: &'a [String]) -> std::result::Result<Option<&'a String>, rocksdb::Error> {
     if families.is_empty() {
         return Ok(None);
     }
