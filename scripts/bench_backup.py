@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Times a backup, a restore and fsck on a secure cluster with one process per role, and the backup's effect on requests.
+"""Times a backup, a restore and fsck on a secure cluster, and the backup's effect on requests.
 
 Most keys are bulk-loaded, and have no blocks. fsck is therefore timed first, on keys that were written with blocks.
 """
@@ -75,8 +75,8 @@ def time_fsck(cluster: Cluster, title: str, blocks_min: int) -> None:
     report = cluster.report("admin fsck --json")
     if not report["healthy"] or report["blocks"] < blocks_min:
         raise RuntimeError(f"unexpected result of fsck: {report}")
-    rate = f"{report['keys'] / report['seconds']:,.0f} keys/s"
-    print(f"| fsck, {report['keys']:,} {title} | {report['seconds']:.1f} s | {rate}; OM {cluster.om_peak_mib():.0f} MiB |")
+    rate = f"{report['keys'] / report['seconds']:,.0f} keys/s; OM {cluster.om_peak_mib():.0f} MiB"
+    print(f"| fsck, {report['keys']:,} {title} | {report['seconds']:.1f} s | {rate} |")
 
 
 def time_backup(cluster: Cluster, target: Path) -> None:

@@ -10,7 +10,18 @@ import time
 from pathlib import Path
 from typing import Any
 
-from hosts import CERTIFICATES, ENVIRONMENT, SHARED_SECRET, Deployment, Host, deploy, fails, loopback_hosts, run, wait_for
+from hosts import (
+    CERTIFICATES,
+    ENVIRONMENT,
+    SHARED_SECRET,
+    Deployment,
+    Host,
+    deploy,
+    fails,
+    loopback_hosts,
+    run,
+    wait_for,
+)
 
 BODY = random.Random(1).randbytes(200_000)
 ENCRYPTIONS: dict[str, dict[str, str]] = {
@@ -129,7 +140,7 @@ def backup_schedule(root: Path) -> None:
 
         keys = cluster.access_key("alice")
         cluster.s3(keys).create_bucket(Bucket="backups")
-        write_private(host.directory / "s3.keys", "".join(f"{name.lower()} = {value}\n" for name, value in keys.items()))
+        write_private(host.directory / "s3.keys", "".join(f"{name} = {value}\n" for name, value in keys.items()))
         wait_for("a backup has expired", lambda: "deleted an expired backup" in host.log("scm"))
         wait_for("the metric is set", lambda: host.metric("scm", "ozone_scm_backup_last_success_timestamp_seconds"))
         assert any(backup["state"] == "COMPLETE" and backup["expires"] for backup in report(cluster, "list"))
@@ -158,7 +169,8 @@ def backup_of_three_managers(root: Path) -> None:
         key_file = report(cluster, "keygen")["file"]
         for host in cluster.hosts:
             extend_settings(host, "om", 'read_token_ttl = "1s"')
-            extend_settings(host, "backup", f'target = "{target}"\nkey_file = "{key_file}"\ninterval = 2\nretention = 4')
+            extend_settings(host, "backup", f'target = "{target}"\nkey_file = "{key_file}"')
+            extend_settings(host, "backup", "interval = 2\nretention = 4")
         cluster.start_with_tokens()
         keys = cluster.access_key("alice")
         s3 = cluster.s3(keys)
@@ -203,7 +215,7 @@ def backup_of_three_managers(root: Path) -> None:
             host.start("datanode")
         cluster.wait_until_ready()
         for group in ("om", "scm"):
-            wait_for("all have joined", lambda group=group: cluster.admin(f"admin {group} roles").count("FOLLOWER") == 2)
+            wait_for("all have joined", lambda g=group: cluster.admin(f"admin {g} roles").count("FOLLOWER") == 2)
         for role in ("om", "scm"):
             first.kill(role)
         assert cluster.s3(keys).get_object(Bucket="data", Key="pinned")["Body"].read() == BODY

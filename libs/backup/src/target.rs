@@ -92,7 +92,7 @@ impl Target {
             for path in [directory.join(name), directory.clone()] {
                 // A network file system may map root to another user, and then refuses this.
                 if let Err(error) = lchown(&path, Some(user), Some(group)) {
-                    tracing::warn!(path = %path.display(), %error, "failed to give a backup's file to the target's owner");
+                    tracing::warn!(path = %path.display(), %error, "failed to change the owner of a backup's file");
                 }
             }
         }
