@@ -1,4 +1,4 @@
-"""Routine work on disks and datanodes. A disk is a tmpfs, so these scenarios need root and their own mount namespace."""
+"""Routine work on disks and datanodes. A disk is a tmpfs, so the scenarios need root and a new mount namespace."""
 
 import json
 import os
