@@ -38,6 +38,7 @@ mod native;
 mod network;
 mod notifications;
 mod object_store;
+mod operations;
 mod ozone_commands;
 mod packed;
 mod placement;
