@@ -19,7 +19,7 @@ secretName: ""
 # The text of /etc/ozone/ozone.toml. The chart sets hosts, roles and directories in variables, which override the file.
 settings: ""
 
-# Volumes, buckets, users and policies, in the format of `ozone apply`. Each gateway applies them when it starts.
+# Volumes, buckets, users and policies, in the format of `ozone apply`. Each manager applies them when it starts.
 apply: ""
 
 # Scheduled backups of the metadata. Set one of the two targets, and add `backup-key` to the Secret. The interval and

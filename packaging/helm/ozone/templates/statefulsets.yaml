@@ -31,7 +31,7 @@ spec:
       labels: {{- include "ozone.selector" $ | nindent 8 }}
         app.kubernetes.io/component: {{ $component }}
       annotations:
-        checksum/settings: {{ print $.Values.settings (ternary $.Values.apply "" $gateway) | sha256sum | quote }}
+        checksum/settings: {{ print $.Values.settings (ternary $.Values.apply "" $manager) | sha256sum | quote }}
         {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       automountServiceAccountToken: false
@@ -92,15 +92,17 @@ spec:
             - name: OZONE__DATANODE__VOLUMES
               value: {{ range $index, $disk := $disks }}{{ if $index }},{{ end }}/mnt/{{ $disk }}/ozone{{ end }}
             {{- end }}
-            {{- if $gateway }}
+            {{- if $manager }}
             - {name: OZONE_ROOT_ACCESS_KEY_FILE, value: /run/secrets/ozone/root-access-key}
             - {name: OZONE_ROOT_SECRET_KEY_FILE, value: /run/secrets/ozone/root-secret-key}
-            # A stopping gateway serves new requests until every node has removed it from the Services.
-            - {name: OZONE__S3__DRAIN_DELAY, value: 5s}
-            - {name: OZONE__FS__DRAIN_DELAY, value: 5s}
             {{- if $.Values.apply }}
             - {name: OZONE__CLUSTER__APPLY, value: /etc/ozone/apply.toml}
             {{- end }}
+            {{- end }}
+            {{- if $gateway }}
+            # A stopping gateway serves new requests until every node has removed it from the Services.
+            - {name: OZONE__S3__DRAIN_DELAY, value: 5s}
+            - {name: OZONE__FS__DRAIN_DELAY, value: 5s}
             {{- if $.Values.tlsSecretName }}
             - {name: OZONE__S3__TLS_CERTIFICATE, value: /run/secrets/tls/tls.crt}
             - {name: OZONE__S3__TLS_KEY, value: /run/secrets/tls/tls.key}
@@ -142,7 +144,7 @@ spec:
             {{- end }}
             # A file under `subPath` does not change in a running pod. New settings thus reach one pod at a time.
             - {name: settings, mountPath: /etc/ozone/ozone.toml, subPath: ozone.toml, readOnly: true}
-            {{- if and $gateway $.Values.apply }}
+            {{- if and $manager $.Values.apply }}
             - {name: settings, mountPath: /etc/ozone/apply.toml, subPath: apply.toml, readOnly: true}
             {{- end }}
             - {name: secrets, mountPath: /run/secrets/ozone, readOnly: true}
