@@ -10,6 +10,7 @@ const FILES: &[&str] = &[
     "om/v1/hold.proto",
     "om/v1/key.proto",
     "om/v1/file.proto",
+    "om/v1/fsck.proto",
     "om/v1/snapshot.proto",
     "om/v1/acl.proto",
     "om/v1/delegation.proto",

@@ -15,6 +15,7 @@ pub mod bulk;
 mod config;
 pub mod core;
 mod error;
+mod fsck;
 mod log;
 mod metrics;
 mod prepare;

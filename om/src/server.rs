@@ -226,6 +226,11 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(inode_index::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(reencrypt::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(lifecycle::run_loop(om.clone(), shutdown.clone()));
+    tasks.spawn(crate::fsck::run_loop(
+        om.clone(),
+        crate::fsck::DatanodeClient::new(&credentials, &om.env),
+        shutdown.clone(),
+    ));
     tasks.spawn(time::run_loop(om.clone(), shutdown.clone()));
     let limited = om.clone();
     let reload = om.config.updates.clone().for_each(move |config| limited.limiter.set_limits(&config.limits));

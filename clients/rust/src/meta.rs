@@ -540,6 +540,16 @@ operations! {
     accept_rollback: AcceptRollback => Status(om::StatusReply);
     /// Lets the OM free blocks again after a restore from a backup. Only admins may call this.
     release_restore: ReleaseRestore => Empty(om::Empty);
+    /// Starts a consistency check, or continues the latest one. For admins only.
+    start_fsck: StartFsck => Fsck(om::FsckStatus);
+    /// Returns the status of a consistency check. For admins only.
+    get_fsck: GetFsck => Fsck(om::FsckStatus);
+    /// Stops the running consistency check or repair. For admins only.
+    cancel_fsck: CancelFsck => Empty(om::Empty);
+    /// Starts to repair the findings of a finished consistency check. For admins only.
+    repair_fsck: RepairFsck => Fsck(om::FsckStatus);
+    /// Returns one page of the keys that have damaged blocks, or blocks in a container. For admins only.
+    list_affected_keys: ListAffectedKeys => AffectedKeys(om::AffectedKeyList);
     /// Returns the user that the OM has authenticated, with the user's groups.
     get_caller: GetCaller => Caller(om::CallerInfo);
     /// Returns the groups of a user, and whether the user is an admin. Only gateways may call this.

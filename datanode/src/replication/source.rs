@@ -40,7 +40,8 @@ impl Source<'_> {
 
     /// Lists one page of blocks, starting at local ID `first`.
     pub async fn list(&self, first: u32) -> Result<BlockPage> {
-        let list = ListBlocks { container: self.container.get(), first, limit: PAGE_SIZE, token: Some(self.token()) };
+        let (container, token) = (self.container.get(), Some(self.token()));
+        let list = ListBlocks { container, first, limit: PAGE_SIZE, token, allow_open: false };
         let request = Request { request_id: "copy".into(), op: Some(request::Op::ListBlocks(list)) };
         let (reply, _) =
             self.connection().await?.call(&request, Bytes::new(), Instant::now() + REQUEST_TIMEOUT).await?;

@@ -249,7 +249,7 @@ impl DataService {
 
 fn list_blocks(store: &Store, container: ContainerId, list: &ListBlocks) -> Result<Response> {
     let limit = (list.limit as usize).clamp(1, LIST_MAX);
-    let page = store.list_blocks(container, list.first, limit)?;
+    let page = store.list_final_blocks(container, list.first, limit, list.allow_open)?;
     let block = |stored: store::StoredBlock| StoredBlock {
         local: stored.block.local(),
         epoch: stored.epoch,

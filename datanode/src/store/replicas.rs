@@ -48,12 +48,23 @@ impl Store {
     /// # Errors
     /// `ContainerNotFound`. `ContainerNotOpen` if the replica is not CLOSED and so may still change. `VolumeFailed`.
     pub fn list_blocks(&self, container: ContainerId, first: u32, limit: usize) -> Result<BlockPage, Error> {
+        self.list_final_blocks(container, first, limit, false)
+    }
+
+    /// Lists blocks like [`Store::list_blocks`]. With `allow_open`, also lists a replica that may still gain blocks.
+    pub(crate) fn list_final_blocks(
+        &self,
+        container: ContainerId,
+        first: u32,
+        limit: usize,
+        allow_open: bool,
+    ) -> Result<BlockPage, Error> {
         let replica = self.shared.get(container).ok_or_else(|| replica_not_found(container))?;
         let volume = self.shared.volume_of(&replica)?;
         let may_have_lost_blocks = {
             let state = replica.state.lock();
             // A quarantined replica accepts no more writes either, so it can be listed.
-            if state.phase != Phase::Closed && state.corruption.is_none() {
+            if !allow_open && state.phase != Phase::Closed && state.corruption.is_none() {
                 let text = format!("cannot list container {container}: the replica is not closed");
                 return Err(Error::new(ErrorCode::ContainerNotOpen, text));
             }

@@ -1,4 +1,5 @@
-//! Checks of the invariants that hold after every command. Tests, the simulator and fsck all use these functions.
+//! Checks of the invariants that hold after every command. They keep the whole namespace in memory, so only tests
+//! use them.
 //!
 //! - *Single owner*: a block has at most one reference, which is a slice of a key or part row, a row of `deleted`, or
 //!   an unused ID of a live grant.
@@ -33,6 +34,9 @@ use ozone_kvstore::{Direction, Read, Result, Table};
 use prost::Message;
 
 use super::ShardMap;
+use super::fsck::references::{References, Selection};
+use super::fsck::tallies::Tally;
+use super::fsck::usage::UsageErrors;
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
@@ -72,6 +76,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_inodes(view)?;
     checker.check_identities(view)?;
     checker.check_tokens(view)?;
+    checker.check_fsck(view)?;
     Ok(checker.violations)
 }
 
@@ -499,6 +504,30 @@ impl Checker {
             current = self.parents.get(&(bucket, current)).copied().unwrap_or(0);
         }
         false
+    }
+
+    /// Checks that the scans of fsck agree with this checker, so that every test history also tests them.
+    fn check_fsck(&mut self, view: &dyn Read) -> Result<()> {
+        let mut report = |counter| self.violations.push(format!("fsck reports {counter:?}"));
+        for (row_key, value) in rows(view, bucket::TABLE)? {
+            UsageErrors::default().check_bucket(view, &row_key, &decode(bucket::TABLE, value)?, &mut report)?;
+        }
+        Tally::ALL.into_iter().flat_map(|tally| tally.check(view).unwrap()).for_each(report);
+        let references = References::collect(view, &Selection { listed: BTreeSet::new(), from: 0 }, usize::MAX)?;
+        let mut unseen = self.owners.clone();
+        for (container, referenced) in &references.containers {
+            for block in referenced.needed.iter().map(|local| container << 24 | u64::from(local)) {
+                let owner = unseen.remove(&block);
+                if owner.as_ref().is_none_or(|owner| owner.starts_with("delete") || owner.starts_with("live grant")) {
+                    self.violations.push(format!("fsck needs block {block:#x}, which belongs to {owner:?}"));
+                }
+            }
+            for local in referenced.reserved.iter() {
+                unseen.remove(&(container << 24 | u64::from(local)));
+            }
+        }
+        self.violations.extend(unseen.into_iter().map(|(block, owner)| format!("fsck misses {block:#x} of {owner}")));
+        Ok(())
     }
 
     fn check_tokens(&mut self, view: &dyn Read) -> Result<()> {

@@ -16,6 +16,7 @@ pub(crate) mod buckets;
 pub(crate) mod directories;
 pub(crate) mod event;
 pub(crate) mod files;
+pub(crate) mod fsck;
 mod grants;
 pub(crate) mod identity;
 mod keys;
@@ -259,6 +260,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::AcceptRollback { lost, .. } => rollback::accept_rollback(tx, lost),
         Command::ReleaseRestore => rollback::release_restore(tx),
         Command::RepairTimes(repair) => time_repair::repair(tx, repair),
+        Command::Fsck(command) => fsck::repair::run(tx, command),
         Command::AddShard => shard::add(tx),
         Command::SetMeta(set) => metadata::set(tx, &set),
         Command::ChangeAcl { object, change } => acl::change(tx, &object, &change),

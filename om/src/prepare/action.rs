@@ -213,6 +213,16 @@ actions! {
     AcceptRollback = "ACCEPT_ROLLBACK", true;
     /// Let the OM free blocks again after a restore.
     ReleaseRestore = "RELEASE_RESTORE", true;
+    /// Start a consistency check.
+    StartFsck = "START_FSCK", true;
+    /// Get the status of a consistency check.
+    GetFsck = "GET_FSCK", false;
+    /// Stop a consistency check or its repair.
+    CancelFsck = "CANCEL_FSCK", true;
+    /// Repair the findings of a consistency check.
+    RepairFsck = "REPAIR_FSCK", true;
+    /// List the keys that have damaged blocks, or blocks in a container.
+    ListAffectedKeys = "LIST_AFFECTED_KEYS", false;
     /// Describe the members of the OM group.
     DescribeGroup = "DESCRIBE_GROUP", false;
     /// Change the members or the leader of the OM group.
@@ -375,6 +385,11 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::GetCaller(_) => (Action::GetCaller, Resource::Cluster),
         Op::GetCapacity(_) => (Action::GetCapacity, Resource::Cluster),
         Op::DescribeUser(r) => (Action::DescribeUser, Resource::Identity(r.user.clone())),
+        Op::StartFsck(_) => (Action::StartFsck, Resource::Cluster),
+        Op::GetFsck(_) => (Action::GetFsck, Resource::Cluster),
+        Op::CancelFsck(_) => (Action::CancelFsck, Resource::Cluster),
+        Op::RepairFsck(_) => (Action::RepairFsck, Resource::Cluster),
+        Op::ListAffectedKeys(_) => (Action::ListAffectedKeys, Resource::Cluster),
         Op::GetShardMap(_) => (Action::GetShardMap, Resource::Cluster),
         Op::ReleaseRestore(_) => (Action::ReleaseRestore, Resource::Cluster),
         Op::AcceptRollback(_) => (Action::AcceptRollback, Resource::Cluster),

@@ -72,6 +72,7 @@ pub const fn rule(action: Action) -> Rule {
         A::PutPolicy | A::ListPolicies | A::ChangeIdentity => Rule::Admin,
         A::ChangeGroup | A::AddShard | A::AcceptRollback | A::ReleaseRestore => Rule::Admin,
         A::CreateCheckpoint | A::ReadCheckpoint | A::PinBlocks | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
+        A::StartFsck | A::GetFsck | A::CancelFsck | A::RepairFsck | A::ListAffectedKeys => Rule::Admin,
         A::LookupSecret => Rule::S3Gateway,
         A::LookupToken => Rule::FsGateway,
         A::LookupBucket | A::DescribeUser => Rule::Gateway,

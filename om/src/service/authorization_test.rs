@@ -152,6 +152,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("urcK", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
     ("rcsK", "PutPolicy ListPolicies ChangeIdentity ChangeGroup AddShard AcceptRollback ReleaseRestore"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks UnpinBlocks ListDeleteHolds"),
+    ("rcsK", "StartFsck GetFsck CancelFsck RepairFsck ListAffectedKeys"),
     ("SAKJ", "LookupSecret"),
     ("FNKJ", "LookupToken"),
     ("SAFNKJ", "LookupBucket DescribeUser"),

@@ -172,6 +172,14 @@ fn samples() -> Vec<Op> {
         Op::GetShardMap(om::GetShardMap {}),
         Op::AddShard(om::AddShard {}),
         Op::AcceptRollback(om::AcceptRollback {}),
+        Op::StartFsck(om::StartFsck { resume: true, ..Default::default() }),
+        Op::GetFsck(om::GetFsck { id: 1 }),
+        Op::CancelFsck(om::CancelFsck {}),
+        Op::RepairFsck(om::RepairFsck { id: 1, orphans: true, counters: true }),
+        Op::ListAffectedKeys(om::ListAffectedKeys {
+            blocks: Some(om::list_affected_keys::Blocks::Fsck(1)),
+            ..Default::default()
+        }),
         Op::ReleaseRestore(om::ReleaseRestore {}),
         Op::UpdateVolume(om::UpdateVolume {
             volume: "s3v".into(),

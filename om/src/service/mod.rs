@@ -21,6 +21,7 @@ mod encryption;
 #[cfg(test)]
 mod encryption_test;
 mod file;
+mod fsck;
 #[cfg(test)]
 mod fuzz_test;
 mod grant;
@@ -45,7 +46,7 @@ mod setting;
 mod snapshot;
 mod status;
 #[cfg(test)]
-mod test_support;
+pub(crate) mod test_support;
 #[cfg(test)]
 mod time_test;
 mod tree;
@@ -97,6 +98,7 @@ pub(crate) struct Om<L> {
     pub env: Env,
     pub scm: Arc<dyn Scm>,
     pub fence: Fence,
+    pub fsck: crate::fsck::Runs,
     pub pool: Arc<GrantPool>,
     pub locations: Arc<LocationCache>,
     pub tokens: TokenIssuer,
@@ -208,6 +210,7 @@ impl<L: Log> Om<L> {
             env,
             scm,
             fence,
+            fsck: crate::fsck::Runs::default(),
             pool,
             locations,
             tokens,
@@ -388,6 +391,13 @@ impl<L: Log> Om<L> {
             Op::ReleaseRestore(_) => self.propose_change(context, Command::ReleaseRestore).await,
             Op::GetCaller(_) => Ok(authentication::describe_caller(context)),
             Op::GetCapacity(_) => self.capacity().await,
+            Op::StartFsck(request) => self.start_fsck(request).await.map(om_response::Op::Fsck).map(reply),
+            Op::GetFsck(request) => self.get_fsck(request).await.map(om_response::Op::Fsck).map(reply),
+            Op::CancelFsck(_) => self.cancel_fsck().await,
+            Op::RepairFsck(request) => self.repair_fsck(request).await.map(om_response::Op::Fsck).map(reply),
+            Op::ListAffectedKeys(request) => {
+                self.list_affected_keys(request).await.map(om_response::Op::AffectedKeys).map(reply)
+            }
             Op::GetShardMap(_) => self.shard_map().await,
             Op::AddShard(_) => self.propose_change(context, Command::AddShard).await,
             Op::Group(command) => Ok(reply(om_response::Op::Group(self.log.administer(command).await?))),

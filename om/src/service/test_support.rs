@@ -197,6 +197,11 @@ impl FakeScm {
                 self.deletes.lock().push(request);
                 scm_response::Op::Empty(scm::Empty {})
             }
+            scm_request::Op::GetHoldings(request) => {
+                let unrecorded = |container| scm::Holdings { container, ..Default::default() };
+                let containers = request.containers.into_iter().map(unrecorded).collect();
+                scm_response::Op::Holdings(scm::HoldingsList { containers, reports_missing: false })
+            }
             scm_request::Op::ListNodes(_) => scm_response::Op::Nodes(scm::NodeList::default()),
             scm_request::Op::SafeModeStatus(_) => scm_response::Op::SafeMode(scm::SafeModeReply::default()),
             scm_request::Op::CompareMarks(request) => {

@@ -73,7 +73,8 @@ pub fn get(view: &dyn Read, counter: GlobalCounter) -> Result<u64> {
     get_count(view, counter.key())
 }
 
-fn get_count(view: &dyn Read, key: &[u8]) -> Result<u64> {
+/// Reads the counter with this row key. A missing row reads as 0.
+pub(crate) fn get_count(view: &dyn Read, key: &[u8]) -> Result<u64> {
     match view.get(TABLE, key)? {
         None => Ok(0),
         Some(value) => value

@@ -10,6 +10,7 @@ pub mod bucket;
 pub mod delegation;
 pub mod deleted;
 pub mod event;
+pub mod fsck;
 pub mod grant;
 pub mod hold;
 pub mod identity;

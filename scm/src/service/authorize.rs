@@ -42,6 +42,7 @@ pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         Op::AllocateBlocks(_) => ("ALLOCATE_BLOCK", Om),
         Op::ReportFailedReplicas(_) => ("REPORT_FAILED_REPLICAS", Om),
         Op::QueueDeletes(_) => ("DELETE_KEY_BLOCK", Om),
+        Op::GetHoldings(_) => ("GET_CONTAINER_HOLDINGS", Om),
         Op::CompareMarks(_) => ("COMPARE_MARKS", Om),
         Op::RollbackStatus(_) => ("GET_ROLLBACK_STATUS", Anyone),
         Op::AcceptRollback(_) => ("ACCEPT_ROLLBACK", Admin),

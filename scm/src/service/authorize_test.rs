@@ -32,7 +32,7 @@ const HOLDERS: &str = "om scm datanode s3g httpfs admin";
 /// The callers that may run the operations of a session. All others must be refused.
 const OPERATIONS: [(&str, &str); 6] = [
     ("httpfs", "announce_gateway"),
-    ("om", "allocate_blocks report_failed_replicas queue_deletes compare_marks"),
+    ("om", "allocate_blocks report_failed_replicas queue_deletes compare_marks get_holdings"),
     (
         HOLDERS,
         "get_containers locate_containers get_replicas safe_mode_status list_nodes list_containers status \

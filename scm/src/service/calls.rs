@@ -49,8 +49,8 @@ impl RequestHandler {
         let is_read = matches!(required, RequiredCaller::Anyone | RequiredCaller::FsGateway)
             || reads_checkpoint
             || matches!(op, Op::SyncTrust(_) | Op::ListCertificates(_) | Op::ListJoinTokens(_) | Op::SecurityStatus(_));
-        // The OM compares marks several times a second, which would fill the audit log.
-        let is_routine = matches!(op, Op::CompareMarks(_)) || super::disks::is_polled(&op);
+        // The OM makes these calls several times a second, which would fill the audit log.
+        let is_routine = matches!(op, Op::CompareMarks(_) | Op::GetHoldings(_)) || super::disks::is_polled(&op);
         let resource = super::disks::resource(&op).unwrap_or_else(|| security::resource(&op));
         let outcome = match allowed {
             Ok(()) => self.dispatch(op, &call).await,
@@ -106,6 +106,9 @@ impl RequestHandler {
             }
             Op::GetContainers(request) => {
                 admin::get_containers(scm, &request).await.map(scm_response::Op::Containers).map(encode)
+            }
+            Op::GetHoldings(request) => {
+                super::holdings::get(scm, &request).await.map(scm_response::Op::Holdings).map(encode)
             }
             Op::LocateContainers(request) => {
                 locate::locate(scm, &request).map(scm_response::Op::Containers).map(encode)
@@ -200,6 +203,7 @@ async fn require_current_state(scm: &Scm, op: &Op) -> Result<()> {
         | Op::RemoveNode(_)
         | Op::CheckStop(_)
         | Op::ExitSafeMode(_)
+        | Op::GetHoldings(_)
         | Op::ReplicationStatus(_) => rollback::require_current(scm).await,
         _ => Ok(()),
     }

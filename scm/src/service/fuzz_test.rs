@@ -74,6 +74,7 @@ fn samples() -> Vec<Op> {
         }),
         Op::GetContainers(wire::GetContainers { containers: vec![1, 2] }),
         Op::GetReplicas(wire::GetReplicas { containers: vec![1, 2] }),
+        Op::GetHoldings(wire::GetHoldings { containers: vec![1, 2], want_original: true }),
         Op::CompareMarks(wire::CompareMarks::default()),
         Op::RollbackStatus(wire::RollbackStatus {}),
         Op::AcceptRollback(wire::AcceptRollback { scm: false, datanodes: true }),

@@ -18,6 +18,7 @@ mod full_report_test;
 mod fuzz_test;
 mod gateways;
 pub mod heartbeat;
+mod holdings;
 mod locate;
 mod node_checks;
 mod nodes;

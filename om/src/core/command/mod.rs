@@ -302,6 +302,8 @@ pub enum Command {
     },
     /// Ends the hold that a restore put on the queue of deleted blocks.
     ReleaseRestore,
+    /// Records the progress of a consistency check, or repairs its findings.
+    Fsck(super::fsck::repair::FsckCommand),
     /// Adds a shard for new buckets.
     AddShard,
     /// Replaces a key's tags or S3 ACL, or changes its object lock.

@@ -72,6 +72,7 @@ impl Command {
             | Self::RenewLease { .. }
             | Self::ChangeAcl { .. }
             | Self::DispatchEvents { .. }
+            | Self::Fsck(_)
             | Self::AddShard => false,
         }
     }

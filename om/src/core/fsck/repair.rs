@@ -1,0 +1,77 @@
+//! The commands of the consistency check.
+
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_kvstore::Read;
+use ozone_proto::om::v1::om_response::Op;
+
+use super::tallies::Tally;
+use super::usage::{Correction, corrected};
+use crate::core::CoreError;
+use crate::core::transaction::{Tx, empty_response};
+use crate::tables::deleted::BlockSpan;
+use crate::tables::fsck::{self, ProgressRow};
+use crate::tables::{bucket, hold, restore};
+
+/// A command of the consistency check.
+#[derive(Clone, Debug)]
+pub enum FsckCommand {
+    /// Changes nothing. A follower proposes it to get the error that names the leader.
+    FindLeader,
+    /// Stores the progress of a check, or deletes it.
+    SaveProgress(Option<ProgressRow>),
+    /// Queues blocks that no row refers to for deletion.
+    FreeOrphans(Vec<BlockSpan>),
+    /// Adds differences to usage counters.
+    CorrectUsage {
+        /// The number of such commands that preceded the scan which found the differences, plus those of this repair.
+        /// It keeps a difference from being added twice.
+        repairs: u64,
+        /// The differences.
+        corrections: Vec<Correction>,
+    },
+    /// Recounts all counters of one kind.
+    Recount(Tally),
+}
+
+pub(crate) fn run(tx: &mut Tx<'_>, command: FsckCommand) -> Result<Op, CoreError> {
+    match command {
+        FsckCommand::FindLeader => {}
+        FsckCommand::SaveProgress(row) => fsck::put_progress(&mut tx.batch, row.as_ref()),
+        FsckCommand::FreeOrphans(spans) => {
+            require_no_restore_hold(tx.view)?;
+            tx.free(spans);
+        }
+        FsckCommand::CorrectUsage { repairs, corrections } => correct_usage(tx, repairs, &corrections)?,
+        FsckCommand::Recount(tally) => tally.repair(tx)?,
+    }
+    Ok(empty_response())
+}
+
+/// Refuses to free orphans after a restore, because they are the data that was written since the backup.
+pub(crate) fn require_no_restore_hold(view: &dyn Read) -> Result<(), CoreError> {
+    if hold::get(view, restore::HOLD)?.is_some() {
+        let text = "cannot free orphans: the cluster was restored, and keeps the blocks that were written since the \
+                    backup; run `ozone admin restore release` to free them";
+        return Err(Error::new(ErrorCode::SafeMode, text).with_retry(RetryClass::Never).into());
+    }
+    Ok(())
+}
+
+fn correct_usage(tx: &mut Tx<'_>, repairs: u64, corrections: &[Correction]) -> Result<(), CoreError> {
+    if fsck::repairs(tx.view)? != repairs {
+        let text = "cannot correct the counters: another repair has changed them since the check; check again";
+        return Err(Error::new(ErrorCode::PreconditionFailed, text).into());
+    }
+    fsck::put_repairs(&mut tx.batch, repairs + 1);
+    tx.enforces_quotas = false;
+    for correction in corrections {
+        if bucket::by_id(tx.view, correction.bucket)?.is_none() {
+            continue;
+        }
+        for directory in correction.targets(tx.view)? {
+            let counter = correction.field.of(tx.usage(correction.bucket, directory)?);
+            *counter = corrected(*counter, correction.difference);
+        }
+    }
+    Ok(())
+}
