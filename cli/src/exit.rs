@@ -7,6 +7,7 @@
 //! | 2 | The command line is invalid. Nothing was attempted. |
 //! | 3 | The named volume, bucket, key, container, secret, policy, tenant or other item does not exist. |
 //! | 4 | The cluster was unreachable or timed out. A change may have taken effect. |
+//! | 5 | A check, such as `ozone admin fsck`, found problems. |
 //! | 130 | The command was interrupted by SIGINT. |
 //! | 141 | The reader of stdout closed the pipe. |
 
@@ -35,8 +36,14 @@ Exit codes:
     2: The command line is invalid.
     3: The named volume, bucket, key or other item does not exist.
     4: The cluster was unreachable or timed out; a change may have taken effect.
+    5: A check, such as `ozone admin fsck`, found problems.
   130: The command was interrupted by SIGINT.
   141: The reader of stdout closed the pipe.";
+
+/// Returns the exit code of a check that ran to its end.
+pub fn after_check(is_healthy: bool) -> ExitCode {
+    ExitCode::from(if is_healthy { 0 } else { 5 })
+}
 
 /// Prints `error` as one line on stderr and returns its exit code. A broken pipe is not printed.
 pub fn report(program: &str, error: &anyhow::Error) -> ExitCode {

@@ -14,6 +14,7 @@ mod config;
 mod confirm;
 mod connect;
 mod credential;
+mod debug;
 mod dev;
 mod exit;
 mod freon;
@@ -138,6 +139,8 @@ enum Command {
     Fs(fs::Fs),
     /// Inspect and administer a cluster
     Admin(admin::Admin),
+    /// Examine stored metadata and replicas
+    Debug(debug::Tools),
     /// Replace the state of this host's OM and SCM with a backup
     ///
     /// Stop all managers first. The backup is verified before anything changes, and the old files are moved aside. This
@@ -196,6 +199,7 @@ impl Command {
             Self::Sh(shell) => shell.run(),
             Self::Fs(fs) => fs.run(),
             Self::Admin(admin) => admin.run(),
+            Self::Debug(tools) => tools.run(),
             Self::Restore(args) => restore::run(&args),
             Self::S3(s3) => s3.run(),
             Self::Tenant(tenant) => tenant.run(),

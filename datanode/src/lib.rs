@@ -11,6 +11,7 @@
 //! | | `index` | The block index of one volume |
 //! | | `volume` | One disk: its identity, free space, index and work queues |
 //! | | `segment` | Reading, verifying, scanning and copying segment files |
+//! | | [`inspect`] | Examining a volume's files without a running datanode |
 //! | Replica | `recovery` | Opening a volume's replicas after a shutdown or crash |
 //! | | `replica` | The replica registry; write, seal, delete, close, relocate, remove |
 //! | Store | [`store`] | The storage API that the services use |
@@ -33,6 +34,7 @@ mod format;
 mod heartbeat;
 mod identity;
 mod index;
+pub mod inspect;
 mod metrics;
 mod recovery;
 mod replica;

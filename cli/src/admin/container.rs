@@ -32,6 +32,14 @@ pub enum Command {
         #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
+    /// List the keys, versions and uploads that have a block in a container
+    ///
+    /// To list only those whose blocks are missing, run `ozone admin fsck --container ID`.
+    Keys {
+        /// ID of the container, such as 42
+        #[arg(value_parser = parse_container_id)]
+        container: ContainerId,
+    },
     /// Accept the permanent loss of a container's missing blocks, and stop reporting them
     ///
     /// If the container has no blocks left, the SCM deletes it, including any replicas that come back later.
@@ -124,7 +132,8 @@ pub enum State {
     Recovering,
 }
 
-fn parse_container_id(text: &str) -> Result<ContainerId, String> {
+/// Parses a container ID on the command line.
+pub fn parse_container_id(text: &str) -> Result<ContainerId, String> {
     let id = text.trim_start_matches('#').parse().ok().and_then(ContainerId::new);
     id.ok_or_else(|| "expected a container ID; containers are numbered from 1".into())
 }
@@ -132,7 +141,9 @@ fn parse_container_id(text: &str) -> Result<ContainerId, String> {
 impl Command {
     /// Runs the command.
     pub fn run(self, cluster: &ClusterArgs, output: Output) -> Result<()> {
-        cluster.run(Manager::Scm, None, async |connection| match self {
+        let manager = if matches!(self, Self::Keys { .. }) { Manager::Om } else { Manager::Scm };
+        cluster.run(manager, None, async |connection| match self {
+            Self::Keys { container } => super::fsck::print_container_keys(&connection, output, container).await,
             Self::List(args) => list(&connection, output, &args).await,
             Self::Create(_) => {
                 let text = "the SCM creates containers on demand; `container list --state OPEN` lists the open ones";

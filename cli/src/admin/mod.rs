@@ -5,6 +5,7 @@ mod balancer;
 mod cert;
 mod container;
 mod datanode;
+mod fsck;
 mod group;
 mod key;
 mod managers;
@@ -23,6 +24,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 
+pub use self::container::parse_container_id;
 use crate::connect::ClusterArgs;
 use crate::render::Output;
 
@@ -69,6 +71,11 @@ enum Command {
     /// Inspect, close and reconcile containers
     #[command(subcommand)]
     Container(container::Command),
+    /// Find missing blocks, orphaned blocks and wrong counters, and optionally repair the last two
+    ///
+    /// The OM runs the check while the cluster serves requests, and continues it if this command is interrupted. Exits
+    /// with code 5 if findings remain.
+    Fsck(fsck::Fsck),
     /// List pipelines, the sets of datanodes that host open containers
     #[command(subcommand)]
     Pipeline(pipeline::Command),
@@ -115,6 +122,7 @@ impl Admin {
                 datanode::print_topology(&self.cluster, output, &which)
             }
             Command::Container(command) => command.run(&self.cluster, output),
+            Command::Fsck(command) => return command.run(&self.cluster, output),
             Command::Pipeline(command) => command.run(&self.cluster, output),
             Command::ReplicationManager(command) => command.run(&self.cluster, output),
             Command::ContainerBalancer(command) => command.run(&self.cluster, output),

@@ -419,7 +419,7 @@ impl DiskVolume {
 
 /// LIMIT: maximum number of concurrent reads that block on the disk, across all connections.
 const READS_MAX: usize = 32;
-const CONTAINERS: &str = "containers";
+pub(crate) const CONTAINERS: &str = "containers";
 const PROBE: &str = "probe";
 /// Name prefix of the directory of a replica that is being removed.
 pub(crate) const REMOVED_PREFIX: &str = "removed-";

@@ -11,6 +11,7 @@ mod error;
 mod formats;
 mod host;
 mod known_managers;
+pub mod ldb;
 mod memory;
 mod network;
 mod offline;
@@ -37,6 +38,7 @@ pub use host::{
 pub use memory::is_memory_budget;
 pub use offline::{fill_om, found_group, init_member, new_secret, recover_group};
 pub use origins::{Origin, Origins};
+pub use ozone_datanode::inspect;
 pub use ozone_om::bulk::FillOptions;
 pub use ozone_rpc::set_version;
 pub use permissions::{keep_new_files_private, restrict_or_warn};

@@ -79,6 +79,11 @@ pub(crate) fn put_delete(batch: &mut Batch, container: ContainerId, transaction:
     batch.put(PACKED_DELETES, delete_key(container, transaction), deleted_block::encode_ranges(container, ranges));
 }
 
+/// Decodes a value of [`PACKED_DELETES`].
+pub fn decode_delete(value: &[u8]) -> Result<Vec<Range>> {
+    deleted_block::decode_ranges(PACKED_DELETES, value)
+}
+
 /// Returns the packing of an original container, if it has one.
 pub fn get(view: &dyn Read, container: ContainerId) -> Result<Option<Packing>> {
     let key = container.get().to_be_bytes();
@@ -128,7 +133,7 @@ pub fn deleted_ranges(view: &dyn Read, container: ContainerId) -> Result<(Vec<Ra
     for row in rows {
         let (key, value) = row?;
         last = decode_u64(PACKED_DELETES, key.get(8..).unwrap_or_default())?;
-        all.extend(deleted_block::decode_ranges(PACKED_DELETES, &value)?);
+        all.extend(decode_delete(&value)?);
     }
     all.sort_unstable_by_key(|range| range.first);
     let mut merged: Vec<Range> = Vec::new();

@@ -59,7 +59,8 @@ impl Switch {
         Stored { enabled: self.enabled, threshold: self.threshold }.encode_to_vec()
     }
 
-    pub(super) fn decode(value: &[u8]) -> Result<Self> {
+    /// Decodes a stored row.
+    pub fn decode(value: &[u8]) -> Result<Self> {
         let Stored { enabled: runs, threshold } = Stored::decode(value).map_err(|e| corrupt(SWITCHES, e))?;
         Ok(Self { enabled: runs, threshold })
     }

@@ -21,6 +21,7 @@ mod key_reader;
 pub(crate) mod latency;
 pub(crate) mod lease;
 pub(crate) mod stripe;
+mod verify;
 
 pub use decrypt::{check_readable, covers};
 pub(crate) use fetch::BlockSource;

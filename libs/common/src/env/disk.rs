@@ -164,6 +164,11 @@ impl RealDisk {
         Ok(())
     }
 
+    /// Opens a file for reading only, which also works on a read-only mount. Writes to it fail.
+    pub fn open_read_only(self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(RealFile { file: fs::File::open(path)?, direct: false }))
+    }
+
     /// Former name of [`Self::copy_directory`].
     #[deprecated(note = "renamed to `copy_directory`")]
     pub fn copy_folder(self, from: &Path, to: &Path) -> io::Result<()> {

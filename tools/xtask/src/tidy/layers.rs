@@ -16,7 +16,7 @@ const CRATES: &[(&str, Layers)] = &[
             &["index"],
             &["volume"],
             &["segment"],
-            &["recovery"],
+            &["recovery", "inspect"],
             &["replica"],
             &["store"],
             &["background"],

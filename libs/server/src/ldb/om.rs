@@ -1,0 +1,198 @@
+//! Decodes the OM's rows (docs/internals/formats/om-rows.md).
+
+use ozone_client::proto::om::v1::{S3Acl, S3Grant};
+use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
+use ozone_kvstore::Table;
+use ozone_om::tables::{
+    acl, bucket, delegation, deleted, event, fsck, grant, hold, identity, inode, key, lifecycle, meta, open, part,
+    past, secret, setting, snapshot, upload, usage, version, volume,
+};
+use prost::Message;
+use serde_json::{Map, Value, json};
+
+use super::json::{Decoded, ToJson, number, rows, text};
+
+rows! {
+    volume::VolumeRow { owner created_ms modified_ms bucket_count quota_buckets acl tenant }
+    volume::VolumeUsageRow { used quota }
+    acl::AclRow { kind name rights default }
+    acl::PrefixRow { owner acl }
+    bucket::LinkRow { volume bucket }
+    bucket::BucketLockRow { mode days years }
+    bucket::BucketRow {
+        id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
+        versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
+        former_replications root_attributes root_modified_ms is_indexed posix_permissions; text index_cursor
+    }
+    key::KeyRow {
+        generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
+        replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
+        renamed_by last_lease last_concat inline_crc32c skip_to assigned_id inode entries_changed_ms
+    }
+    key::AttributesRow { mode group accessed_ms extended block_size }
+    key::ExtendedRow { name; text value }
+    key::LockRow { mode until_ms legal_hold }
+    key::MetaRow { headers user tags encryption s3_acl owned_by_bucket_owner lock }
+    key::EncryptionRow { kind key context salt overhead bucket_key master_key_id segments, secret wrapped }
+    key::SegmentRow { length salt }
+    key::Pair { name value }
+    key::ChecksumRow { algorithm value composite parts }
+    S3Acl { grants }
+    S3Grant { grantee user permission }
+    version::VersionRow { row removed }
+    version::AssignedId { after random }
+    past::PastRow { row removed shares_data replaced_slices }
+    past::DirectoryRow { removed; text name }
+    upload::UploadRow { initiated_ms owner meta content_type checksum replication }
+    part::PartRow { length modified_ms md5 slices checksum salt overhead }
+    snapshot::SnapshotRow { sequence created_ms root_attributes }
+    snapshot::ChangeRow { past_since is_hidden; text name }
+    snapshot::DeletedSnapshotRow { bucket sequence; text cursor }
+    open::OpenRow { holder opened_ms call epoch user opener; text name }
+    open::HolderRow { renewed_ms files }
+    grant::GrantRow { holder expires_ms max_block_length replication ranges user }
+    grant::GrantRange { container first_local count epoch epoch_increase }
+    deleted::DeletedRow { not_before_ms ranges }
+    deleted::DeletedPartsRow { not_before_ms bucket upload; text cursor }
+    deleted::DeletedDirectoryRow { not_before_ms bucket directory removed; text cursor }
+    lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
+    event::EventRow {
+        event_type version time_ms length etag_md5 etag_parts user generation source_address request_id gateway
+        contents_omitted; text key
+    }
+    event::QueueRow { length volume bucket }
+    event::DeliveryRow { event rule_id region bucket_owner }
+    secret::SecretRow { created_ms user is_root, secret secret_key encrypted }
+    delegation::TokenRow { expires_ms is_login, secret password encrypted digest }
+    identity::IdentityRow { policies memberships access_keys role }
+    identity::PolicyRow { document created_ms modified_ms attached }
+    usage::UsageRow {
+        keys bytes replicated_bytes uploads part_bytes directories retained_keys retained_bytes versions version_bytes
+        events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms
+    }
+    hold::HoldRow { from_sequence created_ms expires_ms }
+    fsck::ProgressRow {
+        id recovery started_ms next_container recheck keys blocks containers containers_partly_listed; text last_bucket
+    }
+}
+
+impl ToJson for key::Slice {
+    fn to_json(&self) -> Value {
+        json!({
+            "container": self.block >> LOCAL_BITS,
+            "local": self.block & u64::from(LOCAL_MAX),
+            "epoch": self.epoch,
+            "sealedLength": self.sealed_length,
+            "crc32c": self.crc32c,
+            "offset": self.offset,
+            "hiddenLength": self.hidden_length,
+        })
+    }
+}
+
+impl ToJson for deleted::BlockSpan {
+    fn to_json(&self) -> Value {
+        let (container, local) = (self.first >> LOCAL_BITS, self.first & u64::from(LOCAL_MAX));
+        json!({ "container": container, "firstLocal": local, "count": self.count() })
+    }
+}
+
+fn message<M: Message + Default + ToJson>(value: &[u8]) -> Decoded {
+    M::decode(value).map(|row| Some(row.to_json())).map_err(|error| error.to_string())
+}
+
+fn as_text(value: &[u8]) -> Decoded {
+    Ok(Some(text(value).into()))
+}
+
+fn as_number(value: &[u8]) -> Decoded {
+    Ok(number(value))
+}
+
+/// Decodes a value, and adds the numbers at the start of the key to `row`.
+pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<String, Value>) -> Decoded {
+    let (numbers, decode): (&str, fn(&[u8]) -> Decoded) = match table {
+        volume::TABLE => ("", message::<volume::VolumeRow>),
+        volume::USAGE => ("", message::<volume::VolumeUsageRow>),
+        bucket::TABLE => ("", message::<bucket::BucketRow>),
+        bucket::NAMES | setting::TABLE => ("bucket", as_text),
+        acl::TABLE => ("bucket", message::<acl::PrefixRow>),
+        lifecycle::TABLE => ("bucket", message::<lifecycle::PassRow>),
+        event::TABLE => ("bucket sequence", message::<event::EventRow>),
+        event::QUEUES => ("", message::<event::QueueRow>),
+        event::DELIVERIES => ("", message::<event::DeliveryRow>),
+        key::TABLE => ("bucket", message::<key::KeyRow>),
+        inode::TABLE => ("inode", as_text),
+        upload::TABLE => ("bucket", message::<upload::UploadRow>),
+        part::TABLE => ("bucket", message::<part::PartRow>),
+        past::TABLE => ("bucket", message::<past::PastRow>),
+        past::DIRECTORIES => ("bucket directory", message::<past::DirectoryRow>),
+        version::TABLE => ("bucket", message::<version::VersionRow>),
+        snapshot::TABLE => ("bucket", message::<snapshot::SnapshotRow>),
+        snapshot::DIRECTORY_SNAPSHOTS => ("bucket directory", message::<snapshot::SnapshotRow>),
+        snapshot::SNAPSHOTTABLE => ("bucket directory", as_text),
+        snapshot::NAMES => ("bucket snapshot", as_text),
+        snapshot::CHANGES => ("bucket sequence", message::<snapshot::ChangeRow>),
+        snapshot::DELETED => ("sequence", message::<snapshot::DeletedSnapshotRow>),
+        open::TABLE => ("bucket lease", message::<open::OpenRow>),
+        open::HOLDERS => ("", message::<open::HolderRow>),
+        grant::TABLE => ("grant", message::<grant::GrantRow>),
+        grant::USED => ("grant", as_number),
+        deleted::TABLE => ("sequence", message::<deleted::DeletedRow>),
+        deleted::PARTS => ("sequence", message::<deleted::DeletedPartsRow>),
+        deleted::DIRECTORIES => ("sequence", message::<deleted::DeletedDirectoryRow>),
+        secret::TABLE => ("", message::<secret::SecretRow>),
+        delegation::TABLE => ("", message::<delegation::TokenRow>),
+        delegation::EXPIRIES => ("expiresMs", as_text),
+        identity::TABLE => ("", message::<identity::IdentityRow>),
+        identity::POLICIES => ("", message::<identity::PolicyRow>),
+        usage::TABLE => ("bucket directory", message::<usage::UsageRow>),
+        meta::TABLE if row_key == fsck::PROGRESS => ("", message::<fsck::ProgressRow>),
+        meta::TABLE if row_key.starts_with(b"delete_hold/") => ("", message::<hold::HoldRow>),
+        meta::TABLE
+            if [&b"timeline"[..], &b"scm_mark"[..], &b"restore"[..]].iter().any(|it| row_key.starts_with(it)) =>
+        {
+            ("", as_text)
+        }
+        meta::TABLE => ("", as_number),
+        // Inline values are users' data, and stored replies can contain secrets.
+        _ => return Ok(None),
+    };
+    for (name, bytes) in numbers.split_whitespace().zip(row_key.chunks(8)) {
+        row.extend(number(bytes).map(|number| (name.to_owned(), number)));
+    }
+    decode(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_table_except_the_inline_values_is_decoded() {
+        for (table, _) in ozone_om::tables::TABLES {
+            let value: &[u8] = if [meta::TABLE, grant::USED].contains(table) { &[0; 8] } else { &[] };
+            let decoded = decode(*table, &[0; 16], value, &mut Map::new()).unwrap();
+            assert_eq!(decoded.is_some(), *table != ozone_om::tables::value::TABLE, "{table:?}");
+        }
+    }
+
+    #[test]
+    fn secrets_are_redacted() {
+        let hidden = || bytes::Bytes::from("hidden");
+        let encryption = Some(key::EncryptionRow { wrapped: hidden(), ..Default::default() });
+        let key = key::KeyRow { meta: Some(key::MetaRow { encryption, ..Default::default() }), ..Default::default() };
+        let secret = secret::SecretRow { secret_key: "hidden".into(), encrypted: hidden(), ..Default::default() };
+        let token =
+            delegation::TokenRow { password: hidden(), encrypted: hidden(), digest: hidden(), ..Default::default() };
+        for (table, value, count) in [
+            (key::TABLE, key.encode_to_vec(), 1),
+            (secret::TABLE, secret.encode_to_vec(), 2),
+            (delegation::TABLE, token.encode_to_vec(), 3),
+        ] {
+            let json = decode(table, b"k", &value, &mut Map::new()).unwrap().unwrap().to_string();
+            assert_eq!(json.matches("REDACTED").count(), count, "{json}");
+            assert!(!json.contains("hidden") && !json.contains(&hex::encode("hidden")), "{json}");
+        }
+    }
+}
