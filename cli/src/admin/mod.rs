@@ -12,6 +12,7 @@ mod managers;
 mod open_files;
 mod pipeline;
 mod replication;
+mod restore;
 mod rollback;
 mod rotation;
 mod safemode;
@@ -88,6 +89,9 @@ enum Command {
     /// Create, list, verify and delete backups of the metadata
     #[command(subcommand)]
     Backup(backup::Command),
+    /// Inspect and complete a restore from a backup
+    #[command(subcommand)]
+    Restore(restore::Command),
     /// Inspect or accept a rollback, in which a role started on older state
     #[command(subcommand)]
     Rollback(rollback::Command),
@@ -127,6 +131,7 @@ impl Admin {
             Command::ReplicationManager(command) => command.run(&self.cluster, output),
             Command::ContainerBalancer(command) => command.run(&self.cluster, output),
             Command::Backup(command) => command.run(&self.cluster, output),
+            Command::Restore(command) => command.run(&self.cluster, output),
             Command::Rollback(command) => command.run(&self.cluster, output),
             Command::Cert(command) => command.run(&self.cluster, output),
             Command::Token(command) => command.run(&self.cluster, output),
