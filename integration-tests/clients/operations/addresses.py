@@ -139,7 +139,9 @@ def found_by_ip_address(cluster: Cluster) -> None:
     cluster.boot("h2")
     addresses = [f"{NETWORK}.{n}" for n in (1, 2, 3)]
     cluster.configure("h2", addresses)
-    cluster.host("h2").run(f"{OZONE} init --config {CONFIG}")
+    # Without `cluster.managers`, the command creates only the credentials, and each role is initialized separately.
+    flags = f"--set cluster.managers= --set scm.members={','.join(addresses)}"
+    cluster.host("h2").run(f"{OZONE} init --config {CONFIG} {flags}")
     for name in ("h1", "h3"):
         cluster.boot(name)
         cluster.configure(name, addresses)
