@@ -179,7 +179,12 @@ impl Disks {
         let (list, contents, shared) = (self.list.lock().clone(), self.contents(), self.store.shared());
         let mut disks = BTreeMap::new();
         for (path, _) in list.entries.iter().filter(|(_, entry)| entry.intent == Intent::Ignore) {
-            disks.insert(path.clone(), DiskInfo { state: DiskState::Removed.into(), ..DiskInfo::default() });
+            // REMOVED tells the admin that the disk can be unmounted.
+            let (state, detail) = match shared.is_closed(path) {
+                true => (DiskState::Removed, ""),
+                false => (DiskState::Draining, "waiting for the last disk accesses to end"),
+            };
+            disks.insert(path.clone(), DiskInfo { state: state.into(), detail: detail.into(), ..DiskInfo::default() });
         }
         for (number, report) in shared.numbered_usage() {
             let contents = contents.get(&number).copied().unwrap_or_default();

@@ -112,7 +112,8 @@ impl Command {
             })?;
         }
         let mut report = send(connection, request).await?;
-        if must_wait && !dry_run {
+        // A disk that is given up has nothing to drain, and may hang.
+        if must_wait && !dry_run && report.degraded.is_none() {
             report.disks = wait_until_removed(connection, node, &path, report.disks).await?;
         }
         let text = || {
