@@ -37,6 +37,9 @@ impl Apply {
     /// Runs the command.
     pub fn run(self) -> Result<ExitCode> {
         let declarations = Declarations::load(&self.file)?;
+        if declarations.is_empty() {
+            eprintln!("warning: `{}` declares nothing", self.file.display());
+        }
         let mut changes = Vec::new();
         let outcome = self.cluster.run(Manager::Om, None, async |connection| {
             let context = || connection.context();

@@ -101,6 +101,7 @@ const DEFINITIONS: &[Definition<'static>] = &[
     Definition { section: "fs", name: "Config", source: include_str!("../../fs-gateway/src/config.rs") },
     Definition { section: "fs.kerberos", name: "Config", source: include_str!("../../libs/gssapi/src/config.rs") },
     Definition { section: "fs.client", name: "Tuning", source: CLIENT_SOURCE },
+    Definition { section: "backup", name: "Config", source: include_str!("../../libs/backup/src/config.rs") },
     Definition { section: "client", name: "ClientConfig", source: SERVER_SOURCE },
     Definition { section: "client.tuning", name: "Tuning", source: CLIENT_SOURCE },
 ];

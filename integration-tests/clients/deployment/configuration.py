@@ -49,6 +49,8 @@ def declarations(root: Path) -> None:
         wait_for("the gateway is ready", lambda: host.is_ready("s3g"))
         assert [bucket["Name"] for bucket in s3(endpoint, "admin").list_buckets()["Buckets"]] == ["first"]
         assert "is valid" in host.run("config check")
+        shown = {row["name"]: (row["value"], row["origin"]) for row in host.json("config show --all")}
+        assert (shown["cluster.memory"], shown["s3.memory_max"]) == (("1GiB", "file"), ("84MiB", "derived"))
         wait_for("the datanode is healthy", lambda: "HEALTHY" in host.run("admin datanode list"))
         apply_example(host, endpoint)
         reload(host, endpoint)

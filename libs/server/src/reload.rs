@@ -33,7 +33,7 @@ fn is_read_by(name: &str, role: Role) -> bool {
     let is_om = matches!(role, Role::Om(_));
     match name.split('.').next().unwrap_or_default() {
         "om" => is_om,
-        "scm" => matches!(role, Role::Scm(_)),
+        "scm" | "backup" => matches!(role, Role::Scm(_)),
         "datanode" => matches!(role, Role::Datanode(_)),
         "s3" => role == Role::S3g || is_om && name.starts_with("s3.kms"),
         "fs" => role == Role::Httpfs || is_om && name.starts_with("fs.root"),

@@ -134,6 +134,12 @@ impl Declarations {
         Self::parse(path, &read(path)?, &|name| std::env::var(name).ok())
     }
 
+    /// Returns whether the file declares nothing.
+    pub fn is_empty(&self) -> bool {
+        let Self { policies, users, groups, access_keys, volumes, buckets } = self;
+        policies.len() + users.len() + groups.len() + access_keys.len() + volumes.len() + buckets.len() == 0
+    }
+
     fn parse(path: &Path, text: &str, variables: Variables<'_>) -> Result<Self> {
         let file: File = parse(path, text).map_err(|error| Error::invalid(error.to_string()))?;
         let directory = path.parent().unwrap_or(Path::new(""));
