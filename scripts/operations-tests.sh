@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows the operations manual on test hosts that run the Debian package, which needs root.
-# Usage: scripts/operations-tests.sh short|long|from-0.1.0
+# Usage: scripts/operations-tests.sh short|long|from-0.1.0 [--omit STEP...]
 #
 # OZONE_DIST              the output of `cargo xtask dist`; without it, OZONE_PROGRAM or the debug build is packaged
 # OZONE_PREVIOUS_PACKAGE  the package to upgrade from; by default the same program under another version
@@ -56,4 +56,4 @@ if [ "$form" = from-0.1.0 ]; then
     arguments+=(--first-release "$release")
 fi
 unshare --net --mount "$("$root/scripts/clients.sh")/python3" -B "$root/integration-tests/clients/operations/main.py" \
-    "${arguments[@]}" || exit 1
+    "${arguments[@]}" "${@:2}" || exit 1

@@ -26,6 +26,7 @@ def main() -> None:
     parser.add_argument("package", type=Path)
     parser.add_argument("--previous", type=Path, help="the package to upgrade from; by default a relabelled copy")
     parser.add_argument("--first-release", type=Path, help="the directory with bin/ozone of release 0.1.0")
+    parser.add_argument("--omit", nargs="*", default=[], metavar="STEP", help="steps to leave out while debugging")
     arguments = parser.parse_args()
     os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}
     seed, is_short = int(os.environ.get("PROPTEST_RNG_SEED", "1")), arguments.form == "short"
@@ -40,7 +41,7 @@ def main() -> None:
             (shutil.copy if arguments.previous else relabel)(
                 arguments.previous or arguments.package, hosts.packages / "previous.deb"
             )
-            Procedures(hosts, not is_short, seed, read_token_ttl=3 if is_short else 60).run()
+            Procedures(hosts, not is_short, seed, read_token_ttl=3 if is_short else 60).run(arguments.omit)
     print(f"{arguments.form}: passed")
 
 

@@ -22,11 +22,13 @@ class Procedures:
         self.cluster, self.hosts, self.follow = cluster, cluster.hosts, cluster.operator.follow
         self.is_long, self.seed, self.read_token_ttl = is_long, seed, read_token_ttl
 
-    def run(self) -> None:
+    def run(self, omitted: list[str]) -> None:
         steps: list[Callable[[], None]] = [self.deploy, self.add_host, self.replace_disk, self.drain_host]
         steps += [self.upgrade, self.lose_two_oms, self.lose_all_scms]
         steps += [self.lose_all_scms_and_the_root, self.restore_pinned] if self.is_long else []
         for step in [*steps, self.restore_unpinned, self.check]:
+            if step.__name__ in omitted:
+                continue
             started = time.monotonic()
             step()
             self.load.advance(300 if self.is_long else 10)
@@ -113,8 +115,10 @@ class Procedures:
         assert len(versions()) == 1 and versions() != {previous}
 
     def lose_two_oms(self) -> None:
-        # A write that only the lost OMs had is lost, so they fail while the survivor is up to date.
-        self.hosts["h1"].run("ozone admin om transfer -n h1:9862")
+        # A follower may lack the last acknowledged write, so the survivor is the leader.
+        roles = {member["address"]: member["role"] for member in self.cluster.admin("om roles")["members"]}
+        if roles["h1:9862"] != "LEADER":
+            self.hosts["h1"].run("ozone admin om transfer -n h1:9862")
         with self.load.outage():
             self.destroy(["h2", "h3"], "om")
             self.follow("recovery.md#Recover the OM from one member")
