@@ -1,6 +1,6 @@
 """Tests advertised addresses and discovery on hosts whose own names resolve to 127.0.1.1.
 
-Usage, as root: unshare --net --mount python3 addresses.py secret|certificates. OZONE_PROGRAM names the program.
+Usage, as root: unshare --net --mount python3 addresses.py secret|certificates|short. OZONE_PROGRAM names the program.
 """
 
 import json
@@ -22,7 +22,10 @@ RPC_PORTS = {"scm": 9860, "om": 9862}
 WORKERS = ("datanode", "httpfs")
 OZONE = f"/opt/o3/{PROGRAM.parent.name}/{PROGRAM.name}"
 CONFIG = "/srv/ozone.toml"
-SECURITY = {"secret": "security.enabled = true", "certificates": 'cluster.certificates = "certificates"'}
+SECURITY = {
+    "secret": 'security.enabled = true\ncluster.secret_file = "cluster.secret"',
+    "certificates": 'cluster.certificates = "certificates"',
+}
 SETTINGS = """
 {security}
 cluster.managers = {managers}
@@ -236,12 +239,47 @@ def move_manager(cluster: Cluster) -> None:
     cluster.round_trip("h4")
 
 
+def start_sole_manager(cluster: Cluster) -> None:
+    """Starts h2 as the only manager, and h4 with it as the only seed."""
+    cluster.boot("h2")
+    cluster.configure("h2", ["h2"])
+    cluster.host("h2").run(f"{OZONE} init --config {CONFIG} --shared-secret")
+    cluster.boot("h4")
+    cluster.configure("h4", ["h2"])
+    for role in RPC_PORTS:
+        cluster.start("h2", role, "--set om.replication=ONE")
+    for role in WORKERS:
+        cluster.start("h4", role)
+    cluster.wait_until_ready()
+
+
+def move_sole_manager(cluster: Cluster) -> None:
+    cluster.boot("h5")
+    cluster.configure("h5", ["h2", "h5"])
+    for role in RPC_PORTS:
+        cluster.start("h5", role, "--bootstrap --set om.replication=ONE")
+    cluster.wait_until_ready()
+    cluster.expect_heartbeat_streams("h4", 2)
+    for role, port in RPC_PORTS.items():
+        cluster.ozone(f"admin {role} decommission --nodeid h2:{port}")
+    for file in ("datanode/known-managers.toml", "httpfs-known-managers.toml"):
+        path = cluster.root / "h4" / file
+        wait_for(f"{file} lists h5", lambda p=path: p.exists() and 'members = ["h5:9860"]' in p.read_text())
+    cluster.kill("h2", *RPC_PORTS)
+    cluster.kill("h4", *WORKERS)
+    for role in WORKERS:
+        cluster.start("h4", role)
+    cluster.wait_until_ready()
+    assert cluster.gateways("h4", cluster.round_trip("h4")) == ["h4:9866"]
+
+
 def main(mode: str) -> None:
+    full = (found_by_ip_address, switch_to_names, add_host_with_one_seed, discover_gateways, change_ip_address)
+    steps = (start_sole_manager, move_sole_manager) if mode == "short" else (*full, move_manager)
     with tempfile.TemporaryDirectory() as directory, network(Path(directory)) as hosts:
-        cluster = Cluster(Path(directory), hosts, mode)
-        steps = (found_by_ip_address, switch_to_names, add_host_with_one_seed, discover_gateways, change_ip_address)
+        cluster = Cluster(Path(directory), hosts, "secret" if mode == "short" else mode)
         try:
-            for step in (*steps, move_manager):
+            for step in steps:
                 started = time.monotonic()
                 step(cluster)
                 print(f"{step.__name__}: {time.monotonic() - started:.1f} s", file=sys.stderr)

@@ -14,8 +14,8 @@ fn hosts_advertise_their_names_and_follow_the_managers() {
     if !unshare().args(["ip", "route"]).output().is_ok_and(|output| output.status.success()) {
         return skip("network namespaces need root and iproute2");
     }
-    let count = if std::env::var_os("OZONE_TEST_LONG").is_some() { 2 } else { 1 };
-    for mode in &["certificates", "secret"][..count] {
+    let is_long = std::env::var_os("OZONE_TEST_LONG").is_some();
+    for mode in if is_long { &["certificates", "secret"][..] } else { &["short"] } {
         let mut command = unshare();
         command.arg(tool("python3")).arg("-B").arg(root().join("integration-tests/clients/operations/addresses.py"));
         assert_eq!(run(command.arg(mode).env("OZONE_PROGRAM", program())), "passed\n");

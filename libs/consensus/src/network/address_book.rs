@@ -63,9 +63,22 @@ impl AddressBook {
         self.builds.lock().insert(member, build);
     }
 
-    /// Returns all stored addresses, which may include those of former members.
-    pub fn addresses(&self) -> Vec<String> {
-        self.addresses.lock().values().cloned().collect()
+    /// Returns `seeds`, followed by the stored addresses that are not among them.
+    pub fn with_seeds(&self, seeds: &[String]) -> Vec<String> {
+        let addresses = self.addresses.lock();
+        seeds.iter().chain(addresses.values().filter(|address| !seeds.contains(address))).cloned().collect()
+    }
+
+    /// Returns the IDs that have an address.
+    pub fn members(&self) -> Vec<MemberId> {
+        self.addresses.lock().keys().copied().collect()
+    }
+
+    /// Removes the addresses of `members` and writes the file, which blocks.
+    pub fn forget(&self, members: &[MemberId]) {
+        let mut addresses = self.addresses.lock();
+        addresses.retain(|member, _| !members.contains(member));
+        self.save(&addresses);
     }
 
     /// Records a member's address without waiting for the write, because only later connections need the address.
@@ -85,6 +98,10 @@ impl AddressBook {
         }
         tracing::info!(%member, address, "learned the address of a Raft member");
         addresses.insert(member, address.to_owned());
+        self.save(&addresses);
+    }
+
+    fn save(&self, addresses: &BTreeMap<MemberId, String>) {
         let text: String = addresses.iter().map(|(member, address)| format!("{:016x} {address}\n", member.0)).collect();
         if let Err(error) = self.disk.write_atomic(&self.path, text.as_bytes()) {
             tracing::warn!(%error, path = %self.path.display(), "failed to save the members' addresses");
@@ -112,5 +129,8 @@ mod tests {
             (book.get(MemberId(1)).as_deref(), book.get(MemberId(u64::MAX)).as_deref()),
             (Some("a:3"), Some("b:2"))
         );
+        assert_eq!(book.with_seeds(&["b:2".into(), "c:1".into()]), ["b:2", "c:1", "a:3"]);
+        book.forget(&[MemberId(1)]);
+        assert_eq!(AddressBook::open(book.disk, Path::new("/om")).unwrap().members(), [MemberId(u64::MAX)]);
     }
 }

@@ -169,7 +169,7 @@ impl<E: Executor + Clone> Member<E> {
     /// See [`Member::open`].
     pub async fn open_on(
         listener: Option<&TcpListener>,
-        config: MemberConfig,
+        mut config: MemberConfig,
         credentials: Credentials,
         env: &Env,
         store: Arc<dyn OpenStore>,
@@ -177,6 +177,8 @@ impl<E: Executor + Clone> Member<E> {
         on_hint: impl Fn(E::Hint) + Send + Sync + 'static,
         stopped: CancellationToken,
     ) -> Result<Self> {
+        // The group may have changed since the settings were written.
+        config.members = AddressBook::open(env.disk.clone(), &config.dir)?.with_seeds(&config.members);
         let (label, on_hint) = (config.label(), Arc::new(on_hint));
         let opener = Opener { config, credentials, env: env.clone(), store, executor, on_hint, stopped };
         let mut identity = opener.load_or_create_identity(listener).await?;
@@ -323,10 +325,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
         // Even corrupt files are kept if the other members have fewer entries.
         let committed = self.with_disk(CommitMarks::read).await?.highest();
         let local = self.local_member(ClientId::random(&*self.env.rng));
-        let mut seeds = AddressBook::open(self.env.disk.clone(), &self.config.dir)?.addresses();
-        seeds.retain(|address| !self.config.members.contains(address));
-        let seeds = [self.config.members.clone(), seeds].concat();
-        let group = join::find_group(&local, &seeds, committed).await.map_err(rejoin_error)?;
+        let group = join::find_group(&local, &self.config.members, committed).await.map_err(rejoin_error)?;
         self.with_disk(corruption::quarantine).await?;
         let identity = self.create_joining_identity(group).await?;
         self.with_disk(corruption::remove_marker).await?;
@@ -356,11 +355,12 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
     ) -> Member<E> {
         let Self { config, credentials, stopped, .. } = self;
         let (authenticator, tasks) = (PeerAuthenticator::new(config.service, credentials, false), TaskTracker::new());
+        let connected_members = ConnectedMembers::default();
         let service = Service {
             local: local.clone(),
             authenticator,
             address_book: address_book.clone(),
-            connected_members: ConnectedMembers::default(),
+            connected_members: connected_members.clone(),
             group: group.clone(),
             tasks: tasks.clone(),
             shutdown: stopped.clone(),
@@ -374,6 +374,7 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
             local: local.clone(),
             group: group.clone(),
             address_book,
+            connected_members,
             seeds,
             dir,
             superseded: superseded.clone(),

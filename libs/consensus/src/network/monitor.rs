@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 
 use super::address_book::AddressBook;
 use super::codec::decode_entry_id;
+use super::connections::ConnectedMembers;
 use super::peers::LocalMember;
 use crate::core::{EntryId, MemberId, REPORT_WAIT, Report, Term};
 use crate::executor::Executor;
@@ -38,7 +39,8 @@ pub(super) struct Monitor<E: Executor> {
     pub local: LocalMember,
     pub group: Group<E>,
     pub address_book: Arc<AddressBook>,
-    /// The members' addresses from the settings.
+    pub connected_members: ConnectedMembers,
+    /// The members' addresses from the settings and from the last run.
     pub seeds: Vec<String>,
     pub dir: PathBuf,
     /// Set once a member of a later generation has responded.
@@ -74,13 +76,20 @@ impl<E: Executor> Monitor<E> {
         }
     }
 
-    /// Publishes the members' addresses, unless this member's view may be outdated or incomplete.
+    /// Publishes the members' addresses and forgets all others, unless this member's view may be outdated.
     fn publish_members(&self, status: &GroupStatus) {
         let members = &status.group.members;
         let is_current =
             members.iter().any(|member| member.leader) && members.iter().any(|member| member.id == status.id);
         let addresses = members.iter().filter(|_| is_current).filter_map(|member| member.address.clone());
         self.local.credentials.membership().published.set(addresses.collect());
+        let mut former = self.address_book.members();
+        // A connected process may be about to join.
+        former.retain(|id| !members.iter().any(|member| member.id == *id) && !self.connected_members.contains(*id));
+        if is_current && !former.is_empty() {
+            let address_book = self.address_book.clone();
+            tokio::task::spawn_blocking(move || address_book.forget(&former));
+        }
     }
 
     /// Adopts the addresses in another member's `reply` for the members that this one cannot reach. Two members that

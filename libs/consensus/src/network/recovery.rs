@@ -10,6 +10,7 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_rpc::Credentials;
 use tokio::time::Instant;
 
+use super::address_book::AddressBook;
 use super::init::{PeerState, joinable_group, probe_all};
 use super::join::RETRY_DELAY;
 use super::member::MemberConfig;
@@ -36,7 +37,9 @@ fn require_unused(config: &MemberConfig, env: &Env) -> Result<()> {
 }
 
 async fn probe(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<Vec<(String, PeerState)>> {
-    probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &config.members).await
+    // The group may have members that the settings lack.
+    let members = AddressBook::open(env.disk.clone(), &config.dir)?.with_seeds(&config.members);
+    probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &members).await
 }
 
 /// Checks that no other configured member is running with a state. Members that are waiting to join do not count.
@@ -87,6 +90,8 @@ pub async fn recover(config: &MemberConfig, credentials: &Credentials, env: &Env
     let identity = load_survivor(config, credentials, env)?;
     let last = make_sole_voter(&config.group_config(credentials.cluster, &identity), env)?;
     identity::save(env, &config.dir, &config.label(), credentials.cluster, &Identity { joining: false, ..identity })?;
+    let address_book = AddressBook::open(env.disk.clone(), &config.dir)?;
+    address_book.forget(&address_book.members());
     Ok(format!(
         "this member is now the only voter, with the entries up to {last}; start it, then move the other members' \
          directories away and start them with --bootstrap"
