@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ozone_client::CallContext;
-use ozone_client::proto::scm::v1::Status;
+use ozone_client::proto::scm::v1::SafeModeStatus;
 use ozone_client::scm::Scm;
 use ozone_common::Error;
 use ozone_common::env::Env;
@@ -180,7 +180,9 @@ pub(crate) fn follow_scms(
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             interval.tick().await;
-            if let Err(error) = scm.status(&CallContext::new("members", None, POLL_INTERVAL), Status::default()).await {
+            // Only the leader serves this call, so the session does not stay with a member that was removed.
+            let ctx = CallContext::new("members", None, POLL_INTERVAL);
+            if let Err(error) = scm.safe_mode_status(&ctx, SafeModeStatus {}).await {
                 tracing::debug!(%error, "failed to reach an SCM to learn the group's members");
             }
         }
