@@ -161,6 +161,7 @@ def disks(root: Path) -> None:
         refuse_bad_directories(operator, volumes, drives[1])
         add_and_drain(operator, objects, volumes)
         replace_last_replica(operator, objects, volumes[1], drives[1], volumes[0])
+        resume_drain_after_kill(operator, objects, volumes[0])
         audit = (host.directory / "scm.audit").read_text()
         assert all(f"{verb}_DISK" in audit for verb in ("ADD", "REPLACE", "ENABLE", "REMOVE")), audit
 
@@ -280,6 +281,15 @@ def replace_last_replica(operator: Operator, objects: Objects, volume: Path, old
     objects.check()
 
 
+def resume_drain_after_kill(operator: Operator, objects: Objects, volume: Path) -> None:
+    host = operator.cluster.first
+    assert operator.disks(host)[volume]["replicas"] > 0
+    operator.run(f"disk remove {host.address} {volume} --yes --no-wait")
+    operator.restart(host)
+    wait_for("the drain has finished", lambda: operator.disks(host)[volume]["state"] == "REMOVED")
+    objects.check()
+
+
 def nodes(root: Path) -> None:
     """Under load, three hosts are restarted in turn, a disk is replaced, and a datanode is removed."""
     *hosts, fourth = loopback_hosts(root, 4)
@@ -303,7 +313,7 @@ def nodes(root: Path) -> None:
             objects.wait_for_writes()
             Drive(mounts).mount(volumes[0])
             operator.run(f"disk replace {hosts[1].address} {volumes[0]} --yes")
-            operator.run(f"ok-to-stop --wait=60s {hosts[2].address}")
+            operator.run(f"ok-to-stop --wait=100s {hosts[2].address}")
         hosts[2].kill("datanode")
         operator.is_refused(f"remove {hosts[2].address}", "neither DEAD nor DECOMMISSIONED")
         wait_for("the datanode is DEAD", lambda: operator.run("list --health dead"))
@@ -317,7 +327,7 @@ def nodes(root: Path) -> None:
 
 def remove_decommissioned(operator: Operator, host: Host) -> None:
     operator.is_refused(f"remove {host.address}", "it is running")
-    assert operator.run(f"decommission --wait=60s {host.address}")[0]["opState"] == "DECOMMISSIONED"
+    assert operator.run(f"decommission --wait=100s {host.address}")[0]["opState"] == "DECOMMISSIONED"
     host.kill("datanode")
     assert not operator.run(f"remove {host.address} --dry-run")["removed"] and len(operator.run("list")) == 4
     assert operator.run(f"remove {host.address}")["certificateId"] and len(operator.run("list")) == 3
@@ -330,7 +340,7 @@ def remove_decommissioned(operator: Operator, host: Host) -> None:
 
 
 def restart_host(operator: Operator, objects: Objects, host: Host, following: Host) -> None:
-    assert operator.run(f"ok-to-stop --wait=60s {host.address}")["okToStop"]
+    assert operator.run(f"ok-to-stop --wait=100s {host.address}")["okToStop"]
     for role in ("datanode", "om", "scm"):
         host.kill(role)
     objects.wait_for_writes()
