@@ -21,6 +21,7 @@ mod erasure;
 mod files;
 mod filesystem;
 mod freon;
+mod fsck;
 mod full_disk;
 mod hadoop;
 mod hadoop_metadata;

@@ -2,7 +2,7 @@
 //!
 //! `usage`: bucket id, or bucket id ‖ directory id → [`UsageRow`].
 //!
-//! A counter is updated in the same batch as the rows that it counts, so it never drifts.
+//! A counter is updated in the same batch as the rows that it counts, so only a defect can make it drift.
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
