@@ -154,8 +154,8 @@ fn check(sources: &Sources, options: &CheckOptions) -> Result<()> {
         None => return Err(Usage(format!("no settings file: name one, or create `{DEFAULT_SETTINGS_FILE}`")).into()),
     };
     let settings = Settings::load(sources)?;
-    if !options.is_other_host && settings.cluster.data.is_some() {
-        // Root could read files that the roles cannot.
+    if !options.is_other_host {
+        // The files must suit the roles' user, not root.
         become_owner(&settings)?;
     }
     let findings = block_on(async { Ok(settings.check(options, &Env::system()).await) })?;

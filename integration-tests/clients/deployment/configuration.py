@@ -10,7 +10,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 from hosts import ENVIRONMENT, HTTP, PROGRAM, aws_client, fails, run, wait_for
-from servers import SETTINGS, Server, servers
+from servers import OZONE, SETTINGS, Server, servers
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/operations/configuration.md"
 EXAMPLE = PAGE.read_text().split("```toml\n")[1].split("```")[0]
@@ -142,7 +142,10 @@ def development_cluster(root: Path) -> None:
             lines = (home / "cluster.env").read_text().replace("'", "").replace('"', "").splitlines()
             cluster = dict(line.removeprefix("export ").split("=", 1) for line in lines if "=" in line)
             endpoint = cluster["OZONE_S3_ENDPOINT"]
-            assert [bucket["Name"] for bucket in s3(endpoint, key, "password").list_buckets()["Buckets"]] == ["declared"]
+            buckets = s3(endpoint, key, "password").list_buckets()["Buckets"]
+            assert [bucket["Name"] for bucket in buckets] == ["declared"]
+            # If the test runs as root, this checks as root the files of another user.
+            assert "is valid" in run([OZONE, "config", "check", home / "ozone.toml"])
             assert error_of(s3(endpoint, "first", "password")) == ("" if key == "first" else "InvalidAccessKeyId")
             pids = dict(entry.split("=") for entry in cluster["OZONE_PIDS"].split())
             rotate_log(home, home / "log" / log_name, int(pids.get("om") or pids["all"]))

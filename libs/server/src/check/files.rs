@@ -14,7 +14,7 @@ use crate::apply::Startup;
 use crate::certificates::check_site_files;
 use crate::paths::may_exist;
 use crate::permissions::data_directories;
-use crate::{Role, Settings};
+use crate::{Role, Settings, as_owner};
 
 /// Checks that `path` is a writable directory, or could be created as one.
 fn check_directory(path: &Path) -> io::Result<()> {
@@ -103,13 +103,7 @@ impl Check<'_> {
     pub(super) async fn files(&mut self, env: &Env) {
         let settings = self.settings;
         self.findings.require(check_site_files(settings));
-        // A secret that does not exist yet is created by `ozone init`.
-        if !settings.uses_certificates()
-            && access(&settings.cluster.secret_file, Access::READ_OK).is_ok()
-            && let Err(error) = load_secret(&settings.cluster.secret_file)
-        {
-            self.findings.add(true, format!("cluster.secret_file: {error}"));
-        }
+        self.secret();
         for role in self.roles.clone() {
             match role {
                 Role::Om(_) => {
@@ -136,6 +130,22 @@ impl Check<'_> {
             && let Err(error) = Key::load(&config.key_file).and_then(|_| Target::open(&config.target, config))
         {
             self.findings.add(false, format!("scheduled backups will fail: {}", error.message));
+        }
+    }
+
+    fn secret(&mut self) {
+        let path = &self.settings.cluster.secret_file;
+        // A secret that does not exist yet is created by `ozone init`.
+        if self.settings.uses_certificates() || access(path, Access::READ_OK).is_err() {
+            return;
+        }
+        // Only the file's owner accepts it, and a host of gateways has no directory that tells the roles' user.
+        let problem = match as_owner(path, || load_secret(path).err().map(|error| error.to_string())) {
+            Ok(problem) => problem,
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(problem) = problem {
+            self.findings.add(true, format!("cluster.secret_file: {problem}"));
         }
     }
 
