@@ -100,7 +100,8 @@ impl<'a> Supervisor<'a> {
         let names: Vec<&str> = roles.iter().map(|role| role.command()).collect();
         tracing::info!(host = self.settings.cluster.host, roles = names.join(","), "starting the roles of this host");
         let stops = STOP_ORDER.map(|_| CancellationToken::new());
-        let stages = STOP_ORDER.iter().zip(&stops).enumerate().map(|(index, (stage, stop))| {
+        // The roles start in the reverse order, without waiting for each other.
+        let stages = STOP_ORDER.iter().zip(&stops).enumerate().rev().map(|(index, (stage, stop))| {
             let tasks = stage.iter().filter(|role| roles.contains(role)).map(|role| self.supervise(*role, stop));
             let (tasks, next) = (join_all(tasks), stops.get(index + 1));
             async move {

@@ -14,11 +14,11 @@ from lifecycle import lifecycle
 from migration import migration
 from recovery import lost_quorum, rebuild_scm, rebuild_with_new_root, restore_and_release, restore_older_scm
 from restarts import restarts
-from servers import bootstrap_secret, first_put, init_and_join, standalone
+from servers import bootstrap_secret, expired_host, first_put, init_and_join, shared_secret, standalone
 from site_pki import site_pki
 from unprivileged import WORK
 
-WHOLE_HOSTS = (first_put, init_and_join, standalone, bootstrap_secret)
+WHOLE_HOSTS = (first_put, init_and_join, standalone, bootstrap_secret, expired_host, shared_secret)
 SEPARATE_ROLES = (lifecycle, migration, site_pki, restarts, expiry, capture)
 BACKUPS = (backup_and_restore, backup_schedule, backup_of_three_managers)
 SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_ROLES + BACKUPS}

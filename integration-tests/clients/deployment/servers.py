@@ -207,7 +207,7 @@ def init_and_join(root: Path) -> None:
         h4.fails(f"{join_host} --set cluster.roles=scm,datanode", "is for the role host, not scm")
         command, token = join_host.rsplit(" ", 1)
         h4.run(command, OZONE_JOIN_TOKEN=token)
-        assert {path.name for path in (h4.data / "certificates").iterdir()} == {"datanode", "s3g", "httpfs"}
+        assert {path.parent.name for path in h4.data.glob("certificates/*/identity.pem")} == {"datanode", "s3g", "httpfs"}
 
         # The first host loses its disk.
         h1.kill()
@@ -244,11 +244,12 @@ def standalone(root: Path) -> None:
         wait_for("all roles have reloaded", lambda: all(has_line(host.log, f"[{role}]", "reload") for role in before))
         os.kill(before["datanode"], signal.SIGKILL)
         wait_for("the datanode runs again", lambda: host.children().get("datanode") not in (None, before["datanode"]))
+        host.wait_until_ready()
         assert host.children() | {"datanode": 0} == before | {"datanode": 0}
         host.stop()
         stopped = [line.split('"')[1] for line in host.log.read_text().splitlines() if "a role has stopped" in line]
         assert sorted(stopped[:2]) + stopped[2:] == ["httpfs", "s3g", "om", "datanode", "scm"]
-        assert "kept" in (host.data / "audit-s3g.log").read_text()
+        assert "kept" in (host.data / "audit-om.log").read_text()
 
         host.start("--standalone")
         host.wait_until_ready()
@@ -268,6 +269,7 @@ def bootstrap_secret(root: Path) -> None:
         for host in (*managers, gateway):
             host.variables["OZONE__CLUSTER__MANAGERS"] = ",".join(manager.address for manager in managers)
             host.variables["OZONE__CLUSTER__ROLES"] = "s3g" if host is gateway else "scm,om"
+            host.variables["OZONE__SCM__SAFEMODE_MIN_DATANODES"] = "0"
         flag = f"--bootstrap-secret-file {secret}"
         for text, mode, cause in [("x" * 31, 0o600, "at least 32"), ("x" * 32, 0o644, "other users can access it")]:
             secret.write_text(text)
@@ -307,3 +309,46 @@ def bootstrap_secret(root: Path) -> None:
         for host in (gateway, h3):
             host.wait_until_ready()
         assert "kept" in h3.run("sh volume list")
+
+
+def expired_host(root: Path) -> None:
+    """A host that was off until all its certificates expired joins its own SCM again, and keeps its IDs."""
+    with servers(root, 1) as (host,):
+        lifetimes = '[scm]\ncertificate_lifetime = "20s"\nadmin_certificate_lifetime = "20s"\n'
+        host.config.write_text(SETTINGS + lifetimes + '[om]\nreplication = "ONE"\n')
+        host.run(f"init --managers {host.address}")
+        host.start()
+        host.wait_until_ready()
+        s3 = host.s3()
+        s3.create_bucket(Bucket="kept")
+        s3.put_object(Bucket="kept", Key="key", Body=bytes(100_000))
+        ids = [entry["id"] for entry in host.json("admin cert list")]
+        host.stop()
+        end = time.time() + 20
+        wait_for("all certificates have expired", lambda: time.time() > end + 1)
+        host.start()
+        wait_for("the OM is refused", lambda: has_line(host.log, "[om]", "ozone join"))
+        wait_for("the SCM runs", lambda: has_line(host.log, "[scm]", "became the Raft leader"))
+        host.run(host.run("admin token create --role manager"))
+        host.run("health --wait 1min")
+        assert s3.get_object(Bucket="kept", Key="key")["Body"].read() == bytes(100_000)
+        assert [entry["id"] for entry in host.json("admin cert list")] == ids
+
+
+def shared_secret(root: Path) -> None:
+    """A cluster without certificates needs no `ozone join`."""
+    with servers(root, 2) as (h1, h2):
+        managers = f'managers = ["{h1.address}", "{h2.address}"]\n'
+        for host in (h1, h2):
+            host.config.write_text(SETTINGS + managers + 'secret_file = "data/secret"\n[security]\nenabled = true\n')
+            host.variables["OZONE_SECRET_FILE"] = str(root / "secret")
+            host.variables["OZONE_USER"] = "root"
+        h1.run("init")
+        h1.fails("init", "already belongs to a cluster")
+        h2.fails("server", "is missing")
+        run(["cp", "-p", h1.data / "secret", h2.data])
+        run(["cp", h1.data / "secret", root])
+        for host in (h2, h1):
+            host.start()
+        h2.run("health --wait 1min")
+        h2.wait_for_voters(2)

@@ -17,7 +17,7 @@ use super::identity::Identity;
 use super::trust;
 
 /// The last keys and revocations that the role received from the SCM.
-pub(super) const TRUST: &str = "trust";
+pub(crate) const TRUST: &str = "trust";
 /// The private key of a join that has not completed.
 const JOIN_KEY: &str = "join.key";
 /// LIMIT: the maximum size of a file, in bytes. The largest revocation list of an SCM needs half of it.

@@ -25,6 +25,7 @@ mod trust;
 use std::time::Duration;
 
 pub(crate) use agent::Agent;
+pub(crate) use directory::TRUST;
 pub use host::{ADMIN_DIRECTORY, HostCertificates, find_managers};
 pub use issuer::{Holder, Issuer};
 pub use join::TokenSource;

@@ -9,9 +9,10 @@ use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::{load_secret, read_private, save_secret};
 use ozone_consensus::identity;
-use ozone_rpc::pki::JoinToken;
+use ozone_rpc::pki::{JoinToken, files};
 use tokio::net::TcpStream;
 
+use crate::certificates::TRUST;
 use crate::permissions::data_directories;
 use crate::{Error, HostCertificates, Role, Settings, new_secret};
 
@@ -87,11 +88,19 @@ impl Founding<'_> {
     /// Fails if a directory cannot be examined.
     pub fn existing(&self) -> Result<Option<PathBuf>, Error> {
         let cluster = &self.settings.cluster;
-        match &cluster.certificates {
-            _ if self.marker().exists() => Ok(None),
-            Some(base) if !list(base, self.env)?.is_empty() => Ok(Some(base.clone())),
-            _ if cluster.secret_file.exists() => Ok(Some(cluster.secret_file.clone())),
-            _ => find_data(self.settings),
+        if self.marker().exists() {
+            return Ok(None);
+        }
+        let mut credentials = vec![cluster.secret_file.clone()];
+        if let Some(base) = &cluster.certificates {
+            // A join that was refused leaves only a private key, which belongs to no cluster.
+            for directory in list(base, self.env)?.into_iter().map(|name| base.join(name)) {
+                credentials.extend([files::IDENTITY, files::ROOTS, TRUST].map(|name| directory.join(name)));
+            }
+        }
+        match credentials.into_iter().find(|path| path.exists()) {
+            None => find_data(self.settings),
+            found => Ok(found),
         }
     }
 
