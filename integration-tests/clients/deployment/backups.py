@@ -22,6 +22,7 @@ from hosts import (
     run,
     wait_for,
 )
+from unprivileged import give_files
 
 BODY = random.Random(1).randbytes(200_000)
 ENCRYPTIONS: dict[str, dict[str, str]] = {
@@ -39,6 +40,7 @@ def extend_settings(host: Host, section: str, lines: str) -> None:
 def write_private(path: Path, text: str) -> None:
     path.touch(0o600)
     path.write_text(text)
+    give_files()
 
 
 def files_of(directory: Path) -> dict[Path, bytes]:
@@ -118,7 +120,8 @@ def backup_and_restore(root: Path) -> None:
         s3.put_object(Bucket="data", Key="restored", Body=BODY)
         assert f"backup/{made['id']}" in [pin["name"] for pin in report(cluster, "pins")]
         report(cluster, "unpin --yes", made["id"])
-        assert [pin["name"] for pin in report(cluster, "pins")] == ["restore"]
+        # The first backup still had its pin when the second was made.
+        assert [pin["name"] for pin in report(cluster, "pins")] == [f"backup/{first['id']}", "restore"]
 
 
 def backup_schedule(root: Path) -> None:
