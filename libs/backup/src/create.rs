@@ -116,8 +116,11 @@ impl Cluster {
         let deleted = request.target.delete(id).await;
         let has_manifest = deleted.is_err() && matches!(request.target.child(id).manifest(None).await, Ok(Some(_)));
         let unpinned = if request.pin.is_some() && !has_manifest { self.unpin(id).await } else { Ok(()) };
-        if deleted.and(unpinned).is_err() {
-            error.message.push_str(&format!("; remove what is left with `ozone admin backup delete {id}`"));
+        if deleted.is_err() {
+            error.message.push_str(&format!("; files of backup {id} may remain"));
+        }
+        if unpinned.is_err() {
+            error.message.push_str(&format!("; remove its pin with `ozone admin backup unpin {id}`"));
         }
         Err(error)
     }

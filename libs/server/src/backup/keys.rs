@@ -7,6 +7,7 @@ use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::peer::{ClusterSecret, load_secret, save_secret, write_private};
 use ozone_common::{Error, Result};
+use ozone_rpc::pki::files::IDENTITY;
 
 use crate::certificates::RestoredCertificates;
 use crate::paths::may_exist;
@@ -18,7 +19,7 @@ pub(super) struct KeyFiles {
     certificates: Option<RestoredCertificates>,
     secret: Option<(PathBuf, ClusterSecret)>,
     kms: Option<(PathBuf, Vec<u8>)>,
-    /// The keys in the backup that are not restored, each with the reason.
+    /// What the admin must know about the keys, such as why one is not restored.
     pub warnings: Vec<String>,
 }
 
@@ -28,7 +29,14 @@ impl KeyFiles {
         let mut files = Self::default();
         if keys.trust.is_some() || settings.uses_certificates() {
             let trust = keys.trust.as_deref();
-            files.certificates = Some(RestoredCertificates::plan(settings, cluster, trust, roles, env)?);
+            let certificates = RestoredCertificates::plan(settings, cluster, trust, roles, env)?;
+            let datanode = settings.certificate_directory(Role::Datanode(1));
+            if datanode.is_some_and(|path| certificates.paths().contains(&path) && !may_exist(&path.join(IDENTITY))) {
+                let text = "this host's datanode gets a new certificate ID; if the SCM then refuses it, revoke the old \
+                            ID, which the datanode's log names";
+                files.warnings.push(text.to_owned());
+            }
+            files.certificates = Some(certificates);
         } else if let Some(secret) = keys.secret {
             let path = &settings.cluster.secret_file;
             if !may_exist(path) {
