@@ -207,7 +207,8 @@ def init_and_join(root: Path) -> None:
         h4.fails(f"{join_host} --set cluster.roles=scm,datanode", "is for the role host, not scm")
         command, token = join_host.rsplit(" ", 1)
         h4.run(command, OZONE_JOIN_TOKEN=token)
-        assert {path.parent.name for path in h4.data.glob("certificates/*/identity.pem")} == {"datanode", "s3g", "httpfs"}
+        identities = h4.data.glob("certificates/*/identity.pem")
+        assert {path.parent.name for path in identities} == {"datanode", "s3g", "httpfs"}
 
         # The first host loses its disk.
         h1.kill()
