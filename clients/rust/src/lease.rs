@@ -555,5 +555,6 @@ async fn run_grant_renewal(inner: Weak<Inner>) {
         let due = client.inner.leases.take_due_grants(Instant::now());
         let renew_or_release = |(key, grant, should_renew)| client.renew_or_release(key, grant, should_renew);
         futures::stream::iter(due).for_each_concurrent(CALLS_MAX, renew_or_release).await;
+        client.readmit_restarted().await;
     }
 }

@@ -7,6 +7,9 @@
 //! | any | no connection | stays excluded |
 //! | lost connection | connects | has restarted, and is used again |
 //! | slow, full or faulty | connects | is used only if needed, the oldest failure first |
+//!
+//! Datanodes with a lost connection are also probed in the background, because a request that excludes them may succeed
+//! with fewer replicas.
 
 use std::time::Duration;
 
@@ -155,6 +158,21 @@ impl Client {
                 outcome => return Ok((outcome?, is_forced)),
             }
         }
+    }
+
+    /// Stops excluding the datanodes that accept connections again. Otherwise a small cluster would keep writing blocks
+    /// with the minimum of replicas after a restart, and the next datanode's restart would fail those writes.
+    pub(crate) async fn readmit_restarted(&self) {
+        let excluded = &self.inner.excluded;
+        let readmit = |failure: Failure| async move {
+            if failure.is_disconnect
+                && let Some(target) = &failure.target
+                && self.can_connect(target).await
+            {
+                excluded.remove(failure.node);
+            }
+        };
+        join_all(excluded.failures().into_iter().map(readmit)).await;
     }
 
     async fn is_worth_trying(&self, failure: &Failure, replication: Replication) -> bool {

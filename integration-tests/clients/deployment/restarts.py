@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from hosts import STATUS_PORTS, Deployment, Host, deploy, loopback_hosts, wait_for
 
+IS_LONG = bool(os.environ.get("OZONE_TEST_LONG"))
 BODY = os.urandom(2_500_000)
 # Writers avoid a failed datanode for longer than any request may take, unless they notice that it is back.
 EXCLUDE = ("--set", "s3.client.exclude_for=10min")
@@ -42,21 +43,25 @@ def load(request: Callable[[int], None]) -> Iterator[Callable[[], None]]:
             stop.set()
         for thread in threads:
             thread.result()
-    if os.environ.get("OZONE_TEST_LONG"):
+    if IS_LONG:
         print(f"{len(durations)} requests, the slowest in {max(durations):.1f} s", file=sys.stderr)
 
 
-def restart_datanodes(cluster: Deployment, keys: dict[str, str]) -> None:
-    s3 = cluster.s3(keys)
+def restart_datanodes(cluster: Deployment, keys: dict[str, str], is_hasty: bool) -> None:
+    """A hasty admin waits only for readiness. An upload of several chunks can then lose two of its replicas."""
+    s3, body = cluster.s3(keys), BODY[:50_000] if is_hasty else BODY
+    s3.put_object(Bucket="restarts", Key="large", Body=BODY)
 
     def put_and_get(thread: int) -> None:
-        body = BODY if thread else BODY[:50_000]
         s3.put_object(Bucket="restarts", Key=str(thread), Body=body)
-        assert s3.get_object(Bucket="restarts", Key=str(thread))["Body"].read() == body
+        key, expected = ("large", BODY) if thread else ("0", body)
+        assert s3.get_object(Bucket="restarts", Key=key)["Body"].read() == expected
 
     with load(put_and_get) as progress:
-        for host in cluster.hosts * (4 if os.environ.get("OZONE_TEST_LONG") else 1):
+        for host in cluster.hosts * (2 if IS_LONG else 1):
             progress()
+            if not is_hasty:
+                cluster.admin(f"admin datanode ok-to-stop --wait {host.address}:9859")
             host.processes["datanode"].terminate()
             assert host.processes["datanode"].wait() == 0
             host.start("datanode")
@@ -104,7 +109,9 @@ def restarts(root: Path) -> None:
         keys = cluster.access_key("ozone")
         s3 = cluster.s3(keys)
         s3.create_bucket(Bucket="restarts")
-        restart_datanodes(cluster, keys)
+        restart_datanodes(cluster, keys, is_hasty=True)
+        if IS_LONG:
+            restart_datanodes(cluster, keys, is_hasty=False)
 
         def presign(operation: str, key: str) -> str:
             url = urlsplit(s3.generate_presigned_url(operation, {"Bucket": "restarts", "Key": key}))

@@ -79,6 +79,16 @@ async fn writes_succeed_during_rolling_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocks_get_all_replicas_again_after_a_restart() {
+    let cluster = start(3, "RATIS/THREE").await;
+    let replicas = async || member_counts(&cluster, &cluster.write(&pattern(2 * MIB), MIB).await.unwrap());
+    kill(&cluster.nodes[0]);
+    assert_eq!(replicas().await, [2]);
+    restart(&cluster.nodes[0]);
+    eventually("the restarted datanode is used", async || replicas().await == [3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn outage_reports_datanode_counts_and_ends_after_restart() {
     let cluster = start(3, "RATIS/THREE").await;
     cluster.nodes[..2].iter().for_each(|node| kill(node));
