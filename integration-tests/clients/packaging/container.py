@@ -57,8 +57,8 @@ class Image:
             offline = 'apt-get() { [ "$1" = update ] || dpkg --force-unsafe-io --no-triggers --install "${@: -1}"; }'
             host.run(f"{offline}\n{instructions['RUN'].removeprefix('--mount=type=bind,target=/dist')}")
             host.run(
-                "cp -a --parents /etc/{passwd,group,ozone} /var/lib/ozone"
-                " $(dpkg --listfiles ozone | grep -E '^/usr/(bin/|lib/.*\\.so$)') /image"
+                "tar -c /etc/{passwd,group,ozone} /var/lib/ozone"
+                " $(dpkg --listfiles ozone | grep -E '^/usr/(bin/|lib/.*\\.so$)') | tar -x -C /image"
             )
         finally:
             host.power_off()
