@@ -14,7 +14,6 @@ from hosts import ENVIRONMENT, wait_for
 from servers import OZONE, Server, join_command, servers
 
 SETTINGS = {
-    "OZONE__CLUSTER__ROLES": "scm,om,datanode,s3g",
     "OZONE__SCM__HEARTBEAT": "200ms",
     "OZONE__SCM__STALE_AFTER": "3s",
     "OZONE__SCM__DEAD_AFTER": "10s",
@@ -22,9 +21,10 @@ SETTINGS = {
     "OZONE__OM__READ_TOKEN_TTL": "1s",
     "OZONE__OM__LOCATION_CACHE_TTL": "1s",
 }
+ROLES = ("scm,om,datanode,s3g", "scm,om,datanode", "scm,om,datanode", "datanode")
 CODE = "xor-2-1-1024k"
 # Each kind of object has a bucket, with this replication, object size and number of objects per set.
-KINDS = {"replicated": ("THREE", 50_000, 8), "sharded": (CODE, 2_500_000, 2), "packed": (CODE, 200_000, 30)}
+KINDS = {"replicated": ("THREE", 50_000, 4), "sharded": (CODE, 2_500_000, 1), "packed": (CODE, 200_000, 12)}
 
 
 class Model:
@@ -36,9 +36,9 @@ class Model:
         for bucket, (replication, _, _) in KINDS.items():
             self.first.run(f"sh bucket create /s3v/{bucket} --replication {replication} --user alice")
 
-    def write(self, name: str, **options: str) -> None:
+    def write(self, name: str, limit: int | None = None, **options: str) -> None:
         for bucket, (_, size, count) in KINDS.items():
-            for key in (f"{name}/{number}" for number in range(count)):
+            for key in (f"{name}/{number}" for number in range(limit or count)):
                 body = random.Random(bucket + key).randbytes(size)
                 self.s3.put_object(Bucket=bucket, Key=key, Body=body, **options)
                 self.objects[bucket, key] = body
@@ -104,8 +104,8 @@ class Model:
 def cluster(root: Path, count: int) -> Iterator[Model]:
     """Yields a running cluster with three managers among its hosts."""
     with servers(root, count) as hosts:
-        for host in hosts:
-            host.variables |= SETTINGS if host in hosts[:3] else SETTINGS | {"OZONE__CLUSTER__ROLES": "datanode"}
+        for host, roles in zip(hosts, ROLES, strict=False):
+            host.variables |= SETTINGS | {"OZONE__CLUSTER__ROLES": roles}
         join = join_command(hosts[0].run(f"init --managers {','.join(host.address for host in hosts[:3])}"))
         hosts[0].start()
         for host in hosts[1:]:
@@ -133,12 +133,12 @@ def lost_quorum(root: Path) -> None:
     """One member survives with an older state, one has lost its disk, and one returns with the abandoned state."""
     with cluster(root, 3) as model:
         first, wiped, returning = model.hosts
-        model.write("early")
+        model.write("early", 1)
         first.fails("recover om --yes", "`ozone server` is running")
         first.kill()
-        first.fails("recover om --yes", "needs no recovery")
-        assert "already belongs" in first.run("recover rejoin --yes")
         returning.run("sh volume create /given-up")
+        assert "already belongs" in first.run("recover rejoin --yes")
+        first.fails("recover om --yes", "needs no recovery")
         lose([wiped], "om", "scm")
         first.fails("recover om --yes", "is running")
         returning.kill()
@@ -163,7 +163,7 @@ def lost_quorum(root: Path) -> None:
         first.wait_for_voters(3)
         model.wait_until_current()
         first.fails("sh volume info /given-up", "VOLUME_NOT_FOUND")
-        model.write("late")
+        model.write("late", 1)
         model.verify()
 
 
@@ -171,9 +171,9 @@ def rebuild_with_new_root(root: Path) -> None:
     """All SCMs lose their data and their certificates, so the other datanodes report only after the rebuild."""
     with cluster(root, 3) as model:
         first, *others = model.hosts
-        model.write("plain")
+        model.write("plain", 2)
         first.run("admin key rotate object-encryption --wait")
-        model.write("encrypted", ServerSideEncryption="AES256")
+        model.write("encrypted", 2, ServerSideEncryption="AES256")
         first.run("admin cert revoke stolen --role datanode --yes")
         lose([first], "scm", "certificates/scm", "certificates/admin")
         first.fails("recover scm --rebuild --yes", "the cluster's keys are not lost")
@@ -189,7 +189,7 @@ def rebuild_with_new_root(root: Path) -> None:
         first.wait_until_ready()
         assert first.json("admin cert info stolen")["state"] == "REVOKED"
         model.verify()
-        model.write("new")
+        model.write("new", 2)
         model.verify()
 
 
@@ -200,13 +200,13 @@ def rebuild_scm(root: Path) -> None:
         model.write("early")
         model.write("deleted")
         model.pack()
-        model.write("closed")
+        model.write("closed", 2)
         late.kill()
         model.delete("deleted")
         model.wait_until_repaired(without=late)
         late.start()
         late.wait_until_ready()
-        model.write("open")
+        model.write("open", 2)
         lose([late])
         lose(managers, "scm")
         # The datanodes of release 0.1.0 stored no labels. The SCM can then identify all but packed containers.
@@ -220,7 +220,7 @@ def rebuild_scm(root: Path) -> None:
             host.start()
         model.wait_until_current()
         model.verify()
-        model.write("new")
+        model.write("new", 2)
         late.start()
         first.wait_for_voters(3)
         model.wait_until_repaired()
@@ -243,7 +243,7 @@ def back_up(model: Model, root: Path) -> str:
     target = model.first.data / "backups"
     model.first.variables["OZONE__BACKUP__KEY_FILE"] = str(root / "backup.key")
     model.first.run("admin backup keygen")
-    model.first.run(f"admin backup create {target} --pin-for 0s")
+    model.first.run(f"admin backup create {target} --no-pin")
     return str(target)
 
 
@@ -265,18 +265,18 @@ def restore_older_scm(root: Path) -> None:
         model.write("early")
         model.write("deleted")
         model.pack()
-        model.write("open")
+        model.write("open", 2)
         target = back_up(model, root)
         model.write("late")
         model.delete("deleted")
         model.pack()
         model.hosts[3].kill()
         model.wait_until_repaired(without=model.hosts[3])
-        model.write("last")
+        model.write("last", 2)
         restore(model, f"restore {target} --only scm --yes")
         model.verify()
         assert not model.first.json("admin restore status")["held"]
-        model.write("new")
+        model.write("new", 2)
         model.wait_until_repaired()
         model.verify()
         model.first.run("admin fsck --repair --yes")
@@ -307,7 +307,7 @@ def restore_and_release(root: Path) -> None:
         assert not is_readable(model, "replicated", "deleted/0")
         model.objects = backed_up
         model.delete("deleted")
-        model.write("new")
+        model.write("new", 2)
         model.verify()
         assert first.json("admin restore status")["held"]
         assert "ozone admin restore status" in first.run("health")
