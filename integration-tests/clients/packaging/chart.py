@@ -234,17 +234,22 @@ def lost_node(release: Release, objects: Objects) -> None:
 
 
 def restore(release: Release, objects: Objects) -> None:
-    """Follows the manual's steps for offline commands."""
+    """Takes the manual's steps to get back a deleted object."""
+
+    def pause(*numbers: int) -> None:
+        release.upgrade(HA | {"pausedManagers": numbers, "upgradeChecks": False})
+        release.delete_pods("manager")
+        release.wait_for_rollout("manager")
+
     release.exec("ozone-manager-0", "ozone admin backup create")
     release.s3().delete_object(Bucket=objects.bucket, Key=next(iter(objects.stored)))
-    release.upgrade(HA | {"paused": True, "upgradeChecks": False})
-    release.delete_pods("manager")
-    release.wait_for_rollout("manager")
-    release.exec("ozone-manager-0", "ozone restore --yes")
+    pause(0, 1, 2)
+    release.exec("ozone-manager-0", "ozone restore /mnt/backup --yes")
+    pause(1, 2)
+    release.exec("ozone-manager-0", "ozone health --wait 4min")
     for number in (1, 2):
         release.exec(f"ozone-manager-{number}", "ozone recover rejoin --yes")
-    release.upgrade(HA | {"upgradeChecks": False})
-    release.delete_pods("manager")
+    pause()
     release.wait_for_rollout()
     objects.check(release.s3())
 

@@ -158,7 +158,7 @@ class Kubelet:
             del self.containers[name]
             code = container.stop(0 if self._stopping.is_set() else pod["spec"]["terminationGracePeriodSeconds"])
         if not self._stopping.is_set():
-            assert code == 0 or definition["command"][0] == "sleep", f"{name} ended with {code} after SIGTERM"
+            assert code == 0, f"{name} ended with {code} after SIGTERM"
             self._api.call("DELETE", f"{CORE}/pods/{name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}})
 
     def _report(self, name: str, container: Container, ready: bool) -> None:

@@ -53,8 +53,9 @@ antiAffinity:
 # repair a broken release or to remove decommissioned datanodes.
 upgradeChecks: true
 
-# Run the pods of the managers (or the single pod) without their roles, for `ozone restore` and `ozone recover`.
-paused: false
+# The numbers of the managers whose pods run without their roles, for `ozone restore` and `ozone recover`. The single
+# pod is 0. While any is paused, no manager has probes.
+pausedManagers: []
 
 clusterDomain: cluster.local
 podAnnotations: {}

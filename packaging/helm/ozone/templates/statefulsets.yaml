@@ -4,7 +4,7 @@
 {{- $name := printf "%s-%s" (include "ozone.name" $) $component }}
 {{- $manager := has "om" $roles }}
 {{- $gateway := has "s3g" $roles }}
-{{- $paused := and $manager $.Values.paused }}
+{{- $paused := ternary $.Values.pausedManagers list $manager }}
 {{- $disks := list }}
 {{- range until (int (default dict $values.disks).count) }}
 {{- $disks = append $disks (printf "disk%d" (add1 .)) }}
@@ -37,8 +37,7 @@ spec:
       automountServiceAccountToken: false
       # Service links would define variables whose names start with OZONE_.
       enableServiceLinks: false
-      # The paused command ignores SIGTERM.
-      terminationGracePeriodSeconds: {{ ternary 1 180 $paused }}
+      terminationGracePeriodSeconds: 180
       {{- with $.Values.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
@@ -66,12 +65,19 @@ spec:
         - name: ozone
           image: {{ printf "%s:%s" $.Values.image.repository (default $.Chart.AppVersion $.Values.image.tag) | quote }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
+          {{- $bootstrap := "--bootstrap-secret-file=/run/secrets/ozone/bootstrap-secret" }}
+          {{- $command := list "ozone" "server" (ternary "--standalone" $bootstrap (eq $component "single")) }}
           {{- if $paused }}
-          command: [sleep, infinity]
-          {{- else if eq $component "single" }}
-          command: [ozone, server, --standalone]
+          command:
+            - sh
+            - -c
+            - |
+              case ${POD_NAME##*-} in
+                {{ join "|" $paused }}) trap 'exit 0' TERM; sleep infinity & wait ;;
+                *) exec {{ join " " $command }} ;;
+              esac
           {{- else }}
-          command: [ozone, server, --bootstrap-secret-file, /run/secrets/ozone/bootstrap-secret]
+          command: {{ toJson $command }}
           {{- end }}
           securityContext:
             readOnlyRootFilesystem: true
