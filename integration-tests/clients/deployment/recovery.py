@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from botocore.exceptions import ClientError
-from hosts import ENVIRONMENT, wait_for
+from hosts import ENVIRONMENT, HTTP, STATUS_PORTS, wait_for
 from servers import OZONE, Server, join_command, servers
 
 SETTINGS = {
@@ -310,7 +310,8 @@ def restore_and_release(root: Path) -> None:
         model.write("new", 2)
         model.verify()
         assert first.json("admin restore status")["held"]
-        assert "ozone admin restore status" in first.run("health")
+        with HTTP.open(f"http://{first.address}:{STATUS_PORTS['om']}/health/ready", timeout=30) as health:
+            assert b"ozone admin restore status" in health.read()
         first.fails("admin restore release", "Pass --yes")
         orphans = first.json("admin restore release --dry-run")["orphanBlocks"]
         assert orphans > 0 and first.json("admin restore release --dry-run")["orphanBlocks"] == orphans

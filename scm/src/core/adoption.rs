@@ -15,8 +15,11 @@ use crate::tables::packing::{self, Packing};
 use crate::tables::recovery::Recovery;
 use crate::tables::sequence::Sequence;
 
-/// The host of a datanode that a replica names as a member, until that datanode registers. Its port is 0.
-const UNKNOWN_HOST: &str = "0.0.0.0";
+/// The host of a datanode that a replica names as a member, until that datanode registers.
+///
+/// Clients reject a location with port 0 as a whole. A TCP connection to this address fails without sending a packet,
+/// so they try the next replica.
+const UNKNOWN_HOST: &str = "255.255.255.255";
 
 /// The record that a container's reported replicas call for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -102,7 +105,7 @@ fn unknown_node(id: DatanodeId, stamp: Stamp) -> Node {
     Node {
         id,
         host: UNKNOWN_HOST.to_owned(),
-        data_port: 0,
+        data_port: 1,
         http_port: 0,
         incarnation: [0; 16],
         version: String::new(),

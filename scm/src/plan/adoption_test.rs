@@ -139,7 +139,7 @@ fn a_single_replica_is_not_trusted_until_a_late_datanode_confirms_it() {
     let stale = replica(3, 3, 1, THREE);
     let record = scm.adopt(7, std::slice::from_ref(&stale)).unwrap();
     assert!(!explains_emptiness(&record, Some(100)), "deleting its blocks must not delete the container");
-    assert_eq!(node::get(&scm.store, datanode(1)).unwrap().unwrap().data_port, 0);
+    assert_eq!(node::get(&scm.store, datanode(1)).unwrap().unwrap().host, "255.255.255.255");
     let reviewed = review(Comparison { container: &record, replicas: std::slice::from_ref(&stale.replica) }, true);
     assert!(reviewed.rolled_back);
     scm.run(Command::SetContainerMarks { containers: vec![(id(7), record.mark, reviewed.update.unwrap())] });

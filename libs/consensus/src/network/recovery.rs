@@ -14,6 +14,7 @@ use super::address_book::AddressBook;
 use super::init::{PeerState, joinable_group, probe_all};
 use super::join::RETRY_DELAY;
 use super::member::MemberConfig;
+use super::peers::LocalMember;
 use crate::core::EntryId;
 use crate::generation;
 use crate::group::marks::CommitMarks;
@@ -36,10 +37,15 @@ fn require_unused(config: &MemberConfig, env: &Env) -> Result<()> {
     })
 }
 
-async fn probe(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<Vec<(String, PeerState)>> {
+/// Returns a member that only probes. Its peers store its random ID, so a command must use only one.
+fn prober(config: &MemberConfig, credentials: &Credentials, env: &Env) -> LocalMember {
+    config.local_member(ClientId::random(&*env.rng), credentials, env)
+}
+
+async fn probe(config: &MemberConfig, local: &LocalMember, env: &Env) -> Result<Vec<(String, PeerState)>> {
     // The group may have members that the settings lack.
     let members = AddressBook::open(env.disk.clone(), &config.dir)?.with_seeds(&config.members);
-    probe_all(&config.local_member(ClientId::random(&*env.rng), credentials, env), &members).await
+    probe_all(local, &members).await
 }
 
 /// Checks that no other configured member is running with a state. Members that are waiting to join do not count.
@@ -47,7 +53,7 @@ async fn probe(config: &MemberConfig, credentials: &Credentials, env: &Env) -> R
 /// # Errors
 /// Fails if one is, or if a member rejects the credentials.
 pub async fn require_stopped_group(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<()> {
-    let states = probe(config, credentials, env).await?;
+    let states = probe(config, &prober(config, credentials, env), env).await?;
     if let Some((address, _)) = joinable_group(&states) {
         return Err(Error::invalid(format!(
             "the member at {address} is running and has a leader, so the {} group needs no recovery; to join it, run \
@@ -104,9 +110,9 @@ pub async fn recover(config: &MemberConfig, credentials: &Credentials, env: &Env
 /// # Errors
 /// Fails if there is no such member within 15 s.
 pub async fn find_running_group(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<(String, bool)> {
-    let deadline = Instant::now() + LEADER_WAIT;
+    let (local, deadline) = (prober(config, credentials, env), Instant::now() + LEADER_WAIT);
     loop {
-        let states = probe(config, credentials, env).await?;
+        let states = probe(config, &local, env).await?;
         if let Some((address, group)) = joinable_group(&states) {
             let is_moving = env.disk.exists(&config.dir.join(PARTIAL));
             return Ok((address.to_owned(), !is_moving && group.generation == generation::load(env, &config.dir)?));
