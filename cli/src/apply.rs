@@ -1,4 +1,4 @@
-//! `ozone apply`: creates and updates the volumes, buckets, users, groups, access keys and policies that a file declares.
+//! `ozone apply`: creates and updates the volumes, buckets, users and policies that a file declares.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -29,7 +29,7 @@ pub struct Config {
 enum Command {
     /// Print a settings file that describes the settings and shows their defaults, commented out
     ///
-    /// Prints the normal settings to a terminal. A file or a pipe also gets the advanced ones, unless --normal is given.
+    /// Prints the normal settings to a terminal. A file or a pipe also gets the advanced ones, except with --normal.
     Default {
         /// Include the advanced settings
         #[arg(long)]

@@ -1,7 +1,7 @@
 //! Makes a cluster's volumes, buckets, users, groups, access keys and policies match a file that declares them.
 //!
-//! `file` parses and validates the file, `plan` compares it with the cluster, and this module sends the changes. Nothing
-//! that the file omits is changed or deleted.
+//! `file` parses and validates the file, `plan` compares it with the cluster, and this module sends the changes.
+//! Nothing that the file omits is changed or deleted.
 
 mod buckets;
 mod file;

@@ -1,7 +1,8 @@
 //! Applies `cluster.apply` and the root credentials when a host starts.
 //!
-//! Every OM's process does this in the background, so the cluster gets them whichever OMs form the quorum. An S3 gateway
-//! on such a host does it too, before it serves, so that a client that waits for the gateway finds its key and buckets.
+//! Every OM's process does this in the background, so the cluster gets them whichever OMs form the quorum. An S3
+//! gateway on such a host does it too, before it serves, so that a client that waits for the gateway finds its key and
+//! its buckets.
 
 use std::path::Path;
 use std::time::Duration;
@@ -99,7 +100,7 @@ impl Startup {
     /// Does the part of `role` in applying the declarations. Call it before the role starts, once logging is set up.
     ///
     /// # Errors
-    /// Fails like [`Self::load`]. A failure to apply valid declarations is only logged, because the role must still run.
+    /// Fails like [`Self::load`]. A failure to apply valid declarations is only logged, so that the role still runs.
     pub async fn run(role: Role, settings: &Settings, env: &Env) -> std::result::Result<(), crate::Error> {
         let is_om = matches!(role, Role::Om(_));
         if !is_om && (role != Role::S3g || !settings.roles().contains(&Role::Om(1)) || !has_credentials(settings)) {
