@@ -272,7 +272,11 @@ def bootstrap_secret(root: Path) -> None:
             host.variables["OZONE__CLUSTER__ROLES"] = "s3g" if host is gateway else "scm,om"
             host.variables["OZONE__SCM__SAFEMODE_MIN_DATANODES"] = "0"
         flag = f"--bootstrap-secret-file {secret}"
-        for text, mode, cause in [("x" * 31, 0o600, "at least 32"), ("x" * 32, 0o644, "other users can access it")]:
+        for text, mode, cause in [
+            ("x" * 31, 0o600, "at least 32"),
+            ("x" * 4097, 0o600, "too large"),
+            ("x" * 32, 0o644, "other users can access it"),
+        ]:
             secret.write_text(text)
             secret.chmod(mode)
             h1.fails(f"server {flag}", cause)
@@ -353,3 +357,11 @@ def shared_secret(root: Path) -> None:
             host.start()
         h2.run("health --wait 1min")
         h2.wait_for_voters(2)
+
+        # A role that hangs is killed, and does not keep the later roles from stopping.
+        assert h2.process
+        children = h2.children()
+        os.kill(children["om"], signal.SIGSTOP)
+        h2.process.terminate()
+        assert h2.process.wait(120) == 1 and "om was killed" in h2.log.read_text()
+        assert not any(map(is_running, children.values()))
