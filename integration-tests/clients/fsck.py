@@ -166,14 +166,16 @@ def inspect_stores() -> None:
     rows = report(f"debug ldb --db {om} scan --cf key")
     files = [row for row in rows if "slices" in row["value"]]
     assert len(files) == 10 and files[0]["key"].endswith("kept") and files[0]["value"]["length"] == 20_000, rows
-    assert report(f"debug ldb --db {om} scan --cf key -s {rows[1]['key']} -e {rows[3]['key']}") == rows[1:4]
+    first, last = (rows[index]["key"].replace(" ", r"\x20") for index in (1, 3))
+    assert report(f"debug ldb --db {om} scan --cf key -s {first} -e {last}") == rows[1:4]
     assert report(f"debug ldb --db {om} scan --cf key --limit 2") == rows[:2]
     assert report(f"debug ldb --db {om} scan --cf key --count") == len(rows)
     assert "it has bucket" in ozone(f"debug ldb --db {om} scan --cf none", 3)
     assert "has no store" in ozone(f"debug ldb --db {DATA} ls", 1)
     for store in (om, scm):
-        tables = report(f"debug ldb --db {store} ls")
-        text = "".join(ozone(f"debug ldb --db {store} scan --cf {table}") for table in tables)
+        scans = [f"debug ldb --db {store} scan --cf {table}" for table in report(f"debug ldb --db {store} ls")]
+        with ThreadPoolExecutor(4) as pool:
+            text = "".join(pool.map(ozone, scans))
         assert "REDACTED" in text and '"error"' not in text, text
         assert os.environ["AWS_SECRET_ACCESS_KEY"] not in text and "PRIVATE KEY" not in text
 
@@ -183,9 +185,11 @@ def free_orphans() -> None:
     start = stop("om")
     subprocess.run(["cp", "-a", DATA / "om", DATA / "older"], check=True)
     start()
-    put("replicated", "later")
-    put("sharded", "later")
-    put("packed", "later")
+    # The gateway would use its live grants, which the copy has too: their blocks are not orphans until they expire.
+    wait_for("the OM serves", lambda: succeeds("sh bucket info /s3v/packed"))
+    for bucket in BUCKETS:
+        (DATA / "later").write_bytes(body(bucket, "later"))
+        ozone(f"sh key put /s3v/{bucket}/later {DATA / 'later'}")
     pack()
     start = stop("om")
     shutil.rmtree(DATA / "om")
