@@ -260,6 +260,9 @@ def high_availability(release: Release) -> None:
     objects = Objects("declared")
     objects.check(release.s3(), objects.put(release.s3()))
     placement_and_metrics(release)
+    release.wait(
+        "a scheduled backup", lambda: "COMPLETE" in release.exec("ozone-manager-0", "ozone admin backup list").split()
+    )
     with release.load(objects):
         evictions(release)
         before = release.addresses()

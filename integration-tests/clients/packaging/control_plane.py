@@ -27,6 +27,13 @@ class Api:
         tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=certificate))
         self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
 
+    def is_ready(self) -> bool:
+        try:
+            self._opener.open(f"{SERVER}/readyz", timeout=60).close()
+            return True
+        except OSError:
+            return False
+
     def attempt(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": kind}
@@ -83,12 +90,6 @@ def control_plane(directory: Path) -> Iterator[Api]:
             stack.callback(process.wait)
             stack.callback(process.kill)
 
-        def is_serving() -> bool:
-            try:
-                return api.attempt("GET", "/api/v1/namespaces/default")[0] == 200
-            except (OSError, ValueError):
-                return False
-
         start("etcd", "--data-dir=etcd --unsafe-no-fsync")
         start(
             "kube-apiserver",
@@ -98,7 +99,7 @@ def control_plane(directory: Path) -> Iterator[Api]:
             " --service-account-issuer=test --service-account-key-file=key.pem"
             " --service-account-signing-key-file=key.pem --disable-admission-plugins=TaintNodesByCondition",
         )
-        wait_for("the API server", is_serving)
+        wait_for("the API server", api.is_ready)
         common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         start("kube-controller-manager", f"{common} --controllers={CONTROLLERS} --pvclaimbinder-sync-period=1s")
         start("kube-scheduler", common)
