@@ -28,6 +28,9 @@ use crate::volume::DiskVolume;
 /// Interval between checks for whether a released volume is still referenced.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// LIMIT: how long shutdown waits for released volumes to close, in polls. Their disks may hang.
+const CLOSE_POLLS_MAX: u32 = 100;
+
 /// One opening of a disk volume, or a failed attempt.
 pub(crate) enum VolumeSlot {
     /// The volume is open. It may have failed since.
@@ -211,6 +214,17 @@ impl Shared {
                 tracing::warn!(volume = %path.display(), %error, "failed to start a thread to close a disk volume");
             }
         }
+    }
+
+    /// Waits for the released volumes to close, because RocksDB aborts if it is still in use when the process exits.
+    pub(crate) fn wait_for_released_volumes(&self) {
+        for _ in 0..CLOSE_POLLS_MAX {
+            if self.closing.lock().iter().all(|(_, thread)| thread.is_finished()) {
+                return;
+            }
+            std::thread::sleep(CLOSE_POLL_INTERVAL);
+        }
+        tracing::warn!("abandoning a failed disk volume at shutdown because it does not close");
     }
 
     /// Returns whether all volumes that were released at `path` have closed their files.

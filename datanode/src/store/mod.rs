@@ -535,6 +535,7 @@ impl Store {
                 );
             }
         }
+        self.shared.wait_for_released_volumes();
     }
 }
 
