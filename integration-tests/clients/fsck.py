@@ -86,14 +86,15 @@ def create_buckets() -> None:
     put("packed", *(f"dir/kept{number}" for number in range(8)))
 
 
-def containers(replication: str) -> list[int]:
-    """Returns the containers of a replication that have blocks."""
+def containers(replication: str, blocks: int = 1) -> list[int]:
+    """Returns the containers of a replication that have at least this many blocks."""
     listed = [found for found in report("admin container list -a") if found["replication"].startswith(replication)]
-    return [found["containerID"] for found in listed if found["numberOfBlocks"] and "DELET" not in found["state"]]
+    return [it["containerID"] for it in listed if it["numberOfBlocks"] >= blocks and "DELET" not in it["state"]]
 
 
 def pack() -> None:
-    small = wait_for("the small blocks are reported", lambda: containers("EC-SMALL"))
+    """Packs the small blocks of the first keys. A container with less data is never packed."""
+    small = wait_for("the small blocks are reported", lambda: containers("EC-SMALL", 8))
     ozone("admin container close " + " ".join(map(str, small)))
     wait_for("they are packed", lambda: not set(small) & set(containers("EC-SMALL")))
 

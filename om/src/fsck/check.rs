@@ -20,7 +20,7 @@ use ozone_kvstore::{Direction, Read};
 use ozone_proto::om::v1::{FsckContainer, FsckCounter, FsckPhase, FsckTotals};
 
 use super::Job;
-use super::cluster::{self, BATCH_MAX, Record};
+use super::cluster::{self, BATCH_MAX, Inspection, Record};
 use super::findings::{ContainerFindings, Findings};
 use crate::core::CoreError;
 use crate::core::command::Command;
@@ -107,43 +107,50 @@ impl<L: Log> Job<'_, L> {
         check.finish().await
     }
 
-    /// Compares a container's replicas with its references, which must be older than `record`.
-    async fn compare(&self, mut record: Record, referenced: &Referenced) -> Result<Compared, Error> {
-        let (id, nothing) = (record.id(), LocalSet::default());
+    /// Lists a container's replicas, and repeats that if they were moved or packed meanwhile. Otherwise, the `needed`
+    /// blocks would seem lost, and orphans would be overlooked. Updates `record` to the location that was listed.
+    async fn inspect(&self, record: &mut Record, needed: &LocalSet, measured: &LocalSet) -> Result<Inspection, Error> {
         for _ in 0..MOVES_MAX {
-            let inspection = record.inspect(self.datanodes, &nothing).await?;
-            let (holdings, is_live) = (inspection.holdings, record.is_live()?);
-            let damage = holdings.damage(&referenced.needed);
-            // A replica that was moved or packed during the listing is missing from it.
-            if damage.sets().iter().any(|set| set.iter().any(|local| !holdings.is_deleted(local))) {
-                let current = cluster::record(&*self.om.scm, id).await?;
-                if !current.has_same_location(&record) {
-                    record = current;
+            let inspection = record.inspect(self.datanodes, measured).await?;
+            let damage = inspection.holdings.damage(needed);
+            let is_damaged = damage.sets().iter().any(|set| set.iter().any(|it| !inspection.holdings.is_deleted(it)));
+            if is_damaged || record.is_live()? && !inspection.cause.is_empty() {
+                let current = cluster::record(&*self.om.scm, record.id()).await?;
+                if !current.has_same_location(record) {
+                    *record = current;
                     continue;
                 }
             }
-            let mut orphans = record.freeable(&holdings);
-            referenced.remove_from(&mut orphans);
-            let cause = match inspection.cause.is_empty() && !damage.is_empty() {
-                true => "the blocks were deleted, or the replicas lack them".to_owned(),
-                false => inspection.cause,
-            };
-            return Ok(Compared {
-                id,
-                candidates: ContainerFindings { damage, orphans, orphan_bytes: 0, cause },
-                blocks: referenced.needed.len(),
-                is_live,
-                is_partly_listed: holdings.is_partly_listed(),
-            });
+            return Ok(inspection);
         }
-        Err(Error::internal(format!("container {id} moved {MOVES_MAX} times while it was being listed")))
+        Err(Error::internal(format!("container {} moved {MOVES_MAX} times while it was being listed", record.id())))
+    }
+
+    /// Compares a container's replicas with its references, which must be older than `record`.
+    async fn compare(&self, mut record: Record, referenced: &Referenced) -> Result<Compared, Error> {
+        let nothing = LocalSet::default();
+        let Inspection { holdings, mut cause, .. } = self.inspect(&mut record, &referenced.needed, &nothing).await?;
+        let damage = holdings.damage(&referenced.needed);
+        let mut orphans = record.freeable(&holdings);
+        referenced.remove_from(&mut orphans);
+        if cause.is_empty() && !damage.is_empty() {
+            cause = "the blocks were deleted, or the replicas lack them".to_owned();
+        }
+        Ok(Compared {
+            id: record.id(),
+            candidates: ContainerFindings { damage, orphans, orphan_bytes: 0, cause },
+            blocks: referenced.needed.len(),
+            is_live: record.is_live()?,
+            is_partly_listed: holdings.is_partly_listed(),
+        })
     }
 
     /// Removes the orphans that are being deleted or are gone, and measures the others.
-    async fn confirm_orphans(&self, record: Record, found: &mut ContainerFindings) -> Result<(), Error> {
+    async fn confirm_orphans(&self, mut record: Record, found: &mut ContainerFindings) -> Result<(), Error> {
         found.orphans.subtract(&LocalSet::from_bitmap(&record.holdings.deleted));
         if !found.orphans.is_empty() {
-            let inspection = record.inspect(self.datanodes, &found.orphans).await?;
+            let nothing = LocalSet::default();
+            let inspection = self.inspect(&mut record, &nothing, &found.orphans).await?;
             found.orphans.intersect(&record.freeable(&inspection.holdings));
             found.orphan_bytes = if found.orphans.is_empty() { 0 } else { inspection.bytes };
         }
