@@ -2,6 +2,7 @@
 //!
 //! Each has a `check`, which changes nothing, a description of its `effect`, and a `run` that returns the next steps.
 
+use std::cmp::Ordering;
 use std::path::Path;
 use std::time::Duration;
 
@@ -235,6 +236,13 @@ async fn reason_to_stay(role: Role, is_named: bool, settings: &Settings, env: &E
         return Ok(Some("its data directory is empty, so it joins the group when it starts".to_owned()));
     }
     let credentials = load_credentials(role, settings, None, env).await?;
-    let (address, is_current) = recovery::find_running_group(&config, &credentials, env).await.map_err(failed(role))?;
-    Ok((is_current && !is_named).then(|| format!("it already belongs to the group at {address}")))
+    let (address, order) = recovery::find_running_group(&config, &credentials, env).await.map_err(failed(role))?;
+    Ok(match order {
+        Ordering::Equal if !is_named => Some(format!("it already belongs to the group at {address}")),
+        Ordering::Greater if !is_named => Some(format!(
+            "it was recovered or restored, and the group at {address} has the abandoned state; start this host, and \
+             run `ozone recover rejoin` on the others"
+        )),
+        _ => None,
+    })
 }

@@ -1,5 +1,6 @@
 //! The offline steps that recover a group after it has lost its quorum (docs/operations/recovery.md).
 
+use std::cmp::Ordering;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -104,18 +105,26 @@ pub async fn recover(config: &MemberConfig, credentials: &Credentials, env: &Env
     ))
 }
 
-/// Returns the address of another configured member that has a leader, and whether the member in `config.dir` belongs
-/// to the same generation.
+/// Returns the address of another configured member that has a leader, and how the generation in `config.dir` compares
+/// with that member's. A directory whose files are being moved aside counts as older.
 ///
 /// # Errors
 /// Fails if there is no such member within 15 s.
-pub async fn find_running_group(config: &MemberConfig, credentials: &Credentials, env: &Env) -> Result<(String, bool)> {
+pub async fn find_running_group(
+    config: &MemberConfig,
+    credentials: &Credentials,
+    env: &Env,
+) -> Result<(String, Ordering)> {
     let (local, deadline) = (prober(config, credentials, env), Instant::now() + LEADER_WAIT);
     loop {
         let states = probe(config, &local, env).await?;
         if let Some((address, group)) = joinable_group(&states) {
             let is_moving = env.disk.exists(&config.dir.join(PARTIAL));
-            return Ok((address.to_owned(), !is_moving && group.generation == generation::load(env, &config.dir)?));
+            let order = match is_moving {
+                true => Ordering::Less,
+                false => generation::load(env, &config.dir)?.cmp(&group.generation),
+            };
+            return Ok((address.to_owned(), order));
         }
         if states.is_empty() || Instant::now() >= deadline {
             let text = format!(
