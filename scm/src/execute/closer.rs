@@ -238,15 +238,20 @@ impl Closer {
         let (no_nodes, mut lost, mut placement_cache) = (BTreeSet::new(), None, HashMap::new());
         let mut transitions = Transitions::default();
         let (store, ids) = (self.scm.log.store(), ids.into_iter().collect::<Vec<_>>());
+        let last_lost = Recovery::read(&*store).map_err(storage_error)?.last_container;
         for container in container::get_many(&*store, &ids) {
             let (id, container) = container.map_err(storage_error)?;
-            let Some(container) = container else {
-                match id.get() <= Recovery::read(&*store).map_err(storage_error)?.last_container {
+            let Some(mut container) = container else {
+                match id.get() <= last_lost {
                     true => self.scm.adoptions.add_unrecorded(id),
                     false => self.warn_unknown_container(id),
                 }
                 continue;
             };
+            if id.get() <= last_lost {
+                // The lost history may also have moved or packed the replicas of a container that was already closed.
+                container.opened_ms = 0;
+            }
             let is_open = container.state == ContainerState::Open;
             let full_placement = match placement_cache.get(&container.replication) {
                 _ if !is_open || container.members.len() >= container.replication.replicas() => false,
