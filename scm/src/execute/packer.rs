@@ -123,8 +123,12 @@ impl Packer {
             };
             if let Some(step) = self.next_step(leading, &packing, target, active)? {
                 // ORDER: the labels before the switch, because they are the only other record of the new location.
-                if step == Step::Activate && !labeler::finalize(&self.scm, leading, &self.get(target)?, id).await {
-                    continue;
+                if step == Step::Activate {
+                    let is_labeled = labeler::finalize(&self.scm, leading, &self.get(target)?, id).await;
+                    // The source may have gained blocks during that wait.
+                    if !is_labeled || self.next_step(leading, &packing, target, active)? != Some(step) {
+                        continue;
+                    }
                 }
                 tracing::info!(container = %id, packed_container = %target, ?step, "advancing the packing of small blocks");
                 self.scm.log.propose(None, Command::AdvancePacking { container: id, target, step }).await?;
