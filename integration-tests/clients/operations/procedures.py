@@ -149,7 +149,7 @@ class Procedures:
         self.follow("backup.md#Make a backup", replace=TARGET)
         old_load, period = self.load, (started, time.monotonic())
         for pin in [] if is_pinned else self.cluster.admin("backup pins"):
-            self.hosts["h1"].run(f"ozone admin backup unpin {pin['id']} --yes")
+            self.hosts["h1"].run(f"ozone admin backup unpin {pin['name']} --yes")
         self.gateways.call(lambda s3: s3.delete_object(Bucket=BUCKET, Key=victim))
         self.put("after-the-backup", contents((1, 50_000)))
         time.sleep(self.read_token_ttl + (10 if is_pinned else 1))

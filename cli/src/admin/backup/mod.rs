@@ -52,7 +52,8 @@ pub enum Command {
     Pins,
     /// Remove the pin of a backup, and keep the backup
     Unpin {
-        /// ID of the backup
+        /// ID of the backup, or the name of its pin as `pins` lists it
+        #[arg(value_parser = |text: &str| text.strip_prefix("backup/").unwrap_or(text).parse::<BackupId>())]
         id: BackupId,
         #[command(flatten)]
         consent: Consent,
