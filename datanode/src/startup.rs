@@ -5,16 +5,17 @@
 //! index or a full disk), the volume is therefore simply opened again from the beginning.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use ozone_common::env::Env;
-use ozone_common::id::ContainerId;
+use ozone_common::id::{ContainerId, DiskVolumeId};
 use ozone_common::reserve::{Reserve, SLICES};
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::rocks::{MemoryBudget, RocksOptions, RocksStore};
+use parking_lot::Mutex;
 
 use crate::background::balancer::Balancer;
 use crate::background::maintenance::MaintenanceWorker;
@@ -29,7 +30,7 @@ use crate::replica::segment_writer::SegmentWriter;
 use crate::replica::volumes::VolumeSlot;
 use crate::replica_state::Replica;
 use crate::store::{Options, Owner, Store, VolumeConfig};
-use crate::volume::{DiskVolume, IoTracker, OpenError, OpenIndex, VolumeOpener};
+use crate::volume::{DiskVolume, IoTracker, OpenError, OpenIndex, VolumeOpener, identity};
 
 /// Interval between checks for whether a volume hangs while it is being opened.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,14 +39,16 @@ const INDEX_CACHE_BYTES: usize = 32 << 20;
 const INDEX_WRITE_BYTES: usize = 16 << 20;
 
 type OpenResult = Result<(DiskVolume, Vec<Arc<Replica>>), OpenError>;
+/// The directory of each volume among those that are opened together.
+type Claims = Arc<Mutex<BTreeMap<DiskVolumeId, PathBuf>>>;
 
 impl Store {
     /// Opens the disk volumes, recovers them and starts the store's threads. Blocks on disk I/O, which can take several
     /// seconds after a crash.
     ///
     /// # Errors
-    /// Fails if no volume is usable, or if a new volume belongs to another cluster or datanode. If only some volumes
-    /// fail to open, the store starts and reports them as failed.
+    /// Fails if no volume is usable, if a new volume belongs to another cluster or datanode, or if two directories are
+    /// the same volume. If only some volumes fail to open, the store starts and reports them as failed.
     pub fn open(volumes: Vec<VolumeConfig>, owner: Owner, options: Options, env: Env) -> Result<Self, Error> {
         let memory = MemoryBudget::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
         let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
@@ -75,7 +78,8 @@ impl Store {
     pub(crate) fn attach<G>(&self, config: &VolumeConfig, pause_replication: impl FnOnce() -> G) -> Result<(), Error> {
         let shared = self.shared();
         let number = shared.slots.read().len();
-        let opened = start_open(number, config, &shared.options, &self.opener)?.wait(shared.options.disk_timeout);
+        let pending = start_open(number, config, &shared.options, &self.opener, Claims::default())?;
+        let opened = pending.wait(shared.options.disk_timeout);
         let (volume, found) = opened.map_err(|(OpenError::Foreign(error) | OpenError::Failed(error))| error)?;
         let _paused = (!found.is_empty()).then(pause_replication);
         let volume = Arc::new(volume);
@@ -108,10 +112,20 @@ fn start_open(
     config: &VolumeConfig,
     options: &Options,
     opener: &VolumeOpener,
+    claims: Claims,
 ) -> Result<PendingOpen, Error> {
     let (config, queue_bytes) = (config.clone(), options.write_queue_bytes);
     let VolumeOpener { owner, env, open_index } = opener.clone();
     PendingOpen::spawn(env, move |env, accesses| {
+        // A volume that is open under two paths would have its replicas discarded as duplicates of themselves.
+        let id = identity::load_or_create(env, &config.path, &owner, &config.admission)?;
+        if let Some(other) = claims.lock().insert(id, config.path.clone()) {
+            return Err(OpenError::Foreign(Error::invalid(format!(
+                "`{}` and `{}` are the same disk volume; correct the mounts, or list only one in `datanode.volumes`",
+                other.display(),
+                config.path.display()
+            ))));
+        }
         let open = || DiskVolume::open(number, &config, &owner, queue_bytes, env, accesses, &*open_index);
         retry_with_reserve(&config, env, || open_and_recover(env, open))
     })
@@ -124,7 +138,9 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
     // A container can have two local replicas after a crash during a move between volumes, or after a failed disk comes
     // back.
     let mut duplicates = Vec::new();
-    let pending = configs.iter().enumerate().map(|(number, config)| start_open(number, config, &options, opener));
+    let claims = Claims::default();
+    let pending =
+        configs.iter().enumerate().map(|(number, config)| start_open(number, config, &options, opener, claims.clone()));
     let pending = pending.collect::<Result<Vec<_>, _>>()?;
     let opened: Vec<_> = pending.into_iter().map(|task| task.wait(options.disk_timeout)).collect();
     for (config, opened) in configs.iter().zip(opened) {
@@ -266,5 +282,26 @@ impl Store {
         }
         let workers = shared.volumes().map(|volume| MaintenanceWorker::new(shared.clone(), volume)).collect();
         Ok((Self::new(shared, opener), writers, workers))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::id::{ClusterId, DatanodeId};
+
+    use super::*;
+    use crate::store::Admission;
+
+    #[test]
+    fn refuses_a_volume_under_two_paths() {
+        let (root, env) = (tempfile::tempdir().unwrap(), Env::system());
+        let (real, link) = (root.path().join("real"), root.path().join("link"));
+        let owner = Owner { cluster: ClusterId::from_bytes([1; 16]), datanode: DatanodeId::from_bytes([2; 16]) };
+        identity::create(&*env.disk, &real, &owner, DiskVolumeId::from_bytes([3; 16])).unwrap();
+        std::os::unix::fs::symlink(&real, &link).unwrap();
+        let config =
+            |path| VolumeConfig { path, media: None, reserved_bytes: 1 << 20, admission: Admission::default() };
+        let error = Store::open(vec![config(real), config(link)], owner, Options::default(), env).err().unwrap();
+        assert!(error.message.contains("are the same disk volume"), "{error}");
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn check_present(disk: &dyn Disk, path: &Path, id: DiskVolumeId) -> i
 
 /// Reads and validates the identity of the volume at `path`. Creates an identity if the directory is missing or empty,
 /// and `admission` allows that.
-pub(super) fn load_or_create(
+pub(crate) fn load_or_create(
     env: &Env,
     path: &Path,
     owner: &Owner,
