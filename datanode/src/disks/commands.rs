@@ -186,15 +186,16 @@ impl Change<'_> {
             return Ok(());
         }
         self.require_check(is_permitted)?;
+        // ORDER: restart the history before the old volume is given up, because a crash may follow.
+        if old.is_some() {
+            crate::volume_history::reset(&disks.env, &disks.data)?;
+        }
         // ORDER: record the ID before the directory has it. After a crash in between, the volume counts as missing.
         let id = DiskVolumeId::random(&*disks.env.rng);
         self.record(id)?;
         if let Err(error) = identity::create(&*disks.env.disk, self.path(), &disks.owner, id) {
             disks.update_list(|list| *list = before)?;
             return self.refuse(format_args!("cannot be written by the datanode's user: {error}"));
-        }
-        if old.is_some() {
-            crate::volume_history::reset(&disks.env, &disks.data)?;
         }
         self.open(id, old)
     }
