@@ -126,6 +126,9 @@ pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
     let mut restore = runtime.block_on(Restore::plan(&settings, &backup, roles, &env))?;
     if !args.dry_run {
         if !args.yes {
+            for warning in restore.warnings() {
+                eprintln!("warning: {warning}");
+            }
             confirm(&effect(&backup.manifest, &restore.roles()))?;
         }
         runtime.block_on(restore.run())?;

@@ -95,7 +95,14 @@ impl<'a> Restore<'a> {
 
     /// Returns what the backup lacks, and which of its keys are not restored.
     pub fn warnings(&self) -> Vec<String> {
-        [self.backup.manifest.warnings.clone(), self.keys.warnings.clone()].concat()
+        let manifest = &self.backup.manifest;
+        let mut warnings = [manifest.warnings.clone(), self.keys.warnings.clone()].concat();
+        let restores_om = self.managers.iter().any(|manager| manager.section == Section::Om);
+        if restores_om && manifest.pinned_until_ms <= self.env.clock.now_ms() {
+            let state = if manifest.pinned_until_ms == 0 { "has no pin" } else { "is older than its pin's duration" };
+            warnings.push(format!("the backup {state}, so keys that were deleted since then may be unreadable"));
+        }
+        warnings
     }
 
     /// Performs the restore. Blocks on disk I/O between its awaits.
