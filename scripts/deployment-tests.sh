@@ -17,7 +17,7 @@ skip() {
     exit 2
 }
 
-"${tests[@]}" first_put shared_secret expired_host expiry backup_of_three_managers
+"${tests[@]}" first_put bootstrap_secret shared_secret expired_host expiry backup_of_three_managers
 "${tests[@]}" rebuild_scm rebuild_with_new_root restore_older_scm restore_and_release
 command -v ip >/dev/null || skip "the package iproute2 is not installed"
 command -v tcpdump >/dev/null || skip "the package tcpdump is not installed"

@@ -22,11 +22,6 @@ fn standalone_server_supervises_its_roles() {
 }
 
 #[test]
-fn bootstrap_secret_never_founds_a_second_cluster() {
-    scenario("bootstrap_secret");
-}
-
-#[test]
 fn server_applies_declarations_and_reloads_its_settings() {
     scenario("declarations");
 }

@@ -2,10 +2,8 @@
 
 use ozone_common::env::Env;
 use ozone_common::{ErrorCode, Result};
-use ozone_proto::scm::v1::enrollment_client::EnrollmentClient;
 use ozone_proto::scm::v1::{self as wire, scm_request::Op};
 use ozone_rpc::pki::{JoinToken, PrivateKey};
-use ozone_rpc::status::from_status;
 use ozone_rpc::tls::Tls;
 
 use super::test_cluster::{DAY_MS, TestCluster, authority, seed};
@@ -22,9 +20,7 @@ fn requests(words: &str) -> Vec<wire::RoleRequest> {
 }
 
 async fn join(cluster: &TestCluster, token: &JoinToken, roles: Vec<wire::RoleRequest>) -> Result<wire::JoinedHost> {
-    let request = wire::JoinHostRequest { secret: token.secret.to_vec().into(), roles };
-    let response = EnrollmentClient::new(cluster.channel(&Tls::pinned(token.root)).await?).join_host(request).await;
-    Ok(response.map_err(|status| from_status(&status))?.into_inner())
+    cluster.join_host_over(&Tls::pinned(token.root), token, roles).await
 }
 
 #[tokio::test]

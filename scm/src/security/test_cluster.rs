@@ -132,6 +132,17 @@ impl TestCluster {
         Ok(response.map_err(|status| from_status(&status))?.into_inner())
     }
 
+    pub(crate) async fn join_host_over(
+        &self,
+        tls: &Tls,
+        token: &JoinToken,
+        roles: Vec<wire::RoleRequest>,
+    ) -> Result<wire::JoinedHost> {
+        let request = wire::JoinHostRequest { secret: token.secret.to_vec().into(), roles };
+        let response = EnrollmentClient::new(self.channel(tls).await?).join_host(request).await;
+        Ok(response.map_err(|status| from_status(&status))?.into_inner())
+    }
+
     /// Registers datanode `n` on a new heartbeat stream, and closes the stream.
     pub(crate) async fn register(&self, tls: &Tls, n: u8) -> Result<()> {
         let address = NodeAddress { datanode: vec![n; 16].into(), host: "127.0.0.1".into(), data_port: 1000 };

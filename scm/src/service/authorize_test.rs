@@ -30,7 +30,7 @@ const OTHER_PROTOS: [&str; 3] = [
 
 const HOLDERS: &str = "om scm datanode s3g httpfs admin";
 /// The callers that may run the operations of a session. All others must be refused.
-const OPERATIONS: [(&str, &str); 6] = [
+const OPERATIONS: [(&str, &str); 7] = [
     ("httpfs", "announce_gateway"),
     ("om", "allocate_blocks report_failed_replicas queue_deletes compare_marks get_holdings"),
     (
@@ -55,6 +55,7 @@ const OPERATIONS: [(&str, &str); 6] = [
 const METHODS: [(&str, &str); 6] = [
     ("Heartbeats.Stream", "datanode"),
     ("Enrollment.Join", "anonymous user om scm datanode s3g httpfs admin"),
+    ("Enrollment.JoinHost", "anonymous user om scm datanode s3g httpfs admin"),
     ("Members.Talk", "scm"),
     ("Members.FetchSnapshot", "scm"),
     ("Members.Describe", "scm"),
@@ -125,6 +126,10 @@ async fn call_method(cluster: &TestCluster, method: &str, tls: &Tls, n: u8) -> R
         "Enrollment.Join" => {
             let (token, key) = (cluster.token("om", 1, "").await, PrivateKey::generate()?);
             return cluster.join_over(tls, &token, "om", "", &key).await.map(drop);
+        }
+        "Enrollment.JoinHost" => {
+            let token = cluster.token("host", 1, "").await;
+            return cluster.join_host_over(tls, &token, Vec::new()).await.map(drop);
         }
         "Members.Talk" => {
             let first = raft::MessageBatch { greeting: Some(greeting), messages: Vec::new() };
