@@ -106,9 +106,16 @@ async fn set_up(
     settings.cluster.certificates.iter().filter(|base| base.exists()).for_each(|base| restrict_or_warn(base));
     let founding = Founding { settings, admin: None, env };
     if standalone && founding.existing()?.is_none() {
+        ensure!(
+            token.is_none(),
+            "--standalone would create a new cluster; to join one with the token, omit the option"
+        );
         founding.check().await?;
         let cluster = founding.create()?.cluster;
         tracing::info!(%cluster, "created a new cluster");
+    }
+    if let Some(certificates) = HostCertificates::new(settings, env).filter(|_| standalone) {
+        certificates.replace_expired()?;
     }
     // A token comes first, because the cluster may have replaced the root that the secret yields.
     if let Some(token) = token {

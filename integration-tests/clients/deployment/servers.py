@@ -225,6 +225,7 @@ def init_and_join(root: Path) -> None:
 def standalone(root: Path) -> None:
     with servers(root, 2) as (host, other):
         host.variables["OZONE__CLUSTER__MANAGERS"] = host.address
+        host.fails("server --standalone --join-token unused", "would create a new cluster")
         host.config.write_text(SETTINGS + '[telemetry]\naudit_file = "data/audit.log"\n')
         host.start("--standalone")
         host.wait_until_ready()

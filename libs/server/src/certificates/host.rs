@@ -151,6 +151,21 @@ impl<'a> HostCertificates<'a> {
         Ok(())
     }
 
+    /// Replaces the roles' expired certificates with the root's key in the directory of this host's SCM, if it has one.
+    ///
+    /// # Errors
+    /// Fails if a file is corrupt or cannot be written.
+    pub fn replace_expired(&self) -> Result<()> {
+        let Some(issuer) = Issuer::load([self.path(SCM).as_path()], self.env)? else { return Ok(()) };
+        let now_ms = self.env.clock.now_ms();
+        for (role, identity) in self.identities()? {
+            if let Some(identity) = identity.filter(|identity| role != SCM && identity.is_expired(now_ms)) {
+                issuer.refresh(&self.holder(role, identity.subject.id), &self.settings.scm)?;
+            }
+        }
+        self.refresh_admin()
+    }
+
     /// Returns whether every role has an unexpired certificate and trusts the root of `token`.
     fn has_joined(&self, identities: &[(Role, Option<Identity>)], token: &JoinToken) -> bool {
         let now_ms = self.env.clock.now_ms();
@@ -245,5 +260,39 @@ impl<'a> HostCertificates<'a> {
         let admin = self.admin(current.as_ref().map(|identity| identity.subject.id.as_str()));
         issuer.refresh(&admin, &self.settings.scm)?;
         Directory::new(self.base, self.env).save_roots(&issuer.roots())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use ozone_common::env::Clock;
+
+    use super::*;
+
+    struct FixedClock(u64);
+
+    impl Clock for FixedClock {
+        fn now_ms(&self) -> u64 {
+            self.0
+        }
+        fn boot(&self) -> Duration {
+            Duration::ZERO
+        }
+    }
+
+    #[test]
+    fn a_host_with_an_scm_replaces_its_expired_certificates() {
+        let (directory, env, mut settings) = (tempfile::tempdir().unwrap(), Env::system(), Settings::default());
+        settings.cluster.certificates = Some(directory.path().to_owned());
+        HostCertificates::new(&settings, &env).unwrap().found(None).unwrap();
+        let later_ms = env.clock.now_ms() + 2 * settings.scm.certificate_lifetime.as_millis();
+        let later = Env { clock: Arc::new(FixedClock(later_ms)), ..env };
+        let certificates = HostCertificates::new(&settings, &later).unwrap();
+        assert!(certificates.needs_join().unwrap());
+        certificates.replace_expired().unwrap();
+        assert!(!certificates.needs_join().unwrap());
     }
 }
