@@ -219,6 +219,24 @@ pub fn bootstrap(settings: &Settings, secret: &[u8], env: &Env) -> Result<(), Er
     certificates.issue_from_secret(secret).map_err(host_error)
 }
 
+/// Warns of the data of an OM or an SCM that this host does not run, because a failure to resolve a name or to find a
+/// local address also makes a manager take itself for another host.
+fn warn_of_idle_managers(settings: &Settings) {
+    if settings.is_manager() || settings.cluster.managers.is_empty() || !settings.cluster.roles.is_empty() {
+        return;
+    }
+    for (directory, label) in [Role::Scm(1), Role::Om(1)].into_iter().flat_map(|role| data_directories(role, settings))
+    {
+        if directory.join(label).exists() {
+            tracing::warn!(
+                path = %directory.display(), host = settings.cluster.host,
+                "not starting the {label} whose data is on this host, because the host is not in `cluster.managers`; \
+                 if it is a manager, set `cluster.host` to its entry and restart"
+            );
+        }
+    }
+}
+
 /// Checks that every role of the host has credentials.
 ///
 /// # Errors
@@ -227,6 +245,7 @@ pub fn check_set_up(settings: &Settings, env: &Env) -> Result<(), Error> {
     if settings.data_directory().join(UNFINISHED).exists() {
         return Err(Error::Host("`ozone init` was interrupted on this host; run it again".to_owned()));
     }
+    warn_of_idle_managers(settings);
     let missing = match HostCertificates::new(settings, env).map(|certificates| certificates.missing()) {
         Some(roles) if !roles.is_empty() => {
             let names: Vec<&str> = roles.iter().map(|role| role.command()).collect();
