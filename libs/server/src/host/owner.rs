@@ -20,18 +20,23 @@ pub fn become_owner(settings: &Settings) -> Result<(), Error> {
     crate::keep_new_files_private();
     let Settings { cluster, om, scm, datanode, .. } = settings;
     let mut directories = cluster.data.iter().chain(&cluster.certificates).chain([&om.data, &scm.data, &datanode.data]);
-    directories.find(|directory| directory.exists()).map_or(Ok(()), |directory| switch_to_owner(directory))
+    let existing = directories.find(|directory| directory.exists()).map(|directory| directory.as_path());
+    existing.or_else(|| nearest_existing(cluster.data.as_deref()?)).map_or(Ok(()), switch_to_owner)
 }
 
-/// Runs `work` on another thread, which acts as the owner of `path` if the caller is root and `path` exists.
+/// Returns `path` if it exists, or else the directory in which it would be created.
+fn nearest_existing(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|ancestor| ancestor.exists())
+}
+
+/// Runs `work` on another thread, which acts as the owner of `path` if the caller is root. A missing path has the owner
+/// of its nearest existing ancestor.
 ///
 /// # Errors
 /// Returns [`Error::Host`] if the kernel refuses the change.
 pub fn as_owner<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, Error> {
     let switch_and_work = || -> Result<T, Error> {
-        if path.exists() {
-            switch_to_owner(path)?;
-        }
+        nearest_existing(path).map_or(Ok(()), switch_to_owner)?;
         Ok(work())
     };
     let outcome = std::thread::scope(|scope| scope.spawn(switch_and_work).join());
