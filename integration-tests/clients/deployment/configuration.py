@@ -98,6 +98,9 @@ def apply_example(host: Server, endpoint: str) -> None:
         "changes made: 5",
     ]
     assert host.run(f"apply {file}") == "nothing to change\n"
+    write(file, '[groups.analysts]\nusers = ["bob"]\n[groups.others]\nusers = ["carol"]\n')
+    moves = [change["detail"] for change in host.json(f"apply {file} --dry-run")["changes"]]
+    assert moves == ["add user carol", "remove user carol"], moves
     wait_for("the old secret is refused", lambda: error_of(etl) == "SignatureDoesNotMatch")
 
 

@@ -39,6 +39,8 @@ impl Planner<'_> {
                 self.list(&List { identity, add, remove }, &current.others, users);
             }
         }
+        // ORDER: removals come last, because a user without a policy is unrestricted, also between two groups.
+        self.defer_removals();
         Ok(())
     }
 
@@ -60,7 +62,6 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// ORDER: names are added first, so that a user whose policy is replaced is never without one.
     fn list(&mut self, list: &List<'_>, current: &[String], declared: &[String]) {
         let (kind, name) = list.identity;
         for ((change, verb), from, except) in [(list.add, declared, current), (list.remove, current, declared)] {

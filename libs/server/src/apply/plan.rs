@@ -69,6 +69,15 @@ impl<'a> Planner<'a> {
         self.changes.push(Change { action: "update", kind, name: name.to_owned(), detail, request });
     }
 
+    /// Moves the changes that detach a policy or remove a group's user after the other changes planned so far.
+    pub fn defer_removals(&mut self) {
+        let removals = [om::IdentityChange::DetachPolicy as i32, om::IdentityChange::RemoveUser as i32];
+        self.changes.sort_by_key(|change| match &change.request {
+            Request::ChangeIdentity(request) => removals.contains(&request.change),
+            _ => false,
+        });
+    }
+
     /// Records that a declaration cannot be applied, which keeps all others from being applied too.
     pub fn refuse(&mut self, (kind, name): Subject<'_>, reason: impl fmt::Display) {
         self.refusals.push(format!("{kind} {name}: {reason}"));
