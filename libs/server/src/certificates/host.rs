@@ -266,22 +266,10 @@ impl<'a> HostCertificates<'a> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::time::Duration;
 
-    use ozone_common::env::Clock;
+    use ozone_common::env::ManualClock;
 
     use super::*;
-
-    struct FixedClock(u64);
-
-    impl Clock for FixedClock {
-        fn now_ms(&self) -> u64 {
-            self.0
-        }
-        fn boot(&self) -> Duration {
-            Duration::ZERO
-        }
-    }
 
     #[test]
     fn a_host_with_an_scm_replaces_its_expired_certificates() {
@@ -289,7 +277,7 @@ mod tests {
         settings.cluster.certificates = Some(directory.path().to_owned());
         HostCertificates::new(&settings, &env).unwrap().found(None).unwrap();
         let later_ms = env.clock.now_ms() + 2 * settings.scm.certificate_lifetime.as_millis();
-        let later = Env { clock: Arc::new(FixedClock(later_ms)), ..env };
+        let later = Env { clock: Arc::new(ManualClock::at(later_ms)), ..env };
         let certificates = HostCertificates::new(&settings, &later).unwrap();
         assert!(certificates.needs_join().unwrap());
         certificates.replace_expired().unwrap();
