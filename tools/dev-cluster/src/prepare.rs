@@ -51,7 +51,7 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
     let file = Some(home.settings_file()).filter(|path| env.disk.exists(path));
     let is_restart = file.is_some();
     let is_initialized = is_restart && lock.is_some();
-    let mut settings = load_settings(file, spec)?;
+    let mut settings = load_settings(file, spec, &home)?;
     apply_spec(&mut settings, spec, &home, is_restart)?;
     let declared = Startup::load(&settings)?;
     let reservations = reserve_ports(&mut settings, spec, is_restart, env)?;
@@ -85,10 +85,14 @@ pub(crate) fn prepare(spec: &ClusterSpec, env: &Env) -> Result<Prepared, Error> 
 
 /// Loads the saved settings, the environment and the flags. Unless one of them sets `fs.root_mode`, every user may write
 /// to the HDFS root.
-fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec) -> Result<Settings, Error> {
+fn load_settings(file: Option<PathBuf>, spec: &ClusterSpec, home: &Home) -> Result<Settings, Error> {
     let sources = Sources { flags: spec.set.clone(), ..Sources::of_process(file) };
     let (mut settings, origins) = (Settings::load(&sources)?, Origins::load(&sources)?);
     settings.cap_memory_budgets(&origins);
+    // Without a settings file, the default would be in the working directory.
+    if !origins.is_set("backup.key_file") {
+        settings.backup.key_file = home.file("backup.key");
+    }
     if !origins.is_set("fs.root_mode") {
         (settings.fs.root_mode, settings.om.filesystem_root_mode) = (1777, 0o1777);
     }
@@ -370,6 +374,7 @@ mod tests {
         .unwrap();
         assert_eq!(first.settings.dev.datanode_data_binds.len(), 2);
         assert_eq!(first.settings.fs.root_mode, 1777);
+        assert_eq!(first.settings.backup.key_file, first.home.file("backup.key"));
         assert!(first.settings.om.admins.contains(&invoking_user()));
         let (chosen, cluster) = (first.settings.clone(), first.credentials.cluster);
         assert!(prepare_error(&spec(data.clone())).contains("is already running"));
