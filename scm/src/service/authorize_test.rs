@@ -30,7 +30,7 @@ const OTHER_PROTOS: [&str; 3] = [
 
 const HOLDERS: &str = "om scm datanode s3g httpfs admin";
 /// The callers that may run the operations of a session. All others must be refused.
-const OPERATIONS: [(&str, &str); 7] = [
+const OPERATIONS: [(&str, &str); 6] = [
     ("httpfs", "announce_gateway"),
     ("om", "allocate_blocks report_failed_replicas queue_deletes compare_marks get_holdings"),
     (
@@ -52,7 +52,7 @@ const OPERATIONS: [(&str, &str); 7] = [
     ("admin scm", "issue_certificate checkpoint"),
 ];
 /// The callers that may call the other gRPC methods.
-const METHODS: [(&str, &str); 6] = [
+const METHODS: [(&str, &str); 7] = [
     ("Heartbeats.Stream", "datanode"),
     ("Enrollment.Join", "anonymous user om scm datanode s3g httpfs admin"),
     ("Enrollment.JoinHost", "anonymous user om scm datanode s3g httpfs admin"),
