@@ -8,6 +8,12 @@ use serde::Deserialize;
 
 use super::{cargo, output, tree};
 
+const INTRODUCTION: &str = "\
+The program `ozone` contains these crates, and C and C++ libraries that they bundle. If a library offers a choice of
+licences, as RocksDB does, O3 uses it under the permissive one and not under the GPL or the AGPL.
+
+";
+
 #[derive(Deserialize)]
 struct Metadata {
     packages: Vec<Package>,
@@ -32,8 +38,7 @@ pub(super) fn collect(root: &Path) -> Result<String> {
     let metadata = run(&format!("metadata --format-version=1 --locked --filter-platform {platform}"))?;
     let metadata: Metadata = serde_json::from_str(&metadata).context("failed to parse the output of cargo metadata")?;
 
-    let mut report =
-        "The program `ozone` contains these crates, and the C and C++ libraries that they bundle.\n\n".to_owned();
+    let mut report = INTRODUCTION.to_owned();
     let mut sources_by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for Package { name, version, license, source, manifest_path } in &metadata.packages {
         let tag = format!("v{version}");
