@@ -47,6 +47,8 @@ class Cluster:
         """Starts a host that has empty disks, and does not have O3."""
         host = self._network.boot(name, {"/packages": self.packages, "/backup": self.backups})
         shutil.copy(Path(__file__).with_name("systemctl.py"), host.path("/usr/local/bin/systemctl"))
+        # Syncing the package's files and indexing its man pages would take most of the test's time.
+        host.run("echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/test; rm -f /var/lib/man-db/auto-update")
         for disk in DISKS:
             self.insert_disk(host, disk)
         return host
