@@ -1,5 +1,6 @@
 """Recovers clusters as docs/operations/recovery.md describes, and compares them with a model of their objects."""
 
+import itertools
 import json
 import random
 import shutil
@@ -129,6 +130,19 @@ def names_in(directory: Path) -> set[Path]:
     return set(directory.rglob("*"))
 
 
+def wait_for_marks(host: Server) -> None:
+    """Waits until the host's datanode has stored a high-water mark that covers all earlier changes of the OM."""
+    (path,) = host.data.rglob("MARKS")
+    versions, quotas = set(), itertools.count(1000)
+
+    def has_saved_twice() -> bool:
+        versions.add(path.read_text())
+        host.run(f"sh volume setquota /s3v --namespace-quota {next(quotas)}")
+        return len(versions) > 2
+
+    wait_for("the datanode has stored its marks", has_saved_twice)
+
+
 def lost_quorum(root: Path) -> None:
     """One member survives with an older state, one has lost its disk, and one returns with the abandoned state."""
     with cluster(root, 3) as model:
@@ -137,6 +151,7 @@ def lost_quorum(root: Path) -> None:
         first.fails("recover om --yes", "`ozone server` is running")
         first.kill()
         returning.run("sh volume create /given-up")
+        wait_for_marks(returning)
         assert "already belongs" in first.run("recover rejoin --yes")
         first.fails("recover om --yes", "needs no recovery")
         lose([wiped], "om", "scm")

@@ -45,8 +45,8 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum PeerState {
     /// The member belongs to a group. `has_leader` is set if that group has a leader at an address other than the
-    /// probing member's.
-    InGroup { group: Lineage, has_leader: bool },
+    /// probing member's. `is_voter` is set if the member's own log makes it a voter.
+    InGroup { group: Lineage, has_leader: bool, is_voter: bool },
     /// The member has no group and may found one. The string is its advertised address.
     Candidate(String),
     /// The member has no group and is waiting to join one, or it is the probing member itself.
@@ -69,7 +69,7 @@ enum Decision {
 /// Returns the latest generation among the probed members and the address of one of its members, if it has a leader.
 pub(super) fn joinable_group(states: &[(String, PeerState)]) -> Option<(&str, Lineage)> {
     let groups = states.iter().filter_map(|(address, state)| match state {
-        PeerState::InGroup { group, has_leader } => Some((address.as_str(), *group, *has_leader)),
+        PeerState::InGroup { group, has_leader, .. } => Some((address.as_str(), *group, *has_leader)),
         _ => None,
     });
     let (address, group, has_leader) = groups.max_by_key(|(_, group, has_leader)| (group.generation, *has_leader))?;
@@ -120,7 +120,11 @@ async fn probe(local: &LocalMember, address: &str) -> Result<(String, PeerState)
 fn classify(local: &LocalMember, reply: &Description) -> PeerState {
     let other = reply.answer.as_ref().filter(|answer| answer.member != local.member.as_bytes()[..]);
     match (reply.unfounded, other) {
-        (None, _) => PeerState::InGroup { group: Lineage::of(reply), has_leader: join::has_leader(local, reply) },
+        (None, _) => PeerState::InGroup {
+            group: Lineage::of(reply),
+            has_leader: join::has_leader(local, reply),
+            is_voter: join::is_from_voter(reply),
+        },
         (Some(Unfounded { may_found: true }), Some(other)) => PeerState::Candidate(other.address.clone()),
         (Some(_), _) => PeerState::Empty,
     }
@@ -343,7 +347,7 @@ mod tests {
     #[test]
     fn only_lowest_candidate_founds_and_only_if_no_group_exists() {
         let lineage = Lineage { founder: MemberId(7), generation: 0 };
-        let group = |has_leader| PeerState::InGroup { group: lineage, has_leader };
+        let group = |has_leader| PeerState::InGroup { group: lineage, has_leader, is_voter: true };
         let candidate = |address: &str| PeerState::Candidate(address.to_owned());
         let kinds = [
             group(true),
@@ -366,8 +370,9 @@ mod tests {
     #[test]
     fn a_member_joins_only_the_latest_generation() {
         let lineage = |generation| Lineage { founder: MemberId(7), generation };
-        let state =
-            |generation, has_leader| ("x:1".to_owned(), PeerState::InGroup { group: lineage(generation), has_leader });
+        let state = |generation, has_leader| {
+            ("x:1".to_owned(), PeerState::InGroup { group: lineage(generation), has_leader, is_voter: true })
+        };
         assert_eq!(decide("b", false, &[state(5, true), state(0, true)]), Decision::Join(lineage(5)));
         assert!(matches!(decide("b", false, &[state(5, false), state(0, true)]), Decision::Wait(_)));
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use ozone_common::id::ClientId;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::consensus::v1::{Greeting, Group};
 use ozone_rpc::status::from_status;
@@ -49,6 +50,13 @@ pub(super) async fn describe(local: &LocalMember, address: &str) -> Result<Group
 /// Returns whether a group has a leader at another address than this member's.
 pub(super) fn has_leader(local: &LocalMember, group: &Group) -> bool {
     group.members.iter().any(|member| member.leader && member.address != local.address)
+}
+
+/// Returns whether the member that describes its group is a voter of it.
+pub(super) fn is_from_voter(group: &Group) -> bool {
+    let sender = group.answer.as_ref().and_then(|answer| ClientId::from_slice(&answer.member).ok());
+    let sender = sender.map(MemberId::from_identity);
+    group.members.iter().any(|member| member.voter && sender.is_none_or(|sender| sender.0 == member.id))
 }
 
 /// Identifies the group that a new member joins.

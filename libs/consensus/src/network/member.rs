@@ -184,6 +184,8 @@ impl<E: Executor + Clone> Member<E> {
         let mut identity = opener.load_or_create_identity(listener).await?;
         if let Some(detail) = opener.recorded_corruption().await? {
             identity = opener.rejoin_as_new_member(&detail).await?;
+        } else if identity.joining {
+            identity = opener.follow_recovery(identity).await?;
         }
         let opened = match opener.open(&identity).await? {
             Err(reason) if reason.is_corruption() && opener.config.has_others() => {
@@ -274,6 +276,17 @@ impl<E: Executor + Clone, H: Fn(E::Hint) + Send + Sync + 'static> Opener<E, H> {
             )));
         }
         self.with_dir(identity::load_or_create).await
+    }
+
+    /// Starts again as a new member if the group was recovered or restored while this member was joining it.
+    async fn follow_recovery(&self, identity: Identity) -> Result<Identity> {
+        let local = self.local_member(identity.member);
+        let Some(group) = super::recovery::find_later_generation(&self.config, &local).await? else {
+            return Ok(identity);
+        };
+        tracing::warn!("the group was recovered before this member had joined it; joining it as a new member");
+        super::recovery::set_aside(&self.config, &self.env)?;
+        self.create_joining_identity(group).await
     }
 
     /// Writes the identity of a new member that has yet to join the group.

@@ -189,7 +189,8 @@ fn superseded_error(local: &LocalMember, address: &str) -> Error {
     let name = format!("{:?}", local.role).to_ascii_lowercase();
     Error::invalid(format!(
         "the {name} group was recovered or restored at {address}, so this member has an abandoned state and stops. \
-         Run `ozone recover rejoin {name}` on this host. If the recovery was a mistake, stop that member instead"
+         Run `ozone recover rejoin {name}` on this host; a member that was still joining needs only a restart. If \
+         the recovery was a mistake, stop that member instead"
     ))
 }
 

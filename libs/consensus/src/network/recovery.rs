@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::address_book::AddressBook;
 use super::init::{PeerState, joinable_group, probe_all};
-use super::join::RETRY_DELAY;
+use super::join::{Lineage, RETRY_DELAY};
 use super::member::MemberConfig;
 use super::peers::LocalMember;
 use crate::core::EntryId;
@@ -49,7 +49,7 @@ async fn probe(config: &MemberConfig, local: &LocalMember, env: &Env) -> Result<
     probe_all(local, &members).await
 }
 
-/// Checks that no other configured member is running with a state. Members that are waiting to join do not count.
+/// Checks that no other configured member is running as a voter. Members that are still joining do not count.
 ///
 /// # Errors
 /// Fails if one is, or if a member rejects the credentials.
@@ -63,7 +63,7 @@ pub async fn require_stopped_group(config: &MemberConfig, credentials: &Credenti
             config.name
         )));
     }
-    match states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { .. })) {
+    match states.iter().find(|(_, state)| matches!(state, PeerState::InGroup { is_voter: true, .. })) {
         Some((address, _)) => Err(Error::invalid(format!(
             "the member at {address} is running; stop all members of the {} group that have data first",
             config.label()
@@ -119,7 +119,8 @@ pub async fn find_running_group(
     loop {
         let states = probe(config, &local, env).await?;
         if let Some((address, group)) = joinable_group(&states) {
-            let is_moving = env.disk.exists(&config.dir.join(PARTIAL));
+            let exists = |name: &str| env.disk.exists(&config.dir.join(name));
+            let is_moving = exists(PARTIAL) && !exists(&config.label());
             let order = match is_moving {
                 true => Ordering::Less,
                 false => generation::load(env, &config.dir)?.cmp(&group.generation),
@@ -137,6 +138,18 @@ pub async fn find_running_group(
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
+}
+
+/// Returns the latest generation among the running members, if it is later than the one in `config.dir`.
+pub(super) async fn find_later_generation(config: &MemberConfig, local: &LocalMember) -> Result<Option<Lineage>> {
+    let own = generation::load(&local.env, &config.dir)?;
+    // The join task reports rejected credentials, and retries.
+    let states = probe_all(local, &config.members).await.unwrap_or_default();
+    let groups = states.into_iter().filter_map(|(_, state)| match state {
+        PeerState::InGroup { group, .. } if group.generation > own => Some(group),
+        _ => None,
+    });
+    Ok(groups.max_by_key(|group| group.generation))
 }
 
 fn list(config: &MemberConfig, env: &Env) -> Result<Vec<String>> {
@@ -180,6 +193,10 @@ pub fn set_aside(config: &MemberConfig, env: &Env) -> Result<Option<PathBuf>> {
     let (partial, aside) = (dir.join(PARTIAL), dir.join(format!("{ASIDE_PREFIX}{}", env.clock.now_ms())));
     let move_all = || -> io::Result<()> {
         let _lock = disk.lock(dir)?;
+        if disk.exists(&partial) && disk.exists(&dir.join(config.label())) {
+            // An earlier call was interrupted, and the directory may have had a new member since.
+            disk.rename(&partial, &dir.join(format!("{ASIDE_PREFIX}{}-interrupted", env.clock.now_ms())))?;
+        }
         disk.create_dir_all(&partial)?;
         for name in &names {
             disk.rename(&dir.join(name), &partial.join(name))?;
