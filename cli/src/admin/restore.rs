@@ -145,11 +145,11 @@ struct Release {
 impl Release {
     fn victims(&self) -> String {
         format!(
-            "{} blocks ({} on all replicas) that backup {} does not know, and the blocks of deleted keys and expired \
-             uploads",
+            "the data that was written since backup {} ({} orphaned blocks of {}, and the blocks of grants and uploads \
+             once they expire), and that of the keys deleted since the restore",
+            self.backup,
             self.orphan_blocks,
-            render::bytes(self.orphan_bytes),
-            self.backup
+            render::bytes(self.orphan_bytes)
         )
     }
 

@@ -5,6 +5,7 @@ import json
 import random
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,11 +15,13 @@ from botocore.exceptions import ClientError
 from hosts import ENVIRONMENT, HTTP, STATUS_PORTS, wait_for
 from servers import OZONE, Server, join_command, servers
 
+GRANT_TTL = 15
 SETTINGS = {
     "OZONE__SCM__HEARTBEAT": "200ms",
     "OZONE__SCM__STALE_AFTER": "3s",
     "OZONE__SCM__DEAD_AFTER": "10s",
     "OZONE__SCM__PACK_AFTER": "0s",
+    "OZONE__OM__GRANT_TTL": f"{GRANT_TTL}s",
     "OZONE__OM__READ_TOKEN_TTL": "1s",
     "OZONE__OM__LOCATION_CACHE_TTL": "1s",
 }
@@ -61,6 +64,11 @@ class Model:
         found = self.first.json("admin container list -a")
         with_blocks = (it for it in found if any(replica["numberOfBlocks"] for replica in it["replicas"]))
         return [it for it in with_blocks if it["replication"].startswith(replication)]
+
+    def count_blocks(self) -> dict[int, int]:
+        """Returns the number of blocks in each container that is not going to be packed."""
+        kept = (it for it in self.containers() if not it["replication"].startswith("EC-SMALL"))
+        return {it["containerID"]: max(replica["numberOfBlocks"] for replica in it["replicas"]) for it in kept}
 
     def close(self) -> None:
         for container in self.first.json("admin container list -a"):
@@ -307,12 +315,16 @@ def restore_and_release(root: Path) -> None:
         model.write("early")
         target, backed_up = back_up(model, root), dict(model.objects)
         model.write("late")
+        # The gateway uses grants that the backup knows. A new client does not, so its block becomes an orphan.
+        (root / "orphan").write_bytes(bytes(100_000))
+        first.run(f"sh key put /s3v/replicated/orphan {root / 'orphan'}")
         first.fails("admin restore release --yes", "nothing to release")
         before = {container["containerID"] for container in model.containers("EC-PACKED")}
         model.delete("deleted")
         model.pack()
         wait_for("the deleted keys are freed", lambda: not before & {it["containerID"] for it in model.containers()})
         restore(model, f"restore {target} --yes")
+        held, grants_expire = model.count_blocks(), time.monotonic() + GRANT_TTL + 5
 
         command = [OZONE, "admin", "restore", "report", "--json"]
         report = subprocess.run(command, env=ENVIRONMENT | first.variables, capture_output=True, timeout=120)
@@ -324,6 +336,8 @@ def restore_and_release(root: Path) -> None:
         model.delete("deleted")
         model.write("new", 2)
         model.verify()
+        time.sleep(max(0, grants_expire - time.monotonic()))
+        assert all(model.count_blocks().get(container, 0) >= count for container, count in held.items()), held
         assert first.json("admin restore status")["held"]
         with HTTP.open(f"http://{first.address}:{STATUS_PORTS['om']}/health/ready", timeout=30) as health:
             assert b"ozone admin restore status" in health.read()
