@@ -8,6 +8,9 @@
 //! ```
 //! Each disk volume also stores its own identity. The volumes are listed here so that an empty mount point is not
 //! mistaken for a new disk. Otherwise all its data would count as lost, although the disk is merely not mounted.
+//!
+//! If the data directory is lost, the datanode takes its ID back from the volumes. It then has no marks, so the SCM
+//! counts it as rolled back, and no volume history, so it does not vouch for containers that it lacks.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -16,6 +19,8 @@ use std::path::{Path, PathBuf};
 use ozone_common::env::Env;
 use ozone_common::id::{ClusterId, DatanodeId};
 use ozone_common::{Error, Result};
+
+use crate::volume::identity::last_owner;
 
 const FILE: &str = "DATANODE";
 const HEADER: &str = "ozone-datanode 1";
@@ -31,32 +36,54 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Loads the identity from the directory `data`. Creates a new identity if `data` is missing or contains only the
-    /// mount points of `folders`.
+    /// Loads the identity from the directory `data`. If `data` is missing or contains only the mount points of
+    /// `folders`, takes the identity from the disk volumes in `folders`, or creates one if there are none.
     ///
     /// # Errors
-    /// Fails with a one-line message if the directory belongs to another cluster or role, or cannot be accessed.
+    /// Fails with a one-line message if the directory belongs to another cluster or role, or cannot be accessed, or if
+    /// the volumes do not belong to one datanode of this cluster.
     pub fn load_or_create(env: &Env, data: &Path, folders: &[PathBuf], cluster: ClusterId) -> Result<Self> {
         let fail = |reason: &dyn Display| directory_error(data, reason);
         let path = data.join(FILE);
-        if !env.disk.exists(&path) {
+        let stored = if env.disk.exists(&path) { Some(Self::load(env, data, cluster)?) } else { None };
+        if stored.is_none() {
             let names = if env.disk.exists(data) { env.disk.list(data).map_err(|e| fail(&e))? } else { Vec::new() };
             // Disk volumes may already be mounted inside the directory. Their own identity is checked later.
-            let is_ours =
-                |name: &String| name == "lost+found" || folders.iter().any(|dir| dir.starts_with(data.join(name)));
+            let is_ours = |name: &String| {
+                ["lost+found", "DATANODE.tmp"].contains(&name.as_str())
+                    || folders.iter().any(|dir| dir.starts_with(data.join(name)))
+            };
             if let Some(name) = names.iter().find(|name| !is_ours(name)) {
                 return Err(fail(&format!("is not a datanode directory: it contains `{name}`")));
             }
-            env.disk.create_dir_all(data).map_err(|e| fail(&e))?;
-            let created = Self { cluster, datanode: DatanodeId::random(&*env.rng), volumes: BTreeSet::new() };
-            env.disk.write_atomic(&path, created.encode().as_bytes()).map_err(|e| fail(&e))?;
-            return Ok(created);
         }
+        // An identity that has never had a volume has never registered. It is left by a start that failed, for example
+        // because the volumes were not accessible.
+        let previous =
+            if stored.as_ref().is_none_or(Self::is_new) { volume_owner(env, folders, cluster)? } else { None };
+        let identity = match (stored, previous) {
+            (Some(stored), previous) if previous.is_none_or(|id| id == stored.datanode) => return Ok(stored),
+            (_, Some(datanode)) => {
+                tracing::warn!(%datanode, "the data directory is new; taking the datanode's ID from its disk volumes");
+                // An empty directory may be the mount point of a further volume, so it must not become a new one.
+                let volumes = folders.iter().map(|dir| dir.to_string_lossy().into_owned()).collect();
+                Self { cluster, datanode, volumes }
+            }
+            (_, None) => Self { cluster, datanode: DatanodeId::random(&*env.rng), volumes: BTreeSet::new() },
+        };
+        env.disk.create_dir_all(data).map_err(|e| fail(&e))?;
+        env.disk.write_atomic(&path, identity.encode().as_bytes()).map_err(|e| fail(&e))?;
+        Ok(identity)
+    }
+
+    fn load(env: &Env, data: &Path, cluster: ClusterId) -> Result<Self> {
+        let fail = |reason: &dyn Display| directory_error(data, reason);
+        let path = data.join(FILE);
         let bytes = env.disk.read(&path).map_err(|e| fail(&e))?;
         let found = Self::parse(&bytes).ok_or_else(|| {
             fail(&format!(
-                "the file `{FILE}` is corrupt; restore it from a backup, or empty this directory and the disk \
-                 volumes to start as a new datanode"
+                "the file `{FILE}` is corrupt; move the files of this directory aside, but keep the disk volumes, \
+                 from which the datanode then takes its ID"
             ))
         })?;
         if found.cluster != cluster {
@@ -108,6 +135,31 @@ impl Identity {
     }
 }
 
+/// Returns the datanode to which the disk volumes in `folders` belong, or `None` if there are no volumes.
+///
+/// LIMIT: a disk that hangs at this point blocks startup.
+fn volume_owner(env: &Env, folders: &[PathBuf], cluster: ClusterId) -> Result<Option<DatanodeId>> {
+    let mut first: Option<(&PathBuf, DatanodeId)> = None;
+    for dir in folders {
+        let Some(owner) = last_owner(&*env.disk, dir) else { continue };
+        let (first_dir, datanode) = *first.get_or_insert((dir, owner.datanode));
+        let reason = if owner.cluster != cluster {
+            format!("belongs to cluster {}, not to {cluster}", owner.cluster)
+        } else if owner.datanode != datanode {
+            format!(
+                "belongs to datanode {}, but `{}` to datanode {datanode}; list only the volumes of one datanode in \
+                 `datanode.volumes`",
+                owner.datanode,
+                first_dir.display()
+            )
+        } else {
+            continue;
+        };
+        return Err(Error::invalid(format!("disk volume `{}` {reason}", dir.display())));
+    }
+    Ok(first.map(|(_, datanode)| datanode))
+}
+
 fn directory_error(data: &Path, reason: &dyn Display) -> Error {
     Error::invalid(format!("datanode directory `{}`: {reason}", data.display()))
 }
@@ -117,9 +169,12 @@ mod tests {
     use std::sync::Arc;
 
     use ozone_common::env::mem_disk::MemDisk;
+    use ozone_common::id::DiskVolumeId;
     use proptest::prelude::*;
 
     use super::*;
+    use crate::types::{Admission, Owner};
+    use crate::volume::identity as volume;
 
     const OURS: ClusterId = ClusterId::from_bytes([1; 16]);
 
@@ -171,6 +226,30 @@ mod tests {
         let identity = load(&env, "/dn", &["/disk1", "/disk3"], OURS).unwrap();
         let was_used = ["/disk1", "/disk2", "/disk3"].map(|path| identity.was_used(Path::new(path)));
         assert_eq!(was_used, [true, true, false]);
+    }
+
+    #[test]
+    fn takes_a_lost_identity_from_volumes_that_agree() {
+        let env = env();
+        let owner = |datanode| Owner { cluster: OURS, datanode: DatanodeId::from_bytes([datanode; 16]) };
+        for (dir, datanode) in [("/disk1", 5), ("/disk2", 5), ("/other", 6), ("/drained", 5)] {
+            volume::create(&*env.disk, Path::new(dir), &owner(datanode), DiskVolumeId::random(&*env.rng)).unwrap();
+        }
+        volume::set_drained(&*env.disk, Path::new("/drained"), true).unwrap();
+        assert_rejected(&env, "/dn", &["/disk1", "/other"], OURS, "but `/disk1` to datanode 05050505-");
+        assert_rejected(&env, "/dn", &["/disk1"], ClusterId::from_bytes([2; 16]), "belongs to cluster 01010101-");
+        assert!(!env.disk.exists(Path::new("/dn")));
+        assert_ne!(load(&env, "/dn", &["/drained"], OURS).unwrap().datanode, owner(5).datanode);
+
+        let identity = load(&env, "/dn", &["/unmounted", "/disk1", "/disk2"], OURS).unwrap();
+        assert_eq!(identity.datanode, owner(5).datanode);
+        assert!(!identity.is_new() && identity.was_used(Path::new("/unmounted")));
+        assert_eq!(load(&env, "/dn", &["/other"], OURS).unwrap(), identity);
+
+        let opens = || volume::load_or_create(&env, Path::new("/drained"), &owner(5), &Admission::default()).is_ok();
+        assert!(!opens());
+        volume::set_drained(&*env.disk, Path::new("/drained"), false).unwrap();
+        assert!(opens());
     }
 
     proptest! {

@@ -301,6 +301,9 @@ impl Change<'_> {
 
     /// Durably records that the directory holds the volume `id` and is to be used.
     fn record(&self, id: DiskVolumeId) -> Result<()> {
+        if let Err(error) = identity::set_drained(&*self.disks.env.disk, self.path(), false) {
+            return self.refuse(format_args!("cannot be written by the datanode's user: {error}"));
+        }
         let is_configured = self.disks.configured.lock().iter().any(|folder| folder.path == self.folder.path);
         self.disks.update_list(|list: &mut DiskList| {
             let entry = list.place(self.path(), id);

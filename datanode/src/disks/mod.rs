@@ -26,6 +26,7 @@ use crate::config::Config;
 use crate::identity::Identity;
 use crate::replica_state::Phase;
 use crate::store::{Admission, Options, Owner, Store, VolumeConfig};
+use crate::volume::identity::set_drained;
 use crate::volume::{DiskVolume, VolumeFolder};
 use crate::volume_history;
 
@@ -120,6 +121,7 @@ impl Disks {
         let Some(_change) = self.identity.try_lock() else { return Ok(()) };
         let shared = self.store.shared();
         for volume in shared.volumes().filter(|volume| drain::is_complete(shared, volume)) {
+            set_drained(&*volume.disk, &volume.path, true).map_err(|error| volume.error(error))?;
             self.forget(volume.number, &volume.path)?;
         }
         Ok(())

@@ -18,6 +18,8 @@ use super::OpenError;
 use crate::types::{Admission, Owner};
 
 const FILE: &str = "VOLUME";
+/// An empty file in a volume that was drained and removed.
+const DRAINED: &str = "DRAINED";
 const FIRST_LINE: &str = "ozone-disk-volume 1";
 
 /// What a directory contains.
@@ -33,6 +35,23 @@ pub(crate) enum Contents {
 /// Returns whether the directory is a disk volume of any datanode.
 pub(crate) fn is_volume(disk: &dyn Disk, path: &Path) -> bool {
     disk.exists(&path.join(FILE))
+}
+
+/// Returns the owner of the volume at `path`, or `None` if there is none or it was drained. A file that is unreadable or
+/// corrupt also yields `None`, and is reported when the volume is opened.
+pub(crate) fn last_owner(disk: &dyn Disk, path: &Path) -> Option<Owner> {
+    let (owner, _) = parse(&disk.read(&path.join(FILE)).ok()?)?;
+    (!disk.exists(&path.join(DRAINED))).then_some(owner)
+}
+
+/// Durably records on the volume whether it was drained, so that it does not give its datanode's ID to another host.
+pub(crate) fn set_drained(disk: &dyn Disk, path: &Path, is_drained: bool) -> io::Result<()> {
+    let marker = path.join(DRAINED);
+    match (disk.exists(&marker), is_drained) {
+        (false, true) => disk.write_atomic(&marker, b""),
+        (true, false) => disk.remove_file(&marker).and_then(|()| disk.sync_dir(path)),
+        _ => Ok(()),
+    }
 }
 
 /// Returns what the directory `path` contains.
@@ -93,7 +112,11 @@ pub(crate) fn load_or_create(
     let failed = |text: String| OpenError::Failed(Error::new(ErrorCode::VolumeFailed, text));
     let describe = |reason: &str| format!("disk volume `{}` {reason}", path.display());
     let is_accepted = |id: &DiskVolumeId| {
-        !admission.retired.contains(id) && admission.known.as_ref().is_none_or(|known| known.contains(id))
+        let is_known = match &admission.known {
+            Some(known) => known.contains(id),
+            None => !env.disk.exists(&path.join(DRAINED)),
+        };
+        is_known && !admission.retired.contains(id)
     };
     match (inspect(&*env.disk, path, owner).map_err(OpenError::Failed)?, &admission.not_new) {
         (Contents::Volume(id), _) if is_accepted(&id) => Ok(id),

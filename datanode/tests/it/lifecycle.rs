@@ -35,6 +35,26 @@ async fn restart_keeps_blocks_and_stops_writes_to_old_containers() {
 }
 
 #[tokio::test]
+async fn keeps_its_id_and_blocks_after_losing_the_data_directory() {
+    let node = Node::start_new().await;
+    let (id, payload) = (node.handle.id(), bytes(5_000, 1));
+    node.client.put(block(1, 1), &payload).await.unwrap();
+    let dir = node.stop().await;
+    let mut settings = config(dir.path(), None);
+    std::fs::remove_dir_all(&settings.data).unwrap();
+    let unmounted = dir.path().join("unmounted");
+    settings.volumes.push(unmounted.clone().into());
+    let node = Node::start_with_config(settings.clone(), dir).await;
+    assert_eq!(node.handle.id(), id);
+    let second = ozone_datanode::Config { data: node.dir.path().join("second"), ..settings };
+    let error = start(second).await.err().expect("two datanodes must not share a volume");
+    assert!(error.message.contains("no usable disk volume"), "{error}");
+    node.client.assert_block(block(1, 1), &payload).await;
+    assert!(!unmounted.exists());
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn kill_keeps_acknowledged_blocks_and_open_blocks_stay_sealable() {
     let node = Node::start_new().await;
     let small = |n: u32| bytes(1000 + n as usize, n as u8);
@@ -139,8 +159,12 @@ async fn failed_startup_gives_a_one_line_error_and_creates_nothing() {
     assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0, "no files may be created");
     let dir = node.stop().await;
     let existing = config(dir.path(), None);
-    assert_fails(ozone_datanode::Config { volumes: existing.volumes.clone(), ..good.clone() }, "belongs to datanode")
-        .await;
+    let second = Node::start_new().await.stop().await;
+    let volumes = [config(second.path(), None).volumes, existing.volumes.clone()].concat();
+    for data in [good.data.clone(), config(second.path(), None).data] {
+        let mixed = ozone_datanode::Config { data, volumes: volumes.clone(), ..good.clone() };
+        assert_fails(mixed, "belongs to datanode").await;
+    }
     let cluster = Credentials::from(ozone_common::peer::ClusterSecret::new(
         ozone_common::id::ClusterId::from_bytes([8; 16]),
         [1; 32],

@@ -228,7 +228,8 @@ impl Transaction<'_> {
             Some(Binding { id: owner }) => {
                 let text = format!(
                     "datanode {node} belongs to certificate ID `{owner}`, not `{id}`; if its host has joined again, \
-                     run `ozone admin cert revoke {owner} --role datanode`"
+                     run `ozone admin cert revoke {owner} --role datanode`; if it still runs elsewhere, this host \
+                     has one of its disks"
                 );
                 return Err(Error::new(ErrorCode::PermissionDenied, text).into());
             }
