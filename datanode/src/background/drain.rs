@@ -35,8 +35,9 @@ pub(crate) fn is_complete(shared: &Shared, volume: &DiskVolume) -> bool {
     // ORDER: a move that began before the drain may still register its copy, so check for moves first.
     let is_moving = shared.relocation.lock().is_some();
     let is_empty = || shared.all_replicas().iter().all(|replica| replica.volume != volume.number);
+    let has_duplicates = !volume.duplicates.lock().is_empty();
     // ORDER: check for a failure last, because it also unregisters the replicas.
-    volume.is_draining() && !is_moving && is_empty() && volume.failure().is_none()
+    volume.is_draining() && !is_moving && !has_duplicates && is_empty() && volume.failure().is_none()
 }
 
 impl Drain {

@@ -27,6 +27,7 @@ pub(crate) use file_cache::FileCache;
 pub(crate) use io_tracker::IoTracker;
 pub use media::VolumeFolder;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -81,6 +82,8 @@ pub(crate) struct DiskVolume {
     pub index: Index,
     pub files: FileCache,
     pub removed: RemovedContainers,
+    /// The containers with an unregistered duplicate replica on this volume that may have blocks of its own.
+    pub duplicates: Mutex<BTreeSet<ContainerId>>,
     /// The queue of the writer thread for small records.
     pub small_queue: WriteQueue,
     /// The queue of the writer thread for chunks, finishes, seals and larger blocks.
@@ -160,6 +163,7 @@ impl DiskVolume {
             reserved: config.reserved_bytes,
             reserve: Mutex::new(reserve),
             failed: OnceLock::new(),
+            duplicates: Mutex::default(),
             draining: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
         };

@@ -10,6 +10,7 @@ use ozone_common::env::Disk;
 
 use super::fixture::{Fixture, PendingResult, block, container, content, error_code, pending_result, take_result};
 use crate::background::balancer::Balancer;
+use crate::background::drain;
 use crate::replica::relocate;
 use crate::store::{Durability, PutSmall, Read, ReplicaState};
 
@@ -431,6 +432,31 @@ fn duplicate_replicas_combine_their_deletes() {
             replica_dirs(&fixture)
         );
         fixture.check_totals();
+    }
+}
+
+#[test]
+fn drain_waits_for_a_duplicate_with_other_blocks() {
+    let mut fixture = fixture_with_failed_disk();
+    fixture.store().begin_import(container(1), 0, Default::default()).unwrap();
+    let data = content(block(1, 3), 5000);
+    let (pending, done) = pending_result();
+    let (new_replica, crcs) = (Default::default(), windows(&data));
+    let put = PutSmall { block: block(1, 3), epoch: 1, new_replica, durability: Durability::Disk, crcs };
+    fixture.store().put_small(put, data, done);
+    fixture.run_until_idle();
+    take_result(&pending).unwrap();
+    fixture.store().end_import(container(1), 1, None).unwrap();
+    fixture.run_until_idle();
+    fixture.restart();
+    fixture.run_until_idle();
+    let shared = fixture.store().shared().clone();
+    let registered = shared.get(container(1)).unwrap().volume;
+    for volume in shared.volumes() {
+        // Unregisters the volume's replicas, as their moves would.
+        shared.handle_volume_failure(volume.number);
+        volume.set_draining(true);
+        assert_eq!(drain::is_complete(&shared, &volume), volume.number == registered);
     }
 }
 
