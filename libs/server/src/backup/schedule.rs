@@ -186,12 +186,25 @@ impl Schedule {
             tracing::warn!(backup = %manifest.id, "{warning}");
         }
         self.progress.send_modify(|progress| progress.last_success_ms = Some(manifest.id.created_ms));
-        let expiry_ms = self.cluster.holds().await?.expiry_ms;
-        for id in ozone_backup::expired(&entries, cluster, manifest.id, expiry_ms) {
-            // ORDER: the pin goes last, so that a backup that looks complete has it.
-            target.delete(id).await?;
-            self.cluster.unpin(id).await?;
-            tracing::info!(backup = %id, "deleted an expired backup");
+        let holds = self.cluster.holds().await?;
+        // Until a restore is released, the admin may still need another backup.
+        if holds.holds.iter().any(|hold| hold.name == ozone_om::tables::restore::HOLD) {
+            tracing::info!("keeping the expired backups until `ozone admin restore release`");
+        } else {
+            for id in ozone_backup::expired(&entries, cluster, manifest.id, holds.expiry_ms) {
+                // ORDER: the pin goes last, so that a backup that looks complete has it.
+                let deleted = async {
+                    target.delete(id).await?;
+                    self.cluster.unpin(id).await
+                };
+                match deleted.await {
+                    Ok(()) => tracing::info!(backup = %id, "deleted an expired backup"),
+                    Err(error) => {
+                        counter!("ozone_scm_backup_failures_total").increment(1);
+                        tracing::error!(backup = %id, %error, "failed to delete an expired backup");
+                    }
+                }
+            }
         }
         // A pause of its own keeps the backups apart even if the OM's time, which dates them, differs from the SCM's.
         Ok(self.config.interval.duration())
