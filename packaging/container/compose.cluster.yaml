@@ -15,7 +15,7 @@ x-node: &node
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   restart: unless-stopped
-  stop_grace_period: 3m
+  stop_grace_period: 6m
 
 services:
   node1:

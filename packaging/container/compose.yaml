@@ -18,7 +18,7 @@ services:
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     restart: unless-stopped
-    stop_grace_period: 3m
+    stop_grace_period: 6m
 
 volumes:
   data:

@@ -37,7 +37,7 @@ spec:
       automountServiceAccountToken: false
       # Service links would define variables whose names start with OZONE_.
       enableServiceLinks: false
-      terminationGracePeriodSeconds: 180
+      terminationGracePeriodSeconds: 360
       {{- with $.Values.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
