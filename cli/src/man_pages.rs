@@ -16,6 +16,7 @@ pub struct ManPages {
 
 impl ManPages {
     /// Writes the pages of `program` and of all its subcommands.
+    #[expect(clippy::disallowed_methods, reason = "the directory is the user's, not the cluster's")]
     pub fn run(&self, program: Command) -> Result<ExitCode> {
         let mut program = program.disable_help_subcommand(true);
         program.build();

@@ -1,5 +1,6 @@
 //! Developer tasks, run as `cargo xtask TASK`.
 
+#[expect(clippy::disallowed_methods, reason = "build artifacts need no protection against a crash")]
 mod dist;
 mod tidy;
 

@@ -136,7 +136,7 @@ impl Resolver {
             (host.to_owned(), found.into_iter().flatten().map(|address| address.ip()).collect::<BTreeSet<IpAddr>>())
         };
         let new = hosts.into_iter().filter(|host| !self.0.contains_key(*host));
-        let resolved = futures::future::join_all(new.map(|host| look_up(host))).await;
+        let resolved = futures::future::join_all(new.map(look_up)).await;
         self.0.extend(resolved);
     }
 
