@@ -15,7 +15,7 @@ from botocore.exceptions import ClientError
 from hosts import ENVIRONMENT, HTTP, STATUS_PORTS, wait_for
 from servers import OZONE, Server, join_command, servers
 
-GRANT_TTL = 15
+GRANT_TTL = 60
 SETTINGS = {
     "OZONE__SCM__HEARTBEAT": "200ms",
     "OZONE__SCM__STALE_AFTER": "3s",
