@@ -37,8 +37,8 @@ pub(crate) fn is_volume(disk: &dyn Disk, path: &Path) -> bool {
     disk.exists(&path.join(FILE))
 }
 
-/// Returns the owner of the volume at `path`, or `None` if there is none or it was drained. A file that is unreadable or
-/// corrupt also yields `None`, and is reported when the volume is opened.
+/// Returns the owner of the volume at `path`, or `None` if there is none or it was drained. A file that is unreadable
+/// or corrupt also yields `None`, and is reported when the volume is opened.
 pub(crate) fn last_owner(disk: &dyn Disk, path: &Path) -> Option<Owner> {
     let (owner, _) = parse(&disk.read(&path.join(FILE)).ok()?)?;
     (!disk.exists(&path.join(DRAINED))).then_some(owner)
