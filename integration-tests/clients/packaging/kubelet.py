@@ -155,8 +155,8 @@ class Kubelet:
                 if probes.update():
                     self._report(name, container, probes.ready)
         finally:
-            del self.containers[name]
             code = container.stop(0 if self._stopping.is_set() else pod["spec"]["terminationGracePeriodSeconds"])
+            del self.containers[name]
         if not self._stopping.is_set():
             assert code == 0, f"{name} ended with {code} after SIGTERM"
             self._api.call("DELETE", f"{CORE}/pods/{name}", {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}})
