@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 import time
@@ -56,7 +57,7 @@ def restore(host: Host, source: str | Path, *flags: str | Path) -> list[str | Pa
 
 
 def backup_and_restore(root: Path) -> None:
-    """A host with certificates loses its managers' data and keys after objects were deleted."""
+    """A host with certificates loses everything but its disk volume after objects were deleted."""
     with deploy(loopback_hosts(root, 1), managers=1) as cluster:
         host, target, kms = cluster.first, root / "backups", cluster.first.directory / "kms.keys"
         cluster.configure(CERTIFICATES)
@@ -106,12 +107,18 @@ def backup_and_restore(root: Path) -> None:
         run(host.ozone("init", "--config", foreign))
         fails(host.ozone("restore", target, "--config", foreign, "--key-file", key["file"], "-y"), "belongs to cluster")
 
-        for lost in ("om", "scm", "certificates/scm", "certificates/om", "certificates/s3g", "certificates/admin"):
+        for lost in ("om", "scm", "certificates"):
             shutil.rmtree(host.directory / lost)
+        # Of the datanode, only the disk volume survives.
+        for path in (host.directory / "datanode").iterdir():
+            if path.name != "volume":
+                path.unlink()
         kms.unlink()
         assert "ozone admin restore report" in run(restore(host, target, "--yes"))
         for role in ("scm", "om", "datanode", "s3g"):
             host.start(role)
+        advice = wait_for("the SCM refuses", lambda: re.search("`ozone (admin cert .*?)`", host.log("datanode")))
+        cluster.admin(f"{advice[1]} --yes")
         cluster.wait_until_ready()
         s3 = cluster.s3(keys)
         assert [entry["Key"] for entry in s3.list_objects_v2(Bucket="data")["Contents"]] == sorted(ENCRYPTIONS)
