@@ -66,8 +66,8 @@ class Model:
         return [it for it in with_blocks if it["replication"].startswith(replication)]
 
     def count_blocks(self) -> dict[int, int]:
-        """Returns the number of blocks in each container that is not going to be packed."""
-        kept = (it for it in self.containers() if not it["replication"].startswith("EC-SMALL"))
+        """Returns the number of blocks in each container that packing does not replace."""
+        kept = (it for it in self.containers() if not it["replication"].startswith("EC-"))
         return {it["containerID"]: max(replica["numberOfBlocks"] for replica in it["replicas"]) for it in kept}
 
     def close(self) -> None:
@@ -191,7 +191,7 @@ def lost_quorum(root: Path) -> None:
 
 
 def rebuild_with_new_root(root: Path) -> None:
-    """All SCMs lose their data and their certificates, so the other datanodes report only after the rebuild."""
+    """All SCMs lose their data and their certificates, so the other hosts must join again."""
     with cluster(root, 3) as model:
         first, *others = model.hosts
         model.write("plain", 2)
@@ -204,10 +204,10 @@ def rebuild_with_new_root(root: Path) -> None:
         assert "NEW ROOT" in first.run("recover scm --rebuild --dry-run")
         first.run("recover scm --rebuild --yes")
         first.start()
-        model.wait_until_current()
         for host in others:
             host.run(first.run("admin token create --role manager"))
             host.start()
+        model.wait_until_current()
         first.wait_for_voters(3)
         first.wait_until_ready()
         assert first.json("admin cert info stolen")["state"] == "REVOKED"
@@ -335,8 +335,8 @@ def restore_and_release(root: Path) -> None:
         model.objects = backed_up
         model.delete("deleted")
         model.write("new", 2)
-        model.verify()
         time.sleep(max(0, grants_expire - time.monotonic()))
+        model.verify()
         assert all(model.count_blocks().get(container, 0) >= count for container, count in held.items()), held
         assert first.json("admin restore status")["held"]
         with HTTP.open(f"http://{first.address}:{STATUS_PORTS['om']}/health/ready", timeout=30) as health:
