@@ -204,6 +204,7 @@ def rebuild_with_new_root(root: Path) -> None:
         assert "NEW ROOT" in first.run("recover scm --rebuild --dry-run")
         first.run("recover scm --rebuild --yes")
         first.start()
+        first.run("admin safemode wait")
         for host in others:
             host.run(first.run("admin token create --role manager"))
             host.start()
