@@ -204,7 +204,7 @@ def rebuild_with_new_root(root: Path) -> None:
         assert "NEW ROOT" in first.run("recover scm --rebuild --dry-run")
         first.run("recover scm --rebuild --yes")
         first.start()
-        first.run("admin safemode wait")
+        wait_for("the SCM has started", lambda: "SCM started" in first.log.read_text())
         for host in others:
             host.run(first.run("admin token create --role manager"))
             host.start()
