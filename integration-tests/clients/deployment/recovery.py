@@ -211,7 +211,9 @@ def rebuild_with_new_root(root: Path) -> None:
         model.wait_until_current()
         first.wait_for_voters(3)
         first.wait_until_ready()
-        assert first.json("admin cert info stolen")["state"] == "REVOKED"
+        # Without --role, this succeeds only for an ID that the SCM knows, and it knows this one only as revoked.
+        first.run("admin cert revoke stolen --yes")
+        first.fails("admin cert revoke unknown --yes", "has no record")
         model.verify()
         model.write("new", 2)
         model.verify()
