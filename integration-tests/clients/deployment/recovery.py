@@ -195,9 +195,10 @@ def rebuild_with_new_root(root: Path) -> None:
     with cluster(root, 3) as model:
         first, *others = model.hosts
         model.write("plain", 2)
+        first.run("admin cert revoke stolen --role datanode --yes")
+        # The wait also ensures that every role has stored the revocation.
         first.run("admin key rotate object-encryption --wait")
         model.write("encrypted", 2, ServerSideEncryption="AES256")
-        first.run("admin cert revoke stolen --role datanode --yes")
         lose([first], "scm", "certificates/scm", "certificates/admin")
         first.fails("recover scm --rebuild --yes", "the cluster's keys are not lost")
         lose(others, "scm", "certificates/scm", "certificates/admin")
