@@ -3,6 +3,7 @@
 import itertools
 import json
 import random
+import re
 import shutil
 import subprocess
 import time
@@ -342,6 +343,10 @@ def restore_and_release(root: Path) -> None:
         time.sleep(max(0, grants_expire - time.monotonic()))
         model.verify()
         assert all(model.count_blocks().get(container, 0) >= count for container, count in held.items()), held
+        # That count omits containers that packing replaces. Their blocks too are freed only at the OM's request.
+        for host in model.hosts:
+            with HTTP.open(f"http://{host.address}:{STATUS_PORTS['om']}/metrics", timeout=30) as metrics:
+                assert not re.search(rb"^ozone_om_purged_blocks_total [1-9]", metrics.read(), re.MULTILINE)
         assert first.json("admin restore status")["held"]
         with HTTP.open(f"http://{first.address}:{STATUS_PORTS['om']}/health/ready", timeout=30) as health:
             assert b"ozone admin restore status" in health.read()
