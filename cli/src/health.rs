@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Args;
 use futures::future::join_all;
-use ozone_cluster::{Health, check_health};
+use ozone_cluster::{Health, check_health_with_warnings};
 use ozone_common::config::TimeSpan;
 use ozone_server::{Role, Settings};
 use serde::Serialize;
@@ -36,6 +36,7 @@ struct RoleHealth {
     role: String,
     ready: bool,
     health: String,
+    warnings: Vec<String>,
 }
 
 impl HealthArgs {
@@ -53,7 +54,13 @@ impl HealthArgs {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
-        let text = || render::pairs(roles.iter().map(|role| (role.role.as_str(), role.health.clone())));
+        let text = || {
+            let mut text = render::pairs(roles.iter().map(|role| (role.role.as_str(), role.health.clone())));
+            for RoleHealth { role, warnings, .. } in &roles {
+                text.extend(warnings.iter().map(|warning| format!("Warning from {role}: {warning}\n")));
+            }
+            text
+        };
         Output { json: self.json }.show(&roles, text)?;
         let unready: Vec<&str> = roles.iter().filter(|role| !role.ready).map(|role| role.role.as_str()).collect();
         ensure!(unready.is_empty(), "not ready: {}", unready.join(", "));
@@ -70,6 +77,6 @@ async fn check(role: Role, settings: &Settings) -> RoleHealth {
         Role::Httpfs => &settings.fs.http_bind,
     };
     // On Linux, a connection to 0.0.0.0 or [::] goes to loopback.
-    let health = check_health(bind).await;
-    RoleHealth { role: role.command().to_owned(), ready: health == Health::Ready, health: health.to_string() }
+    let (health, warnings) = check_health_with_warnings(bind).await;
+    RoleHealth { role: role.command().to_owned(), ready: health == Health::Ready, health: health.to_string(), warnings }
 }

@@ -74,6 +74,7 @@ class Procedures:
         processes = host.run("pgrep -x ozone")
         host.run(f"umount --lazy {disk}")
         wait_for("the disk has failed", lambda: "FAILED" in host.run("ozone admin datanode disk list h2"))
+        assert disk in host.run("ozone health"), "the host is ready, with a warning"
         self.cluster.insert_disk(host, disk)
         self.follow("nodes-and-disks.md#Replace a failed disk", replace={"/data2": disk})
         assert host.run("ozone admin datanode disk list h2").count("HEALTHY") == len(DISKS)

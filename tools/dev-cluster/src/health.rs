@@ -34,14 +34,24 @@ impl std::fmt::Display for Health {
 
 /// Checks the health of the role whose status server is at `address` (`host:port`).
 pub async fn check_health(address: &str) -> Health {
+    check_health_with_warnings(address).await.0
+}
+
+/// Like [`check_health`], but also returns the warnings of a role that is ready.
+pub async fn check_health_with_warnings(address: &str) -> (Health, Vec<String>) {
+    let mut warnings = Vec::new();
     let request = match Request::get(format!("http://{address}/health/ready")).body(Bytes::new()) {
         // Without a valid port, the client would connect to port 80.
         Ok(request) if request.uri().port().is_some() => request,
-        _ => return Health::Unreachable(format!("invalid address `{address}`: expected host:port")),
+        _ => return (Health::Unreachable(format!("invalid address `{address}`: expected host:port")), warnings),
     };
-    match Client::new(CHECK_TIMEOUT, BodyLimit::Truncate(RESPONSE_BYTES_MAX)).send(request).await {
+    let health = match Client::new(CHECK_TIMEOUT, BodyLimit::Truncate(RESPONSE_BYTES_MAX)).send(request).await {
         Ok(response) => match response.status() {
-            StatusCode::OK => Health::Ready,
+            StatusCode::OK => {
+                let body = String::from_utf8_lossy(response.body());
+                warnings.extend(body.lines().filter_map(|line| line.strip_prefix("warning: ")).map(str::to_owned));
+                Health::Ready
+            }
             StatusCode::SERVICE_UNAVAILABLE => {
                 Health::NotReady(String::from_utf8_lossy(response.body()).lines().map(str::to_owned).collect())
             }
@@ -50,7 +60,8 @@ pub async fn check_health(address: &str) -> Health {
         Err(Error::InvalidResponse(_)) => Health::Unreachable("not an HTTP answer".to_owned()),
         Err(Error::Timeout(_)) => Health::Unreachable(format!("no answer within {} s", CHECK_TIMEOUT.as_secs())),
         Err(error) => Health::Unreachable(error.to_string()),
-    }
+    };
+    (health, warnings)
 }
 
 #[cfg(test)]

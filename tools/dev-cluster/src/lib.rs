@@ -28,7 +28,7 @@ mod user;
 pub use children::{role_command, stop};
 pub use env_file::ConnectionInfo;
 pub use error::Error;
-pub use health::{Health, check_health};
+pub use health::{Health, check_health, check_health_with_warnings};
 pub use home::Home;
 pub use ozone_server::{
     ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, FillOptions, MANAGERS_MAX, Role, RoleCounts, Settings,
