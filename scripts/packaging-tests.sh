@@ -58,9 +58,14 @@ for name; do
         cargo-install)
             # With the directory and variables of `cargo xtask dist`, RocksDB is not compiled again.
             export OZONE_INSTALL_ROOT=$work/install
+            # Cargo would take the crates of another commit there for those of this one, and the reverse.
+            forget_workspace() { rm -rf "$cache"/target-rocksdb-source/{clone,release/.fingerprint/ozone-*}; }
+            forget_workspace
             (cd "$work" && env -u ROCKSDB_LIB_DIR RUSTFLAGS= CC=clang CXX=clang++ \
                 CARGO_TARGET_DIR="$cache/target-rocksdb-source" cargo install --locked --root "$OZONE_INSTALL_ROOT" \
                 --git "file://$root" --rev "$(git -C "$root" rev-parse HEAD)" ozone-cli)
+            forget_workspace
+            "$OZONE_INSTALL_ROOT/bin/ozone" version | grep "$(git -C "$root" rev-parse HEAD)"
             ;;
     esac
     if unshare --net --mount "$python" -B "$root/integration-tests/clients/packaging/main.py" "$name"; then
