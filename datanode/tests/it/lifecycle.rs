@@ -41,6 +41,7 @@ async fn keeps_its_id_and_blocks_after_losing_the_data_directory() {
     node.client.put(block(1, 1), &payload).await.unwrap();
     let dir = node.stop().await;
     let mut settings = config(dir.path(), None);
+    #[expect(clippy::disallowed_methods, reason = "the test destroys the directory on purpose")]
     std::fs::remove_dir_all(&settings.data).unwrap();
     let unmounted = dir.path().join("unmounted");
     settings.volumes.push(unmounted.clone().into());
