@@ -80,7 +80,8 @@ impl Report {
             false => format!(
                 "Restored. Next:\n  \
                  1. Start this host (`systemctl start ozone`), and all hosts that are not managers.\n  \
-                 2. On each other manager, run `ozone recover rejoin{only}`, and start it.\n  \
+                 2. On each other manager, run `ozone recover rejoin{only}` (after a reinstallation, \
+                 `ozone join`), and start it.\n  \
                  3. Run `ozone admin restore report`. No space is freed until `ozone admin restore release`."
             ),
         };

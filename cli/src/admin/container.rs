@@ -51,6 +51,8 @@ pub enum Command {
         #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
+    /// Delete missing containers that no key needs, such as those that were deleted after a restored backup
+    Prune(super::prune::Prune),
     /// Synchronize blocks and deletes between a container's replicas now
     ///
     /// The SCM also does this automatically when it finds that replicas differ.
@@ -163,13 +165,17 @@ impl Command {
                 Ok(())
             }
             Self::AcceptLoss { containers, .. } => {
-                let request = AcceptContainerLoss { containers: containers.iter().map(|id| id.get()).collect() };
+                let request = AcceptContainerLoss {
+                    containers: containers.iter().map(|id| id.get()).collect(),
+                    unreferenced: false,
+                };
                 connection.client.scm()?.accept_container_loss(&connection.context(), request).await?;
                 for id in containers {
                     output.line(format_args!("loss accepted: container {id} now counts as complete"))?;
                 }
                 Ok(())
             }
+            Self::Prune(prune) => prune.run(&connection, output).await,
             Self::Report => report(&connection, output).await,
             Self::Info { containers } => info(&connection, output, &containers).await,
             Self::Close { containers } => {

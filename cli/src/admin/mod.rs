@@ -11,6 +11,7 @@ mod key;
 mod managers;
 mod open_files;
 mod pipeline;
+mod prune;
 mod replication;
 mod restore;
 mod rollback;

@@ -96,7 +96,11 @@ class Cluster:
         for host in self.hosts.values():
             host.run("ozone health --wait 3min")
         wait_for("the managers are healthy", groups_are_healthy)
-        wait_for("the containers are healthy", containers_are_healthy)
+        try:
+            wait_for("the containers are healthy", containers_are_healthy)
+        except AssertionError:
+            print(self.admin("container report"))
+            raise
 
 
 @contextmanager

@@ -214,6 +214,30 @@ pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
     merge_now(scm, leading, &container, false)
 }
 
+/// Deletes containers that no key needs. Refuses all of them if a datanode has, or may have, a block of one.
+pub(crate) async fn delete_unreferenced(scm: &Scm, containers: Vec<ContainerId>) -> Result<()> {
+    for id in &containers {
+        let (_, container) = get_as_leader(scm, *id)?;
+        let seen = scm.observed.lock();
+        let has_reported = |member: &DatanodeId| {
+            let node = seen.nodes.get(*member);
+            node.is_some_and(|node| node.is_report_current && node.volumes.iter().all(|volume| !volume.failed))
+        };
+        let problem = if matches!(container.replication.redundancy, Redundancy::EcPacked(_)) {
+            "it is packed"
+        } else if seen.replicas.get(*id).any(|(_, replica)| replica.blocks() != 0) {
+            "a replica has blocks"
+        } else if !container.members.iter().all(has_reported) {
+            "one of its datanodes is down or has a failed disk"
+        } else {
+            continue;
+        };
+        return Err(Error::invalid(format!("cannot delete container {id}: {problem}")));
+    }
+    tracing::warn!(?containers, "an admin deletes containers that no key needs");
+    scm.log.propose(None, Command::DeleteEmptied { containers }).await.map(drop)
+}
+
 /// Resets a container's mark at an admin's request, and lets merges give up on blocks that no replica can read.
 pub(crate) async fn accept_loss(scm: &Scm, id: ContainerId) -> Result<()> {
     let (leading, container) = get_as_leader(scm, id)?;

@@ -11,7 +11,7 @@ use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1 as wire;
 
 use crate::core::Command;
-use crate::execute::reconcile::{accept_loss, reconcile};
+use crate::execute::reconcile::{accept_loss, delete_unreferenced, reconcile};
 use crate::executor::{address, container_info};
 use crate::observe::replica_map::ReportedReplica;
 use crate::plan::availability::Cause;
@@ -127,6 +127,10 @@ pub(super) async fn accept_container_loss(
     request: &wire::AcceptContainerLoss,
 ) -> Result<wire::ContainerList> {
     let list = get_containers(scm, &wire::GetContainers { containers: request.containers.clone() }).await?;
+    if request.unreferenced {
+        let ids = request.containers.iter().map(|id| container_id(*id)).collect::<Result<_>>()?;
+        return delete_unreferenced(scm, ids).await.map(|()| list);
+    }
     for id in &request.containers {
         accept_loss(scm, container_id(*id)?).await?;
     }

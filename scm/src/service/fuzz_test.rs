@@ -90,7 +90,7 @@ fn samples() -> Vec<Op> {
         Op::QueueDeletes(wire::QueueDeletes { om_sequence: 1, containers: vec![deletes], marks: None }),
         Op::SafeModeStatus(wire::SafeModeStatus {}),
         Op::ExitSafeMode(wire::ExitSafeMode {}),
-        Op::AcceptContainerLoss(wire::AcceptContainerLoss { containers: vec![1] }),
+        Op::AcceptContainerLoss(wire::AcceptContainerLoss { containers: vec![1], unreferenced: false }),
         Op::ReconcileContainers(wire::ReconcileContainers { containers: vec![1] }),
         Op::ListNodes(wire::ListNodes::default()),
         Op::ListContainers(wire::ListContainers { limit: 10, state: "OPEN".into(), ..Default::default() }),
