@@ -100,6 +100,11 @@ pub enum Command {
         /// The empty containers. For packed blocks, this is the ID of the original container.
         containers: Vec<ContainerId>,
     },
+    /// Moves containers that no key needs from CLOSED to DELETING. Ignores those that take part in a packing.
+    DeleteUnreferenced {
+        /// The containers to delete.
+        containers: Vec<ContainerId>,
+    },
     /// Moves containers that have no reported replica left from DELETING to DELETED.
     MarkDeleted {
         /// The containers to mark.

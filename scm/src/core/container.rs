@@ -155,6 +155,18 @@ pub(super) fn set_marks(view: &dyn Read, updates: Vec<(ContainerId, Option<Mark>
     Ok(Outcome { hints: Vec::new(), ..outcome })
 }
 
+pub(super) fn delete_unreferenced(view: &dyn Read, now_ms: u64, ids: Vec<ContainerId>) -> Result<Outcome> {
+    // The ID of a container that was packed stands for the packed one, whose blocks may well be needed.
+    let mut unpacked = Vec::new();
+    for id in ids {
+        unpacked.extend(packing::get(view, id)?.is_none().then_some(id));
+    }
+    update_each(view, &unpacked, |container| {
+        let is_packed = matches!(container.replication.redundancy, Redundancy::EcPacked(_));
+        (container.state == ContainerState::Closed && !is_packed).then(|| container.to_deleting(now_ms))
+    })
+}
+
 pub(super) fn mark_deleted(view: &dyn Read, ids: &[ContainerId]) -> Result<Outcome> {
     update_each(view, ids, |container| {
         let deleted = || Container { state: ContainerState::Deleted, ..container.clone() };

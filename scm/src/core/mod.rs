@@ -130,6 +130,7 @@ fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> 
             packing::advance(view, stamp, container, into, step)
         }
         Command::DeleteEmptied { containers } => packing::delete_emptied(view, stamp, &containers),
+        Command::DeleteUnreferenced { containers } => container::delete_unreferenced(view, stamp.now_ms, containers),
         Command::MarkDeleted { containers } => container::mark_deleted(view, &containers),
         Command::FinishDeletes { done } => deletion_log::finish_deletes(view, &done),
         Command::RemoveNode { node } => Ok(node::remove(stamp, node)),

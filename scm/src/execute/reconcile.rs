@@ -235,7 +235,7 @@ pub(crate) async fn delete_unreferenced(scm: &Scm, containers: Vec<ContainerId>)
         return Err(Error::invalid(format!("cannot delete container {id}: {problem}")));
     }
     tracing::warn!(?containers, "an admin deletes containers that no key needs");
-    scm.log.propose(None, Command::DeleteEmptied { containers }).await.map(drop)
+    scm.log.propose(None, Command::DeleteUnreferenced { containers }).await.map(drop)
 }
 
 /// Resets a container's mark at an admin's request, and lets merges give up on blocks that no replica can read.
