@@ -94,9 +94,10 @@ def containers(replication: str, blocks: int = 1) -> list[int]:
 
 def pack() -> None:
     """Packs the small blocks of the first keys. A container with less data is never packed."""
-    small = wait_for("the small blocks are reported", lambda: containers("EC-SMALL", 8))
-    ozone("admin container close " + " ".join(map(str, small)))
-    wait_for("they are packed", lambda: not set(small) & set(containers("EC-SMALL")))
+    # An open container is reported at its first block, and not again for the others.
+    first = min(wait_for("the small blocks are reported", lambda: containers("EC-SMALL")))
+    ozone(f"admin container close {first}")
+    wait_for("they are packed", lambda: first not in containers("EC-SMALL"))
 
 
 def change_objects(stopped: threading.Event) -> int:
