@@ -86,10 +86,10 @@ def create_buckets() -> None:
     put("packed", *(f"dir/kept{number}" for number in range(8)))
 
 
-def containers(replication: str, blocks: int = 1) -> list[int]:
-    """Returns the containers of a replication that have at least this many blocks."""
+def containers(replication: str) -> list[int]:
+    """Returns the containers of a replication that have blocks."""
     listed = [found for found in report("admin container list -a") if found["replication"].startswith(replication)]
-    return [it["containerID"] for it in listed if it["numberOfBlocks"] >= blocks and "DELET" not in it["state"]]
+    return [it["containerID"] for it in listed if it["numberOfBlocks"] and "DELET" not in it["state"]]
 
 
 def pack() -> None:
