@@ -20,7 +20,10 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 STATUS_PORTS = {"scm": 9876, "om": 9874, "datanode": 9882, "s3g": 19878, "httpfs": 14002}
 RPC_PORTS = {"scm": 9860, "om": 9862}
 WORKERS = ("datanode", "httpfs")
-OZONE = f"/opt/o3/{PROGRAM.parent.name}/{PROGRAM.name}"
+OZONE = f"/opt/o3/bin/{PROGRAM.name}"
+# RocksDB is a shared library unless it was built from source. The build directory has only a link to it.
+LIBRARY = (PROGRAM.parent / "../lib/librocksdb.so").resolve()
+INSTALLATION = {"/opt/o3/bin": PROGRAM.parent} | ({"/opt/o3/lib": LIBRARY.parent} if LIBRARY.exists() else {})
 CONFIG = "/srv/ozone.toml"
 SECURITY = {
     "secret": 'security.enabled = true\ncluster.secret_file = "cluster.secret"',
@@ -57,7 +60,7 @@ class Cluster:
     def boot(self, name: str) -> None:
         """Starts a host with a new IP address, after it has lost power if it was running."""
         (self.root / name).mkdir(exist_ok=True)
-        self.network.boot(name, {"/srv": self.root / name, "/opt/o3": PROGRAM.parent.parent})
+        self.network.boot(name, {"/srv": self.root / name, **INSTALLATION})
         for key in [key for key in self.processes if key[0] == name]:
             self.processes.pop(key).wait()
         if self.mode == "secret" and name != "h2" and (secret := self.root / "h2/cluster.secret").exists():
