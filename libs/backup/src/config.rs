@@ -46,7 +46,7 @@ impl Default for Config {
             interval: TimeSpan::hours(6),
             retention: TimeSpan::hours(7 * 24),
             pin: true,
-            bandwidth: ByteSize::mib(128),
+            bandwidth: ByteSize::mib(48),
             s3_endpoint: String::new(),
             s3_region: "us-east-1".into(),
             s3_credentials_file: None,
