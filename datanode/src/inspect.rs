@@ -1,6 +1,6 @@
 //! Examines the files of a disk volume without changing them, for `ozone debug`.
 //!
-//! A replica is judged by its manifest and segments alone, because the index is derived from them.
+//! Only the manifest and the segments of a replica are checked, because the index is derived from them.
 
 use std::collections::BTreeMap;
 use std::io;

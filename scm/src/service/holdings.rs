@@ -1,4 +1,4 @@
-//! Tells the OM's consistency check where the blocks of containers are, and which of them are being deleted.
+//! Reports the locations and the pending deletes of containers' blocks to the OM's consistency check.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
