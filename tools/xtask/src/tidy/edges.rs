@@ -54,6 +54,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-kms",
         ],
     ),
+    ("ozone-console", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-iam", "ozone-http-client"]),
     ("ozone-backup", &["ozone-common", "ozone-client", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
     ("ozone-bench", &["ozone-common", "ozone-client"]),
@@ -82,6 +83,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-bench",
             "ozone-cluster",
             "ozone-common",
+            "ozone-console",
             "ozone-client",
             "ozone-server",
             "ozone-gssapi",
@@ -108,6 +110,7 @@ const SERVER_DEPENDENCIES: &[&str] = &[
     "ozone-scm",
     "ozone-datanode",
     "ozone-client",
+    "ozone-console",
     "ozone-fs-gateway",
     "ozone-s3-gateway",
 ];
