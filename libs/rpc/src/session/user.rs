@@ -2,6 +2,7 @@
 //!
 //! A user sends the public part of a credential, and an HMAC of the connection's [`ChannelBinding`] under its secret
 //! part. The secret never travels, and a server that receives the proof cannot use it on another connection.
+//! Clients that cannot compute this proof, such as a browser or a generated gRPC stub, send the secret itself.
 
 use std::fmt;
 
@@ -15,6 +16,8 @@ use super::hello::ConnectionInfo;
 use crate::tls::ChannelBinding;
 
 const PROOF_LABEL: &[u8] = b"ozone user proof v1";
+/// The key under which two secrets are hashed, so that comparing them takes a time that depends on neither.
+const COMPARISON_KEY: &[u8] = b"ozone secret comparison";
 
 /// The kind of a user's credential. The numbers are sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,8 +70,15 @@ pub struct ReceivedProof {
     pub id: Bytes,
     /// The connection on which the proof arrived.
     pub connection: ConnectionInfo,
-    mac: Bytes,
-    binding: ChannelBinding,
+    evidence: Evidence,
+}
+
+#[derive(Clone)]
+enum Evidence {
+    /// The HMAC of the connection's channel binding under the secret.
+    Bound { mac: Bytes, binding: ChannelBinding },
+    /// The HMAC of the secret that the user sent, under [`COMPARISON_KEY`].
+    Secret(hmac::Tag),
 }
 
 impl ReceivedProof {
@@ -83,14 +93,31 @@ impl ReceivedProof {
             .into_iter()
             .find(|method| *method as u32 == proof.method)
             .ok_or_else(|| refuse(format!("unknown kind of credential {}", proof.method)))?;
-        Ok(Self { method, id: proof.id.clone(), connection: connection.clone(), mac: proof.mac.clone(), binding })
+        let evidence = Evidence::Bound { mac: proof.mac.clone(), binding };
+        Ok(Self { method, id: proof.id.clone(), connection: connection.clone(), evidence })
     }
 
-    /// Returns whether the sender knows `secret`.
-    pub fn is_made_with(&self, secret: &[u8]) -> bool {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        hmac::verify(&key, &message(self.method, &self.id, &self.binding), &self.mac).is_ok()
+    /// Creates the proof of a user who has sent the secret itself. The caller decides whether the connection is safe
+    /// for that, and limits failed attempts.
+    pub fn from_secret(credential: &UserCredential, connection: &ConnectionInfo) -> Self {
+        let evidence = Evidence::Secret(hmac::sign(&comparison_key(), &credential.secret));
+        Self { method: credential.method, id: credential.id.clone(), connection: connection.clone(), evidence }
     }
+
+    /// Returns whether the sender knows `secret`. The comparison takes constant time.
+    pub fn is_made_with(&self, secret: &[u8]) -> bool {
+        match &self.evidence {
+            Evidence::Bound { mac, binding } => {
+                let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+                hmac::verify(&key, &message(self.method, &self.id, binding), mac).is_ok()
+            }
+            Evidence::Secret(tag) => hmac::verify(&comparison_key(), secret, tag.as_ref()).is_ok(),
+        }
+    }
+}
+
+fn comparison_key() -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, COMPARISON_KEY)
 }
 
 /// A user whose proof was verified.
@@ -120,4 +147,19 @@ pub trait UserVerifier: Send + Sync + 'static {
     ///
     /// The server verifies the proof of an open session again every second, and ends the session at any error.
     fn verify(&self, proof: ReceivedProof) -> BoxFuture<'_, Result<VerifiedUser, Error>>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sent_secret_matches_only_the_same_bytes() {
+        let credential = UserCredential { method: UserMethod::AccessKey, id: "ann".into(), secret: "secret".into() };
+        let proof = ReceivedProof::from_secret(&credential, &ConnectionInfo::default());
+        assert!(proof.is_made_with(b"secret"));
+        for other in [&b""[..], b"secre", b"secret\0", b"Secret"] {
+            assert!(!proof.is_made_with(other), "{other:?}");
+        }
+    }
 }
