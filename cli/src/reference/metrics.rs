@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::metric_catalog::CATALOG;
+use ozone_server::metric_catalog::CATALOG;
+
 use super::{Page, code_list};
 use crate::repository;
 
@@ -15,7 +16,7 @@ fn the_catalog_lists_exactly_the_metrics_in_the_source() {
     }
     let used = repository::metrics();
     let (missing, unused): (Vec<_>, Vec<_>) = (used.difference(&listed).collect(), listed.difference(&used).collect());
-    assert!(missing.is_empty() && unused.is_empty(), "metric_catalog.rs: add {missing:?} and remove {unused:?}");
+    assert!(missing.is_empty() && unused.is_empty(), "metric_catalog: add {missing:?} and remove {unused:?}");
 }
 
 #[test]

@@ -3,7 +3,6 @@
 //! To rewrite the pages, run `OZONE_KEEP=1 cargo test -p ozone-cli reference`.
 
 mod commands;
-mod metric_catalog;
 mod metrics;
 mod settings;
 

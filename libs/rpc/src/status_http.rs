@@ -88,12 +88,20 @@ struct Checks {
 
 fn router(checks: Checks) -> Router {
     Router::new()
-        .route("/metrics", get(|| async { text_response(StatusCode::OK, render_metrics()) }))
+        .route("/metrics", get(scrape))
         .route("/health/live", get(|| async { text_response(StatusCode::OK, "live\n") }))
         .route("/health/ready", get(readiness))
         .method_not_allowed_fallback(unmatched)
         .fallback(unmatched)
         .with_state(checks)
+}
+
+/// Renders the metrics on the blocking pool, because thousands of series take milliseconds.
+async fn scrape() -> Response {
+    match tokio::task::spawn_blocking(render_metrics).await {
+        Ok(text) => text_response(StatusCode::OK, text),
+        Err(error) => text_response(StatusCode::INTERNAL_SERVER_ERROR, format!("failed to render metrics: {error}\n")),
+    }
 }
 
 async fn readiness(State(Checks { ready, warnings }): State<Checks>) -> Response {

@@ -13,6 +13,7 @@ mod host;
 mod known_managers;
 pub mod ldb;
 mod memory;
+pub mod metric_catalog;
 mod network;
 mod offline;
 mod origins;

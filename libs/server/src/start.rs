@@ -64,6 +64,7 @@ pub async fn start_role(
     env: Env,
     stop: CancellationToken,
 ) -> Result<RoleFuture, Error> {
+    crate::metric_catalog::describe();
     settings.share_updates();
     for warning in &settings.warnings {
         tracing::warn!(%role, "{warning}");

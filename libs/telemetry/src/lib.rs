@@ -14,5 +14,5 @@ pub use audit_file::flush_audit;
 pub use file::RotatingFile;
 pub use filter::LogFilter;
 pub use log::{TelemetryConfig, TelemetryError, init, reopen_logs, set_log_filter};
-pub use metrics::{install_metrics, render_metrics};
+pub use metrics::{Collector, describe_metrics, install_metrics, render_metrics};
 pub use rate::RateLimit;

@@ -3,12 +3,17 @@
 //! All roles in a process share one recorder, and metric names include the role (`ozone_<role>_…`). Histograms buffer
 //! their samples until they are aggregated into buckets, either by [`render_metrics`] or by a background thread every
 //! few seconds.
+//!
+//! The recorder never forgets a series. Series that must be able to disappear, such as those of a bucket or of a
+//! leader, come from a [`Collector`].
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 
 /// Interval at which histogram samples are aggregated into buckets.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,6 +40,43 @@ const SIZE_BUCKETS: [f64; 12] = [
 const COUNT_BUCKETS: [f64; 13] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0, 16384.0];
 
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+/// The help text of each metric, by name.
+static HELP: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
+static COLLECTORS: Mutex<Vec<Weak<Collect>>> = Mutex::new(Vec::new());
+
+type Collect = dyn Fn() + Send + Sync;
+
+/// A function that reports metrics at each scrape, until this handle is dropped.
+#[must_use = "dropping a collector unregisters it"]
+pub struct Collector {
+    _collect: Arc<Collect>,
+}
+
+impl Collector {
+    /// Registers `collect`, which reports current values with `gauge!(..).set(..)` or `counter!(..).absolute(..)`.
+    ///
+    /// A scrape contains only the series that `collect` reports during that scrape. It runs on a thread that may block,
+    /// but must not wait for the network or for a disk that may hang. A metric is reported either by collectors or
+    /// through the global recorder, never by both.
+    pub fn register(collect: impl Fn() + Send + Sync + 'static) -> Self {
+        let collect: Arc<Collect> = Arc::new(collect);
+        let mut collectors = COLLECTORS.lock();
+        collectors.retain(|collector| collector.strong_count() > 0);
+        collectors.push(Arc::downgrade(&collect));
+        Self { _collect: collect }
+    }
+}
+
+impl std::fmt::Debug for Collector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Collector").finish_non_exhaustive()
+    }
+}
+
+/// Sets the help texts of metrics, given as pairs of a name and a single line of text.
+pub fn describe_metrics(help: impl IntoIterator<Item = (&'static str, &'static str)>) {
+    HELP.lock().extend(help);
+}
 
 /// Installs the global metrics recorder. Later calls have no effect.
 pub fn install_metrics() {
@@ -64,21 +106,50 @@ pub fn install_metrics() {
     });
 }
 
-/// Renders all metrics, including the process's CPU time, resident memory, threads and open files.
+/// Renders all metrics, including those of the collectors and the process's CPU time, memory, threads and open files.
 pub fn render_metrics() -> String {
     let mut text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
+    text.push_str(&render_collectors());
     let stats = process_stats();
     for (name, kind, value) in [
         ("process_cpu_seconds_total", "counter", stats.cpu_seconds),
         ("process_resident_memory_bytes", "gauge", stats.resident_bytes),
         ("process_threads", "gauge", stats.threads),
         ("process_open_fds", "gauge", stats.open_files),
+        ("process_max_fds", "gauge", stats.open_files_max),
     ] {
         if let Some(value) = value {
             writeln!(text, "# TYPE {name} {kind}\n{name} {value}").expect("writing to a String does not fail");
         }
     }
-    text
+    with_help(&text)
+}
+
+/// Runs the collectors against an empty recorder, and renders that recorder.
+fn render_collectors() -> String {
+    let collectors: Vec<Arc<Collect>> = COLLECTORS.lock().iter().filter_map(Weak::upgrade).collect();
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || {
+        for collect in &collectors {
+            collect();
+        }
+    });
+    recorder.handle().render()
+}
+
+/// Inserts a `# HELP` line before the `# TYPE` line of each metric that has a help text.
+fn with_help(text: &str) -> String {
+    let help = HELP.lock();
+    let mut output = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let name = line.strip_prefix("# TYPE ").and_then(|rest| rest.split(' ').next());
+        if let Some((name, help)) = name.and_then(|name| help.get_key_value(name)) {
+            writeln!(output, "# HELP {name} {}", help.replace('\\', "\\\\"))
+                .expect("writing to a String does not fail");
+        }
+        output.push_str(line);
+    }
+    output
 }
 
 /// The resource usage of this process. A field is `None` if `/proc` does not provide it.
@@ -87,6 +158,7 @@ struct ProcessStats {
     resident_bytes: Option<f64>,
     threads: Option<f64>,
     open_files: Option<f64>,
+    open_files_max: Option<f64>,
 }
 
 fn process_stats() -> ProcessStats {
@@ -101,6 +173,7 @@ fn process_stats() -> ProcessStats {
         resident_bytes: field("VmRSS:").map(|kib| kib * 1024.0),
         threads: field("Threads:"),
         open_files: std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64),
+        open_files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile).current.map(|max| max as f64),
     }
 }
 
@@ -133,5 +206,44 @@ mod tests {
         assert!(value("process_cpu_seconds_total") > 0.0);
         assert!(value("process_threads") >= 2.0);
         assert!(value("process_open_fds") >= 3.0);
+        assert!(value("process_max_fds") >= value("process_open_fds"));
+    }
+
+    #[test]
+    fn help_precedes_the_type() {
+        install_metrics();
+        describe_metrics([("ozone_test_described_total", r"A \ B."), ("ozone_test_unused", "Never recorded.")]);
+        metrics::counter!("ozone_test_described_total").increment(1);
+        let text = render_metrics();
+        let expected = "# HELP ozone_test_described_total A \\\\ B.\n# TYPE ozone_test_described_total counter\n";
+        assert!(text.contains(expected), "{text}");
+        assert!(!text.contains("ozone_test_unused"), "{text}");
+    }
+
+    #[test]
+    fn collected_series_disappear() {
+        let collected = || {
+            let text = render_metrics();
+            let lines = text.lines().filter(|line| line.contains("ozone_test_collected"));
+            let mut lines: Vec<String> = lines.map(|line| line.replace("ozone_test_collected", "x")).collect();
+            lines.sort();
+            lines
+        };
+        describe_metrics([("ozone_test_collected", "Collected.")]);
+        let names = Arc::new(Mutex::new(vec!["a", "b"]));
+        let shared_names = names.clone();
+        let first = Collector::register(move || {
+            for name in shared_names.lock().iter() {
+                metrics::gauge!("ozone_test_collected", "name" => *name).set(1.0);
+            }
+        });
+        let second = Collector::register(|| metrics::gauge!("ozone_test_collected", "name" => "c").set(2.0));
+        let (help, kind) = ("# HELP x Collected.", "# TYPE x gauge");
+        assert_eq!(collected(), [help, kind, r#"x{name="a"} 1"#, r#"x{name="b"} 1"#, r#"x{name="c"} 2"#]);
+        names.lock().pop();
+        drop(second);
+        assert_eq!(collected(), [help, kind, r#"x{name="a"} 1"#]);
+        drop(first);
+        assert!(collected().is_empty());
     }
 }

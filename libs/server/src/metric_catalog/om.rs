@@ -1,0 +1,27 @@
+//! The metrics of the OM.
+
+use super::{Metric, counter, gauge, histogram};
+
+pub(super) const OM: &[Metric] = &[
+    counter("ozone_om_calls_total", "Calls to the OM, with the result `success` or `failure`.").by(&["op", "result"]),
+    histogram("ozone_om_call_seconds", "Time from the arrival of a call to its response.").by(&["op"]),
+    counter("ozone_om_block_tokens_total", "Block tokens issued."),
+    gauge("ozone_om_grant_pool_blocks", "Block ids that were prefetched from the SCM and are not yet granted."),
+    counter(
+        "ozone_om_grant_pool_misses_total",
+        "Grants that had to be requested from the SCM because the pool had none.",
+    ),
+    counter("ozone_om_expired_grants_total", "Grants that expired because their writer did not renew them."),
+    gauge("ozone_om_locations_known", "Containers whose locations are cached."),
+    counter("ozone_om_location_misses_total", "Lookups that had to request container locations from the SCM."),
+    gauge("ozone_om_read_lease_blocks", "Blocks that read leases protect from deletion."),
+    counter("ozone_om_purged_blocks_total", "Blocks passed to the SCM for deletion."),
+    gauge("ozone_om_events_queued", "Bucket notifications that wait for delivery; 0 on a follower.").by(&["target"]),
+    counter("ozone_om_events_delivered_total", "Bucket notifications that the target accepted.").by(&["target"]),
+    counter("ozone_om_event_failures_total", "Failed attempts to deliver a bucket notification.").by(&["target"]),
+    counter(
+        "ozone_om_events_dropped_total",
+        "Bucket notifications that will never be delivered; the log has the cause.",
+    ),
+    gauge("ozone_om_state_behind", "1 if the OM started on older state than the rest of the cluster."),
+];
