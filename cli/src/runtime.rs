@@ -68,9 +68,10 @@ pub fn stop_on_signal(stop: &CancellationToken) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Shuts down the runtime and flushes the audit log. Does not wait for the runtime's threads, because all their data is
-/// already durable.
+/// Shuts down the runtime and flushes the traces and the audit log. Does not wait for the runtime's threads, because
+/// all their data is already durable.
 pub fn shutdown(runtime: Runtime) {
+    ozone_server::flush_traces();
     runtime.shutdown_background();
     flush_audit();
 }

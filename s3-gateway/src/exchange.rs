@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use ozone_common::ErrorCode;
 use ozone_common::env::Rng;
 use ozone_common::name::{BucketName, S3_VOLUME};
-use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, Span, audit_from};
 
 use crate::access_log::{LogEntry, LoggedHeaders, redacted_uri};
 use crate::auth::{AuthMethod, RequestHead, VerifiedIdentity};
@@ -85,7 +85,8 @@ pub(crate) async fn handle_request<B: Backend>(
     peer: Peer,
 ) -> http::Response<Payload> {
     let started = gateway.env.clock.boot();
-    let id = gateway.request_ids.next();
+    let mut span = Span::root("s3g", || request.headers().get("traceparent").map(HeaderValue::as_bytes));
+    let id = span.request_id().unwrap_or_else(|| gateway.request_ids.next());
     let (mut parts, incoming) = request.into_parts();
     let forwarded = identify_client(&gateway.config.trusted_proxies, &mut parts, peer);
     let peer = forwarded.as_ref().map_or(peer, |forwarded| forwarded.peer);
@@ -123,6 +124,8 @@ pub(crate) async fn handle_request<B: Backend>(
     }
     let elapsed = gateway.env.clock.boot().saturating_sub(started);
     gateway.metrics.record(info.op, response.status, elapsed.as_secs_f64());
+    span.set_operation(info.op.map_or("S3", Op::name));
+    span.finish(error_code);
     if let Some(name) = &info.bucket
         && let Some(bucket) = gateway.buckets.peek(volume, name.as_str())
         && let Some(destination) = &bucket.settings.logging

@@ -76,7 +76,8 @@ fn init_cluster_logging(home: &Home, settings: &Settings) -> Result<(), Error> {
         audit_file: Some(home.log_dir().join("audit.log")),
         ..settings.telemetry.clone()
     };
-    runtime::init_logging(&telemetry).map_err(|error| Error::Settings(format!("{error:#}")))
+    runtime::init_logging(&telemetry).map_err(|error| Error::Settings(format!("{error:#}")))?;
+    Ok(ozone_server::export_traces(&settings.tracing, "ozone")?)
 }
 
 /// Redirects stdout and stderr to a log file, which releases the terminal and the pipe to the parent process.

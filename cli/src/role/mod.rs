@@ -84,6 +84,7 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
     let outcome = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         runtime::stop_on_signal(&shutdown)?;
+        ozone_server::export_traces(&settings.tracing, &format!("ozone-{}", role.command()))?;
         // A role that fails cancels only this child token, which distinguishes a failure from a requested shutdown.
         let stop = shutdown.child_token();
         Hangups::listen()?.reload(&mut settings, vec![role], move || Settings::load(&sources))?;

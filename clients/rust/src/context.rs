@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ozone_common::telemetry::Protocol;
+use ozone_common::telemetry::{Protocol, Span};
 use ozone_proto::om::v1::CallOrigin;
 use ozone_rpc::session::CallOptions;
 use tokio::time::Instant;
@@ -136,6 +136,18 @@ impl CallContext {
     /// ```
     pub fn with_delegation_token(self) -> Self {
         self.with_fields([(DELEGATION_TOKEN, "")])
+    }
+
+    /// Makes the operation a part of `span`, by replacing its request ID. Does nothing unless the span is sampled.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # let ctx = ozone_client::CallContext::new("4F1C", None, std::time::Duration::from_secs(30));
+    /// assert_eq!(ctx.with_span(&ozone_common::telemetry::Span::default()).id(), "4F1C");
+    /// ```
+    pub fn with_span(self, span: &Span) -> Self {
+        let Some(id) = span.request_id() else { return self };
+        Self { request_id: [&*id, &self.request_id[self.id().len()..]].concat().into(), ..self }
     }
 
     fn with_fields<'a>(self, fields: impl IntoIterator<Item = (char, &'a str)>) -> Self {

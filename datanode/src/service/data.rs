@@ -12,7 +12,7 @@ use metrics::Gauge;
 use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::{FRAME_HEADER_MAX, SMALL_BLOCK_MAX};
-use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, Span, audit_from};
 use ozone_common::token::Operations;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1 as common;
@@ -123,7 +123,11 @@ impl DataHandler for DataService {
 
     fn handle(&self, connection: &mut Connection, request: Request, payload: Bytes, reply: Responder) {
         let (op, block) = describe(request.op.as_ref());
+        let mut span = Span::child("datanode", &request.request_id);
+        span.set_operation(op.name());
+        span.set("ozone.block", RawBlockId(block));
         let call = PendingCall {
+            span,
             reply,
             op,
             block,
@@ -347,6 +351,7 @@ pub(super) struct PendingCall {
     started: Instant,
     peer: PeerInfo,
     request_id: String,
+    span: Span,
     metrics: Arc<ServiceMetrics>,
 }
 
@@ -360,14 +365,14 @@ impl PendingCall {
     }
 
     /// Completes the request successfully, with a payload.
-    pub fn finish(self, response: &Response, payload: impl Into<PayloadLocation>) {
+    pub fn finish(mut self, response: &Response, payload: impl Into<PayloadLocation>) {
         self.record(None);
         self.reply.finish(response, payload);
     }
 
     /// Completes the request with an error. Authorization failures, and writes that no correct client would send, are
     /// recorded in the audit log.
-    pub fn fail(self, error: Error) {
+    pub fn fail(mut self, error: Error) {
         self.record(Some(&error));
         if error.code == ErrorCode::InvalidToken {
             self.metrics.rejected_tokens.increment(1);
@@ -401,7 +406,8 @@ impl PendingCall {
         self.reply.fail(error);
     }
 
-    fn record(&self, error: Option<&Error>) {
+    fn record(&mut self, error: Option<&Error>) {
+        self.span.finish(error.map(|error| error.code.name()));
         let op = self.metrics.op(self.op);
         let elapsed = self.started.elapsed();
         op.seconds.record(elapsed.as_secs_f64());

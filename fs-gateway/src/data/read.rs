@@ -15,6 +15,7 @@ use ozone_client::proto::om::v1::{KeyFound, LookupKey};
 use ozone_client::read::{covers, is_fresh};
 use ozone_client::{CallContext, KeyReader};
 use ozone_common::name::split_snapshot;
+use ozone_common::telemetry::Span;
 use ozone_common::{Error, ErrorCode};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -45,6 +46,7 @@ async fn open(
     gateway: &Gateway,
     header: &BaseHeader,
     range: Option<Range<u64>>,
+    span: &Span,
 ) -> Result<(KeyReader, Option<Arc<Download>>), Error> {
     let claims = gateway.verify_block_token(header)?;
     let range = range.unwrap_or(0..claims.length);
@@ -53,7 +55,8 @@ async fn open(
     }
     let is_sequential = range.end == claims.length && range.end - range.start > SEQUENTIAL_MIN;
     let range = claims.start + range.start..claims.start + range.end;
-    let (client, ctx, address) = (gateway.fs.client(), gateway.block_context(&claims), claims.address());
+    let (client, ctx, address) =
+        (gateway.fs.client(), gateway.block_context(&claims).with_span(span), claims.address());
     let cache_key =
         (claims.user.clone(), claims.volume.clone(), claims.bucket.clone(), claims.path.clone(), claims.content);
     let running = gateway.downloads.get(&cache_key).and_then(|download| download.upgrade());
@@ -148,17 +151,20 @@ pub(super) async fn read_block(
 ) -> io::Result<ConnectionAction> {
     let OpReadBlock { header, offset, len, .. } = request;
     let block = header.base_header;
+    let mut span = Span::root("httpfs", || None);
+    span.set_operation("readBlock");
     let opening = async {
         let mut flow = gateway.memory.flow(STREAM_MEMORY.min(len)).await?;
         if gateway.limiter.is_enabled() {
             let claims = gateway.verify_block_token(&block)?;
             flow.set_throttle(gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket));
         }
-        Ok((flow, open(gateway, &block, Some(offset..offset.saturating_add(len))).await?))
+        Ok((flow, open(gateway, &block, Some(offset..offset.saturating_add(len)), &span).await?))
     };
     let (mut flow, (mut reader, mut download)) = match opening.await {
         Ok(opened) => opened,
         Err(error) => {
+            span.finish(Some(error.code.name()));
             connection.send_error(&error).await?;
             return Ok(ConnectionAction::Close);
         }
@@ -185,7 +191,7 @@ pub(super) async fn read_block(
             // The datanode tokens expired during the read, and the file may have been renamed since it was opened.
             Err(error) if error.code == ErrorCode::KeyChanged && position > opened_at => {
                 (reader, download) =
-                    open(gateway, &block, Some(position..offset + len)).await.map_err(io::Error::other)?;
+                    open(gateway, &block, Some(position..offset + len), &span).await.map_err(io::Error::other)?;
                 opened_at = position;
                 continue;
             }
@@ -209,6 +215,7 @@ pub(super) async fn read_block(
     }
     // Release the buffers first, because the client may be slow to send its read status.
     drop((reader, flow));
+    span.finish(None);
     if len == 0 {
         connection.send(unsent_response.chain(last_packet(position, seqno))).await?;
     }
@@ -235,7 +242,7 @@ pub(super) async fn checksum(
         let length = header.block.num_bytes();
         let _memory =
             gateway.memory.reserve(if length > 0 { STREAM_MEMORY.min(length) } else { STREAM_MEMORY }).await?;
-        let (mut reader, _) = open(gateway, &header, (length > 0).then_some(0..length)).await?;
+        let (mut reader, _) = open(gateway, &header, (length > 0).then_some(0..length), &Span::default()).await?;
         let mut sum = BlockChecksum::default();
         while let Some(bytes) = reader.next().await? {
             sum.update(&bytes);

@@ -12,6 +12,7 @@ use ozone_client::flow::Flow;
 use ozone_client::memory::Memory;
 use ozone_client::write::with_replication;
 use ozone_common::replication::Replication;
+use ozone_common::telemetry::Span;
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::rate_limit::Throttle;
 use tokio::io::AsyncBufReadExt;
@@ -67,6 +68,7 @@ async fn open(
     request: &OpWriteBlock,
     client: ClientKind,
     protection: Option<Protection>,
+    span: &Span,
 ) -> Result<Option<OpenBlock>, Error> {
     let header = &request.header;
     match request.stage {
@@ -78,14 +80,14 @@ async fn open(
                 replication,
                 is_encrypted: claims.is_encrypted,
             };
-            let block = OpenBlock::for_append(file, gateway, claims, &header.client_name).await?;
+            let block = OpenBlock::for_append(file, gateway, claims, &header.client_name, span).await?;
             let standby = (!claims.standby.is_empty() && client.recovers_pipeline()).then(|| {
                 Standby::new(claims.standby.clone(), header.base_header.clone(), Link::new(gateway, protection))
             });
             Ok(Some(OpenBlock { standby, ..block }))
         }
-        NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, claims, request).await.map(Some),
-        CLOSE_RECOVERY => match recover(gateway, claims, request).await {
+        NEW_BLOCK | STREAMING_RECOVERY => recover(gateway, claims, request, span).await.map(Some),
+        CLOSE_RECOVERY => match recover(gateway, claims, request, span).await {
             // The block's last packet already closed the file. `complete` verifies that the file has all the data.
             Err(error) if error.code == ErrorCode::LeaseEnded => Ok(None),
             recovered => recovered.map(|_| None),
@@ -99,11 +101,16 @@ async fn open(
 }
 
 /// Performs pipeline recovery: resumes a block that another gateway started to write.
-async fn recover(gateway: &Gateway, claims: &BlockClaims, request: &OpWriteBlock) -> Result<OpenBlock, Error> {
+async fn recover(
+    gateway: &Gateway,
+    claims: &BlockClaims,
+    request: &OpWriteBlock,
+    span: &Span,
+) -> Result<OpenBlock, Error> {
     // ORDER: fence the other gateway first, in case it is still alive. Any data that it released from the standby
     // before the fence is then in the file.
     let file = gateway.resume(claims, &request.header.client_name, claims.epoch()).await?;
-    let mut block = OpenBlock::for_append(file, gateway, claims, &request.header.client_name).await?;
+    let mut block = OpenBlock::for_append(file, gateway, claims, &request.header.client_name, span).await?;
     for ((offset, bytes), _reservation) in gateway.standby_buffers.take(claims) {
         block.append(gateway, offset, bytes).await?;
     }
@@ -139,7 +146,13 @@ pub(super) async fn write_block(
         fan_out::acknowledge_copies(connection, gateway, &request, &claims).await?;
         return Ok(ConnectionAction::Close);
     }
-    let block = match open(gateway, &claims, &request, client, connection.protection).await {
+    let mut span = Span::root("httpfs", || None);
+    span.set_operation("writeBlock");
+    let opened = open(gateway, &claims, &request, client, connection.protection, &span).await;
+    if !matches!(opened, Ok(Some(_))) {
+        span.finish(opened.as_ref().err().map(|error| error.code.name()));
+    }
+    let block = match opened {
         Ok(block) => block,
         Err(error) => return connection.send_error(&error).await.map(|()| ConnectionAction::Close),
     };
@@ -166,6 +179,7 @@ pub(super) async fn write_block(
             gateway.lost_leases.put(lease, ());
         }
     }
+    span.finish(outcome.as_ref().err().map(|error| error_code(error).map_or("Interrupted", ErrorCode::name)));
     let (seqnos, status) = final_acks(pending.take(None), &outcome);
     connection.acknowledge(seqnos, status).await?;
     Ok(ConnectionAction::Close)
@@ -237,11 +251,17 @@ async fn receive_packets(
 
 impl OpenBlock {
     /// Opens the block that `claims` identifies for appending. The file may already contain a part of the block.
-    async fn for_append(file: OpenFile, gateway: &Gateway, claims: &BlockClaims, holder: &str) -> Result<Self, Error> {
+    async fn for_append(
+        file: OpenFile,
+        gateway: &Gateway,
+        claims: &BlockClaims,
+        holder: &str,
+        span: &Span,
+    ) -> Result<Self, Error> {
         let received = file.length.checked_sub(claims.start).ok_or_else(|| {
             Error::invalid(format!("block offset {} is beyond the file's length of {}", claims.start, file.length))
         })?;
-        let ctx = gateway.block_context(claims);
+        let ctx = gateway.block_context(claims).with_span(span);
         let bucket = with_replication(gateway.fs.bucket(&ctx, &claims.address()).await?, file.replication);
         let mut writer = gateway.fs.client().leased_writer(&ctx, bucket, claims.lease, file.length);
         writer.set_encrypted(file.is_encrypted);

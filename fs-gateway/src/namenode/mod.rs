@@ -24,6 +24,7 @@ use ozone_client::proto::om::v1::BucketAddress;
 use ozone_common::Error;
 use ozone_common::limits::PATH_LENGTH_MAX;
 use ozone_common::name::split_snapshot;
+use ozone_common::telemetry::Span;
 use ozone_rpc::rate_limit::{Subject, Throttle};
 use prost::Message;
 
@@ -78,6 +79,11 @@ impl Call {
             id,
             bucket: OnceLock::new(),
         }
+    }
+
+    /// Makes the call a part of `span`.
+    pub fn with_span(self, span: &Span) -> Self {
+        Self { ctx: self.ctx.with_span(span), ..self }
     }
 
     /// Counts a call of `method` against its user's request limit, and waits for its turn.

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::Root;
+use ozone_common::telemetry::Span;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::TcpStream;
@@ -367,7 +368,9 @@ async fn handle_call(
     let run = async {
         let Session { caller, addresses, fs, .. } = &*session;
         let id = if method.at_most_once { hash_call_id(&caller.user, header) } else { 0 };
-        let call = Call::new(gateway.clone(), fs.clone(), caller.clone(), *addresses, id);
+        let mut span = Span::root("httpfs", || None);
+        span.set_operation(method.name);
+        let call = Call::new(gateway.clone(), fs.clone(), caller.clone(), *addresses, id).with_span(&span);
         let started = Instant::now();
         let outcome = async {
             call.admit(method.name).await?;
@@ -376,6 +379,7 @@ async fn handle_call(
         }
         .await;
         metrics::histogram!("ozone_fs_rpc_seconds", "method" => method.name).record(started.elapsed().as_secs_f64());
+        span.finish(outcome.as_ref().err().map(|error| error.exception.class()));
         match outcome {
             Ok(reply) => Ok(frame::encode(&success_header(header), &reply)),
             Err(HdfsError { exception, message }) => Err(failed(Some(1), exception.class(), message)),

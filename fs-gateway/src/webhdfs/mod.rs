@@ -30,6 +30,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use ozone_common::telemetry::Span;
 use ozone_rpc::https::Certificate;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
@@ -180,7 +181,8 @@ async fn handle_operation(
 ) -> Response {
     let method = request.method().clone();
     let mut login = LoginResponse::default();
-    let result = dispatch(gateway.clone(), connection, request, &mut login).await.and_then(|reply| {
+    let mut span = Span::root("httpfs", || request.headers().get("traceparent").map(|value| value.as_bytes()));
+    let result = dispatch(gateway.clone(), connection, request, &mut login, &mut span).await.and_then(|reply| {
         Ok(match reply {
             Reply::Json(value) => response(
                 StatusCode::OK,
@@ -195,6 +197,7 @@ async fn handle_operation(
             Reply::FileData(body) => response(StatusCode::OK, OCTET_STREAM, None, Body::new(body)),
         })
     });
+    span.finish(result.as_ref().err().map(|error| error.exception.class()));
     let mut response = result.unwrap_or_else(|error| error_response(&method, &error));
     if login.is_challenge {
         *response.status_mut() = StatusCode::UNAUTHORIZED;
@@ -250,6 +253,7 @@ async fn dispatch(
     connection: Connection,
     request: Request,
     login_response: &mut LoginResponse,
+    span: &mut Span,
 ) -> HdfsResult<Reply> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().strip_prefix(PREFIX).ok_or_else(|| unknown_path(&head.uri))?;
@@ -265,8 +269,9 @@ async fn dispatch(
         return login.authenticate(login_response).await.map(|_| Reply::Empty);
     }
     let handler = operation::find(&head.method, &name).ok_or_else(|| operation::lookup_error(&head.method, &name))?;
+    span.set_operation(&name);
     let caller = login.act_as(login.authenticate(login_response).await?).await?;
-    let call = Call::new(gateway.clone(), gateway.fs.clone(), caller, addresses, 0);
+    let call = Call::new(gateway.clone(), gateway.fs.clone(), caller, addresses, 0).with_span(span);
     call.admit(&name).await?;
     call.gateway.ensure_root(&call.ctx).await?;
     if head.method == Method::GET {

@@ -25,6 +25,7 @@ mod role;
 mod security;
 mod settings;
 mod start;
+mod traces;
 mod values;
 
 pub use backup::{Restore, RestoredRole};
@@ -49,3 +50,4 @@ pub use role::{Role, RoleCounts};
 pub use security::DEFAULT_CERTIFICATES;
 pub use settings::{ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, MANAGERS_MAX, Settings};
 pub use start::{load_credentials, start_role};
+pub use traces::{TracingConfig, export_traces, flush_traces};

@@ -36,6 +36,8 @@ pub struct Settings {
     pub limits: ozone_rpc::rate_limit::Limits,
     /// Logging and the audit log. Shared by all roles.
     pub telemetry: TelemetryConfig,
+    /// Traces of requests, which each role sends to an OpenTelemetry collector. Shared by all roles.
+    pub tracing: crate::TracingConfig,
     /// The Ozone Manager (OM), which stores the namespace.
     pub om: ozone_om::Config,
     /// The Storage Container Manager (SCM), which tracks datanodes, and places and repairs containers.
@@ -320,6 +322,7 @@ impl Settings {
     pub fn validate(&self) -> Result<(), Error> {
         let invalid = |error: ozone_common::Error| Error::Settings(error.message.to_string());
         self.log_filter()?;
+        self.tracing.url()?;
         self.validate_security()?;
         self.limits.validate().map_err(invalid)?;
         self.om.validate().map_err(invalid)?;

@@ -9,6 +9,7 @@ mod filter;
 mod log;
 mod metrics;
 mod rate;
+mod trace;
 
 pub use audit_file::flush_audit;
 pub use file::RotatingFile;
@@ -16,3 +17,4 @@ pub use filter::LogFilter;
 pub use log::{TelemetryConfig, TelemetryError, init, reopen_logs, set_log_filter};
 pub use metrics::{Collector, describe_metrics, install_metrics, render_metrics};
 pub use rate::RateLimit;
+pub use trace::{Span, install_tracer};

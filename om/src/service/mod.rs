@@ -60,7 +60,7 @@ use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::keyring::KeyRing;
 use ozone_common::limits::USER_LENGTH_MAX;
-use ozone_common::telemetry::Outcome;
+use ozone_common::telemetry::{Outcome, Span};
 use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::group::GroupTime;
@@ -254,6 +254,8 @@ impl<L: Log> Om<L> {
             Error::new(ErrorCode::NotSupported, "the request's operation is missing or unknown to this OM version")
         })?;
         let (action, resource) = action::classify(&op);
+        let mut span = Span::child("om", &call.request_id);
+        span.set_operation(action.name());
         let identity =
             self.config.with_admins(|admins| Identity::from_call(&call, request.judged, request.origin, admins));
         let result = match self
@@ -264,6 +266,7 @@ impl<L: Log> Om<L> {
             Err(error) => Err(error),
         };
         self.audit(&identity, action, &resource, Outcome::from(&result));
+        span.finish(result.as_ref().err().map(|error| error.code.name()));
         if let Some(op) = self.metrics.op(action) {
             if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);
             op.seconds.record(self.env.clock.boot().saturating_sub(started).as_secs_f64());
