@@ -62,7 +62,7 @@ pub enum TokenScope {
     Role(CertificateRole),
     /// The certificates of a datanode and of both gateways.
     Host,
-    /// The certificates of an OM and an SCM, and those of [`Self::Host`].
+    /// The certificates of an OM, an SCM and a console, and those of [`Self::Host`].
     Manager,
 }
 
@@ -83,11 +83,13 @@ impl TokenScope {
 
     /// Returns whether the token obtains a certificate for `role`.
     pub fn includes(self, role: CertificateRole) -> bool {
-        use CertificateRole::{Admin, Datanode, FsGateway, Om, S3Gateway, Scm};
+        use CertificateRole::{Admin, Console, Datanode, FsGateway, Om, S3Gateway, Scm};
         match (self, role) {
             (Self::Role(own), _) => own == role,
-            (Self::Host | Self::Manager, Datanode | S3Gateway | FsGateway) | (Self::Manager, Om | Scm) => true,
-            (Self::Host, Om | Scm) | (Self::Host | Self::Manager, Admin) => false,
+            (Self::Host | Self::Manager, Datanode | S3Gateway | FsGateway) | (Self::Manager, Om | Scm | Console) => {
+                true
+            }
+            (Self::Host, Om | Scm | Console) | (Self::Host | Self::Manager, Admin) => false,
         }
     }
 }

@@ -25,13 +25,16 @@ pub enum CertificateRole {
     S3Gateway,
     /// A filesystem gateway.
     FsGateway,
+    /// A web console.
+    Console,
     /// A person who administers the cluster. The subject's ID is the user name.
     Admin,
 }
 
 impl CertificateRole {
     /// All roles.
-    pub const ALL: [Self; 6] = [Self::Om, Self::Scm, Self::Datanode, Self::S3Gateway, Self::FsGateway, Self::Admin];
+    pub const ALL: [Self; 7] =
+        [Self::Om, Self::Scm, Self::Datanode, Self::S3Gateway, Self::FsGateway, Self::Console, Self::Admin];
 
     /// Returns the name in certificates and commands. For a server, it is the name of its subcommand.
     pub const fn name(self) -> &'static str {
@@ -41,6 +44,7 @@ impl CertificateRole {
             Self::Datanode => "datanode",
             Self::S3Gateway => "s3g",
             Self::FsGateway => "httpfs",
+            Self::Console => "console",
             Self::Admin => "admin",
         }
     }
@@ -51,7 +55,7 @@ impl CertificateRole {
             Self::Om => PeerRole::Om,
             Self::Scm => PeerRole::Scm,
             Self::Datanode => PeerRole::Datanode,
-            Self::S3Gateway | Self::FsGateway => PeerRole::Gateway,
+            Self::S3Gateway | Self::FsGateway | Self::Console => PeerRole::Gateway,
             Self::Admin => PeerRole::Client,
         }
     }
@@ -63,7 +67,7 @@ impl CertificateRole {
             Self::Datanode => &[Purpose::BlockToken],
             Self::S3Gateway => &[Purpose::Session, Purpose::ObjectEncryption],
             Self::FsGateway => &[Purpose::HdfsToken],
-            Self::Scm | Self::Admin => &[],
+            Self::Scm | Self::Console | Self::Admin => &[],
         }
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn certified(role: CertificateRole, id: &str) -> Peer {
         CertificateRole::Om => PeerRole::Om,
         CertificateRole::Scm => PeerRole::Scm,
         CertificateRole::Datanode => PeerRole::Datanode,
-        CertificateRole::S3Gateway | CertificateRole::FsGateway => PeerRole::Gateway,
+        CertificateRole::S3Gateway | CertificateRole::FsGateway | CertificateRole::Console => PeerRole::Gateway,
         CertificateRole::Admin => PeerRole::Client,
     };
     Peer {

@@ -67,6 +67,8 @@ pub enum Protocol {
     Hdfs,
     /// WebHDFS.
     WebHdfs,
+    /// The web console and the admin API.
+    Console,
 }
 
 impl Protocol {
@@ -79,12 +81,13 @@ impl Protocol {
             Self::S3 => "s3",
             Self::Hdfs => "hdfs",
             Self::WebHdfs => "webhdfs",
+            Self::Console => "console",
         }
     }
 
     /// Parses a name that [`Self::name`] returns. Any other name is [`Self::Unknown`].
     pub fn from_name(name: &str) -> Self {
-        let known = [Self::Native, Self::Block, Self::S3, Self::Hdfs, Self::WebHdfs];
+        let known = [Self::Native, Self::Block, Self::S3, Self::Hdfs, Self::WebHdfs, Self::Console];
         known.into_iter().find(|protocol| protocol.name() == name).unwrap_or_default()
     }
 }

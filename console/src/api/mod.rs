@@ -1,0 +1,11 @@
+//! The admin API under `/api/v1`, with one module per subject.
+
+use utoipa_axum::router::OpenApiRouter;
+
+use crate::state::State;
+
+/// Returns the operations that need an authenticated caller.
+#[rustfmt::skip]
+pub(crate) fn routes() -> OpenApiRouter<State> {
+    OpenApiRouter::default()
+}

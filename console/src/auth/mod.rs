@@ -1,0 +1,5 @@
+//! Authentication of the API's callers.
+
+mod caller;
+
+pub(crate) use caller::{Admin, Caller};

@@ -1,0 +1,172 @@
+//! Console settings. The defaults run a working development node.
+
+use std::path::PathBuf;
+
+use http::Uri;
+use ozone_common::Error;
+use ozone_common::config::TimeSpan;
+use ozone_rpc::address_range::AddressRange;
+use serde::{Deserialize, Serialize};
+
+/// The `console` section of the settings.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    /// Address of the console and the admin API. It serves HTTPS if `tls_certificate` is set, and plain HTTP otherwise.
+    /// Port 0 picks a free port.
+    pub bind: String,
+    /// PEM file with the server's certificate, followed by its intermediate certificates. The certificate and key files
+    /// can be replaced at any time, and are reloaded within seconds.
+    pub tls_certificate: Option<PathBuf>,
+    /// PEM file with the certificate's private key.
+    pub tls_key: Option<PathBuf>,
+    /// Address of the metrics and health endpoints.
+    pub http_bind: String,
+    /// The URL at which browsers reach the console, such as `https://console.example.com`. Set it behind a proxy. The
+    /// console then refuses other host names, except for IP addresses and `localhost`.
+    pub url: String,
+    /// The URL at which browsers reach an S3 gateway, for share links and for logins with OpenID Connect. The default
+    /// is the host name that the browser used for the console, with the port of this host's S3 gateway.
+    pub s3_endpoint: String,
+    /// IP addresses and CIDR ranges of the proxies in front of the console, such as `10.0.0.0/24`. The console takes
+    /// the client's address and scheme from their `X-Forwarded-For` and `X-Forwarded-Proto` headers, and ignores these
+    /// headers from other peers.
+    #[serde(deserialize_with = "ozone_common::config::list::values")]
+    pub trusted_proxies: Vec<AddressRange>,
+    /// Addresses of the OMs.
+    #[serde(deserialize_with = "ozone_common::config::list::om_addresses")]
+    pub om_addresses: Vec<String>,
+    /// Addresses of the SCMs.
+    #[serde(deserialize_with = "ozone_common::config::list::scm_addresses")]
+    pub scm_addresses: Vec<String>,
+    /// How long a browser session lasts without a request.
+    pub session_idle_timeout: TimeSpan,
+    /// How long a browser session lasts at most.
+    pub session_lifetime: TimeSpan,
+    /// Maximum number of concurrent connections. Further connections wait to be accepted.
+    pub connections_max: usize,
+    /// How long a connection may be idle, or may take to complete the TLS handshake or to send a request's headers.
+    pub head_timeout: TimeSpan,
+    /// How long a client may make no progress while it sends a request body or receives a response.
+    pub body_timeout: TimeSpan,
+    /// Timeout for an operation, not counting the transfer of its body.
+    pub request_timeout: TimeSpan,
+    /// How long in-flight requests may take to finish after SIGTERM.
+    pub drain_timeout: TimeSpan,
+    /// Login with an OpenID Connect provider that the S3 gateway trusts.
+    pub oidc: Oidc,
+    /// The URL of this host's S3 gateway, such as `http://127.0.0.1:9878`.
+    #[serde(skip)] // Set from the `s3` section.
+    pub local_s3_endpoint: String,
+    /// The region for which share links are signed.
+    #[serde(skip)] // Set from `s3.region`.
+    pub s3_region: String,
+    /// Whether connections are fully authenticated. If false, the console binds only to loopback addresses.
+    #[serde(skip)] // Set from `security.enabled`, which all roles share.
+    pub security_enabled: bool,
+}
+
+/// The `console.oidc` section of the settings.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Oidc {
+    /// The provider's issuer URL, as in `s3.oidc.issuer`. If empty, users log in only with access keys.
+    pub issuer: String,
+    /// The console's client ID at the provider. The S3 gateway must accept it as an audience.
+    pub client_id: String,
+    /// File with the client's secret. A public client has none.
+    pub client_secret_file: Option<PathBuf>,
+    /// The scopes to request, which must yield the claims that the S3 gateway reads.
+    #[serde(deserialize_with = "ozone_common::config::list::names")]
+    pub scopes: Vec<String>,
+    /// PEM file with CA certificates that are trusted for the provider and the S3 gateway, in addition to the system's.
+    pub ca_file: Option<PathBuf>,
+}
+
+impl Default for Oidc {
+    fn default() -> Self {
+        Self {
+            issuer: String::new(),
+            client_id: String::new(),
+            client_secret_file: None,
+            scopes: ["openid", "profile", "email"].map(String::from).into(),
+            ca_file: None,
+        }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            bind: "127.0.0.1:9888".into(),
+            tls_certificate: None,
+            tls_key: None,
+            http_bind: "127.0.0.1:19888".into(),
+            url: String::new(),
+            s3_endpoint: String::new(),
+            trusted_proxies: Vec::new(),
+            om_addresses: vec!["127.0.0.1:9862".into()],
+            scm_addresses: vec!["127.0.0.1:9860".into()],
+            session_idle_timeout: TimeSpan::mins(60),
+            session_lifetime: TimeSpan::mins(12 * 60),
+            connections_max: 256,
+            head_timeout: TimeSpan::secs(20),
+            body_timeout: TimeSpan::secs(60),
+            request_timeout: TimeSpan::secs(10),
+            drain_timeout: TimeSpan::secs(10),
+            oidc: Oidc::default(),
+            local_s3_endpoint: "http://127.0.0.1:9878".into(),
+            s3_region: "us-east-1".into(),
+            security_enabled: false,
+        }
+    }
+}
+
+impl Config {
+    /// Validates the settings.
+    ///
+    /// # Errors
+    /// `InvalidArgument`, with a message that names the setting and its valid values.
+    pub fn validate(&self) -> Result<(), Error> {
+        for (name, addresses) in [("om_addresses", &self.om_addresses), ("scm_addresses", &self.scm_addresses)] {
+            if addresses.is_empty() {
+                return Err(Error::invalid(format!("console.{name}: must contain at least one address")));
+            }
+        }
+        if self.tls_certificate.is_some() != self.tls_key.is_some() {
+            return Err(Error::invalid("console.tls_certificate and console.tls_key must be set together"));
+        }
+        for (name, url) in [("url", &self.url), ("s3_endpoint", &self.s3_endpoint)] {
+            if !url.is_empty() && parse_origin(url).is_none() {
+                return Err(Error::invalid(format!(
+                    "console.{name}: must be `http://HOST[:PORT]` or `https://HOST[:PORT]`, without a path"
+                )));
+            }
+        }
+        if self.connections_max == 0 {
+            return Err(Error::invalid("console.connections_max: must be at least 1"));
+        }
+        for (name, timeout) in [
+            ("session_idle_timeout", self.session_idle_timeout),
+            ("session_lifetime", self.session_lifetime),
+            ("head_timeout", self.head_timeout),
+            ("body_timeout", self.body_timeout),
+            ("request_timeout", self.request_timeout),
+        ] {
+            if timeout < TimeSpan::secs(1) {
+                return Err(Error::invalid(format!("console.{name}: must be at least 1s")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Parses a URL that has only a scheme, a host and an optional port.
+pub(crate) fn parse_origin(url: &str) -> Option<Uri> {
+    let uri: Uri = url.parse().ok()?;
+    let is_origin = matches!(uri.scheme_str(), Some("http" | "https"))
+        && uri.host().is_some_and(|host| !host.is_empty())
+        && uri.path() == "/"
+        && !url.contains(['?', '#', '@']);
+    is_origin.then_some(uri)
+}

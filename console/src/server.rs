@@ -1,0 +1,92 @@
+//! Console startup and orderly shutdown: the listener, the status server and the cluster client.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ozone_client::{Authentication, Client, Credentials, Identity, health};
+use ozone_common::Error;
+use ozone_common::env::Env;
+use ozone_common::telemetry::install_metrics;
+use ozone_rpc::drain::Drain;
+use ozone_rpc::https::{Certificate, HTTP_1};
+use ozone_rpc::listener;
+use ozone_rpc::startup::wait_for_shutdown;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::config::Config;
+use crate::state::State;
+
+/// A running console.
+pub struct Handle {
+    address: SocketAddr,
+    http_address: SocketAddr,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+    client: Client,
+}
+
+impl Handle {
+    /// Returns the address of the console and the admin API.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the address of the metrics and health endpoints.
+    pub const fn http_address(&self) -> SocketAddr {
+        self.http_address
+    }
+
+    /// Waits until the console has stopped. It stops when the token passed to [`start`] is cancelled, and gives
+    /// in-flight requests `drain_timeout` to finish.
+    ///
+    /// # Errors
+    /// Never fails. The signature matches that of the other roles.
+    pub async fn join(self) -> Result<(), Error> {
+        wait_for_shutdown(&self.shutdown, &self.tasks).await;
+        self.client.shutdown().await;
+        Ok(())
+    }
+}
+
+/// Reads the files that the settings name, as [`start`] does. Blocks on disk I/O.
+///
+/// # Errors
+/// Fails if the TLS certificate or a file of the identity provider cannot be used.
+pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
+    load_certificate(config, env).map(drop)
+}
+
+fn load_certificate(config: &Config, env: &Env) -> Result<Option<Arc<Certificate>>, Error> {
+    let (Some(chain), Some(key)) = (&config.tls_certificate, &config.tls_key) else { return Ok(None) };
+    Ok(Some(Arc::new(Certificate::load(env.disk.clone(), "console", chain, key, &[HTTP_1])?)))
+}
+
+/// Starts a console for the cluster that `credentials` belong to. The cluster does not have to be reachable.
+///
+/// # Errors
+/// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
+pub async fn start(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> Result<Handle, Error> {
+    config.validate()?;
+    install_metrics();
+    let service = listener::bind(&config.bind, config.security_enabled).await?;
+    let http = listener::bind(&config.http_bind, config.security_enabled).await?;
+    let (address, http_address) = (listener::local_address(&service)?, listener::local_address(&http)?);
+    let client = ozone_client::Config {
+        scm_addresses: config.scm_addresses.clone(),
+        ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))
+    };
+    let client = Client::connect_with(client, Authentication::Role(credentials), env.clone())?;
+    let state = State { client: client.clone(), config: Arc::new(config), env };
+
+    let (tasks, drain) = (TaskTracker::new(), Drain::default());
+    tasks.spawn(health::serve_draining(http, state.client.clone(), drain.requested.clone(), drain.finished.clone()));
+    tasks.spawn(drain.run(shutdown.clone(), std::time::Duration::ZERO));
+    tracing::info!(%address, %http_address, "console started");
+    Ok(Handle { address, http_address, tasks, shutdown, client })
+}
