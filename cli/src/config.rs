@@ -75,6 +75,7 @@ fn parse_role(text: &str) -> Result<HostRole, String> {
 }
 
 const SERVER_SOURCE: &str = include_str!("../../libs/server/src/settings.rs");
+const CONSOLE_SOURCE: &str = include_str!("../../console/src/config.rs");
 const CLIENT_SOURCE: &str = include_str!("../../clients/rust/src/config.rs");
 
 /// The struct that defines each section, and the source file whose doc comments describe the section's settings.
@@ -102,6 +103,8 @@ const DEFINITIONS: &[Definition<'static>] = &[
     Definition { section: "fs", name: "Config", source: include_str!("../../fs-gateway/src/config.rs") },
     Definition { section: "fs.kerberos", name: "Config", source: include_str!("../../libs/gssapi/src/config.rs") },
     Definition { section: "fs.client", name: "Tuning", source: CLIENT_SOURCE },
+    Definition { section: "console", name: "Config", source: CONSOLE_SOURCE },
+    Definition { section: "console.oidc", name: "Oidc", source: CONSOLE_SOURCE },
     Definition { section: "backup", name: "Config", source: include_str!("../../libs/backup/src/config.rs") },
     Definition { section: "client", name: "ClientConfig", source: SERVER_SOURCE },
     Definition { section: "client.tuning", name: "Tuning", source: CLIENT_SOURCE },

@@ -75,6 +75,7 @@ async fn check(role: Role, settings: &Settings) -> RoleHealth {
         Role::Datanode(_) => &settings.datanode.http_bind,
         Role::S3g => &settings.s3.http_bind,
         Role::Httpfs => &settings.fs.http_bind,
+        Role::Console => &settings.console.http_bind,
     };
     // On Linux, a connection to 0.0.0.0 or [::] goes to loopback.
     let (health, warnings) = check_health_with_warnings(bind).await;

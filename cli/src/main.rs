@@ -118,6 +118,9 @@ enum Command {
     S3g(role::RoleArgs),
     /// Run a filesystem gateway, which serves HDFS and WebHDFS clients
     Httpfs(role::RoleArgs),
+    /// Run the web console and the admin API
+    #[command(visible_alias = "recon")]
+    Console(role::RoleArgs),
     /// Check whether the roles of this host are ready
     ///
     /// Queries /health/ready of each role that `ozone server` runs on this host, and fails unless all are ready.
@@ -192,6 +195,7 @@ impl Command {
             Self::Datanode(args) => role::run(Role::Datanode(1), &args),
             Self::S3g(args) => role::run(Role::S3g, &args),
             Self::Httpfs(args) => role::run(Role::Httpfs, &args),
+            Self::Console(args) => role::run(Role::Console, &args),
             Self::Health(health) => health.run(),
             Self::Login(login) => login.run(),
             Self::Logout(logout) => logout.run(),

@@ -21,14 +21,16 @@ const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The listeners that have a `--NAME-port` flag in `ozone dev`.
 const ROLES: [&str; 11] =
     ["s3", "s3-tls", "s3-http", "hdfs", "webhdfs", "om", "om-http", "scm", "scm-http", "datanode", "datanode-http"];
-/// Settings for the filesystem gateway's other listeners, which by default take the ports after the `hdfs` port.
-const EXTRA_FS_BINDS: [&str; 4] = ["fs.ofs_bind", "fs.data_bind", "fs.http_bind", "fs.tls_bind"];
+/// Settings for the other listeners.
+const EXTRA_BINDS: [&str; 6] =
+    ["fs.ofs_bind", "fs.data_bind", "fs.http_bind", "fs.tls_bind", "console.bind", "console.http_bind"];
 /// Number of consecutive ports reserved for the members of one role.
 const PORTS_PER_ROLE: u16 = 12;
 /// Number of entries at the start of [`ROLES`] that have no members and take one port each.
 const SINGLE_ROLES: u16 = 5;
-/// Number of ports per cluster: the claim port, [`EXTRA_FS_BINDS`], the single roles and the roles with members.
-const PORTS_PER_CLUSTER: u16 = 5 + SINGLE_ROLES + (ROLES.len() as u16 - SINGLE_ROLES) * PORTS_PER_ROLE;
+/// Number of ports per cluster: the claim port, [`EXTRA_BINDS`], the single roles and the roles with members.
+const PORTS_PER_CLUSTER: u16 =
+    1 + EXTRA_BINDS.len() as u16 + SINGLE_ROLES + (ROLES.len() as u16 - SINGLE_ROLES) * PORTS_PER_ROLE;
 /// A port range that neither outgoing connections nor `ozone dev` use by default.
 const PORTS: std::ops::Range<u16> = 10_100..16_000;
 
@@ -247,7 +249,7 @@ impl Cluster {
     fn port_arguments(&self) -> Vec<String> {
         let mut port = self.ports.local_addr().expect("the claim socket should be bound").port() + 1;
         let mut arguments = Vec::new();
-        for setting in EXTRA_FS_BINDS {
+        for setting in EXTRA_BINDS {
             arguments.push(format!("--set={setting}=127.0.0.1:{port}"));
             port += 1;
         }

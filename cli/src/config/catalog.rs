@@ -31,6 +31,8 @@ const NORMAL: &[&str] = &[
     "s3.trusted_proxies",
     "s3.kms",
     "fs.root",
+    "console.tls_certificate",
+    "console.tls_key",
     "backup.target",
     "backup.interval",
     "backup.retention",

@@ -105,6 +105,9 @@ struct PortArgs {
     /// Port for WebHDFS over HTTPS, with --secure [default: 14001]
     #[arg(long, value_name = "PORT")]
     webhdfs_tls_port: Option<u16>,
+    /// Port for the web console and the admin API [default: 9888]
+    #[arg(long, value_name = "PORT")]
+    console_port: Option<u16>,
     /// RPC port of the first OM; additional OMs use free ports [default: 9862]
     #[arg(long, value_name = "PORT")]
     om_port: Option<u16>,
@@ -155,6 +158,7 @@ impl StartArgs {
                 hdfs: ports.hdfs_port,
                 webhdfs: ports.webhdfs_port,
                 webhdfs_tls: ports.webhdfs_tls_port,
+                console: ports.console_port,
                 om: ports.om_port,
                 om_http: ports.om_http_port,
                 scm: ports.scm_port,

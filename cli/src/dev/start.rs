@@ -116,8 +116,9 @@ fn startup_summary(cluster: &Cluster, args: &StartArgs) -> String {
     let webhdfs_tls = line("swebhdfs", &info.webhdfs_tls_endpoint);
     let certificates = line("CA file", &info.ca_file) + &line("admin cert", &info.certificates);
     format!(
-        "O3 is running in {data}: OM, SCM, {datanodes} datanode{s}, S3 and HDFS gateways ({mode})\n\
+        "O3 is running in {data}: OM, SCM, {datanodes} datanode{s}, S3 and HDFS gateways, console ({mode})\n\
          \n\
+         \x20 Console     {console} (log in with the keys below)\n\
          \x20 S3          {s3}\n\
          {tls}\
          \x20 HDFS        {hdfs}\n\
@@ -139,6 +140,7 @@ fn startup_summary(cluster: &Cluster, args: &StartArgs) -> String {
          stop:   {stop}\n",
         data = home.path().display(),
         s = if datanodes == 1 { "" } else { "s" },
+        console = info.console_endpoint,
         s3 = info.s3_endpoint,
         hdfs = info.hdfs_uri,
         webhdfs = info.webhdfs_endpoint,

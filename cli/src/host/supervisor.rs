@@ -22,7 +22,8 @@ use tokio_util::sync::CancellationToken;
 use super::output::relay;
 
 /// The roles that stop together, in order. Each role needs the later ones to finish its requests.
-const STOP_ORDER: [&[Role]; 4] = [&[Role::S3g, Role::Httpfs], &[Role::Om(1)], &[Role::Datanode(1)], &[Role::Scm(1)]];
+const STOP_ORDER: [&[Role]; 4] =
+    [&[Role::S3g, Role::Httpfs, Role::Console], &[Role::Om(1)], &[Role::Datanode(1)], &[Role::Scm(1)]];
 /// LIMIT: the time for a role to stop, in addition to a gateway's time to drain. Every role recovers from a kill.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// LIMIT: the range of the pause before a restart.
@@ -184,10 +185,11 @@ impl<'a> Supervisor<'a> {
     }
 
     async fn stop(&self, role: Role, child: &mut Child) -> io::Result<ExitStatus> {
-        let Settings { s3, fs, .. } = self.settings;
+        let Settings { s3, fs, console, .. } = self.settings;
         let drain = match role {
             Role::S3g => s3.drain_delay.duration() + s3.drain_timeout.duration(),
             Role::Httpfs => fs.drain_delay.duration() + fs.drain_timeout.duration(),
+            Role::Console => console.drain_timeout.duration(),
             Role::Om(_) | Role::Scm(_) | Role::Datanode(_) => Duration::ZERO,
         };
         tracing::info!(role = role.command(), "stopping a role");

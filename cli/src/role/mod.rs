@@ -14,7 +14,7 @@ use crate::host::{self, SettingsArgs, TokenArgs};
 use crate::render::TEXT_OUTPUT;
 use crate::runtime;
 
-/// The arguments of `ozone om`, `ozone scm`, `ozone datanode`, `ozone s3g` and `ozone httpfs`.
+/// The arguments of `ozone om`, `ozone scm`, `ozone datanode`, `ozone s3g`, `ozone httpfs` and `ozone console`.
 #[derive(Args)]
 pub struct RoleArgs {
     #[command(flatten)]

@@ -250,7 +250,7 @@ def standalone(root: Path) -> None:
         assert host.children() | {"datanode": 0} == before | {"datanode": 0}
         host.stop()
         stopped = [line.split('"')[1] for line in host.log.read_text().splitlines() if "a role has stopped" in line]
-        assert sorted(stopped[:2]) + stopped[2:] == ["httpfs", "s3g", "om", "datanode", "scm"]
+        assert sorted(stopped[:3]) + stopped[3:] == ["console", "httpfs", "s3g", "om", "datanode", "scm"]
         assert "kept" in (host.data / "audit-om.log").read_text()
 
         host.start("--standalone")

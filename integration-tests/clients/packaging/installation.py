@@ -27,7 +27,7 @@ def serve(host: Host, directory: Path, user: str, **variables: str) -> None:
     """Runs a server as `user`, and writes and reads an object."""
     as_user = ["setpriv", f"--reuid={user}", "--regid=nogroup", "--clear-groups"]
     refused = host.attempt("ozone health", **variables)
-    assert refused.returncode == 1 and "not ready: scm, om, datanode, s3g, httpfs" in refused.stderr, refused
+    assert refused.returncode == 1 and "not ready: scm, om, datanode, s3g, httpfs, console" in refused.stderr, refused
     with (directory / "server.log").open("wb") as log:
         command = [*host.prefix, *as_user, "ozone", "server", "--standalone"]
         environment = ENVIRONMENT | ROOT_VARIABLES | variables

@@ -58,7 +58,7 @@ fn restart_preserves_addresses_and_data() {
         assert_eq!(cluster.variable("OZONE_DATA"), cluster.data().to_str().expect("the path should be valid UTF-8"));
         let roles: Vec<String> = cluster.pids().into_iter().map(|(role, _)| role).collect();
         let expected: &[&str] =
-            if options.processes { &["scm", "om", "dn1", "dn2", "dn3", "s3g", "httpfs"] } else { &["all"] };
+            if options.processes { &["scm", "om", "dn1", "dn2", "dn3", "s3g", "httpfs", "console"] } else { &["all"] };
         assert_eq!(roles, expected);
         wait_until_ready(&cluster);
 

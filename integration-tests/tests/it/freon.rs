@@ -41,7 +41,7 @@ fn validator_checks_generated_keys() {
         let written = check(&cluster, &format!("ockg {bucket} {size}{keys} --inline never"), "PUT", number);
         let roles: Vec<_> =
             written["processes"].as_array().unwrap().iter().map(|p| p["role"].as_str().unwrap()).collect();
-        assert_eq!(roles, ["scm", "om", "dn1", "dn2", "dn3", "s3g", "httpfs", "total"]);
+        assert_eq!(roles, ["scm", "om", "dn1", "dn2", "dn3", "s3g", "httpfs", "console", "total"]);
         check(&cluster, &format!("ockv {bucket} {size}{keys}"), "GET", number);
     }
     let prices = cluster.scratch().join("prices.toml");

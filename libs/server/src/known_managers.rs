@@ -69,7 +69,7 @@ fn path(role: Role, settings: &Settings) -> PathBuf {
         (None, Role::Om(_)) => settings.om.data.join(FILE),
         (None, Role::Scm(_)) => settings.scm.data.join(FILE),
         (None, Role::Datanode(_)) => settings.datanode.data.join(FILE),
-        (None, Role::S3g | Role::Httpfs) => {
+        (None, Role::S3g | Role::Httpfs | Role::Console) => {
             let name = format!("{}-{FILE}", role.command());
             let beside_secret = || settings.cluster.secret_file.with_file_name(&name);
             settings.cluster.data.as_ref().map_or_else(beside_secret, |data| data.join(&name))
@@ -92,6 +92,7 @@ impl KnownManagers {
         let oms = match role {
             Role::S3g => settings.s3.om_addresses.clone(),
             Role::Httpfs => settings.fs.om_addresses.clone(),
+            Role::Console => settings.console.om_addresses.clone(),
             Role::Om(_) | Role::Scm(_) | Role::Datanode(_) => Vec::new(),
         };
         let (om, scm) = (Group::restore(&stored.om, oms), Group::restore(&stored.scm, settings.scm_addresses(role)));
@@ -111,6 +112,7 @@ impl KnownManagers {
             Role::Datanode(_) => &mut settings.datanode.scm_addresses,
             Role::S3g => &mut settings.s3.scm_addresses,
             Role::Httpfs => &mut settings.fs.scm_addresses,
+            Role::Console => &mut settings.console.scm_addresses,
         } = addresses;
         settings
     }

@@ -129,13 +129,16 @@ impl Settings {
     pub(crate) fn derive_addresses(&mut self, origins: &Origins) -> Result<(), Error> {
         validate(&self.cluster.managers, &self.cluster.host)?;
         self.identify_host()?;
-        let Self { cluster, om, scm, datanode, s3, fs, client, derived, .. } = self;
+        let Self { cluster, om, scm, datanode, s3, fs, console, client, derived, .. } = self;
         let mut derives = |name: &str, source: &'static str| {
             let is_derived = !origins.is_set(name);
             derived.extend(is_derived.then(|| (name.to_owned(), source)));
             is_derived
         };
         if let Some(ip) = cluster.bind {
+            // A login sends the secret key, so without HTTPS the console leaves loopback only if `console.bind` says so.
+            let is_protected = ip.is_loopback() || console.tls_certificate.is_some();
+            let console_bind = is_protected.then_some(("console.bind", &mut console.bind));
             for (name, bind) in [
                 ("om.rpc_bind", &mut om.rpc_bind),
                 ("om.http_bind", &mut om.http_bind),
@@ -152,7 +155,11 @@ impl Settings {
                 ("fs.ofs_bind", &mut fs.ofs_bind),
                 ("fs.data_bind", &mut fs.data_bind),
                 ("fs.http_bind", &mut fs.http_bind),
-            ] {
+                ("console.http_bind", &mut console.http_bind),
+            ]
+            .into_iter()
+            .chain(console_bind)
+            {
                 if let Some(port) = port_of(bind).filter(|_| derives(name, "cluster.bind")) {
                     *bind = with_port(&ip.to_string(), port);
                 }
@@ -171,6 +178,15 @@ impl Settings {
             }
         }
         if cluster.managers.is_empty() {
+            // A file that lists each role's managers may predate the console.
+            for (name, list, source, value) in [
+                ("console.om_addresses", &mut console.om_addresses, "s3.om_addresses", &s3.om_addresses),
+                ("console.scm_addresses", &mut console.scm_addresses, "s3.scm_addresses", &s3.scm_addresses),
+            ] {
+                if origins.is_set(source) && !value.is_empty() && derives(name, source) {
+                    list.clone_from(value);
+                }
+            }
             return Ok(());
         }
         let oms = addresses(&cluster.managers, &om.rpc_bind, OM_PORT);
@@ -179,12 +195,14 @@ impl Settings {
             ("om.members", &mut om.members, &oms),
             ("s3.om_addresses", &mut s3.om_addresses, &oms),
             ("fs.om_addresses", &mut fs.om_addresses, &oms),
+            ("console.om_addresses", &mut console.om_addresses, &oms),
             ("client.om_addresses", &mut client.om_addresses, &oms),
             ("scm.members", &mut scm.members, &scms),
             ("om.scm_addresses", &mut om.scm_addresses, &scms),
             ("datanode.scm_addresses", &mut datanode.scm_addresses, &scms),
             ("s3.scm_addresses", &mut s3.scm_addresses, &scms),
             ("fs.scm_addresses", &mut fs.scm_addresses, &scms),
+            ("console.scm_addresses", &mut console.scm_addresses, &scms),
             ("client.scm_addresses", &mut client.scm_addresses, &scms),
         ] {
             if derives(name, "cluster.managers") {

@@ -32,7 +32,7 @@ pub fn found_group(role: Role, settings: &Settings, credentials: &Credentials, e
     let result = match role {
         Role::Om(_) => ozone_om::init(&settings.om, credentials, env),
         Role::Scm(_) => ozone_scm::init(&settings.scm, credentials, env),
-        Role::Datanode(_) | Role::S3g | Role::Httpfs => {
+        Role::Datanode(_) | Role::S3g | Role::Httpfs | Role::Console => {
             Err(ozone_common::Error::invalid("only an OM or an SCM has a Raft group to initialize"))
         }
     };

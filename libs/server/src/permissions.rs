@@ -27,7 +27,7 @@ pub(crate) fn data_directories(role: Role, settings: &Settings) -> Vec<(PathBuf,
             let volumes = settings.datanode.volumes.iter().map(|volume| (volume.path.clone(), "VOLUME"));
             volumes.chain([(settings.datanode.data.clone(), "DATANODE")]).collect()
         }
-        Role::S3g | Role::Httpfs => Vec::new(),
+        Role::S3g | Role::Httpfs | Role::Console => Vec::new(),
     }
 }
 

@@ -37,6 +37,7 @@ fn is_read_by(name: &str, role: Role) -> bool {
         "datanode" => matches!(role, Role::Datanode(_)),
         "s3" => role == Role::S3g || is_om && name.starts_with("s3.kms"),
         "fs" => role == Role::Httpfs || is_om && name.starts_with("fs.root"),
+        "console" => role == Role::Console,
         "limits" => is_om || matches!(role, Role::S3g | Role::Httpfs),
         "client" | "dev" => false,
         _ => true,

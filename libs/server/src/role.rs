@@ -21,6 +21,8 @@ pub enum Role {
     S3g,
     /// The filesystem gateway.
     Httpfs,
+    /// The web console and the admin API.
+    Console,
 }
 
 /// The number of instances of each role that can have more than one.
@@ -38,7 +40,7 @@ impl Role {
     /// Returns all role instances of a cluster with the given counts, in startup order.
     pub fn all(counts: RoleCounts) -> impl Iterator<Item = Self> {
         let managers = (1..=counts.scms).map(Self::Scm).chain((1..=counts.oms).map(Self::Om));
-        managers.chain((1..=counts.datanodes).map(Self::Datanode)).chain([Self::S3g, Self::Httpfs])
+        managers.chain((1..=counts.datanodes).map(Self::Datanode)).chain([Self::S3g, Self::Httpfs, Self::Console])
     }
 
     /// Returns the role that this instance's certificate must have.
@@ -49,6 +51,7 @@ impl Role {
             Self::Datanode(_) => CertificateRole::Datanode,
             Self::S3g => CertificateRole::S3Gateway,
             Self::Httpfs => CertificateRole::FsGateway,
+            Self::Console => CertificateRole::Console,
         }
     }
 
@@ -60,6 +63,7 @@ impl Role {
             Self::Datanode(_) => "datanode",
             Self::S3g => "s3g",
             Self::Httpfs => "httpfs",
+            Self::Console => "console",
         }
     }
 }
@@ -89,8 +93,10 @@ impl FromStr for Role {
             "om" => Ok(Self::Om(1)),
             "s3g" => Ok(Self::S3g),
             "httpfs" => Ok(Self::Httpfs),
-            _ => numbered()
-                .ok_or_else(|| format!("unknown role `{text}`: expected om, omN, scm, scmN, dnN, s3g or httpfs")),
+            "console" => Ok(Self::Console),
+            _ => numbered().ok_or_else(|| {
+                format!("unknown role `{text}`: expected om, omN, scm, scmN, dnN, s3g, httpfs or console")
+            }),
         }
     }
 }
@@ -103,7 +109,7 @@ mod tests {
     fn role_names_round_trip() {
         let counts = RoleCounts { oms: 2, scms: 3, datanodes: 2 };
         let names: Vec<String> = Role::all(counts).map(|role| role.to_string()).collect();
-        assert_eq!(names, ["scm", "scm2", "scm3", "om", "om2", "dn1", "dn2", "s3g", "httpfs"]);
+        assert_eq!(names, ["scm", "scm2", "scm3", "om", "om2", "dn1", "dn2", "s3g", "httpfs", "console"]);
         for (name, role) in names.iter().zip(Role::all(counts)) {
             assert_eq!(name.parse::<Role>(), Ok(role));
         }

@@ -32,6 +32,7 @@ impl Settings {
         self.datanode.security_enabled = secure;
         self.s3.security_enabled = secure;
         self.fs.security_enabled = secure;
+        self.console.security_enabled = secure;
     }
 
     /// Returns the certificate directory of `role`, or `None` if the cluster has no certificates.
@@ -48,6 +49,7 @@ impl Settings {
             Role::Datanode(_) => self.datanode.scm_addresses.clone(),
             Role::S3g => self.s3.scm_addresses.clone(),
             Role::Httpfs => self.fs.scm_addresses.clone(),
+            Role::Console => self.console.scm_addresses.clone(),
         }
     }
 

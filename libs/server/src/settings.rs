@@ -48,6 +48,8 @@ pub struct Settings {
     pub s3: ozone_s3_gateway::Config,
     /// The filesystem gateway, which serves HDFS and WebHDFS clients.
     pub fs: ozone_fs_gateway::Config,
+    /// The web console and the admin API.
+    pub console: ozone_console::Config,
     /// Backups of the metadata, which the leading SCM makes on a schedule.
     pub backup: ozone_backup::Config,
     /// The connection that command-line tools such as `ozone sh` and `ozone admin` make to the cluster.
@@ -82,8 +84,8 @@ pub struct ClusterConfig {
     pub manager_name: Option<String>,
     /// Directory for this host's state. It is the default parent of `om/`, `scm/`, `datanode/` and `certificates/`.
     pub data: Option<PathBuf>,
-    /// Roles that `ozone server` runs on this host, from `scm`, `om`, `datanode`, `s3g` and `httpfs`. If empty, a
-    /// manager runs all five, and any other host the last three.
+    /// Roles that `ozone server` runs on this host, from `scm`, `om`, `datanode`, `s3g`, `httpfs` and `console`. If
+    /// empty, a manager runs all six, and any other host a datanode and both gateways.
     #[serde(deserialize_with = "ozone_common::config::list::values")]
     pub roles: Vec<HostRole>,
     /// Memory that the roles of this host share. The caches and buffers that are not set get shares of it. If it is not
@@ -267,6 +269,10 @@ impl Settings {
             ("s3.tls_key", self.s3.tls_key.as_mut()),
             ("fs.tls_certificate", self.fs.tls_certificate.as_mut()),
             ("fs.tls_key", self.fs.tls_key.as_mut()),
+            ("console.tls_certificate", self.console.tls_certificate.as_mut()),
+            ("console.tls_key", self.console.tls_key.as_mut()),
+            ("console.oidc.client_secret_file", self.console.oidc.client_secret_file.as_mut()),
+            ("console.oidc.ca_file", self.console.oidc.ca_file.as_mut()),
             ("s3.kms_ca_file", self.s3.kms_ca_file.as_mut()),
             ("s3.kms_client_certificate", self.s3.kms_client_certificate.as_mut()),
             ("s3.kms_client_key", self.s3.kms_client_key.as_mut()),
@@ -330,6 +336,7 @@ impl Settings {
         self.datanode.validate().map_err(invalid)?;
         self.s3.validate().map_err(invalid)?;
         self.fs.validate().map_err(invalid)?;
+        self.console.validate().map_err(invalid)?;
         self.backup.validate().map_err(invalid)?;
         for (name, count) in [("dev.oms", self.dev.oms), ("dev.scms", self.dev.scms)] {
             if !(1..=MANAGERS_MAX).contains(&count) {
@@ -395,7 +402,7 @@ impl Settings {
             Role::Om(n) => settings.om = self.dev_om(n, home),
             Role::Scm(n) => settings.scm = self.dev_scm(n, home),
             Role::Datanode(n) => settings.datanode = self.dev_datanode(n, home),
-            Role::S3g | Role::Httpfs => {}
+            Role::S3g | Role::Httpfs | Role::Console => {}
         }
         settings
     }
@@ -420,6 +427,17 @@ impl Settings {
                 (bind.clone(), self.s3.http_bind.clone())
             }
             Role::Httpfs => (self.fs.rpc_bind.clone(), self.fs.http_bind.clone()),
+            Role::Console => (self.console.bind.clone(), self.console.http_bind.clone()),
+        }
+    }
+
+    /// Returns the console's section, with what it needs to know about this host's S3 gateway.
+    pub(crate) fn console_config(&self) -> ozone_console::Config {
+        let scheme = if self.s3.plain { "http" } else { "https" };
+        ozone_console::Config {
+            local_s3_endpoint: format!("{scheme}://{}", self.addresses(Role::S3g).0),
+            s3_region: self.s3.region.clone(),
+            ..self.console.clone()
         }
     }
 }

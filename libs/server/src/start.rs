@@ -126,6 +126,11 @@ async fn start_with(
             let handle = ozone_fs_gateway::start(settings.fs, credentials, env, stop).await.map_err(role_error)?;
             Box::pin(handle.join())
         }
+        Role::Console => {
+            let handle =
+                ozone_console::start(settings.console_config(), credentials, env, stop).await.map_err(role_error)?;
+            Box::pin(handle.join())
+        }
     };
     // ORDER: permissions change only after the role has accepted its directories, so that a mistyped path is not
     // modified. The role does not wait for the change, because a volume may be large or its disk may hang.

@@ -62,7 +62,7 @@ pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role
             set("scm.rpc_bind", &instance.scm.rpc_bind);
             set("scm.http_bind", &instance.scm.http_bind);
         }
-        Role::Om(_) | Role::Scm(_) | Role::S3g | Role::Httpfs => {}
+        Role::Om(_) | Role::Scm(_) | Role::S3g | Role::Httpfs | Role::Console => {}
     }
     let beginning = match role {
         Role::Om(_) => instance.om.beginning,

@@ -22,6 +22,8 @@ pub struct ConnectionInfo {
     pub webhdfs_endpoint: String,
     /// The HTTPS endpoint for WebHDFS, if TLS is enabled.
     pub webhdfs_tls_endpoint: Option<String>,
+    /// The address of the web console, such as `http://127.0.0.1:9888`.
+    pub console_endpoint: String,
     /// The certificate directory of the admin, in a secure cluster.
     pub certificates: Option<String>,
     /// The file with the roots that native clients must trust, in a secure cluster.
@@ -51,6 +53,7 @@ impl ConnectionInfo {
         let mut variables = vec![
             ("OZONE_S3_ENDPOINT", shell_quote(&self.s3_endpoint)),
             ("OZONE_WEBHDFS_ENDPOINT", shell_quote(&self.webhdfs_endpoint)),
+            ("OZONE_CONSOLE_ENDPOINT", shell_quote(&self.console_endpoint)),
             ("OZONE_HDFS_URI", shell_quote(&self.hdfs_uri)),
             ("OZONE_OFS_URI", shell_quote(&self.ofs_uri)),
             ("OZONE_OM_ADDRESS", shell_quote(&self.om_address)),
@@ -130,6 +133,7 @@ mod tests {
             ca_bundle: Some("/tmp/a b/tls.pem".into()),
             webhdfs_endpoint: "http://127.0.0.1:14000".into(),
             webhdfs_tls_endpoint: None,
+            console_endpoint: "http://127.0.0.1:9888".into(),
             certificates: None,
             ca_file: None,
             hdfs_uri: "hdfs://127.0.0.1:8020".into(),

@@ -174,6 +174,9 @@ fn reserve_ports<'a>(
     is_restart: bool,
     env: &Env,
 ) -> Result<Vec<Reservation>, Error> {
+    // A cluster that was created without a console has no port for it, and another cluster may have the default one.
+    let default_console = Settings::default().console;
+    let is_console_default = |bind: &String| [&default_console.bind, &default_console.http_bind].contains(&bind);
     let (mut requests, mut targets) = (Vec::new(), Vec::new());
     let mut add_request =
         |bind: &'a mut String, requested: Option<u16>, requires_default: bool, listener: String, flag: &'static str| {
@@ -181,7 +184,7 @@ fn reserve_ports<'a>(
             let choice = match (requested, address.port()) {
                 (Some(0), _) | (None, 0) => PortChoice::Any,
                 (Some(port), _) => PortChoice::Fixed(port),
-                (None, port) if requires_default || is_restart => PortChoice::Fixed(port),
+                (None, port) if requires_default || is_restart && !is_console_default(bind) => PortChoice::Fixed(port),
                 (None, port) => PortChoice::Preferred(port),
             };
             requests.push(PortRequest { address, choice, purpose: Purpose { listener, flag } });
@@ -213,6 +216,9 @@ fn reserve_ports<'a>(
     add_request(&mut fs.ofs_bind, any, false, "the filesystem gateway's OFS RPC".into(), "--set fs.ofs_bind")?;
     add_request(&mut fs.data_bind, any, false, "the filesystem gateway's data transfer".into(), "--set fs.data_bind")?;
     add_request(&mut fs.http_bind, any, false, "the filesystem gateway's status server".into(), "--set fs.http_bind")?;
+    let (console, any) = (&mut settings.console, ports.console.filter(|port| *port == 0));
+    add_request(&mut console.bind, ports.console, false, "the console".into(), "--console-port")?;
+    add_request(&mut console.http_bind, any, false, "the console's status server".into(), "--set console.http_bind")?;
     add_request(&mut settings.om.rpc_bind, ports.om, false, "the OM".into(), "--om-port")?;
     add_request(&mut settings.om.http_bind, ports.om_http, false, "the OM's status server".into(), "--om-http-port")?;
     add_request(&mut settings.scm.rpc_bind, ports.scm, false, "the SCM".into(), "--scm-port")?;
@@ -274,8 +280,14 @@ fn share_addresses(settings: &mut Settings) {
     let group = |first: &String, others: &[String]| [std::slice::from_ref(first), others].concat();
     let oms = group(&settings.om.rpc_bind, &settings.dev.om_rpc_binds);
     let scms = group(&settings.scm.rpc_bind, &settings.dev.scm_rpc_binds);
-    let Settings { om, scm, datanode, s3, fs, client, .. } = settings;
-    for addresses in [&mut om.members, &mut client.om_addresses, &mut s3.om_addresses, &mut fs.om_addresses] {
+    let Settings { om, scm, datanode, s3, fs, console, client, .. } = settings;
+    for addresses in [
+        &mut om.members,
+        &mut client.om_addresses,
+        &mut s3.om_addresses,
+        &mut fs.om_addresses,
+        &mut console.om_addresses,
+    ] {
         addresses.clone_from(&oms);
     }
     for addresses in [
@@ -285,6 +297,7 @@ fn share_addresses(settings: &mut Settings) {
         &mut client.scm_addresses,
         &mut s3.scm_addresses,
         &mut fs.scm_addresses,
+        &mut console.scm_addresses,
     ] {
         addresses.clone_from(&scms);
     }

@@ -110,7 +110,7 @@ fn has_joined(role: Role, home: &Home, cluster: ClusterId, env: &Env) -> bool {
     let label = match role {
         Role::Om(_) => "OM",
         Role::Scm(_) => "SCM",
-        Role::Datanode(_) | Role::S3g | Role::Httpfs => return true,
+        Role::Datanode(_) | Role::S3g | Role::Httpfs | Role::Console => return true,
     };
     // If the directory cannot be read, the role itself fails and reports the reason.
     let identity = ozone_consensus::identity::load(env, &home.file(&role.to_string()), label, cluster);
@@ -138,7 +138,7 @@ async fn was_removed(client: &Client, role: Role, address: &str) -> bool {
             Ok(scm) => scm.group(&context, describe).await,
             Err(error) => Err(error),
         },
-        Role::Datanode(_) | Role::S3g | Role::Httpfs => return false,
+        Role::Datanode(_) | Role::S3g | Role::Httpfs | Role::Console => return false,
     };
     group.is_ok_and(|group| {
         group.members.iter().any(|member| member.leader) && group.members.iter().all(|member| member.address != address)
@@ -172,7 +172,8 @@ pub(crate) async fn write_env_file(
     let secret = client.get_secret(&context, GetSecret { user, create: true, another: false }).await;
     client.shutdown().await;
     let secret = secret.map_err(|error| Error::role("om", error))?;
-    let Settings { s3, fs, .. } = settings;
+    let Settings { s3, fs, console, .. } = settings;
+    let console_scheme = if console.tls_certificate.is_some() { "https" } else { "http" };
     let webhdfs_tls_endpoint = fs.tls_certificate.as_ref().map(|_| format!("https://{}", fs.tls_bind));
     let tls_endpoint = s3.tls_certificate.as_ref().map(|_| format!("https://{}", s3.tls_bind));
     let [self_signed, _] = home.certificate_files();
@@ -188,6 +189,7 @@ pub(crate) async fn write_env_file(
             _ => format!("http://{}", fs.bind),
         },
         webhdfs_tls_endpoint,
+        console_endpoint: format!("{console_scheme}://{}", console.bind),
         certificates: settings.uses_certificates().then(|| path_text(home.admin_certificates())),
         // The SCM keeps its own copy of the roots up to date.
         ca_file: settings.certificate_directory(Role::Scm(1)).map(|path| path_text(path.join(pki::files::ROOTS))),

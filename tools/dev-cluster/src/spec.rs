@@ -39,6 +39,8 @@ pub struct Ports {
     pub webhdfs: Option<u16>,
     /// The port for WebHDFS over HTTPS.
     pub webhdfs_tls: Option<u16>,
+    /// The port of the web console.
+    pub console: Option<u16>,
     /// The RPC port of the first OM. Additional OMs use free ports.
     pub om: Option<u16>,
     /// The port of the first OM's status server.
@@ -62,6 +64,7 @@ impl Ports {
         hdfs: Some(0),
         webhdfs: Some(0),
         webhdfs_tls: Some(0),
+        console: Some(0),
         om: Some(0),
         om_http: Some(0),
         scm: Some(0),

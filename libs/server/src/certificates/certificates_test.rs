@@ -17,7 +17,7 @@ use super::directory::Directory;
 use super::{Holder, Issuer, STARTUP_TIMEOUT, TokenSource, trust};
 use crate::{Role, Settings, load_credentials};
 
-const ROLES: [Role; 5] = [Role::Scm(1), Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs];
+const ROLES: [Role; 6] = [Role::Scm(1), Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console];
 const START_MS: u64 = 1_800_000_000_000;
 
 fn secret() -> ClusterSecret {

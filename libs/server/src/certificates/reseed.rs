@@ -18,7 +18,7 @@ use super::{ADMIN_DIRECTORY, Holder, Issuer};
 use crate::{Role, Settings};
 
 const SCM: Role = Role::Scm(1);
-const OTHER_ROLES: [Role; 4] = [Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs];
+const OTHER_ROLES: [Role; 5] = [Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console];
 
 /// A seed that was assembled from the trust files of a host. All methods block on disk I/O.
 pub(crate) struct Reseed<'a> {

@@ -54,7 +54,7 @@ impl RestoredCertificates {
         let backup = backup.map_err(|error| Error::invalid(format!("the backup's keys are invalid: {error}")))?;
         let (mut stored, mut own, mut holders) = (Vec::new(), None, Vec::new());
         let (now_ms, suffix) = (env.clock.now_ms(), env.rng.next_u64() as u32);
-        for role in [SCM, Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs] {
+        for role in [SCM, Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console] {
             let directory = Directory::new(&base.join(role.command()), env);
             let unreadable = |error: Error| error.context("move the unreadable file away, and restore again");
             let (trust, identity) = (directory.trust().map_err(unreadable)?, directory.identity().map_err(unreadable)?);

@@ -72,7 +72,7 @@ impl Check<'_> {
                     }
                     ("datanode.data", &datanode.data)
                 }
-                Role::S3g | Role::Httpfs => continue,
+                Role::S3g | Role::Httpfs | Role::Console => continue,
             };
             self.writable(name, path, check_directory(path), true);
         }
@@ -119,6 +119,7 @@ impl Check<'_> {
                 Role::Datanode(_) => {}
                 Role::S3g => self.findings.require(ozone_s3_gateway::check_files(&settings.s3, env)),
                 Role::Httpfs => self.findings.require(ozone_fs_gateway::check_files(&settings.fs, env)),
+                Role::Console => self.findings.require(ozone_console::check_files(&settings.console, env)),
             }
         }
     }

@@ -19,7 +19,7 @@ struct Listener<'a> {
 
 /// Returns the name and the value of each setting on which `role` listens.
 fn binds(settings: &Settings, role: Role) -> Vec<(&'static str, &String)> {
-    let Settings { om, scm, datanode, s3, fs, .. } = settings;
+    let Settings { om, scm, datanode, s3, fs, console, .. } = settings;
     let all = match role {
         Role::Om(_) => vec![("om.rpc_bind", &om.rpc_bind, true), ("om.http_bind", &om.http_bind, true)],
         Role::Scm(_) => vec![("scm.rpc_bind", &scm.rpc_bind, true), ("scm.http_bind", &scm.http_bind, true)],
@@ -39,6 +39,7 @@ fn binds(settings: &Settings, role: Role) -> Vec<(&'static str, &String)> {
             ("fs.data_bind", &fs.data_bind, true),
             ("fs.http_bind", &fs.http_bind, true),
         ],
+        Role::Console => vec![("console.bind", &console.bind, true), ("console.http_bind", &console.http_bind, true)],
     };
     all.into_iter().filter(|(_, _, is_open)| *is_open).map(|(name, bind, _)| (name, bind)).collect()
 }

@@ -23,13 +23,13 @@ pub fn settings_file(given: Option<PathBuf>) -> Option<PathBuf> {
 pub struct HostRole(pub Role);
 
 /// The roles that a host can run, in startup order.
-const ROLES: [Role; 5] = [Role::Scm(1), Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs];
+const ROLES: [Role; 6] = [Role::Scm(1), Role::Om(1), Role::Datanode(1), Role::S3g, Role::Httpfs, Role::Console];
 
 impl TryFrom<String> for HostRole {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
         let role = ROLES.into_iter().find(|role| role.command() == text).map(Self);
-        role.ok_or_else(|| format!("unknown role `{text}`: expected scm, om, datanode, s3g or httpfs"))
+        role.ok_or_else(|| format!("unknown role `{text}`: expected scm, om, datanode, s3g, httpfs or console"))
     }
 }
 
@@ -49,7 +49,8 @@ impl Settings {
         let is_selected = |role: &Role| match role {
             _ if !self.cluster.roles.is_empty() => self.cluster.roles.contains(&HostRole(*role)),
             Role::Scm(_) => is_member(&self.scm.members, self.scm.advertised_address()),
-            Role::Om(_) => is_member(&self.om.members, self.om.advertised_address()),
+            // The console acts for admins, so only a host that is trusted with an OM runs it by default.
+            Role::Om(_) | Role::Console => is_member(&self.om.members, self.om.advertised_address()),
             Role::Datanode(_) | Role::S3g | Role::Httpfs => true,
         };
         ROLES.into_iter().filter(is_selected).collect()
@@ -137,10 +138,10 @@ mod tests {
     #[test]
     fn only_a_manager_runs_an_om_and_an_scm_by_default() {
         for (flags, expected) in [
-            ("cluster.managers=192.0.2.1 cluster.host=192.0.2.1", "scm om datanode s3g httpfs"),
+            ("cluster.managers=192.0.2.1 cluster.host=192.0.2.1", "scm om datanode s3g httpfs console"),
             ("cluster.managers=192.0.2.1 cluster.host=192.0.2.2", "datanode s3g httpfs"),
             ("cluster.managers=192.0.2.1 cluster.host=192.0.2.1 cluster.roles=s3g,om,om", "om s3g"),
-            ("om.members=127.0.0.1,127.0.0.2 scm.members=127.0.0.2", "om datanode s3g httpfs"),
+            ("om.members=127.0.0.1,127.0.0.2 scm.members=127.0.0.2", "om datanode s3g httpfs console"),
         ] {
             let roles: Vec<&str> = settings(flags).unwrap().roles().into_iter().map(Role::command).collect();
             assert_eq!(roles.join(" "), expected, "{flags}");

@@ -22,9 +22,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{/* The components of the selected mode, each with its roles. */}}
 {{- define "ozone.components" -}}
 {{- if eq .Values.mode "single" -}}
-single: [scm, om, datanode, s3g, httpfs]
+single: [scm, om, datanode, s3g, httpfs, console]
 {{- else -}}
-manager: [scm, om]
+manager: [scm, om, console]
 datanode: [datanode]
 gateway: [s3g, httpfs]
 {{- end -}}
@@ -37,6 +37,7 @@ om: 9874
 datanode: 9882
 s3g: 19878
 httpfs: 14002
+console: 19888
 {{- end -}}
 
 {{/* The DNS domain of a component's pods. The argument is a list of the root context and the component. */}}
