@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
+use ozone_s3::etag::ETag;
 
-use crate::etag::ETag;
 use crate::time::parse_http_date;
 
 /// The unparsed conditional headers of a read. Absent headers are `None`.

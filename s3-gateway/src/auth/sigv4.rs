@@ -5,6 +5,8 @@
 //! buffer in a single pass.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+pub(super) use ozone_s3::signature::signing_key;
+use ozone_s3::signature::{ALGORITHM, EXPIRES_MAX};
 use ring::{digest, hmac};
 
 use super::RequestHead;
@@ -13,10 +15,7 @@ use crate::error::{S3Code, S3Error, S3Result};
 use crate::route::{Query, percent_decode, percent_encode};
 use crate::time::{iso_8601, parse_amz_date, parse_http_date};
 
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 pub(super) static AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
-/// Maximum validity of a presigned URL, in seconds (7 days).
-const EXPIRES_MAX: u64 = 604_800;
 
 /// The signature parameters of a request, not yet verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -349,16 +348,4 @@ fn string_to_sign(params: &SignatureParams, canonical: &[u8]) -> Vec<u8> {
         .expect("32 bytes encode to 64 hex digits");
     let scope = params.scope();
     [ALGORITHM.as_bytes(), params.date.as_bytes(), scope.as_bytes(), &hash].join(&b'\n')
-}
-
-/// Derives the signing key for a day, region and service.
-pub(super) fn signing_key(secret: &[u8], day: &str, region: &str, service: &str) -> hmac::Key {
-    let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes());
-    let mut initial_key = b"AWS4".to_vec();
-    initial_key.extend_from_slice(secret);
-    let day = sign(&initial_key, day);
-    let region = sign(day.as_ref(), region);
-    let service = sign(region.as_ref(), service);
-    let key = sign(service.as_ref(), "aws4_request");
-    hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())
 }

@@ -7,6 +7,7 @@ use http::header::{HeaderMap, HeaderName};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::Action;
+use ozone_s3::etag::ETag;
 
 use super::backend::Backend;
 use super::bucket_encryption::effective_encryption;
@@ -16,7 +17,6 @@ use super::object::{self, Origin, put_checksum, put_etag, strict_text};
 use super::{ObjectRef, Request};
 use crate::body::Algorithm;
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::object_meta;
 use crate::response::Response;

@@ -3,6 +3,7 @@
 use http::header::{self, HeaderMap, HeaderValue};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::{LIST_LIMIT_MAX, PART_NUMBER_MAX};
+use ozone_s3::etag::ETag;
 
 use super::backend::Backend;
 use super::get::encryption_of;
@@ -11,7 +12,6 @@ use super::version::put_version;
 use super::{Request, write_checksum};
 use crate::encryption::{Keyring, customer_key_for_read};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::object_meta::storage_class_of;
 use crate::response::Response;

@@ -14,6 +14,7 @@ use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PUT_LENGTH_MAX;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::Action;
+use ozone_s3::etag::ETag;
 
 use super::backend::{Backend, ObjectReader};
 use super::error_details::name_missing;
@@ -27,7 +28,6 @@ use crate::body::{Algorithm, DigestOptions, Digester};
 use crate::condition::{ConditionResult, ReadConditions};
 use crate::encryption::{EncryptionKey, customer_key_for_source, put_new_encryption_headers, requested_encryption};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::object_meta;
 use crate::response::{KEEP_ALIVE_DELAY, Response};

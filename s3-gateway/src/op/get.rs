@@ -5,6 +5,8 @@ use http::header::{self, HeaderValue};
 use ozone_client::proto::om::v1 as om;
 use ozone_client::{CallContext, as_stored};
 use ozone_common::{Error, ErrorCode};
+use ozone_s3::etag::ETag;
+use ozone_s3::range::{ByteRange, NotSatisfiable};
 use std::ops::Range;
 
 use super::backend::{Backend, ObjectReader};
@@ -16,9 +18,7 @@ use crate::auth::AuthMethod;
 use crate::condition::if_range_matches;
 use crate::encryption::{EncryptionKey, Keyring, PlaintextReader, customer_key_for_read};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::etag::ETag;
 use crate::gateway::Gateway;
-use crate::range::{ByteRange, NotSatisfiable};
 use crate::response::{ByteStream, Response};
 
 /// Maximum number of lookups for an object that keeps being overwritten before its first byte is read.

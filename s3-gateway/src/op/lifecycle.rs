@@ -4,12 +4,12 @@
 //! See S3 API, "PutBucketLifecycleConfiguration", "GetBucketLifecycleConfiguration", "DeleteBucketLifecycle", and S3
 //! User Guide, "Lifecycle configuration elements".
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use ozone_client::proto::om::v1::{self as om, SettingKind, lifecycle::Rule, lifecycle::Tag};
 use ozone_common::env::Rng;
-use ozone_common::tag::{self, OBJECT_TAGS_MAX};
+use ozone_s3::lifecycle::{self as rules, Invalid};
 
 use super::Request;
 use super::backend::Backend;
@@ -24,12 +24,6 @@ use crate::xml::{Element, Writer, document, parse};
 
 /// LIMIT: maximum size of a lifecycle configuration in bytes, enough for 1,000 mostly short rules.
 const CONFIGURATION_MAX: usize = 512 << 10;
-/// LIMIT: maximum number of lifecycle rules per bucket, as in S3.
-const RULES_MAX: usize = 1000;
-const ID_LENGTH_MAX: usize = 255;
-/// Maximum number of noncurrent versions that a rule can retain, as in S3.
-const NONCURRENT_VERSIONS_MAX: u32 = 100;
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const ROOT: &str = "LifecycleConfiguration";
 static EXPIRATION: HeaderName = HeaderName::from_static("x-amz-expiration");
 const MINIMUM_SIZE: &str = "x-amz-transition-default-minimum-object-size";
@@ -40,28 +34,20 @@ fn malformed<T>(message: &'static str) -> S3Result<T> {
     Err(S3Error::new(S3Code::MalformedXML, message))
 }
 
-fn reject<T>(code: S3Code, message: impl Into<std::borrow::Cow<'static, str>>) -> S3Result<T> {
-    Err(S3Error::new(code, message))
+impl From<Invalid> for S3Error {
+    fn from(invalid: Invalid) -> Self {
+        match invalid {
+            Invalid::Structure(message) => Self::new(S3Code::MalformedXML, message),
+            Invalid::Argument(message) => Self::new(S3Code::InvalidArgument, message),
+            Invalid::Request(message) => Self::new(S3Code::InvalidRequest, message),
+        }
+    }
 }
 
 fn parse_configuration(bytes: &[u8], rng: &dyn Rng) -> S3Result<om::Lifecycle> {
     let root = parse(bytes, ROOT)?;
     root.allow_only(&["Rule"])?;
-    let mut rules: Vec<Rule> = root.all("Rule").map(parse_rule).collect::<S3Result<_>>()?;
-    if !(1..=RULES_MAX).contains(&rules.len()) {
-        return malformed("a lifecycle configuration must contain 1 to 1,000 rules");
-    }
-    let mut ids = BTreeSet::new();
-    for rule in &mut rules {
-        if rule.id.is_empty() {
-            rule.id = format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64());
-        }
-        if !ids.insert(rule.id.clone()) {
-            let message = format!("rule ID must be unique; found the same ID for more than one rule: {}", rule.id);
-            return reject(S3Code::InvalidArgument, message);
-        }
-    }
-    Ok(om::Lifecycle { rules })
+    Ok(rules::configuration(root.all("Rule").map(parse_rule).collect::<S3Result<_>>()?, rng)?)
 }
 
 fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
@@ -84,10 +70,6 @@ fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
         _ => return malformed("the Status of a rule must be Enabled or Disabled"),
     };
     let mut rule = Rule { id: element.get("ID")?.unwrap_or_default().to_owned(), disabled, ..Rule::default() };
-    if rule.id.chars().count() > ID_LENGTH_MAX {
-        let message = format!("ID length should not exceed allowed limit of {ID_LENGTH_MAX}");
-        return reject(S3Code::InvalidArgument, message);
-    }
     match (element.get("Prefix")?, element.child("Filter")?) {
         (Some(prefix), None) => (rule.prefix, rule.prefix_alone) = (prefix.to_owned(), true),
         (None, Some(filter)) => parse_filter(filter, &mut rule)?,
@@ -100,11 +82,7 @@ fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
         action.allow_only(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
         rule.noncurrent_days = parse_days(action, "NoncurrentDays")?;
         let keep = action.number("NewerNoncurrentVersions")?;
-        if keep.is_some_and(|keep| !(1..=NONCURRENT_VERSIONS_MAX).contains(&keep)) {
-            let message = format!("NewerNoncurrentVersions must be a number from 1 to {NONCURRENT_VERSIONS_MAX}");
-            return reject(S3Code::InvalidArgument, message);
-        }
-        rule.noncurrent_keep = keep.unwrap_or_default();
+        rule.noncurrent_keep = keep.map(rules::noncurrent_versions).transpose()?.unwrap_or_default();
     }
     if let Some(action) = element.child(abort)? {
         action.allow_only(&["DaysAfterInitiation"])?;
@@ -116,22 +94,11 @@ fn parse_rule(element: &Element<'_>) -> S3Result<Rule> {
         parse_date(action)?;
         has_transition = true;
     }
-    let expires = rule.expire_days != 0 || rule.expire_ms.is_some() || rule.expire_marker;
     if has_transition {
         // Reject transitions instead of ignoring them, because the client would assume that they take effect.
         return Err(S3Error::not_implemented("transitioning objects to another storage class"));
     }
-    if !expires && !rule.keep_marker && rule.noncurrent_days == 0 && rule.abort_days == 0 {
-        return reject(S3Code::InvalidRequest, "at least one action needs to be specified in a rule");
-    }
-    let by_size = rule.larger_than.is_some() || rule.smaller_than.is_some();
-    if rule.expire_marker && !rule.tags.is_empty() {
-        return reject(S3Code::InvalidRequest, "ExpiredObjectDeleteMarker cannot be specified with tags");
-    }
-    if rule.abort_days != 0 && (by_size || !rule.tags.is_empty()) {
-        let message = "AbortIncompleteMultipartUpload cannot be specified with tags or object sizes";
-        return reject(S3Code::InvalidRequest, message);
-    }
+    rules::check_rule(&rule)?;
     Ok(rule)
 }
 
@@ -149,21 +116,12 @@ fn parse_filter(filter: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
     rule.prefix = prefix.unwrap_or_default().to_owned();
     rule.larger_than = conditions.number("ObjectSizeGreaterThan")?;
     rule.smaller_than = conditions.number("ObjectSizeLessThan")?;
-    if rule.larger_than.zip(rule.smaller_than).is_some_and(|(larger, smaller)| smaller <= larger) {
-        let message = "ObjectSizeLessThan has to be a value greater than ObjectSizeGreaterThan";
-        return reject(S3Code::InvalidRequest, message);
-    }
-    let mut names = BTreeSet::new();
     for tag in conditions.all("Tag") {
         tag.allow_only(&["Key", "Value"])?;
         let (name, value) = (tag.require("Key")?.to_owned(), tag.require("Value")?.to_owned());
-        if !names.insert(name.clone()) {
-            return reject(S3Code::InvalidRequest, "duplicate tag keys are not allowed");
-        }
         rule.tags.push(Tag { name, value });
     }
-    tag::check(rule.tags.iter().map(|tag| (&*tag.name, &*tag.value)), OBJECT_TAGS_MAX)
-        .map_err(|error| S3Error::new(S3Code::InvalidRequest, error.message))
+    Ok(())
 }
 
 fn parse_expiration(action: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
@@ -185,17 +143,13 @@ fn parse_expiration(action: &Element<'_>, rule: &mut Rule) -> S3Result<()> {
 fn parse_days(action: &Element<'_>, name: &str) -> S3Result<u32> {
     let days: i64 =
         action.number(name)?.ok_or_else(|| S3Error::new(S3Code::MalformedXML, format!("{name} is required")))?;
-    match u32::try_from(days).ok().filter(|days| (1..=i32::MAX as u32).contains(days)) {
-        Some(days) => Ok(days),
-        None => reject(S3Code::InvalidArgument, format!("'{name}' must be a positive integer")),
-    }
+    Ok(rules::days(name, days)?)
 }
 
 fn parse_date(action: &Element<'_>) -> S3Result<Option<u64>> {
     let Some(text) = action.get("Date")? else { return Ok(None) };
     match parse_iso_8601(text.trim()) {
-        Some(ms) if ms.is_multiple_of(DAY_MS) => Ok(Some(ms)),
-        Some(_) => reject(S3Code::InvalidArgument, "'Date' must be at midnight GMT"),
+        Some(ms) => Ok(Some(rules::date(ms)?)),
         None => malformed("a Date must have the form 2013-05-24T00:00:00Z"),
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::Error;
 use ozone_common::time::Utc;
+use ozone_s3::etag::ETag;
 use ring::hmac;
 use tokio::task::spawn_blocking;
 
@@ -14,7 +15,6 @@ use super::backend::Backend;
 use super::{Request, checksum_type, page};
 use crate::body::Algorithm;
 use crate::error::S3Result;
-use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::object_meta::storage_class_of;
 use crate::response::Response;

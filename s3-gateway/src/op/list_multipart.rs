@@ -2,6 +2,7 @@
 
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PART_NUMBER_MAX;
+use ozone_s3::etag::ETag;
 
 use super::backend::Backend;
 use super::lifecycle::put_abort_date;
@@ -10,7 +11,6 @@ use super::version::{put_upload_version, upload_version};
 use super::{Request, checksum_type, page, write_checksum};
 use crate::body::Algorithm;
 use crate::error::S3Result;
-use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::object_meta::{STANDARD, STORAGE_CLASS, storage_class_of};
 use crate::response::Response;

@@ -6,6 +6,7 @@ use ozone_client::Written;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::ErrorCode;
 use ozone_common::limits::PART_NUMBER_MAX;
+use ozone_s3::etag::ETag;
 
 use super::backend::{Backend, ObjectWriter};
 use super::version::put_version;
@@ -13,7 +14,6 @@ use super::{ObjectRef, Request, checksum_text, checksum_type};
 use crate::body::Algorithm;
 use crate::condition::{ConditionResult, ReadConditions, UnsupportedCondition, write_conditions};
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::object_meta;
 use crate::response::Response;

@@ -7,6 +7,7 @@ use http::HeaderMap;
 use ozone_client::Written;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::PUT_LENGTH_MAX;
+use ozone_s3::etag::ETag;
 
 use super::backend::Backend;
 use super::bucket_cache::Bucket;
@@ -20,7 +21,6 @@ use crate::encryption::{
     EncryptingWriter, EncryptionKey, EncryptionMode, put_new_encryption_headers, requested_bucket_key, stored_length,
 };
 use crate::error::{S3Code, S3Error, S3Result};
-use crate::etag::ETag;
 use crate::gateway::Gateway;
 use crate::object_meta;
 use crate::response::Response;

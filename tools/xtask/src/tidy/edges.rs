@@ -37,6 +37,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-gssapi", &[]),
     ("ozone-http-client", &[]),
     ("ozone-pki", &["ozone-common"]),
+    ("ozone-s3", &["ozone-common", "ozone-proto"]),
     ("ozone-iam", &["ozone-common", "ozone-proto"]),
     // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
     // server.
@@ -44,6 +45,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "ozone-s3-gateway",
         &[
+            "ozone-s3",
             "ozone-common",
             "ozone-rpc",
             "ozone-client",
@@ -54,7 +56,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ozone-kms",
         ],
     ),
-    ("ozone-console", &["ozone-common", "ozone-rpc", "ozone-client", "ozone-iam", "ozone-http-client"]),
+    (
+        "ozone-console",
+        &["ozone-s3", "ozone-md5", "ozone-common", "ozone-rpc", "ozone-client", "ozone-iam", "ozone-http-client"],
+    ),
     ("ozone-backup", &["ozone-common", "ozone-client", "ozone-http-client"]),
     ("ozone-object-store", &["ozone-common", "ozone-client"]),
     ("ozone-bench", &["ozone-common", "ozone-client"]),

@@ -1,11 +1,11 @@
 //! Entity tags (ETags). An ETag is the MD5 of an object's data, or the MD5 of its parts' MD5s followed by the number of
 //! parts. A key that was not written through S3 has no MD5, so its ETag is its generation.
 
-use ozone_client::proto::om::v1 as om;
+use ozone_proto::om::v1 as om;
 
 /// A parsed entity tag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ETag {
+pub enum ETag {
     /// The ETag of an object or part that was written through S3.
     Md5 {
         /// The MD5 of the data, or of the parts' MD5s.

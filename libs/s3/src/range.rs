@@ -4,7 +4,7 @@ use std::ops::Range;
 
 /// The byte range that a read requests. As in S3, multiple ranges, other units and malformed ranges are ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ByteRange {
+pub enum ByteRange {
     /// The first and last byte, both inclusive. Without a last byte, the range extends to the end of the object.
     From(u64, Option<u64>),
     /// The given number of bytes at the end of the object.
@@ -13,7 +13,7 @@ pub(crate) enum ByteRange {
 
 /// The error for a range that contains no byte of the object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct NotSatisfiable;
+pub struct NotSatisfiable;
 
 impl ByteRange {
     /// Parses a `Range` header. Returns `None` if the header is to be ignored, so that the whole object is read.
@@ -49,7 +49,7 @@ impl ByteRange {
 }
 
 /// Parses an `x-amz-copy-source-range` header. Both ends must be present and in order.
-pub(crate) fn parse_copy_range(header: &str) -> Option<Range<u64>> {
+pub fn parse_copy_range(header: &str) -> Option<Range<u64>> {
     let (first, last) = header.strip_prefix("bytes=")?.split_once('-')?;
     let (first, last) = (parse_offset(first)?, parse_offset(last)?);
     (first <= last && last < u64::MAX).then(|| first..last + 1)

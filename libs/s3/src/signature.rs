@@ -1,0 +1,96 @@
+//! Signature Version 4: signing keys and presigned URLs (S3 API Reference, "Authenticating requests: using query
+//! parameters").
+
+use ozone_common::time::Utc;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use ring::{digest, hmac};
+
+/// The name of the signature algorithm.
+pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+/// LIMIT: maximum validity of a presigned URL, in seconds (7 days).
+pub const EXPIRES_MAX: u64 = 604_800;
+
+/// The characters that are percent-encoded in a signed query: all except the unreserved ones of RFC 3986.
+pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
+
+/// Derives the signing key for a day, region and service from a secret.
+pub fn signing_key(secret: &[u8], day: &str, region: &str, service: &str) -> hmac::Key {
+    let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
+    let initial = key(&[&b"AWS4"[..], secret].concat());
+    [day, region, service, "aws4_request"]
+        .iter()
+        .fold(initial, |previous, text| key(hmac::sign(&previous, text.as_bytes()).as_ref()))
+}
+
+/// A GET request to sign. It contains a secret, so it does not implement `Debug`.
+pub struct PresignedGet<'a> {
+    /// The value that the `Host` header will have.
+    pub host: &'a str,
+    /// The path, without percent-encoding.
+    pub path: &'a str,
+    /// Additional query parameters, without percent-encoding.
+    pub parameters: &'a [(&'a str, &'a str)],
+    /// The region of the gateway.
+    pub region: &'a str,
+    /// The signer's access key.
+    pub access_key: &'a str,
+    /// The secret of the access key.
+    pub secret: &'a str,
+    /// The signing time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The number of seconds for which the URL is valid.
+    pub expires_seconds: u64,
+}
+
+impl PresignedGet<'_> {
+    /// Returns the path and the query of the signed URL.
+    pub fn sign(&self) -> String {
+        let Utc { year, month, day, hour, minute, second, .. } = Utc::from_ms(self.now_ms);
+        let day = format!("{year:04}{month:02}{day:02}");
+        let date = format!("{day}T{hour:02}{minute:02}{second:02}Z");
+        let scope = format!("{day}/{}/s3/aws4_request", self.region);
+        let (credential, expires) = (format!("{}/{scope}", self.access_key), self.expires_seconds.to_string());
+        let mut parameters = vec![
+            ("X-Amz-Algorithm", ALGORITHM),
+            ("X-Amz-Credential", credential.as_str()),
+            ("X-Amz-Date", date.as_str()),
+            ("X-Amz-Expires", expires.as_str()),
+            ("X-Amz-SignedHeaders", "host"),
+        ];
+        parameters.extend_from_slice(self.parameters);
+        parameters.sort_unstable();
+        let encode = |(name, value): (&str, &str)| format!("{name}={}", utf8_percent_encode(value, RESERVED));
+        let query = parameters.into_iter().map(encode).collect::<Vec<_>>().join("&");
+        let path = utf8_percent_encode(self.path, RESERVED_IN_PATH).to_string();
+        let request = format!("GET\n{path}\n{query}\nhost:{}\n\nhost\nUNSIGNED-PAYLOAD", self.host);
+        let hash = hex::encode(digest::digest(&digest::SHA256, request.as_bytes()));
+        let key = signing_key(self.secret.as_bytes(), &day, self.region, "s3");
+        let signature = hmac::sign(&key, format!("{ALGORITHM}\n{date}\n{scope}\n{hash}").as_bytes());
+        format!("{path}?{query}&X-Amz-Signature={}", hex::encode(signature))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signs_the_example_of_the_s3_api_reference() {
+        let request = PresignedGet {
+            host: "examplebucket.s3.amazonaws.com",
+            path: "/test.txt",
+            parameters: &[],
+            region: "us-east-1",
+            access_key: "AKIAIOSFODNN7EXAMPLE",
+            secret: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
+            now_ms: 1_369_353_600_000,
+            expires_seconds: 86_400,
+        };
+        let expected = "/test.txt?X-Amz-Algorithm=AWS4-HMAC-SHA256\
+            &X-Amz-Credential=AKIAIOSFODNN7EXAMPLE%2F20130524%2Fus-east-1%2Fs3%2Faws4_request\
+            &X-Amz-Date=20130524T000000Z&X-Amz-Expires=86400&X-Amz-SignedHeaders=host\
+            &X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404";
+        assert_eq!(request.sign(), expected);
+    }
+}
