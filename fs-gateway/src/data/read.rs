@@ -159,7 +159,7 @@ pub(super) async fn read_block(
             let claims = gateway.verify_block_token(&block)?;
             flow.set_throttle(gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket));
         }
-        Ok((flow, open(gateway, &block, Some(offset..offset.saturating_add(len)), &span).await?))
+        Ok::<_, Error>((flow, open(gateway, &block, Some(offset..offset.saturating_add(len)), &span).await?))
     };
     let (mut flow, (mut reader, mut download)) = match opening.await {
         Ok(opened) => opened,
