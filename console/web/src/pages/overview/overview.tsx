@@ -1,0 +1,5 @@
+import { Page } from "../../kit";
+
+export function OverviewPage() {
+  return <Page title="Overview" />;
+}
