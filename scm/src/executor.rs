@@ -26,7 +26,10 @@ impl Executor for ScmExecutor {
     }
 
     fn execute(&mut self, view: &dyn Read, stamp: Stamp, command: Command) -> Result<Effects<Hint>> {
-        let outcome = core::execute(view, stamp, command)?;
+        let mut outcome = core::execute(view, stamp, command)?;
+        if let Ok(Reply::Allocated(ranges)) = &outcome.reply {
+            outcome.hints.push(Hint::Allocated(ranges.iter().map(|range| range.count).sum()));
+        }
         Ok(Effects { rows: outcome.rows, reply: outcome.reply.map(encode), hints: outcome.hints })
     }
 }

@@ -148,6 +148,7 @@ impl Wakeups {
         match apply_hint {
             Hint::Containers(ids) => self.mark_changed(ids),
             Hint::Deletes => self.deletes_changed.notify_one(),
+            Hint::Allocated(blocks) => metrics::counter!("ozone_scm_blocks_allocated_total").increment(blocks.into()),
         }
     }
 

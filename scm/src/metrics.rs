@@ -1,11 +1,22 @@
-//! The SCM's metric handles, which are looked up once at startup.
+//! The SCM's metrics: handles that are looked up once at startup, and values that are collected at each scrape.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use metrics::{Counter, Gauge, counter, gauge};
+use ozone_common::Result;
+use ozone_common::telemetry::Collector;
+use tokio_util::sync::CancellationToken;
+
+use crate::observe::node_health::{self, NodeHealth};
+use crate::observe::usage::Usage;
+use crate::plan::replication::ContainerHealth;
+use crate::scm::{Scm, storage_error};
+use crate::tables::node;
+use crate::tables::operational_state::{self, OperationalState};
 
 /// The SCM's metrics.
 pub struct Metrics {
-    /// Number of block ids allocated.
-    pub blocks_allocated: Counter,
     /// Number of allocation requests that failed.
     pub allocations_refused: Counter,
     /// Number of failed replicas that writers reported.
@@ -20,12 +31,6 @@ pub struct Metrics {
     pub deletes_finished: Counter,
     /// Number of delete transactions that were sent and are not acknowledged yet.
     pub deletes_in_flight: Gauge,
-    /// Number of HEALTHY datanodes.
-    pub nodes_healthy: Gauge,
-    /// Number of STALE datanodes.
-    pub nodes_stale: Gauge,
-    /// Number of DEAD datanodes.
-    pub nodes_dead: Gauge,
     /// Number of containers that are OPEN, CLOSING or DELETING.
     pub containers_active: Gauge,
     /// Number of containers that are UNDER_REPLICATED or worse.
@@ -47,7 +52,6 @@ pub struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         Self {
-            blocks_allocated: counter!("ozone_scm_blocks_allocated_total"),
             allocations_refused: counter!("ozone_scm_allocations_refused_total"),
             replicas_failed: counter!("ozone_scm_replicas_failed_total"),
             containers_closed: counter!("ozone_scm_containers_closed_total"),
@@ -55,9 +59,6 @@ impl Default for Metrics {
             unknown_replicas: counter!("ozone_scm_unknown_replicas_total"),
             deletes_finished: counter!("ozone_scm_delete_transactions_finished_total"),
             deletes_in_flight: gauge!("ozone_scm_delete_transactions_in_flight"),
-            nodes_healthy: gauge!("ozone_scm_nodes", "health" => "HEALTHY"),
-            nodes_stale: gauge!("ozone_scm_nodes", "health" => "STALE"),
-            nodes_dead: gauge!("ozone_scm_nodes", "health" => "DEAD"),
             containers_active: gauge!("ozone_scm_containers_active"),
             containers_under_replicated: gauge!("ozone_scm_containers_under_replicated"),
             containers_missing: gauge!("ozone_scm_containers_missing"),
@@ -68,4 +69,75 @@ impl Default for Metrics {
             safe_mode: gauge!("ozone_scm_safe_mode"),
         }
     }
+}
+
+/// Exports the state of the datanodes and the containers until shutdown.
+pub(crate) async fn export(scm: Arc<Scm>, shutdown: CancellationToken) {
+    let _collector = Collector::register(move || {
+        let is_leader = scm.leadership.current().is_some();
+        let (datanodes, containers) = if is_leader { scm.witnesses.rolled_back_counts() } else { (0, 0) };
+        gauge!("ozone_scm_datanodes_rolled_back").set(datanodes as f64);
+        gauge!("ozone_scm_containers_rolled_back").set(containers as f64);
+        if is_leader {
+            collect_containers(&scm);
+        }
+        if let Err(error) = collect_datanodes(&scm, is_leader) {
+            tracing::warn!(%error, "failed to collect the metrics of the datanodes");
+        }
+    });
+    shutdown.cancelled().await;
+}
+
+fn collect_containers(scm: &Scm) {
+    use ContainerHealth as H;
+    let report = scm.replication_report.lock();
+    for health in [H::Missing, H::Unhealthy, H::UnderReplicated, H::OverReplicated, H::Healthy] {
+        gauge!("ozone_scm_containers", "health" => health.name()).set(report.count(health) as f64);
+    }
+    gauge!("ozone_scm_containers_misplaced").set(report.misplaced as f64);
+    gauge!("ozone_scm_containers_unchecked").set(report.unchecked as f64);
+    gauge!("ozone_scm_replication_tasks").set(report.replicating as f64);
+    gauge!("ozone_scm_drain_remaining_bytes").set(report.blocking.values().map(|left| left.bytes as f64).sum::<f64>());
+}
+
+fn collect_datanodes(scm: &Scm, is_leader: bool) -> Result<()> {
+    let (store, removed) = (scm.log.store(), scm.removed_datanodes()?);
+    let mut nodes = node::all(&*store).map_err(storage_error)?;
+    nodes.retain(|node| !removed.contains(&node.id));
+    let states: BTreeMap<_, _> = operational_state::all(&*store).map_err(storage_error)?.into_iter().collect();
+    let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
+    // A datanode that has not connected since this process started has been silent for at least that long.
+    let absent = node_health::health(now.saturating_sub(scm.started), &timeouts).max(NodeHealth::Stale);
+    let observations: Vec<(NodeHealth, Usage)> = {
+        let observed = scm.observed.lock();
+        let observe = |node: &node::Node| match observed.nodes.get(node.id) {
+            Some(seen) => (seen.health(now, &timeouts), Usage::from_volumes(&seen.volumes)),
+            None => (absent, Usage::default()),
+        };
+        nodes.iter().map(observe).collect()
+    };
+    for health in [NodeHealth::Healthy, NodeHealth::Stale, NodeHealth::Dead] {
+        let count = observations.iter().filter(|(observed, _)| *observed == health).count();
+        gauge!("ozone_scm_nodes", "health" => health.name()).set(count as f64);
+    }
+    if !is_leader {
+        return Ok(());
+    }
+    let capacity = gauge!("ozone_scm_capacity_bytes");
+    let used = gauge!("ozone_scm_used_bytes");
+    let available = gauge!("ozone_scm_available_bytes");
+    for (node, (health, usage)) in nodes.iter().zip(observations) {
+        let state = states.get(&node.id).copied().unwrap_or_default();
+        let (id, address) = (node.id.to_string(), format!("{}:{}", node.host, node.data_port));
+        gauge!("ozone_scm_datanode_up", "id" => id, "address" => address, "state" => state.name())
+            .set(u8::from(health == NodeHealth::Healthy));
+        // A datanode that is briefly down or in maintenance still counts, so that a restart does not look like a trend.
+        let is_leaving = matches!(state, OperationalState::Decommissioning | OperationalState::Decommissioned);
+        if health != NodeHealth::Dead && !is_leaving {
+            capacity.increment(usage.capacity as f64);
+            used.increment(usage.used as f64);
+            available.increment(usage.available as f64);
+        }
+    }
+    Ok(())
 }

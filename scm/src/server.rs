@@ -218,6 +218,7 @@ pub(crate) async fn serve(
     tasks.spawn(replicator::run(scm.clone(), shutdown.clone()));
     tasks.spawn(packer::run(scm.clone(), shutdown.clone()));
     tasks.spawn(refill::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(crate::metrics::export(scm.clone(), shutdown.clone()));
     tasks.spawn(topology::run(scm.clone(), shutdown.clone()));
     let status = status_http::serve_with_warnings(
         listeners.status,

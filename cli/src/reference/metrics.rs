@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ozone_server::metric_catalog::CATALOG;
+use ozone_server::metric_catalog::{CATALOG, LABELS};
 
 use super::{Page, code_list};
 use crate::repository;
@@ -20,12 +20,19 @@ fn the_catalog_lists_exactly_the_metrics_in_the_source() {
 }
 
 #[test]
+fn every_label_has_a_documented_bound() {
+    let metrics = CATALOG.iter().flat_map(|(_, metrics)| *metrics);
+    let used: BTreeSet<&str> = metrics.flat_map(|metric| metric.labels).copied().collect();
+    assert_eq!(used, LABELS.iter().map(|(name, _)| *name).collect::<BTreeSet<_>>());
+}
+
+#[test]
 fn the_metrics_reference_is_up_to_date() {
     let mut page = Page::new("Metrics reference");
     page.paragraph(
         "Each role serves its metrics in the Prometheus text format at `/metrics` on its `http_bind` address. Roles that \
-         share a process also share their metrics. Some metrics appear only after their first event. \
-         [Monitoring](../operations/monitoring.md) explains which metrics need an alert.",
+         share a process also share their metrics. Some labeled series appear only after their first event. \
+         [Monitoring](../operations/monitoring.md) describes the alert rules and the dashboards.",
     );
     for (title, metrics) in CATALOG {
         page.block(&format!("## {title}"));
@@ -35,5 +42,8 @@ fn the_metrics_reference_is_up_to_date() {
             format!("`{}` ({}{labels}): {}", metric.name, metric.kind, metric.help)
         }));
     }
+    page.block("## Labels");
+    page.paragraph("Every label has a bounded set of values, so requests cannot make the number of series grow.");
+    page.list(LABELS.iter().map(|(name, bound)| format!("`{name}`: {bound}")));
     page.check("metrics.md");
 }

@@ -13,8 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use metrics::gauge;
 use ozone_common::env::Env;
 use ozone_common::id::DiskVolumeId;
+use ozone_common::telemetry::Collector;
 use ozone_common::{Error, Result};
 use ozone_proto::common::v1::Media;
 use ozone_proto::scm::v1::{DiskInfo, DiskState};
@@ -56,6 +58,22 @@ struct Contents {
     bytes: u64,
     unclosed: u64,
     corrupt: u64,
+}
+
+/// Reports the state and the space of each disk volume. Does not access the disks.
+fn collect_metrics(store: &Store) {
+    let failed = gauge!("ozone_datanode_volumes_failed");
+    for volume in store.usage() {
+        let path = volume.path.display().to_string();
+        gauge!("ozone_datanode_volume_up", "path" => path.clone()).set(u8::from(volume.failed.is_none()));
+        if volume.failed.is_some() {
+            failed.increment(1.0);
+            continue;
+        }
+        gauge!("ozone_datanode_volume_capacity_bytes", "path" => path.clone()).set(volume.capacity_bytes as f64);
+        gauge!("ozone_datanode_volume_used_bytes", "path" => path.clone()).set(volume.used_bytes as f64);
+        gauge!("ozone_datanode_volume_available_bytes", "path" => path).set(volume.available_bytes as f64);
+    }
 }
 
 impl Disks {
@@ -101,11 +119,11 @@ impl Disks {
         })
     }
 
-    /// Completes drains and updates the metric of failed volumes. Never returns.
+    /// Completes drains and exports the metrics of the volumes. Never returns.
     pub async fn watch(self: Arc<Self>) {
-        let failed = metrics::gauge!("ozone_datanode_volumes_failed");
+        let store = self.store.clone();
+        let _collector = Collector::register(move || collect_metrics(&store));
         loop {
-            failed.set(self.store.usage().iter().filter(|volume| volume.failed.is_some()).count() as f64);
             if self.store.shared().volumes().any(|volume| volume.is_draining()) {
                 let disks = self.clone();
                 let finished = tokio::task::spawn_blocking(move || disks.finish_drains()).await;

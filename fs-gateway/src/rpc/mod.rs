@@ -378,6 +378,7 @@ async fn handle_call(
             (method.run)(call, frame).await
         }
         .await;
+        gateway.rpc_requests.record(&outcome);
         metrics::histogram!("ozone_fs_rpc_seconds", "method" => method.name).record(started.elapsed().as_secs_f64());
         span.finish(outcome.as_ref().err().map(|error| error.exception.class()));
         match outcome {

@@ -5,6 +5,7 @@ mod fifo_cache;
 pub(crate) mod inodes;
 mod pending_creates;
 mod renames;
+mod requests;
 pub(crate) mod standby_buffers;
 pub(crate) mod topology;
 mod transfers;
@@ -38,6 +39,7 @@ use self::fifo_cache::FifoCache;
 use self::inodes::InodeCache;
 use self::pending_creates::PendingCreates;
 use self::renames::RenameLog;
+use self::requests::Requests;
 use self::standby_buffers::StandbyBuffers;
 use self::topology::Topology;
 use self::transfers::Transfers;
@@ -121,6 +123,10 @@ pub(crate) struct Gateway {
     pub kerberos: Option<Acceptor>,
     /// Limits the requests and the bandwidth of each user and bucket.
     pub limiter: Limiter,
+    /// The counters of Hadoop RPC calls.
+    pub rpc_requests: Requests,
+    /// The counters of WebHDFS requests.
+    pub web_requests: Requests,
     /// The block pool ID, which identifies the cluster to HDFS clients.
     pub block_pool_id: String,
     /// The gateways that are reported to clients as DataNodes.
@@ -166,6 +172,8 @@ impl Gateway {
     ) -> Arc<Self> {
         Arc::new(Self {
             limiter: Limiter::new(&config.limits, env.clock.clone()),
+            rpc_requests: Requests::new("hdfs"),
+            web_requests: Requests::new("webhdfs"),
             fs,
             env,
             memory: Memory::new(

@@ -16,7 +16,7 @@ mod trash;
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -198,6 +198,7 @@ async fn handle_operation(
         })
     });
     span.finish(result.as_ref().err().map(|error| error.exception.class()));
+    gateway.web_requests.record(&result);
     let mut response = result.unwrap_or_else(|error| error_response(&method, &error));
     if login.is_challenge {
         *response.status_mut() = StatusCode::UNAUTHORIZED;
@@ -280,7 +281,11 @@ async fn dispatch(
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let scheme = if is_encrypted { "https" } else { "http" };
     let url = parameters::ascii_url(&format!("{scheme}://{host}{}", head.uri));
-    handler(WebRequest { call, operation: name, path, parameters, url, body: Mutex::new(body) }).await
+    // The name is one of `OPERATIONS`, so the label is bounded.
+    let (seconds, started) = (metrics::histogram!("ozone_fs_webhdfs_seconds", "op" => name.clone()), Instant::now());
+    let reply = handler(WebRequest { call, operation: name, path, parameters, url, body: Mutex::new(body) }).await;
+    seconds.record(started.elapsed().as_secs_f64());
+    reply
 }
 
 /// Returns whether `method` is the HTTP method that [`operation::OPERATIONS`] calls `name`.

@@ -55,6 +55,13 @@ pub struct GroupMember {
     pub version: Option<String>,
 }
 
+impl GroupMember {
+    /// Returns the member's address, or its ID if the address is unknown.
+    pub(crate) fn name(&self) -> String {
+        self.address.clone().unwrap_or_else(|| format!("{:016x}", self.id.0))
+    }
+}
+
 /// A summary of a member's Raft state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GroupState {

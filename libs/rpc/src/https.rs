@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ozone_common::Error;
 use ozone_common::env::Disk;
-use ozone_common::telemetry::RateLimit;
+use ozone_common::telemetry::{Collector, RateLimit};
 use parking_lot::Mutex;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -88,8 +88,22 @@ impl Certificate {
         Ok(true)
     }
 
-    /// Reloads the files periodically until `shutdown` is cancelled. `broken` is 1 while they cannot be loaded.
+    /// Returns the Unix time in seconds at which the server's current certificate expires.
+    fn expiry(&self) -> Option<u64> {
+        let der = CertificateDer::from_pem_slice(&self.current.lock().pair[0]).ok()?;
+        Some(crate::pki::Certificate::from_der(&der).ok()?.not_after_ms / 1000)
+    }
+
+    /// Reloads the files periodically, and exports the certificate's expiry, until `shutdown` is cancelled. `broken` is
+    /// 1 while the files cannot be loaded.
     pub async fn reload_periodically(self: Arc<Self>, broken: metrics::Gauge, shutdown: CancellationToken) {
+        let this = self.clone();
+        let _collector = Collector::register(move || {
+            if let Some(expiry) = this.expiry() {
+                metrics::gauge!("ozone_https_certificate_expiry_timestamp_seconds", "section" => this.source.section)
+                    .set(expiry as f64);
+            }
+        });
         let log_limit = RateLimit::every_ms(ERROR_LOG_INTERVAL_MS);
         while shutdown.run_until_cancelled(tokio::time::sleep(RELOAD_INTERVAL)).await.is_some() {
             let this = self.clone();

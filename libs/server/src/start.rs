@@ -64,7 +64,7 @@ pub async fn start_role(
     env: Env,
     stop: CancellationToken,
 ) -> Result<RoleFuture, Error> {
-    crate::metric_catalog::describe();
+    crate::metric_catalog::register(role, &env);
     settings.share_updates();
     for warning in &settings.warnings {
         tracing::warn!(%role, "{warning}");

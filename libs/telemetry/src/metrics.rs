@@ -56,8 +56,8 @@ impl Collector {
     /// Registers `collect`, which reports current values with `gauge!(..).set(..)` or `counter!(..).absolute(..)`.
     ///
     /// A scrape contains only the series that `collect` reports during that scrape. It runs on a thread that may block,
-    /// but must not wait for the network or for a disk that may hang. A metric is reported either by collectors or
-    /// through the global recorder, never by both.
+    /// but must not wait for the network. A metric is reported either by collectors or through the global recorder,
+    /// never by both.
     pub fn register(collect: impl Fn() + Send + Sync + 'static) -> Self {
         let collect: Arc<Collect> = Arc::new(collect);
         let mut collectors = COLLECTORS.lock();

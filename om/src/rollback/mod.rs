@@ -344,6 +344,7 @@ impl<L: Log> Om<L> {
 
 /// Logs checkpoints and compares marks until `shutdown`.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
+    gauge!("ozone_om_state_behind").increment(0.0);
     let running = async {
         let mut next_idle = Duration::ZERO;
         loop {

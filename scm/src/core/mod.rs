@@ -60,6 +60,8 @@ pub enum Hint {
     Containers(Vec<ozone_common::id::ContainerId>),
     /// Deletes were queued.
     Deletes,
+    /// This number of block IDs was allocated. A retry that receives the stored reply has no hint.
+    Allocated(u32),
 }
 
 /// The result of executing a command: row changes with a reply, or a rejection.

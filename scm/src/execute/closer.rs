@@ -104,7 +104,7 @@ impl Closer {
         self.sent.retain(|_, (_, at)| now.saturating_sub(*at) < RESEND_AFTER);
         self.scm.stop_awaiting_lost_containers()?;
         self.scm.update_safe_mode();
-        self.update_node_health(now, &self.scm.removed_datanodes()?);
+        self.update_node_health(now);
         let mut ids = self.scm.wakeups.take_for_closer();
         self.prune_failed_disk_replicas()?;
         let Some(leading) = self.scm.leadership.current() else {
@@ -144,10 +144,10 @@ impl Closer {
         Ok(())
     }
 
-    fn update_node_health(&self, now: Duration, removed: &BTreeSet<DatanodeId>) {
+    fn update_node_health(&self, now: Duration) {
         let scm = &self.scm;
         let intervals = scm.health_timeouts();
-        let (worsened, counts) = {
+        let worsened = {
             let mut seen = scm.observed.lock();
             let worsened = seen.nodes.take_worsened(now, &intervals);
             for (node, health) in &worsened {
@@ -155,14 +155,8 @@ impl Closer {
                     scm.wakeups.replicas_lost(&seen.replicas.remove_datanode(*node));
                 }
             }
-            let listed = || seen.nodes.iter().filter(|(id, _)| !removed.contains(id));
-            let count = |health| listed().filter(|(_, node)| node.health(now, &intervals) == health).count();
-            (worsened, [NodeHealth::Healthy, NodeHealth::Stale, NodeHealth::Dead].map(count))
+            worsened
         };
-        let gauges = [&scm.metrics.nodes_healthy, &scm.metrics.nodes_stale, &scm.metrics.nodes_dead];
-        for (gauge, count) in gauges.into_iter().zip(counts) {
-            gauge.set(count as f64);
-        }
         for (node, health) in worsened {
             tracing::warn!(
                 datanode = %node, address = %scm.datanode_address(node), %health,

@@ -125,6 +125,12 @@ impl Witnesses {
     pub(crate) fn affected_containers(&self) -> u64 {
         self.0.lock().affected.count
     }
+
+    /// Returns the number of datanodes that started on older files, and [`Self::affected_containers`].
+    pub(crate) fn rolled_back_counts(&self) -> (usize, u64) {
+        let affected = &self.0.lock().affected;
+        (affected.nodes.len(), affected.count)
+    }
 }
 
 /// Compares the SCM's tables with the state that `witness` has seen, and suspends the SCM's background work if they

@@ -35,7 +35,7 @@ const NAMED_MAX: usize = 100;
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct AffectedContainers {
     /// The rolled-back datanodes for which this was computed, each with the highest container id that it can affect.
-    nodes: BTreeMap<DatanodeId, u64>,
+    pub nodes: BTreeMap<DatanodeId, u64>,
     pub count: u64,
     pub sample: Vec<ContainerId>,
 }
@@ -182,8 +182,6 @@ pub(super) async fn update_affected(scm: &Scm) -> Result<Vec<(DatanodeId, NodeMa
              Start the datanodes on their newest files; if those are lost, see `ozone admin rollback status`"
         );
     }
-    gauge!("ozone_scm_datanodes_rolled_back").set(rolled_back.len() as f64);
-    gauge!("ozone_scm_containers_rolled_back").set(affected.count as f64);
     scm.witnesses.0.lock().affected = affected;
     Ok(rolled_back)
 }

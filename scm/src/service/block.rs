@@ -38,9 +38,8 @@ pub(super) async fn allocate(scm: &Scm, call: Call, request: &wire::AllocateBloc
         Ok(command) => scm.log.propose(Some(call), command).await,
         Err(error) => Err(error),
     };
-    match &result {
-        Ok(_) => scm.metrics.blocks_allocated.increment(request.count.into()),
-        Err(_) => scm.metrics.allocations_refused.increment(1),
+    if result.as_ref().is_err_and(|error| error.code != ErrorCode::NotLeader) {
+        scm.metrics.allocations_refused.increment(1);
     }
     result
 }

@@ -1,6 +1,12 @@
 //! The metrics of a group's member.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use ozone_common::env::Disk;
+use ozone_common::telemetry::Collector;
+use parking_lot::Mutex;
 
 /// The metric handles, which are created once per member.
 pub(super) struct Metrics {
@@ -44,10 +50,31 @@ pub(super) struct Metrics {
     pub time_confirmed: Gauge,
     /// How far this member's clock is ahead of the group's date, in seconds.
     pub clock_offset: Gauge,
+    /// 1 while the disk is so full that only commands that free space are accepted.
+    pub disk_full: Gauge,
+    /// The name of each current member, and whether it responds to this one.
+    pub reachable: Arc<Mutex<Vec<(String, bool)>>>,
+    _collector: Collector,
 }
 
 impl Metrics {
-    pub fn new(group: &'static str) -> Self {
+    /// Creates the metrics of a member whose state is in `directory`.
+    pub fn new(group: &'static str, disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
+        let reachable = Arc::new(Mutex::new(Vec::<(String, bool)>::new()));
+        let members = reachable.clone();
+        let collector = Collector::register(move || {
+            for (member, is_reachable) in members.lock().clone() {
+                gauge!("ozone_consensus_member_reachable", "group" => group, "member" => member)
+                    .set(u8::from(is_reachable));
+            }
+            match disk.space(&directory) {
+                Ok(space) => {
+                    gauge!("ozone_consensus_disk_capacity_bytes", "group" => group).set(space.capacity as f64);
+                    gauge!("ozone_consensus_disk_available_bytes", "group" => group).set(space.available as f64);
+                }
+                Err(error) => tracing::warn!(path = %directory.display(), %error, "failed to query free disk space"),
+            }
+        });
         Self {
             batch_commands: histogram!("ozone_consensus_batch_commands", "group" => group),
             batch_bytes: histogram!("ozone_consensus_batch_bytes", "group" => group),
@@ -69,6 +96,9 @@ impl Metrics {
             lagging: gauge!("ozone_consensus_lagging_members", "group" => group),
             time_confirmed: gauge!("ozone_consensus_time_confirmed", "group" => group),
             clock_offset: gauge!("ozone_consensus_clock_offset_seconds", "group" => group),
+            disk_full: gauge!("ozone_consensus_disk_full", "group" => group),
+            reachable,
+            _collector: collector,
         }
     }
 }

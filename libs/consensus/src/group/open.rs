@@ -112,7 +112,7 @@ pub(super) fn open<E: Executor>(
         snapshot_mode,
         inbox: Arc::new(Inbox::new(config.limits.queue_max)),
         shared: Arc::new(SharedState::default()),
-        metrics: Metrics::new(config.name),
+        metrics: Metrics::new(config.name, env.disk.clone(), config.dir.clone()),
         name: config.name,
         _lock: lock,
     });

@@ -65,7 +65,7 @@ impl GroupStatus {
         let mut problems = Problems::default();
         problems.errors.extend(self.leader_problem(role));
         for (member, state) in self.group.members.iter().zip(&self.health) {
-            let name = member.address.clone().unwrap_or_else(|| format!("{:016x}", member.id.0));
+            let name = member.name();
             let applied = state.applied.map_or_else(String::new, |index| format!(" at entry {index}"));
             let text = match state.health {
                 Health::Healthy => continue,

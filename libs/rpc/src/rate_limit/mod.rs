@@ -122,6 +122,12 @@ impl Limiter {
     pub fn new(limits: &Limits, clock: Arc<dyn Clock>) -> Self {
         let limiter = Self { clock, hasher: RandomState::new(), users: Scope::new(), buckets: Scope::new() };
         limiter.set_limits(limits);
+        // Prometheus sees a counter's first increase only if the counter started at 0.
+        for scope in ["user", "bucket"] {
+            for action in ["refused", "delayed", "paced"] {
+                counter(scope, action).increment(0);
+            }
+        }
         limiter
     }
 
@@ -277,5 +283,9 @@ impl Throttle {
 }
 
 fn count(scope: &'static str, action: &'static str) {
-    metrics::counter!("ozone_rpc_rate_limited_total", "scope" => scope, "action" => action).increment(1);
+    counter(scope, action).increment(1);
+}
+
+fn counter(scope: &'static str, action: &'static str) -> metrics::Counter {
+    metrics::counter!("ozone_rpc_rate_limited_total", "scope" => scope, "action" => action)
 }

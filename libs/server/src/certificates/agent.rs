@@ -45,6 +45,14 @@ pub(crate) struct Agent {
     env: Env,
 }
 
+/// Returns the time at which the root or an intermediate certificate of `chain` expires, or 0 if its root is no longer
+/// trusted. Other roots do not count, because a site's bundle may contain expired ones.
+fn issuers_expiry_ms(chain: &[Certificate], roots: &[Certificate]) -> u64 {
+    let is_issuer = |root: &&Certificate| chain.iter().any(|certificate| certificate.issuer == root.name);
+    let root_expiry_ms = roots.iter().filter(is_issuer).map(|root| root.not_after_ms).max().unwrap_or(0);
+    chain.iter().skip(1).map(|intermediate| intermediate.not_after_ms).fold(root_expiry_ms, u64::min)
+}
+
 impl Agent {
     /// Loads the credentials of `role`. A role without a certificate first joins with `token`, and a role without keys
     /// waits for them. A role that has both does not contact the SCM.
@@ -113,6 +121,9 @@ impl Agent {
         let (role, id) = (self.identity.subject.role.name(), self.identity.subject.id.clone());
         let expiry =
             metrics::gauge!("ozone_node_certificate_expiry_timestamp_seconds", "role" => role, "id" => id.clone());
+        let lifetime = metrics::gauge!("ozone_node_certificate_lifetime_seconds", "role" => role, "id" => id.clone());
+        let root_expiry =
+            metrics::gauge!("ozone_node_root_expiry_timestamp_seconds", "role" => role, "id" => id.clone());
         let synced = metrics::gauge!("ozone_node_trust_sync_timestamp_seconds", "role" => role, "id" => id.clone());
         let [certificate_log, sync_log] = [(); 2].map(|()| RateLimit::every_ms(LOG_INTERVAL_MS));
         let mut last_failure = None;
@@ -122,7 +133,10 @@ impl Agent {
             {
                 tracing::error!(role, id, %error, "the role's certificate needs attention");
             }
-            expiry.set((self.identity.certificate().not_after_ms / 1000) as f64);
+            let &Certificate { not_before_ms, not_after_ms, .. } = self.identity.certificate();
+            expiry.set((not_after_ms / 1000) as f64);
+            lifetime.set((not_after_ms.saturating_sub(not_before_ms) / 1000) as f64);
+            root_expiry.set((issuers_expiry_ms(&self.tls.chain(), &self.tls.roots()) / 1000) as f64);
             let pause = match self.follow_scm().await {
                 Ok(pause) => {
                     last_failure = None;

@@ -40,6 +40,12 @@ pub(super) const DATANODE: &[Metric] = &[
     counter("ozone_datanode_decoded_reads_total", "Reads served by reconstructing a block from erasure-coded shards."),
     counter("ozone_datanode_segments_compacted_total", "Segment files rewritten to free the space of deleted blocks."),
     counter("ozone_datanode_segments_removed_total", "Segment files deleted."),
+    gauge("ozone_datanode_volume_up", "1 while the disk volume is in use; 0 if it has failed or is missing.")
+        .by(&["path"]),
+    gauge("ozone_datanode_volume_capacity_bytes", "Size of the disk volume's file system.").by(&["path"]),
+    gauge("ozone_datanode_volume_used_bytes", "Space that replicas occupy on the disk volume.").by(&["path"]),
+    gauge("ozone_datanode_volume_available_bytes", "Space for new data on the disk volume, without its reserve.")
+        .by(&["path"]),
     gauge("ozone_datanode_volumes_failed", "Disk volumes that have failed or are missing."),
     counter("ozone_datanode_volume_failures_total", "Disk volumes that failed and were taken out of use."),
 ];

@@ -17,6 +17,12 @@ pub(super) const S3_GATEWAY: &[Metric] = &[
 ];
 
 pub(super) const FILESYSTEM_GATEWAY: &[Metric] = &[
+    counter(
+        "ozone_fs_requests_total",
+        "Hadoop RPC calls and WebHDFS requests, with the result `success`, `unavailable` (worth a retry) or `failure`.",
+    )
+    .by(&["protocol", "result"]),
+    histogram("ozone_fs_webhdfs_seconds", "Duration of WebHDFS operations, without sending a file's data.").by(&["op"]),
     histogram("ozone_fs_rpc_seconds", "Duration of Hadoop RPC calls.").by(&["method"]),
     gauge("ozone_fs_certificate_broken", "1 if the TLS certificate files cannot be reloaded."),
     counter("ozone_fs_memory_waits_total", "Times that a transfer had to wait for buffer memory (`fs.memory_max`)."),

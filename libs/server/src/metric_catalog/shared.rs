@@ -8,6 +8,7 @@ pub(super) const CONSENSUS: &[Metric] = &[
     gauge("ozone_consensus_term", "The current Raft term.").by(&["group"]),
     gauge("ozone_consensus_applied_index", "Index of the last applied log entry.").by(&["group"]),
     gauge("ozone_consensus_unreachable_members", "Members that do not respond to this member.").by(&["group"]),
+    gauge("ozone_consensus_member_reachable", "1 while the member responds to this member.").by(&["group", "member"]),
     gauge("ozone_consensus_lagging_members", "Reachable members that lack committed entries, including this member.")
         .by(&["group"]),
     counter(
@@ -23,12 +24,17 @@ pub(super) const CONSENSUS: &[Metric] = &[
     histogram("ozone_consensus_apply_seconds", "Time to write applied entries to the metadata store.").by(&["group"]),
     histogram("ozone_consensus_snapshot_seconds", "Time to take a snapshot.").by(&["group"]),
     gauge("ozone_consensus_log_bytes", "Size of the log files.").by(&["group"]),
+    gauge("ozone_consensus_disk_capacity_bytes", "Size of the file system of the data directory.").by(&["group"]),
+    gauge("ozone_consensus_disk_available_bytes", "Free space on the file system of the data directory.")
+        .by(&["group"]),
+    gauge("ozone_consensus_disk_full", "1 while the disk is so full that only changes that free space are accepted.")
+        .by(&["group"]),
     counter("ozone_consensus_changes_total", "Executed commands that changed rows.").by(&["group"]),
     counter("ozone_consensus_unchanged_total", "Executed commands that changed no row, including rejected commands.")
         .by(&["group"]),
     counter("ozone_consensus_repeats_total", "Retried calls that received the stored response of their first attempt.")
         .by(&["group"]),
-    gauge("ozone_consensus_sessions", "Client sessions with stored responses.").by(&["group"]),
+    gauge("ozone_consensus_sessions", "Client sessions with stored responses; 0 on followers.").by(&["group"]),
     gauge("ozone_consensus_time_confirmed", "1 while the members' clocks agree with the time in the log.")
         .by(&["group"]),
     gauge("ozone_consensus_clock_offset_seconds", "This member's clock minus the group's date.").by(&["group"]),
@@ -66,6 +72,18 @@ pub(super) const RPC: &[Metric] = &[
 pub(super) const NODE: &[Metric] = &[
     gauge("ozone_node_certificate_expiry_timestamp_seconds", "Unix time at which the role's certificate expires.")
         .by(&["role", "id"]),
+    gauge("ozone_node_certificate_lifetime_seconds", "Length of the validity period of the role's certificate.")
+        .by(&["role", "id"]),
+    gauge(
+        "ozone_node_root_expiry_timestamp_seconds",
+        "Unix time at which the root, or an intermediate certificate, above the role's certificate expires.",
+    )
+    .by(&["role", "id"]),
+    gauge(
+        "ozone_https_certificate_expiry_timestamp_seconds",
+        "Unix time at which the HTTPS certificate in use expires.",
+    )
+    .by(&["section"]),
     gauge(
         "ozone_node_trust_sync_timestamp_seconds",
         "Unix time at which the role last confirmed its certificate, keys and revocations with the SCM.",
@@ -74,6 +92,8 @@ pub(super) const NODE: &[Metric] = &[
 ];
 
 pub(super) const PROCESS: &[Metric] = &[
+    gauge("ozone_build_info", "Always 1; the label has the version and the commit.").by(&["version"]),
+    gauge("process_start_time_seconds", "Unix time at which the process started its first role."),
     counter("process_cpu_seconds_total", "CPU time used by the process."),
     gauge("process_resident_memory_bytes", "Resident memory of the process."),
     gauge("process_threads", "Threads of the process."),

@@ -119,8 +119,10 @@ pub(super) fn report_dropped(bucket: BucketId, target: Option<&str>, count: u64,
 
 /// Runs the dispatcher until `shutdown` is cancelled, and starts each target's worker when the target first has events.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
-    // An alert on the counter's increase needs its initial value.
-    counter!("ozone_om_events_dropped_total").increment(0);
+    // A worker starts with its target's first event, but Prometheus needs the initial values.
+    for target in om.config.webhooks.keys().chain(om.config.kafka_topics.keys()) {
+        worker::metrics(target).0.set(0.0);
+    }
     let state = Mutex::new((Dispatcher::default(), BTreeMap::<String, Arc<Notify>>::new()));
     run("event dispatch", &wakers.events, shutdown.clone(), || async {
         let (dispatcher, workers) = &mut *state.lock().await;

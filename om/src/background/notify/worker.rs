@@ -35,6 +35,15 @@ pub(crate) struct Worker {
     failures: Counter,
 }
 
+/// Registers a target's metrics of queued events, delivered events and failed attempts.
+pub(super) fn metrics(target: &str) -> (Gauge, Counter, Counter) {
+    (
+        gauge!("ozone_om_events_queued", "target" => target.to_owned()),
+        counter!("ozone_om_events_delivered_total", "target" => target.to_owned()),
+        counter!("ozone_om_event_failures_total", "target" => target.to_owned()),
+    )
+}
+
 impl Worker {
     pub(crate) fn new(config: &Config, target: &str) -> Self {
         let sink = match (config.webhooks.get(target), config.kafka_topics.get(target)) {
@@ -42,15 +51,9 @@ impl Worker {
             (None, Some(topic)) => Sink::Kafka(kafka::Producer::new(topic.clone())),
             (None, None) => Sink::Missing,
         };
-        Self {
-            target: target.to_owned(),
-            sink,
-            backlog: Backlog::default(),
-            warnings: RateLimit::every_ms(10_000),
-            queued: gauge!("ozone_om_events_queued", "target" => target.to_owned()),
-            delivered: counter!("ozone_om_events_delivered_total", "target" => target.to_owned()),
-            failures: counter!("ozone_om_event_failures_total", "target" => target.to_owned()),
-        }
+        let (queued, delivered, failures) = metrics(target);
+        let (backlog, warnings) = (Backlog::default(), RateLimit::every_ms(10_000));
+        Self { target: target.to_owned(), sink, backlog, warnings, queued, delivered, failures }
     }
 
     /// Runs one round.

@@ -838,8 +838,10 @@ impl<E: Executor> Member<E> {
             metrics.term.set(self.parts.raft.term().0 as f64);
             metrics.leader.set(if ready { 1.0 } else { 0.0 });
         }
-        if let Some(state) = leadership.and_then(|leadership| leadership.state.as_ref()) {
-            metrics.sessions.set(state.sessions.len() as f64);
+        let state = leadership.and_then(|leadership| leadership.state.as_ref());
+        metrics.sessions.set(state.map_or(0, |state| state.sessions.len()) as f64);
+        if leadership.is_none() {
+            metrics.queue.set(0.0);
         }
     }
 

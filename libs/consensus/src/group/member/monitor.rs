@@ -213,6 +213,10 @@ impl<E: Executor> Member<E> {
         metrics.has_leader.set(u8::from(self.parts.raft.leader().is_some()));
         metrics.time_confirmed.set(u8::from(conditions.time.is_none()));
         metrics.clock_offset.set((status.clock_ms as f64 - status.time.now_ms as f64) / 1000.0);
+        metrics.disk_full.set(u8::from(self.parts.reserve.is_low_on_space()));
+        let members = status.group.members.iter().zip(&status.health);
+        *metrics.reachable.lock() =
+            members.map(|(member, state)| (member.name(), state.health != Health::Unreachable)).collect();
         let (logged, at) = &self.monitor.logged;
         // Members that start together are briefly unreachable, so only a time problem is logged immediately.
         let has_changed = conditions.time != logged.time || conditions != *logged && now >= *at + CHECK_INTERVAL_MAX;
