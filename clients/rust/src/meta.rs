@@ -524,6 +524,12 @@ operations! {
     list_identities: ListIdentities => Identities(om::IdentityList);
     /// Assigns or revokes a tenant's user or admin, or gets or sets the secret of a tenant's user.
     change_tenant_user: ChangeTenantUser => Secret(om::Secret);
+    /// Returns one page of the list of users, without their secrets. For admins only.
+    list_users: ListUsers => Users(om::UserList);
+    /// Returns a user's access keys, policies and groups, without secrets. For that user and admins only.
+    get_user: GetUser => User(om::UserInfo);
+    /// Explains why an S3 request would be allowed or denied. For the request's user and admins only.
+    explain_access: ExplainAccess => AccessExplanation(om::AccessExplanation);
     /// Keeps the blocks that a backup refers to from being freed. For admins only.
     pin_blocks: PinBlocks => Empty(om::Empty);
     /// Removes the pin of a backup. For admins only.

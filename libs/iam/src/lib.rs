@@ -22,6 +22,7 @@ mod authorize;
 mod condition;
 mod date;
 mod document;
+mod explain;
 mod form;
 mod glob;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub use authorize::{
     explicit_deny,
 };
 pub use condition::{ConditionKey, EmptyContext, RequestContext};
+pub use explain::{Explanation, MatchedStatement, PolicySource, explain, statement_text};
 pub use form::FormPolicy;
 pub use policy::{POLICY_LENGTH_MAX, Policy, PolicyError, Statements};
 pub use principal::{federated_prefix, is_federated_name};

@@ -154,6 +154,14 @@ impl Policy {
         statements.flat_map(Statement::patterns).filter_map(key).collect()
     }
 
+    /// Returns the index of each statement that applies to `request`, and whether its effect is `Deny`.
+    pub(crate) fn matching_statements(&self, request: &AccessRequest<'_>) -> Vec<(usize, bool)> {
+        let AccessRequest { requester, action, resource, context } = *request;
+        let statements = self.statements.iter().enumerate();
+        let matching = statements.filter(|(_, statement)| statement.applies(requester.user, action, resource, context));
+        matching.map(|(index, statement)| (index, statement.effect == Effect::Deny)).collect()
+    }
+
     /// Evaluates the policy for `user`, which is empty for an anonymous requester. A `Deny` overrides every `Allow`.
     pub(crate) fn evaluate(
         &self,

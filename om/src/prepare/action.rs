@@ -187,6 +187,12 @@ actions! {
     ListIdentities = "LIST_IDENTITIES", false;
     /// Change a user's assignment, role or secret in a tenant.
     ChangeTenantUser = "CHANGE_TENANT_USER", true;
+    /// List users with their access keys.
+    ListUsers = "LIST_USERS", false;
+    /// Describe a user's access keys, policies and groups.
+    GetUser = "GET_USER", false;
+    /// Explain why an S3 request would be allowed or denied.
+    ExplainAccess = "EXPLAIN_ACCESS", false;
     /// Get the groups of a user, for a gateway.
     DescribeUser = "DESCRIBE_USER", false;
     /// Get the OM's status.
@@ -373,6 +379,9 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::ListPolicies(_) => (Action::ListPolicies, Resource::Cluster),
         Op::ChangeIdentity(r) => (Action::ChangeIdentity, Resource::Identity(r.name.clone())),
         Op::ListIdentities(_) => (Action::ListIdentities, Resource::Cluster),
+        Op::ListUsers(_) => (Action::ListUsers, Resource::Cluster),
+        Op::GetUser(r) => (Action::GetUser, Resource::Identity(r.user.clone())),
+        Op::ExplainAccess(r) => (Action::ExplainAccess, Resource::Identity(r.user.clone())),
         Op::ChangeTenantUser(r) => (Action::ChangeTenantUser, Resource::Identity(format!("{}${}", r.tenant, r.user))),
         Op::Status(_) | Op::RollbackStatus(_) => (Action::Status, Resource::Cluster),
         Op::Checkpoint(r) => match r.command {

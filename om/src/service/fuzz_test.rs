@@ -161,6 +161,16 @@ fn samples() -> Vec<Op> {
         Op::ListPolicies(om::ListPolicies { prefix: "r".into(), limit: 10, ..Default::default() }),
         Op::ChangeIdentity(om::ChangeIdentity { name: user.clone(), group: false, change: 1, what: "read".into() }),
         Op::ListIdentities(om::ListIdentities { prefix: "al".into(), limit: 10, ..Default::default() }),
+        Op::ListUsers(om::ListUsers { prefix: "al".into(), limit: 10, ..Default::default() }),
+        Op::GetUser(om::GetUser { user: user.clone() }),
+        Op::ExplainAccess(om::ExplainAccess {
+            user: user.clone(),
+            action: "s3:GetObject".into(),
+            bucket: "photos".into(),
+            key: "cat.jpg".into(),
+            address: "192.0.2.1".into(),
+            ..Default::default()
+        }),
         Op::ChangeTenantUser(om::ChangeTenantUser { tenant: "acme".into(), user, change: 1, ..Default::default() }),
         Op::Status(om::Status {}),
         Op::GetCaller(om::GetCaller {}),

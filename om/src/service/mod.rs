@@ -50,6 +50,7 @@ pub(crate) mod test_support;
 #[cfg(test)]
 mod time_test;
 mod tree;
+mod user;
 
 use std::sync::Arc;
 
@@ -380,6 +381,9 @@ impl<L: Log> Om<L> {
             Op::ChangeIdentity(request) => self.change_identity(context, request).await,
             Op::ListIdentities(request) => self.list_identities(context, request).await,
             Op::ChangeTenantUser(request) => self.change_tenant_user(context, request).await,
+            Op::ListUsers(request) => self.list_users(request).await,
+            Op::GetUser(request) => self.get_user(context, request).await,
+            Op::ExplainAccess(request) => self.explain_access(context, request).await,
             Op::DescribeUser(request) => self.describe_user(request).await,
             Op::Checkpoint(request) => self.checkpoint(request).await,
             Op::PinBlocks(request) => self.pin_blocks(context, request).await,

@@ -7,6 +7,7 @@ pub(crate) mod policy;
 pub(super) mod secret;
 pub(super) mod stored_secret;
 pub(crate) mod tenant;
+pub(crate) mod user;
 
 #[cfg(test)]
 mod acl_test;

@@ -146,18 +146,23 @@ pub(crate) fn remove_user(tx: &mut Tx<'_>, user: &str, row: &IdentityRow) -> Res
     Ok(())
 }
 
-/// Returns the documents of all policies that apply to a user: directly, through the groups in `row`, and through
-/// `groups`, which are managed outside the OM.
-pub(crate) fn documents(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<Vec<String>> {
+/// Returns the names of all policies that apply to a user: directly, through the groups in `row`, and through `groups`,
+/// which are managed outside the OM.
+pub(crate) fn names(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<BTreeSet<String>> {
     let mut names: BTreeSet<String> = row.policies.iter().cloned().collect();
     for group in row.memberships.iter().chain(groups) {
         names.extend(identity::get(view, IdentityKind::Group, group)?.policies);
     }
+    Ok(names)
+}
+
+/// Returns the documents of the policies that [`names`] returns, in the same order.
+pub(crate) fn documents(view: &dyn Read, row: &IdentityRow, groups: &[String]) -> ozone_kvstore::Result<Vec<String>> {
     let document = |name: &String| match identity::policy(view, name)? {
         Some(row) => Ok(row.document),
         None => Err(corrupt(identity::POLICIES, format_args!("attached policy `{name}` is missing"))),
     };
-    names.iter().map(document).collect()
+    names(view, row, groups)?.iter().map(document).collect()
 }
 
 fn identity_info(kind: IdentityKind, name: String, row: IdentityRow) -> om::Identity {

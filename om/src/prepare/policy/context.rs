@@ -46,6 +46,8 @@ impl RequestContext for Conditions<'_> {
             ConditionKey::SourceIp => address.map(|address| address.to_canonical().to_string().into()),
             ConditionKey::SecureTransport => Some(is_encrypted.to_string().into()),
             ConditionKey::Time => Some(format!("{}.{:03}", now_ms / 1000, now_ms % 1000).into()),
+            ConditionKey::UserName | ConditionKey::PrincipalArn if principal.user.is_empty() => None,
+            ConditionKey::PrincipalType if principal.user.is_empty() => Some("Anonymous".into()),
             ConditionKey::UserName => Some(principal.short_name().into()),
             ConditionKey::PrincipalArn => Some(principal.arn().into()),
             ConditionKey::PrincipalType => Some("Account".into()),

@@ -108,6 +108,9 @@ struct Bucket {
     is_cross_account: bool,
 }
 
+/// Receives each decision with its inputs.
+pub(super) type Observer<'a> = &'a dyn Fn(&AccessRequest<'_>, &Rules<'_>, Verdict);
+
 /// The rules of one caller in one bucket.
 pub(super) struct Evaluator<'a> {
     view: &'a NamespaceView<'a>,
@@ -119,6 +122,7 @@ pub(super) struct Evaluator<'a> {
     bucket: Option<Bucket>,
     /// Whether the caller's S3 requests can address the bucket by the name in the request or by that of its source.
     is_in_account: bool,
+    observer: Option<Observer<'a>>,
 }
 
 /// Turns a rejected lookup into `None`, because the operation itself reports a missing bucket or an invalid name.
@@ -144,7 +148,7 @@ impl<'a> Evaluator<'a> {
             Scope::Bucket(address) => address,
             Scope::Volume(volume, name) => {
                 let (name, is_in_account) = (name.clone(), volume == account);
-                return Ok(Some(Self { view, subject, needs, name, bucket: None, is_in_account }));
+                return Ok(Some(Self { view, subject, needs, name, bucket: None, is_in_account, observer: None }));
             }
         };
         let (source, mut row) = found(link::follow(view, address))?.unzip();
@@ -160,7 +164,32 @@ impl<'a> Evaluator<'a> {
         let is_cross_account = !(is_home || is_named_in_account && (account == S3_VOLUME || row.link.is_some()));
         let name = target.bucket.as_str().to_owned();
         let bucket = Some(Bucket { access: cache.get(view, term, &name, &row)?, row, is_cross_account });
-        Ok(Some(Self { view, subject, needs, name, bucket, is_in_account: is_named_in_account || is_home }))
+        Ok(Some(Self {
+            view,
+            subject,
+            needs,
+            name,
+            bucket,
+            is_in_account: is_named_in_account || is_home,
+            observer: None,
+        }))
+    }
+
+    /// Reports each later decision to `observer`.
+    pub fn observed_by(self, observer: Observer<'a>) -> Self {
+        Self { observer: Some(observer), ..self }
+    }
+
+    /// Returns whether the decision on `action` depends on the object's owner, ACL or tags.
+    pub fn depends_on_object(&self, action: Action) -> bool {
+        let Some(Bucket { row, access, .. }) = &self.bucket else { return false };
+        access.rules(&row.owner).depends_on_object(action, self.policies())
+    }
+
+    /// Returns whether the bucket contains `key`.
+    pub fn contains(&self, key: &[u8]) -> Result<bool, CoreError> {
+        let Some(bucket) = &self.bucket else { return Ok(false) };
+        Ok(self.find(&bucket.row, key)?.is_some())
     }
 
     /// Returns the error for a refused action. It names only paths that the request contains.
@@ -211,8 +240,7 @@ impl<'a> Evaluator<'a> {
             Target::Bucket => self.decide(action, Query::default()),
             Target::Listing(prefix, delimiter) => self.decide(action, Query::listing(prefix, delimiter)),
             Target::Key(name, version) => {
-                let policies = self.policies();
-                let row = match access.rules(&bucket.owner).depends_on_object(action, policies) {
+                let row = match self.depends_on_object(action) {
                     true => self.find_version(bucket, name, version)?,
                     false => None,
                 };
@@ -406,10 +434,14 @@ impl<'a> Evaluator<'a> {
             let listing = query.listing.and_then(|(_, delimiter)| Some((path?, delimiter)));
             let (resource, context) = (self.resource(query.key.and(path)), self.conditions(Query { listing, ..query }));
             let request = AccessRequest { requester: self.requester(), action, resource: &resource, context: &context };
-            match only_deny {
+            let verdict = match only_deny {
                 true => explicit_deny(&request, &rules).map_or(Verdict::Allowed, Verdict::Denied),
                 false => self.verdict(&request, &rules),
+            };
+            if let Some(observe) = self.observer {
+                observe(&request, &rules, verdict);
             }
+            verdict
         };
         let live = live.iter().map(|alias| at(Some(alias.as_slice()), false));
         live.chain(originals.iter().map(|alias| at(Some(alias.as_slice()), true))).fold(at(path, false), Verdict::min)

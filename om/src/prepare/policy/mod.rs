@@ -8,6 +8,7 @@
 mod bucket_cache;
 mod context;
 mod evaluate;
+mod explain;
 mod needs;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use ozone_proto::om::v1::om_request::Op;
 pub(crate) use self::bucket_cache::BucketRulesCache;
 pub(crate) use self::context::Subject;
 use self::evaluate::{Evaluator, Verdict};
+pub(crate) use self::explain::{Probe, parse_action};
 use self::needs::{Need, Needs};
 use crate::core::command::{Policies, PolicyCheck};
 use crate::core::{CoreError, NamespaceView};

@@ -1,0 +1,49 @@
+//! Describes users without their secrets. A user exists if it has an access key or a row in `identity`.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use ozone_kvstore::{Read, Result};
+use ozone_proto::om::v1 as om;
+
+use crate::core::queries::list::{page_limit, scan_from};
+use crate::tables::decode;
+use crate::tables::identity::{self, IdentityKind, IdentityRow};
+use crate::tables::secret::{self, SecretRow};
+
+/// Returns what the OM stores about a user. All lists are empty for an unknown user.
+pub(crate) fn describe(view: &dyn Read, name: String) -> Result<om::UserInfo> {
+    let IdentityRow { policies, memberships, access_keys, role } = identity::get(view, IdentityKind::User, &name)?;
+    let mut keys = Vec::new();
+    for access_key in [name.clone()].into_iter().chain(access_keys) {
+        // The key with the user's name may be another user's additional key.
+        let is_own = |row: &SecretRow| access_key != name || row.user.is_empty();
+        if let Some(row) = secret::get(view, &access_key)?.filter(is_own) {
+            keys.push(om::AccessKeyInfo { access_key, created_ms: row.created_ms, is_root: row.is_root });
+        }
+    }
+    let role = role as i32;
+    Ok(om::UserInfo { name, access_keys: keys, policies, groups: memberships, role, ..om::UserInfo::default() })
+}
+
+/// Returns one page of users, in the order of their names.
+pub(crate) fn list(view: &dyn Read, request: &om::ListUsers) -> Result<om::UserList> {
+    let (limit, mut names) = (page_limit(request.limit), BTreeSet::new());
+    let after = Bound::Excluded(request.start_after.as_bytes());
+    for entry in scan_from(view, secret::TABLE, request.prefix.as_bytes(), after)? {
+        let (access_key, value) = entry?;
+        if decode::<SecretRow>(secret::TABLE, value)?.user.is_empty() {
+            names.insert(String::from_utf8_lossy(&access_key).into_owned());
+        }
+        if names.len() > limit {
+            break;
+        }
+    }
+    let (prefix, after) = (IdentityKind::User.key(&request.prefix), IdentityKind::User.key(&request.start_after));
+    for entry in scan_from(view, identity::TABLE, &prefix, Bound::Excluded(after.as_slice()))?.take(limit + 1) {
+        names.insert(identity::name(&entry?.0)?);
+    }
+    let truncated = names.len() > limit;
+    let users = names.into_iter().take(limit).map(|name| describe(view, name)).collect::<Result<_>>()?;
+    Ok(om::UserList { users, truncated })
+}

@@ -1,0 +1,328 @@
+//! Explains why an S3 request would be allowed or denied. It decides nothing itself, but observes the checks that real
+//! requests pass, in their order:
+//!
+//! ```text
+//!   S3's rules ─ refuse ───────────────────────────────────────────────────▶ denied
+//!              ├ allow ──────────▶ the volume's ACL and modes ─────────────▶ allowed or denied
+//!              └ do not apply ───▶ native ACLs and modes, if in force ─────▶ allowed or denied
+//! ```
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use ozone_common::id::BucketId;
+use ozone_common::{Error, ErrorCode};
+use ozone_iam::{AccessRequest, Action, Decision, Explanation, PolicySource, Reason, Rules, statement_text};
+use ozone_proto::om::v1::{self as om, AccessRule, SettingKind, om_request::Op};
+
+use super::bucket_cache::BucketRulesCache;
+use super::context::Subject;
+use super::evaluate::{Evaluator, Verdict};
+use super::needs::{Needs, Scope, Target};
+use crate::core::command::{Caller, RequiredAccess};
+use crate::core::identity::{acl, policy};
+use crate::core::permissions::{self, Extent};
+use crate::core::{CoreError, NamespaceView, Settings, find_bucket};
+use crate::prepare::{access, convert};
+use crate::tables::bucket::BucketRow;
+use crate::tables::identity::{self, IdentityKind};
+use crate::tables::setting;
+
+/// An S3 request to explain.
+pub(crate) struct Probe<'a> {
+    pub view: &'a NamespaceView<'a>,
+    pub settings: Settings,
+    pub buckets: &'a BucketRulesCache,
+    /// The requester as policies see it.
+    pub subject: Subject,
+    /// The requester as native ACLs and modes see it.
+    pub caller: Caller,
+    pub action: Action,
+    /// The bucket's name in the requester's S3 volume.
+    pub bucket: &'a str,
+    /// The key, or the prefix of a listing.
+    pub key: Bytes,
+    /// Whether the reader may learn everything. Otherwise the reader is the requester.
+    pub is_for_admin: bool,
+}
+
+/// The result of S3's rules for one action.
+struct Evaluation {
+    verdict: Verdict,
+    explanation: Explanation,
+    /// Whether the action looks up a key that does not exist.
+    misses_key: bool,
+    /// Whether the object's owner, ACL or tags affect the result.
+    depends_on_object: bool,
+}
+
+/// The rule that decided a request.
+struct Outcome {
+    allowed: bool,
+    rule: AccessRule,
+    detail: String,
+}
+
+impl Outcome {
+    fn new(allowed: bool, rule: AccessRule) -> Self {
+        Self { allowed, rule, detail: String::new() }
+    }
+}
+
+/// Parses the name of an action, with or without `s3:`.
+pub(crate) fn parse_action(name: &str) -> Result<Action, Error> {
+    let bare = name.strip_prefix("s3:").unwrap_or(name);
+    let found = Action::ALL.iter().find(|action| action.name().eq_ignore_ascii_case(bare));
+    found.copied().ok_or_else(|| Error::invalid(format!("unknown S3 action `{name:.64}`")))
+}
+
+impl Probe<'_> {
+    /// Explains the request.
+    ///
+    /// # Errors
+    /// Fails if a name is invalid, the bucket does not exist, or the action cannot be explained.
+    pub fn explain(&self) -> Result<om::AccessExplanation, CoreError> {
+        let (op, target) = self.operation()?;
+        let required = access::required_access(&op)?;
+        let bucket = match self.scope()? {
+            Scope::Bucket(address) => Some(find_bucket(self.view, &address)?),
+            Scope::Volume(..) => None,
+        };
+        let evaluation = self.evaluate(self.action, target)?;
+        let mut outcome = self.conclude(&evaluation, bucket.as_ref(), &op, &required)?;
+        let listing = || self.evaluate(Action::ListBucket, Target::Listing(self.key.clone(), Bytes::new()));
+        // Only a user who may list the bucket learns that a key does not exist.
+        if evaluation.misses_key
+            && outcome.allowed
+            && evaluation.verdict == Verdict::Allowed
+            && !self.conclude(&listing()?, bucket.as_ref(), &op, &required)?.allowed
+        {
+            outcome = Outcome::new(false, AccessRule::MissingKey);
+        }
+        let volume = self.subject.principal.volume().to_owned();
+        let mut response =
+            om::AccessExplanation { volume, groups: self.subject.principal.groups.clone(), ..Default::default() };
+        if !self.is_for_admin
+            && !outcome.allowed
+            && evaluation.depends_on_object
+            && listing()?.verdict != Verdict::Allowed
+        {
+            // Any cause would tell whether the object exists.
+            return Ok(om::AccessExplanation { rule: AccessRule::Undisclosed.into(), ..response });
+        }
+        response.missing_key = evaluation.misses_key && (self.is_for_admin || outcome.allowed);
+        response.statements = self.statements(&evaluation.explanation, bucket.as_ref(), &outcome)?;
+        let Outcome { allowed, rule, detail } = outcome;
+        Ok(om::AccessExplanation { allowed, rule: rule.into(), detail, ..response })
+    }
+
+    /// Returns whether the requester may read the bucket's policy, or the request concerns no existing bucket.
+    pub fn may_read_bucket_policy(&self) -> Result<bool, CoreError> {
+        let Scope::Bucket(address) = self.scope()? else { return Ok(true) };
+        let bucket = find_bucket(self.view, &address)?;
+        let op = self.get_setting(SettingKind::Policy);
+        let evaluation = self.evaluate(Action::GetBucketPolicy, Target::Bucket)?;
+        Ok(self.conclude(&evaluation, Some(&bucket), &op, &access::required_access(&op)?)?.allowed)
+    }
+
+    fn address(&self) -> Option<om::BucketAddress> {
+        Some(om::BucketAddress { volume: self.subject.principal.volume().to_owned(), bucket: self.bucket.to_owned() })
+    }
+
+    fn scope(&self) -> Result<Scope, Error> {
+        let volume = self.subject.principal.volume().to_owned();
+        Ok(match self.action {
+            Action::ListAllMyBuckets => Scope::Volume(volume, String::new()),
+            Action::CreateBucket => Scope::Volume(volume, self.bucket.to_owned()),
+            _ => Scope::Bucket(convert::address(self.address())?),
+        })
+    }
+
+    fn get_setting(&self, kind: SettingKind) -> Op {
+        Op::GetSetting(om::GetSetting { address: self.address(), kind: kind.into() })
+    }
+
+    /// Returns the call that the S3 gateway makes for the action, and the action's target.
+    fn operation(&self) -> Result<(Op, Target), Error> {
+        use Action as A;
+        let (bucket, key) = (self.address(), self.key.clone());
+        let listing = Target::Listing(key.clone(), Bytes::new());
+        let object = || convert::key(self.key.clone()).map(|key| Target::Key(key.to_shared(), String::new()));
+        Ok(match self.action {
+            A::ListAllMyBuckets => {
+                let volume = self.subject.principal.volume().to_owned();
+                (Op::ListBuckets(om::ListBuckets { volume, ..Default::default() }), Target::Bucket)
+            }
+            A::CreateBucket => {
+                (Op::CreateBucket(om::CreateBucket { address: bucket, ..Default::default() }), Target::Bucket)
+            }
+            A::DeleteBucket => (Op::DeleteBucket(om::DeleteBucket { address: bucket }), Target::Bucket),
+            A::ListBucket => (Op::ListKeys(om::ListKeys { bucket, prefix: key, ..Default::default() }), listing),
+            A::ListBucketVersions => {
+                (Op::ListVersions(om::ListVersions { bucket, prefix: key, ..Default::default() }), listing)
+            }
+            A::ListBucketMultipartUploads => {
+                (Op::ListUploads(om::ListUploads { bucket, prefix: key, ..Default::default() }), listing)
+            }
+            A::GetBucketPolicy | A::GetBucketAcl | A::GetLifecycleConfiguration => {
+                (self.get_setting(SettingKind::Policy), Target::Bucket)
+            }
+            A::PutBucketPolicy | A::DeleteBucketPolicy | A::PutLifecycleConfiguration | A::PutBucketVersioning => {
+                (Op::PutSetting(om::PutSetting { address: bucket, ..Default::default() }), Target::Bucket)
+            }
+            A::GetObject | A::GetObjectTagging | A::GetObjectAcl => {
+                (Op::LookupKey(om::LookupKey { bucket, key, ..Default::default() }), object()?)
+            }
+            A::PutObject => (Op::CommitKey(om::CommitKey { bucket, key, ..Default::default() }), object()?),
+            A::DeleteObject => (Op::DeleteKey(om::DeleteKey { bucket, key, ..Default::default() }), object()?),
+            A::PutObjectTagging | A::DeleteObjectTagging => {
+                (Op::SetTags(om::SetTags { bucket, key, ..Default::default() }), object()?)
+            }
+            other => return Err(Error::invalid(format!("the action {other} cannot be tested"))),
+        })
+    }
+
+    /// Evaluates S3's rules. A key in a snapshot or in the trash is evaluated under several names, of which the most
+    /// restrictive one is reported.
+    fn evaluate(&self, action: Action, target: Target) -> Result<Evaluation, CoreError> {
+        let need = (action, target);
+        let (grants, tags) = (vec![need.clone()], HashMap::new());
+        let needs = Needs { scope: self.scope()?, grants, vetoes: Vec::new(), items: Vec::new(), tags };
+        needs.check_lengths()?;
+        let steps = RefCell::new(Vec::new());
+        let observe = |request: &AccessRequest<'_>, rules: &Rules<'_>, verdict: Verdict| {
+            steps.borrow_mut().push((verdict, ozone_iam::explain(request, rules)));
+        };
+        let evaluator = Evaluator::new(self.view, 0, &self.subject, &needs, self.buckets)?;
+        let evaluator = evaluator.ok_or_else(|| Error::new(ErrorCode::BucketNotFound, "the bucket does not exist"))?;
+        let evaluator = evaluator.observed_by(&observe);
+        let verdict = evaluator.evaluate(&need)?;
+        let deciding = steps.take().into_iter().find(|(step, _)| *step == verdict);
+        let (_, explanation) = deciding.ok_or_else(|| Error::internal("no rule was evaluated"))?;
+        let depends_on_object = evaluator.depends_on_object(action);
+        let looks_up =
+            depends_on_object || matches!(action, Action::GetObject | Action::GetObjectTagging | Action::GetObjectAcl);
+        let misses_key = looks_up && !evaluator.contains(&self.key)?;
+        Ok(Evaluation { verdict, explanation, misses_key, depends_on_object })
+    }
+
+    /// Returns the outcome of `op`, given the result of S3's rules.
+    fn conclude(
+        &self,
+        Evaluation { verdict, explanation, .. }: &Evaluation,
+        bucket: Option<&BucketRow>,
+        op: &Op,
+        required: &[RequiredAccess],
+    ) -> Result<Outcome, CoreError> {
+        let denied = |rule| Outcome::new(false, if explanation.is_blocked { AccessRule::PublicBlock } else { rule });
+        let has_native_rules = self.settings.acl_enabled || bucket.is_some_and(BucketRow::is_shared);
+        match (*verdict, explanation.decision) {
+            (Verdict::Allowed, Decision::Allowed(reason)) => {
+                let caller = Caller { gateway_authorized: true, ..self.caller.clone() };
+                let outcome = self.check_native(&caller, required)?;
+                Ok(if outcome.allowed { Outcome::new(true, self.allowing_rule(reason, bucket)) } else { outcome })
+            }
+            (Verdict::Denied(Reason::BucketPolicy), _) => Ok(Outcome::new(false, AccessRule::BucketPolicy)),
+            (Verdict::Denied(_), _) => Ok(Outcome::new(false, AccessRule::IdentityPolicy)),
+            // Only an owner changes a bucket's settings without a policy.
+            (Verdict::Undecided, _)
+                if has_native_rules && !self.caller.user.is_empty() && !matches!(op, Op::PutSetting(_)) =>
+            {
+                let outcome = self.check_native(&self.caller, required)?;
+                Ok(if !outcome.allowed && explanation.is_blocked { denied(outcome.rule) } else { outcome })
+            }
+            (Verdict::Undecided, _) => Ok(denied(AccessRule::DefaultDeny)),
+            _ => Ok(denied(AccessRule::NoAllow)),
+        }
+    }
+
+    fn allowing_rule(&self, reason: Reason, bucket: Option<&BucketRow>) -> AccessRule {
+        match reason {
+            Reason::IdentityPolicy => AccessRule::IdentityPolicy,
+            Reason::BucketPolicy => AccessRule::BucketPolicy,
+            Reason::Acl => AccessRule::S3Acl,
+            _ if self.subject.is_admin => AccessRule::Admin,
+            _ if self.subject.principal.is_tenant_admin => AccessRule::TenantAdmin,
+            _ if bucket.is_none() => AccessRule::Account,
+            _ => AccessRule::Owner,
+        }
+    }
+
+    /// Checks native ACLs and modes, and finds out which of them decided.
+    fn check_native(&self, caller: &Caller, required: &[RequiredAccess]) -> Result<Outcome, CoreError> {
+        let mut outcome = Outcome::new(true, AccessRule::NativeAcl);
+        for access in required {
+            let denial = denial(permissions::check(self.view, &self.settings, caller, access, Extent::Limited))?;
+            let reach = |is_enabled| acl::reach_bucket(self.view, caller, access, is_enabled);
+            let by_volume = self::denial(reach(self.settings.acl_enabled))?;
+            let reached = reach(self.settings.acl_enabled && by_volume.is_none())?;
+            let rule = match reached.filter(|reached| reached.bucket.posix_permissions) {
+                _ if caller.admin => AccessRule::Admin,
+                _ if denial.is_some() && denial == by_volume => AccessRule::VolumeAcl,
+                None => AccessRule::NativeAcl,
+                Some(_) if caller.superuser => AccessRule::Superuser,
+                Some(reached) => {
+                    let by_acl = self::denial(reached.check(self.view, caller, access))?;
+                    if self.settings.acl_enabled && by_acl == denial { AccessRule::NativeAcl } else { AccessRule::Mode }
+                }
+            };
+            outcome = Outcome { allowed: denial.is_none(), rule, detail: denial.unwrap_or_default() };
+            if !outcome.allowed {
+                break;
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Describes the matching statements that the reader may see.
+    fn statements(
+        &self,
+        explanation: &Explanation,
+        bucket: Option<&BucketRow>,
+        outcome: &Outcome,
+    ) -> Result<Vec<om::MatchedStatement>, CoreError> {
+        let (view, principal) = (self.view, &self.subject.principal);
+        let row = identity::get(view, IdentityKind::User, &principal.user)?;
+        let names = Vec::from_iter(policy::names(view, &row, &principal.groups)?);
+        let bucket_policy = match bucket {
+            Some(bucket) => setting::get(view, BucketId(bucket.id), SettingKind::Policy)?,
+            None => None,
+        };
+        let mut statements = Vec::new();
+        for matched in &explanation.statements {
+            let mut statement =
+                om::MatchedStatement { index: matched.index as u32, deny: matched.is_deny, ..Default::default() };
+            let (rule, document) = match matched.source {
+                PolicySource::Bucket => {
+                    let document = String::from_utf8_lossy(bucket_policy.as_deref().unwrap_or_default());
+                    (AccessRule::BucketPolicy, document.into_owned())
+                }
+                PolicySource::Identity(index) => {
+                    let name = names.get(index).ok_or_else(|| Error::internal("a matched policy has no name"))?;
+                    for group in &principal.groups {
+                        if identity::get(view, IdentityKind::Group, group)?.policies.contains(name) {
+                            statement.groups.push(group.clone());
+                        }
+                    }
+                    (statement.policy, statement.direct) = (name.clone(), row.policies.contains(name));
+                    let document = identity::policy(view, name)?.map(|policy| policy.document);
+                    (AccessRule::IdentityPolicy, document.unwrap_or_default())
+                }
+            };
+            statement.text = statement_text(&document, matched.index).unwrap_or_default();
+            statement.decides = rule == outcome.rule && matched.is_deny != outcome.allowed;
+            statements.push(statement);
+        }
+        Ok(statements)
+    }
+}
+
+/// Returns the message of a check that denies access, or `None` if it passes.
+fn denial<T>(checked: Result<T, CoreError>) -> Result<Option<String>, CoreError> {
+    match checked {
+        Ok(_) => Ok(None),
+        Err(CoreError::Rejected(error)) if error.code == ErrorCode::PermissionDenied => Ok(Some(error.message)),
+        Err(error) => Err(error),
+    }
+}

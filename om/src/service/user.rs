@@ -1,0 +1,120 @@
+//! Handlers that describe users and explain their access. Admins may ask about any user, and others about themselves.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::{Error, ErrorCode};
+use ozone_iam::is_federated_name;
+use ozone_proto::om::v1::{self as om, om_response::Op};
+
+use super::identity::check_identity_name;
+use super::{Context, Om, reply};
+use crate::core::command::Caller;
+use crate::core::identity::user;
+use crate::log::Log;
+use crate::prepare::policy::{BucketRulesCache, Probe, Subject, parse_action};
+use crate::prepare::principal::Principal;
+
+/// LIMIT: groups that a request to explain access can assert.
+const GROUPS_MAX: usize = 100;
+
+fn denied(text: String) -> Error {
+    Error::new(ErrorCode::PermissionDenied, text)
+}
+
+/// Returns whether `user` is the caller. Fails if it is not, unless the caller is an admin.
+fn require_self_or_admin(context: &Context<'_>, user: &str) -> Result<bool, Error> {
+    let is_self = context.identity.user == user;
+    if is_self || context.identity.admin {
+        return Ok(is_self);
+    }
+    Err(denied(format!("user `{}` may not inspect other users: only admins are allowed", context.identity.user)))
+}
+
+impl<L: Log> Om<L> {
+    pub(super) async fn list_users(&self, request: om::ListUsers) -> Result<Bytes, Error> {
+        let mut page = self.read_blocking(move |view| Ok(user::list(view, &request)?)).await?;
+        page.users.iter_mut().for_each(|user| user.admin = self.config.is_admin(&user.name));
+        Ok(reply(Op::Users(page)))
+    }
+
+    pub(super) async fn get_user(&self, context: &Context<'_>, request: om::GetUser) -> Result<Bytes, Error> {
+        let is_self = require_self_or_admin(context, &request.user)?;
+        let name = check_identity_name(request.user, "user")?;
+        let asserted = if is_self { &context.identity.asserted_groups[..] } else { &[] };
+        let mut external_groups = self.external_groups(&name, asserted).await?;
+        external_groups.sort_unstable();
+        external_groups.dedup();
+        let admin = self.config.is_admin(&name);
+        let info = self.read_blocking(move |view| Ok(user::describe(view, name)?)).await?;
+        Ok(reply(Op::User(om::UserInfo { admin, external_groups, ..info })))
+    }
+
+    pub(super) async fn explain_access(
+        &self,
+        context: &Context<'_>,
+        request: om::ExplainAccess,
+    ) -> Result<Bytes, Error> {
+        let om::ExplainAccess { user, action, bucket, key, address, encrypted, mut groups } = request;
+        let (identity, is_self) = (context.identity, require_self_or_admin(context, &user)?);
+        let user = if user.is_empty() { user } else { check_identity_name(user, "user")? };
+        let action = parse_action(&action)?;
+        let parsed = Some(address).filter(|text| !text.is_empty()).map(|text| text.parse::<IpAddr>()).transpose();
+        let address = parsed.map_err(|_| Error::invalid("the client address is not an IPv4 or IPv6 address"))?;
+        if !groups.is_empty() && !identity.admin {
+            return Err(denied("only admins may test a request with additional groups".to_owned()));
+        }
+        if groups.len() > GROUPS_MAX || user.is_empty() && !groups.is_empty() {
+            return Err(Error::invalid(format!("a user has at most {GROUPS_MAX} groups, and an anonymous one none")));
+        }
+        groups = groups.into_iter().map(|group| check_identity_name(group, "group")).collect::<Result<_, _>>()?;
+        groups.extend(identity.asserted_groups.iter().filter(|_| is_self).cloned());
+        let groups = if user.is_empty() { groups } else { self.external_groups(&user, &groups).await? };
+        let (is_admin, is_for_admin) = (!user.is_empty() && self.config.is_admin(&user), identity.admin);
+        let (own_address, is_own_encrypted) = (identity.origin.address, identity.is_encrypted);
+        let (settings, now_ms) = (self.config.settings(), self.env.clock.now_ms());
+        let superuser_group = self.config.superuser_group.clone();
+        let explanation = self.read_blocking(move |view| {
+            let principal = Arc::new(Principal::read(view, &user, groups)?);
+            let buckets = BucketRulesCache::default();
+            let probe = |address: Option<IpAddr>, is_encrypted: bool| Probe {
+                view,
+                settings,
+                buckets: &buckets,
+                subject: Subject {
+                    principal: principal.clone(),
+                    // The S3 gateway treats no federated user as an admin.
+                    is_admin: is_admin && !is_federated_name(&user),
+                    session: None,
+                    address,
+                    is_encrypted,
+                    now_ms,
+                },
+                caller: Caller {
+                    user: user.clone(),
+                    groups: principal.groups.clone(),
+                    admin: is_admin,
+                    superuser: !superuser_group.is_empty() && principal.groups.contains(&superuser_group),
+                    ..Caller::default()
+                },
+                action,
+                bucket: &bucket,
+                key: key.clone(),
+                is_for_admin,
+            };
+            let shows_bucket_policy = is_for_admin || probe(own_address, is_own_encrypted).may_read_bucket_policy()?;
+            // Trying addresses would reveal the networks that the policy names.
+            if !shows_bucket_policy && address.is_some_and(|address| Some(address) != own_address) {
+                let text = "only users who may read the bucket's policy can test another client address";
+                return Err(denied(text.to_owned()).into());
+            }
+            let (address, encrypted) = (address.or(own_address), encrypted.unwrap_or(is_own_encrypted));
+            let mut explanation = probe(address, encrypted).explain()?;
+            explanation.statements.retain(|statement| shows_bucket_policy || !statement.policy.is_empty());
+            let address = address.map(|address| address.to_canonical().to_string()).unwrap_or_default();
+            Ok(om::AccessExplanation { address, encrypted, hides_bucket_policy: !shows_bucket_policy, ..explanation })
+        });
+        Ok(reply(Op::AccessExplanation(explanation.await?)))
+    }
+}
