@@ -87,11 +87,7 @@ const DEFINITIONS: &[Definition<'static>] = &[
         name: "SecurityConfig",
         source: include_str!("../../libs/common/src/config/mod.rs"),
     },
-    Definition {
-        section: "telemetry",
-        name: "TelemetryConfig",
-        source: include_str!("../../libs/telemetry/src/log.rs"),
-    },
+    Definition { section: "telemetry", name: "LogSettings", source: include_str!("../../libs/telemetry/src/log.rs") },
     Definition { section: "tracing", name: "TracingConfig", source: include_str!("../../libs/server/src/traces.rs") },
     Definition { section: "limits", name: "Limits", source: include_str!("../../libs/rpc/src/rate_limit/config.rs") },
     Definition { section: "om", name: "Config", source: include_str!("../../om/src/config.rs") },

@@ -1,7 +1,7 @@
 //! Sets up the process for long-running commands: the Tokio runtime, logging, signal handling and abort on panic.
 
 use anyhow::Context;
-use ozone_common::telemetry::{TelemetryConfig, flush_audit};
+use ozone_common::telemetry::{DefaultAudit, LogSettings, flush_audit};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -34,8 +34,8 @@ pub fn build_for_volumes(volumes: usize) -> anyhow::Result<Runtime> {
 
 /// Initializes logging and installs a panic hook that logs the panic and aborts the process. A role must not keep
 /// running after one of its tasks has died.
-pub fn init_logging(telemetry: &TelemetryConfig) -> anyhow::Result<()> {
-    ozone_common::telemetry::init(telemetry)?;
+pub fn init_logging(telemetry: &LogSettings, default_audit: DefaultAudit) -> anyhow::Result<()> {
+    ozone_common::telemetry::init_with(telemetry, default_audit)?;
     let log_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         log_panic(panic);

@@ -14,6 +14,7 @@ const NORMAL: &[&str] = &[
     "cluster.memory",
     "cluster.apply",
     "telemetry.log_filter",
+    "telemetry.log_format",
     "telemetry.log_file",
     "telemetry.audit_file",
     "om.admins",

@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::Context;
 use ozone_cluster::{Cluster, Error, Home};
 use ozone_common::env::Env;
-use ozone_common::telemetry::TelemetryConfig;
+use ozone_common::telemetry::{DefaultAudit, LogSettings};
 use ozone_server::{Role, Settings};
 use tokio_util::sync::CancellationToken;
 
@@ -71,12 +71,12 @@ pub fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn init_cluster_logging(home: &Home, settings: &Settings) -> Result<(), Error> {
-    let telemetry = TelemetryConfig {
+    let telemetry = LogSettings {
         log_file: Some(home.log_dir().join("ozone.log")),
         audit_file: Some(home.log_dir().join("audit.log")),
         ..settings.telemetry.clone()
     };
-    runtime::init_logging(&telemetry).map_err(|error| Error::Settings(format!("{error:#}")))?;
+    runtime::init_logging(&telemetry, DefaultAudit::Log).map_err(|error| Error::Settings(format!("{error:#}")))?;
     Ok(ozone_server::export_traces(&settings.tracing, "ozone")?)
 }
 

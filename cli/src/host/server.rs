@@ -10,6 +10,7 @@ use ozone_client::pki::JoinToken;
 use ozone_common::ErrorCode;
 use ozone_common::config::Sources;
 use ozone_common::env::Env;
+use ozone_common::telemetry::DefaultAudit;
 use ozone_server::apply::Startup;
 use ozone_server::{
     Founding, Hangups, HostCertificates, HostLock, Origins, Role, Settings, become_owner, bootstrap, check_set_up,
@@ -75,7 +76,7 @@ pub fn run(args: &ServerArgs) -> Result<ExitCode> {
         Startup::load(&settings)?;
     }
     let _lock = HostLock::exclusive(&settings, &env)?;
-    runtime::init_logging(&settings.telemetry)?;
+    runtime::init_logging(&settings.telemetry, DefaultAudit::Log)?;
     let runtime = runtime::build()?;
     let outcome = runtime.block_on(async {
         let shutdown = CancellationToken::new();

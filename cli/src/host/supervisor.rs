@@ -181,7 +181,8 @@ impl<'a> Supervisor<'a> {
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
         // With its own process group, a role does not get the terminal's Ctrl-C, and stops in its turn.
         let child = command.process_group(0).kill_on_drop(true).spawn()?;
-        Ok((child, tokio::task::spawn_blocking(move || relay(role.command(), reader, io::stderr()))))
+        let format = telemetry.log_format;
+        Ok((child, tokio::task::spawn_blocking(move || relay(role.command(), format, reader, io::stderr()))))
     }
 
     async fn stop(&self, role: Role, child: &mut Child) -> io::Result<ExitStatus> {

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use ozone_common::env::Env;
+use ozone_common::telemetry::DefaultAudit;
 use ozone_server::apply::Startup;
 use ozone_server::{
     DEFAULT_CERTIFICATES, Hangups, Role, Settings, init_member, load_credentials, recover_group, start_role,
@@ -78,7 +79,8 @@ pub fn run(role: Role, args: &RoleArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     settings.set_bootstrap(args.bootstrap);
-    runtime::init_logging(&settings.telemetry)?;
+    let default_audit = settings.default_audit_file(role).map_or_else(DefaultAudit::NoPlace, DefaultAudit::File);
+    runtime::init_logging(&settings.telemetry, default_audit)?;
     let volumes = if matches!(role, Role::Datanode(_)) { settings.datanode.volumes.len() } else { 0 };
     let runtime = runtime::build_for_volumes(volumes)?;
     let outcome = runtime.block_on(async {

@@ -4,6 +4,7 @@
 //! `ozone` binary and the development cluster both start roles through this crate, the only one that imports them all.
 
 pub mod apply;
+mod audit;
 mod backup;
 mod certificates;
 mod check;

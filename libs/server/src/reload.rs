@@ -128,7 +128,7 @@ impl Reloader {
 
     fn apply(&mut self, settings: Settings) -> Result<Changes, Error> {
         let values = settings.values()?;
-        set_log_filter(&settings.telemetry.log_filter).map_err(|error| Error::Settings(error.to_string()))?;
+        set_log_filter(&settings.telemetry.log_filter).map_err(Error::Settings)?;
         let names: BTreeSet<&String> = self.effective.keys().chain(values.keys()).collect();
         let (applied, need_restart): (Vec<String>, Vec<String>) = names
             .into_iter()

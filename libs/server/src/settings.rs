@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ozone_client::Tuning;
 use ozone_common::config::{ByteSize, SecurityConfig, Sources, Updates, load};
-use ozone_common::telemetry::{LogFilter, TelemetryConfig};
+use ozone_common::telemetry::{LogFilter, LogSettings};
 use ozone_consensus::network::StartMode;
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,7 @@ pub struct Settings {
     /// Request and bandwidth limits. Each gateway applies them to its own clients, and the OM to native clients.
     pub limits: ozone_rpc::rate_limit::Limits,
     /// Logging and the audit log. Shared by all roles.
-    pub telemetry: TelemetryConfig,
+    pub telemetry: LogSettings,
     /// Traces of requests, which each role sends to an OpenTelemetry collector. Shared by all roles.
     pub tracing: crate::TracingConfig,
     /// The Ozone Manager (OM), which stores the namespace.

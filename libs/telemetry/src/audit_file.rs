@@ -2,14 +2,16 @@
 //!
 //! Callers append lines to a bounded buffer, which a background thread writes within [`WRITE_DELAY`]. If the buffer is
 //! full, the caller writes it synchronously, so that a slow disk delays operations instead of losing lines. The most
-//! recent lines may be lost on `kill -9`.
+//! recent lines may be lost on `kill -9`. Lines that cannot be written to the file go to the log.
 
+use std::io;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::{RateLimit, RotatingFile, TelemetryError};
+use crate::default_audit::DefaultAuditFile;
+use crate::{RateLimit, RotatingFile, TelemetryError, log};
 
 /// Maximum time that a line stays buffered in memory.
 const WRITE_DELAY: Duration = Duration::from_millis(100);
@@ -19,7 +21,31 @@ const BUFFER_MAX: usize = 1 << 20;
 struct AuditWriter {
     buffer: Mutex<Vec<u8>>,
     not_empty: Condvar,
-    file: Mutex<RotatingFile>,
+    file: Mutex<Destination>,
+}
+
+/// The audit file of a process.
+pub(crate) enum Destination {
+    /// The file that the settings name.
+    Configured(RotatingFile),
+    /// The file that the role chose.
+    Default(DefaultAuditFile),
+}
+
+impl Destination {
+    fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Configured(file) => file.append(lines),
+            Self::Default(file) => file.append(lines),
+        }
+    }
+
+    fn reopen(&mut self) -> Result<(), TelemetryError> {
+        match self {
+            Self::Configured(file) => file.reopen(),
+            Self::Default(file) => file.reopen(),
+        }
+    }
 }
 
 static WRITER: OnceLock<AuditWriter> = OnceLock::new();
@@ -54,6 +80,10 @@ pub(crate) fn reopen() -> Result<(), TelemetryError> {
 
 /// Makes `file` the audit file of this process and starts the writer thread. Later calls have no effect.
 pub fn start(file: RotatingFile) {
+    start_writer(Destination::Configured(file));
+}
+
+pub(crate) fn start_writer(file: Destination) {
     let writer = AuditWriter { buffer: Mutex::default(), not_empty: Condvar::new(), file: Mutex::new(file) };
     if WRITER.set(writer).is_err() {
         return; // The writer has already been started.
@@ -86,9 +116,9 @@ impl AuditWriter {
         }
         if let Err(error) = file.append(&lines) {
             static LIMIT: RateLimit = RateLimit::every_ms(10_000);
+            let is_logged = log::write_lines(&lines).is_ok();
             if let Some(suppressed) = LIMIT.pass() {
-                let lines = String::from_utf8_lossy(&lines);
-                tracing::error!(%error, suppressed, %lines, "failed to write to the audit file");
+                tracing::error!(%error, is_logged, suppressed, "failed to write to the audit file; using the log");
             }
         }
     }

@@ -86,7 +86,7 @@ fn open_append(path: &Path) -> io::Result<File> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
     }
-    std::fs::OpenOptions::new().append(true).create(true).mode(0o640).open(path)
+    std::fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
 #[cfg(test)]

@@ -4,8 +4,10 @@
 //! and rendered on request. This crate imports no other crate of the workspace, so every crate can use it.
 
 pub mod audit_file;
+mod default_audit;
 mod file;
 mod filter;
+pub mod json;
 mod log;
 mod metrics;
 mod rate;
@@ -14,7 +16,9 @@ mod trace;
 pub use audit_file::flush_audit;
 pub use file::RotatingFile;
 pub use filter::LogFilter;
-pub use log::{TelemetryConfig, TelemetryError, init, reopen_logs, set_log_filter};
+pub use log::{
+    DefaultAudit, LogFormat, LogSettings, TelemetryConfig, TelemetryError, init, init_with, reopen_logs, set_log_filter,
+};
 pub use metrics::{Collector, describe_metrics, install_metrics, render_metrics};
 pub use rate::RateLimit;
 pub use trace::{Span, install_tracer};

@@ -1,36 +1,96 @@
 //! Sets up logging: filtered `tracing` events are written to stderr or to a file.
 
-use std::io;
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tracing_subscriber::fmt::MakeWriter;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::format::{Format, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{EnvFilter, reload};
 
-use crate::{LogFilter, RotatingFile, audit_file};
+use crate::audit_file::Destination;
+use crate::default_audit::DefaultAuditFile;
+use crate::{LogFilter, RotatingFile, audit_file, json};
 
 /// The `telemetry` section of the settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct TelemetryConfig {
+pub struct LogSettings {
     /// The log filter in `RUST_LOG` syntax, such as `info,ozone_om=debug`. The `RUST_LOG` environment variable
     /// overrides this setting.
     pub log_filter: String,
+    /// The format of the log and the audit log: `text`, or `json` for one JSON object per line.
+    pub log_format: LogFormat,
     /// The log file, which is rotated at 64 MiB. If not set, logs go to stderr.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_file: Option<PathBuf>,
-    /// The audit log file, which is rotated at 64 MiB. If not set, audit lines go to the log with the target `audit`.
+    /// The audit log file, which is rotated at 64 MiB. The default is `audit/ROLE.log` in `cluster.data`, or else a
+    /// file in a directory `audit` beside the role's data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audit_file: Option<PathBuf>,
+    /// Whether audit records go to the log, with the target `audit`, instead of the default audit file. This has no
+    /// effect if `audit_file` is set.
+    pub audit_to_log: bool,
     /// Number of rotated files to keep, for the log and the audit log separately. At least one is always kept.
     pub rotated_files: u32,
 }
 
+impl Default for LogSettings {
+    fn default() -> Self {
+        Self {
+            log_filter: "info".into(),
+            log_format: LogFormat::Text,
+            log_file: None,
+            audit_file: None,
+            audit_to_log: false,
+            rotated_files: 4,
+        }
+    }
+}
+
+/// The format of log lines and audit records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// A line of text for people.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// Where a process writes its audit records if the settings name no file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DefaultAudit {
+    /// To the log.
+    Log,
+    /// To this file, whose name ends with `.log`. If it cannot be written, to the log with a warning.
+    File(PathBuf),
+    /// To the log, with a warning that gives this reason.
+    NoPlace(String),
+}
+
+/// The basic logging options, for programs that embed O3's libraries. [`LogSettings`] has all options.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TelemetryConfig {
+    /// The log filter, as in [`LogSettings::log_filter`].
+    pub log_filter: String,
+    /// The log file. If not set, logs go to stderr.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_file: Option<PathBuf>,
+    /// The audit log file. If not set, audit records go to the log with the target `audit`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit_file: Option<PathBuf>,
+}
+
 impl Default for TelemetryConfig {
     fn default() -> Self {
-        Self { log_filter: "info".into(), log_file: None, audit_file: None, rotated_files: 4 }
+        Self { log_filter: "info".into(), log_file: None, audit_file: None }
     }
 }
 
@@ -56,9 +116,6 @@ pub enum TelemetryError {
     /// Logging was already initialized.
     #[error("logging is already initialized in this process")]
     Twice,
-    /// The log filter cannot be replaced.
-    #[error("failed to replace the log filter: {0}")]
-    Reload(#[from] reload::Error),
 }
 
 /// The parts of this process's logging that a reload changes.
@@ -70,53 +127,113 @@ struct Logging {
 
 static LOGGING: OnceLock<Logging> = OnceLock::new();
 
-/// Initializes logging and the audit log for this process, and installs a panic hook that logs panics.
+/// Initializes logging like [`init_with`], in the text format and without a default audit file.
 ///
 /// # Errors
 /// See [`TelemetryError`].
 pub fn init(config: &TelemetryConfig) -> Result<(), TelemetryError> {
-    let has_audit_file = config.audit_file.is_some();
-    let (filter, warnings) = build_filter(&config.log_filter, has_audit_file)?;
+    let TelemetryConfig { log_filter, log_file, audit_file } = config.clone();
+    init_with(&LogSettings { log_filter, log_file, audit_file, ..LogSettings::default() }, DefaultAudit::Log)
+}
+
+/// Initializes logging and the audit log for this process, and installs a panic hook that logs panics.
+///
+/// # Errors
+/// See [`TelemetryError`].
+pub fn init_with(config: &LogSettings, default_audit: DefaultAudit) -> Result<(), TelemetryError> {
     let open = |path: &PathBuf| {
         RotatingFile::open(path, config.rotated_files)
             .map_err(|source| TelemetryError::Open { path: path.clone(), source })
     };
     let log_file = config.log_file.as_ref().map(open).transpose()?;
-    let audit_file = config.audit_file.as_ref().map(open).transpose()?;
+    let audit = match (&config.audit_file, default_audit) {
+        (Some(path), _) => Ok(Some(Destination::Configured(open(path)?))),
+        (None, DefaultAudit::File(path)) if !config.audit_to_log => DefaultAuditFile::new(&path, config.rotated_files)
+            .map(|file| Some(Destination::Default(file)))
+            .map_err(|error| format!("cannot create `{}`: {error}", path.display())),
+        (None, DefaultAudit::NoPlace(reason)) if !config.audit_to_log => Err(reason),
+        (None, _) => Ok(None),
+    };
+    let has_audit_file = matches!(audit, Ok(Some(_)));
+    let (filter, warnings) = build_filter(&config.log_filter, has_audit_file)?;
 
     let sink = match log_file {
         Some(file) => Sink::File(Arc::new(Mutex::new(file))),
         None => Sink::Stderr,
     };
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(sink.clone()).with_ansi(false);
-    let builder = builder.with_filter_reloading();
+    let builder = builder.event_format(LineFormat(Format::default())).with_filter_reloading();
     let handle = builder.reload_handle();
     let logging = Logging { sink, has_audit_file, set_filter: Box::new(move |filter| handle.reload(filter)) };
     LOGGING.set(logging).map_err(|_| TelemetryError::Twice)?;
+    if config.log_format == LogFormat::Json {
+        json::enable();
+    }
     tracing::subscriber::set_global_default(builder.finish()).map_err(|_| TelemetryError::Twice)?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    if let Some(file) = audit_file {
-        audit_file::start(file);
+    match audit {
+        Ok(Some(destination)) => audit_file::start_writer(destination),
+        Ok(None) => {}
+        Err(reason) => tracing::warn!(
+            reason,
+            "there is no place for an audit file, so audit records go to this log; set `telemetry.audit_file` or \
+             `telemetry.audit_to_log`"
+        ),
     }
+    log_panics(config.log_format == LogFormat::Json && config.log_file.is_none());
+    Ok(())
+}
+
+/// Installs the panic hook. The standard hook prints text, so it is left out if stderr must contain only JSON.
+fn log_panics(is_stderr_json: bool) {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        tracing::error!(panic = %panic, "a thread panicked");
+        let backtrace = is_stderr_json.then(Backtrace::capture);
+        let backtrace = backtrace.filter(|backtrace| backtrace.status() == BacktraceStatus::Captured);
+        tracing::error!(panic = %panic, backtrace = backtrace.map(tracing::field::display), "a thread panicked");
         audit_file::flush_audit();
-        default_hook(panic);
+        if !is_stderr_json || !tracing::enabled!(tracing::Level::ERROR) {
+            default_hook(panic);
+        }
     }));
-    Ok(())
+}
+
+/// Writes whole lines to the log, whatever its filter is.
+pub(crate) fn write_lines(lines: &[u8]) -> io::Result<()> {
+    LOGGING.get().map_or(Sink::Stderr, |logging| logging.sink.clone()).write_all(lines)
+}
+
+/// Formats an event as text or as JSON.
+struct LineFormat(Format);
+
+impl<S, N> FormatEvent<S, N> for LineFormat
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        match json::is_enabled() {
+            true => writer.write_str(&json::event_line(event)),
+            false => self.0.format_event(context, writer, event),
+        }
+    }
 }
 
 /// Replaces the filter that [`init`] took from `telemetry.log_filter`. `RUST_LOG` still overrides it.
 ///
 /// # Errors
-/// Fails if the filter is invalid. The previous filter then stays in effect.
-pub fn set_log_filter(setting: &str) -> Result<(), TelemetryError> {
+/// Returns the reason if the filter is invalid. The previous filter then stays in effect.
+pub fn set_log_filter(setting: &str) -> Result<(), String> {
     let Some(logging) = LOGGING.get() else { return Ok(()) };
-    let (filter, warnings) = build_filter(setting, logging.has_audit_file)?;
-    (logging.set_filter)(filter)?;
+    let (filter, warnings) = build_filter(setting, logging.has_audit_file).map_err(|error| error.to_string())?;
+    (logging.set_filter)(filter).map_err(|error| format!("failed to replace the log filter: {error}"))?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }

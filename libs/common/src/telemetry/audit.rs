@@ -9,7 +9,7 @@
 use std::fmt::{self, Write as _};
 use std::net::IpAddr;
 
-use ozone_telemetry::audit_file;
+use ozone_telemetry::{audit_file, json};
 
 use crate::env::{Clock, SystemClock};
 use crate::time::Utc;
@@ -121,15 +121,20 @@ pub fn audit_from(record: &Record<'_>, source: Source<'_>) {
     let source = Source { client: source.client.map(|address| address.to_canonical()), ..source };
     if tracing::enabled!(target: "audit", tracing::Level::INFO) {
         let (result, reason) = record.result();
+        let escaped = Escaped(record.resource);
+        let resource: &dyn fmt::Display = if json::is_enabled() { record.resource } else { &escaped };
         tracing::info!(
             target: "audit",
-            role = record.role, user = record.who, op = record.op, resource = %Escaped(record.resource),
+            role = record.role, user = record.who, op = record.op, resource = %resource,
             result, reason, request_id = record.request_id, real_user = source.real_user,
             protocol = source.protocol.name(), decision = record.decision(),
             client = source.client.map(tracing::field::display)
         );
     }
     audit_file::append(|| {
+        if json::is_enabled() {
+            return record.to_json(source);
+        }
         let mut line = String::with_capacity(256);
         record.write(&mut line, SystemClock.now_ms(), source);
         line
@@ -154,6 +159,27 @@ impl Record<'_> {
 
     fn decision(&self) -> &'static str {
         if self.outcome.is_denial() { "deny" } else { "allow" }
+    }
+
+    /// Returns the same line as the log has for this record in JSON.
+    fn to_json(self, source: Source<'_>) -> String {
+        let ((result, reason), resource) = (self.result(), self.resource.to_string());
+        let client = source.client.map(|client| client.to_string()).unwrap_or_default();
+        let fields = [
+            ("role", self.role),
+            ("user", self.who),
+            ("op", self.op),
+            ("resource", resource.as_str()),
+            ("result", result),
+            ("reason", reason),
+            ("request_id", self.request_id),
+            ("real_user", source.real_user),
+            ("protocol", source.protocol.name()),
+            ("decision", self.decision()),
+            ("client", client.as_str()),
+        ];
+        let known = fields.len() - usize::from(client.is_empty());
+        json::line(tracing::Level::INFO, "audit", "", &fields[..known])
     }
 
     fn write(&self, line: &mut String, now_ms: u64, source: Source<'_>) {
