@@ -35,6 +35,7 @@ mod linearizability;
 mod manager_failures;
 mod manager_restore;
 mod memory;
+mod monitoring;
 mod native;
 mod network;
 mod notifications;

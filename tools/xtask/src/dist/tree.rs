@@ -44,6 +44,12 @@ pub(super) fn install(release: &Release, directory: &Path, prefix: &str) -> Resu
     output(Command::new(&program.path).arg("man-pages").arg(&man))?;
     gzip(&files(&man)?)?;
 
+    // Prometheus and Grafana read these files, so they must not be below `doc`, which some systems leave out.
+    let monitoring = root.join("packaging/monitoring");
+    for file in files(&monitoring)? {
+        copy(&file, &directory.join("share/ozone/monitoring").join(file.strip_prefix(&monitoring)?))?;
+    }
+
     let doc = directory.join("share/doc/ozone");
     for page in files(&root.join("docs"))?.into_iter().chain(PAGES.map(|page| root.join(page))) {
         copy(&page, &doc.join(page.strip_prefix(root)?))?;
