@@ -54,5 +54,6 @@ mod shell;
 mod slow_clients;
 mod stale_replicas;
 mod tokens;
+mod traces;
 mod users;
 mod webhdfs_security;

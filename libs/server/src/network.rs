@@ -361,7 +361,31 @@ mod tests {
         assert_eq!(ClientConfig::load(&sources).unwrap().scm_addresses, ["127.0.0.1:9860"]);
         let text = toml::to_string(&settings).unwrap();
         let on_loopback: Vec<&str> = text.lines().filter(|line| line.contains("127.0.0.1")).collect();
-        assert_eq!(on_loopback, ["bind = \"127.0.0.1:9878\"", "scm_addresses = [\"127.0.0.1:9860\"]"]);
+        assert_eq!(
+            on_loopback,
+            ["bind = \"127.0.0.1:9878\"", "bind = \"127.0.0.1:9888\"", "scm_addresses = [\"127.0.0.1:9860\"]"]
+        );
+    }
+
+    #[test]
+    fn console_leaves_loopback_only_with_https_or_on_request() {
+        for (flags, expected) in [
+            ("cluster.bind=0.0.0.0", "127.0.0.1:9888"),
+            ("cluster.bind=127.3.4.1", "127.3.4.1:9888"),
+            ("cluster.bind=0.0.0.0 console.tls_certificate=/tls.crt console.tls_key=/tls.key", "0.0.0.0:9888"),
+            ("cluster.bind=0.0.0.0 console.bind=192.0.2.1:80", "192.0.2.1:80"),
+        ] {
+            assert_eq!(Settings::load(&sources(flags)).unwrap().console.bind, expected, "{flags}");
+        }
+    }
+
+    #[test]
+    fn console_uses_the_managers_of_the_s3_gateway_by_default() {
+        let console =
+            Settings::load(&sources("s3.om_addresses=om1:1 s3.scm_addresses=scm1:2 console.scm_addresses=scm2:3"))
+                .unwrap()
+                .console;
+        assert_eq!([console.om_addresses, console.scm_addresses], [["om1:1"], ["scm2:3"]]);
     }
 
     #[test]
