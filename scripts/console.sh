@@ -9,6 +9,7 @@
 #   scripts/console.sh check-types    checks that file against the OpenAPI document on standard input
 #   scripts/console.sh test [ARG...]  runs the browser tests on the embedded pages; the arguments are Playwright's
 #   scripts/console.sh try [ARG...]   runs them on pages built from the sources, so that no Rust build is needed
+#   scripts/console.sh screenshot     renews docs/images/console.png
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 web=$root/console/web
@@ -86,6 +87,12 @@ case $command in
     try)
         tool build "$scratch"
         OZONE_CONSOLE_ASSETS=$scratch browser_tests "$@"
+        ;;
+    screenshot)
+        command -v pngquant >/dev/null || _ozone_packages pngquant
+        tool build "$scratch"
+        OZONE_CONSOLE_ASSETS=$scratch OZONE_SCREENSHOTS=$scratch OZONE_CONSOLE_SPECS=screenshot.ts browser_tests
+        pngquant --force --strip --nofs --speed 1 --output "$root/docs/images/console.png" "$scratch/console.png"
         ;;
     *)
         sed -n '2,/^set /s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" >&2

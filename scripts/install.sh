@@ -68,6 +68,8 @@ install_for_clients() {
     command -v xz >/dev/null || missing+=(xz-utils) # the clusters of earlier releases
     command -v go >/dev/null || missing+=(golang-go) # any version from 1.19 on, which Debian 12 has
     command -v javac >/dev/null || missing+=(default-jdk-headless) # Hadoop's clients
+    command -v npm >/dev/null || missing+=(npm) # the console's browser tests
+    command -v "${OZONE_CHROMIUM:-chromium}" >/dev/null || missing+=(chromium)
     command -v mvn >/dev/null || missing+=(maven)
     if [ ${#missing[@]} -gt 0 ]; then
         _ozone_packages "${missing[@]}" || return 1

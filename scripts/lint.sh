@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the Python, shell, Go, Java and JavaScript files, and type-checks those that are not tests.
+# Lints the Python, shell, Go, Java, JavaScript and TypeScript files, and type-checks those that are not tests.
 # Files in scripts/lint/exempt.txt are skipped. A language's tools are installed only if it has a file to check.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -106,8 +106,15 @@ END
     fi
 }
 
+# All TypeScript belongs to the console, whose bundle is generated and so is compared with a fresh build instead.
+lint_typescript() {
+    scripts/console.sh check
+    scripts/console.sh check-dist
+}
+
 if select_files '*.py'; then lint_python; fi
 if select_files '*.sh'; then lint_shell; fi
 if select_files '*.go'; then lint_go; fi
 if select_files '*.java'; then lint_java; fi
-if select_files '*.js' '*.mjs' '*.cjs'; then lint_javascript; fi
+if select_files '*.js' '*.mjs' '*.cjs' ':!console/web'; then lint_javascript; fi
+if select_files '*.ts' '*.tsx'; then lint_typescript; fi
