@@ -90,6 +90,7 @@ case $command in
         ;;
     screenshot)
         command -v pngquant >/dev/null || _ozone_packages pngquant
+        [ -n "$(fc-list Inter)" ] || _ozone_packages fonts-inter
         tool build "$scratch"
         OZONE_CONSOLE_ASSETS=$scratch OZONE_SCREENSHOTS=$scratch OZONE_CONSOLE_SPECS=screenshot.ts browser_tests
         pngquant --force --strip --nofs --speed 1 --output "$root/docs/images/console.png" "$scratch/console.png"
