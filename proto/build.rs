@@ -21,6 +21,7 @@ const FILES: &[&str] = &[
     "scm/v1/nodes.proto",
     "scm/v1/rollback.proto",
     "scm/v1/security.proto",
+    "scm/v1/status.proto",
     "datanode/v1/data.proto",
     "rpc/v1/session.proto",
 ];

@@ -152,6 +152,11 @@ impl HdfsError {
         Self { exception, message: message.into() }
     }
 
+    /// Returns whether the cluster could not serve the request. A plain `IOException` may be the client's fault.
+    pub const fn is_server_fault(&self) -> bool {
+        matches!(self.exception, Exception::Retriable | Exception::SafeMode)
+    }
+
     /// Returns the error for a path that does not exist. The message is HDFS's, because clients match on it.
     pub fn not_found(path: &str) -> Self {
         Self::new(Exception::FileNotFound, format!("File does not exist: {path}"))

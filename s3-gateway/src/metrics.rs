@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use ozone_common::telemetry::traffic;
 
 use crate::route::Op;
 
@@ -48,5 +49,6 @@ impl Metrics {
         };
         op_metrics.results[result].increment(1);
         op_metrics.seconds.record(seconds);
+        traffic::S3.request(seconds, status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED);
     }
 }

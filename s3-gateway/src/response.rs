@@ -13,6 +13,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http_body::{Frame, SizeHint};
 use ozone_client::flow::Flow;
 use ozone_common::Error;
+use ozone_common::telemetry::traffic;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::error::{S3Error, S3Result};
@@ -186,7 +187,10 @@ impl http_body::Body for Payload {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let this = self.get_mut();
-        let frame = |bytes| Poll::Ready(Some(Ok(Frame::data(bytes))));
+        let frame = |bytes: Bytes| {
+            traffic::S3.sent(bytes.len());
+            Poll::Ready(Some(Ok(Frame::data(bytes))))
+        };
         match this {
             Self::Empty => Poll::Ready(None),
             Self::Full(bytes) => {

@@ -37,6 +37,11 @@ impl BackupHost {
         self.0.now_ms()
     }
 
+    /// Sets the time of the last backup, in UTC milliseconds, for the list of events.
+    pub fn set_last_backup(&self, time_ms: Option<u64>) {
+        *self.0.observations.last_backup_ms.lock() = time_ms;
+    }
+
     /// Sets or clears the warning about backups in `/health/ready`.
     pub fn set_warning(&self, warning: Option<String>) {
         *self.0.backup_warning.lock() = warning;

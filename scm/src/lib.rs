@@ -30,6 +30,7 @@ mod scm;
 mod security;
 pub mod server;
 mod service;
+mod status;
 pub mod tables;
 
 pub use backup_host::BackupHost;

@@ -31,6 +31,7 @@ use crate::plan::placement::{Candidate, InsufficientDatanodes, select_usable};
 use crate::plan::safemode::{self, Rule, Thresholds};
 use crate::rollback::Witnesses;
 use crate::security::Security;
+use crate::status::Observations;
 use crate::tables::container;
 use crate::tables::node::{self, Node};
 use crate::tables::operational_state;
@@ -86,6 +87,7 @@ pub(crate) struct Scm {
     /// The result of the replication manager's latest scan. Lock it before `topology` and `observed`.
     pub replication_report: Mutex<HealthReport>,
     pub gateways: Mutex<Gateways>,
+    pub observations: Observations,
     /// A random ID of this process. It is not 0.
     pub instance: u64,
     pub metrics: Metrics,
@@ -137,6 +139,7 @@ impl Scm {
         let scm = Arc::new(Self {
             security: Security::new(&config, cluster)?,
             gateways: Mutex::default(),
+            observations: Observations::default(),
             instance: env.rng.below(u64::MAX) + 1,
             config,
             cluster,

@@ -30,6 +30,7 @@ use crate::security::rotation;
 use crate::service::calls::RequestHandler;
 use crate::service::enrollment;
 use crate::service::heartbeat::{self, HeartbeatService};
+use crate::status::recorder;
 use crate::tables::{LAYOUT, TABLES};
 
 pub use ozone_rpc::startup::ManagerHandle as Handle;
@@ -220,6 +221,7 @@ pub(crate) async fn serve(
     tasks.spawn(refill::run(scm.clone(), shutdown.clone()));
     tasks.spawn(crate::metrics::export(scm.clone(), shutdown.clone()));
     tasks.spawn(topology::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(recorder::run(scm.clone(), shutdown.clone()));
     let status = status_http::serve_with_warnings(
         listeners.status,
         readiness(scm.clone()),

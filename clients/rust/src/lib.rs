@@ -79,6 +79,7 @@ pub mod flow;
 pub mod fs;
 pub mod health;
 pub mod lease;
+pub mod member;
 pub mod memory;
 pub mod meta;
 mod placement;

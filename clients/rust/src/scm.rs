@@ -161,6 +161,16 @@ operations! {
     security_status: SecurityStatus => Security(scm::SecurityReport);
     /// Announces a filesystem gateway, and returns the other ones. For filesystem gateways only.
     announce_gateway: AnnounceGateway => Gateways(scm::GatewayList);
+    /// Returns what the SCM knows about the cluster's health.
+    get_overview: GetOverview => Overview(scm::Overview);
+    /// Reports the requests that the calling role has served. For roles only.
+    report_activity: ReportActivity => Empty(scm::Empty);
+    /// Returns the cluster's current request rates, and its gateways.
+    get_activity: GetActivity => Activity(scm::Activity);
+    /// Returns one page of the recent changes in the cluster's health.
+    list_events: ListEvents => Events(scm::EventList);
+    /// Returns the capacity and the used space of the last 90 days.
+    get_capacity_history: GetCapacityHistory => CapacityHistory(scm::CapacityHistory);
     /// Returns the SCM's status.
     status: Status => Status(scm::StatusReply);
 }

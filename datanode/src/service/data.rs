@@ -12,7 +12,7 @@ use metrics::Gauge;
 use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::limits::{FRAME_HEADER_MAX, SMALL_BLOCK_MAX};
-use ozone_common::telemetry::{Outcome, Protocol, Record, Source, Span, audit_from};
+use ozone_common::telemetry::{Outcome, Protocol, Record, Source, Span, audit_from, traffic};
 use ozone_common::token::Operations;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::common::v1 as common;
@@ -138,6 +138,7 @@ impl DataHandler for DataService {
         };
         if matches!(op, Op::PutSmall | Op::WriteChunk) {
             self.metrics.received_bytes.increment(payload.len() as u64);
+            traffic::DATANODE.received(payload.len());
         } else if !payload.is_empty() {
             return call.fail(Error::invalid("this operation does not accept a payload"));
         }
@@ -411,6 +412,7 @@ impl PendingCall {
         let op = self.metrics.op(self.op);
         let elapsed = self.started.elapsed();
         op.seconds.record(elapsed.as_secs_f64());
+        traffic::DATANODE.request(elapsed.as_secs_f64(), error.is_some_and(|error| error.code.is_server_fault()));
         let record_wait = |kind| self.metrics.client_latency.record_wait(kind, self.started, self.started + elapsed);
         match self.op {
             Op::PutSmall => record_wait(WaitKind::Put),

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use ozone_common::Result;
 use ozone_common::checksum::windows;
+use ozone_common::telemetry::traffic;
 use ozone_common::token::Operations;
 use ozone_proto::convert::block_id;
 use ozone_proto::datanode::v1::{ReadBlock, ReadData, response};
@@ -161,12 +162,14 @@ impl ReadTask {
 
 fn send(chunk: ReadChunk, call: &mut PendingCall, metrics: &ServiceMetrics) {
     metrics.sent_bytes.increment(chunk.data.len() as u64);
+    traffic::DATANODE.sent(chunk.data.len());
     let data = ReadData { offset: chunk.offset, crcs: chunk.crcs, last: false };
     call.reply.send(&respond(response::Op::ReadData(data)), chunk.data);
 }
 
 fn finish(chunk: ReadChunk, call: PendingCall, metrics: &ServiceMetrics) {
     metrics.sent_bytes.increment(chunk.data.len() as u64);
+    traffic::DATANODE.sent(chunk.data.len());
     let data = ReadData { offset: chunk.offset, crcs: chunk.crcs, last: true };
     call.finish(&respond(response::Op::ReadData(data)), chunk.data);
 }

@@ -15,7 +15,7 @@ use ozone_client::proto::om::v1::{KeyFound, LookupKey};
 use ozone_client::read::{covers, is_fresh};
 use ozone_client::{CallContext, KeyReader};
 use ozone_common::name::split_snapshot;
-use ozone_common::telemetry::Span;
+use ozone_common::telemetry::{Span, traffic};
 use ozone_common::{Error, ErrorCode};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -202,6 +202,7 @@ pub(super) async fn read_block(
             }
         };
         flow.sent(chunk.len());
+        traffic::FS.sent(chunk.len());
         for crcs in crcs.chunks(PACKET_DATA_MAX / CHECKSUM.bytes_per_checksum as usize) {
             let data = chunk.split_to(chunk.len().min(PACKET_DATA_MAX));
             let packet = packet::encode_with_checksums(header(position, seqno, false), data.clone(), crcs);

@@ -12,7 +12,7 @@ use ozone_client::flow::Flow;
 use ozone_client::memory::Memory;
 use ozone_client::write::with_replication;
 use ozone_common::replication::Replication;
-use ozone_common::telemetry::Span;
+use ozone_common::telemetry::{Span, traffic};
 use ozone_common::{Error, ErrorCode};
 use ozone_rpc::rate_limit::Throttle;
 use tokio::io::AsyncBufReadExt;
@@ -223,6 +223,7 @@ async fn receive_packets(
             let bytes_per_checksum = request.requested_checksum.bytes_per_checksum as usize;
             pending.add(header.seqno, packet.data.len(), bytes_per_checksum, Instant::now());
             packet.verify(&request.requested_checksum)?;
+            traffic::FS.received(packet.data.len());
             if let Some(pause) = block.throttle.charge(packet.data.len()) {
                 block.wait(tokio::time::sleep(pause)).await?;
             }

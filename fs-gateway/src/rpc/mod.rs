@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ozone_client::fs::FileSystem;
 use ozone_client::fs::path::Root;
-use ozone_common::telemetry::Span;
+use ozone_common::telemetry::{Span, traffic};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::TcpStream;
@@ -379,7 +379,9 @@ async fn handle_call(
         }
         .await;
         gateway.rpc_requests.record(&outcome);
-        metrics::histogram!("ozone_fs_rpc_seconds", "method" => method.name).record(started.elapsed().as_secs_f64());
+        let seconds = started.elapsed().as_secs_f64();
+        metrics::histogram!("ozone_fs_rpc_seconds", "method" => method.name).record(seconds);
+        traffic::FS.request(seconds, outcome.as_ref().is_err_and(HdfsError::is_server_fault));
         span.finish(outcome.as_ref().err().map(|error| error.exception.class()));
         match outcome {
             Ok(reply) => Ok(frame::encode(&success_header(header), &reply)),

@@ -13,6 +13,7 @@ use ozone_client::fs::Inode;
 use ozone_client::fs::checksum::FileChecksum;
 use ozone_client::{FileWriter, KeyReader};
 use ozone_common::Error;
+use ozone_common::telemetry::traffic;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -43,6 +44,7 @@ impl Body for FileBody {
         ready!(writable);
         let Some(bytes) = ready!(reader.poll_next(cx))? else { return Poll::Ready(None) };
         flow.sent(bytes.len());
+        traffic::FS.sent(bytes.len());
         Poll::Ready(Some(Ok(Frame::data(bytes))))
     }
 
@@ -182,6 +184,7 @@ async fn write_body(mut writer: FileWriter, req: WebRequest, mut flow: Flow) -> 
     let mut body = req.body.into_inner();
     while let Some(bytes) = flow.receive_for(&mut writer, next_chunk(&mut body)).await?? {
         flow.received(bytes.len());
+        traffic::FS.received(bytes.len());
         writer.write(bytes).await?;
     }
     Ok(writer.close().await?)

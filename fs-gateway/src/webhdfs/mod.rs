@@ -30,7 +30,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use ozone_common::telemetry::Span;
+use ozone_common::telemetry::{Span, traffic};
 use ozone_rpc::https::Certificate;
 use ozone_rpc::pacing::{Paced, Pacing};
 use ozone_rpc::stall::StallLimit;
@@ -181,6 +181,7 @@ async fn handle_operation(
 ) -> Response {
     let method = request.method().clone();
     let mut login = LoginResponse::default();
+    let started = gateway.env.clock.boot();
     let mut span = Span::root("httpfs", || request.headers().get("traceparent").map(|value| value.as_bytes()));
     let result = dispatch(gateway.clone(), connection, request, &mut login, &mut span).await.and_then(|reply| {
         Ok(match reply {
@@ -199,6 +200,8 @@ async fn handle_operation(
     });
     span.finish(result.as_ref().err().map(|error| error.exception.class()));
     gateway.web_requests.record(&result);
+    let seconds = gateway.env.clock.boot().saturating_sub(started).as_secs_f64();
+    traffic::FS.request(seconds, result.as_ref().is_err_and(HdfsError::is_server_fault));
     let mut response = result.unwrap_or_else(|error| error_response(&method, &error));
     if login.is_challenge {
         *response.status_mut() = StatusCode::UNAUTHORIZED;

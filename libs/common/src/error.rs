@@ -246,6 +246,24 @@ pub struct Error {
     pub retry_after_ms: Option<u32>,
 }
 
+impl ErrorCode {
+    /// Returns whether the code means that the cluster, and not the request, is at fault.
+    pub const fn is_server_fault(self) -> bool {
+        matches!(
+            self,
+            Self::Internal
+                | Self::DeadlineExceeded
+                | Self::Overloaded
+                | Self::Unavailable
+                | Self::SafeMode
+                | Self::InsufficientDatanodes
+                | Self::Corrupt
+                | Self::VolumeFailed
+                | Self::DiskFull
+        )
+    }
+}
+
 impl Error {
     /// Creates an error with the code's default retry class.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {

@@ -4,10 +4,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ozone_client::CallContext;
-use ozone_client::proto::scm::v1::SafeModeStatus;
-use ozone_client::scm::Scm;
-use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_rpc::Credentials;
 use ozone_rpc::membership::MemberList;
@@ -18,8 +14,6 @@ use crate::{Role, Settings};
 
 const FILE: &str = "known-managers.toml";
 const HEADER: &str = "# The managers that this role has learned from the cluster. It is safe to delete this file.\n";
-/// Interval and timeout of the calls that keep a datanode's session with the SCMs open.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before a failed write of the file is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -160,35 +154,6 @@ impl KnownManagers {
         let (disk, path) = (self.env.disk.clone(), self.path.clone());
         tokio::task::spawn_blocking(move || disk.write_atomic(&path, text.as_bytes())).await?
     }
-}
-
-/// Returns a future that keeps a session with the SCMs open if the role has none of its own, because only sessions
-/// report the members. With certificates, every role has one.
-///
-/// # Errors
-/// `InvalidArgument` if an address is malformed.
-pub(crate) fn follow_scms(
-    role: Role,
-    settings: &Settings,
-    credentials: &Credentials,
-    env: &Env,
-) -> Result<impl Future<Output = ()> + Send + use<>, Error> {
-    let addresses = settings.scm_addresses(role);
-    let is_needed = matches!(role, Role::Datanode(_)) && credentials.tls().is_none() && !addresses.is_empty();
-    let scm = is_needed.then(|| Scm::connect(addresses, credentials, env.clone())).transpose()?;
-    Ok(async move {
-        let Some(scm) = scm else { return };
-        let mut interval = tokio::time::interval(POLL_INTERVAL);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            interval.tick().await;
-            // Only the leader serves this call, so the session does not stay with a member that was removed.
-            let ctx = CallContext::new("members", None, POLL_INTERVAL);
-            if let Err(error) = scm.safe_mode_status(&ctx, SafeModeStatus {}).await {
-                tracing::debug!(%error, "failed to reach an SCM to learn the group's members");
-            }
-        }
-    })
 }
 
 #[cfg(test)]

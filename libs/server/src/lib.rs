@@ -3,6 +3,7 @@
 //! [`Settings`] combines the sections of all roles into `ozone.toml`, and [`start_role`] starts one role from them. The
 //! `ozone` binary and the development cluster both start roles through this crate, the only one that imports them all.
 
+mod activity;
 pub mod apply;
 mod audit;
 mod backup;

@@ -7,9 +7,10 @@ use ozone_rpc::Credentials;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::activity::report_activity;
 use crate::backup::Schedule;
 use crate::certificates::Agent;
-use crate::known_managers::{KnownManagers, follow_scms};
+use crate::known_managers::KnownManagers;
 use crate::permissions::{data_directories, restrict_or_warn};
 use crate::security::SHARED_SECRET_WARNING;
 use crate::{Error, Role, Settings, TokenSource};
@@ -103,8 +104,8 @@ async fn start_with(
     let directories = data_directories(role, &settings);
     let known_managers = KnownManagers::load(role, &settings, &env);
     known_managers.share(&credentials);
-    let following = follow_scms(role, &settings, &credentials, &env).map_err(role_error)?;
-    let discovery = futures::future::join(following, known_managers.save_changes(credentials.clone()));
+    let reporting = report_activity(role, &settings, &credentials, &env).map_err(role_error)?;
+    let discovery = futures::future::join(reporting, known_managers.save_changes(credentials.clone()));
     let running: RoleFuture = match role {
         Role::Om(_) => {
             let handle = ozone_om::start(settings.om, credentials, env, stop).await.map_err(role_error)?;

@@ -12,6 +12,7 @@ mod log;
 mod metrics;
 mod rate;
 mod trace;
+pub mod traffic;
 
 pub use audit_file::flush_audit;
 pub use file::RotatingFile;

@@ -61,7 +61,7 @@ use ozone_common::env::Env;
 use ozone_common::id::ClusterId;
 use ozone_common::keyring::KeyRing;
 use ozone_common::limits::USER_LENGTH_MAX;
-use ozone_common::telemetry::{Outcome, Span};
+use ozone_common::telemetry::{Outcome, Span, traffic};
 use ozone_common::token::TokenKey;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_consensus::group::GroupTime;
@@ -270,7 +270,12 @@ impl<L: Log> Om<L> {
         span.finish(result.as_ref().err().map(|error| error.code.name()));
         if let Some(op) = self.metrics.op(action) {
             if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);
-            op.seconds.record(self.env.clock.boot().saturating_sub(started).as_secs_f64());
+            let seconds = self.env.clock.boot().saturating_sub(started).as_secs_f64();
+            op.seconds.record(seconds);
+            // Probes would make an idle cluster look busy.
+            if !matches!(action, Action::Status | Action::DescribeGroup | Action::GetShardMap) {
+                traffic::OM.request(seconds, result.as_ref().is_err_and(|error| error.code.is_server_fault()));
+            }
         }
         match &result {
             Err(error) if error.code == ErrorCode::Corrupt => self.log.report_corruption(&error.message),

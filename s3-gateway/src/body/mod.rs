@@ -33,6 +33,7 @@ use bytes::{Bytes, BytesMut};
 use http::header::{self, HeaderMap};
 use http_body::Body as _;
 use hyper::body::Incoming;
+use ozone_common::telemetry::traffic;
 use ozone_md5::Pool;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -463,7 +464,10 @@ async fn receive(incoming: &mut Incoming, deadline: Instant) -> S3Result<Option<
         loop {
             match incoming.as_mut().poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
-                    Ok(bytes) if !bytes.is_empty() => return Poll::Ready(Ok(Some(bytes))),
+                    Ok(bytes) if !bytes.is_empty() => {
+                        traffic::S3.received(bytes.len());
+                        return Poll::Ready(Ok(Some(bytes)));
+                    }
                     Ok(_) | Err(_) => {} // S3 does not use HTTP trailers.
                 },
                 Poll::Ready(Some(Err(error))) => {

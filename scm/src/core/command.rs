@@ -132,6 +132,13 @@ pub enum Command {
         /// The transactions, each with the datanodes that have applied it durably.
         done: Vec<(u64, Vec<DatanodeId>)>,
     },
+    /// Records events and a capacity sample for admins.
+    RecordHistory {
+        /// The subjects that have entered a new state.
+        transitions: Vec<super::history::Transition>,
+        /// The sample to append.
+        sample: Option<crate::tables::history::Sample>,
+    },
     /// Hides a datanode from admins until it registers again.
     RemoveNode {
         /// The datanode to remove.

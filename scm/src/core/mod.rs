@@ -11,6 +11,7 @@ pub mod adoption;
 mod allocate;
 mod container;
 pub mod deletion_log;
+pub mod history;
 pub mod marks;
 mod node;
 pub mod packing;
@@ -94,7 +95,11 @@ impl Outcome {
 /// Fails only if the view cannot be read.
 pub fn execute(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> {
     // Storing a mark must not create a new mark, and nodes still register and renew while the SCM is behind a mark.
-    let advances_timeline = !matches!(command, Command::Marks(_) | Command::RegisterNode { .. } | Command::Security(_));
+    // Losing history endangers no data.
+    let advances_timeline = !matches!(
+        command,
+        Command::RecordHistory { .. } | Command::Marks(_) | Command::RegisterNode { .. } | Command::Security(_)
+    );
     let mut outcome = dispatch(view, stamp, command)?;
     if advances_timeline && !outcome.rows.is_empty() {
         TIMELINE.advance(view, stamp, &mut outcome.rows)?;
@@ -135,6 +140,7 @@ fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> 
         Command::DeleteUnreferenced { containers } => container::delete_unreferenced(view, stamp.now_ms, containers),
         Command::MarkDeleted { containers } => container::mark_deleted(view, &containers),
         Command::FinishDeletes { done } => deletion_log::finish_deletes(view, &done),
+        Command::RecordHistory { transitions, sample } => history::record(view, stamp, transitions, sample),
         Command::RemoveNode { node } => Ok(node::remove(stamp, node)),
         Command::RegisterNode { node } => node::register(view, stamp, node),
     }

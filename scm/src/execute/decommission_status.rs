@@ -1,5 +1,5 @@
-//! Explains to admins why a datanode has not finished decommissioning or entering maintenance. The explanation is based
-//! on a sample of the containers that still need the datanode.
+//! Explains to admins why a repair has not finished, or why a datanode has not finished decommissioning or entering
+//! maintenance. The explanation is based on a sample of the containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use super::reconcile::observed_replicas;
 use crate::leadership::LeaderTerm;
 use crate::plan::compare::Comparison;
 use crate::plan::decommission::{WaitContext, WaitReason, wait_reason};
-use crate::plan::replication::ReplicaStatus;
+use crate::plan::placement::Candidate;
+use crate::plan::replication::{ContainerHealth, ReplicaStatus};
 use crate::scm::{RepairSettings, Scm, storage_error};
 use crate::tables::container;
 use crate::tables::operational_state::{self, OperationalState};
@@ -46,15 +47,27 @@ pub(crate) async fn blockers(scm: &Arc<Scm>) -> Result<BTreeMap<DatanodeId, Bloc
     task.await.map_err(|error| Error::internal(format!("failed to compute the decommission status: {error}")))?
 }
 
+/// Returns what the repair of the least healthy under-replicated containers is waiting for.
+pub(crate) async fn repair_blockers(scm: &Arc<Scm>) -> Result<Blockers> {
+    let Some(leading) = scm.leadership.current() else { return Ok(Blockers::new()) };
+    let (settings, scm) = (scm.repair_settings().await?, scm.clone());
+    let task = tokio::task::spawn_blocking(move || -> Result<Blockers> {
+        let report = scm.replication_report.lock().clone();
+        let degraded = report.worst.iter().filter(|(_, health, ..)| *health == ContainerHealth::UnderReplicated);
+        let (degraded, mut blockers) = (degraded.map(|(id, ..)| *id).collect::<Vec<_>>(), Blockers::new());
+        Explainer::new(&scm, leading, settings, &report)?.explain(&degraded, None, &mut blockers)?;
+        Ok(blockers)
+    });
+    task.await.map_err(|error| Error::internal(format!("failed to compute the repair status: {error}")))?
+}
+
 fn find_blockers(
     scm: &Scm,
     leading: LeaderTerm,
     settings: RepairSettings,
     report: &HealthReport,
 ) -> Result<BTreeMap<DatanodeId, Blockers>> {
-    let candidates = scm.candidates(&[])?;
-    let cluster = ClusterView::new(scm, leading, scm.env.clock.boot(), settings, &candidates)?;
-    let dead = scm.dead_datanodes(leading, scm.env.clock.boot())?;
+    let explainer = Explainer::new(scm, leading, settings, report)?;
     let in_safe_mode = scm.observed.lock().safe_mode.is_on();
     let mut by_node = BTreeMap::new();
     for (node, operation) in operational_state::all(&*scm.log.store()).map_err(storage_error)? {
@@ -68,9 +81,36 @@ fn find_blockers(
         } else if blocking.is_none() || !report.is_complete {
             blockers.insert(WaitReason::Counting, BlockerGroup::default());
         }
-        for id in blocking.iter().flat_map(|blocking| &blocking.examples) {
+        explainer.explain(blocking.map_or(&[][..], |blocking| &blocking.examples[..]), Some(node), &mut blockers)?;
+        by_node.insert(node, blockers);
+    }
+    Ok(by_node)
+}
+
+/// The cluster state from which the wait of a container is explained.
+struct Explainer<'a> {
+    scm: &'a Scm,
+    report: &'a HealthReport,
+    repair_enabled: bool,
+    candidates: Vec<Candidate>,
+    cluster: ClusterView,
+    dead: BTreeSet<DatanodeId>,
+}
+
+impl<'a> Explainer<'a> {
+    fn new(scm: &'a Scm, leading: LeaderTerm, settings: RepairSettings, report: &'a HealthReport) -> Result<Self> {
+        let candidates = scm.candidates(&[])?;
+        let cluster = ClusterView::new(scm, leading, scm.env.clock.boot(), settings, &candidates)?;
+        let dead = scm.dead_datanodes(leading, scm.env.clock.boot())?;
+        Ok(Self { scm, report, repair_enabled: settings.repair_enabled, candidates, cluster, dead })
+    }
+
+    /// Adds `containers` to `blockers`, each under its reason. `leaving` is the datanode that they block, if any.
+    fn explain(&self, containers: &[ContainerId], leaving: Option<DatanodeId>, blockers: &mut Blockers) -> Result<()> {
+        let (scm, Self { report, repair_enabled, candidates, cluster, dead, .. }) = (self.scm, self);
+        for id in containers {
             let Some(container) = container::get(&*scm.log.store(), *id).map_err(storage_error)? else { continue };
-            let (mut holders, used) = holders(scm, &container, &cluster);
+            let (mut holders, used) = holders(scm, &container, cluster);
             if has_only_placeholders(scm, &container) {
                 // Placeholder replicas hold no data, but a datanode that has not reported yet may have it.
                 let reported =
@@ -83,16 +123,17 @@ fn find_blockers(
             let others: Vec<_> = usable.map(|other| (other.id, other.free_space(None) >= required_space)).collect();
             let failures = report.failing.get(id).copied().unwrap_or(0);
             let context = WaitContext {
-                repair_enabled: settings.repair_enabled,
+                repair_enabled: *repair_enabled,
                 is_replicating: copying,
                 failures,
                 targets: &others,
-                dead: &dead,
+                dead,
             };
             let (mut reason, awaited_nodes) = wait_reason(&container, &holders, &context);
             let replicas = observed_replicas(&scm.observed.lock(), *id, &cluster.node_states.stale);
             if reason == WaitReason::UpdatingMembers
-                && !(Comparison { container: &container, replicas: &replicas }).is_covered(node)
+                && leaving
+                    .is_some_and(|node| !(Comparison { container: &container, replicas: &replicas }).is_covered(node))
             {
                 reason = WaitReason::Merging;
             }
@@ -106,7 +147,6 @@ fn find_blockers(
                 group.awaited_nodes.pop_last();
             }
         }
-        by_node.insert(node, blockers);
+        Ok(())
     }
-    Ok(by_node)
 }

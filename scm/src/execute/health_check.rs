@@ -18,6 +18,8 @@ use crate::plan::placement::{Candidate, mean_utilization};
 use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, RepairPlan, ReplicaStatus, plan};
 use crate::plan::spread::{DomainCounts, FailureDomain, find_misplaced};
 use crate::scm::{ObservedState, RepairSettings, Scm, storage_error};
+use crate::status::CheckBasis;
+use crate::status::progress::RepairProgress;
 use crate::tables::container::{self, Container, ContainerState};
 use crate::tables::container_mark::Mark;
 use crate::tables::operational_state::{self, OperationalState};
@@ -34,6 +36,8 @@ pub(crate) struct HealthReport {
     pub counts: BTreeMap<ContainerHealth, u64>,
     /// OPEN and CLOSING containers among `counts`.
     pub unclosed: u64,
+    /// The size of one replica of each UNDER_REPLICATED container, in total.
+    pub under_replicated_bytes: u64,
     /// Containers that are not HEALTHY, by cause.
     pub causes: BTreeMap<Cause, u64>,
     /// Number of containers that have changed since their last check.
@@ -50,12 +54,15 @@ pub(crate) struct HealthReport {
     pub blocking: BTreeMap<DatanodeId, BlockingContainers>,
     /// For each such datanode, the highest container count and bytes that `blocking` has had since the request.
     pub peak_blocking: BTreeMap<DatanodeId, (u64, u64)>,
-    /// Consecutive replication failures of the containers in [`BlockingContainers::examples`].
+    /// Consecutive replication failures of the containers in `worst` and in [`BlockingContainers::examples`].
     pub failing: BTreeMap<ContainerId, u32>,
     /// Whether all containers have been checked since the last change that affects all of them.
     pub is_complete: bool,
     /// Number and bytes of the replicas that the container balancer has moved since this member became the leader.
     pub moved: (u64, u64),
+    /// The state that the check was based on. `None` until this member has checked as the leader.
+    pub basis: Option<CheckBasis>,
+    pub progress: RepairProgress,
 }
 
 impl HealthReport {

@@ -194,6 +194,9 @@ impl RepairQueue {
             }
             let Some(health) = finding.health else { continue };
             *report.counts.entry(health).or_default() += 1;
+            if health == ContainerHealth::UnderReplicated {
+                report.under_replicated_bytes += finding.bytes;
+            }
             if health <= ContainerHealth::UnderReplicated {
                 worst.push((health, finding.spare, finding.readable, *id, finding.cause));
                 report.unclosed += u64::from(!finding.is_closed);

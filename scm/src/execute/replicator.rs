@@ -42,6 +42,8 @@ use crate::plan::placement::Candidate;
 use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, ReplicaStatus};
 use crate::plan::spread::{FailureDomain, count_colocated};
 use crate::scm::{RepairSettings, Scm, storage_error};
+use crate::status::progress::RepairProgress;
+use crate::status::{CheckBasis, reporting_datanodes};
 use crate::tables::container::Container;
 use crate::tables::container_mark::Mark;
 use crate::tables::node;
@@ -91,6 +93,10 @@ pub(super) struct Replicator {
     peak_blocking: BTreeMap<DatanodeId, (u64, u64)>,
     /// The source of [`HealthReport::moved`].
     moved: (u64, u64),
+    /// The source of [`HealthReport::basis`].
+    basis: Option<CheckBasis>,
+    /// The source of [`HealthReport::progress`].
+    progress: RepairProgress,
 }
 
 /// When the next iteration is due.
@@ -102,10 +108,25 @@ enum NextTick {
 impl Replicator {
     pub(super) fn new(scm: Arc<Scm>) -> Self {
         let (in_flight, moving, merges, catching_up, repair_queue, peak_blocking, moved) = Default::default();
-        Self { scm, term: 0, in_flight, moving, merges, catching_up, repair_queue, peak_blocking, moved }
+        let (basis, progress) = Default::default();
+        Self {
+            scm,
+            term: 0,
+            in_flight,
+            moving,
+            merges,
+            catching_up,
+            repair_queue,
+            peak_blocking,
+            moved,
+            basis,
+            progress,
+        }
     }
 
     async fn tick(&mut self) -> Result<NextTick> {
+        // ORDER: before the changes are drained, so that they include the full reports of these datanodes.
+        let reporting = reporting_datanodes(&self.scm);
         // Drain the changes even on a follower or in safe mode. Dropping them is safe, because a full pass follows.
         let changed = self.scm.wakeups.take_for_replicator();
         let Some(leading) = self.scm.leadership.current() else {
@@ -126,6 +147,8 @@ impl Replicator {
         let settings = self.scm.repair_settings().await?;
         let mut targets = Targets::new(self.scm.candidates(&[])?, &self.in_flight);
         let cluster = ClusterView::new(&self.scm, leading, now, settings, &targets.nodes)?;
+        self.basis =
+            Some(CheckBasis { term: leading.term, at: now, stale: cluster.node_states.stale.clone(), reporting });
         let mut batch =
             self.repair_queue.next_batch(changed, cluster.node_states.clone(), targets.free_slots(&self.in_flight));
         batch.ids.extend(self.moving.keys().copied().chain(self.merges.containers()));
@@ -192,8 +215,18 @@ impl Replicator {
             let (containers, bytes) = self.peak_blocking.entry(*node).or_default();
             (*containers, *bytes) = (blocking.containers.max(*containers), blocking.bytes.max(*bytes));
         }
+        let (now, is_copying) = (self.scm.env.clock.boot(), self.in_flight.task_count() > 0);
+        self.progress.update(
+            now,
+            summary.count(ContainerHealth::UnderReplicated),
+            summary.under_replicated_bytes,
+            is_copying,
+        );
         let listed = summary.blocking.values().flat_map(|blocking| &blocking.examples);
+        let listed = listed.chain(summary.worst.iter().map(|(id, ..)| id));
         HealthReport {
+            basis: self.basis.clone(),
+            progress: self.progress,
             replicating: self.in_flight.task_count(),
             moving: self.moving.clone(),
             peak_blocking: self.peak_blocking.clone(),

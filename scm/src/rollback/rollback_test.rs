@@ -176,8 +176,11 @@ async fn the_mark_of_the_om_is_replaced_only_by_an_om_that_verified_it() {
     let compare = async |om, om_verified, witnessed: Option<LogMark>| {
         let (marks, witnessed_verified) =
             (Some(wire::Marks { om, ..Default::default() }), witnessed.into_iter().collect());
-        let reply =
-            super::calls::compare(&fixture.scm, &wire::CompareMarks { marks, om_verified, witnessed_verified }).await;
+        let reply = super::calls::compare(
+            &fixture.scm,
+            &wire::CompareMarks { marks, om_verified, witnessed_verified, om_leader_term: 0 },
+        )
+        .await;
         reply.map(|reply| (reply.marks.unwrap().om, reply.om_witnessed.first().copied())).unwrap()
     };
     assert_eq!(compare(mark(5), None, None).await, (mark(0), None));

@@ -54,6 +54,11 @@ struct Poll {
 }
 
 impl Security {
+    /// Returns whether the holder of a certificate ID has called this process.
+    pub(crate) fn has_polled(&self, id: &str) -> bool {
+        self.polls.lock().contains_key(id)
+    }
+
     /// # Errors
     /// `InvalidArgument` if the seed is malformed.
     pub(crate) fn new(config: &Config, cluster: ClusterId) -> Result<Self> {

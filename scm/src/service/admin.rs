@@ -26,7 +26,7 @@ pub(super) const CONTAINERS_MAX: usize = 1000;
 /// LIMIT: maximum number of containers scanned for one response.
 const SCANNED_MAX: usize = 10_000;
 
-pub(super) fn registered_nodes(scm: &Scm) -> Result<BTreeMap<DatanodeId, Node>> {
+pub(crate) fn registered_nodes(scm: &Scm) -> Result<BTreeMap<DatanodeId, Node>> {
     let all = node::all(&*scm.log.store()).map_err(storage_error)?;
     Ok(all.into_iter().map(|node| (node.id, node)).collect())
 }
@@ -248,7 +248,7 @@ pub(super) fn exit_safe_mode(scm: &Scm) -> wire::SafeModeReply {
     safe_mode(scm)
 }
 
-pub(super) async fn replication_status(scm: &Scm) -> Result<wire::ReplicationReport> {
+pub(crate) async fn replication_status(scm: &Scm) -> Result<wire::ReplicationReport> {
     let stopped = !scm.repair_settings().await?.repair_enabled;
     let in_phase = container::count_phases(&*scm.log.store()).map_err(storage_error)?;
     let count_in_state = |state| phases(state).iter().filter_map(|phase| in_phase.get(phase)).sum();

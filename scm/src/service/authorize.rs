@@ -56,6 +56,12 @@ pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         Op::ListContainers(_) => ("LIST_CONTAINER", Anyone),
         Op::AnnounceGateway(_) => ("ANNOUNCE_GATEWAY", RequiredCaller::FsGateway),
         Op::Status(_) => ("GET_SCM_INFO", Anyone),
+        Op::GetOverview(_) => ("GET_OVERVIEW", Anyone),
+        Op::GetActivity(_) => ("GET_ACTIVITY", Anyone),
+        // The handler accepts only the role that a report is about.
+        Op::ReportActivity(_) => ("REPORT_ACTIVITY", Anyone),
+        Op::ListEvents(_) => ("LIST_EVENTS", Anyone),
+        Op::GetCapacityHistory(_) => ("GET_CAPACITY_HISTORY", Anyone),
         Op::CloseContainers(_) => ("CLOSE_CONTAINER", Admin),
         Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", Admin),
         Op::ReconcileContainers(_) => ("RECONCILE_CONTAINER", Admin),

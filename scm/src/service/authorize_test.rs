@@ -36,6 +36,7 @@ const OPERATIONS: [(&str, &str); 6] = [
     (
         HOLDERS,
         "get_containers locate_containers get_replicas safe_mode_status list_nodes list_containers status \
+         get_overview get_activity report_activity list_events get_capacity_history \
          replication_status container_balancer_status rollback_status describe_group sync_trust renew_certificate",
     ),
     (

@@ -40,6 +40,9 @@ pub(super) async fn allocate(scm: &Scm, call: Call, request: &wire::AllocateBloc
     };
     if result.as_ref().is_err_and(|error| error.code != ErrorCode::NotLeader) {
         scm.metrics.allocations_refused.increment(1);
+        if let Ok(replication) = request.replication.parse::<Replication>() {
+            *scm.observations.refused_allocation.lock() = Some((scm.env.clock.boot(), replication));
+        }
     }
     result
 }

@@ -20,6 +20,7 @@ use crate::core::security::holders::require_unrevoked;
 use crate::log::Call;
 use crate::rollback::{self, calls as marks};
 use crate::scm::Scm;
+use crate::status::{activity, overview, recorder};
 
 /// Serves [`ScmRequest`]s.
 pub(crate) struct RequestHandler(pub Arc<Scm>);
@@ -86,6 +87,7 @@ impl RequestHandler {
         match op {
             Op::AllocateBlocks(request) => marks::with_marks(scm, block::allocate(scm, id, &request).await?),
             Op::CompareMarks(request) => {
+                scm.observations.saw_om_leader(request.om_leader_term, call.peer.address);
                 marks::compare(scm, &request).await.map(scm_response::Op::MarksCompared).map(encode)
             }
             Op::RollbackStatus(_) => marks::status(scm).await.map(scm_response::Op::Rollback).map(encode),
@@ -169,6 +171,20 @@ impl RequestHandler {
             | Op::SecurityStatus(_) => {
                 let caller = call.peer.certificate().ok_or_else(|| Error::internal("the caller has no certificate"))?;
                 security::dispatch(scm, caller, &op).await.map(encode)
+            }
+            Op::GetOverview(_) => overview::get(scm).await.map(scm_response::Op::Overview).map(encode),
+            Op::ReportActivity(report) => {
+                activity::report(scm, &call.peer, report).map(|()| encode(scm_response::Op::Empty(Empty {})))
+            }
+            Op::GetActivity(_) => {
+                let activity = scm.observations.activity.lock().summarize(scm.env.clock.boot());
+                Ok(encode(scm_response::Op::Activity(activity)))
+            }
+            Op::ListEvents(request) => {
+                recorder::list_events(scm, &request).await.map(scm_response::Op::Events).map(encode)
+            }
+            Op::GetCapacityHistory(_) => {
+                recorder::capacity_history(scm).await.map(scm_response::Op::CapacityHistory).map(encode)
             }
             Op::AnnounceGateway(request) => super::gateways::announce(scm, request, call.peer.address)
                 .await

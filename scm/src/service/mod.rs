@@ -21,6 +21,6 @@ pub mod heartbeat;
 mod holdings;
 mod locate;
 mod node_checks;
-mod nodes;
+pub mod nodes;
 pub mod repair_control;
 mod security;

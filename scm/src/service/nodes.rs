@@ -18,7 +18,7 @@ use crate::scm::{Scm, storage_error};
 use crate::tables::node::{self, Node};
 use crate::tables::operational_state::{self, OperationalState};
 
-pub(super) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wire::NodeList> {
+pub(crate) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wire::NodeList> {
     scm.log.read_barrier().await?;
     let mut waits = if request.waits { decommission_status::blockers(scm).await? } else { BTreeMap::new() };
     let nodes = registered_nodes(scm)?;
@@ -69,7 +69,7 @@ pub(super) async fn list(scm: &Arc<Scm>, request: &wire::ListNodes) -> Result<wi
     })
 }
 
-fn describe_waits(waits: Blockers, nodes: &BTreeMap<DatanodeId, Node>) -> Vec<wire::Wait> {
+pub(crate) fn describe_waits(waits: Blockers, nodes: &BTreeMap<DatanodeId, Node>) -> Vec<wire::Wait> {
     let to_wire = |(reason, BlockerGroup { containers, bytes, examples: some, awaited_nodes: on }): (
         WaitReason,
         BlockerGroup,

@@ -7,6 +7,7 @@
 pub mod container;
 pub mod container_mark;
 pub mod deleted_block;
+pub mod history;
 pub mod marks;
 pub mod node;
 pub mod operational_state;

@@ -9,5 +9,5 @@ pub use audit::{Outcome, Protocol, Record, Source, audit, audit_from, audit_with
 pub use ozone_telemetry::{
     Collector, DefaultAudit, LogFilter, LogFormat, LogSettings, RateLimit, Span, TelemetryConfig, TelemetryError,
     describe_metrics, flush_audit, init, init_with, install_metrics, install_tracer, json, render_metrics, reopen_logs,
-    set_log_filter,
+    set_log_filter, traffic,
 };

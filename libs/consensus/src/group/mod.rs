@@ -455,6 +455,13 @@ impl<E: Executor> Group<E> {
         self.send_request(ControlRequest::Status).await
     }
 
+    /// Returns the space of the file system that holds this member's state, or `None` if it cannot be read.
+    pub(crate) async fn disk_space(&self) -> Option<ozone_common::env::Space> {
+        let dirs = self.snapshots.clone();
+        let space = tokio::task::spawn_blocking(move || dirs.space()).await.unwrap_or_else(|error| Err(error.into()));
+        space.inspect_err(|error| tracing::debug!(%error, "failed to read the free space of the member's disk")).ok()
+    }
+
     /// Returns the problems found by the last health check, which is at most one second old.
     pub fn problems(&self) -> Problems {
         self.shared.problems()

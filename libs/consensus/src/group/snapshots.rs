@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use ozone_common::checksum::crc32c;
-use ozone_common::env::{DirectoryLock, Disk};
+use ozone_common::env::{DirectoryLock, Disk, Space};
 use ozone_kvstore::Store;
 
 use super::StopReason;
@@ -69,6 +69,11 @@ pub(super) struct SnapshotOutcome {
 impl GroupDirs {
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         Self { disk, dir }
+    }
+
+    /// Returns the space of the file system that holds the directory. Blocks on disk I/O.
+    pub fn space(&self) -> io::Result<Space> {
+        self.disk.space(&self.dir)
     }
 
     /// Returns the group's root directory.

@@ -25,7 +25,11 @@ pub async fn administer<E: Executor>(group: &Group<E>, command: GroupCommand) ->
         Some(Command::RepairTime(admin_ms)) => group.change_time(TimeChange::Repair, admin_ms).await?,
         None => return Err(Error::invalid("unknown admin command; the server may be older than the client")),
     }
-    describe(group).await
+    let description = describe(group).await?;
+    Ok(match group.disk_space().await {
+        Some(space) => Description { disk_capacity: space.capacity, disk_available: space.available, ..description },
+        None => description,
+    })
 }
 
 /// Returns the group as this member sees it, in its wire form.
@@ -50,7 +54,7 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
         applied: state.applied,
         clock_ahead_ms: state.clock_ahead_ms,
     };
-    let GroupStatus { group, report, health, .. } = status;
+    let GroupStatus { id, group, report, health, .. } = status;
     Ok(Description {
         founder: group.founder.0,
         term: group.term,
@@ -66,5 +70,8 @@ pub(super) async fn describe<E: Executor>(group: &Group<E>) -> Result<Descriptio
         time: Some(time),
         problems: [problems.errors, problems.warnings].concat(),
         unfounded: None,
+        responder: id.0,
+        disk_capacity: 0,
+        disk_available: 0,
     })
 }

@@ -183,6 +183,21 @@ impl SessionClient {
         Ok(Self { shared, _driver: Arc::new(token.drop_guard()) })
     }
 
+    /// Returns a new session with the same identity that connects only to `address`, unless a call is redirected.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the address is malformed.
+    pub fn with_member(&self, address: &str) -> Result<Self, Error> {
+        let Shared { service, identity, env, options, .. } = &*self.shared;
+        let options = SessionOptions { follow_members: false, ..options.clone() };
+        Self::connect(*service, vec![address.to_owned()], identity.clone(), env.clone(), options)
+    }
+
+    /// Returns the members that the service has reported, followed by the other configured addresses.
+    pub fn addresses(&self) -> Vec<String> {
+        self.shared.members.with_seeds(&self.shared.seeds)
+    }
+
     /// Returns the current client ID. It changes only if the server expires the session.
     pub fn client_id(&self) -> ClientId {
         self.shared.state.lock().client

@@ -117,6 +117,7 @@ impl Schedule {
             last_success.set((progress.last_success_ms.unwrap_or(0) / 1000) as f64);
             overdue.set(f64::from(u8::from(warning.is_some())));
             host.set_warning(warning);
+            host.set_last_backup(progress.last_success_ms);
             sleep(TICK).await;
         }
     }

@@ -4,6 +4,7 @@ use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::replication::Replication;
 use ozone_kvstore::{Read, Table};
 use ozone_scm::tables::container::{self, ContainerState};
+use ozone_scm::tables::history::{self, Numbered};
 use ozone_scm::tables::security::{self, NamedRow};
 use ozone_scm::tables::{container_mark, deleted_block, node, operational_state, packing, sequence, switch};
 use prost::Message;
@@ -29,6 +30,9 @@ rows! {
     security::Revocation { role revoked_ms }
     security::Token { role id expires_ms uses used created_by root, secret hash }
     security::Binding { id }
+    history::Condition { state since_ms }
+    history::Event { time_ms kind severity message }
+    history::Sample { time_ms capacity used available }
 }
 
 impl ToJson for ContainerState {
@@ -87,6 +91,9 @@ fn decode_sequence(key: &[u8], value: &[u8]) -> Decoded {
         _ if starts_with(security::Revocation::PREFIX) => message::<security::Revocation>(value),
         _ if starts_with(security::Token::PREFIX) => message::<security::Token>(value),
         _ if starts_with(security::Binding::PREFIX) => message::<security::Binding>(value),
+        _ if starts_with(history::CONDITION_PREFIX) => message::<history::Condition>(value),
+        _ if starts_with(history::Event::PREFIX) => message::<history::Event>(value),
+        _ if starts_with(history::Sample::PREFIX) => message::<history::Sample>(value),
         _ if ["timeline", "om_mark", "datanode/", "recovery"].into_iter().any(starts_with) => {
             Ok(Some(text(value).into()))
         }

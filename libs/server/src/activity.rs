@@ -1,0 +1,155 @@
+//! Reports a role's request rates, version and alerts to the SCM, for `ozone admin status` and the console.
+//!
+//! The calls also keep a session with the SCMs open, on which a role without certificates learns their addresses.
+
+use std::time::Duration;
+
+use ozone_client::CallContext;
+use ozone_client::proto::scm::v1::{ReportActivity, RoleAlert};
+use ozone_client::scm::Scm;
+use ozone_common::Error;
+use ozone_common::env::Env;
+use ozone_common::telemetry::render_metrics;
+use ozone_common::telemetry::traffic::{self, Counts};
+use ozone_rpc::Credentials;
+use ozone_rpc::address::port_of;
+
+use crate::{Role, Settings};
+
+/// Interval and timeout of the reports.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// The metrics behind the alerts are read for every so many reports.
+const REPORTS_PER_ALERT_CHECK: u64 = 15;
+/// How long the queue of notifications may go without shrinking, and how long dropped ones are reported.
+const NOTIFICATION_WINDOW: Duration = Duration::from_secs(5 * 60);
+
+/// Returns a future that reports until it is dropped, or that ends at once if the role serves no clients.
+///
+/// # Errors
+/// `InvalidArgument` if an address is malformed.
+pub(crate) fn report_activity(
+    role: Role,
+    settings: &Settings,
+    credentials: &Credentials,
+    env: &Env,
+) -> Result<impl Future<Output = ()> + Send + use<>, Error> {
+    let port = |binds: &[&String]| binds.iter().find_map(|bind| port_of(bind)).map_or(0, u32::from);
+    let source = match role {
+        Role::S3g => Some(("s3", &traffic::S3, port(&[&settings.s3.bind, &settings.s3.tls_bind]))),
+        Role::Httpfs => Some(("fs", &traffic::FS, port(&[&settings.fs.rpc_bind, &settings.fs.bind]))),
+        Role::Om(_) => Some(("om", &traffic::OM, port(&[&settings.om.rpc_bind]))),
+        Role::Datanode(_) => Some(("datanode", &traffic::DATANODE, 0)),
+        _ => None,
+    };
+    let addresses = settings.scm_addresses(role);
+    let source = source.filter(|_| !addresses.is_empty());
+    let scm = source.map(|_| Scm::connect(addresses, credentials, env.clone())).transpose()?;
+    let clock = env.clock.clone();
+    Ok(async move {
+        let (Some(scm), Some((service, meter, port))) = (scm, source) else { return };
+        let mut interval = tokio::time::interval(INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut since, mut watcher, mut alerts) = (clock.boot(), AlertWatcher::default(), Vec::new());
+        for number in 0_u64.. {
+            interval.tick().await;
+            // Another role in this process may have begun to count earlier, so the first period is never short.
+            let now = clock.boot();
+            let period = now.saturating_sub(std::mem::replace(&mut since, now)).max(INTERVAL);
+            let Counts { latencies, errors, bytes_in, bytes_out } = meter.take();
+            if number % REPORTS_PER_ALERT_CHECK == 1 && service != "datanode" {
+                match tokio::task::spawn_blocking(render_metrics).await {
+                    Ok(metrics) => alerts = watcher.check(service, &metrics, now),
+                    Err(error) => tracing::warn!(%error, "failed to read the metrics"),
+                }
+            }
+            let report = ReportActivity {
+                service: service.to_owned(),
+                port,
+                version: ozone_rpc::version().to_owned(),
+                interval_ms: u32::try_from(period.as_millis()).unwrap_or(u32::MAX),
+                latencies,
+                errors,
+                bytes_in,
+                bytes_out,
+                alerts: alerts.iter().map(|alert| i32::from(*alert)).collect(),
+            };
+            // Only the leader serves this call, so the session does not stay with a member that was removed.
+            if let Err(error) = scm.report_activity(&CallContext::new("activity", None, INTERVAL), report).await {
+                tracing::debug!(%error, "failed to report the activity to the SCM");
+            }
+        }
+    })
+}
+
+/// Derives alerts from a role's metrics. Times are on the boot clock.
+#[derive(Default)]
+struct AlertWatcher {
+    /// The length of the notification queues, and when they last were empty or shrank.
+    queued: Option<(f64, Duration)>,
+    /// The number of dropped notifications, and when it last rose.
+    dropped: (f64, Option<Duration>),
+}
+
+impl AlertWatcher {
+    fn check(&mut self, service: &str, metrics: &str, now: Duration) -> Vec<RoleAlert> {
+        let broken = |name| Vec::from_iter((total(metrics, name) > 0.0).then_some(RoleAlert::CertificateBroken));
+        match service {
+            "s3" => broken("ozone_s3g_certificate_broken"),
+            "fs" => broken("ozone_fs_certificate_broken"),
+            _ => self.check_notifications(metrics, now),
+        }
+    }
+
+    fn check_notifications(&mut self, metrics: &str, now: Duration) -> Vec<RoleAlert> {
+        let (queued, dropped) =
+            (total(metrics, "ozone_om_events_queued"), total(metrics, "ozone_om_events_dropped_total"));
+        let stuck = self.queued.filter(|(before, _)| *before > 0.0 && queued >= *before);
+        let stuck_since = stuck.map_or(now, |(_, since)| since);
+        self.queued = Some((queued, stuck_since));
+        if dropped > self.dropped.0 {
+            self.dropped = (dropped, Some(now));
+        }
+        let is_recent = |at: Duration| now.saturating_sub(at) < NOTIFICATION_WINDOW;
+        let alerts = [
+            (!is_recent(stuck_since)).then_some(RoleAlert::NotificationsStuck),
+            self.dropped.1.is_some_and(is_recent).then_some(RoleAlert::NotificationsDropped),
+        ];
+        alerts.into_iter().flatten().collect()
+    }
+}
+
+/// Returns the sum of a metric's series in the Prometheus text format.
+fn total(metrics: &str, name: &str) -> f64 {
+    let series = metrics.lines().filter_map(|line| line.strip_prefix(name)).filter(|rest| rest.starts_with([' ', '{']));
+    series.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use RoleAlert::{CertificateBroken, NotificationsDropped, NotificationsStuck};
+
+    use super::*;
+
+    #[test]
+    fn alerts_follow_the_metrics() {
+        let mut watcher = AlertWatcher::default();
+        for (minute, queued, dropped, expected) in [
+            (0, 0, 0, &[][..]),
+            (10, 5, 0, &[]),
+            (14, 9, 0, &[]),
+            (15, 9, 2, &[NotificationsStuck, NotificationsDropped]),
+            (16, 8, 2, &[NotificationsDropped]),
+            (20, 0, 2, &[]),
+            (30, 0, 2, &[]),
+        ] {
+            let metrics = format!(
+                "ozone_om_events_queued{{target=\"a b\"}} {queued}\nozone_om_events_queued_other 7\n\
+                 ozone_om_events_dropped_total {dropped}\n"
+            );
+            assert_eq!(watcher.check("om", &metrics, Duration::from_secs(minute * 60)), expected, "minute {minute}");
+        }
+        let metrics = "ozone_s3g_certificate_broken 1\nozone_fs_certificate_broken 0\n";
+        assert_eq!(watcher.check("s3", metrics, Duration::ZERO), [CertificateBroken]);
+        assert!(watcher.check("fs", metrics, Duration::ZERO).is_empty());
+    }
+}

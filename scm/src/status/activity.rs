@@ -1,0 +1,141 @@
+//! The latest activity report of each role, and the request rates of the cluster that follow from them.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use ozone_common::id::ClientId;
+use ozone_common::telemetry::traffic::BUCKETS;
+use ozone_common::{Error, ErrorCode, Result};
+use ozone_proto::scm::v1::{ActiveRole, Activity, ReportActivity, ServiceRates};
+use ozone_rpc::pki::CertificateRole;
+use ozone_rpc::session::Peer;
+
+use crate::scm::Scm;
+
+/// How long a role is listed after its last report.
+const LISTED_FOR: Duration = Duration::from_secs(10);
+/// How long a report's rates count. Roles report every 2 s.
+const COUNTED_FOR: Duration = Duration::from_secs(4);
+/// LIMIT: maximum number of roles whose reports are kept.
+const ROLES_MAX: usize = 20_000;
+/// LIMIT: maximum length of a report's version in bytes, and maximum number of its alerts.
+const FIELD_MAX: usize = 100;
+
+/// Checks and stores a role's report.
+pub(crate) fn report(scm: &Scm, peer: &Peer, report: ReportActivity) -> Result<()> {
+    let role = match report.service.as_str() {
+        "s3" => CertificateRole::S3Gateway,
+        "fs" => CertificateRole::FsGateway,
+        "om" => CertificateRole::Om,
+        "datanode" => CertificateRole::Datanode,
+        _ => return Err(Error::invalid("the report's service must be s3, fs, om or datanode")),
+    };
+    if !peer.certificate().map_or(peer.authenticated, |subject| subject.role == role) {
+        return Err(Error::new(ErrorCode::PermissionDenied, format!("only the role {role} may report this activity")));
+    }
+    let is_bounded = report.latencies.len() <= BUCKETS && report.version.len().max(report.alerts.len()) <= FIELD_MAX;
+    let port = u16::try_from(report.port).ok().filter(|_| is_bounded && report.interval_ms > 0);
+    let port = port.ok_or_else(|| Error::invalid("a field of the activity report is out of range"))?;
+    let address = peer.address.map(|ip| SocketAddr::new(ip.to_canonical(), port).to_string()).unwrap_or_default();
+    scm.observations.activity.lock().insert(peer.client, address, report, scm.env.clock.boot())
+}
+
+struct Entry {
+    address: String,
+    report: ReportActivity,
+    /// The boot time at which the report arrived.
+    at: Duration,
+}
+
+/// The latest report on each session.
+#[derive(Default)]
+pub(crate) struct Reports(BTreeMap<ClientId, Entry>);
+
+impl Reports {
+    fn insert(&mut self, client: ClientId, address: String, report: ReportActivity, now: Duration) -> Result<()> {
+        if self.0.len() >= ROLES_MAX && !self.0.contains_key(&client) {
+            return Err(Error::new(ErrorCode::LimitExceeded, format!("more than {ROLES_MAX} roles report activity")));
+        }
+        self.0.insert(client, Entry { address, report, at: now });
+        Ok(())
+    }
+
+    /// Drops the reports of roles that have stopped.
+    pub fn expire(&mut self, now: Duration) {
+        self.0.retain(|_, entry| now.saturating_sub(entry.at) < LISTED_FOR);
+    }
+
+    /// Returns the sum of the recent reports.
+    pub fn summarize(&mut self, now: Duration) -> Activity {
+        self.expire(now);
+        let mut entries: Vec<&Entry> = self.0.values().collect();
+        // The newest report from an address replaces that of the process before a restart.
+        entries.sort_by_key(|entry| entry.at);
+        let (mut services, mut roles) = (BTreeMap::<&str, ServiceRates>::new(), BTreeMap::new());
+        for Entry { address, report, at } in entries {
+            let ReportActivity { service, version, alerts, .. } = report;
+            if matches!(service.as_str(), "s3" | "fs") || !alerts.is_empty() {
+                let (version, alerts) = (version.clone(), alerts.clone());
+                let role = ActiveRole { service: service.clone(), address: address.clone(), version, alerts };
+                roles.insert((service, address), role);
+            }
+            if now.saturating_sub(*at) < COUNTED_FOR {
+                let empty = || ServiceRates { service: service.clone(), ..ServiceRates::default() };
+                add(services.entry(service.as_str()).or_insert_with(empty), report);
+            }
+        }
+        Activity { services: services.into_values().collect(), roles: roles.into_values().collect() }
+    }
+}
+
+fn add(rates: &mut ServiceRates, report: &ReportActivity) {
+    let per_second = |count: u64| count as f64 * 1000.0 / f64::from(report.interval_ms);
+    rates.latencies.resize(rates.latencies.len().max(report.latencies.len()), 0.0);
+    for (rate, count) in rates.latencies.iter_mut().zip(&report.latencies) {
+        *rate += per_second(*count);
+    }
+    rates.errors += per_second(report.errors);
+    rates.bytes_in += per_second(report.bytes_in);
+    rates.bytes_out += per_second(report.bytes_out);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(n: usize) -> ClientId {
+        ClientId::from_bytes((n as u128).to_be_bytes())
+    }
+
+    #[test]
+    fn sums_recent_rates_and_lists_each_gateway_once() {
+        let mut reports = Reports::default();
+        for (n, service, address, version, second, interval_ms, latencies) in [
+            (9, "s3", "a", "old", 0, 2000, vec![1000]),
+            (1, "s3", "a", "new", 4, 2000, vec![2, 4]),
+            (2, "s3", "b", "new", 5, 500, vec![0, 1, 1]),
+            (3, "datanode", "c", "new", 5, 1000, vec![7]),
+        ] {
+            let (service, version) = (service.to_owned(), version.to_owned());
+            let report =
+                ReportActivity { service, version, interval_ms, latencies, bytes_in: 10, ..Default::default() };
+            reports.insert(client(n), address.into(), report, Duration::from_secs(second)).unwrap();
+        }
+        let Activity { services, roles } = reports.summarize(Duration::from_secs(6));
+        let rates: Vec<_> = services.iter().map(|rates| (rates.latencies.clone(), rates.bytes_in)).collect();
+        assert_eq!(rates, [(vec![7.0], 10.0), (vec![1.0, 4.0, 2.0], 25.0)]);
+        let listed: Vec<_> = roles.iter().map(|role| (role.address.as_str(), role.version.as_str())).collect();
+        assert_eq!(listed, [("a", "new"), ("b", "new")]);
+        assert_eq!(reports.summarize(Duration::from_secs(15)), Activity::default());
+    }
+
+    #[test]
+    fn refuses_only_new_roles_at_the_limit() {
+        let mut reports = Reports::default();
+        let mut insert = |n| reports.insert(client(n), String::new(), ReportActivity::default(), Duration::ZERO);
+        (0..ROLES_MAX).for_each(|n| insert(n).unwrap());
+        assert_eq!(insert(ROLES_MAX).unwrap_err().code, ErrorCode::LimitExceeded);
+        insert(0).unwrap();
+    }
+}

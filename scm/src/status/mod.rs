@@ -1,0 +1,58 @@
+//! What the SCM collects for `ozone admin status` and the console (docs/operations/status.md).
+//!
+//! `overview` answers from the last health check and the datanodes' reports. `activity` keeps the roles' request rates
+//! in memory. `recorder` stores events, which `events` derives, and capacity samples in the replicated tables.
+
+pub(crate) mod activity;
+mod events;
+pub(crate) mod overview;
+pub(crate) mod progress;
+pub(crate) mod recorder;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ozone_common::id::DatanodeId;
+use ozone_common::replication::Replication;
+use parking_lot::Mutex;
+
+use crate::scm::Scm;
+
+/// Observations that serve only the status. They are soft state, and each lock is held only briefly.
+#[derive(Default)]
+pub(crate) struct Observations {
+    pub activity: Mutex<activity::Reports>,
+    /// The term and the address of the last OM that called as the leader.
+    pub om_leader: Mutex<(u64, Option<IpAddr>)>,
+    /// The boot time and the replication of the last allocation that failed.
+    pub refused_allocation: Mutex<Option<(Duration, Replication)>>,
+    /// The time of the last backup, in UTC milliseconds, if the schedule knows it.
+    pub last_backup_ms: Mutex<Option<u64>>,
+}
+
+impl Observations {
+    /// Records that the OM at `address` leads in `term`. A follower passes 0.
+    pub fn saw_om_leader(&self, term: u64, address: Option<IpAddr>) {
+        if term != 0 {
+            *self.om_leader.lock() = (term, address);
+        }
+    }
+}
+
+/// The state that a health check was based on. The check's report is outdated once that state changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct CheckBasis {
+    pub term: u64,
+    /// The boot time at which the check began.
+    pub at: Duration,
+    /// The datanodes that were STALE or DEAD.
+    pub stale: BTreeSet<DatanodeId>,
+    /// The result of [`reporting_datanodes`].
+    pub reporting: BTreeSet<DatanodeId>,
+}
+
+/// Returns the datanodes that are connected and have reported all their replicas.
+pub(crate) fn reporting_datanodes(scm: &Scm) -> BTreeSet<DatanodeId> {
+    scm.observed.lock().nodes.iter().filter(|(_, node)| node.is_report_current).map(|(id, _)| id).collect()
+}

@@ -1,0 +1,227 @@
+//! Answers `GetOverview`, and decides whether the last health check still describes the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ozone_common::Result;
+use ozone_proto::common::v1::NodeAddress;
+use ozone_proto::scm::v1 as wire;
+use ozone_rpc::pki::{BACKDATE_MS, CertificateRole};
+
+use super::{events, reporting_datanodes};
+use crate::execute::decommission_status::repair_blockers;
+use crate::executor::address;
+use crate::observe::node_health::NodeHealth;
+use crate::observe::usage::Usage;
+use crate::scm::{Scm, storage_error};
+use crate::service::{admin, nodes};
+use crate::tables::history::{Condition, Numbered, Sample};
+use crate::tables::node::{self, Node};
+use crate::tables::operational_state::{self, OperationalState};
+use crate::tables::security::{Holder, Issued, NamedRow, Revocation};
+use crate::{rollback, tables};
+
+/// A health check is outdated if the next one is this much overdue.
+const CHECK_DELAY_MAX: Duration = Duration::from_secs(10);
+/// How long a failed allocation is reported if its cause persists.
+const ALLOCATION_ERROR_TTL: Duration = Duration::from_secs(5 * 60);
+/// The number of hourly samples from which the growth is estimated.
+const TREND_SAMPLES: usize = 7 * 24;
+/// LIMIT: maximum number of expiring certificates in an overview.
+const EXPIRING_MAX: usize = 100;
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// The datanodes, and how far the health report can be relied on.
+pub(super) struct Knowledge {
+    /// The datanodes that have not been removed.
+    pub nodes: Vec<(Node, OperationalState)>,
+    /// See [`wire::Overview::is_checked`].
+    is_checked: bool,
+    /// See [`wire::Overview::unconfirmed`].
+    unconfirmed: Vec<NodeAddress>,
+}
+
+impl Knowledge {
+    /// Reads the current state. ORDER: call this before reading the health report, which may then only be newer.
+    pub fn read(scm: &Scm) -> Result<Self> {
+        let (store, removed) = (scm.log.store(), scm.removed_datanodes()?);
+        let mut nodes = Vec::new();
+        for node in node::all(&*store).map_err(storage_error)?.into_iter().filter(|node| !removed.contains(&node.id)) {
+            let operation = operational_state::get(&*store, node.id).map_err(storage_error)?;
+            nodes.push((node, operation));
+        }
+        let now = scm.env.clock.boot();
+        let (stale, reporting) = (scm.stale_datanodes(now)?, reporting_datanodes(scm));
+        let term = scm.leadership.current().map(|leading| leading.term);
+        let age_max = scm.config.replication_interval.duration() + CHECK_DELAY_MAX;
+        let is_checked = {
+            let report = scm.replication_report.lock();
+            report.is_complete
+                && report.basis.as_ref().is_some_and(|basis| {
+                    let is_recent = Some(basis.term) == term && now.saturating_sub(basis.at) <= age_max;
+                    is_recent && basis.stale == stale && basis.reporting == reporting
+                })
+        };
+        // A datanode that hangs or is cut off keeps its stream open.
+        let silence_max = (scm.config.heartbeat.duration() * 3).max(scm.health_timeouts().stale / 3);
+        let observed = scm.observed.lock();
+        let is_unconfirmed = |(node, operation): &&(Node, OperationalState)| {
+            let last_heartbeat = observed.nodes.get(node.id).map_or(Duration::ZERO, |seen| seen.last_heartbeat);
+            let is_responding = reporting.contains(&node.id) && now.saturating_sub(last_heartbeat) <= silence_max;
+            let may_be_off = matches!(operation, OperationalState::Decommissioned | OperationalState::InMaintenance(_));
+            !(is_responding || may_be_off || stale.contains(&node.id))
+        };
+        let unconfirmed = nodes.iter().filter(is_unconfirmed).map(|(node, _)| address(node)).collect();
+        Ok(Self { nodes, is_checked, unconfirmed })
+    }
+
+    /// Returns whether a container that the health report counts as healthy is known to be so.
+    pub const fn is_confirmed(&self) -> bool {
+        self.is_checked && self.unconfirmed.is_empty()
+    }
+}
+
+pub(crate) async fn get(scm: &Arc<Scm>) -> Result<wire::Overview> {
+    scm.log.read_barrier().await?;
+    let behind = rollback::check_behind(scm).await?.unwrap_or_default();
+    let knowledge = Knowledge::read(scm)?;
+    let containers = admin::replication_status(scm).await?;
+    let datanodes = nodes::list(scm, &wire::ListNodes { waits: true }).await?.nodes;
+    let (mut repair, mut repair_waits) = (None, Vec::new());
+    if containers.under_replicated > 0 {
+        repair_waits = nodes::describe_waits(repair_blockers(scm).await?, &admin::registered_nodes(scm)?);
+        repair = Some(repair_progress(scm)?);
+    }
+    let rolled_back = tables::marks::rolled_back(&*scm.log.store()).map_err(storage_error)?;
+    let rolled_back = knowledge.nodes.iter().filter(|(node, _)| rolled_back.iter().any(|(id, _)| *id == node.id));
+    let now = scm.env.clock.boot();
+    let backup_warning = scm.backup_warning.lock().clone().unwrap_or_default();
+    let topology_warning = scm.topology_error.lock().clone().unwrap_or_default();
+    let activity = scm.observations.activity.lock().summarize(now);
+    Ok(wire::Overview {
+        now_ms: scm.now_ms(),
+        containers: Some(containers),
+        is_checked: knowledge.is_checked,
+        unconfirmed: knowledge.unconfirmed.clone(),
+        nodes: datanodes,
+        repair,
+        repair_waits,
+        safe_mode: scm.safe_mode_reasons(),
+        behind,
+        rolled_back: rolled_back.map(|(node, _)| address(node)).collect(),
+        allocation_error: allocation_error(scm, now)?,
+        backup_warning,
+        topology_warning,
+        expiring: expiring_certificates(scm)?,
+        capacity: capacity_samples(scm, &knowledge, TREND_SAMPLES)?,
+        activity: Some(activity),
+        dead_after_ms: scm.config.dead_after.as_millis(),
+    })
+}
+
+/// Returns why the last refused allocation would still be refused, or an empty string.
+fn allocation_error(scm: &Scm, now: Duration) -> Result<String> {
+    let refused = *scm.observations.refused_allocation.lock();
+    let Some((_, replication)) = refused.filter(|(at, _)| now.saturating_sub(*at) < ALLOCATION_ERROR_TTL) else {
+        return Ok(String::new());
+    };
+    Ok(scm.usable_datanodes(replication, &[])?.err().map(|lack| lack.to_string()).unwrap_or_default())
+}
+
+fn repair_progress(scm: &Scm) -> Result<wire::RepairProgress> {
+    let condition = Condition::get(&*scm.log.store(), events::REPAIR).map_err(storage_error)?;
+    let progress = scm.replication_report.lock().progress;
+    Ok(wire::RepairProgress {
+        since_ms: condition.filter(|repair| repair.state == events::ON).map_or(0, |repair| repair.since_ms),
+        bytes_left: progress.bytes_left,
+        containers_at_peak: progress.containers_at_peak,
+        bytes_at_peak: progress.bytes_at_peak,
+        left_ms: progress.left_ms(),
+    })
+}
+
+/// Returns the space of the datanodes that are in service and not DEAD.
+pub(super) fn current_capacity(scm: &Scm, knowledge: &Knowledge) -> Sample {
+    let (now, timeouts) = (scm.env.clock.boot(), scm.health_timeouts());
+    let mut sum = Sample { time_ms: scm.now_ms(), ..Sample::default() };
+    let observed = scm.observed.lock();
+    let in_service = knowledge.nodes.iter().filter(|(_, operation)| *operation == OperationalState::InService);
+    let seen = in_service.filter_map(|(node, _)| observed.nodes.get(node.id));
+    for node in seen.filter(|node| node.health(now, &timeouts) != NodeHealth::Dead) {
+        let usage = Usage::from_volumes(&node.volumes);
+        sum.capacity = sum.capacity.saturating_add(usage.capacity);
+        sum.used = sum.used.saturating_add(usage.used);
+        sum.available = sum.available.saturating_add(usage.available);
+    }
+    sum
+}
+
+/// Returns the last `limit` stored samples, oldest first, and then the current values.
+pub(super) fn capacity_samples(scm: &Scm, knowledge: &Knowledge, limit: usize) -> Result<Vec<wire::CapacitySample>> {
+    let stored = Sample::latest(&*scm.log.store(), u64::MAX, limit).map_err(storage_error)?;
+    let mut samples = vec![current_capacity(scm, knowledge)];
+    for (_, sample) in stored {
+        // A repair of the group's time can leave samples that are out of order.
+        if samples.last().is_some_and(|later| sample.time_ms < later.time_ms) {
+            samples.push(sample);
+        }
+    }
+    let to_wire = |Sample { time_ms, capacity, used, available }: Sample| wire::CapacitySample {
+        time_ms,
+        capacity,
+        used,
+        available,
+    };
+    Ok(samples.into_iter().rev().map(to_wire).collect())
+}
+
+/// Returns the certificates of admins, and of roles that this leader has seen, that expire soon.
+fn expiring_certificates(scm: &Scm) -> Result<Vec<wire::ExpiringCertificate>> {
+    let (store, now_ms) = (scm.log.store(), scm.now_ms());
+    let mut expiring = Vec::new();
+    for (id, Holder { role, latest, .. }) in Holder::all(&*store).map_err(storage_error)? {
+        let is_admin = role == CertificateRole::Admin.name();
+        if expires_soon(&latest, is_admin, now_ms)
+            && (is_admin || scm.security.has_polled(&id))
+            && Revocation::get(&*store, &id).map_err(storage_error)?.is_none()
+        {
+            expiring.push(wire::ExpiringCertificate { id, role, not_after_ms: latest.not_after_ms });
+        }
+    }
+    expiring.sort_by_key(|certificate| certificate.not_after_ms);
+    expiring.truncate(EXPIRING_MAX);
+    Ok(expiring)
+}
+
+/// Returns whether a certificate is in the last sixth of its lifetime and in its last 30 days. A role renews earlier.
+/// An admin's certificate for less than a week is meant to expire.
+fn expires_soon(certificate: &Issued, is_admin: bool, now_ms: u64) -> bool {
+    let lifetime_ms = certificate.not_after_ms.saturating_sub(certificate.not_before_ms + BACKDATE_MS);
+    let left_ms = certificate.not_after_ms.saturating_sub(now_ms);
+    (1..(lifetime_ms / 6).min(30 * DAY_MS)).contains(&left_ms) && !(is_admin && lifetime_ms < 7 * DAY_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_expires_soon_only_after_its_renewal_was_due() {
+        for (lifetime_days, day, is_admin, expected) in [
+            (30, 24, false, false),
+            (30, 26, false, true),
+            (30, 31, false, false),
+            (365, 334, true, false),
+            (365, 336, true, true),
+            (6, 5, false, true),
+            (6, 5, true, false),
+        ] {
+            let certificate = Issued { not_after_ms: lifetime_days * DAY_MS, ..Issued::default() };
+            assert_eq!(
+                expires_soon(&certificate, is_admin, day * DAY_MS + 1),
+                expected,
+                "day {day} of {lifetime_days}"
+            );
+        }
+    }
+}
