@@ -1,5 +1,7 @@
 //! Compiles the `.proto` files with `protox`, so that building does not require `protoc`.
 
+use prost::Message;
+
 const FILES: &[&str] = &[
     "common/v1/common.proto",
     "consensus/v1/consensus.proto",
@@ -15,12 +17,14 @@ const FILES: &[&str] = &[
     "om/v1/acl.proto",
     "om/v1/delegation.proto",
     "om/v1/identity.proto",
+    "om/v1/service.proto",
     "om/v1/setting.proto",
     "scm/v1/scm.proto",
     "scm/v1/label.proto",
     "scm/v1/nodes.proto",
     "scm/v1/rollback.proto",
     "scm/v1/security.proto",
+    "scm/v1/service.proto",
     "scm/v1/status.proto",
     "datanode/v1/data.proto",
     "rpc/v1/session.proto",
@@ -38,13 +42,25 @@ const SECRET_MESSAGES: &[&str] = &[
     ".ozone.scm.v1.KeyVersion",
 ];
 
+#[expect(clippy::disallowed_methods, reason = "a build script writes no user data")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in FILES {
         println!("cargo::rerun-if-changed={file}");
     }
     // Use relative paths: Cargo runs this script in the package's directory, which may have moved since the script was
     // compiled.
-    let descriptors = protox::compile(FILES, ["."])?;
+    let mut descriptors = protox::compile(FILES, ["."])?;
+
+    // Reflection serves the comments. The positions of all other elements would double the size.
+    let mut reflected = descriptors.clone();
+    for info in reflected.file.iter_mut().filter_map(|file| file.source_code_info.as_mut()) {
+        info.location.retain(|location| location.leading_comments.is_some() || location.trailing_comments.is_some());
+    }
+    let path = std::path::Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin");
+    std::fs::write(path, reflected.encode_to_vec())?;
+
+    // `ozone_rpc::typed` serves the typed services from their descriptors, so they need no generated code.
+    descriptors.file.retain(|file| !file.name().ends_with("/service.proto"));
     tonic_prost_build::configure().bytes(".").skip_debug(SECRET_MESSAGES).compile_fds(descriptors)?;
     Ok(())
 }

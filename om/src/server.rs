@@ -15,7 +15,7 @@ use ozone_proto::consensus::v1::members_server::MembersServer;
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{SessionConfig, service};
 use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
-use ozone_rpc::{channel, grpc, listener, status_http};
+use ozone_rpc::{channel, grpc, listener, status_http, typed};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -207,7 +207,18 @@ pub(crate) async fn serve<L: Log>(
     let om = Arc::new(Om::new(log, config, credentials.cluster, credentials.keys().clone(), env, scm).with_kms(kms));
     sessions.users = Some(om.clone());
     let tasks = om.tasks.clone();
-    let routes = members.into_iter().fold(grpc::Routes::new(service(sessions, om.clone())), grpc::Routes::add_service);
+    let routes = grpc::Routes::new(service(sessions.clone(), om.clone()));
+    let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
+    let member = om.clone();
+    let manager = typed::Manager {
+        api: &typed::OM,
+        config: sessions,
+        handler: om.clone(),
+        readiness: readiness_check(om.clone()),
+        is_leader: Box::new(move || member.log.state().leader),
+        tasks: tasks.clone(),
+    };
+    let routes = typed::add_services(routes, manager).await?;
     spawn_grpc_server(
         "OM",
         &tasks,

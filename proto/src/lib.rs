@@ -9,6 +9,9 @@ pub mod convert;
 pub mod inode;
 mod lifecycle;
 
+/// The encoded `FileDescriptorSet` of all `.proto` files, with their comments.
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// Implements `Debug` without any fields, for messages that contain secrets.
 macro_rules! redacted_debug {
     ($($message:ident),*) => {$(

@@ -14,7 +14,7 @@ use ozone_rpc::Credentials;
 use ozone_rpc::session::hello::PeerAuthenticator;
 use ozone_rpc::session::{SessionConfig, service};
 use ozone_rpc::startup::{Listeners, spawn_grpc_server, track_status_server};
-use ozone_rpc::{channel, grpc, listener, status_http};
+use ozone_rpc::{channel, grpc, listener, status_http, typed};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -196,7 +196,8 @@ pub(crate) async fn serve(
     let tls = credentials.tls().cloned();
     let mut sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, credentials, env, shutdown.clone());
     sessions.allow_clients = !scm.config.security_enabled;
-    let routes = grpc::Routes::new(service(sessions, Arc::new(RequestHandler(scm.clone())))).add_service(
+    let handler = Arc::new(RequestHandler(scm.clone()));
+    let routes = grpc::Routes::new(service(sessions.clone(), handler.clone())).add_service(
         HeartbeatsServer::new(heartbeats)
             .max_decoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX)
             .max_encoding_message_size(ozone_common::limits::RPC_MESSAGE_MAX),
@@ -209,6 +210,16 @@ pub(crate) async fn serve(
         None => routes,
     };
     let routes = members.into_iter().fold(routes, grpc::Routes::add_service);
+    let member = scm.clone();
+    let manager = typed::Manager {
+        api: &typed::SCM,
+        config: sessions,
+        handler,
+        readiness: readiness(scm.clone()),
+        is_leader: Box::new(move || member.log.status().leader),
+        tasks: tasks.clone(),
+    };
+    let routes = typed::add_services(routes, manager).await?;
     spawn_grpc_server("SCM", &tasks, listeners.service, channel::high_fan_in_server(), routes, tls, shutdown.clone());
     tasks.spawn(leadership::run(scm.clone(), shutdown.clone()));
     tasks.spawn(rollback::monitor::run(scm.clone(), shutdown.clone()));

@@ -75,6 +75,11 @@ impl Authority {
     ) -> Result<Certificate, Error> {
         let mut params = base_params(&subject.id, now_ms, self.end_ms(now_ms, lifetime_ms)?)?;
         params.subject_alt_names = vec![SanType::URI(subject.to_string().try_into().map_err(signing_error)?)];
+        if matches!(subject.role, CertificateRole::Om | CertificateRole::Scm) {
+            // Standard gRPC clients verify a DNS name. It names the role, because the CA cannot verify host names.
+            let name = format!("{}.ozone.internal", subject.role);
+            params.subject_alt_names.push(SanType::DnsName(name.try_into().map_err(signing_error)?));
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

@@ -2,12 +2,14 @@
 //!
 //! Every service authenticates its peer with the first message of a request and ends the request if that fails. So the
 //! first message is limited in size and time, and a connection without a request is closed after a while. With
-//! TLS, a peer without a certificate can send only that message until the service responds.
+//! TLS, a peer without a certificate can send only that message until the service responds or has
+//! authenticated it by its metadata.
 
 use std::convert::Infallible;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -35,11 +37,16 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 use crate::session::hello::ConnectionInfo;
 use crate::status::to_status;
 use crate::tls::{Stream, Tls};
+use crate::typed;
 
 /// The first byte of every TLS connection: the type of a handshake record.
 const TLS_HANDSHAKE: u8 = 22;
 /// The length of the prefix of each gRPC message, which consists of a flag and the big-endian length.
 const PREFIX_LENGTH: usize = 5;
+/// LIMIT: concurrent reflection streams. They need no credentials, and each buffers the responses that are not read.
+const REFLECTION_STREAMS_MAX: usize = 128;
+/// LIMIT: how long a shutdown waits for open requests. A client can otherwise hold one open for ever.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The limits of a server.
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +87,9 @@ impl Default for Limits {
     }
 }
 
-/// Serves `routes` on `listener` until `shutdown`, then until the requests in progress have ended. Streaming services
-/// must watch `shutdown` too. With `tls`, every request on a connection without TLS is refused.
+/// Serves `routes` on `listener` until `shutdown`, then until the requests in progress have ended or a timeout has
+/// passed. Streaming services must watch `shutdown` too. With `tls`, every request on a connection without TLS is
+/// refused.
 ///
 /// # Errors
 /// `Internal` if the server fails as a whole.
@@ -108,12 +116,18 @@ pub async fn serve(
             std::future::ready(opened.ok().map(Ok::<_, Infallible>))
         });
     let memory = Arc::new(Semaphore::new(limits.first_messages_memory));
-    let service = LimitedService { routes: routes.prepare(), limits, memory, requires_tls };
-    server
-        .max_concurrent_streams(limits.streams_max)
-        .serve_with_incoming_shutdown(service, Box::pin(incoming), shutdown.cancelled_owned())
-        .await
-        .map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::root_cause(&error))))
+    let reflections = Arc::new(Semaphore::new(REFLECTION_STREAMS_MAX));
+    let service = LimitedService { routes: routes.prepare(), limits, memory, reflections, requires_tls };
+    let overdue = shutdown.clone().cancelled_owned().then(|()| sleep(SHUTDOWN_TIMEOUT));
+    let server = server.max_concurrent_streams(limits.streams_max);
+    let served = tokio::select! {
+        served = server.serve_with_incoming_shutdown(service, Box::pin(incoming), shutdown.cancelled_owned()) => served,
+        () = overdue => {
+            tracing::warn!("stopping the gRPC server although clients have not ended their requests");
+            Ok(())
+        }
+    };
+    served.map_err(|error| Error::internal(format!("the gRPC server failed: {}", crate::channel::root_cause(&error))))
 }
 
 /// Returns the next connection that is within the limit.
@@ -171,7 +185,7 @@ async fn open(
     Ok(Connection { stream, tcp, requests: Arc::default(), idle_timeout, timer, _slot })
 }
 
-fn count_rejection(limit: &'static str) {
+pub(crate) fn count_rejection(limit: &'static str) {
     metrics::counter!("ozone_rpc_grpc_refused_total", "limit" => limit).increment(1);
 }
 
@@ -275,12 +289,28 @@ impl AsyncWrite for Connection {
     }
 }
 
+/// An extension of the request of a peer without a certificate. With it, a service lifts the limits on such peers.
+#[derive(Clone, Default)]
+pub(crate) struct Authentication(Arc<AtomicBool>);
+
+impl Authentication {
+    /// Records that the request's metadata has authenticated the peer.
+    pub fn succeed(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// A service that applies the limits before it passes requests to the routes.
 #[derive(Clone)]
 struct LimitedService {
     routes: Routes,
     limits: Limits,
     memory: Arc<Semaphore>,
+    reflections: Arc<Semaphore>,
     requires_tls: bool,
 }
 
@@ -302,8 +332,17 @@ impl Service<http::Request<Body>> for LimitedService {
         if self.requires_tls && request.extensions().get::<ConnectionInfo>().is_none_or(|info| info.binding.is_none()) {
             let text = "this cluster uses certificates and requires TLS: connect with its CA file (--ca-file or \
                         OZONE_CA_FILE) and an access key, or with a certificate (--certificates or OZONE_CERTIFICATES)";
-            return std::future::ready(Ok(to_status(Error::new(ErrorCode::Unauthenticated, text)).into_http())).boxed();
+            let error = Error::new(ErrorCode::Unauthenticated, text);
+            let is_standard = typed::is_standard_path(request.uri().path());
+            let status = if is_standard { typed::to_status(error) } else { to_status(error) };
+            return std::future::ready(Ok(status.into_http())).boxed();
         }
+        let is_reflection = request.uri().path().starts_with("/grpc.reflection.");
+        let Ok(reflection) = is_reflection.then(|| self.reflections.clone().try_acquire_owned()).transpose() else {
+            count_rejection("reflection_streams");
+            let status = Status::resource_exhausted("too many reflection streams are open; try again later");
+            return std::future::ready(Ok(status.into_http())).boxed();
+        };
         let has_certificate =
             request.extensions().get::<ConnectionInfo>().is_some_and(|info| info.certificate.is_some());
         let (limits, is_anonymous) = (self.limits, self.requires_tls && !has_certificate);
@@ -317,17 +356,22 @@ impl Service<http::Request<Body>> for LimitedService {
         };
         let waiting = is_anonymous.then(|| Arc::new(()));
         let unanswered = waiting.as_ref().map(Arc::downgrade).unwrap_or_default();
-        let response = self.routes.call(request.map(|body| RequestBody { body, first: Some(first), unanswered }));
+        let authentication = Authentication::default();
+        request.extensions_mut().insert(authentication.clone());
+        let raised_limit = (authentication.clone(), limits.first_message_max);
+        let request = request.map(|body| RequestBody { body, first: Some(first), unanswered, raised_limit });
+        let mut response = self.routes.call(request).boxed();
         // The request is open until its response body, which owns this closure, is dropped.
         let keep_open = move |status| {
-            let _open = &open;
+            let _open = (&open, &reflection);
             status
         };
         async move {
             let response = match waiting {
                 None => response.await?,
-                Some(_waiting) => match tokio::time::timeout(limits.anonymous_timeout, response).await {
+                Some(_waiting) => match tokio::time::timeout(limits.anonymous_timeout, &mut response).await {
                     Ok(response) => response?,
+                    Err(_) if authentication.has_succeeded() => response.await?,
                     Err(_) => {
                         count_rejection("first_message_timeout");
                         Status::deadline_exceeded("timeout before the peer has authenticated").into_http()
@@ -378,6 +422,8 @@ struct RequestBody {
     first: Option<FirstMessage>,
     /// Alive while a peer without a certificate waits for the start of the response.
     unanswered: Weak<()>,
+    /// The maximum size of the first message once the peer has authenticated.
+    raised_limit: (Authentication, usize),
 }
 
 impl http_body::Body for RequestBody {
@@ -398,6 +444,9 @@ impl http_body::Body for RequestBody {
             }
             return polled;
         };
+        if this.raised_limit.0.has_succeeded() {
+            first.length_max = this.raised_limit.1;
+        }
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
                 if first.receive(frame.data_ref().map_or(&[], |bytes| bytes))? {

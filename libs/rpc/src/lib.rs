@@ -1,6 +1,7 @@
 //! The RPC layer: call sessions over gRPC, the framed block transport and peer authentication.
 //!
 //! - [`session`]: numbered calls to the OM and the SCM, multiplexed on one gRPC stream and batched in both directions.
+//! - [`typed`]: the same calls as unary gRPC methods, with reflection and the health service.
 //! - [`data`], [`frame`]: the framed TCP protocol that carries block data to and from datanodes.
 //! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
 //! - [`address`]: host names, and the address that a role advertises.
@@ -33,6 +34,7 @@ pub mod listener;
 pub mod membership;
 pub mod pacing;
 pub mod rate_limit;
+mod refusals;
 pub mod session;
 pub mod socket;
 pub mod stall;
@@ -40,6 +42,7 @@ pub mod startup;
 pub mod status;
 pub mod status_http;
 pub mod tls;
+pub mod typed;
 mod version;
 
 pub use credentials::Credentials;

@@ -21,12 +21,15 @@ mod client_state;
 pub mod hello;
 pub mod server;
 pub mod user;
-mod user_sessions;
+pub(crate) mod user_sessions;
 
 pub use client::{CallOptions, SessionClient, SessionOptions};
 pub use hello::{ConnectionInfo, Identity, Peer, PeerCredential};
 pub use server::{CallHandler, IncomingCall, SessionConfig, service};
 pub use user::{ReceivedProof, UserCredential, UserMethod, UserVerifier, VerifiedUser};
+
+/// The sequence number of a call that is never resent. A group stores no reply for it.
+pub const UNNUMBERED: u64 = u64::MAX;
 
 /// The size of its requests or responses, in bytes, at which a batch is sent even if more are queued.
 const BATCH_BYTES: usize = 1 << 20;

@@ -32,7 +32,7 @@ pub fn from_status(status: &Status) -> Error {
     }
 }
 
-fn grpc_code(code: ErrorCode) -> Code {
+pub(crate) fn grpc_code(code: ErrorCode) -> Code {
     use ErrorCode as E;
     match code {
         E::Internal => Code::Internal,

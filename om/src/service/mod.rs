@@ -285,7 +285,7 @@ impl<L: Log> Om<L> {
             }
             _ => {}
         }
-        result
+        ozone_rpc::typed::OM.check_response(&call.request, result?)
     }
 
     async fn authorize_and_dispatch(

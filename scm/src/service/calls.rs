@@ -68,7 +68,7 @@ impl RequestHandler {
             let record = Record { role: "scm", who: &who, op: name, resource: &resource, outcome, request_id };
             audit_from(&record, Source { real_user, client: call.peer.address, protocol: Protocol::Native });
         }
-        outcome
+        ozone_rpc::typed::SCM.check_response(&call.request, outcome?)
     }
 
     fn admit(&self, required: RequiredCaller, call: &IncomingCall) -> Result<()> {

@@ -344,7 +344,7 @@ impl<E: Executor> Clone for Group<E> {
 
 impl<E: Executor> Group<E> {
     /// Executes a command, replicates its effects to a quorum, applies them and returns the reply. A retry of `call`
-    /// returns the first reply.
+    /// returns the first reply, unless the call is [unnumbered](ozone_rpc::session::UNNUMBERED).
     ///
     /// cancel-safe: the command may or may not take effect, just as if the reply were lost.
     ///
@@ -355,6 +355,7 @@ impl<E: Executor> Group<E> {
     /// - `SessionExpired`: the call's session was evicted, and the command was not executed.
     /// - `Unavailable`: the command may or may not take effect.
     pub async fn propose(&self, call: Option<Call>, command: E::Command) -> Result<Bytes, Error> {
+        let call = call.filter(|call| call.sequence != ozone_rpc::session::UNNUMBERED);
         let (reply_tx, reply_rx) = oneshot::channel();
         self.inbox.push_proposal(Proposal { call, command, reply_tx })?;
         reply_rx.await.unwrap_or_else(|_| Err(self.stopped_error()))

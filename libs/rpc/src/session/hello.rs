@@ -15,7 +15,7 @@ use ozone_common::env::Env;
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::limits::USER_LENGTH_MAX;
 use ozone_common::peer::{ClusterSecret, PROOF_SKEW_MAX_MS, PeerRole, ProofClaims};
-use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source, audit_from};
+use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source};
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_pki::{CertificateRole, Subject};
 use ozone_proto::convert::cluster_id;
@@ -23,6 +23,7 @@ use ozone_proto::rpc::v1::Hello;
 use parking_lot::Mutex;
 
 use super::user::{UserCredential, VerifiedUser};
+use crate::refusals::audit_refusal;
 use crate::tls::{ChannelBinding, Tls};
 use crate::{Credentials, version};
 
@@ -228,6 +229,26 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Returns the user on whose behalf a call runs. Only an authenticated role may act for another user.
+    pub(crate) fn effective_user(&self, asserted: String) -> Result<String, Error> {
+        if asserted.is_empty() || asserted == self.user {
+            return Ok(self.user.clone());
+        }
+        if !self.authenticated {
+            return Err(Error::new(
+                ErrorCode::PermissionDenied,
+                "only an admin's certificate or the cluster secret allows acting on behalf of another user",
+            ));
+        }
+        if asserted.len() > USER_LENGTH_MAX {
+            return Err(Error::invalid(format!(
+                "the user name of {} bytes exceeds the maximum of {USER_LENGTH_MAX} bytes",
+                asserted.len()
+            )));
+        }
+        Ok(asserted)
+    }
+
     /// Returns the subject of the peer's certificate, if it has one.
     pub const fn certificate(&self) -> Option<&Subject> {
         match &self.credential {
@@ -332,7 +353,7 @@ pub fn report_refusal(service: &'static str, connection: &ConnectionInfo, error:
     let who = connection.certificate.as_ref().map_or("", |subject| &subject.id);
     let record =
         Record { role, who, op: "CONNECT", resource: &service, outcome: Outcome::Failure(error), request_id: "" };
-    audit_from(&record, Source { real_user: "", client: connection.address, protocol: Protocol::Native });
+    audit_refusal(&record, Source { real_user: "", client: connection.address, protocol: Protocol::Native });
 }
 
 /// Returns the subject of the connection's certificate, which must allow `role`.

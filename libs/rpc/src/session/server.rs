@@ -17,7 +17,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use metrics::{Counter, Gauge};
 use ozone_common::env::Env;
 use ozone_common::id::ClientId;
-use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX, USER_LENGTH_MAX};
+use ozone_common::limits::{RPC_MESSAGE_MAX, SESSION_CALLS_MAX};
 use ozone_common::peer::PeerRole;
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_proto::rpc::v1::sessions_server::{Sessions, SessionsServer};
@@ -40,7 +40,7 @@ const SESSION_BYTES_MAX: usize = 64 << 20;
 /// How long a new stream may take to send its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long calls in progress may continue after a shutdown was requested.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum length of a request ID in bytes. A longer ID is truncated.
 const REQUEST_ID_MAX: usize = 128;
 
@@ -189,7 +189,7 @@ impl Shared {
 
 /// Returns the ID by which the service knows the client that calls itself `claimed`. It depends on the principal, so
 /// nobody can reach the cached replies, grants or leases of another by claiming the same ID.
-fn bind_client_id(claimed: ClientId, principal: &[&[u8]]) -> ClientId {
+pub(crate) fn bind_client_id(claimed: ClientId, principal: &[&[u8]]) -> ClientId {
     // The first 7 bytes hold the ID's creation time and version, which the service needs.
     const KEPT: usize = 7;
     let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
@@ -340,7 +340,7 @@ impl SessionStream {
                 format!("too many calls in flight: this session already has {}", self.running.len()),
             ));
         }
-        let user = self.effective_user(call.user)?;
+        let user = self.peer.effective_user(call.user)?;
         let mut request_id = call.request_id;
         if request_id.len() > REQUEST_ID_MAX {
             request_id = request_id.chars().take(REQUEST_ID_MAX / 4).collect();
@@ -369,26 +369,6 @@ impl SessionStream {
             FinishedCall { sequence, request_bytes, outcome, timed_out }
         }));
         Ok(())
-    }
-
-    /// Returns the user on whose behalf a call runs. Only an authenticated role may act for another user.
-    fn effective_user(&self, asserted: String) -> Result<String, Error> {
-        if asserted.is_empty() || asserted == self.peer.user {
-            return Ok(self.peer.user.clone());
-        }
-        if !self.peer.authenticated {
-            return Err(Error::new(
-                ErrorCode::PermissionDenied,
-                "only an admin's certificate or the cluster secret allows acting on behalf of another user",
-            ));
-        }
-        if asserted.len() > USER_LENGTH_MAX {
-            return Err(Error::invalid(format!(
-                "the user name of {} bytes exceeds the maximum of {USER_LENGTH_MAX} bytes",
-                asserted.len()
-            )));
-        }
-        Ok(asserted)
     }
 
     fn push_reply(&mut self, sequence: u64, outcome: Result<Bytes, Error>) {

@@ -20,9 +20,9 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Interval at which the credential of an open session is verified again.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The numbers of the users' sessions.
+/// The numbers of the users' sessions. A typed call counts as a session while it runs.
 #[derive(Default)]
-pub(super) struct UserSessions(Arc<Mutex<Counts>>);
+pub(crate) struct UserSessions(Arc<Mutex<Counts>>);
 
 #[derive(Default)]
 struct Counts {
@@ -33,7 +33,7 @@ struct Counts {
 }
 
 /// One open session of a user.
-pub(super) struct Slot {
+pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
     user: String,
 }
@@ -48,17 +48,33 @@ impl UserSessions {
         if counts.window_end.is_none_or(|end| now >= end) {
             (counts.opened, counts.window_end) = (HashMap::new(), Some(now + WINDOW));
         }
-        let refuse = |text| Err(Error::new(ErrorCode::Overloaded, format!("user `{user}` has {text}; retry later")));
-        if counts.open.get(user).is_some_and(|count| *count >= OPEN_MAX) {
-            return refuse(format!("the maximum of {OPEN_MAX} open sessions"));
-        }
         if counts.opened.get(user).is_some_and(|count| *count >= OPENED_MAX) {
-            return refuse(format!("opened the maximum of {OPENED_MAX} sessions within a minute"));
+            return Err(overloaded(user, &format!("opened the maximum of {OPENED_MAX} sessions within a minute")));
+        }
+        let slot = self.open(&mut counts, user)?;
+        *counts.opened.entry(user.to_owned()).or_default() += 1;
+        Ok(slot)
+    }
+
+    /// Counts a call that adds nothing to the group's table of replies, until the slot is dropped.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user has reached the limit.
+    pub fn admit_unnumbered(&self, user: &str) -> Result<Slot, Error> {
+        self.open(&mut self.0.lock(), user)
+    }
+
+    fn open(&self, counts: &mut Counts, user: &str) -> Result<Slot, Error> {
+        if counts.open.get(user).is_some_and(|count| *count >= OPEN_MAX) {
+            return Err(overloaded(user, &format!("the maximum of {OPEN_MAX} open sessions or calls")));
         }
         *counts.open.entry(user.to_owned()).or_default() += 1;
-        *counts.opened.entry(user.to_owned()).or_default() += 1;
         Ok(Slot { counts: self.0.clone(), user: user.to_owned() })
     }
+}
+
+fn overloaded(user: &str, text: &str) -> Error {
+    Error::new(ErrorCode::Overloaded, format!("user `{user}` has {text}; retry later"))
 }
 
 impl Slot {
@@ -103,6 +119,7 @@ mod tests {
         let (sessions, now) = (UserSessions::default(), Instant::now());
         let mut slots: Vec<Slot> = (0..OPEN_MAX).map(|_| sessions.admit("alice", now).unwrap()).collect();
         assert_eq!(sessions.admit("alice", now + WINDOW).err().map(|error| error.code), Some(ErrorCode::Overloaded));
+        assert!(sessions.admit_unnumbered("alice").is_err());
         assert!(sessions.admit("bob", now).is_ok());
         slots.pop();
         assert!(sessions.admit("alice", now).is_ok());
@@ -114,6 +131,7 @@ mod tests {
     fn limits_the_new_sessions_of_each_user_per_minute() {
         let (sessions, now) = (UserSessions::default(), Instant::now());
         assert_eq!((0..=OPENED_MAX).filter(|_| sessions.admit("alice", now).is_ok()).count(), OPENED_MAX);
+        assert!(sessions.admit_unnumbered("alice").is_ok());
         assert!(sessions.admit("bob", now).is_ok());
         assert!(sessions.admit("alice", now + WINDOW).is_ok());
     }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 
-use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source, audit_from};
+use ozone_common::telemetry::{Outcome, Protocol, RateLimit, Record, Source};
 use ozone_common::{Error, ErrorCode};
 use ozone_pki::CertificateRole;
 use tokio::net::TcpStream;
@@ -19,6 +19,7 @@ use super::read_ahead::ReadAhead;
 use super::stream::{Stream, stream_error};
 use super::verify::{PROVIDER, Verifier};
 use super::{SENT_ROOTS_MAX, State, Tls, Trust};
+use crate::refusals::audit_refusal;
 
 /// The maximum number of encrypted bytes that wait for the socket, and thus the size of one system call.
 const WRITE_BUFFER: usize = 512 << 10;
@@ -105,7 +106,7 @@ impl Tls {
             }
             let (role, outcome) = (identity.subject.role.name(), Outcome::Failure(&error));
             let record = Record { role, who: "", op: "CONNECT", resource: &presented, outcome, request_id: "" };
-            audit_from(&record, Source { real_user: "", client, protocol });
+            audit_refusal(&record, Source { real_user: "", client, protocol });
         }
         Err(error)
     }

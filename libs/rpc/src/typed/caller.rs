@@ -1,0 +1,151 @@
+//! Authenticates the caller of a typed method. Every call is authenticated, so a revocation applies at once.
+
+use std::sync::Arc;
+
+use ozone_common::id::ClientId;
+use ozone_common::limits::USER_LENGTH_MAX;
+use ozone_common::peer::PeerRole;
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_pki::CertificateRole;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::metadata::Options;
+use crate::grpc::count_rejection;
+use crate::refusals::Failures;
+use crate::session::server::bind_client_id;
+use crate::session::{
+    ConnectionInfo, Peer, PeerCredential, ReceivedProof, SessionConfig, UserCredential, VerifiedUser,
+};
+
+/// The ID of a caller that sends none. Once it is bound to the principal, it is the same for all calls of that
+/// principal, so that a later call can use the grant of an earlier one.
+const DEFAULT_CLIENT: ClientId = ClientId::from_bytes([0; 16]);
+
+fn refusal(text: &str) -> Error {
+    Error::new(ErrorCode::Unauthenticated, text)
+}
+
+/// Authenticates callers, and limits their wrong secrets.
+#[derive(Default)]
+pub(super) struct Authenticator {
+    failures: Mutex<Failures>,
+}
+
+impl Authenticator {
+    /// Returns the peer that makes a call.
+    pub async fn authenticate(
+        &self,
+        config: &SessionConfig,
+        connection: &ConnectionInfo,
+        options: &Options,
+    ) -> Result<Peer, Error> {
+        let claimed = options.client.unwrap_or(DEFAULT_CLIENT);
+        let (user, credential, client) = match (&options.credential, &connection.certificate) {
+            _ if config.credentials.tls().is_none() => {
+                check_insecure(config, connection, options)?;
+                let client = bind_client_id(claimed, &[b"name", options.user.as_bytes()]);
+                (options.user.clone(), PeerCredential::None, client)
+            }
+            (Some(sent), _) => {
+                let user = self.verify(config, connection, sent).await?;
+                let client = bind_client_id(claimed, &[b"user", user.name.as_bytes(), &sent.id]);
+                (user.name.clone(), PeerCredential::User(Arc::new(user)), client)
+            }
+            (None, Some(subject)) if subject.role == CertificateRole::Admin => {
+                let client = bind_client_id(claimed, &[b"certificate", subject.id.as_bytes()]);
+                (subject.id.clone(), PeerCredential::Certificate(subject.clone()), client)
+            }
+            (None, Some(subject)) => {
+                let text = format!("the typed service needs an admin's certificate, but this one is of {subject}");
+                return Err(refusal(&text));
+            }
+            (None, None) if config.users.is_some() => {
+                return Err(refusal("send an access key in `authorization: Basic`, or use an admin's certificate"));
+            }
+            (None, None) => return Err(refusal("this service requires an admin's certificate")),
+        };
+        let authenticated = matches!(credential, PeerCredential::Certificate(_));
+        Ok(Peer { role: PeerRole::Client, client, authenticated, user, address: connection.address, credential })
+    }
+
+    async fn verify(
+        &self,
+        config: &SessionConfig,
+        connection: &ConnectionInfo,
+        sent: &UserCredential,
+    ) -> Result<VerifiedUser, Error> {
+        let users = config.users.as_ref();
+        let users = users.ok_or_else(|| refusal("this service accepts no access keys; use an admin's certificate"))?;
+        if connection.binding.is_none() {
+            return Err(refusal("a user's credential requires TLS"));
+        }
+        check_throttle(&mut self.failures.lock(), connection, sent)?;
+        let outcome = users.verify(ReceivedProof::from_secret(sent, connection)).await;
+        // ORDER: check again, because any number of concurrent attempts may have passed the first check.
+        let mut failures = self.failures.lock();
+        check_throttle(&mut failures, connection, sent)?;
+        if outcome.as_ref().is_err_and(|error| error.code == ErrorCode::Unauthenticated) {
+            failures.add(connection.address, &sent.id, Instant::now());
+        }
+        outcome
+    }
+}
+
+fn check_throttle(failures: &mut Failures, connection: &ConnectionInfo, sent: &UserCredential) -> Result<(), Error> {
+    let Some(wait) = failures.blocked_for(connection.address, &sent.id, Instant::now()) else { return Ok(()) };
+    count_rejection("failed_logins");
+    let text = format!("too many failed logins from this address; try again in {} s", wait.as_secs() + 1);
+    let mut error = Error::new(ErrorCode::Overloaded, text).with_retry(RetryClass::Same);
+    error.retry_after_ms = u32::try_from(wait.as_millis()).ok();
+    Err(error)
+}
+
+/// Checks a call to a cluster without certificates.
+fn check_insecure(config: &SessionConfig, connection: &ConnectionInfo, options: &Options) -> Result<(), Error> {
+    if !config.allow_clients || !connection.address.is_some_and(|address| address.is_loopback()) {
+        return Err(refusal(
+            "without certificates, the typed service accepts calls only in insecure mode and over loopback, because \
+             credentials would not be encrypted; migrate the cluster to certificates",
+        ));
+    }
+    if options.credential.is_some() {
+        return Err(refusal("an access key requires TLS; in insecure mode, send the metadata `ozone-user` instead"));
+    }
+    if options.user.len() > USER_LENGTH_MAX {
+        return Err(Error::invalid(format!("the user name exceeds the maximum of {USER_LENGTH_MAX} bytes")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::env::Env;
+    use ozone_common::id::ClusterId;
+    use ozone_common::peer::ClusterSecret;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn without_certificates_accepts_only_names_on_loopback_in_insecure_mode() {
+        let secret = ClusterSecret::new(ClusterId::from_bytes([1; 16]), [1; 32]);
+        let base = SessionConfig::new("om", PeerRole::Om, secret.into(), Env::system(), CancellationToken::new());
+        let (loopback, remote) = ([127_u8, 0, 0, 1], [192_u8, 0, 2, 1]);
+        for (allow_clients, address, (name, value), is_accepted) in [
+            (true, loopback, ("ozone-user", "ann"), true),
+            (true, remote, ("ozone-user", "ann"), false),
+            (false, loopback, ("ozone-user", "ann"), false),
+            (true, loopback, ("authorization", "Basic YTpi"), false),
+        ] {
+            let mut headers = http::HeaderMap::new();
+            headers.insert(name, http::HeaderValue::from_static(value));
+            let config = SessionConfig { allow_clients, ..base.clone() };
+            let connection = ConnectionInfo { address: Some(address.into()), ..ConnectionInfo::default() };
+            let options = Options::parse(&headers).unwrap();
+            let peer = Authenticator::default().authenticate(&config, &connection, &options).await;
+            let expected = if is_accepted { Ok(("ann".to_owned(), false)) } else { Err(ErrorCode::Unauthenticated) };
+            assert_eq!(peer.map(|peer| (peer.user, peer.authenticated)).map_err(|error| error.code), expected);
+        }
+    }
+}
