@@ -37,6 +37,7 @@ const SECRET_MESSAGES: &[&str] = &[
     ".ozone.scm.v1.CreatedJoinToken",
     ".ozone.om.v1.PutAccessKey",
     ".ozone.om.v1.Segment",
+    ".ozone.om.v1.VerifyLogin",
     ".ozone.scm.v1.JoinHostRequest",
     ".ozone.scm.v1.JoinRequest",
     ".ozone.scm.v1.KeyVersion",

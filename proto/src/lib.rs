@@ -49,7 +49,7 @@ pub mod consensus {
 pub mod om {
     pub mod v1 {
         tonic::include_proto!("ozone.om.v1");
-        redacted_debug!(PutAccessKey, Segment);
+        redacted_debug!(PutAccessKey, Segment, VerifyLogin);
     }
 }
 

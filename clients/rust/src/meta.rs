@@ -504,6 +504,8 @@ operations! {
     revoke_secret: RevokeSecret => Empty(om::Empty);
     /// Returns the secret of an access key. For gateways only.
     lookup_secret: LookupSecret => Secret(om::Secret);
+    /// Verifies a user's access key or STS session, and returns the user. For consoles only.
+    verify_login: VerifyLogin => Login(om::Login);
     /// Issues a delegation token to the caller.
     issue_token: IssueToken => DelegationToken(om::DelegationToken);
     /// Extends the expiry of a delegation token. Only the token's renewer may call this.

@@ -314,6 +314,7 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::CancelUserTokens(_)
         | Op::LookupToken(_)
         | Op::LookupSecret(_)
+        | Op::VerifyLogin(_)
         | Op::PutPolicy(_)
         | Op::ListPolicies(_)
         | Op::ListUsers(_)

@@ -167,6 +167,8 @@ actions! {
     RevokeSecret = "REVOKE_S3_SECRET", true;
     /// Look up the secret of an access key, so that a gateway can verify signatures.
     LookupSecret = "LOOKUP_S3_SECRET", false;
+    /// Verify the credential with which a user logs in to the console.
+    VerifyLogin = "VERIFY_LOGIN", false;
     /// Issue a delegation token.
     IssueToken = "GET_DELEGATION_TOKEN", true;
     /// Renew a delegation token.
@@ -370,6 +372,7 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::SetSecret(r) => (Action::SetSecret, Resource::Secret(r.user.clone())),
         Op::RevokeSecret(r) => (Action::RevokeSecret, Resource::Secret(r.user.clone())),
         Op::LookupSecret(_) => (Action::LookupSecret, Resource::Cluster),
+        Op::VerifyLogin(r) => (Action::VerifyLogin, Resource::Secret(r.access_key.clone())),
         Op::IssueToken(_) => (Action::IssueToken, Resource::Cluster),
         Op::RenewToken(r) => (Action::RenewToken, Resource::Token(r.identifier.clone())),
         Op::CancelToken(r) => (Action::CancelToken, Resource::Token(r.identifier.clone())),

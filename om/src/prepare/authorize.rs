@@ -25,12 +25,15 @@ pub enum Rule {
     RenewToken,
     /// Like `User`, but only with a permanent credential or a login, because the action creates a credential that outlives it.
     IssueToken,
-    /// A user's own client with a permanent credential or a login. The operation checks the user's role in the tenant.
+    /// A user's own client or the console, with a permanent credential or a login. The operation checks the user's role
+    /// in the tenant.
     TenantSecret,
     /// Like `TenantSecret`, but only for the secret's user and for admins.
     Secret,
-    /// An admin's own client, except with a delegation token.
+    /// An admin's own client or the console, except with a delegation token.
     Admin,
+    /// Like `Admin`, but not through the console, because the action can lose data or the group's quorum.
+    Recovery,
     /// An admin's own client with a permanent credential, because a backup contains all secrets, or an SCM.
     Backup,
     /// S3 gateways.
@@ -39,6 +42,8 @@ pub enum Rule {
     FsGateway,
     /// All gateways.
     Gateway,
+    /// Consoles.
+    Console,
 }
 
 /// Returns the rule of an action. The match is exhaustive, so a new action does not compile until it has a rule.
@@ -72,10 +77,11 @@ pub const fn rule(action: Action) -> Rule {
         A::GetSecret | A::SetSecret | A::RevokeSecret | A::CancelUserTokens => Rule::Secret,
         A::PutAccessKey | A::CheckAccessKey => Rule::Secret,
         A::PutPolicy | A::ListPolicies | A::ListUsers | A::ChangeIdentity => Rule::Admin,
-        A::ChangeGroup | A::AddShard | A::AcceptRollback | A::ReleaseRestore => Rule::Admin,
+        A::ChangeGroup | A::AddShard | A::AcceptRollback | A::ReleaseRestore | A::RepairFsck => Rule::Recovery,
         A::CreateCheckpoint | A::ReadCheckpoint | A::PinBlocks | A::UnpinBlocks | A::ListDeleteHolds => Rule::Backup,
-        A::StartFsck | A::GetFsck | A::CancelFsck | A::RepairFsck | A::ListAffectedKeys => Rule::Admin,
+        A::StartFsck | A::GetFsck | A::CancelFsck | A::ListAffectedKeys => Rule::Admin,
         A::LookupSecret => Rule::S3Gateway,
+        A::VerifyLogin => Rule::Console,
         A::LookupToken => Rule::FsGateway,
         A::LookupBucket | A::DescribeUser => Rule::Gateway,
     }
@@ -84,14 +90,19 @@ pub const fn rule(action: Action) -> Rule {
 impl Rule {
     /// Returns the kinds of process that may call, other than holders of the cluster secret, and their description.
     const fn peers(self) -> (&'static [PeerKind], &'static str) {
-        use PeerKind::{Client, FsGateway, S3Gateway, Scm};
+        use PeerKind::{Client, Console, FsGateway, S3Gateway, Scm};
         match self {
-            Self::Process | Self::Data => (&[Client, S3Gateway, FsGateway], "clients and authenticated gateways"),
-            Self::Status => (&[Client, S3Gateway, FsGateway, Scm], "clients, authenticated gateways and SCMs"),
-            Self::User | Self::Unrestricted | Self::RenewToken | Self::IssueToken => {
-                (&[Client, FsGateway], "clients and filesystem gateways")
+            Self::Process | Self::Data => {
+                (&[Client, S3Gateway, FsGateway, Console], "clients and authenticated gateways")
             }
-            Self::TenantSecret | Self::Secret | Self::Admin => (&[Client], "clients"),
+            Self::Status => (&[Client, S3Gateway, FsGateway, Console, Scm], "clients, authenticated gateways and SCMs"),
+            Self::User | Self::Unrestricted => {
+                (&[Client, FsGateway, Console], "clients, filesystem gateways and consoles")
+            }
+            Self::RenewToken | Self::IssueToken => (&[Client, FsGateway], "clients and filesystem gateways"),
+            Self::TenantSecret | Self::Secret | Self::Admin => (&[Client, Console], "clients and consoles"),
+            Self::Recovery => (&[Client], "clients"),
+            Self::Console => (&[Console], "consoles"),
             Self::Backup => (&[Client, Scm], "clients and SCMs"),
             Self::S3Gateway => (&[S3Gateway], "S3 gateways"),
             Self::FsGateway => (&[FsGateway], "filesystem gateways"),
@@ -101,7 +112,10 @@ impl Rule {
 
     /// Returns whether the call is made for a user, and not for the calling process itself.
     pub const fn is_for_user(self) -> bool {
-        !matches!(self, Self::Process | Self::Status | Self::S3Gateway | Self::FsGateway | Self::Gateway)
+        !matches!(
+            self,
+            Self::Process | Self::Status | Self::S3Gateway | Self::FsGateway | Self::Gateway | Self::Console
+        )
     }
 }
 
@@ -136,7 +150,7 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
     let is_login = identity.credential == CredentialKind::Login;
     match rule {
         Rule::Process | Rule::Status | Rule::Data | Rule::User => Ok(()),
-        Rule::S3Gateway | Rule::FsGateway | Rule::Gateway => Ok(()),
+        Rule::S3Gateway | Rule::FsGateway | Rule::Gateway | Rule::Console => Ok(()),
         // S3's rules cover none of the remaining operations.
         _ if identity.gateway_authorized => denied("S3 requests are not allowed"),
         _ if is_restricted => denied("a session with a session policy is not allowed"),
@@ -147,7 +161,7 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
             denied("only admins are allowed")
         }
         // Filesystem gateways issue logins, so a login must not lead to an admin's privileges.
-        Rule::Admin | Rule::Secret | Rule::TenantSecret if is_login && identity.is_admin_user => {
+        Rule::Admin | Rule::Recovery | Rule::Secret | Rule::TenantSecret if is_login && identity.is_admin_user => {
             denied("an admin must use an access key or a certificate, not a Kerberos login")
         }
         Rule::Secret | Rule::TenantSecret if is_login => match is_own_secret || is_own_tenant_user {
@@ -155,16 +169,15 @@ pub fn authorize(identity: &Identity, action: Action, resource: &Resource) -> Re
             false => denied("a Kerberos login manages only its own user's credentials"),
         },
         Rule::IssueToken if is_login => Ok(()),
-        Rule::RenewToken | Rule::Admin if identity.credential == CredentialKind::DelegationToken => {
+        Rule::RenewToken | Rule::Admin | Rule::Recovery if identity.credential == CredentialKind::DelegationToken => {
             denied("a delegation token is not allowed")
         }
         Rule::IssueToken | Rule::TenantSecret | Rule::Secret if identity.credential != CredentialKind::Permanent => {
             denied("a session or a delegation token cannot obtain or change other credentials")
         }
-        Rule::Admin if !identity.admin => denied("only admins are allowed"),
+        Rule::Admin | Rule::Recovery if !identity.admin => denied("only admins are allowed"),
         Rule::Secret if !identity.admin && !is_own_secret => denied("only the secret's user and admins are allowed"),
-        Rule::Unrestricted | Rule::RenewToken | Rule::IssueToken | Rule::TenantSecret | Rule::Secret | Rule::Admin => {
-            Ok(())
-        }
+        Rule::Unrestricted | Rule::RenewToken | Rule::IssueToken | Rule::TenantSecret | Rule::Secret => Ok(()),
+        Rule::Admin | Rule::Recovery => Ok(()),
     }
 }

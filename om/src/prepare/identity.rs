@@ -18,6 +18,8 @@ pub enum PeerKind {
     S3Gateway,
     /// A filesystem gateway with a certificate.
     FsGateway,
+    /// A console with a certificate.
+    Console,
     /// A gateway or a command-line tool with the cluster secret. The secret does not tell them apart.
     SecretHolder,
     /// An SCM with a certificate.
@@ -32,6 +34,7 @@ impl PeerKind {
             (Some(CertificateRole::Admin), _) | (None, PeerRole::Client) => Self::Client,
             (Some(CertificateRole::S3Gateway), _) => Self::S3Gateway,
             (Some(CertificateRole::FsGateway), _) => Self::FsGateway,
+            (Some(CertificateRole::Console), _) => Self::Console,
             (Some(CertificateRole::Scm), _) => Self::Scm,
             (None, PeerRole::Gateway) if peer.authenticated => Self::SecretHolder,
             _ => Self::Other,
@@ -101,7 +104,8 @@ impl Identity {
         let (peer, kind) = (&*call.peer, PeerKind::of(&call.peer));
         // An unauthenticated client can act only as its session's user, regardless of the user in the call.
         let user = if peer.authenticated { call.user.clone() } else { peer.user.clone() };
-        let is_gateway = matches!(kind, PeerKind::S3Gateway | PeerKind::FsGateway | PeerKind::SecretHolder);
+        let is_gateway =
+            matches!(kind, PeerKind::S3Gateway | PeerKind::FsGateway | PeerKind::Console | PeerKind::SecretHolder);
         let client = claimed.filter(|_| is_gateway).unwrap_or_else(|| own_origin(peer, kind, &user));
         let serves_s3 = matches!(kind, PeerKind::S3Gateway | PeerKind::SecretHolder);
         let has_admin_certificate =
@@ -129,6 +133,8 @@ impl Identity {
             session_policy: client.session_policy,
             protocol: match Protocol::from_name(&client.protocol) {
                 Protocol::S3 if serves_s3 => Protocol::S3,
+                _ if kind == PeerKind::Console => Protocol::Console,
+                Protocol::Console if kind == PeerKind::SecretHolder => Protocol::Console,
                 protocol @ (Protocol::Hdfs | Protocol::WebHdfs) => protocol,
                 _ => Protocol::Native,
             },

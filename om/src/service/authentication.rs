@@ -7,6 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::delegation::Identifier;
 use ozone_common::limits::USER_LENGTH_MAX;
+use ozone_common::telemetry::Protocol;
 use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode};
 use ozone_iam::session::SessionKey;
@@ -128,6 +129,11 @@ impl Context<'_> {
     /// Returns the caller's name, unless the caller is a gateway, has an admin's certificate or has no credential.
     pub(super) fn direct_user(&self) -> Option<&str> {
         self.verified_user().map(|user| user.name.as_str())
+    }
+
+    /// Returns the caller's name if the user chooses the request's arguments, in an own client or in the console.
+    pub(super) fn requesting_user(&self) -> Option<&str> {
+        self.direct_user().or((self.identity.protocol == Protocol::Console).then_some(self.identity.user.as_str()))
     }
 
     /// Returns the name under which a writer's leases are stored. A direct user's writers are qualified with the user's

@@ -328,3 +328,38 @@ async fn encrypts_plaintext_rows_and_follows_a_rotation() {
     assert_eq!((renewed.password, renewed.encrypted_password), ("old-secret".into(), Bytes::new()));
     fixture.check_invariants();
 }
+
+#[tokio::test]
+async fn console_learns_the_user_of_a_login_only_with_its_secret() {
+    let fixture = setup(1000, |config| config.admins = vec!["root".into()]);
+    let log_in = async |credential: &UserCredential, secret: &[u8]| {
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+        let mut request = om::VerifyLogin { secret_key: text(secret), ..Default::default() };
+        match credential.method {
+            UserMethod::Session => request.session_token = text(&credential.id),
+            _ => request.access_key = text(&credential.id),
+        }
+        let request = OmRequest { op: Some(Op::VerifyLogin(request)), ..OmRequest::default() };
+        match fixture.call_as(certified(CertificateRole::Console, "console"), fixture.sequence(), "", request).await {
+            Ok(Reply::Login(login)) => Ok((login.user, login.admin, login.asserted_groups, login.expires_ms != 0)),
+            other => Err(other.unwrap_err().code),
+        }
+    };
+    let (root, alice) = (fixture.new_key("root", "secret-1").await, fixture.new_key("alice", "secret-2").await);
+    let restricted = fixture.new_session(Some(&root), SessionClaims { policy: "{}".into(), ..Default::default() });
+    let groups = vec!["oidc:staff".to_owned()];
+    let claims = SessionClaims { federated_user: "oidc:ann".into(), groups: groups.clone(), ..Default::default() };
+    for (credential, expected) in [
+        (&root, ("root".to_owned(), true, Vec::new(), false)),
+        (&alice, ("alice".to_owned(), false, Vec::new(), false)),
+        (&restricted, ("root".to_owned(), false, Vec::new(), true)),
+        (&fixture.new_session(None, claims), ("oidc:ann".to_owned(), false, groups, true)),
+    ] {
+        assert_eq!(log_in(credential, &credential.secret[..]).await, Ok(expected));
+        assert_eq!(log_in(credential, &credential.secret[1..]).await, Err(ErrorCode::Unauthenticated));
+    }
+    fixture.new_key("root", "secret-3").await;
+    for credential in [&root, &restricted] {
+        assert_eq!(log_in(credential, &credential.secret[..]).await, Err(ErrorCode::Unauthenticated));
+    }
+}

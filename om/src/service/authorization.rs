@@ -78,7 +78,7 @@ impl<L: Log> Om<L> {
         Ok(Context { policies, ..context })
     }
 
-    async fn principal(&self, user: &str, asserted_groups: &[String]) -> Result<Arc<Principal>, Error> {
+    pub(super) async fn principal(&self, user: &str, asserted_groups: &[String]) -> Result<Arc<Principal>, Error> {
         let load = async {
             let groups = self.external_groups(user, asserted_groups).await?;
             self.log.read_barrier().await?;

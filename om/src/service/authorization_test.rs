@@ -117,6 +117,9 @@ fn callers() -> Vec<(char, Peer, &'static str, bool)> {
         ('A', certified(CertificateRole::S3Gateway, "s3"), "", true),
         ('F', certified(CertificateRole::FsGateway, "fs"), "root", false),
         ('N', certified(CertificateRole::FsGateway, "fs"), "", true),
+        ('W', certified(CertificateRole::Console, "console"), "root", true),
+        ('w', certified(CertificateRole::Console, "console"), "alice", false),
+        ('X', certified(CertificateRole::Console, "console"), "", true),
         ('K', secret_holder(PeerRole::Gateway), "root", false),
         ('J', secret_holder(PeerRole::Gateway), "", true),
         ('-', certified(CertificateRole::Om, "om"), "root", true),
@@ -129,31 +132,33 @@ fn callers() -> Vec<(char, Peer, &'static str, bool)> {
 
 /// The callers that may perform each action.
 const ALLOWED: &[(&str, &str)] = &[
-    ("nuorcisptSAFNKJ", "AcquireGrant RenewGrant ReleaseGrant ReportFailedWrite RenewRead RenewLease DescribeGroup"),
+    ("nuorcisptSAFNKJWwX", "AcquireGrant RenewGrant ReleaseGrant ReportFailedWrite RenewRead RenewLease DescribeGroup"),
     (
-        "uorcisptSAFKJ",
+        "uorcisptSAFKJWw",
         "CreateBucket InfoBucket ListBuckets UpdateBucket DeleteBucket PutSetting GetSetting CommitKey LookupKey \
          StatKeys ListKeys ListVersions RenameKey SetTags SetLock SetS3Acl DeleteKey DeleteKeys InitiateUpload \
          CommitPart CompleteUpload AbortUpload ListParts ListUploads",
     ),
     (
-        "uorcisptFK",
+        "uorcisptFKWw",
         "InfoVolume ListVolumes SetBucketReplication RewriteKey CreateDirectory UpdateDirectory DeletePath \
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
          ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys",
     ),
-    ("nuorcisptSAFNKJC", "Status GetShardMap"),
-    ("uorcistFK", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
+    ("nuorcisptSAFNKJCWwX", "Status GetShardMap"),
+    ("uorcistFKWw", "CreateVolume UpdateVolume DeleteVolume ListIdentities CancelToken GetUser ExplainAccess"),
     ("uorcisFK", "RenewToken"),
     ("uorciFK", "IssueToken"),
-    ("uorciK", "ChangeTenantUser"),
-    ("rcK", "PutAccessKey CheckAccessKey"),
-    ("urcK", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
-    ("rcsK", "PutPolicy ListPolicies ListUsers ChangeIdentity ChangeGroup AddShard AcceptRollback ReleaseRestore"),
+    ("uorciKWw", "ChangeTenantUser"),
+    ("rcKW", "PutAccessKey CheckAccessKey"),
+    ("urcKWw", "GetSecret SetSecret RevokeSecret CancelUserTokens"),
+    ("rcsKW", "PutPolicy ListPolicies ListUsers ChangeIdentity"),
+    ("rcsK", "ChangeGroup AddShard AcceptRollback ReleaseRestore RepairFsck"),
     ("rcKC", "CreateCheckpoint ReadCheckpoint PinBlocks UnpinBlocks ListDeleteHolds"),
-    ("rcsK", "StartFsck GetFsck CancelFsck RepairFsck ListAffectedKeys"),
+    ("rcsKW", "StartFsck GetFsck CancelFsck ListAffectedKeys"),
     ("SAKJ", "LookupSecret"),
+    ("WwXKJ", "VerifyLogin"),
     ("FNKJ", "LookupToken"),
     ("SAFNKJ", "LookupBucket DescribeUser"),
 ];
@@ -194,12 +199,13 @@ async fn only_gateways_can_describe_a_client() {
     };
     for (letter, peer, user, _) in callers() {
         let identity = identity(&peer, user, true, Some(claimed.clone()));
-        let (is_gateway, serves_s3) = ("SAFNKJ".contains(letter), "SAKJ".contains(letter));
+        let (is_gateway, serves_s3) = ("SAFNKJWwX".contains(letter), "SAKJ".contains(letter));
         assert_eq!(identity.origin.address == Some([192, 0, 2, 1].into()), is_gateway, "{letter}");
         assert_eq!(identity.real_user == "hive", is_gateway, "{letter}");
         assert_eq!(identity.asserted_groups == ["wheel"], is_gateway, "{letter}");
         assert_eq!(identity.credential == CredentialKind::DelegationToken, is_gateway || letter == 't', "{letter}");
-        assert_eq!(identity.protocol, if serves_s3 { Protocol::S3 } else { Protocol::Native }, "{letter}");
+        let other = if "WwX".contains(letter) { Protocol::Console } else { Protocol::Native };
+        assert_eq!(identity.protocol, if serves_s3 { Protocol::S3 } else { other }, "{letter}");
         assert_eq!((identity.gateway_authorized, identity.has_passed_policies()), (serves_s3, serves_s3), "{letter}");
     }
 }

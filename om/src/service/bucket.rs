@@ -59,7 +59,7 @@ impl<L: Log> Om<L> {
     /// Keeps an ordinary user from giving a bucket to `owner`, unless the user owns its volume. Gateways write a bucket's
     /// access log with the permissions of its owner.
     async fn check_new_owner(&self, context: &Context<'_>, address: &Address, owner: &str) -> Result<(), Error> {
-        let Some(user) = context.direct_user().filter(|user| *user != owner && !context.identity.admin) else {
+        let Some(user) = context.requesting_user().filter(|user| *user != owner && !context.identity.admin) else {
             return Ok(());
         };
         self.log.read_barrier().await?;
@@ -74,7 +74,7 @@ impl<L: Log> Om<L> {
     /// Keeps an ordinary user from linking to another's bucket. A link in the S3 volume would put that bucket under the
     /// user's identity policies, and a link that replaces a bucket would get the decisions that gateways have cached.
     async fn check_link_source(&self, context: &Context<'_>, source: &Address) -> Result<(), Error> {
-        let Some(user) = context.direct_user().filter(|_| !context.identity.admin) else { return Ok(()) };
+        let Some(user) = context.requesting_user().filter(|_| !context.identity.admin) else { return Ok(()) };
         self.log.read_barrier().await?;
         let row = tables::bucket::get(&*self.log.store(), source.volume.as_str(), source.bucket.as_str());
         if row.map_err(|error| crate::error::store(&error))?.is_some_and(|row| row.owner == user && row.link.is_none())

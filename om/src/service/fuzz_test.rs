@@ -152,6 +152,7 @@ fn samples() -> Vec<Op> {
         Op::SetSecret(om::SetSecret { user: user.clone(), secret_key: "chosen-by-alice".into() }),
         Op::RevokeSecret(om::RevokeSecret { user: user.clone(), access_key: user.clone() }),
         Op::LookupSecret(om::LookupSecret { access_key: "AKIA".into(), ..Default::default() }),
+        Op::VerifyLogin(om::VerifyLogin { access_key: user.clone(), secret_key: "pw".into(), ..Default::default() }),
         Op::IssueToken(om::IssueToken { renewer: "yarn".into(), login: false }),
         Op::CancelUserTokens(om::CancelUserTokens { user: user.clone() }),
         Op::RenewToken(om::RenewToken { identifier: TOKEN.into(), password: "pw".into() }),

@@ -27,6 +27,7 @@ mod fuzz_test;
 mod grant;
 mod identity;
 mod key;
+mod login;
 mod multipart;
 #[cfg(test)]
 mod notification_test;
@@ -376,6 +377,7 @@ impl<L: Log> Om<L> {
             Op::SetSecret(request) => self.set_secret(context, request).await,
             Op::RevokeSecret(request) => self.revoke_secret(context, request).await,
             Op::LookupSecret(request) => self.lookup_secret(request).await,
+            Op::VerifyLogin(request) => self.verify_login(request).await,
             Op::IssueToken(request) => self.issue_token(context, request).await,
             Op::RenewToken(request) => self.renew_token(context, request).await,
             Op::CancelToken(request) => self.cancel_token(context, request).await,

@@ -1,7 +1,9 @@
-//! Applies the request limits of the `limits` section to native clients. Gateways limit their own clients.
+//! Applies the request limits of the `limits` section to native clients and to the console's users. The other
+//! gateways limit their own clients.
 
 use ozone_common::Error;
 use ozone_common::peer::PeerRole;
+use ozone_common::telemetry::Protocol;
 
 use super::Om;
 use crate::prepare::action::{Action, Resource};
@@ -15,7 +17,8 @@ impl<L> Om<L> {
     pub(super) fn check_rate(&self, identity: &Identity, action: Action, resource: &Resource) -> Result<(), Error> {
         // A refused renewal would fail transfers that were already admitted.
         let is_renewal = matches!(action, Action::RenewGrant | Action::RenewLease | Action::RenewRead);
-        if is_renewal || (identity.authenticated && identity.role != PeerRole::Client) {
+        let is_console_user = identity.protocol == Protocol::Console && !identity.user.is_empty();
+        if is_renewal || (identity.authenticated && identity.role != PeerRole::Client && !is_console_user) {
             return Ok(());
         }
         let bucket = match resource {

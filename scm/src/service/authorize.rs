@@ -16,6 +16,8 @@ pub(super) enum RequiredCaller {
     FsGateway,
     /// Only admins, for operations that change the cluster or the group.
     Admin,
+    /// Like `Admin`, and also a console that names an admin, for routine operations that cannot lose data.
+    Operator,
     /// Any role or admin, for read-only operations. Without security, the session layer also admits any user.
     Anyone,
     /// Any holder of a certificate, for operations on its own certificate and keys.
@@ -37,7 +39,7 @@ impl RequiredCaller {
 
 /// Returns an operation's name in the audit log, and the caller that it requires.
 pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
-    use RequiredCaller::{Admin, AdminCertificate, Anyone, Holder, Issuer, Om};
+    use RequiredCaller::{Admin, AdminCertificate, Anyone, Holder, Issuer, Om, Operator};
     match op {
         Op::AllocateBlocks(_) => ("ALLOCATE_BLOCK", Om),
         Op::ReportFailedReplicas(_) => ("REPORT_FAILED_REPLICAS", Om),
@@ -62,21 +64,22 @@ pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         Op::ReportActivity(_) => ("REPORT_ACTIVITY", Anyone),
         Op::ListEvents(_) => ("LIST_EVENTS", Anyone),
         Op::GetCapacityHistory(_) => ("GET_CAPACITY_HISTORY", Anyone),
-        Op::CloseContainers(_) => ("CLOSE_CONTAINER", Admin),
+        Op::CloseContainers(_) => ("CLOSE_CONTAINER", Operator),
         Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", Admin),
-        Op::ReconcileContainers(_) => ("RECONCILE_CONTAINER", Admin),
+        Op::ReconcileContainers(_) => ("RECONCILE_CONTAINER", Operator),
         Op::ExitSafeMode(_) => ("FORCE_EXIT_SAFE_MODE", Admin),
-        Op::SetNodeOperation(_) => ("SET_NODE_OPERATION", Admin),
+        Op::SetNodeOperation(_) => ("SET_NODE_OPERATION", Operator),
+        Op::ManageDisk(request) if super::disks::is_polled(op) => (super::disks::operation_name(request), Operator),
         Op::ManageDisk(request) => (super::disks::operation_name(request), Admin),
         Op::RemoveNode(_) => ("REMOVE_NODE", Admin),
-        Op::CheckStop(_) => ("CHECK_STOP", Admin),
+        Op::CheckStop(_) => ("CHECK_STOP", Operator),
         Op::ReplicationStatus(_) => ("GET_REPLICATION_MANAGER_STATUS", Anyone),
-        Op::SetReplicationManager(request) if request.running => ("START_REPLICATION_MANAGER", Admin),
-        Op::SetReplicationManager(_) => ("STOP_REPLICATION_MANAGER", Admin),
-        Op::SetContainerBalancer(request) if request.running => ("START_CONTAINER_BALANCER", Admin),
-        Op::SetContainerBalancer(_) => ("STOP_CONTAINER_BALANCER", Admin),
+        Op::SetReplicationManager(request) if request.running => ("START_REPLICATION_MANAGER", Operator),
+        Op::SetReplicationManager(_) => ("STOP_REPLICATION_MANAGER", Operator),
+        Op::SetContainerBalancer(request) if request.running => ("START_CONTAINER_BALANCER", Operator),
+        Op::SetContainerBalancer(_) => ("STOP_CONTAINER_BALANCER", Operator),
         // A dry run scans all containers, so only admins may request it.
-        Op::ContainerBalancerStatus(request) if request.plan => ("PLAN_CONTAINER_BALANCER", Admin),
+        Op::ContainerBalancerStatus(request) if request.plan => ("PLAN_CONTAINER_BALANCER", Operator),
         Op::ContainerBalancerStatus(_) => ("GET_CONTAINER_BALANCER_STATUS", Anyone),
         Op::SyncTrust(_) => ("SYNC_TRUST", Holder),
         Op::RenewCertificate(_) => ("RENEW_CERTIFICATE", Holder),
@@ -123,17 +126,18 @@ pub(super) fn authorize(required: RequiredCaller, peer: &Peer, user: &str, admin
             role.map_or(peer.authenticated && peer.role == PeerRole::Gateway, |role| role == CertificateRole::FsGateway)
         }
         RequiredCaller::Admin | RequiredCaller::AdminCertificate => is_admin,
+        RequiredCaller::Operator => is_admin || role == Some(CertificateRole::Console) && is_listed,
         RequiredCaller::Issuer | RequiredCaller::Backup => is_admin || role == Some(CertificateRole::Scm),
     };
+    let not_listed = || format!("user `{user}` is not an admin of the SCM; admins are listed in `scm.admins`");
     let text = match role {
         _ if is_allowed => return Ok(()),
         _ if required == RequiredCaller::Om => {
             format!("only an authenticated OM may call this operation; the caller's role is {:?}", peer.role)
         }
         _ if required == RequiredCaller::FsGateway => "only a filesystem gateway may call this operation".to_owned(),
-        None | Some(CertificateRole::Admin) => {
-            format!("user `{user}` is not an admin of the SCM; admins are listed in `scm.admins`")
-        }
+        None | Some(CertificateRole::Admin) => not_listed(),
+        Some(CertificateRole::Console) if required == RequiredCaller::Operator => not_listed(),
         Some(role) => format!("this operation needs an admin's certificate, but the caller's has the role {role}"),
     };
     Err(Error::new(ErrorCode::PermissionDenied, text))
@@ -180,6 +184,23 @@ mod tests {
             Op::Status(wire::Status::default()),
         ];
         assert!(reads.iter().all(|op| authorize(describe(op).1, &peer(PeerRole::Client, false), "root", &[]).is_ok()));
+    }
+
+    #[test]
+    fn console_operates_the_cluster_only_for_an_admin() {
+        let cluster = ozone_common::id::ClusterId::from_bytes([5; 16]);
+        let subject = ozone_rpc::pki::Subject::new(cluster, CertificateRole::Console, "root").unwrap();
+        let peer = Peer {
+            credential: PeerCredential::Certificate(subject),
+            role: PeerRole::Gateway,
+            client: ClientId::from_bytes([1; 16]),
+            authenticated: true,
+            user: String::new(),
+            address: None,
+        };
+        for (user, allowed) in [("ops", true), ("root", false), ("", false)] {
+            assert_eq!(authorize(RequiredCaller::Operator, &peer, user, &["ops".into()]).is_ok(), allowed, "{user}");
+        }
     }
 
     #[test]

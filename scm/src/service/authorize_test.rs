@@ -28,9 +28,9 @@ const OTHER_PROTOS: [&str; 3] = [
     include_str!("../../../proto/rpc/v1/session.proto"),
 ];
 
-const HOLDERS: &str = "om scm datanode s3g httpfs admin";
+const HOLDERS: &str = "om scm datanode s3g httpfs console admin";
 /// The callers that may run the operations of a session. All others must be refused.
-const OPERATIONS: [(&str, &str); 6] = [
+const OPERATIONS: [(&str, &str); 7] = [
     ("httpfs", "announce_gateway"),
     ("om", "allocate_blocks report_failed_replicas queue_deletes compare_marks get_holdings"),
     (
@@ -40,11 +40,11 @@ const OPERATIONS: [(&str, &str); 6] = [
          replication_status container_balancer_status rollback_status describe_group sync_trust renew_certificate",
     ),
     (
-        "admin",
-        "manage_disk remove_node check_stop \
-         set_node_operation close_containers reconcile_containers accept_container_loss set_replication_manager \
-         set_container_balancer plan_container_balancer exit_safe_mode accept_rollback group",
+        "admin console",
+        "manage_disk check_stop set_node_operation close_containers reconcile_containers set_replication_manager \
+         set_container_balancer plan_container_balancer",
     ),
+    ("admin", "remove_disk remove_node accept_container_loss exit_safe_mode accept_rollback group"),
     (
         "admin",
         "list_certificates revoke_certificate create_join_token list_join_tokens revoke_join_token rotate_keys \
@@ -55,8 +55,8 @@ const OPERATIONS: [(&str, &str); 6] = [
 /// The callers that may call the other gRPC methods.
 const METHODS: [(&str, &str); 7] = [
     ("Heartbeats.Stream", "datanode"),
-    ("Enrollment.Join", "anonymous user om scm datanode s3g httpfs admin"),
-    ("Enrollment.JoinHost", "anonymous user om scm datanode s3g httpfs admin"),
+    ("Enrollment.Join", "anonymous user om scm datanode s3g httpfs console admin"),
+    ("Enrollment.JoinHost", "anonymous user om scm datanode s3g httpfs console admin"),
     ("Members.Talk", "scm"),
     ("Members.FetchSnapshot", "scm"),
     ("Members.Describe", "scm"),
@@ -74,10 +74,11 @@ fn operations() -> Vec<(String, Vec<u8>)> {
         request.push(0);
         operations.push((name.to_owned(), request));
     }
-    // The required caller of these two depends on a field.
+    // The required caller of these depends on a field.
     let describe = Op::Group(GroupCommand { command: Some(group_command::Command::Describe(raft::Empty {})) });
     let plan = Op::ContainerBalancerStatus(wire::ContainerBalancerStatus { plan: true, threshold: None });
-    for (name, op) in [("describe_group", describe), ("plan_container_balancer", plan)] {
+    let remove = Op::ManageDisk(wire::ManageDisk { action: wire::DiskAction::Remove.into(), ..Default::default() });
+    for (name, op) in [("describe_group", describe), ("plan_container_balancer", plan), ("remove_disk", remove)] {
         operations.push((name.to_owned(), ScmRequest { op: Some(op) }.encode_to_vec()));
     }
     operations

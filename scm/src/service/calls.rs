@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use ozone_common::telemetry::{Outcome, Protocol, Record, Source, audit_from};
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::scm::v1::{Empty, ScmRequest, ScmResponse, scm_request::Op, scm_response};
+use ozone_rpc::pki::CertificateRole;
 use ozone_rpc::session::{CallHandler, IncomingCall};
 use prost::Message;
 
@@ -66,7 +67,9 @@ impl RequestHandler {
             let (who, real_user) = principal(required, &call);
             let (outcome, request_id) = (Outcome::from(&outcome), &call.request_id);
             let record = Record { role: "scm", who: &who, op: name, resource: &resource, outcome, request_id };
-            audit_from(&record, Source { real_user, client: call.peer.address, protocol: Protocol::Native });
+            let is_console = call.peer.certificate().is_some_and(|subject| subject.role == CertificateRole::Console);
+            let protocol = if is_console { Protocol::Console } else { Protocol::Native };
+            audit_from(&record, Source { real_user, client: call.peer.address, protocol });
         }
         ozone_rpc::typed::SCM.check_response(&call.request, outcome?)
     }

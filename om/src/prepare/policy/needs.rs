@@ -401,6 +401,7 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
         | Op::PutAccessKey(_)
         | Op::RevokeSecret(_)
         | Op::LookupSecret(_)
+        | Op::VerifyLogin(_)
         | Op::IssueToken(_)
         | Op::RenewToken(_)
         | Op::CancelToken(_)
