@@ -28,6 +28,12 @@ impl ETag {
         }
     }
 
+    /// Returns the ETag of a multipart object: the MD5 of the parts' MD5s.
+    pub fn from_parts(parts: &[om::CompletedPart]) -> Self {
+        let joined: Vec<u8> = parts.iter().flat_map(|part| part.md5.iter().copied()).collect();
+        Self::Md5 { md5: ozone_md5::md5(&joined), parts: parts.len() as u32 }
+    }
+
     /// Returns the ETag for a part's MD5 as stored by the OM, or `None` if `md5` is not 16 bytes long.
     pub fn from_part_md5(md5: &[u8]) -> Option<Self> {
         md5.try_into().ok().map(|md5| Self::Md5 { md5, parts: 0 })

@@ -23,11 +23,19 @@ pub fn signing_key(secret: &[u8], day: &str, region: &str, service: &str) -> hma
         .fold(initial, |previous, text| key(hmac::sign(&previous, text.as_bytes()).as_ref()))
 }
 
+/// Returns the path of an object's URL, or `None` if the key is `.` or `..`, which no URL can address.
+pub fn object_path(bucket: &str, key: &str) -> Option<String> {
+    // Browsers remove these segments even if their dots are percent-encoded, so hide the slashes around them.
+    let is_dot_segment = |segment: &str| matches!(segment, "." | "..");
+    let reserved = if key.split('/').any(is_dot_segment) { RESERVED } else { RESERVED_IN_PATH };
+    (!is_dot_segment(key)).then(|| format!("/{bucket}/{}", utf8_percent_encode(key, reserved)))
+}
+
 /// A GET request to sign. It contains a secret, so it does not implement `Debug`.
 pub struct PresignedGet<'a> {
     /// The value that the `Host` header will have.
     pub host: &'a str,
-    /// The path, without percent-encoding.
+    /// The percent-encoded path. See [`object_path`].
     pub path: &'a str,
     /// Additional query parameters, without percent-encoding.
     pub parameters: &'a [(&'a str, &'a str)],
@@ -62,7 +70,7 @@ impl PresignedGet<'_> {
         parameters.sort_unstable();
         let encode = |(name, value): (&str, &str)| format!("{name}={}", utf8_percent_encode(value, RESERVED));
         let query = parameters.into_iter().map(encode).collect::<Vec<_>>().join("&");
-        let path = utf8_percent_encode(self.path, RESERVED_IN_PATH).to_string();
+        let path = self.path;
         let request = format!("GET\n{path}\n{query}\nhost:{}\n\nhost\nUNSIGNED-PAYLOAD", self.host);
         let hash = hex::encode(digest::digest(&digest::SHA256, request.as_bytes()));
         let key = signing_key(self.secret.as_bytes(), &day, self.region, "s3");
@@ -74,6 +82,19 @@ impl PresignedGet<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn object_paths_survive_url_normalization() {
+        for (key, expected) in [
+            ("a/b c+ü?#%.txt", Some("/b/a/b%20c%2B%C3%BC%3F%23%25.txt")),
+            ("a\\b", Some("/b/a%5Cb")),
+            ("a/../b", Some("/b/a%2F..%2Fb")),
+            ("./", Some("/b/.%2F")),
+            ("..", None),
+        ] {
+            assert_eq!(object_path("b", key).as_deref(), expected);
+        }
+    }
 
     #[test]
     fn signs_the_example_of_the_s3_api_reference() {

@@ -10,7 +10,6 @@ use http::header::HeaderValue;
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::{PART_NUMBER_MAX, PUT_LENGTH_MAX};
 use ozone_common::{Error, ErrorCode};
-use ozone_md5::md5;
 use ozone_s3::etag::ETag;
 use ozone_s3::range::parse_copy_range;
 use tokio::task::spawn_blocking;
@@ -186,12 +185,6 @@ fn object_size(headers: &HeaderMap) -> S3Result<Option<u64>> {
             Err(_) => Err(S3Error::invalid_argument(NAME, text.as_bytes(), "the object size is not a number")),
         },
     }
-}
-
-/// Returns the ETag of a multipart object: the MD5 of the parts' MD5s.
-fn multipart_etag(parts: &[om::CompletedPart]) -> ETag {
-    let joined: Vec<u8> = parts.iter().flat_map(|part| part.md5.iter().copied()).collect();
-    ETag::Md5 { md5: md5(&joined), parts: parts.len() as u32 }
 }
 
 impl<B: Backend> Gateway<B> {
@@ -390,7 +383,7 @@ impl<B: Backend> Gateway<B> {
             Err(error) if error.code == ErrorCode::UploadNotFound => None,
             Err(error) => return Err(error.into()),
         };
-        let etag = multipart_etag(&parts);
+        let etag = ETag::from_parts(&parts);
         let location = self.object_url(&request)?;
         let bucket = self.bucket(&request, &object.bucket).await?;
         let complete = om::CompleteUpload {

@@ -37,7 +37,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ozone-gssapi", &[]),
     ("ozone-http-client", &[]),
     ("ozone-pki", &["ozone-common"]),
-    ("ozone-s3", &["ozone-common", "ozone-proto"]),
+    ("ozone-s3", &["ozone-common", "ozone-md5", "ozone-proto"]),
     ("ozone-iam", &["ozone-common", "ozone-proto"]),
     // Gateways use ozone-rpc only for their own ports: to check which addresses they may bind, and to run the status
     // server.

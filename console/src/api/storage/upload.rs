@@ -1,0 +1,253 @@
+//! Writes objects with the metadata that S3 gives them: uploads in one request, and restores of earlier versions.
+//!
+//! cancel-safe: an object is committed only after its last byte has arrived. The blocks of a request that ends earlier
+//! are freed with their grant.
+
+use std::pin::pin;
+
+use axum::Extension;
+use axum::body::{Body, HttpBody};
+use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
+use futures::{Stream, StreamExt, TryStreamExt};
+use http::StatusCode;
+use ozone_client::flow::NARROW;
+use ozone_client::proto::om::v1 as om;
+use ozone_client::read::check_readable;
+use ozone_client::{KeyWriter, Written};
+use ozone_common::limits::PUT_LENGTH_MAX;
+use ozone_common::name::KeyName;
+use ozone_common::{Error, ErrorCode};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::content::reject_customer_key;
+use super::download::ObjectData;
+use super::transfer::Transfers;
+use super::{BucketPath, ObjectQuery, non_empty};
+use crate::auth::Caller;
+use crate::error::ApiError;
+use crate::extract::{Json, Path, Query};
+use crate::state::State;
+
+/// The value of `Checksum::algorithm` for CRC64NVME, which S3 stores if its client requests no checksum.
+pub(super) const CRC64NVME: u32 = 3;
+/// LIMIT: maximum length of a content type, in bytes.
+const CONTENT_TYPE_MAX: usize = 1024;
+
+pub(super) fn routes() -> OpenApiRouter<State> {
+    OpenApiRouter::new().routes(routes!(upload_object)).routes(routes!(restore_object_version))
+}
+
+/// Data that is durable but not committed.
+pub(super) struct Stored {
+    pub written: Written,
+    pub md5: Bytes,
+    pub checksum: om::Checksum,
+}
+
+/// The context of a request that writes data.
+pub(super) struct Upload<'a> {
+    pub state: &'a State,
+    pub caller: &'a Caller,
+    pub transfers: &'a Transfers,
+    pub bucket: om::BucketInfo,
+    /// The number of bytes to write, if it is known in advance.
+    pub length: Option<u64>,
+}
+
+fn check_length(length: u64) -> Result<(), Error> {
+    if length > PUT_LENGTH_MAX {
+        let text = format!("the data exceeds the maximum of {PUT_LENGTH_MAX} bytes per request; copy or upload it in parts");
+        return Err(Error::new(ErrorCode::TooLarge, text));
+    }
+    Ok(())
+}
+
+/// Returns the chunks of a request's body. A body that ends before its announced length yields an error.
+pub(super) fn chunks_of(body: Body) -> impl Stream<Item = Result<Bytes, Error>> + Send {
+    body.into_data_stream().map_err(|error| Error::invalid(format!("the upload was interrupted: {error}")))
+}
+
+impl Upload<'_> {
+    /// Writes all of `chunks`, and computes their digests.
+    pub async fn store(
+        &self,
+        mut writer: KeyWriter,
+        chunks: impl Stream<Item = Result<Bytes, Error>> + Send,
+    ) -> Result<Stored, ApiError> {
+        check_length(self.length.unwrap_or(0))?;
+        // ORDER: wait before taking memory, so that a write that is waiting for datanodes holds none.
+        self.state.client.await_placement(&self.caller.context(), &self.bucket, self.length).await?;
+        let mut transfer = self.transfers.open(&self.caller.user, self.length).await?;
+        let (flow, mut chunks) = (transfer.flow(), pin!(chunks));
+        let (mut md5, mut crc) = (ozone_md5::Context::default(), Digest::new(CrcAlgorithm::Crc64Nvme));
+        let mut idle_since = Instant::now();
+        loop {
+            writer.set_narrow(flow.is_narrow()).await?;
+            match flow.receive(chunks.next()).await {
+                Some(Some(bytes)) => {
+                    let bytes = bytes?;
+                    flow.received(bytes.len());
+                    check_length(writer.length() + bytes.len() as u64)?;
+                    md5.update(&bytes);
+                    crc.update(&bytes);
+                    writer.write(bytes).await?;
+                    idle_since = Instant::now();
+                }
+                Some(None) => break,
+                None if idle_since.elapsed() < self.state.config.body_timeout.duration() => {}
+                None => {
+                    let message = "the upload made no progress for `console.body_timeout`";
+                    return Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT", message));
+                }
+            }
+        }
+        writer.renew(&self.caller.context());
+        let written = writer.finish().await?;
+        if self.length.is_some_and(|length| length != written.length) {
+            return Err(ApiError::bad_request(format!("the data ended after only {} bytes", written.length)));
+        }
+        let value = Bytes::copy_from_slice(&crc.finalize().to_be_bytes());
+        let checksum = om::Checksum { algorithm: CRC64NVME, value, ..Default::default() };
+        Ok(Stored { written, md5: Bytes::copy_from_slice(&md5.finish()), checksum })
+    }
+
+    /// Commits `stored` as the object that `request` describes.
+    async fn commit(&self, stored: Stored, request: om::CommitKey) -> Result<Json<ObjectWritten>, ApiError> {
+        let Stored { written, md5, checksum } = stored;
+        let etag = hex::encode(&md5);
+        let meta = om::ObjectMeta { etag_md5: md5, checksum: Some(checksum), ..request.meta.clone().unwrap_or_default() };
+        let (bucket, bucket_id) = (self.bucket.address.clone(), self.bucket.id);
+        let (request, _hold) = written.into_commit(om::CommitKey { bucket, bucket_id, meta: Some(meta), ..request });
+        let committed = self.state.client.commit_key(&self.caller.context(), request).await?;
+        Ok(Json(ObjectWritten { etag, version_id: non_empty(committed.version) }))
+    }
+}
+
+/// A new object.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ObjectWritten {
+    /// The ETag that S3 reports, without quotes.
+    pub etag: String,
+    /// Null if the bucket never had versioning.
+    pub version_id: Option<String>,
+}
+
+/// Returns the metadata of a new object.
+pub(super) fn new_meta(content_type: Option<String>) -> Result<om::ObjectMeta, ApiError> {
+    let content_type = content_type.unwrap_or_default();
+    if content_type.len() > CONTENT_TYPE_MAX || !content_type.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+        let message = format!("`contentType` must be at most {CONTENT_TYPE_MAX} printable ASCII characters");
+        return Err(ApiError::bad_request(message));
+    }
+    let header = non_empty(content_type.trim().to_owned()).map(|value| ("content-type".to_owned(), value));
+    Ok(om::ObjectMeta { headers: header.into_iter().collect(), ..Default::default() })
+}
+
+/// Returns the precondition of a write, which replaces an object only if the client asks for that.
+pub(super) fn conditions(overwrite: Option<bool>) -> Option<om::Conditions> {
+    (overwrite != Some(true)).then(|| om::Conditions { if_absent: true, ..Default::default() })
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(rename_all = "camelCase")]
+#[into_params(parameter_in = Query)]
+struct UploadQuery {
+    /// The object's key.
+    #[param(example = "2026/beach.jpg", min_length = 1, max_length = 1024)]
+    key: String,
+    /// The content type to store with the object.
+    #[param(example = "image/jpeg", max_length = 1024)]
+    content_type: Option<String>,
+    /// Replace an existing object. Otherwise the request fails with `KEY_ALREADY_EXISTS`.
+    overwrite: Option<bool>,
+}
+
+/// Upload an object
+///
+/// The body has at most 5 GiB. An empty body with a key that ends with `/` creates a folder.
+#[utoipa::path(
+    put, path = "/volumes/{volume}/buckets/{bucket}/object/upload", tag = "Objects", params(BucketPath, UploadQuery),
+    request_body(content = ObjectData, content_type = "application/octet-stream"),
+    responses((status = 200, description = "The object was stored.", body = ObjectWritten)),
+)]
+async fn upload_object(
+    state: State,
+    caller: Caller,
+    Extension(transfers): Extension<Transfers>,
+    Path(path): Path<BucketPath>,
+    Query(query): Query<UploadQuery>,
+    body: Body,
+) -> Result<Json<ObjectWritten>, ApiError> {
+    let request = om::CommitKey {
+        key: KeyName::new(query.key)?.to_shared(),
+        meta: Some(new_meta(query.content_type)?),
+        conditions: conditions(query.overwrite),
+        ..Default::default()
+    };
+    let length = HttpBody::size_hint(&body).exact();
+    let bucket = path.info(&state, &caller).await?;
+    let writer = state.client.writer(&caller.context(), &bucket, length)?;
+    let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
+    let stored = upload.store(writer, chunks_of(body)).await?;
+    upload.commit(stored, request).await
+}
+
+/// An earlier version of an object.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ObjectVersion {
+    #[schema(example = "2026/beach.jpg", min_length = 1)]
+    key: String,
+    #[schema(example = "null", min_length = 1)]
+    version_id: String,
+}
+
+/// Restore a version
+///
+/// Copies a version of up to 5 GiB, with its headers, metadata and tags, to a new latest version. The copy gets the
+/// bucket's default encryption or, without one, the version's own.
+#[utoipa::path(
+    post, path = "/volumes/{volume}/buckets/{bucket}/object/restore", tag = "Objects", params(BucketPath),
+    request_body = ObjectVersion, responses((status = 200, description = "The new version.", body = ObjectWritten)),
+)]
+async fn restore_object_version(
+    state: State,
+    caller: Caller,
+    Extension(transfers): Extension<Transfers>,
+    Path(path): Path<BucketPath>,
+    Json(version): Json<ObjectVersion>,
+) -> Result<Json<ObjectWritten>, ApiError> {
+    let source = ObjectQuery { key: version.key, version_id: Some(version.version_id) };
+    let (info, found) = source.look_up(&state, &caller, &path, true).await?;
+    reject_customer_key(&info)?;
+    check_readable(&found)?;
+    let (bucket, length, ctx) = (path.info(&state, &caller).await?, Some(info.length), caller.context());
+    let om::ObjectMeta { mut headers, user, tags, encryption, .. } = info.meta.unwrap_or_default();
+    // The copy has the bucket's replication, which the version's storage class may not describe.
+    headers.remove("x-amz-storage-class");
+    let writer = match encryption.filter(|_| !bucket.is_encrypted) {
+        Some(stored) => {
+            let encryption = om::Encryption { salt: Bytes::new(), overhead: 0, ..stored };
+            state.client.part_writer(&ctx, &bucket, Some(&encryption), length)?
+        }
+        None => state.client.writer(&ctx, &bucket, length)?,
+    };
+    let mut reader = state.client.reader(&ctx, &path.address(), &found, 0..info.length)?;
+    reader.set_window(2 * NARROW);
+    let chunks = futures::stream::poll_fn(move |cx| reader.poll_next(cx).map(Result::transpose));
+    let upload = Upload { state: &state, caller: &caller, transfers: &transfers, bucket, length };
+    let stored = upload.store(writer, chunks).await?;
+    let request = om::CommitKey {
+        key: Bytes::from(source.key),
+        meta: Some(om::ObjectMeta { headers, user, tags, ..Default::default() }),
+        origin: om::KeyOrigin::Copy as i32,
+        ..Default::default()
+    };
+    upload.commit(stored, request).await
+}
