@@ -1,5 +1,7 @@
 //! The admin API under `/api/v1`, with one module per subject.
 
+mod storage;
+
 use utoipa_axum::router::OpenApiRouter;
 
 use crate::state::State;
@@ -8,4 +10,5 @@ use crate::state::State;
 #[rustfmt::skip]
 pub(crate) fn routes() -> OpenApiRouter<State> {
     OpenApiRouter::default()
+        .merge(storage::routes())
 }
