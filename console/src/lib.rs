@@ -11,6 +11,7 @@ mod config;
 mod error;
 mod exchange;
 mod extract;
+pub mod nodes;
 mod page;
 mod server;
 mod state;

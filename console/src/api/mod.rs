@@ -1,5 +1,7 @@
 //! The admin API under `/api/v1`, with one module per subject.
 
+mod cluster;
+mod identity;
 mod storage;
 
 use utoipa_axum::router::OpenApiRouter;
@@ -10,5 +12,7 @@ use crate::state::State;
 #[rustfmt::skip]
 pub(crate) fn routes() -> OpenApiRouter<State> {
     OpenApiRouter::default()
+        .merge(cluster::routes())
+        .merge(identity::routes())
         .merge(storage::routes())
 }

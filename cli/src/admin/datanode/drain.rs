@@ -6,15 +6,9 @@ use ozone_client::proto::scm::v1::{ListNodes, NodeInfo, Wait};
 use serde::Serialize;
 
 use super::wait::Waiter;
-use super::{NodeJson, host_and_port, node_address, uuid};
+use super::{NodeJson, host_and_port, node_address, percent_done, uuid};
 use crate::connect::Connection;
 use crate::render::{self, Column, Output};
-
-/// Returns the percentage of bytes that no longer depend on the datanode, or `None` if no bytes ever did.
-pub(super) fn percent_done(node: &NodeInfo) -> Option<u64> {
-    let total = node.bytes_at_first.max(node.bytes_left);
-    (total > 0).then(|| (total - node.bytes_left) * 100 / total)
-}
 
 pub(super) fn describe(nodes: &[NodeInfo]) -> String {
     let columns = [

@@ -9,11 +9,12 @@ mod wait;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
-use ozone_client::proto::common::v1::{Media, NodeAddress};
+use ozone_client::proto::common::v1::Media;
 use ozone_client::proto::scm::v1::{ListNodes, NodeInfo, SetNodeOperation};
 use ozone_common::config::TimeSpan;
 use ozone_common::env::{Clock, SystemClock};
 use ozone_common::id::DatanodeId;
+use ozone_console::nodes::{host_and_port, node_address, percent_done, uuid, wire_id};
 use serde::Serialize;
 
 use crate::connect::{ClusterArgs, Manager};
@@ -285,30 +286,12 @@ fn describe_topology(nodes: &[NodeInfo]) -> String {
     render::table(&columns, nodes.iter().map(row))
 }
 
-fn uuid(node: &NodeInfo) -> String {
-    let bytes = node.address.as_ref().map(|address| address.datanode.clone()).unwrap_or_default();
-    DatanodeId::from_slice(&bytes).map_or_else(|_| hex::encode(&bytes), |id| id.to_string())
-}
-
-fn node_address(node: &NodeInfo) -> String {
-    node.address.as_ref().map_or_else(|| "-".into(), host_and_port)
-}
-
-fn host_and_port(address: &NodeAddress) -> String {
-    format!("{}:{}", address.host, address.data_port)
-}
-
 fn is_on_host(node: &NodeInfo, host: &str) -> bool {
     node.address.as_ref().is_some_and(|address| address.host == host)
 }
 
 fn has_name(node: &NodeInfo, name: &str) -> bool {
     uuid(node) == name || node_address(node) == name || is_on_host(node, name)
-}
-
-/// Returns the ID of a datanode as requests carry it.
-fn wire_id(node: &NodeInfo) -> bytes::Bytes {
-    node.address.as_ref().map(|address| address.datanode.clone()).unwrap_or_default()
 }
 
 /// Works like [`find`], but first tries only the `preferred` datanodes. A reinstalled host has a dead and a running
@@ -450,7 +433,7 @@ impl From<&NodeInfo> for NodeJson {
             corrupt_blocks: node.corrupt_blocks,
             containers_left: node.containers_left,
             bytes_left: node.bytes_left,
-            percent_done: drain::percent_done(node),
+            percent_done: percent_done(node),
             waits: node.waits.iter().map(drain::ReasonJson::from).collect(),
             version: node.version.clone(),
             volumes: volumes.collect(),

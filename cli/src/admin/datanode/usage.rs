@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 
 use clap::Args;
-use ozone_client::proto::scm::v1::{DiskVolumeReport, NodeInfo};
+use ozone_client::proto::scm::v1::NodeInfo;
+use ozone_console::nodes::Space;
 use serde::Serialize;
 
 use super::{NodeFilter, node_address, uuid};
@@ -63,15 +64,12 @@ impl NodeUsage {
 
 impl From<&NodeInfo> for NodeUsage {
     fn from(node: &NodeInfo) -> Self {
-        // Failed disk volumes contribute neither capacity nor usage.
-        let disks = node.volumes.iter().filter(|volume| !volume.failed);
-        let sum = |field: fn(&DiskVolumeReport) -> u64| disks.clone().map(field).sum::<u64>();
-        let (capacity, remaining) = (sum(|volume| volume.capacity), sum(|volume| volume.available));
+        let Space { capacity, used, available: remaining } = Space::of(node);
         Self {
             id: uuid(node),
             address: node_address(node),
             capacity,
-            ozone_used: sum(|volume| volume.used),
+            ozone_used: used,
             remaining,
             used_percent: capacity.saturating_sub(remaining) as f64 * 100.0 / capacity.max(1) as f64,
             container_count: node.containers,
@@ -100,6 +98,7 @@ pub(super) fn describe(usages: &[NodeUsage]) -> String {
 #[cfg(test)]
 mod tests {
     use ozone_client::proto::common::v1::NodeAddress;
+    use ozone_client::proto::scm::v1::DiskVolumeReport;
 
     use super::*;
 

@@ -28,8 +28,36 @@ const IMAGES: [(&str, &[&str]); 6] = [
 const TEXT_TYPES: [&str; 10] =
     ["/json", "+json", "/x-ndjson", "/xml", "+xml", "yaml", "/toml", "/javascript", "/x-sh", "/sql"];
 const TEXT_EXTENSIONS: [&str; 30] = [
-    "c", "conf", "css", "csv", "go", "h", "htm", "html", "ini", "java", "js", "json", "jsonl", "log", "md", "ndjson",
-    "properties", "py", "rs", "scala", "sh", "sql", "svg", "toml", "ts", "tsv", "txt", "xml", "yaml", "yml",
+    "c",
+    "conf",
+    "css",
+    "csv",
+    "go",
+    "h",
+    "htm",
+    "html",
+    "ini",
+    "java",
+    "js",
+    "json",
+    "jsonl",
+    "log",
+    "md",
+    "ndjson",
+    "properties",
+    "py",
+    "rs",
+    "scala",
+    "sh",
+    "sql",
+    "svg",
+    "toml",
+    "ts",
+    "tsv",
+    "txt",
+    "xml",
+    "yaml",
+    "yml",
 ];
 
 /// The holder of an object's encryption key: the cluster, a KMS or the S3 client.
@@ -97,7 +125,8 @@ impl ObjectPreview {
 /// Returns the `Content-Disposition` that saves an object under the last component of its key (RFC 6266).
 pub(super) fn attachment(key: &str) -> String {
     // Directional formatting could disguise the file's extension.
-    let is_directional = |c: char| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_directional =
+        |c: char| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     let last = key.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let safe = |c: char| if c.is_control() || c == '\\' || is_directional(c) { '_' } else { c };
     let name: String = last.chars().take(FILE_NAME_MAX).map(safe).collect();

@@ -64,7 +64,12 @@ impl<'a> Source<'a> {
     }
 
     /// Completes a response with the bytes of `range`.
-    async fn send(self, transfers: &Transfers, head: response::Builder, range: Range<u64>) -> Result<Response, ApiError> {
+    async fn send(
+        self,
+        transfers: &Transfers,
+        head: response::Builder,
+        range: Range<u64>,
+    ) -> Result<Response, ApiError> {
         let length = range.end - range.start;
         let mut transfer = transfers.open(&self.caller.user, Some(length)).await?;
         let mut reader = self.state.client.reader(&self.caller.context(), &self.path.address(), &self.found, range)?;

@@ -61,7 +61,8 @@ pub(super) struct Upload<'a> {
 
 fn check_length(length: u64) -> Result<(), Error> {
     if length > PUT_LENGTH_MAX {
-        let text = format!("the data exceeds the maximum of {PUT_LENGTH_MAX} bytes per request; copy or upload it in parts");
+        let text =
+            format!("the data exceeds the maximum of {PUT_LENGTH_MAX} bytes per request; copy or upload it in parts");
         return Err(Error::new(ErrorCode::TooLarge, text));
     }
     Ok(())
@@ -120,7 +121,8 @@ impl Upload<'_> {
     async fn commit(&self, stored: Stored, request: om::CommitKey) -> Result<Json<ObjectWritten>, ApiError> {
         let Stored { written, md5, checksum } = stored;
         let etag = hex::encode(&md5);
-        let meta = om::ObjectMeta { etag_md5: md5, checksum: Some(checksum), ..request.meta.clone().unwrap_or_default() };
+        let meta =
+            om::ObjectMeta { etag_md5: md5, checksum: Some(checksum), ..request.meta.clone().unwrap_or_default() };
         let (bucket, bucket_id) = (self.bucket.address.clone(), self.bucket.id);
         let (request, _hold) = written.into_commit(om::CommitKey { bucket, bucket_id, meta: Some(meta), ..request });
         let committed = self.state.client.commit_key(&self.caller.context(), request).await?;

@@ -67,11 +67,12 @@ pub(crate) fn page(
                 keys.push(key);
             }
             if scan.rows_read >= ROWS_MAX || bytes >= PAGE_BYTES_MAX {
-                return Ok(AffectedKeyList { keys, cursor: [&[index as u8][..], &row_key[..]].concat().into() });
+                let cursor = [&[index as u8][..], &row_key[..]].concat().into();
+                return Ok(AffectedKeyList { keys, cursor, rows_searched: scan.rows_read as u64 });
             }
         }
     }
-    Ok(AffectedKeyList { keys, cursor: Bytes::new() })
+    Ok(AffectedKeyList { keys, cursor: Bytes::new(), rows_searched: scan.rows_read as u64 })
 }
 
 struct Scan<'a> {

@@ -1,0 +1,41 @@
+//! Datanodes, managers, containers and the balancer. All operations are for admins.
+
+mod balancer;
+mod containers;
+mod disks;
+mod managers;
+mod nodes;
+
+use ozone_client::proto::common::v1::NodeAddress;
+use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::router::OpenApiRouter;
+
+use crate::nodes::{format_id, host_and_port};
+use crate::state::State;
+
+pub(crate) fn routes() -> OpenApiRouter<State> {
+    nodes::routes()
+        .merge(disks::routes())
+        .merge(managers::routes())
+        .merge(containers::routes())
+        .merge(balancer::routes())
+}
+
+/// A reference to a datanode.
+#[derive(Serialize, ToSchema)]
+struct DatanodeRef {
+    id: String,
+    /// The data port's address, as `HOST:PORT`.
+    address: String,
+}
+
+impl From<&NodeAddress> for DatanodeRef {
+    fn from(address: &NodeAddress) -> Self {
+        Self { id: format_id(&address.datanode), address: host_and_port(address) }
+    }
+}
+
+fn non_empty(text: String) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty())
+}

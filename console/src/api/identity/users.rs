@@ -1,0 +1,198 @@
+//! Lists, creates and deletes users.
+
+use http::StatusCode;
+use ozone_client::proto::om::v1::{self as om, IdentityChange, TenantRole, TenantUserChange};
+use ozone_common::Error;
+use ozone_iam::is_federated_name;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::keys::NewAccessKey;
+use super::tenants::{self, RoleInTenant};
+use super::{IdentityKind, NamePrefix, already_exists, change, locks_out, unless_gone};
+use crate::auth::{Admin, Caller};
+use crate::error::ApiError;
+use crate::extract::{Json, Query};
+use crate::page::{Page, Paging};
+use crate::state::State;
+use crate::time::Time;
+
+pub(super) fn routes() -> OpenApiRouter<State> {
+    OpenApiRouter::default().routes(routes!(list_users, create_user)).routes(routes!(get_user, delete_user))
+}
+
+/// A user. No response contains the secret of an existing key.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct User {
+    name: String,
+    /// Whether the user is in `om.admins`.
+    is_admin: bool,
+    /// Whether an OpenID Connect provider authenticates the user.
+    is_federated: bool,
+    access_keys: Vec<UserAccessKey>,
+    /// The policies that are attached to the user directly.
+    policies: Vec<String>,
+    /// The groups that the OM stores.
+    groups: Vec<String>,
+    /// The groups from `om.groups`, the operating system and the caller's identity provider. Empty in the list.
+    external_groups: Vec<String>,
+    tenant: Option<String>,
+    tenant_role: Option<RoleInTenant>,
+}
+
+/// An access key, without its secret.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct UserAccessKey {
+    access_key: String,
+    /// When the secret was created or last replaced.
+    created: Time,
+    /// Whether the key is the root credential, which a host restores when it starts.
+    is_root: bool,
+    /// Whether this request was authenticated with the key.
+    is_in_use: bool,
+}
+
+impl User {
+    fn new(info: om::UserInfo, caller: &Caller) -> Self {
+        let tenant_role = RoleInTenant::of(info.role());
+        let to_key = |om::AccessKeyInfo { access_key, created_ms, is_root }| {
+            let is_in_use = access_key == caller.credential.access_key;
+            UserAccessKey { access_key, created: Time(created_ms), is_root, is_in_use }
+        };
+        Self {
+            is_admin: info.admin,
+            is_federated: is_federated_name(&info.name),
+            access_keys: info.access_keys.into_iter().map(to_key).collect(),
+            policies: info.policies,
+            groups: info.groups,
+            external_groups: info.external_groups,
+            tenant: tenant_role.and(info.name.split_once('$')).map(|(tenant, _)| tenant.to_owned()),
+            tenant_role,
+            name: info.name,
+        }
+    }
+}
+
+pub(super) async fn fetch(state: &State, caller: &Caller, user: &str) -> Result<om::UserInfo, Error> {
+    state.client.get_user(&caller.context(), om::GetUser { user: user.to_owned() }).await
+}
+
+/// List users
+///
+/// A user exists if it has an access key, a policy, a group or a tenant.
+#[utoipa::path(get, path = "/users", tag = "identity", params(NamePrefix, Paging), security(("admin" = [])),
+    responses((status = 200, description = "One page of users, in the order of their names", body = Page<User>)))]
+async fn list_users(
+    state: State,
+    admin: Admin,
+    Query(filter): Query<NamePrefix>,
+    Query(paging): Query<Paging>,
+) -> Result<Json<Page<User>>, ApiError> {
+    let (prefix, start_after) = (filter.prefix.unwrap_or_default(), paging.after.unwrap_or_default());
+    let request = om::ListUsers { prefix, start_after, limit: paging.limit };
+    let page = state.client.list_users(&admin.context(), request).await?;
+    let next = page.users.last().filter(|_| page.truncated).map(|last| last.name.clone());
+    Ok(Json(Page { items: page.users.into_iter().map(|info| User::new(info, &admin)).collect(), next }))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct UserName {
+    /// The user's name.
+    #[param(min_length = 1, example = "bob")]
+    name: String,
+}
+
+/// Describe a user
+///
+/// Admins may describe any user, and others only themselves. A name that the OM does not know has empty lists, because
+/// Kerberos and OpenID Connect users need no record.
+#[utoipa::path(get, path = "/user", tag = "identity", params(UserName),
+    responses((status = 200, description = "The user", body = User)))]
+async fn get_user(state: State, caller: Caller, Query(query): Query<UserName>) -> Result<Json<User>, ApiError> {
+    Ok(Json(User::new(fetch(&state, &caller, &query.name).await?, &caller)))
+}
+
+/// A user to create.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewUser {
+    /// Visible ASCII characters except `/`, `,`, `=` and `$`.
+    #[schema(min_length = 1, example = "bob")]
+    name: String,
+}
+
+/// Create a user
+///
+/// Creates the user's first access key, which equals the user's name. Fails if the user already has a key.
+#[utoipa::path(post, path = "/users", tag = "identity", request_body = NewUser, security(("admin" = [])),
+    responses((status = 201, description = "The access key with its secret", body = NewAccessKey)))]
+async fn create_user(
+    state: State,
+    admin: Admin,
+    Json(NewUser { name }): Json<NewUser>,
+) -> Result<(StatusCode, Json<NewAccessKey>), ApiError> {
+    if name.contains('$') || is_federated_name(&name) {
+        let text = "names with `$` are reserved for tenants, and those that start with `oidc:` for identity providers";
+        return Err(ApiError::bad_request(text));
+    }
+    let exists = || already_exists(format!("user `{name}` already exists"));
+    if !fetch(&state, &admin, &name).await?.access_keys.is_empty() {
+        return Err(exists());
+    }
+    let request = om::GetSecret { user: name.clone(), create: true, another: false };
+    let secret = state.client.get_secret(&admin.context(), request).await?;
+    // Another request may have created the user in the meantime.
+    if secret.created { Ok((StatusCode::CREATED, Json(secret.into()))) } else { Err(exists()) }
+}
+
+/// Delete a user
+///
+/// Cancels the user's tokens, revokes all access keys with their sessions, and cancels the tokens again. Then removes
+/// the user from its tenant and groups, and detaches its policies. The user's buckets remain. Disable any Kerberos or
+/// OpenID Connect account first. An interrupted deletion can be repeated. An admin cannot delete herself.
+#[utoipa::path(delete, path = "/user", tag = "identity", params(UserName), security(("admin" = [])),
+    responses((status = 204, description = "The user has no credentials, groups or policies")))]
+async fn delete_user(state: State, admin: Admin, Query(query): Query<UserName>) -> Result<StatusCode, ApiError> {
+    delete(&state, &admin, &query.name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Revokes all of a user's credentials, and removes its permissions. The caller must be an admin.
+pub(super) async fn delete(state: &State, caller: &Caller, user: &str) -> Result<(), ApiError> {
+    if user == caller.user {
+        return Err(locks_out("you cannot delete yourself; ask another admin"));
+    }
+    let info = fetch(state, caller, user).await?;
+    // ORDER: a login can create a key, and a key can obtain a token. Permissions go last, because a user without
+    // policies may do more than one with them.
+    if !is_federated_name(user) || !info.access_keys.is_empty() {
+        cancel_tokens(state, caller, user).await?;
+        let request = om::RevokeSecret { user: user.to_owned(), access_key: String::new() };
+        unless_gone(state.client.revoke_secret(&caller.context(), request).await)?;
+        cancel_tokens(state, caller, user).await?;
+    }
+    if let Some((tenant, name)) = user.split_once('$').filter(|_| info.role() != TenantRole::NoTenant) {
+        return Ok(unless_gone(tenants::change_user(state, caller, tenant, name, TenantUserChange::RevokeUser).await)?);
+    }
+    for group in &info.groups {
+        unless_gone(change(state, caller, (IdentityKind::Group, group), IdentityChange::RemoveUser, user).await)?;
+    }
+    for policy in &info.policies {
+        unless_gone(change(state, caller, (IdentityKind::User, user), IdentityChange::DetachPolicy, policy).await)?;
+    }
+    Ok(())
+}
+
+async fn cancel_tokens(state: &State, caller: &Caller, user: &str) -> Result<(), Error> {
+    loop {
+        let request = om::CancelUserTokens { user: user.to_owned() };
+        if !state.client.cancel_user_tokens(&caller.context(), request).await?.truncated {
+            return Ok(());
+        }
+    }
+}
