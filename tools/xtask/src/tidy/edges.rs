@@ -111,6 +111,7 @@ const SERVER_DEPENDENCIES: &[&str] = &[
     "ozone-consensus",
     "ozone-kvstore",
     "ozone-iam",
+    "ozone-http-client",
     "ozone-om",
     "ozone-scm",
     "ozone-datanode",
