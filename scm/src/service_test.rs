@@ -338,6 +338,28 @@ async fn reconcile_makes_members_fetch_deletes_immediately() {
 }
 
 #[tokio::test]
+async fn prune_deletes_only_closed_containers_without_blocks() {
+    let scm = start(config(), None).await;
+    let mut nodes = three_nodes(&scm).await;
+    let (om, admin) = (scm.om(), scm.client(Identity::User("root".into())));
+    let container = om.allocate(1).await.unwrap()[0].container;
+    let _heartbeats = spawn_heartbeats(&nodes);
+    let prune = |containers| admin.call(scm_request::Op::PruneContainers(wire::PruneContainers { containers }));
+    assert_eq!(prune(vec![container, container + 1000]).await.unwrap_err().code, ErrorCode::ContainerNotFound);
+    let Ok(scm_response::Op::Containers(list)) = prune(vec![container]).await else { panic!("expected containers") };
+    assert_eq!(list.containers[0].state, "OPEN");
+    admin.call(scm_request::Op::CloseContainers(wire::CloseContainers { containers: vec![container] })).await.unwrap();
+    for node in &mut nodes {
+        node.close(&[container]).await;
+    }
+    wait_until("the container is CLOSED", || async { om.container(container).await.state == "CLOSED" }).await;
+    let refused = prune(vec![container]).await.unwrap_err();
+    assert!(refused.message.contains("a replica has blocks"), "{refused}");
+    assert_eq!(om.container(container).await.state, "CLOSED");
+    scm.stop().await;
+}
+
+#[tokio::test]
 async fn rejects_unauthorized_peers_and_duplicate_datanode_ids() {
     // A process counts as live for three heartbeat intervals. Use a long interval, because on a loaded machine the test
     // takes longer than three times 20 ms.

@@ -165,10 +165,7 @@ impl Command {
                 Ok(())
             }
             Self::AcceptLoss { containers, .. } => {
-                let request = AcceptContainerLoss {
-                    containers: containers.iter().map(|id| id.get()).collect(),
-                    unreferenced: false,
-                };
+                let request = AcceptContainerLoss { containers: containers.iter().map(|id| id.get()).collect() };
                 connection.client.scm()?.accept_container_loss(&connection.context(), request).await?;
                 for id in containers {
                     output.line(format_args!("loss accepted: container {id} now counts as complete"))?;

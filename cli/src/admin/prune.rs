@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use clap::Args;
 use ozone_client::proto::om::v1::{FsckStatus, StartFsck};
-use ozone_client::proto::scm::v1::{AcceptContainerLoss, ContainerInfo, ListContainers};
+use ozone_client::proto::scm::v1::{ContainerInfo, ListContainers, PruneContainers};
 use serde_json::json;
 
 use super::fsck;
@@ -37,9 +37,10 @@ impl Prune {
             if !self.yes {
                 confirm(&format!("This deletes {} containers that have no blocks and that no key needs", ids.len()))?;
             }
-            for page in ids.chunks(PAGE_SIZE as usize) {
-                let request = AcceptContainerLoss { containers: page.to_vec(), unreferenced: true };
-                connection.client.scm()?.accept_container_loss(&connection.context(), request).await?;
+            for page in std::mem::take(&mut ids).chunks(PAGE_SIZE as usize) {
+                let request = PruneContainers { containers: page.to_vec() };
+                let pruned = connection.client.scm()?.prune_containers(&connection.context(), request).await?;
+                ids.extend(pruned.containers.iter().filter(|info| info.state != "CLOSED").map(|info| info.id));
             }
         }
         let verb = if self.dry_run { "would delete" } else { "deleted" };

@@ -113,6 +113,8 @@ operations! {
     reconcile_containers: ReconcileContainers => Containers(scm::ContainerList);
     /// Declares the remaining blocks of containers complete, after some were lost permanently. For admins only.
     accept_container_loss: AcceptContainerLoss => Containers(scm::ContainerList);
+    /// Deletes closed containers that have no blocks and that no key needs. For admins only.
+    prune_containers: PruneContainers => Containers(scm::ContainerList);
     /// Puts datanodes into service or maintenance, or decommissions them. For admins only.
     set_node_operation: SetNodeOperation => Empty(scm::Empty);
     /// Lists or changes the disk volumes of a datanode. For admins only.

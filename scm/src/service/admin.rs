@@ -127,14 +127,18 @@ pub(super) async fn accept_container_loss(
     request: &wire::AcceptContainerLoss,
 ) -> Result<wire::ContainerList> {
     let list = get_containers(scm, &wire::GetContainers { containers: request.containers.clone() }).await?;
-    if request.unreferenced {
-        let ids = request.containers.iter().map(|id| container_id(*id)).collect::<Result<_>>()?;
-        return delete_unreferenced(scm, ids).await.map(|()| list);
-    }
     for id in &request.containers {
         accept_loss(scm, container_id(*id)?).await?;
     }
     Ok(list)
+}
+
+/// Deletes containers that have no blocks, and returns their updated state.
+pub(super) async fn prune_containers(scm: &Scm, request: wire::PruneContainers) -> Result<wire::ContainerList> {
+    let get = wire::GetContainers { containers: request.containers };
+    get_containers(scm, &get).await?;
+    delete_unreferenced(scm, get.containers.iter().map(|id| container_id(*id)).collect::<Result<_>>()?).await?;
+    get_containers(scm, &get).await
 }
 
 /// Merges the replicas of containers, as the replicator does when they differ.

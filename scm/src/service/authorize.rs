@@ -66,6 +66,7 @@ pub(super) fn describe(op: &Op) -> (&'static str, RequiredCaller) {
         Op::GetCapacityHistory(_) => ("GET_CAPACITY_HISTORY", Anyone),
         Op::CloseContainers(_) => ("CLOSE_CONTAINER", Operator),
         Op::AcceptContainerLoss(_) => ("ACCEPT_CONTAINER_LOSS", Admin),
+        Op::PruneContainers(_) => ("PRUNE_CONTAINER", Admin),
         Op::ReconcileContainers(_) => ("RECONCILE_CONTAINER", Operator),
         Op::ExitSafeMode(_) => ("FORCE_EXIT_SAFE_MODE", Admin),
         Op::SetNodeOperation(_) => ("SET_NODE_OPERATION", Operator),

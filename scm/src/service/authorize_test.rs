@@ -44,7 +44,7 @@ const OPERATIONS: [(&str, &str); 7] = [
         "manage_disk check_stop set_node_operation close_containers reconcile_containers set_replication_manager \
          set_container_balancer plan_container_balancer",
     ),
-    ("admin", "remove_disk remove_node accept_container_loss exit_safe_mode accept_rollback group"),
+    ("admin", "remove_disk remove_node accept_container_loss prune_containers exit_safe_mode accept_rollback group"),
     (
         "admin",
         "list_certificates revoke_certificate create_join_token list_join_tokens revoke_join_token rotate_keys \

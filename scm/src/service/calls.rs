@@ -128,6 +128,9 @@ impl RequestHandler {
             Op::CloseContainers(request) => {
                 Ok(encode(scm_response::Op::Containers(admin::close_containers(scm, &request).await?)))
             }
+            Op::PruneContainers(request) => {
+                Ok(encode(scm_response::Op::Containers(admin::prune_containers(scm, request).await?)))
+            }
             Op::AcceptContainerLoss(request) => {
                 Ok(encode(scm_response::Op::Containers(admin::accept_container_loss(scm, &request).await?)))
             }

@@ -140,7 +140,8 @@ impl Check<'_> {
         if self.settings.uses_certificates() || access(path, Access::READ_OK).is_err() {
             return;
         }
-        // Only the file's owner accepts it, and a host of gateways has no directory that tells the roles' user.
+        // `load_secret` refuses a file of another user, so check it as its owner. The roles' user is unknown here,
+        // because a host that runs only gateways has no data directory.
         let problem = match as_owner(path, || load_secret(path).err().map(|error| error.to_string())) {
             Ok(problem) => problem,
             Err(error) => Some(error.to_string()),
