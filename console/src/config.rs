@@ -8,6 +8,8 @@ use ozone_common::config::TimeSpan;
 use ozone_rpc::address_range::AddressRange;
 use serde::{Deserialize, Serialize};
 
+use crate::auth::oidc::is_protected;
+
 /// The `console` section of the settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -157,7 +159,21 @@ impl Config {
                 return Err(Error::invalid(format!("console.{name}: must be at least 1s")));
             }
         }
-        Ok(())
+        self.oidc.validate().map_err(|reason| Error::invalid(format!("console.oidc.{reason}")))
+    }
+}
+
+impl Oidc {
+    fn validate(&self) -> Result<(), &'static str> {
+        match self {
+            _ if *self == Self::default() => Ok(()),
+            Self { issuer, .. } if !is_protected(issuer) => Err("issuer: must be an HTTPS URL"),
+            Self { client_id, .. } if client_id.is_empty() => Err("client_id: must be set"),
+            Self { scopes, .. } if !scopes.iter().any(|scope| scope == "openid") => {
+                Err("scopes: must contain `openid`")
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -169,4 +185,34 @@ pub(crate) fn parse_origin(url: &str) -> Option<Uri> {
         && uri.path() == "/"
         && !url.contains(['?', '#', '@']);
     is_origin.then_some(uri)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepts_defaults_and_names_each_invalid_setting() {
+        let validate =
+            |text: &str| ozone_common::config::parse::<Config>("ozone.toml".as_ref(), text).unwrap().validate();
+        let provider = "oidc.issuer = 'https://idp.example'\noidc.client_id = 'o3'";
+        for text in ["", "url = 'https://console.example/'", "s3_endpoint = 'http://[::1]:9878'", provider] {
+            assert_eq!(validate(text), Ok(()), "{text}");
+        }
+        for (text, setting) in [
+            ("tls_key = 'key.pem'", "tls_certificate"),
+            ("url = 'console.example'", "url"),
+            ("url = 'https://example.org/console'", "url"),
+            ("s3_endpoint = 'https://user@s3.example'", "s3_endpoint"),
+            ("connections_max = 0", "connections_max"),
+            ("session_lifetime = '10ms'", "session_lifetime"),
+            ("oidc.client_id = 'o3'", "oidc.issuer"),
+            ("oidc.issuer = 'http://idp.example'", "oidc.issuer"),
+            ("oidc.issuer = 'https://idp.example'", "oidc.client_id"),
+            (format!("{provider}\noidc.scopes = ['email']").as_str(), "oidc.scopes"),
+        ] {
+            let error = validate(text).unwrap_err();
+            assert!(error.message.starts_with(&format!("console.{setting}")), "{text}: {error}");
+        }
+    }
 }

@@ -1,13 +1,13 @@
 //! The error responses of the API.
 
 use axum::response::{IntoResponse, Response};
-use http::header::RETRY_AFTER;
+use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::exchange::REQUEST_ID;
+use crate::exchange::request_id;
 
 /// A failed request.
 #[derive(Clone, Debug)]
@@ -128,7 +128,7 @@ const fn status(code: ErrorCode) -> StatusCode {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let request_id = REQUEST_ID.try_with(|id| id.to_string()).unwrap_or_default();
+        let request_id = request_id().to_string();
         if self.status == StatusCode::INTERNAL_SERVER_ERROR {
             tracing::error!(request_id, code = self.code, error = self.message, "a request failed");
         }
@@ -136,6 +136,10 @@ impl IntoResponse for ApiError {
         let mut response = (self.status, axum::Json(body)).into_response();
         if let Some(seconds) = self.retry_after {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            // A challenge for Basic would make the browser ask for a password, and then send it with forged requests.
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Session realm=\"ozone\""));
         }
         response
     }

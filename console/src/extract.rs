@@ -2,15 +2,14 @@
 
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::response::{IntoResponse, Response};
-use http::StatusCode;
+use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::ApiError;
-
-/// LIMIT: the maximum size of a JSON request body, in bytes.
-pub(crate) const JSON_BYTES_MAX: usize = 1 << 20;
+use crate::memory::read_body;
+use crate::state::State;
 
 /// A JSON request or response body.
 pub(crate) struct Json<T>(pub T);
@@ -21,19 +20,17 @@ pub(crate) struct Path<T>(pub T);
 /// The parameters in the query. A handler may take several, such as its own and [`crate::page::Paging`].
 pub(crate) struct Query<T>(pub T);
 
-impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
+impl<T: DeserializeOwned> FromRequest<State> for Json<T> {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        match axum::Json::<T>::from_request(request, state).await {
-            Ok(axum::Json(value)) => Ok(Self(value)),
-            Err(rejection) => Err(match rejection.status() {
-                status @ StatusCode::PAYLOAD_TOO_LARGE => {
-                    ApiError::new(status, "TOO_LARGE", "the request's body is too large")
-                }
-                _ => ApiError::bad_request(rejection.body_text()),
-            }),
+    async fn from_request(request: Request, state: &State) -> Result<Self, ApiError> {
+        // A form of another site cannot send this type.
+        let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+        if !content_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json")) {
+            return Err(ApiError::bad_request("the request must have a body with `Content-Type: application/json`"));
         }
+        let parsed = axum::Json::<T>::from_bytes(&read_body(state, request).await?);
+        parsed.map(|json| Self(json.0)).map_err(|rejection| ApiError::bad_request(rejection.body_text()))
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use ozone_client::{Authentication, Client, Credentials, Identity, health};
+use ozone_client::{Authentication, Client, Credentials, Identity, Tuning, health};
 use ozone_common::Error;
+use ozone_common::config::ByteSize;
 use ozone_common::env::Env;
 use ozone_common::telemetry::install_metrics;
 use ozone_rpc::drain::Drain;
@@ -14,7 +16,10 @@ use ozone_rpc::startup::wait_for_shutdown;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::auth::Authenticator;
 use crate::config::Config;
+use crate::connection::Endpoint;
+use crate::router;
 use crate::state::State;
 
 /// A running console.
@@ -54,7 +59,8 @@ impl Handle {
 /// # Errors
 /// Fails if the TLS certificate or a file of the identity provider cannot be used.
 pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
-    load_certificate(config, env).map(drop)
+    load_certificate(config, env)?;
+    Authenticator::new(config, env).map(drop)
 }
 
 fn load_certificate(config: &Config, env: &Env) -> Result<Option<Arc<Certificate>>, Error> {
@@ -74,19 +80,42 @@ pub async fn start(
 ) -> Result<Handle, Error> {
     config.validate()?;
     install_metrics();
+    let (certificate, auth) = (load_certificate(&config, &env)?, Arc::new(Authenticator::new(&config, &env)?));
     let service = listener::bind(&config.bind, config.security_enabled).await?;
     let http = listener::bind(&config.http_bind, config.security_enabled).await?;
     let (address, http_address) = (listener::local_address(&service)?, listener::local_address(&http)?);
+    if certificate.is_none() && !address.ip().is_loopback() && !config.url.starts_with("https:") {
+        tracing::warn!(
+            "the console accepts secret keys over plain HTTP; set console.tls_certificate and console.tls_key"
+        );
+    }
     let client = ozone_client::Config {
+        // Small buffers keep the memory of a transfer low.
+        tuning: Tuning {
+            chunk_size: ByteSize::kib(256),
+            read_size: ByteSize::mib(1),
+            local: false,
+            ..Tuning::default()
+        },
         scm_addresses: config.scm_addresses.clone(),
         ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))
     };
     let client = Client::connect_with(client, Authentication::Role(credentials), env.clone())?;
-    let state = State { client: client.clone(), config: Arc::new(config), env };
+    let state = State { auth, budgets: Arc::default(), client: client.clone(), config: Arc::new(config), env };
 
     let (tasks, drain) = (TaskTracker::new(), Drain::default());
     tasks.spawn(health::serve_draining(http, state.client.clone(), drain.requested.clone(), drain.finished.clone()));
-    tasks.spawn(drain.run(shutdown.clone(), std::time::Duration::ZERO));
+    if let Some(certificate) = certificate.clone() {
+        let broken = metrics::gauge!("ozone_console_certificate_broken");
+        tasks.spawn(certificate.reload_periodically(broken, shutdown.clone()));
+    }
+    let (config, closing) = (state.config.clone(), drain.closing.clone());
+    let (connections_max, is_loopback) = (config.connections_max, address.ip().is_loopback());
+    let endpoint =
+        Arc::new(Endpoint { router: router::build(state.clone()), config, certificate, is_loopback, closing });
+    let serve = move |stream| endpoint.clone().serve(stream);
+    drain.servers.spawn(listener::accept(service, connections_max, "console", drain.closing.clone(), serve));
+    tasks.spawn(drain.run(shutdown.clone(), Duration::ZERO));
     tracing::info!(%address, %http_address, "console started");
     Ok(Handle { address, http_address, tasks, shutdown, client })
 }

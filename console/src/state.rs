@@ -8,11 +8,15 @@ use http::request::Parts;
 use ozone_client::Client;
 use ozone_common::env::Env;
 
+use crate::auth::Authenticator;
 use crate::config::Config;
+use crate::memory::Budgets;
 
 /// The console's shared state. Cloning is cheap. A handler takes it as the argument `state: State`.
 #[derive(Clone)]
 pub(crate) struct State {
+    pub auth: Arc<Authenticator>,
+    pub budgets: Arc<Budgets>,
     pub client: Client,
     pub config: Arc<Config>,
     pub env: Env,

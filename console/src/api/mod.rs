@@ -2,10 +2,12 @@
 
 mod cluster;
 mod identity;
+mod session;
 mod storage;
 
 use utoipa_axum::router::OpenApiRouter;
 
+pub(crate) use self::session::public_routes;
 use crate::state::State;
 
 /// Returns the operations that need an authenticated caller.
@@ -15,4 +17,5 @@ pub(crate) fn routes() -> OpenApiRouter<State> {
         .merge(cluster::routes())
         .merge(identity::routes())
         .merge(storage::routes())
+        .merge(session::routes())
 }

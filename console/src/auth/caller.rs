@@ -4,11 +4,17 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::FromRequestParts;
+use axum::extract::{FromRequestParts, MatchedPath};
 use http::request::Parts;
 use ozone_client::CallContext;
+use ozone_client::proto::om::v1::{Login, TenantRole};
+use ozone_common::name::S3_VOLUME;
+use ozone_common::telemetry::Outcome;
+use ozone_common::{Error, ErrorCode};
 
 use crate::error::ApiError;
+use crate::origin::Origin;
+use crate::state::State;
 
 /// A user's S3 credential.
 #[derive(Clone)]
@@ -17,6 +23,12 @@ pub(crate) struct Credential {
     pub secret_key: String,
     /// The token of an STS session.
     pub session_token: Option<String>,
+}
+
+impl Credential {
+    pub fn new(access_key: String, secret_key: String, session_token: Option<String>) -> Self {
+        Self { access_key, secret_key, session_token: session_token.filter(|token| !token.is_empty()) }
+    }
 }
 
 /// The authenticated user of a request.
@@ -36,11 +48,32 @@ pub(crate) struct Caller {
     pub expires_ms: Option<u64>,
     /// The URL at which the user reaches an S3 gateway, without a final `/`.
     pub s3_endpoint: String,
-    pub(super) context: CallContext,
-    pub(super) timeout: Duration,
+    context: CallContext,
+    timeout: Duration,
 }
 
 impl Caller {
+    /// Describes the user whose `credential` the OM has verified.
+    pub(super) fn new(state: &State, origin: &Origin, credential: Arc<Credential>, login: &Login) -> Self {
+        let timeout = state.config.request_timeout.duration();
+        let mut context = super::context(origin, Some(login.user.as_str().into()), timeout);
+        if credential.session_token.is_some() {
+            context = context.with_session(&login.asserted_groups, Some(&login.session_policy));
+        }
+        Self {
+            user: login.user.clone(),
+            is_admin: login.admin,
+            groups: login.groups.clone(),
+            s3_volume: if login.tenant.is_empty() { S3_VOLUME.to_owned() } else { login.tenant.clone() },
+            is_tenant_admin: matches!(login.role(), TenantRole::TenantAdmin | TenantRole::TenantDelegatedAdmin),
+            credential,
+            expires_ms: Some(login.expires_ms).filter(|time| *time != 0),
+            s3_endpoint: origin.s3_endpoint(&state.config),
+            context,
+            timeout,
+        }
+    }
+
     /// Returns the context for calls as this user. Its deadline is `console.request_timeout` from now.
     pub fn context(&self) -> CallContext {
         self.context.renewed(self.timeout)
@@ -71,9 +104,14 @@ impl<S: Send + Sync> FromRequestParts<S> for Admin {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let caller = Caller::from_request_parts(parts, state).await?;
-        match caller.is_admin {
-            true => Ok(Self(caller)),
-            false => Err(ApiError::forbidden(format!("user `{}` is not an admin", caller.user))),
+        if caller.is_admin {
+            return Ok(Self(caller));
         }
+        let error = Error::new(ErrorCode::PermissionDenied, format!("user `{}` is not an admin", caller.user));
+        if let (Some(origin), Some(route)) = (parts.extensions.get::<Origin>(), parts.extensions.get::<MatchedPath>()) {
+            let resource = format!("{} {}", parts.method, route.as_str());
+            super::audit(origin, &caller.user, "ADMIN_REQUEST", &resource, Outcome::Failure(&error));
+        }
+        Err(error.into())
     }
 }

@@ -35,6 +35,17 @@ pub(super) const FILESYSTEM_GATEWAY: &[Metric] = &[
     counter("ozone_fs_pipeline_recoveries_total", "Block writes that a client resumed through HDFS pipeline recovery."),
 ];
 
+pub(super) const CONSOLE: &[Metric] = &[
+    counter("ozone_console_requests_total", "HTTP requests, with the result `ok`, `client_error` or `server_error`.")
+        .by(&["op", "result"]),
+    histogram("ozone_console_request_seconds", "Time until the headers of a response.").by(&["op"]),
+    gauge("ozone_console_connections", "Open client connections."),
+    counter("ozone_console_login_failures_total", "Logins and API requests with a wrong credential."),
+    counter("ozone_console_logins_throttled_total", "Logins and API requests refused after too many failures."),
+    counter("ozone_console_memory_waits_total", "Times that an upload or download had to wait for buffer memory."),
+    gauge("ozone_console_certificate_broken", "1 if the TLS certificate files cannot be reloaded."),
+];
+
 pub(super) const CLIENT: &[Metric] = &[
     gauge("ozone_client_slow_transfers", "Open transfers that are classified as slow."),
     counter(

@@ -50,6 +50,7 @@ const fn histogram(name: &'static str, help: &'static str) -> Metric {
 pub const CATALOG: &[(&str, &[Metric])] = &[
     ("S3 gateway", gateways::S3_GATEWAY),
     ("Filesystem gateway", gateways::FILESYSTEM_GATEWAY),
+    ("Console", gateways::CONSOLE),
     ("Client library (in both gateways)", gateways::CLIENT),
     ("Ozone Manager (OM)", om::OM),
     ("Storage Container Manager (SCM)", scm::SCM),

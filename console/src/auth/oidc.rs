@@ -1,0 +1,301 @@
+//! Login with OpenID Connect: the authorization code flow with PKCE (OpenID Connect Core §3.1, RFC 7636).
+//!
+//! The console keeps nothing about a login in progress. The browser tab that starts one holds a random secret, from
+//! which the `state`, the `nonce` and the code verifier are derived, so no other tab or browser can complete it.
+//!
+//! The S3 gateway verifies the ID token and exchanges it for an STS session. The user's name, groups and policies are
+//! therefore the same as over S3.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Request, Response, StatusCode, Uri};
+use ozone_common::Error;
+use ozone_common::env::Env;
+use ozone_http_client::{BodyLimit, Client};
+use ozone_rpc::https::read_pem;
+use quick_xml::events::Event;
+use ring::digest::{SHA256, digest};
+use serde::Deserialize;
+
+use super::Credential;
+use super::sessions::random_secret;
+use crate::config::{Config, Oidc};
+use crate::error::ApiError;
+
+/// LIMIT: the time and the size of a response of the provider or the S3 gateway.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 128 << 10;
+/// How long the provider's discovery document is used, and how long a failure to fetch it is.
+const DISCOVERY_TTL: Duration = Duration::from_secs(300);
+const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
+/// The page of the application to which the provider sends the browser back.
+const CALLBACK_PATH: &str = "/login/callback";
+
+/// The identity provider.
+pub(crate) struct Provider {
+    settings: Oidc,
+    client_secret: Option<String>,
+    http: Client,
+    env: Env,
+    /// The outcome of the last discovery, and the time of `Clock::boot` at which it expires.
+    discovery: tokio::sync::Mutex<Option<(Result<Arc<Discovery>, ApiError>, Duration)>>,
+}
+
+#[derive(Deserialize)]
+struct Discovery {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+}
+
+#[derive(Deserialize)]
+struct TokenResponse {
+    id_token: Option<String>,
+    error: Option<String>,
+}
+
+/// Returns whether `url` is an HTTPS URL, or an HTTP URL of this host.
+pub(crate) fn is_protected(url: &str) -> bool {
+    let Ok(url) = url.parse::<Uri>() else { return false };
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    url.scheme_str() == Some("https") || url.scheme_str() == Some("http") && is_local
+}
+
+/// Derives one of a login's values from its secret.
+fn derive(flow: &str, purpose: &str) -> String {
+    hash(&format!("{purpose} {flow}"))
+}
+
+fn hash(text: &str) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, text.as_bytes()))
+}
+
+fn form(fields: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
+}
+
+fn unavailable(text: String) -> ApiError {
+    tracing::warn!(error = text, "a login with OpenID Connect failed");
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "SINGLE_SIGN_ON_UNAVAILABLE", text)
+}
+
+impl Provider {
+    /// Reads the provider's files. Returns `None` if no provider is configured.
+    pub fn load(settings: &Oidc, env: &Env) -> Result<Option<Self>, Error> {
+        if settings.issuer.is_empty() {
+            return Ok(None);
+        }
+        let mut http = Client::new(TIMEOUT, BodyLimit::Reject(RESPONSE_BYTES_MAX));
+        if let Some(path) = &settings.ca_file {
+            let invalid = |error| Error::invalid(format!("console.oidc.ca_file `{}`: {error}", path.display()));
+            http = http.with_extra_ca(&read_pem(&*env.disk, "console.oidc.ca_file", path)?).map_err(invalid)?;
+        }
+        let mut client_secret = None;
+        if let Some(path) = &settings.client_secret_file {
+            let invalid = |reason: String| {
+                Error::invalid(format!("console.oidc.client_secret_file `{}`: {reason}", path.display()))
+            };
+            let bytes = env.disk.read(path).map_err(|error| invalid(error.to_string()))?;
+            let text = ozone_common::text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
+            if text.trim().is_empty() {
+                return Err(invalid("the file is empty".to_owned()));
+            }
+            client_secret = Some(text.trim().to_owned());
+        }
+        let (settings, env) = (settings.clone(), env.clone());
+        Ok(Some(Self { settings, client_secret, http, env, discovery: tokio::sync::Mutex::default() }))
+    }
+
+    /// Starts a login. Returns the provider's page for it, and its secret.
+    pub async fn start(&self, console_url: &str) -> Result<(String, String), ApiError> {
+        let (discovery, flow) = (self.discover().await?, random_secret(&*self.env.rng));
+        let query = form(&[
+            ("response_type", "code"),
+            ("client_id", &self.settings.client_id),
+            ("redirect_uri", &format!("{console_url}{CALLBACK_PATH}")),
+            ("scope", &self.settings.scopes.join(" ")),
+            ("state", &derive(&flow, "state")),
+            ("nonce", &derive(&flow, "nonce")),
+            ("code_challenge", &hash(&derive(&flow, "verifier"))),
+            ("code_challenge_method", "S256"),
+        ]);
+        let endpoint = &discovery.authorization_endpoint;
+        Ok((format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' }), flow))
+    }
+
+    /// Completes the login whose secret is `flow`, with what the provider gave to the browser.
+    pub async fn finish(
+        &self,
+        config: &Config,
+        console_url: &str,
+        flow: &str,
+        state: &str,
+        code: &str,
+    ) -> Result<Credential, ApiError> {
+        if state != derive(flow, "state") {
+            return Err(ApiError::unauthenticated("this browser tab did not start the login; start it again"));
+        }
+        let id_token = self.redeem(console_url, flow, code).await?;
+        if nonce(&id_token) != Some(derive(flow, "nonce")) {
+            return Err(ApiError::unauthenticated("the provider's ID token belongs to another login"));
+        }
+        self.assume_role(config, &id_token).await
+    }
+
+    async fn discover(&self) -> Result<Arc<Discovery>, ApiError> {
+        // Anybody may start a login, so concurrent logins share one request to the provider.
+        let mut cached = self.discovery.lock().await;
+        if let Some((outcome, _)) = cached.as_ref().filter(|(_, expires)| self.env.clock.boot() < *expires) {
+            return outcome.clone();
+        }
+        let outcome = self.fetch_discovery().await.map(Arc::new);
+        let ttl = if outcome.is_ok() { DISCOVERY_TTL } else { DISCOVERY_RETRY };
+        *cached = Some((outcome.clone(), self.env.clock.boot() + ttl));
+        outcome
+    }
+
+    async fn fetch_discovery(&self) -> Result<Discovery, ApiError> {
+        let issuer = &self.settings.issuer;
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let response = self.send("the identity provider", Request::get(&url), String::new()).await?;
+        let discovery: Discovery = serde_json::from_slice(response.body())
+            .map_err(|_| unavailable(format!("{url} returned {} and no discovery document", response.status())))?;
+        if discovery.issuer != *issuer {
+            return Err(unavailable(format!("`console.oidc.issuer` must be `{}`", discovery.issuer.escape_debug())));
+        }
+        if !is_protected(&discovery.authorization_endpoint) || !is_protected(&discovery.token_endpoint) {
+            return Err(unavailable(format!("the endpoints in {url} must use HTTPS")));
+        }
+        Ok(discovery)
+    }
+
+    /// Exchanges an authorization code for an ID token.
+    async fn redeem(&self, console_url: &str, flow: &str, code: &str) -> Result<String, ApiError> {
+        let (discovery, client_id) = (self.discover().await?, self.settings.client_id.as_str());
+        let mut request = Request::post(&discovery.token_endpoint);
+        if let Some(secret) = &self.client_secret {
+            let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            let pair = STANDARD.encode(format!("{}:{}", encode(client_id), encode(secret)));
+            request = request.header(AUTHORIZATION, format!("Basic {pair}"));
+        }
+        let (redirect, verifier) = (format!("{console_url}{CALLBACK_PATH}"), derive(flow, "verifier"));
+        let mut fields = vec![
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", redirect.as_str()),
+            ("code_verifier", verifier.as_str()),
+        ];
+        fields.extend(self.client_secret.is_none().then_some(("client_id", client_id)));
+        let response = self.send("the identity provider", request, form(&fields)).await?;
+        match serde_json::from_slice::<TokenResponse>(response.body()) {
+            Ok(TokenResponse { id_token: Some(token), .. }) if response.status().is_success() => Ok(token),
+            Ok(TokenResponse { error: Some(error), .. }) => Err(ApiError::unauthenticated(format!(
+                "the identity provider refused the login with `{}`",
+                error.escape_debug()
+            ))),
+            _ => Err(unavailable(format!("the identity provider returned {} and no ID token", response.status()))),
+        }
+    }
+
+    /// Exchanges an ID token for an STS session. The gateway's address comes from the settings, never from a request.
+    async fn assume_role(&self, config: &Config, id_token: &str) -> Result<Credential, ApiError> {
+        let endpoint = if config.s3_endpoint.is_empty() { &config.local_s3_endpoint } else { &config.s3_endpoint };
+        let body = form(&[
+            ("Action", "AssumeRoleWithWebIdentity"),
+            ("Version", "2011-06-15"),
+            ("RoleArn", "arn:aws:iam:::role/console"),
+            ("RoleSessionName", "console"),
+            ("DurationSeconds", &config.session_lifetime.duration().as_secs().clamp(900, 43_200).to_string()),
+            ("WebIdentityToken", id_token),
+        ]);
+        let request = Request::post(format!("{}/", endpoint.trim_end_matches('/')));
+        let response = self.send("the S3 gateway (`console.s3_endpoint`)", request, body).await?;
+        let mut texts = element_texts(&String::from_utf8_lossy(response.body()));
+        match ["AccessKeyId", "SecretAccessKey", "SessionToken", "Message"].map(|name| texts.remove(name)) {
+            [Some(access_key), Some(secret_key), token @ Some(_), _] => {
+                Ok(Credential::new(access_key, secret_key, token))
+            }
+            [.., Some(message)] if response.status().is_client_error() => {
+                Err(ApiError::forbidden(format!("the S3 gateway refused the login: {message}")))
+            }
+            [.., message] => Err(unavailable(format!(
+                "the S3 gateway returned {}: {}",
+                response.status(),
+                message.unwrap_or_default()
+            ))),
+        }
+    }
+
+    async fn send(
+        &self,
+        server: &str,
+        mut request: http::request::Builder,
+        form: String,
+    ) -> Result<Response<Bytes>, ApiError> {
+        if !form.is_empty() {
+            request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        }
+        let failed = |error: String| unavailable(format!("failed to reach {server}: {error}"));
+        let request = request.body(Bytes::from(form)).map_err(|error| failed(error.to_string()))?;
+        self.http.send(request).await.map_err(|error| failed(error.to_string()))
+    }
+}
+
+/// Returns the claim `nonce` of a token, without verifying the token.
+fn nonce(id_token: &str) -> Option<String> {
+    let claims: serde_json::Value =
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(id_token.split('.').nth(1)?).ok()?).ok()?;
+    claims["nonce"].as_str().map(str::to_owned)
+}
+
+/// Returns the text of each complete element of an XML document that has no children, by the element's name.
+fn element_texts(xml: &str) -> HashMap<String, String> {
+    let (mut reader, mut texts, mut text) = (quick_xml::Reader::from_str(xml), HashMap::new(), String::new());
+    loop {
+        match reader.read_event() {
+            Ok(Event::Start(_)) => text.clear(),
+            Ok(Event::Text(fragment)) => text.push_str(&fragment.xml10_content()),
+            Ok(Event::GeneralRef(entity)) => match entity.resolve_char_ref() {
+                Ok(Some(character)) => text.push(character),
+                _ => text.push_str(quick_xml::escape::resolve_xml_entity(&entity).unwrap_or_default()),
+            },
+            Ok(Event::End(end)) => drop(texts.insert(end.name().0.to_owned(), std::mem::take(&mut text))),
+            Ok(Event::Eof) | Err(_) => return texts,
+            Ok(_) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_challenge_matches_the_example_of_rfc_7636() {
+        assert_eq!(hash("dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk"), "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM");
+    }
+
+    #[test]
+    fn only_https_and_this_host_are_protected() {
+        for url in ["https://idp.example/auth", "http://127.0.0.1:8080", "http://[::1]/", "http://localhost"] {
+            assert!(is_protected(url), "{url}");
+        }
+        for url in ["http://idp.example", "http://localhost.example", "javascript:alert(1)", "/auth", ""] {
+            assert!(!is_protected(url), "{url}");
+        }
+    }
+
+    #[test]
+    fn reads_escaped_text_of_an_sts_response() {
+        let texts = element_texts("<E><Code>Denied</Code><Message>a &lt;b&gt; &#38; c</Message><Cut>off");
+        assert_eq!((texts["Message"].as_str(), texts.get("Cut")), ("a <b> & c", None));
+    }
+}

@@ -1,0 +1,85 @@
+//! Serves HTTP/1.1 on one connection, with or without TLS.
+//!
+//! A client cannot hold a connection indefinitely: there are timeouts for the TLS handshake, the request headers, an
+//! unread response and the console's shutdown.
+
+use std::sync::Arc;
+
+use axum::Router;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use ozone_rpc::https::Certificate;
+use ozone_rpc::pacing::{Paced, Pacing};
+use ozone_rpc::stall::StallLimit;
+use tokio::io::{AsyncRead, AsyncWrite, join};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+use crate::origin::Peer;
+
+/// LIMIT: the maximum size in bytes of a request's headers, and of a single read of a body.
+const BUFFER_MAX: usize = 64 << 10;
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// What all connections share.
+pub(crate) struct Endpoint {
+    pub router: Router,
+    pub config: Arc<Config>,
+    pub certificate: Option<Arc<Certificate>>,
+    pub is_loopback: bool,
+    /// Cancelled when idle connections must close.
+    pub closing: CancellationToken,
+}
+
+impl Endpoint {
+    /// Serves a connection until the client or the console closes it.
+    pub async fn serve(self: Arc<Self>, stream: TcpStream) {
+        let connections = metrics::gauge!("ozone_console_connections");
+        connections.increment(1);
+        if let Err(error) = self.negotiate(stream).await {
+            tracing::debug!(error, "connection closed with an error");
+        }
+        connections.decrement(1);
+    }
+
+    async fn negotiate(&self, stream: TcpStream) -> Result<(), BoxError> {
+        ozone_rpc::socket::tune(&stream)?;
+        let address = stream.peer_addr()?.ip();
+        let peer = Peer { address, has_tls: self.certificate.is_some(), is_loopback_listener: self.is_loopback };
+        let ((read, write), pacing) = (stream.into_split(), Pacing::new());
+        let stream = join(read, StallLimit::for_socket(write, self.config.body_timeout.duration(), pacing.clone()));
+        let Some(certificate) = &self.certificate else { return self.serve_http(stream, peer, pacing).await };
+        let handshake = timeout(self.config.head_timeout.duration(), certificate.acceptor().accept(stream));
+        let Some(stream) = self.closing.run_until_cancelled(handshake).await else { return Ok(()) };
+        self.serve_http(stream??, peer, pacing).await
+    }
+
+    async fn serve_http<S>(&self, stream: S, peer: Peer, pacing: Arc<Pacing>) -> Result<(), BoxError>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let router = TowerToHyperService::new(self.router.clone());
+        let service = service_fn(move |mut request: http::Request<Incoming>| {
+            request.extensions_mut().insert(peer);
+            router.call(request)
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.config.head_timeout.duration())
+            .max_buf_size(BUFFER_MAX)
+            .serve_connection(TokioIo::new(Paced::new(stream, pacing.clone())), service);
+        let mut connection = Box::pin(connection);
+        tokio::select! {
+            result = pacing.clone().scope(connection.as_mut()) => return Ok(result?),
+            () = self.closing.cancelled() => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        Ok(timeout(self.config.drain_timeout.duration(), pacing.scope(connection)).await??)
+    }
+}
