@@ -2,24 +2,27 @@
 
 use std::process::Command;
 
-use ozone_integration_tests::{program, root, run, tool};
+use ozone_integration_tests::{program, root, run, skip, tool};
 
-/// Runs a script in a private mount namespace, which requires either root or unprivileged user namespaces.
-fn check(script: &str) {
+/// Runs a script of `clients/monitoring`. `python` is the command up to the interpreter.
+fn check(mut python: Command, script: &str) {
     let clients = root().join("integration-tests/clients");
-    let mut command = Command::new("unshare");
-    command.args(["--user", "--map-root-user", "--mount"]).arg(tool("python3")).arg("-B");
-    command.arg(clients.join("monitoring").join(script));
-    let output = run(command.env("OZONE_PROGRAM", program()).env("PYTHONPATH", clients.join("deployment")));
-    assert!(output.ends_with("passed\n"), "{output}");
+    let modules = std::env::join_paths([clients.join("deployment"), clients.clone()]).expect("the paths have no colon");
+    python.arg("-B").arg(clients.join("monitoring").join(script));
+    assert_eq!(run(python.env("OZONE_PROGRAM", program()).env("PYTHONPATH", modules)), "passed\n");
 }
 
 #[test]
 fn rules_and_dashboards_are_valid() {
-    check("files.py");
+    check(Command::new(tool("python3")), "files.py");
 }
 
 #[test]
 fn prometheus_scrapes_a_cluster_and_alerts_on_faults() {
-    check("cluster.py");
+    if !Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|output| output.status.success()) {
+        return skip("mounting disks needs root");
+    }
+    let mut command = Command::new("unshare");
+    command.arg("--mount").arg(tool("python3"));
+    check(command, "cluster.py");
 }
