@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
-# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu|helm|kube-apiserver|docker-compose
+# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|prometheus|mc|tofu|helm|kube-apiserver|docker-compose
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
 # Programs that Debian lacks come from conda-forge, and need micromamba.
@@ -35,6 +35,12 @@ unpack_debian() {
     rm -rf lists ./*.deb
 }
 
+# Since Debian 13, promtool has a package of its own.
+unpack_prometheus() {
+    unpack_debian prometheus
+    [ -e usr/bin/promtool ] || unpack_debian promtool
+}
+
 install_conda() {
     command -v micromamba >/dev/null || { echo "$name comes from conda-forge, which needs micromamba"; exit 1; }
     micromamba create -q -y -p "$directory" -c conda-forge "$@"
@@ -46,13 +52,14 @@ case $name in
     restic) path=usr/bin/restic install=(unpack_debian restic) ;;
     nginx) path=usr/sbin/nginx install=(unpack_debian nginx) ;;
     krb5kdc) path=usr/sbin/krb5kdc install=(unpack_debian --libraries krb5-kdc krb5-admin-server krb5-user) ;;
+    prometheus) path=usr/bin/prometheus install=(unpack_prometheus) ;;
     mc) path=bin/mc install=(install_conda minio-client) ;;
     tofu) path=bin/tofu install=(install_conda opentofu terraform-provider-aws) ;;
     helm) path=bin/helm install=(install_conda kubernetes-helm) ;;
     kube-apiserver) path=bin/kube-apiserver install=(install_conda kubernetes-server kubernetes-client etcd) ;;
     docker-compose) path=bin/docker-compose install=(install_conda docker-compose) ;;
     *)
-        echo "usage: scripts/program.sh registry|restic|nginx|krb5kdc|mc|tofu|helm|kube-apiserver|docker-compose" >&2
+        sed -n 's/^# Usage/usage/p' "$0" >&2
         exit 2
         ;;
 esac

@@ -24,7 +24,7 @@ PROGRAM = str(install(Path(os.environ["OZONE_PROGRAM"]).resolve()))
 ENVIRONMENT = {"AWS_EC2_METADATA_DISABLED": "true"} | {
     name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "OZONE_"))
 }
-STATUS_PORTS = {"scm": 9876, "om": 9874, "datanode": 9882, "s3g": 19878, "httpfs": 14002}
+STATUS_PORTS = {"scm": 9876, "om": 9874, "datanode": 9882, "s3g": 19878, "httpfs": 14002, "console": 19888}
 CERTIFICATES = 'certificates = "certificates"'
 SHARED_SECRET = 'secret_file = "cluster.secret"\n[security]\nenabled = true'
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -43,6 +43,7 @@ def check_units_and_help(host: Host, prefix: str) -> None:
         verified = host.attempt(f"systemd-analyze verify {unit}")
         assert verified.returncode == 0 and "ozone" not in verified.stderr, verified.stderr
         host.run(f"systemd-analyze security --offline=true --threshold={EXPOSURE_MAX} {unit}")
+    host.run(f"cd {prefix}/share/ozone/monitoring && test -s alerts.yml && test -s dashboards/overview.json")
     assert "ozone admin datanode list" in host.run(f"zcat {prefix}/share/man/man1/ozone-admin-datanode-list.1.gz")
     for name in ("ozone", "ozone-sh"):
         host.run(f". {prefix}/share/bash-completion/completions/{name}; complete -p {name}")

@@ -36,6 +36,7 @@ pub(super) const SCM: &[Metric] = &[
         "ozone_scm_containers_unchecked",
         "Containers that changed since their last health check; only on the leader.",
     ),
+    gauge("ozone_scm_under_replicated_bytes", "Size of the containers that wait for repair; only on the leader."),
     gauge("ozone_scm_replication_tasks", "Replication tasks in flight; only on the leader."),
     gauge(
         "ozone_scm_drain_remaining_bytes",

@@ -1,0 +1,248 @@
+"""Scrapes a cluster with Prometheus, and checks the metrics, the dashboards' queries and the alerts.
+
+The hosts' disks are tmpfs mounts, so this needs root and a new mount namespace.
+"""
+
+import errno
+import json
+import math
+import os
+import random
+import re
+import tempfile
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from backups import extend_settings, report
+from hdfs_writers import NameNode, RemoteError
+from hosts import CERTIFICATES, HTTP, Deployment, Host, deploy, loopback_hosts, run
+from prometheus import Prometheus, eventually, scrape
+from shipped import catalog, dashboards, load, metrics_in, promtool, queries, rules
+from unprivileged import WORK
+
+BODY = random.Random(1).randbytes(200_000)
+DISK_BYTES = 512 << 20
+
+
+@contextmanager
+def disk(directory: Path) -> Iterator[None]:
+    """Mounts a filesystem, so that the free space does not depend on the machine."""
+    assert os.readlink("/proc/self/ns/mnt") != os.readlink(f"/proc/{os.getppid()}/ns/mnt"), "use `unshare --mount`"
+    run(["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=755", "disk", directory])
+    try:
+        yield
+    finally:
+        run(["umount", "--lazy", directory])
+
+
+def start(cluster: Deployment, root: Path) -> None:
+    """Starts a cluster that uses every feature for which there is a panel or a rule."""
+    first, backups = cluster.first, root / "backups"
+    backups.mkdir()
+    cluster.configure(CERTIFICATES, scm='stale_after = "3s"\ndisk_reserve = "16MiB"')
+    cluster.init()
+    key_file = report(cluster, "keygen")["file"]
+    for host in cluster.hosts:
+        extend_settings(host, "om", f'disk_reserve = "16MiB"\nwebhooks.unused = "http://{host.address}:9/"')
+        extend_settings(host, "datanode", 'reserved = "16MiB"')
+        extend_settings(host, "backup", f'target = "{backups}"\nkey_file = "{key_file}"')
+    files = ["-keyout", first.directory / "https.key", "-out", first.directory / "https.pem"]
+    run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "90", "-subj", "/CN=gateway", *files])
+    for section in ("s3", "fs", "console"):
+        extend_settings(first, section, 'tls_certificate = "https.pem"\ntls_key = "https.key"')
+    extend_settings(first, "fs", f'tls_bind = "{first.address}:14001"\nsimple_auth_networks = ["127.0.0.0/8"]')
+    extend_settings(first, "console", f'bind = "{first.address}:9888"\nhttp_bind = "{first.address}:19888"')
+    oms, scms = ([f"{host.address}:{port}" for host in cluster.hosts] for port in (9862, 9860))
+    extend_settings(first, "console", f"om_addresses = {oms}\nscm_addresses = {scms}")
+    cluster.start_with_tokens()
+    first.start("console", "--join-token", cluster.token("console"))
+    cluster.wait_until_ready()
+
+
+def request(method: str, url: str, body: bytes | None = None) -> tuple[int, bytes]:
+    try:
+        with HTTP.open(urllib.request.Request(url, body, method=method), timeout=30) as response:
+            return response.status, response.read()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read()
+
+
+class Load:
+    """Requests over S3, WebHDFS and HDFS."""
+
+    def __init__(self, cluster: Deployment) -> None:
+        self.address = cluster.first.address
+        self.s3 = cluster.s3(cluster.access_key("alice"))
+        self.s3.create_bucket(Bucket="objects")
+        cluster.admin("sh bucket setquota /s3v/objects --space-quota 1GB --namespace-quota 1000")
+        self.namenode = NameNode(f"{self.address}:8020", "monitoring")
+
+    def webhdfs(self, method: str, path: str, query: str, body: bytes | None = None) -> tuple[int, bytes]:
+        return request(method, f"http://{self.address}:14000/webhdfs/v1{path}?user.name=ozone&{query}", body)
+
+    def run(self) -> None:
+        self.s3.put_object(Bucket="objects", Key="key", Body=BODY)
+        assert self.s3.get_object(Bucket="objects", Key="key")["Body"].read() == BODY
+        assert self.webhdfs("PUT", "/file", "op=CREATE&data=true&overwrite=true", BODY)[0] == 201
+        assert self.webhdfs("GET", "/file", "op=OPEN") == (200, BODY)
+        assert self.namenode.length("/file") == len(BODY)
+
+    def run_with_new_names(self) -> None:
+        """Sends failing requests in which everything that a client chooses is new."""
+        name = f"chosen{random.getrandbits(64)}"
+        assert request("GET", f"http://{self.address}:9878/{name}/{name}?{name}")[0] == 403
+        assert self.webhdfs("GET", f"/{name}", f"op={name}")[0] == 400
+        assert self.webhdfs("GET", f"/{name}", "op=GETFILESTATUS")[0] == 404
+        try:
+            self.namenode.call(name, {})
+        except RemoteError as error:
+            assert "Unknown method" in str(error)
+
+
+def pages(cluster: Deployment) -> Iterator[tuple[str, str]]:
+    for host in cluster.hosts:
+        for role in host.processes:
+            page = host.status(role, "/metrics")
+            assert page, f"{role} on {host.address} serves no metrics"
+            yield role, page
+
+
+def check_pages(cluster: Deployment) -> None:
+    known, served = catalog(), set()
+    for role, page in pages(cluster):
+        promtool("check", "metrics", text=page)
+        names = set(re.findall(r"^# TYPE (\S+)", page, re.MULTILINE))
+        assert names <= known, f"{role} serves {names - known}, which the catalog lacks"
+        assert names == set(re.findall(r"^# HELP (\S+) \S", page, re.MULTILINE)), f"{role} lacks help texts"
+        assert "chosen" not in page.lower(), f"a client has chosen a label of {role}"
+        served |= names
+    # Nothing has gone wrong yet, so this also shows that the counters of faults start at zero.
+    needed = {name for rule in rules(load("alerts.yml")) for name in metrics_in(rule["expr"])}
+    assert needed <= served, f"no role serves {needed - served}"
+
+
+def queries_without_data(prometheus: Prometheus) -> list[str]:
+    """Returns the dashboards' queries that return no number, with Grafana's variables filled in."""
+    missing = []
+    for dashboard in dashboards().values():
+        for query in queries(dashboard):
+            query = query.replace("$cluster", "main").replace("$instance", ".*").replace("$__rate_interval", "1m")
+            if not any(math.isfinite(value) for value in prometheus.values(query)):
+                missing.append(query)
+        for variable in dashboard["templating"]["list"]:
+            if variable["type"] == "query":
+                selector, label = variable["query"].removeprefix("label_values(").removesuffix(")").rsplit(", ", 1)
+                if not prometheus.get(f"label/{label}/values", **{"match[]": selector.replace("$cluster", "main")}):
+                    missing.append(variable["query"])
+    return missing
+
+
+def check_values(cluster: Deployment, prometheus: Prometheus) -> None:
+    """Compares metrics with what the test knows, or reads through other interfaces."""
+    assert prometheus.values("ozone_scm_capacity_bytes") == [3 * DISK_BYTES]
+    assert prometheus.values("ozone_datanode_volume_capacity_bytes") == [DISK_BYTES] * 3
+    assert prometheus.values("ozone_consensus_disk_capacity_bytes") == [DISK_BYTES] * 6
+    for metric, days, count in (("https_certificate", 90, 3), ("node_certificate", 30, 12)):
+        remaining = prometheus.values(f"round((ozone_{metric}_expiry_timestamp_seconds - time()) / 86400)")
+        assert remaining == [days] * count, (metric, remaining)
+    version = re.search(r"\d+\.\d+\.\d+", cluster.admin("--version"))
+    assert version and prometheus.values(f'count(ozone_build_info{{version=~"{version[0]}.*"}})') == [12]
+
+    def uncounted_blocks() -> float:
+        containers = json.loads(cluster.admin("admin container list --count 1000 --json"))
+        details = "".join(cluster.admin(f"admin container info {container['containerID']}") for container in containers)
+        allocated = sum(int(number) - 1 for number in re.findall(r"Next block\W+(\d+)", details))
+        assert allocated > 0, details
+        return float(allocated - sum(host.metric("scm", "ozone_scm_blocks_allocated_total") for host in cluster.hosts))
+
+    eventually(uncounted_blocks, 0)
+
+
+def leader(cluster: Deployment, role: str) -> Host:
+    return next(host for host in cluster.hosts if host.metric(role, "ozone_consensus_leader"))
+
+
+def check_former_leaders(cluster: Deployment, prometheus: Prometheus) -> None:
+    """Moves both leaders to the first host's successor, and checks that no other member keeps their metrics."""
+    for role, port, metrics in (
+        ("scm", 9860, "ozone_scm_capacity_bytes|ozone_scm_datanode_up|ozone_scm_containers_active"),
+        ("om", 9862, "ozone_om_bucket_used_bytes|ozone_consensus_sessions"),
+    ):
+        successor = next(host for host in cluster.hosts[:2] if host is not leader(cluster, role))
+        cluster.admin(f"admin {role} transfer --new-leader-id {successor.address}:{port}")
+        query = f'{{__name__=~"{metrics}", job="ozone-{role}"}} > 0'
+        eventually(
+            lambda q=query: {sample["metric"]["instance"].split(":")[0] for sample in prometheus.query(q)},
+            {successor.address},
+        )
+
+
+def fill(path: Path) -> None:
+    with path.open("wb", buffering=0) as file:
+        try:
+            while True:
+                file.write(bytes(1 << 20))
+        except OSError as error:
+            assert error.errno == errno.ENOSPC, error
+
+
+def check_faults(cluster: Deployment, prometheus: Prometheus) -> None:
+    full, filler = cluster.hosts[2].address, cluster.hosts[2].directory / "filler"
+    fill(filler)
+    expected = {(name, f"{full}:9882") for name in ("OzoneDiskAlmostFull", "OzoneDiskFull")}
+    managers = (f"{full}:9874", f"{full}:9876")
+    expected |= {(f"OzoneManagerDisk{name}", manager) for name in ("AlmostFull", "Full") for manager in managers}
+    prometheus.expect_alerts(expected)
+    filler.unlink()
+
+    victim = leader(cluster, "om")
+    victim.kill("om")
+    expected = {("OzoneRoleDown", f"{victim.address}:9874"), ("OzoneManagerUnreachable", f"{victim.address}:9862")}
+    prometheus.expect_alerts(expected)
+
+    victim = cluster.hosts[1]
+    victim.kill("datanode")
+    expected |= {("OzoneRoleDown", f"{victim.address}:9882"), ("OzoneDatanodeDown", f"{victim.address}:9859")}
+    # There is no spare datanode.
+    prometheus.expect_alerts(expected | {("OzoneContainersUnderReplicated", "main"), ("OzoneRepairStalled", "main")})
+
+
+def check(cluster: Deployment, root: Path) -> None:
+    start(cluster, root)
+    clients = Load(cluster)
+    clients.run()
+    clients.run_with_new_names()
+    eventually(lambda: leader(cluster, "scm").metric("scm", "ozone_scm_backup_last_success") > 0, True)
+    with scrape(root / "prometheus", cluster.hosts) as prometheus:
+        check_pages(cluster)
+        eventually(lambda: prometheus.values("sum(up)"), [12])
+
+        def load_and_query() -> list[str]:
+            clients.run()
+            return queries_without_data(prometheus)
+
+        eventually(load_and_query, [])
+        check_values(cluster, prometheus)
+        prometheus.expect_alerts(set())
+        assert prometheus.query('count_over_time(ALERTS{alertstate="firing"}[1h])') == []
+        check_former_leaders(cluster, prometheus)
+        check_faults(cluster, prometheus)
+        assert [rule for rule in rules(prometheus.get("rules")) if rule["health"] != "ok"] == []
+
+
+def main() -> None:
+    os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}
+    with tempfile.TemporaryDirectory(dir=WORK) as root, ExitStack() as mounts:
+        hosts = loopback_hosts(Path(root), 3)
+        for host in hosts:
+            mounts.enter_context(disk(host.directory))
+        with deploy(hosts, managers=3) as cluster:
+            check(cluster, Path(root))
+    print("passed")
+
+
+if __name__ == "__main__":
+    main()
