@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
-# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|prometheus|mc|tofu|helm|kube-apiserver|docker-compose
+# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|prometheus|mc|grpcurl|tofu|helm|kube-apiserver|docker-compose
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
 # Programs that Debian lacks come from conda-forge, and need micromamba.
@@ -54,6 +54,7 @@ case $name in
     krb5kdc) path=usr/sbin/krb5kdc install=(unpack_debian --libraries krb5-kdc krb5-admin-server krb5-user) ;;
     prometheus) path=usr/bin/prometheus install=(unpack_prometheus) ;;
     mc) path=bin/mc install=(install_conda minio-client) ;;
+    grpcurl) path=bin/grpcurl install=(install_conda grpcurl) ;;
     tofu) path=bin/tofu install=(install_conda opentofu terraform-provider-aws) ;;
     helm) path=bin/helm install=(install_conda kubernetes-helm) ;;
     kube-apiserver) path=bin/kube-apiserver install=(install_conda kubernetes-server kubernetes-client etcd) ;;

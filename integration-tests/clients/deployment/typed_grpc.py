@@ -1,0 +1,237 @@
+"""Calls the typed gRPC services with grpcurl, which learns their messages by reflection alone."""
+
+import base64
+import functools
+import json
+import re
+import subprocess
+import time
+import uuid
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from hosts import ENVIRONMENT, SHARED_SECRET, Deployment, Host, aws_client, deploy, loopback_hosts, run, wait_for
+
+SERVICES = {"om": "ozone.om.v1.OzoneManager", "scm": "ozone.scm.v1.StorageContainerManager"}
+PORTS = {"om": 9862, "scm": 9860}
+BUCKET = {"volume": "s3v", "bucket": "photos"}
+
+
+@functools.cache
+def program() -> str:
+    return run([Path(__file__).parents[3] / "scripts/program.sh", "grpcurl"]).strip()
+
+
+@dataclass(frozen=True)
+class Caller:
+    """The options of grpcurl for one manager and one credential."""
+
+    host: Host
+    role: str
+    flags: tuple[str, ...]
+
+    def sending(self, *entries: str) -> "Caller":
+        return replace(self, flags=(*self.flags, *(f"-rpc-header={entry}" for entry in entries)))
+
+    def with_key(self, access_key: str, secret: str) -> "Caller":
+        return self.sending(f"authorization: Basic {encode(f'{access_key}:{secret}')}")
+
+    def with_certificate(self, directory: Path) -> "Caller":
+        return replace(self, flags=(*self.flags, f"-cert={directory}/identity.pem", f"-key={directory}/identity.pem"))
+
+    def command(self, *words: str, flags: tuple[str, ...] = ()) -> list[str]:
+        return [program(), "-max-time=60", *self.flags, *flags, f"{self.host.address}:{PORTS[self.role]}", *words]
+
+    def attempt(self, method: str, request: Any, *flags: str) -> subprocess.CompletedProcess[str]:
+        name = method if "/" in method else f"{SERVICES[self.role]}/{method}"
+        command = self.command(name, flags=("-d=@", *flags))
+        return subprocess.run(command, env=ENVIRONMENT, input=json.dumps(request), capture_output=True, text=True)
+
+    def call(self, method: str, **request: Any) -> Any:
+        done = self.attempt(method, request)
+        assert done.returncode == 0, f"{method}: {done.stderr}"
+        return json.loads(done.stdout)
+
+    def fails(self, method: str, *expected: str, **request: Any) -> None:
+        """Makes a call that must fail, with all of `expected` in its status or its trailers."""
+        done = self.attempt(method, request, "-v")
+        output = done.stdout + done.stderr
+        assert done.returncode != 0 and all(text in output for text in expected), f"{expected}: {output}"
+
+    def is_serving(self, service: str) -> bool:
+        return bool(self.call("grpc.health.v1.Health/Check", service=service)["status"] == "SERVING")
+
+
+def encode(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def stranger(cluster: Deployment, host: Host, role: str) -> Caller:
+    """Returns a caller without credentials, which verifies the server's certificate."""
+    roots = cluster.first.certificates / "admin/ca.pem"
+    return Caller(host, role, (f"-cacert={roots}", f"-authority={role}.ozone.internal"))
+
+
+def leader_and_follower(cluster: Deployment, role: str) -> tuple[Caller, Caller]:
+    members = [stranger(cluster, host, role) for host in cluster.managers]
+    leader = wait_for(f"an {role} leads", lambda: next((one for one in members if one.is_serving("leader")), None))
+    return leader, next(one for one in members if one != leader)
+
+
+def assert_audited(caller: Caller, *fields: str) -> None:
+    path = caller.host.directory / f"{caller.role}.audit"
+    wait_for(
+        f"an audit record has {fields}",
+        lambda: any(all(field in line for field in fields) for line in path.read_text().splitlines()),
+    )
+
+
+def typed_services(root: Path) -> None:
+    with deploy(loopback_hosts(root, 3), managers=3) as cluster:
+        cluster.configure('certificates = "certificates"')
+        cluster.init()
+        cluster.start_with_tokens()
+        for role in SERVICES:
+            check_discovery(stranger(cluster, cluster.first, role))
+        om, follower = leader_and_follower(cluster, "om")
+        admin = om.with_certificate(cluster.first.certificates / "admin")
+        check_namespace(cluster, admin)
+        check_users(cluster, om, admin)
+        check_retries(admin)
+        follower = follower.with_certificate(cluster.first.certificates / "admin")
+        assert follower.call("InfoVolume", volume="typed")["owner"] == "ozone"
+        leader = f"ozone-leader: {om.host.address}:9862"
+        follower.fails("CreateVolume", "Code: Unavailable", "ozone-error-code: NOT_LEADER", leader, volume="other")
+        check_scm(cluster)
+        check_shutdown(cluster)
+
+
+def check_discovery(caller: Caller) -> None:
+    service = SERVICES[caller.role]
+    reflection = {f"grpc.reflection.{version}.ServerReflection" for version in ("v1", "v1alpha")}
+    listed = set(run(caller.command("list")).split())
+    assert listed == {service, "grpc.health.v1.Health", "ozone.rpc.v1.Sessions"} | reflection, listed
+    assert re.search(r"// Returns the \w+'s status.\n *rpc Status ", run(caller.command("describe", service)))
+    for name in reflection:
+        assert service in str(caller.call(f"{name}/ServerReflectionInfo", listServices=""))
+    wait_for("the manager is serving", lambda: caller.is_serving("") and caller.is_serving(service))
+    caller.fails("Status", "Code: Unauthenticated", "admin's certificate")
+    replace(caller, flags=("-plaintext",)).fails("Status", "requires TLS")
+    other = "scm" if caller.role == "om" else "om"
+    replace(caller, flags=(caller.flags[0], f"-authority={other}.ozone.internal")).fails("Status", "is valid for")
+
+
+def check_namespace(cluster: Deployment, admin: Caller) -> None:
+    assert admin.sending("ozone-request-id: chosen-1").call("CreateVolume", volume="typed")["owner"] == "ozone"
+    assert_audited(admin, "user=ozone op=CREATE_VOLUME resource=/typed result=SUCCESS request_id=chosen-1 ")
+    admin.call("CreateBucket", address={"volume": "typed", "bucket": "first"}, quotaNames=7)
+    assert "first" in cluster.admin("sh bucket list /typed")
+    admin.fails("InfoVolume", "Code: NotFound", "ozone-error-code: VOLUME_NOT_FOUND", "ozone-retry: never", volume="no1")
+    admin.fails("CreateBucket", "Code: InvalidArgument")
+    admin.fails("InfoVolume", "Code: InvalidArgument", volume="\n€" * 100_000)
+    admin.fails("InfoVolume", "exceeds the maximum", volume="x" * (2 << 20))
+    assert admin.sending("ozone-user: carol").call("GetCaller")["user"] == "carol"
+
+
+def check_users(cluster: Deployment, om: Caller, admin: Caller) -> None:
+    secret = admin.call("GetSecret", user="alice", create=True)["secretKey"]
+    alice = om.with_key("alice", secret)
+    keys = {"AWS_ACCESS_KEY_ID": "alice", "AWS_SECRET_ACCESS_KEY": secret}
+    s3 = cluster.s3(keys)
+    s3.create_bucket(Bucket="photos")
+    s3.put_object(Bucket="photos", Key="cat", Body=bytes(100_000))
+    alice.call("CommitKey", bucket=BUCKET, key=encode("note"), length=5, inline=encode("hello"), isInline=True)
+    assert s3.get_object(Bucket="photos", Key="note")["Body"].read() == b"hello"
+    listed = alice.call("ListKeys", bucket=BUCKET, limit=10)["keys"]
+    assert [(key["key"], key["length"]) for key in listed] == [(encode("cat"), "100000"), (encode("note"), "5")]
+    # This request is larger than any that a stranger may send.
+    alice.call("DeleteKeys", bucket=BUCKET, keys=[encode(f"{number:0200}") for number in range(1000)])
+    alice.call("ReleaseGrant", grant=alice.call("AcquireGrant", blocks=1, maxBlockLength=1024)["id"])
+
+    alice.fails("AddShard", "Code: PermissionDenied", "ozone-error-code: PERMISSION_DENIED")
+    assert_audited(om, "user=alice op=ADD_SHARD", "decision=deny client=127.")
+    alice.sending("ozone-user: ozone").fails("AddShard", "Code: PermissionDenied", "on behalf of another user")
+    om.with_certificate(cluster.first.certificates / "s3g").fails("Status", "needs an admin's certificate")
+
+    sts = aws_client("sts", f"http://{cluster.first.address}:9878", keys)
+    issued = sts.assume_role(RoleArn="arn:aws:iam::000000000000:role/any", RoleSessionName="typed")["Credentials"]
+    session = om.with_key(issued["AccessKeyId"], issued["SecretAccessKey"])
+    session = session.sending(f"ozone-session-token: {issued['SessionToken']}")
+    assert session.call("GetCaller")["user"] == "alice"
+    session.fails("GetSecret", "Code: PermissionDenied", user="alice")
+
+    # The failures are counted per minute, so one attempt may fall into the previous one.
+    bob = om.with_key("bob", admin.call("GetSecret", user="bob", create=True)["secretKey"])
+    outcomes = (om.with_key("bob", "mistyped").attempt("GetCaller", {}).stderr for _ in range(21))
+    assert "is wrong" in next(outcomes) and any("too many failed logins" in outcome for outcome in outcomes)
+    bob.fails("GetCaller", "Code: ResourceExhausted", "grpc-retry-pushback-ms")
+    assert_audited(om, "op=CONNECT", "access key `bob` is wrong", "decision=deny")
+    assert alice.call("GetCaller")["user"] == "alice"
+    admin.call("RevokeSecret", user="alice")
+    alice.fails("GetCaller", "Code: Unauthenticated", "revoked")
+    assert not any(secret in path.read_text() for path in cluster.logs())
+
+
+def check_retries(admin: Caller) -> None:
+    def sessions() -> float:
+        return admin.host.metric("om", 'ozone_consensus_sessions{group="om"}')
+
+    before = sessions()
+    for user in ("u1", "u2", "u3"):
+        admin.sending(f"ozone-client-id: {client_id()}").call("GetSecret", user=user, create=True)
+    numbered = admin.sending(f"ozone-client-id: {client_id()}")
+    first = numbered.sending("ozone-sequence: 1")
+    assert first.call("CreateVolume", volume="once") == first.call("CreateVolume", volume="once")
+    numbered.sending("ozone-sequence: 2").fails("CreateVolume", "Code: AlreadyExists", volume="once")
+    wait_for("only the numbered calls have left a session", lambda: sessions() == before + 1)
+
+
+def client_id() -> uuid.UUID:
+    """Returns a UUID of version 7."""
+    return uuid.UUID(f"{time.time_ns() // 1_000_000:012x}7{uuid.uuid4().hex[13:]}")
+
+
+def check_scm(cluster: Deployment) -> None:
+    certificate = cluster.first.certificates / "admin"
+    scm, follower = leader_and_follower(cluster, "scm")
+    admin = scm.with_certificate(certificate)
+    hosts = {node["address"]["host"] for node in admin.call("ListNodes")["nodes"]}
+    assert hosts == {host.address for host in cluster.hosts}
+    admin.call("SetReplicationManager", running=True)
+    assert_audited(scm, "user=ozone op=START_REPLICATION_MANAGER", "result=SUCCESS request_id=grpc-")
+    admin.sending("ozone-user: carol").fails("ExitSafeMode", "Code: PermissionDenied")
+    scm.with_key("bob", "any").fails("ListNodes", "Code: Unauthenticated", "accepts no access keys")
+    follower.with_certificate(certificate).fails("ListNodes", f"ozone-leader: {scm.host.address}:9860")
+
+
+def check_shutdown(cluster: Deployment) -> None:
+    """A member without a quorum is not serving, and a watcher does not keep it from stopping."""
+    last = stranger(cluster, cluster.first, "om")
+    with subprocess.Popen(last.command("grpc.health.v1.Health/Watch"), stdout=subprocess.PIPE, text=True) as watcher:
+        assert watcher.stdout and any('"SERVING"' in line for line in watcher.stdout)
+        for host in cluster.managers[1:]:
+            host.kill("om")
+        assert any('"NOT_SERVING"' in line for line in watcher.stdout)
+        cluster.first.processes["om"].terminate()
+        assert (watcher.wait(60), cluster.first.processes["om"].wait(60)) == (0, 0)
+    assert "have not ended their requests" not in cluster.first.log("om")
+
+
+def typed_services_without_certificates(root: Path) -> None:
+    with deploy(loopback_hosts(root, 1), managers=1) as cluster:
+        cluster.init_shared_secret()
+        cluster.found("scm")
+        cluster.found("om")
+        om = Caller(cluster.first, "om", ("-plaintext",))
+        wait_for("the OM is serving", lambda: om.is_serving(""))
+        om.sending("ozone-user: ozone").fails("Status", "Code: Unauthenticated", "migrate the cluster to certificates")
+
+        cluster.first.kill("om")
+        cluster.configure(SHARED_SECRET.replace("true", "false"))
+        cluster.start_group("om")
+        wait_for("the OM is serving", lambda: om.is_serving(""))
+        assert om.sending("ozone-user: ozone").call("CreateVolume", volume="open")["owner"] == "ozone"
+        om.sending("ozone-user: alice").fails("AddShard", "Code: PermissionDenied")
+        om.fails("ListVolumes", "Code: Unauthenticated")
+        om.with_key("alice", "any").fails("Status", "requires TLS")
