@@ -19,6 +19,7 @@ const FILES: &[&str] = &[
     "om/v1/identity.proto",
     "om/v1/service.proto",
     "om/v1/setting.proto",
+    "om/v1/usage.proto",
     "scm/v1/scm.proto",
     "scm/v1/label.proto",
     "scm/v1/nodes.proto",

@@ -1,8 +1,8 @@
 //! Bulk-loads keys into a stopped OM, for scale tests in which creating the keys by RPC would take hours.
 //!
 //! ```text
-//!  key names 0, 1, 2, … ─▶ threads write sorted files of a million rows each
-//!    ─▶ the store ingests the files and updates the bucket's usage ─▶ the result becomes the group's new state
+//!  key names 0, 1, 2, … ─▶ threads write sorted files of a million rows each, and count their keys
+//!    ─▶ the store ingests the files ─▶ the result becomes the group's new state
 //! ```
 //! The keys are empty objects, so they can be read, listed and deleted like any other key, and no block is missing.
 //! Their rows have the size and the poor compressibility of small files' rows, because an eight-byte checksum replaces
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use ozone_common::env::Env;
-use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::id::BucketId;
 use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
@@ -22,7 +22,7 @@ use ozone_consensus::executor::Stamp;
 use ozone_consensus::group::bulk::{self, Loaded};
 use ozone_consensus::identity;
 use ozone_kvstore::rocks::{RocksStore, SortedWriter};
-use ozone_kvstore::{Batch, Direction, Read, TableOptions};
+use ozone_kvstore::{Batch, Direction, Read, Store, TableOptions};
 use ozone_rpc::Credentials;
 use parking_lot::Mutex;
 use prost::Message;
@@ -30,13 +30,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Config;
 use crate::core::command::{Address, Command, CreateBucket, InlinePolicy, Layout, Quota};
-use crate::core::{CoreError, find_bucket};
+use crate::core::statistics::count::{Run, count_empty_keys};
+use crate::core::{CoreError, NamespaceView, Settings, find_bucket};
 use crate::server::{member_config, open_member, store_options};
+use crate::tables::TABLES;
+use crate::tables::bucket::BucketRow;
 use crate::tables::key::{self, ChecksumRow, KeyRow};
-use crate::tables::{TABLES, encode, usage};
+use crate::tables::statistics::directory_length;
 
 /// Number of rows per sorted file, about 60 MB.
 const ROWS_PER_FILE: u64 = 1 << 20;
+/// Number of runs of keys that are counted in one batch.
+const RUNS_PER_BATCH: usize = 4096;
 /// The code of `binary/octet-stream`, the content type of uploads that specify none.
 const CONTENT_TYPE: u32 = 2;
 /// The code of CRC64NVME, the checksum algorithm that S3 clients use.
@@ -61,8 +66,8 @@ pub struct FillOptions<'a> {
 /// Loads keys into the OM that `config` describes. Creates the OM's data directory if it does not exist.
 ///
 /// # Errors
-/// Fails if the OM is running, its group has other members, a key already exists in the range of names, or the disk
-/// fails. No keys are loaded in that case.
+/// Fails if the OM is running, its group has other members, the bucket has directories, a key already exists in the
+/// range of names, or the disk fails. No keys are loaded in that case.
 pub async fn fill(config: &Config, credentials: &Credentials, env: &Env, fill: FillOptions<'_>) -> Result<(), Error> {
     config.validate()?;
     let address = Address { volume: fill.volume.clone(), bucket: fill.bucket.clone() };
@@ -70,7 +75,8 @@ pub async fn fill(config: &Config, credentials: &Credentials, env: &Env, fill: F
     let stored = identity::load(env, &config.data, "OM", credentials.cluster)?;
     let identity = stored.ok_or_else(|| Error::internal("the OM's data directory has no identity file"))?;
     let group = member_config(config, config.advertised_address()).group_config(credentials.cluster, &identity);
-    let load = |store: &RocksStore, first, dir: &Path| Ok(load(&fill, &address, store, first, dir)?);
+    let settings = config.settings();
+    let load = |store: &RocksStore, first, dir: &Path| Ok(load(&fill, &settings, &address, store, first, dir)?);
     bulk::load(&group, env, &store_options(config), load)
 }
 
@@ -106,12 +112,18 @@ async fn create_bucket(config: &Config, credentials: &Credentials, env: &Env, ad
 
 fn load(
     options: &FillOptions<'_>,
+    settings: &Settings,
     address: &Address,
     store: &RocksStore,
     first: Stamp,
     dir: &Path,
 ) -> Result<Loaded, CoreError> {
-    let id = BucketId(find_bucket(store, address)?.id);
+    let bucket = find_bucket(store, address)?;
+    if bucket.layout() != Layout::ObjectStore {
+        let text = format!("cannot bulk-load bucket `{address}`: it has directories; use `ozone freon ommg` instead");
+        return Err(Error::new(ErrorCode::NotSupported, text).into());
+    }
+    let id = BucketId(bucket.id);
     let row_key = |n: u64| key::key(id, &(options.name)(n));
     if let Some(last) = options.keys.checked_sub(1) {
         let (from, to) = (row_key(0), row_key(last));
@@ -137,13 +149,21 @@ fn load(
             let mut digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
             let numbers = file * ROWS_PER_FILE..options.keys.min((file + 1) * ROWS_PER_FILE);
             let count = numbers.end - numbers.start;
+            let mut runs = Vec::new();
             SortedWriter::new(&path(file), kind).write(numbers.map(|n| {
-                let (key, value) = (row_key(n), encode_row(first, n));
+                let name = (options.name)(n);
+                let (key, value) = (key::key(id, &name), encode_row(first, n));
+                add_to_runs(&mut runs, &bucket, name);
                 digest.update(&key);
                 digest.update(&value);
                 (key, value)
             }))?;
-            digests.lock()[file as usize] = digest.finalize();
+            // The lock also keeps other threads from updating the same counters.
+            let mut digests = digests.lock();
+            digests[file as usize] = digest.finalize();
+            for runs in runs.chunks(RUNS_PER_BATCH) {
+                store.write(&count_empty_keys(settings, &NamespaceView::uncached(store), first, id, runs)?)?;
+            }
             (options.progress)(written.fetch_add(count, Ordering::Relaxed) + count);
         }
     };
@@ -157,11 +177,19 @@ fn load(
     store.ingest(key::TABLE, &(0..files).map(path).collect::<Vec<PathBuf>>())?;
     let mut combined = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
     digests.into_inner().iter().for_each(|digest| combined.update(&digest.to_be_bytes()));
-    let mut bucket_usage = usage::get(store, id, DirectoryId::ROOT)?;
-    bucket_usage.keys += options.keys;
-    let mut rows = Batch::new();
-    rows.put(usage::TABLE, usage::key(id, DirectoryId::ROOT), encode(&bucket_usage));
-    Ok(Loaded { commands: options.keys, digest: combined.finalize(), rows })
+    Ok(Loaded { commands: options.keys, digest: combined.finalize(), rows: Batch::new() })
+}
+
+fn add_to_runs(runs: &mut Vec<Run>, bucket: &BucketRow, name: Bytes) {
+    match runs.last_mut() {
+        Some((first, count))
+            if first[..directory_length(first)] == name[..directory_length(&name)]
+                && bucket.is_in_statistics(first) == bucket.is_in_statistics(&name) =>
+        {
+            *count += 1;
+        }
+        _ => runs.push((name, 1)),
+    }
 }
 
 /// Returns the encoded row of an empty object. Fields that look random in a small file's row are pseudorandom here.

@@ -11,6 +11,7 @@
 
 mod background;
 mod blocks;
+mod bucket_metrics;
 pub mod bulk;
 mod config;
 pub mod core;

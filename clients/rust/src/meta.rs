@@ -454,6 +454,8 @@ operations! {
     list_status: ListStatus => Keys(om::KeyList);
     /// Returns the total size and the number of files and directories under a path.
     content_summary: GetContentSummary => ContentSummary(om::ContentSummary);
+    /// Returns the usage statistics of the cluster, a volume, a bucket or a directory.
+    usage: GetUsage => Usage(om::Usage);
     /// Creates a snapshot of a bucket or directory.
     create_snapshot: CreateSnapshot => Snapshot(om::SnapshotInfo);
     /// Deletes a snapshot.

@@ -4,9 +4,9 @@
 //! a hint from the core, at the next deadline, or for an infrequent poll that compensates for lost hints. On followers,
 //! the loops do no work.
 
+pub mod backfill;
 pub mod grant_expiry;
 pub mod housekeeping;
-pub mod inode_index;
 pub mod key_purge;
 pub mod lifecycle;
 pub mod notify;

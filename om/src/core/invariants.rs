@@ -37,6 +37,7 @@ use super::ShardMap;
 use super::fsck::references::{References, Selection};
 use super::fsck::tallies::Tally;
 use super::fsck::usage::UsageErrors;
+use super::statistics::invariants::{self as statistics, is_statistics_key, without_statistics};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::delegation::{self, TokenRow};
 use crate::tables::deleted::{self, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
@@ -70,6 +71,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_delete_queue(view)?;
     checker.check_snapshots(view)?;
     checker.check_usage(view)?;
+    checker.violations.extend(statistics::check(view)?);
     checker.check_volumes_and_buckets(view)?;
     checker.check_leases(view)?;
     checker.check_user_counters(view)?;
@@ -470,10 +472,10 @@ impl Checker {
     }
 
     fn check_usage(&mut self, view: &dyn Read) -> Result<()> {
-        for (row_key, row_value) in rows(view, usage::TABLE)? {
+        for (row_key, row_value) in rows(view, usage::TABLE)?.into_iter().filter(|(key, _)| !is_statistics_key(key)) {
             let (bucket, directory) = usage::split(&row_key)?;
             let id = (bucket.get(), directory.get());
-            let row: UsageRow = decode(usage::TABLE, row_value)?;
+            let row = without_statistics(decode(usage::TABLE, row_value)?);
             let mut counted = self.usage.remove(&id).unwrap_or_default();
             counted.entries_changed_ms = row.entries_changed_ms;
             if self.parents.contains_key(&id) {
@@ -627,7 +629,7 @@ impl Checker {
         for (name, _) in counts {
             self.violations.push(format!("buckets exist in missing volume {name}"));
         }
-        for (row_key, _) in rows(view, usage::TABLE)? {
+        for (row_key, _) in rows(view, usage::TABLE)?.into_iter().filter(|(key, _)| !is_statistics_key(key)) {
             let (bucket, directory) = usage::split(&row_key)?;
             if !ids.contains(&bucket.get()) && directory == DirectoryId::ROOT {
                 self.violations.push(format!("usage row exists for missing bucket {bucket}"));

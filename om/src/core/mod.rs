@@ -25,6 +25,7 @@ mod multipart;
 pub(crate) mod permissions;
 pub(crate) mod queries;
 pub(crate) mod snapshots;
+pub(crate) mod statistics;
 mod transaction;
 pub(crate) mod versions;
 mod view;
@@ -285,6 +286,7 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::ReclaimSnapshot { limit } => snapshot::reclaim(tx, limit),
         Command::CheckInodeIndex => inodes::check_enabled(tx),
         Command::IndexBucket { bucket, limit } => inodes::index_bucket(tx, bucket, limit),
+        Command::BackfillStatistics { bucket, limit } => statistics::backfill::backfill(tx, bucket, limit),
         Command::ReclaimDirectory { limit } => tree::reclaim(tx, limit),
     }
 }

@@ -3,6 +3,7 @@
 //! Rows that a command can update more than once, such as usage counters and the delete queue, are accumulated in the
 //! transaction and written once at the end.
 
+use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,15 +22,17 @@ use super::directories::path::{Directory, Entry, EntryLocation};
 use super::files::file::LeaseHolders;
 use super::grants::per_user::UserCounts;
 use super::snapshots::history::Removal;
+use super::statistics::count::Sign;
 use super::{CoreError, Hint, NamespaceView, Settings};
 use crate::tables::bucket::{self, BucketRow, Layout};
 use crate::tables::deleted::{self, BlockSpan, DeletedDirectoryRow, DeletedPartsRow, DeletedRow};
 use crate::tables::key::{self, KeyRow, Slice};
 use crate::tables::meta;
 use crate::tables::open;
+use crate::tables::statistics::{self, Node};
 use crate::tables::usage::{self, UsageRow};
 use crate::tables::volume;
-use crate::tables::{corrupt, encode, value};
+use crate::tables::{STATISTICS_LAYOUT, corrupt, encode, value};
 
 /// The state of one executing command: the view that it reads, the rows that it writes and the blocks that it frees.
 pub(crate) struct Tx<'a> {
@@ -48,6 +51,7 @@ pub(crate) struct Tx<'a> {
     freed_directories: u16,
     new_directories: u16,
     usage: BTreeMap<(BucketId, DirectoryId), UsageChange>,
+    prefix_usage: BTreeMap<(BucketId, Bytes), UsageChange>,
     limits: BTreeMap<BucketId, BucketQuota>,
     /// Whether the command is rejected if it exceeds a quota.
     pub(super) enforces_quotas: bool,
@@ -75,16 +79,19 @@ pub(crate) struct Tx<'a> {
 }
 
 /// The properties of a bucket, from before the command, that determine which rows a change of a key writes.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct BucketState {
     /// The sequence number of the latest snapshot, or 0 if the bucket has none.
     last_snapshot: u64,
     layout: Layout,
+    /// The name up to which keys are in the usage statistics, or `None` if all keys are.
+    statistics_cursor: Option<Bytes>,
 }
 
 impl From<&BucketRow> for BucketState {
     fn from(row: &BucketRow) -> Self {
-        Self { last_snapshot: row.last_snapshot, layout: row.layout() }
+        let statistics_cursor = (!row.has_statistics).then(|| row.statistics_cursor.clone());
+        Self { last_snapshot: row.last_snapshot, layout: row.layout(), statistics_cursor }
     }
 }
 
@@ -92,6 +99,19 @@ impl From<&BucketRow> for BucketState {
 struct UsageChange {
     before: UsageRow,
     after: UsageRow,
+}
+
+impl UsageChange {
+    /// Stores or deletes the row of `node`, and updates its ranks.
+    fn write(&self, batch: &mut Batch, bucket: BucketId, node: &Node, is_deleted: bool) {
+        if is_deleted {
+            batch.delete(usage::TABLE, node.key(bucket));
+            statistics::update_ranks(batch, bucket, node, &self.before, &UsageRow::default());
+        } else {
+            batch.put(usage::TABLE, node.key(bucket), encode(&self.after));
+            statistics::update_ranks(batch, bucket, node, &self.before, &self.after);
+        }
+    }
 }
 
 /// How to treat an implicit directory when its last entry is removed.
@@ -125,6 +145,7 @@ impl<'a> Tx<'a> {
             freed_directories: 0,
             new_directories: 0,
             usage: BTreeMap::new(),
+            prefix_usage: BTreeMap::new(),
             limits: BTreeMap::new(),
             enforces_quotas: true,
             buckets: BTreeMap::new(),
@@ -168,13 +189,23 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    fn bucket_state(&mut self, bucket: BucketId) -> Result<BucketState, CoreError> {
-        if let Some(state) = self.buckets.get(&bucket) {
-            return Ok(*state);
-        }
-        let state = bucket::by_id(self.view, bucket)?.as_ref().map(BucketState::from).unwrap_or_default();
-        self.buckets.insert(bucket, state);
-        Ok(state)
+    fn bucket_state(&mut self, bucket: BucketId) -> Result<&BucketState, CoreError> {
+        Ok(match self.buckets.entry(bucket) {
+            MapEntry::Occupied(state) => state.into_mut(),
+            MapEntry::Vacant(slot) => {
+                slot.insert(bucket::by_id(self.view, bucket)?.as_ref().map(BucketState::from).unwrap_or_default())
+            }
+        })
+    }
+
+    /// Returns whether the group's layout version allows this command to write usage statistics.
+    pub const fn keeps_statistics(&self) -> bool {
+        self.stamp.layout >= STATISTICS_LAYOUT
+    }
+
+    /// Returns whether the usage statistics cover the key that is stored under `name`.
+    pub fn is_in_statistics(&mut self, bucket: BucketId, name: &[u8]) -> Result<bool, CoreError> {
+        Ok(self.bucket_state(bucket)?.statistics_cursor.as_deref().is_none_or(|cursor| name <= cursor))
     }
 
     /// Returns the sequence number of a bucket's latest snapshot, or 0 if the bucket has none.
@@ -190,12 +221,28 @@ impl<'a> Tx<'a> {
     /// Returns the usage counters of a bucket or one of its directories for updating.
     pub fn usage(&mut self, bucket: BucketId, directory: DirectoryId) -> Result<&mut UsageRow, CoreError> {
         Ok(match self.usage.entry((bucket, directory)) {
-            std::collections::btree_map::Entry::Occupied(row) => &mut row.into_mut().after,
-            std::collections::btree_map::Entry::Vacant(slot) => {
+            MapEntry::Occupied(row) => &mut row.into_mut().after,
+            MapEntry::Vacant(slot) => {
                 let before = usage::get(self.view, bucket, directory)?;
                 &mut slot.insert(UsageChange { before, after: before }).after
             }
         })
+    }
+
+    /// Returns the usage counters of a key prefix for updating.
+    pub fn prefix_usage(&mut self, bucket: BucketId, prefix: Bytes) -> Result<&mut UsageRow, CoreError> {
+        Ok(match self.prefix_usage.entry((bucket, prefix)) {
+            MapEntry::Occupied(row) => &mut row.into_mut().after,
+            MapEntry::Vacant(slot) => {
+                let before = Node::Prefix(slot.key().1.clone()).get(self.view, bucket)?;
+                &mut slot.insert(UsageChange { before, after: before }).after
+            }
+        })
+    }
+
+    /// Returns the number of usage rows that this command has read for updating.
+    pub fn usage_row_count(&self) -> usize {
+        self.usage.len() + self.prefix_usage.len()
     }
 
     /// Applies `change` to the usage counters of a bucket and of an entry's ancestor directories.
@@ -205,11 +252,36 @@ impl<'a> Tx<'a> {
         ancestors: &[Arc<Directory>],
         change: impl Fn(&mut UsageRow),
     ) -> Result<(), CoreError> {
+        self.update_directories(bucket, ancestors.iter().map(|directory| directory.id), change)
+    }
+
+    /// Like [`Self::update_usage`], for the IDs of the ancestors, outermost first.
+    pub fn update_directories(
+        &mut self,
+        bucket: BucketId,
+        ancestors: impl Iterator<Item = DirectoryId>,
+        change: impl Fn(&mut UsageRow),
+    ) -> Result<(), CoreError> {
         change(self.usage(bucket, DirectoryId::ROOT)?);
-        ancestors.iter().try_for_each(|directory| {
-            change(self.usage(bucket, directory.id)?);
-            Ok(())
-        })
+        let mut parent = DirectoryId::ROOT;
+        for directory in ancestors {
+            change(self.usage_under(bucket, parent, directory)?);
+            parent = directory;
+        }
+        Ok(())
+    }
+
+    /// Returns the usage counters of a directory for updating, and ranks it among the children of `parent`.
+    pub fn usage_under(
+        &mut self,
+        bucket: BucketId,
+        parent: DirectoryId,
+        directory: DirectoryId,
+    ) -> Result<&mut UsageRow, CoreError> {
+        let parent = self.keeps_statistics().then_some(parent.get());
+        let row = self.usage(bucket, directory)?;
+        row.parent = parent;
+        Ok(row)
     }
 
     /// Deletes the usage row of a removed bucket or directory when the command finishes.
@@ -291,8 +363,7 @@ impl<'a> Tx<'a> {
     /// Writes an entry at a vacant location and adds it to the usage counters.
     pub fn put_entry(&mut self, bucket: BucketId, location: &EntryLocation, row: &KeyRow) -> Result<(), CoreError> {
         self.put_row(bucket, &location.name, row)?;
-        let added = UsageRow::of(row);
-        self.update_usage(bucket, &location.ancestors, |usage| usage.add(&added))
+        self.count_entry(bucket, location, row, Sign::Add)
     }
 
     /// Writes a new file or directory at a vacant location, and updates the parent's time and the inode index.
@@ -314,8 +385,7 @@ impl<'a> Tx<'a> {
     /// row.
     pub fn retire_entry(&mut self, bucket: BucketId, location: &EntryLocation, row: &KeyRow) -> Result<(), CoreError> {
         self.retire(bucket, &location.name, row, Removal::default())?;
-        let removed = UsageRow::of(row);
-        self.update_usage(bucket, &location.ancestors, |usage| usage.subtract(&removed))
+        self.count_entry(bucket, location, row, Sign::Subtract)
     }
 
     /// Removes a key, or a directory whose contents are no longer counted in the usage of its ancestors.
@@ -377,11 +447,10 @@ impl<'a> Tx<'a> {
             if self.enforces_quotas {
                 quota::check_directory(self.view, *id, &row.before, &row.after)?;
             }
-            let key = usage::key(id.0, id.1);
-            match self.deleted_usage.contains(id) {
-                true => self.batch.delete(usage::TABLE, key),
-                false => self.batch.put(usage::TABLE, key, encode(&row.after)),
-            }
+            row.write(&mut self.batch, id.0, &Node::Directory(id.1), self.deleted_usage.contains(id));
+        }
+        for ((bucket, prefix), row) in self.prefix_usage.iter().filter(|(_, row)| row.before != row.after) {
+            row.write(&mut self.batch, *bucket, &Node::Prefix(prefix.clone()), row.after.keys == 0);
         }
         for (name, row) in &self.holders {
             match row.files {

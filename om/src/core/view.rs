@@ -45,6 +45,11 @@ impl<'a> NamespaceView<'a> {
         self.filter.is_none_or(|filter| filter(path, directory))
     }
 
+    /// Returns whether walks may skip the contents of some directories.
+    pub(super) const fn is_filtered(&self) -> bool {
+        self.filter.is_some()
+    }
+
     /// Returns the cache, if this view has one.
     pub(super) fn cache(&self) -> Option<&'a DirectoryCache> {
         self.cache

@@ -290,6 +290,8 @@ pub fn required_access(op: &Op) -> Result<Vec<RequiredAccess>, Error> {
         | Op::ListOpenFiles(_)
         // Checked once the inode ID has identified the entry.
         | Op::LookupInode(_)
+        // Checked as a listing of each bucket that it covers.
+        | Op::GetUsage(_)
         // These operations access no user's data.
         | Op::RenewLease(_)
         | Op::RenewRead(_)

@@ -123,6 +123,8 @@ actions! {
     ListStatus = "LIST_STATUS", false;
     /// Summarize a directory's usage.
     GetContentSummary = "GET_CONTENT_SUMMARY", false;
+    /// Read usage statistics.
+    GetUsage = "GET_USAGE", false;
     /// Create a snapshot of a bucket or directory.
     CreateSnapshot = "CREATE_SNAPSHOT", true;
     /// Delete a snapshot.
@@ -349,6 +351,9 @@ pub fn classify(op: &Op) -> (Action, Resource) {
         Op::ListOpenFiles(r) => (Action::ListOpenFiles, bucket(&r.bucket)),
         Op::ListStatus(r) => (Action::ListStatus, key(&r.bucket, &r.path)),
         Op::GetContentSummary(r) => (Action::GetContentSummary, key(&r.bucket, &r.path)),
+        Op::GetUsage(r) if r.volume.is_empty() => (Action::GetUsage, Resource::Cluster),
+        Op::GetUsage(r) if r.bucket.is_empty() => (Action::GetUsage, Resource::Volume(r.volume.clone())),
+        Op::GetUsage(r) => (Action::GetUsage, Resource::Key(r.volume.clone(), r.bucket.clone(), r.prefix.clone())),
         Op::CreateSnapshot(r) => (Action::CreateSnapshot, bucket(&r.bucket)),
         Op::DeleteSnapshot(r) => (Action::DeleteSnapshot, bucket(&r.bucket)),
         Op::RenameSnapshot(r) => (Action::RenameSnapshot, bucket(&r.bucket)),

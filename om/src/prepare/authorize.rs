@@ -62,7 +62,7 @@ pub const fn rule(action: Action) -> Rule {
         A::ListParts | A::ListUploads => Rule::Data,
         A::InfoVolume | A::ListVolumes | A::SetBucketReplication | A::RewriteKey => Rule::User,
         A::CreateDirectory | A::UpdateDirectory | A::DeletePath | A::SetAttributes => Rule::User,
-        A::GetStatus | A::LookupInode | A::ListStatus | A::GetContentSummary => Rule::User,
+        A::GetStatus | A::LookupInode | A::ListStatus | A::GetContentSummary | A::GetUsage => Rule::User,
         A::OpenFile | A::SyncFile | A::ResumeFile | A::RecoverLease | A::ListOpenFiles => Rule::User,
         A::CreateSnapshot | A::DeleteSnapshot | A::RenameSnapshot | A::InfoSnapshot => Rule::User,
         A::ListSnapshots | A::DiffSnapshots | A::ListSnapshottable => Rule::User,

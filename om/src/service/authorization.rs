@@ -65,17 +65,31 @@ impl<L: Log> Om<L> {
         if identity.has_passed_policies() {
             return Ok(context);
         }
+        let subject = self.policy_subject(identity, principal);
+        let policies = policy::check_for(op, subject, &self.authorizer.buckets, self.config.enforces_acls())?;
+        Ok(Context { policies, ..context })
+    }
+
+    /// Returns the inputs for evaluating policies, for a call that must do so for each of many buckets.
+    pub(super) async fn policy_inputs(
+        &self,
+        identity: &Identity,
+    ) -> Result<(Option<Subject>, Arc<BucketRulesCache>), Error> {
+        let principal = self.principal(&identity.user, &identity.asserted_groups).await?;
+        let subject = (!identity.has_passed_policies()).then(|| self.policy_subject(identity, principal));
+        Ok((subject, self.authorizer.buckets.clone()))
+    }
+
+    fn policy_subject(&self, identity: &Identity, principal: Arc<Principal>) -> Subject {
         let session = Some(identity.session_policy.as_str()).filter(|document| !document.is_empty());
-        let subject = Subject {
+        Subject {
             principal,
             is_admin: identity.is_admin_user,
             session: session.map(|document| self.authorizer.principals.session_policy(&identity.user, document)),
             address: identity.origin.address,
             is_encrypted: identity.is_encrypted,
             now_ms: self.env.clock.now_ms(),
-        };
-        let policies = policy::check_for(op, subject, &self.authorizer.buckets, self.config.enforces_acls())?;
-        Ok(Context { policies, ..context })
+        }
     }
 
     pub(super) async fn principal(&self, user: &str, asserted_groups: &[String]) -> Result<Arc<Principal>, Error> {

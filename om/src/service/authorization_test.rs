@@ -143,7 +143,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "uorcisptFKWw",
         "InfoVolume ListVolumes SetBucketReplication RewriteKey CreateDirectory UpdateDirectory DeletePath \
          SetAttributes GetStatus LookupInode ListStatus GetContentSummary OpenFile SyncFile ResumeFile RecoverLease \
-         ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots \
+         ListOpenFiles CreateSnapshot DeleteSnapshot RenameSnapshot InfoSnapshot ListSnapshots GetUsage \
          DiffSnapshots ListSnapshottable GetAcl ChangeAcl CheckAccess GetCaller GetCapacity IssueSegmentKeys",
     ),
     ("nuorcisptSAFNKJCWwX", "Status GetShardMap"),

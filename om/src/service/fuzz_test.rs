@@ -308,6 +308,7 @@ fn samples() -> Vec<Op> {
         Op::LookupInode(om::LookupInode { inode: 3 }),
         Op::ListStatus(om::ListStatus { bucket: address(), path: "a".into(), start_after: "b/".into(), limit: 10 }),
         Op::GetContentSummary(om::GetContentSummary { bucket: address(), path: "a".into() }),
+        Op::GetUsage(om::GetUsage { children: 5, small_file_directories: 5, ..Default::default() }),
         Op::UpdateDirectory(om::UpdateDirectory {
             bucket: address(),
             path: "a".into(),

@@ -51,6 +51,7 @@ pub(crate) mod test_support;
 #[cfg(test)]
 mod time_test;
 mod tree;
+mod usage;
 mod user;
 
 use std::sync::Arc;
@@ -342,6 +343,7 @@ impl<L: Log> Om<L> {
             Op::ListOpenFiles(request) => self.list_open_files(context, request).await,
             Op::ListStatus(request) => self.list_status(context, request).await,
             Op::GetContentSummary(request) => self.content_summary(context, request).await,
+            Op::GetUsage(request) => self.get_usage(context, request).await,
             Op::CreateSnapshot(request) => self.create_snapshot(context, request).await,
             Op::DeleteSnapshot(request) => self.delete_snapshot(context, request).await,
             Op::RenameSnapshot(request) => self.rename_snapshot(context, request).await,

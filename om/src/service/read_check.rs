@@ -11,9 +11,9 @@ use crate::log::Log;
 
 /// Everything that is needed to check a call on another thread.
 pub(super) struct ReadCheck {
-    settings: Settings,
-    caller: Caller,
-    required: Vec<RequiredAccess>,
+    pub settings: Settings,
+    pub caller: Caller,
+    pub required: Vec<RequiredAccess>,
 }
 
 impl ReadCheck {

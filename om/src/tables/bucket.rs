@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–34 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–36 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -159,6 +159,12 @@ pub struct BucketRow {
     /// Whether the OM enforces the owners, groups, modes and POSIX ACLs of this FSO bucket's entries.
     #[prost(bool, tag = "34")]
     pub posix_permissions: bool,
+    /// Whether all keys of this bucket are in the usage statistics.
+    #[prost(bool, tag = "35")]
+    pub has_statistics: bool,
+    /// Until then, the name in the table `key` up to which the keys are in the statistics. Empty = none are.
+    #[prost(bytes = "bytes", tag = "36")]
+    pub statistics_cursor: Bytes,
 }
 
 impl BucketRow {
@@ -174,6 +180,11 @@ impl BucketRow {
     /// Returns whether POSIX permissions alone can give a user access, which they do once the root has a mode.
     pub fn is_shared(&self) -> bool {
         self.posix_permissions && self.root_attributes.as_ref().is_some_and(|attributes| attributes.mode != 0)
+    }
+
+    /// Returns whether the usage statistics contain the key that is stored under `name`.
+    pub fn is_in_statistics(&self, name: &[u8]) -> bool {
+        self.has_statistics || name <= &self.statistics_cursor[..]
     }
 
     /// Returns the bucket's layout.

@@ -26,6 +26,7 @@ pub mod restore;
 pub mod secret;
 pub mod setting;
 pub mod snapshot;
+pub mod statistics;
 pub mod upload;
 pub mod usage;
 pub mod value;
@@ -51,6 +52,8 @@ pub const ENCRYPTED_SECRETS_LAYOUT: u32 = 2;
 pub const SEGMENTS_LAYOUT: u32 = 2;
 /// The first layout version with the pins of backups. Earlier builds would free the pinned blocks.
 pub const PINS_LAYOUT: u32 = 2;
+/// The first layout version with usage [`statistics`]. Earlier builds would not update them.
+pub const STATISTICS_LAYOUT: u32 = 2;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[
@@ -90,7 +93,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (delegation::EXPIRIES, TableOptions::Rows),
     (identity::TABLE, TableOptions::Rows),
     (identity::POLICIES, TableOptions::Rows),
-    (usage::TABLE, TableOptions::Rows),
+    (usage::TABLE, TableOptions::Listing),
     (meta::TABLE, TableOptions::Resident),
 ];
 

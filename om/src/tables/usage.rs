@@ -1,6 +1,7 @@
 //! Usage counters of buckets and directories, including all their descendants.
 //!
-//! `usage`: bucket id, or bucket id ‖ directory id → [`UsageRow`].
+//! `usage`: bucket id, or bucket id ‖ directory id → [`UsageRow`]. The table also has the rows of
+//! [`super::statistics`].
 //!
 //! A counter is updated in the same batch as the rows that it counts, so only a defect can make it drift.
 
@@ -14,7 +15,15 @@ use super::key::KeyRow;
 /// The table of usage counters.
 pub const TABLE: Table = Table("usage");
 
-/// The usage of a bucket or directory. Tags 1–16 in use.
+/// The minimum size of the keys in each class of a histogram, in bytes.
+pub const SIZE_CLASSES: [u64; 14] =
+    [0, 1, 1 << 10, 1 << 12, 1 << 14, 1 << 16, 1 << 18, 1 << 20, 1 << 22, 1 << 24, 1 << 26, 1 << 28, 1 << 30, 1 << 32];
+/// The number of classes whose keys are small.
+const SMALL_CLASSES: usize = 7;
+/// A key is small if it has fewer bytes than this.
+pub const SMALL_FILE_LIMIT: u64 = SIZE_CLASSES[SMALL_CLASSES];
+
+/// The usage of a bucket, directory or key prefix. Tags 1–33 in use.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct UsageRow {
     /// Number of keys.
@@ -67,6 +76,57 @@ pub struct UsageRow {
     /// 0 = not since the time in the directory's row was set. See `core::directories::times`.
     #[prost(uint64, tag = "16")]
     pub entries_changed_ms: u64,
+    /// The ID of a directory's parent, under which it is ranked. Absent = the statistics have not reached it yet.
+    #[prost(uint64, optional, tag = "17")]
+    pub parent: Option<u64>,
+    /// Number of small keys directly in the directory or prefix. A prefix of the maximum depth includes deeper keys.
+    #[prost(uint64, tag = "18")]
+    pub small_files: u64,
+    /// For a prefix of the maximum depth, the number of its keys that have a longer prefix.
+    #[prost(uint64, tag = "19")]
+    pub deep_keys: u64,
+    /// Number of empty keys. This and the following fields are the histogram of [`SIZE_CLASSES`].
+    #[prost(uint64, tag = "20")]
+    pub empty_keys: u64,
+    /// Number of further keys of less than 1 KiB.
+    #[prost(uint64, tag = "21")]
+    pub under_1_kib: u64,
+    /// Number of further keys of less than 4 KiB.
+    #[prost(uint64, tag = "22")]
+    pub under_4_kib: u64,
+    /// Number of further keys of less than 16 KiB.
+    #[prost(uint64, tag = "23")]
+    pub under_16_kib: u64,
+    /// Number of further keys of less than 64 KiB.
+    #[prost(uint64, tag = "24")]
+    pub under_64_kib: u64,
+    /// Number of further keys of less than 256 KiB.
+    #[prost(uint64, tag = "25")]
+    pub under_256_kib: u64,
+    /// Number of further keys of less than 1 MiB.
+    #[prost(uint64, tag = "26")]
+    pub under_1_mib: u64,
+    /// Number of further keys of less than 4 MiB.
+    #[prost(uint64, tag = "27")]
+    pub under_4_mib: u64,
+    /// Number of further keys of less than 16 MiB.
+    #[prost(uint64, tag = "28")]
+    pub under_16_mib: u64,
+    /// Number of further keys of less than 64 MiB.
+    #[prost(uint64, tag = "29")]
+    pub under_64_mib: u64,
+    /// Number of further keys of less than 256 MiB.
+    #[prost(uint64, tag = "30")]
+    pub under_256_mib: u64,
+    /// Number of further keys of less than 1 GiB.
+    #[prost(uint64, tag = "31")]
+    pub under_1_gib: u64,
+    /// Number of further keys of less than 4 GiB.
+    #[prost(uint64, tag = "32")]
+    pub under_4_gib: u64,
+    /// Number of keys of 4 GiB or more.
+    #[prost(uint64, tag = "33")]
+    pub from_4_gib: u64,
 }
 
 impl UsageRow {
@@ -81,6 +141,72 @@ impl UsageRow {
             },
             _ => Self { directories: 1, ..Self::default() },
         }
+    }
+
+    /// Like [`Self::of`], but also counts a key in the histogram.
+    pub fn with_size(row: &KeyRow) -> Self {
+        let mut usage = Self::of(row);
+        let (class, keys) = (SIZE_CLASSES.partition_point(|min| *min <= usage.bytes) - 1, usage.keys);
+        *usage.sizes_mut()[class] = keys;
+        usage
+    }
+
+    /// Returns the number of keys in each of the [`SIZE_CLASSES`].
+    pub const fn sizes(&self) -> [u64; SIZE_CLASSES.len()] {
+        [
+            self.empty_keys,
+            self.under_1_kib,
+            self.under_4_kib,
+            self.under_16_kib,
+            self.under_64_kib,
+            self.under_256_kib,
+            self.under_1_mib,
+            self.under_4_mib,
+            self.under_16_mib,
+            self.under_64_mib,
+            self.under_256_mib,
+            self.under_1_gib,
+            self.under_4_gib,
+            self.from_4_gib,
+        ]
+    }
+
+    /// Like [`Self::sizes`], for updating.
+    pub const fn sizes_mut(&mut self) -> [&mut u64; SIZE_CLASSES.len()] {
+        [
+            &mut self.empty_keys,
+            &mut self.under_1_kib,
+            &mut self.under_4_kib,
+            &mut self.under_16_kib,
+            &mut self.under_64_kib,
+            &mut self.under_256_kib,
+            &mut self.under_1_mib,
+            &mut self.under_4_mib,
+            &mut self.under_16_mib,
+            &mut self.under_64_mib,
+            &mut self.under_256_mib,
+            &mut self.under_1_gib,
+            &mut self.under_4_gib,
+            &mut self.from_4_gib,
+        ]
+    }
+
+    /// Returns the number of small keys in the histogram.
+    pub fn small_keys(&self) -> u64 {
+        self.sizes()[..SMALL_CLASSES].iter().fold(0, |sum, count| sum.saturating_add(*count))
+    }
+
+    /// Returns the counts of keys, bytes and directories alone.
+    pub fn totals(&self) -> Self {
+        let Self { keys, bytes, replicated_bytes, directories, .. } = *self;
+        Self { keys, bytes, replicated_bytes, directories, ..Self::default() }
+    }
+
+    /// Returns the histogram alone.
+    pub fn histogram_only(&self) -> Self {
+        let mut row = Self::default();
+        row.sizes_mut().into_iter().zip(self.sizes()).for_each(|(count, value)| *count = value);
+        row
     }
 
     /// Adds a noncurrent version or delete marker.
@@ -120,22 +246,28 @@ impl UsageRow {
         self.keys == 0 && self.directories == 0
     }
 
-    /// Adds the counts of keys, bytes, directories and snapshots in `other`.
-    pub const fn add(&mut self, other: &Self) {
+    /// Adds the counts of keys, bytes, directories and snapshots in `other`, and its histogram.
+    pub fn add(&mut self, other: &Self) {
         self.keys = self.keys.saturating_add(other.keys);
         self.bytes = self.bytes.saturating_add(other.bytes);
         self.replicated_bytes = self.replicated_bytes.saturating_add(other.replicated_bytes);
         self.directories = self.directories.saturating_add(other.directories);
         self.snapshots = self.snapshots.saturating_add(other.snapshots);
+        for (count, other) in self.sizes_mut().into_iter().zip(other.sizes()) {
+            *count = count.saturating_add(other);
+        }
     }
 
-    /// Subtracts the counts of keys, bytes, directories and snapshots in `other`.
-    pub const fn subtract(&mut self, other: &Self) {
+    /// Subtracts the counts of keys, bytes, directories and snapshots in `other`, and its histogram.
+    pub fn subtract(&mut self, other: &Self) {
         self.keys = self.keys.saturating_sub(other.keys);
         self.bytes = self.bytes.saturating_sub(other.bytes);
         self.replicated_bytes = self.replicated_bytes.saturating_sub(other.replicated_bytes);
         self.directories = self.directories.saturating_sub(other.directories);
         self.snapshots = self.snapshots.saturating_sub(other.snapshots);
+        for (count, other) in self.sizes_mut().into_iter().zip(other.sizes()) {
+            *count = count.saturating_sub(other);
+        }
     }
 }
 

@@ -17,6 +17,9 @@ pub struct OmKeys {
     /// Pad key names to this many characters
     #[arg(long, default_value_t = 40, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(16..=NAME_LENGTH_MAX))]
     pub name_length: u32,
+    /// Put this many keys in each directory, and 100 directories in each parent; 0 creates no directories
+    #[arg(long, default_value_t = 0, value_name = "COUNT")]
+    pub keys_per_directory: u64,
 }
 
 /// Maps `n` to a pseudorandom number with the SplitMix64 finalizer, which is a bijection.
@@ -36,7 +39,11 @@ impl OmKeys {
             name.write_fmt(text).expect("writing to a String cannot fail");
             name.len()
         };
-        let number_end = append(format_args!("{}/{n:010}", self.prefix));
+        append(format_args!("{}/", self.prefix));
+        if let Some(directory) = n.checked_div(self.keys_per_directory) {
+            append(format_args!("{:08}/{:02}/", directory / 100, directory % 100));
+        }
+        let number_end = append(format_args!("{n:010}"));
         let (mut end, mut padding) = (number_end, n);
         while end < length {
             padding = mix64(padding.wrapping_add(0x9e37_79b9_7f4a_7c15));
@@ -54,12 +61,14 @@ mod tests {
     #[test]
     fn names_have_requested_length_and_sort_numerically() {
         for length in [16, 17, 33, 40, 100] {
-            let keys = OmKeys { prefix: "freon".into(), name_length: length };
+            let keys = OmKeys { prefix: "freon".into(), name_length: length, keys_per_directory: 0 };
             let names: Vec<Bytes> = [0, 1, 9, 10, 999_999_999, 9_999_999_999].map(|n| keys.name(n)).into();
             assert!(names.iter().all(|name| name.len() == length as usize), "{names:?}");
             assert!(names.is_sorted() && names.iter().zip(&names[1..]).all(|(a, b)| a < b), "{names:?}");
         }
-        let long = OmKeys { prefix: "a-long-prefix".into(), name_length: 16 };
+        let long = OmKeys { prefix: "a-long-prefix".into(), name_length: 16, keys_per_directory: 0 };
         assert_eq!(&long.name(7)[..], b"a-long-prefix/0000000007", "the number must not be truncated");
+        let nested = OmKeys { prefix: "p".into(), keys_per_directory: 10, ..long };
+        assert_eq!(&nested.name(12_345)[..], b"p/00000012/34/0000012345");
     }
 }

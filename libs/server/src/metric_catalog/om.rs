@@ -23,5 +23,20 @@ pub(super) const OM: &[Metric] = &[
         "ozone_om_events_dropped_total",
         "Bucket notifications that will never be delivered; the log has the cause.",
     ),
+    gauge("ozone_om_buckets", "Buckets, without links; leader only."),
+    gauge("ozone_om_keys", "Current keys in all buckets; leader only."),
+    gauge("ozone_om_key_bytes", "Size of the current keys in all buckets, before replication; leader only."),
+    gauge("ozone_om_used_bytes", "Bytes of all buckets after replication, as quotas count them; leader only."),
+    gauge(
+        "ozone_om_bucket_used_bytes",
+        "Bytes of a bucket after replication, with versions, snapshots and uploads; leader only. Only the 50 largest \
+         buckets by bytes, the 50 largest by keys and the 100 nearest to a quota have series.",
+    )
+    .by(&["volume", "bucket"]),
+    gauge("ozone_om_bucket_keys", "Keys and directories of a bucket, as its quota counts them.")
+        .by(&["volume", "bucket"]),
+    gauge("ozone_om_bucket_quota_bytes", "A bucket's space quota, if it has one.").by(&["volume", "bucket"]),
+    gauge("ozone_om_bucket_quota_keys", "A bucket's quota of keys and directories, if it has one.")
+        .by(&["volume", "bucket"]),
     gauge("ozone_om_state_behind", "1 if the OM started on older state than the rest of the cluster."),
 ];

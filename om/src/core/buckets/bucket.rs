@@ -73,6 +73,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
             && tx.stamp.layout >= POSIX_LAYOUT,
         root_attributes: create.root_mode.map(|mode| AttributesRow { mode: mode + 1, ..AttributesRow::default() }),
         is_indexed: create.layout == Layout::FileSystemOptimized && tx.has_inode_index(),
+        has_statistics: tx.keeps_statistics(),
         versioning: if create.lock.is_some() { Versioning::Enabled as u32 } else { 0 },
         lock: create.lock,
         tags: create.tags.clone(),

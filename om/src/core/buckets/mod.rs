@@ -2,7 +2,7 @@
 
 pub(super) mod bucket;
 pub(crate) mod link;
-pub(super) mod quota;
+pub(crate) mod quota;
 pub(super) mod replication;
 pub(crate) mod setting;
 pub(super) mod shard;

@@ -422,6 +422,13 @@ pub enum Command {
         /// Maximum number of entries to add.
         limit: usize,
     },
+    /// Adds keys of a bucket that predates the usage statistics to them.
+    BackfillStatistics {
+        /// The bucket's ID.
+        bucket: BucketId,
+        /// Maximum number of entries to add.
+        limit: usize,
+    },
     /// Frees entries of the first directory in `deleted_directory`.
     ReclaimDirectory {
         /// Maximum number of entries to free.

@@ -61,6 +61,7 @@ impl Command {
             | Self::UpdateDirectory(_)
             | Self::CheckInodeIndex
             | Self::IndexBucket { .. }
+            | Self::BackfillStatistics { .. }
             | Self::Rename(_)
             | Self::CreateSnapshot { .. }
             | Self::RenameSnapshot { .. }

@@ -18,6 +18,7 @@ use crate::core::keys::condition::key_not_found;
 use crate::core::maintenance::purge::next_rows;
 use crate::core::snapshots::history::{AsOf, Removal, row_at};
 use crate::core::snapshots::snapshot::{check_name, check_writable};
+use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx, empty_response};
 use crate::core::versions::version;
 use crate::core::{CoreError, Hint, NamespaceView};
@@ -27,7 +28,7 @@ use crate::tables::event::EventType;
 use crate::tables::key::{self, KeyRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::usage::UsageRow;
-use crate::tables::{decode, encode, inode, usage};
+use crate::tables::{decode, encode, inode};
 
 /// Looks up a path that can be either a file or a directory.
 pub(crate) fn find_file_or_directory(
@@ -205,9 +206,9 @@ impl Tx<'_> {
         let modified_ms = times::modified_ms(self.view, id, &source.location.name, &source.row, None)?;
         self.touch_at(id, to.ancestors.last(), modified_ms.max(self.stamp.now_ms))?;
         self.touch(id, source.location.ancestors.last())?;
-        let mut moved = UsageRow::of(&source.row);
+        let mut contents = UsageRow::default();
         if is_directory {
-            moved.add(self.usage(id, DirectoryId(source.row.directory))?);
+            contents = *self.usage_under(id, innermost(&to.ancestors), DirectoryId(source.row.directory))?;
             // A change of the directory's time may have preserved its row already, with an entry that diffs skip.
             self.record_change(id, &source.location.name)?;
         }
@@ -217,11 +218,13 @@ impl Tx<'_> {
             ..self.supersede(id, &source.location.name, &source.row)?
         };
         self.batch.delete(key::TABLE, key::key(id, &source.location.name));
-        self.update_usage(id, &source.location.ancestors, |usage| usage.subtract(&moved))?;
+        self.count_entry(id, &source.location, &source.row, Sign::Subtract)?;
+        self.update_usage(id, &source.location.ancestors, |usage| usage.subtract(&contents))?;
         self.put_row(id, &to.name, &row)?;
         self.index_entry(id, &to.name, &row)?;
         self.move_lease(id, row.lease, &to.name)?;
-        self.update_usage(id, &to.ancestors, |usage| usage.add(&moved))?;
+        self.count_entry(id, &to, &row, Sign::Add)?;
+        self.update_usage(id, &to.ancestors, |usage| usage.add(&contents))?;
         self.handle_empty_ancestors(id, &source.location.ancestors, EmptyDirectoryPolicy::Keep)
     }
 }
@@ -376,7 +379,9 @@ pub(crate) fn reclaim(tx: &mut Tx<'_>, limit: usize) -> Result<Op, CoreError> {
         tx.hints.push(Hint::DeletedDirectories);
     } else {
         tx.batch.delete(table, queue_key);
-        tx.batch.delete(usage::TABLE, usage::key(bucket, directory));
+        // The row must be read, because it determines the directory's ranks.
+        tx.usage(bucket, directory)?;
+        tx.delete_usage(bucket, directory);
         tx.clear_snapshottable(bucket, directory)?;
     }
     Ok(empty_response())

@@ -19,19 +19,19 @@ use crate::tables::part::{self, PartRow};
 use crate::tables::past::{self, PastRow};
 use crate::tables::snapshot::Scope;
 use crate::tables::upload::{self, UploadRow};
-use crate::tables::usage::{self, UsageRow};
+use crate::tables::usage::{self, SIZE_CLASSES, UsageRow};
 use crate::tables::version::{self, VersionRow};
 use crate::tables::{event, split_u64};
 
 /// LIMIT: corrections of each sign that one check keeps.
 pub(crate) const CORRECTIONS_MAX: usize = if cfg!(test) { 100 } else { 100_000 };
 
-/// A counter of a [`UsageRow`].
+/// A counter of a [`UsageRow`]: one of [`FIELDS`] or, after them, a class of the histogram.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Field(usize);
 
 /// Each counter's name, whether it includes the subdirectories, and its place in the row.
-const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 13] = [
+const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 14] = [
     ("keys", true, |row| &mut row.keys),
     ("bytes", true, |row| &mut row.bytes),
     ("replicatedBytes", true, |row| &mut row.replicated_bytes),
@@ -45,15 +45,30 @@ const FIELDS: [(&str, bool, fn(&mut UsageRow) -> &mut u64); 13] = [
     ("versions", false, |row| &mut row.versions),
     ("versionBytes", false, |row| &mut row.version_bytes),
     ("events", false, |row| &mut row.events),
+    ("smallFiles", false, |row| &mut row.small_files),
 ];
 
 impl Field {
     pub(crate) fn all() -> impl Iterator<Item = Self> {
-        (0..FIELDS.len()).map(Self)
+        (0..FIELDS.len() + SIZE_CLASSES.len()).map(Self)
     }
 
     pub(crate) fn of(self, row: &mut UsageRow) -> &mut u64 {
-        (FIELDS[self.0].2)(row)
+        match FIELDS.get(self.0) {
+            Some((_, _, counter)) => counter(row),
+            None => row.sizes_mut().into_iter().nth(self.0 - FIELDS.len()).expect("a field is created by `all`"),
+        }
+    }
+
+    fn name(self) -> String {
+        match FIELDS.get(self.0) {
+            Some((name, ..)) => (*name).to_owned(),
+            None => format!("keysFrom{}Bytes", SIZE_CLASSES[self.0 - FIELDS.len()]),
+        }
+    }
+
+    fn includes_subdirectories(self) -> bool {
+        FIELDS.get(self.0).is_none_or(|(_, includes, _)| *includes)
     }
 }
 
@@ -71,7 +86,7 @@ impl Correction {
     /// Returns the directories whose counters currently include this error. There are none if the directory was
     /// deleted, because that removed its recorded counters from its ancestors.
     pub(super) fn targets(&self, view: &dyn Read) -> Result<Vec<DirectoryId>> {
-        let count = if FIELDS[self.field.0].1 { usize::MAX } else { 1 };
+        let count = if self.field.includes_subdirectories() { usize::MAX } else { 1 };
         let ancestry = Ancestry::current(view, self.bucket, self.directory)?;
         Ok(ancestry.iter().flat_map(Ancestry::ids).take(count).collect())
     }
@@ -135,7 +150,7 @@ impl UsageErrors {
             let recorded = *field.of(&mut usage::get(view, id, directory)?);
             report(FsckCounter {
                 owner: format!("/{volume}/{name}/{}", String::from_utf8_lossy(&path)).trim_end_matches('/').to_owned(),
-                name: FIELDS[field.0].0.to_owned(),
+                name: field.name(),
                 recorded,
                 actual: corrected(recorded, difference),
             });
@@ -167,7 +182,13 @@ impl UsageErrors {
             if parent != current {
                 finish(self, std::mem::replace(&mut current, parent), std::mem::take(&mut sum))?;
             }
-            sum.add(&UsageRow::of(&row));
+            let name = key::split(&row_key)?.1;
+            let entry = if bucket.is_in_statistics(name) { UsageRow::with_size(&row) } else { UsageRow::of(&row) };
+            sum.add(&entry);
+            // In an OBS bucket, the row of a key's prefix counts it as a small file.
+            if bucket.layout() == Layout::FileSystemOptimized || !name.contains(&b'/') {
+                sum.small_files += entry.small_keys();
+            }
             if row.directory != 0 {
                 let directory = DirectoryId(row.directory);
                 sum.add(&usage::get(view, id, directory)?);

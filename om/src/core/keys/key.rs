@@ -27,12 +27,12 @@ use crate::core::directories::tree;
 use crate::core::grants::claim::{BLOCKS_PER_COMMIT_MAX, claim};
 use crate::core::multipart::checksum::combine_checksums;
 use crate::core::queries::read;
+use crate::core::statistics::count::Sign;
 use crate::core::transaction::{EmptyDirectoryPolicy, Tx};
 use crate::core::versions::{assigned_id, object_lock, version};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::event::EventType;
 use crate::tables::key::{self, ChecksumRow, KeyRow, SegmentRow, Slice};
-use crate::tables::usage::UsageRow;
 use crate::tables::value;
 use crate::tables::version::{VersionId, VersionRow};
 
@@ -216,11 +216,8 @@ impl Tx<'_> {
         row.append(blocks, length);
         encryption::set_segments(&mut row.meta, segments);
         self.put_row(bucket, &location.name, &row)?;
-        let (old_usage, new_usage) = (UsageRow::of(old_row), UsageRow::of(&row));
-        self.update_usage(bucket, &location.ancestors, |usage| {
-            usage.subtract(&old_usage);
-            usage.add(&new_usage);
-        })?;
+        self.count_entry(bucket, location, old_row, Sign::Subtract)?;
+        self.count_entry(bucket, location, &row, Sign::Add)?;
         Ok(row)
     }
 

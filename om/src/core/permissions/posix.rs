@@ -144,6 +144,11 @@ impl Permissions<'_> {
         }
     }
 
+    /// Returns whether more than modes gives the caller access to the bucket.
+    pub(crate) const fn has_grant(&self) -> bool {
+        self.has_grant
+    }
+
     /// Returns whether the caller is the user `owner`.
     pub(crate) fn is_user(&self, owner: &str) -> bool {
         is_owner(self.caller, owner)

@@ -23,11 +23,11 @@ use crate::core::queries::list::{common_prefix, page_limit, scan_from};
 use crate::core::queries::read::key_info;
 use crate::core::queries::walk::Walk;
 use crate::core::snapshots::history::Removal;
+use crate::core::statistics::count::Sign;
 use crate::core::transaction::{Tx, find_bucket};
 use crate::core::{CoreError, NamespaceView};
 use crate::tables::bucket::{BucketRow, Layout, Versioning};
 use crate::tables::key::{self, KeyRow};
-use crate::tables::usage::UsageRow;
 use crate::tables::version::{self, VersionId, VersionRow};
 use crate::tables::{decode, encode, open, past};
 
@@ -158,8 +158,7 @@ impl Tx<'_> {
         match existing {
             Some(old) if enabled || old.versioned => {
                 self.preserve_noncurrent(id, &location.name, old)?;
-                let old_usage = UsageRow::of(old);
-                self.update_usage(id, &location.ancestors, |usage| usage.subtract(&old_usage))?;
+                self.count_entry(id, location, old, Sign::Subtract)?;
                 self.usage(id, DirectoryId::ROOT)?.add_version(old);
                 self.end_lease(id, old.lease)?;
                 let noncurrent =

@@ -11,6 +11,7 @@ use crate::prepare::principal::Principal;
 use crate::tables::key::Pair;
 
 /// The caller of a request.
+#[derive(Clone)]
 pub(crate) struct Subject {
     /// The user's groups and policies.
     pub principal: Arc<Principal>,

@@ -422,6 +422,7 @@ pub(super) fn of(op: &Op) -> Result<Option<Needs>, Error> {
         | Op::ListDeleteHolds(_)
         | Op::DescribeUser(_)
         | Op::GetCapacity(_)
+        | Op::GetUsage(_)
         | Op::Status(_)
         | Op::StartFsck(_)
         | Op::GetFsck(_)

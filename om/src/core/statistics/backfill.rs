@@ -1,0 +1,94 @@
+//! Adds the keys of a bucket that predates the statistics to them.
+//!
+//! The bucket's row has a cursor, and the statistics contain exactly the keys whose rows sort up to it. Every command
+//! observes that rule, so keys can be written, renamed and deleted during the backfill. Renaming or deleting a
+//! directory moves its recorded counters, whatever part of its contents they cover.
+
+use std::ops::Bound;
+
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::{Direction, Read};
+use ozone_proto::om::v1::om_response::Op;
+
+use super::count::Sign;
+use crate::core::CoreError;
+use crate::core::maintenance::purge::next_rows;
+use crate::core::transaction::{Tx, empty_response};
+use crate::tables::bucket::{self, BucketRow, Layout};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::usage::UsageRow;
+use crate::tables::{STATISTICS_LAYOUT, decode, past, split_u64};
+
+/// LIMIT: usage rows after which a command stops, because each of them costs much more than a key.
+const USAGE_ROWS_MAX: usize = 128;
+
+/// Returns whether the statistics may lack keys of the bucket.
+pub(crate) fn is_pending(bucket: &BucketRow) -> bool {
+    bucket.link.is_none() && !bucket.has_statistics
+}
+
+/// Returns the buckets that [`backfill`] has not finished.
+pub(crate) fn pending_buckets(view: &dyn Read) -> Result<Vec<BucketId>, CoreError> {
+    let mut found = Vec::new();
+    for entry in view.scan(bucket::TABLE, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
+        let row: BucketRow = decode(bucket::TABLE, entry?.1)?;
+        found.extend(is_pending(&row).then_some(BucketId(row.id)));
+    }
+    Ok(found)
+}
+
+/// Adds at most `limit` further entries of a bucket to the statistics.
+///
+/// # Errors
+/// `NotSupported` until an admin finalizes the upgrade.
+pub(crate) fn backfill(tx: &mut Tx<'_>, id: BucketId, limit: usize) -> Result<Op, CoreError> {
+    if !tx.keeps_statistics() {
+        let text =
+            format!("usage statistics need layout version {STATISTICS_LAYOUT}; run `ozone admin om finalizeupgrade`");
+        return Err(Error::new(ErrorCode::NotSupported, text).into());
+    }
+    let Some(mut bucket) = bucket::by_id(tx.view, id)?.filter(is_pending) else { return Ok(empty_response()) };
+    // No key has an empty name, so the first scan skips nothing.
+    let after = key::key(id, &bucket.statistics_cursor);
+    let (rows, mut has_more) = next_rows(tx.view, key::TABLE, &key::key(id, b""), &after, limit)?;
+    let mut directory = (DirectoryId::ROOT, Some(Vec::new()));
+    for (row_key, value) in rows {
+        if tx.usage_row_count() >= USAGE_ROWS_MAX {
+            has_more = true;
+            break;
+        }
+        let (name, row) = (key::split(&row_key)?.1, decode::<KeyRow>(key::TABLE, value)?);
+        bucket.statistics_cursor = row_key.slice_ref(name);
+        if row.directory != 0 {
+            continue;
+        }
+        if bucket.layout() == Layout::FileSystemOptimized {
+            let parent = DirectoryId(split_u64(key::TABLE, name)?.0);
+            if parent != directory.0 {
+                directory = (parent, ancestry(tx.view, id, parent)?);
+            }
+        }
+        if let Some(ancestors) = &directory.1 {
+            tx.update_statistics(id, name, ancestors.iter().copied(), &UsageRow::with_size(&row), Sign::Add)?;
+        }
+    }
+    if !has_more {
+        bucket.has_statistics = true;
+        bucket.statistics_cursor.clear();
+    }
+    tx.put_bucket(&bucket)?;
+    Ok(empty_response())
+}
+
+/// Returns a directory and its ancestors, outermost first and without the root. Returns `None` if it was deleted.
+fn ancestry(view: &dyn Read, bucket: BucketId, directory: DirectoryId) -> Result<Option<Vec<DirectoryId>>, CoreError> {
+    let (mut current, mut found) = (directory, Vec::new());
+    while current != DirectoryId::ROOT {
+        let Some(name) = past::directory_at(view, bucket, current, u64::MAX)? else { return Ok(None) };
+        found.push(current);
+        current = DirectoryId(split_u64(key::TABLE, &name)?.0);
+    }
+    found.reverse();
+    Ok(Some(found))
+}

@@ -1,0 +1,119 @@
+//! Updates the usage counters and the statistics for a key that appears or disappears.
+
+use bytes::Bytes;
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_consensus::executor::Stamp;
+use ozone_kvstore::Batch;
+
+use crate::core::directories::path::EntryLocation;
+use crate::core::transaction::{Tx, empty_response};
+use crate::core::{CoreError, NamespaceView, Settings};
+use crate::tables::key::KeyRow;
+use crate::tables::statistics::PREFIX_DEPTH_MAX;
+use crate::tables::usage::UsageRow;
+
+/// The direction in which counters change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Sign {
+    Add,
+    Subtract,
+}
+
+impl Sign {
+    fn apply(self, counter: &mut u64, amount: u64) {
+        *counter = match self {
+            Self::Add => counter.saturating_add(amount),
+            Self::Subtract => counter.saturating_sub(amount),
+        };
+    }
+
+    fn apply_row(self, row: &mut UsageRow, amount: &UsageRow) {
+        match self {
+            Self::Add => row.add(amount),
+            Self::Subtract => row.subtract(amount),
+        }
+    }
+}
+
+impl Tx<'_> {
+    /// Adds or subtracts an entry, without the contents of a directory.
+    pub fn count_entry(
+        &mut self,
+        bucket: BucketId,
+        location: &EntryLocation,
+        row: &KeyRow,
+        sign: Sign,
+    ) -> Result<(), CoreError> {
+        self.count_keys(bucket, location, &UsageRow::with_size(row), sign)
+    }
+
+    /// Adds or subtracts `amount`, which is the usage of entries that are counted in the same rows as `location`.
+    fn count_keys(
+        &mut self,
+        bucket: BucketId,
+        location: &EntryLocation,
+        amount: &UsageRow,
+        sign: Sign,
+    ) -> Result<(), CoreError> {
+        let totals = amount.totals();
+        self.update_usage(bucket, &location.ancestors, |usage| sign.apply_row(usage, &totals))?;
+        if amount.keys == 0 || !self.is_in_statistics(bucket, &location.name)? {
+            return Ok(());
+        }
+        let ancestors = location.ancestors.iter().map(|directory| directory.id);
+        self.update_statistics(bucket, &location.name, ancestors, amount, sign)
+    }
+
+    /// Updates the counters that only the statistics need, for the key that is stored under `name`. `ancestors` are its
+    /// directories, outermost first.
+    pub(super) fn update_statistics(
+        &mut self,
+        bucket: BucketId,
+        name: &[u8],
+        ancestors: impl Iterator<Item = DirectoryId> + Clone,
+        amount: &UsageRow,
+        sign: Sign,
+    ) -> Result<(), CoreError> {
+        let histogram = amount.histogram_only();
+        self.update_directories(bucket, ancestors.clone(), |usage| sign.apply_row(usage, &histogram))?;
+        if self.has_directories(bucket)? || !name.contains(&b'/') {
+            let parent = self.usage(bucket, ancestors.last().unwrap_or(DirectoryId::ROOT))?;
+            sign.apply(&mut parent.small_files, amount.small_keys());
+            return Ok(());
+        }
+        let name = Bytes::copy_from_slice(name);
+        let slashes = name.iter().enumerate().filter(|(_, byte)| **byte == b'/');
+        let mut ends = slashes.map(|(index, _)| index + 1).peekable();
+        for depth in 1..=PREFIX_DEPTH_MAX {
+            let Some(end) = ends.next() else { break };
+            let row = self.prefix_usage(bucket, name.slice(..end))?;
+            sign.apply_row(row, amount);
+            let is_deeper = ends.peek().is_some();
+            if !is_deeper || depth == PREFIX_DEPTH_MAX {
+                sign.apply(&mut row.small_files, amount.small_keys());
+                sign.apply(&mut row.deep_keys, if is_deeper { amount.keys } else { 0 });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Keys of an OBS bucket that change the same counters: the name of one of them, and their number.
+pub(crate) type Run = (Bytes, u64);
+
+/// Returns the changes of the counters for empty keys that were stored without a command.
+pub(crate) fn count_empty_keys(
+    settings: &Settings,
+    view: &NamespaceView<'_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    runs: &[Run],
+) -> Result<Batch, CoreError> {
+    let mut tx = Tx::new(settings, view, stamp, Default::default());
+    for (name, count) in runs {
+        let location = EntryLocation { name: name.to_vec(), ancestors: Vec::new() };
+        let amount = UsageRow { keys: *count, empty_keys: *count, ..UsageRow::default() };
+        tx.count_keys(bucket, &location, &amount, Sign::Add)?;
+    }
+    Ok(tx.finish(empty_response())?.rows)
+}

@@ -1,0 +1,15 @@
+//! Usage statistics: the sizes of directories and prefixes, histograms of key sizes, and counts of small files.
+//!
+//! The command that changes a key also updates the statistics ([`count`]), so they are exact and need no recovery.
+//! Keys from before [`STATISTICS_LAYOUT`](crate::tables::STATISTICS_LAYOUT) are added by [`backfill`]. A [`query`]
+//! reads a bounded number of rows. docs/internals/decisions/0014-usage-statistics.md explains the design.
+
+pub(crate) mod backfill;
+mod census;
+pub(crate) mod count;
+#[cfg(test)]
+pub(crate) mod invariants;
+#[cfg(test)]
+mod model_test;
+pub(crate) mod query;
+mod ranking;

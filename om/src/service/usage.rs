@@ -1,0 +1,97 @@
+//! The handler for usage statistics.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ozone_common::Error;
+use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::name::{BucketName, VolumeName};
+use ozone_proto::om::v1::{self as om, om_request, om_response::Op};
+
+use super::read_check::ReadCheck;
+use super::{Context, Om, reply};
+use crate::core::command::{Address, Caller, Policies};
+use crate::core::statistics::query::{self, Authorizer, Budget, Query, Scope, WithPermissions};
+use crate::core::{CoreError, NamespaceView, Settings};
+use crate::log::Log;
+use crate::prepare::policy::{self, BucketRulesCache, Subject};
+use crate::prepare::{access, convert};
+use crate::tables::statistics::Ranking;
+
+/// Authorizes each bucket of a query as if the caller had asked for a listing of it.
+struct ListingRights {
+    settings: Settings,
+    caller: Caller,
+    /// `None` if a gateway has evaluated the policies.
+    subject: Option<Subject>,
+    buckets: Arc<BucketRulesCache>,
+}
+
+impl ListingRights {
+    fn check_for(&self, op: &om_request::Op) -> Result<ReadCheck, Error> {
+        let policies = match &self.subject {
+            Some(subject) => policy::check_for(op, subject.clone(), &self.buckets, self.settings.acl_enabled)?,
+            None => Policies::default(),
+        };
+        let caller = Caller { policies, ..self.caller.clone() };
+        Ok(ReadCheck { settings: self.settings, caller, required: access::required_access(op)? })
+    }
+}
+
+impl Authorizer for ListingRights {
+    fn list(
+        &self,
+        view: &NamespaceView<'_>,
+        address: &Address,
+        prefix: &[u8],
+        read: WithPermissions<'_>,
+    ) -> Result<(), CoreError> {
+        let bucket = om::BucketAddress { volume: address.volume.to_string(), bucket: address.bucket.to_string() };
+        // A listing without a delimiter covers all keys below the prefix, as the figures do.
+        let listing = om::ListKeys { bucket: Some(bucket), prefix: prefix.to_vec().into(), ..Default::default() };
+        let mut check = self.check_for(&om_request::Op::ListKeys(listing))?;
+        let permissions = check.run(view)?;
+        read(permissions.as_ref())
+    }
+
+    fn read_volume(&self, view: &NamespaceView<'_>, volume: &VolumeName) -> Result<(), CoreError> {
+        let mut check = self.check_for(&om_request::Op::InfoVolume(om::InfoVolume { volume: volume.to_string() }))?;
+        check.run(view).map(drop)
+    }
+}
+
+fn parse(request: om::GetUsage) -> Result<Query, Error> {
+    let om::GetUsage { volume, bucket, prefix, by_keys, children, small_file_directories } = request;
+    let count = children.max(small_file_directories);
+    if count > LIST_LIMIT_MAX {
+        return Err(Error::invalid(format!("request for {count} directories exceeds the maximum of {LIST_LIMIT_MAX}")));
+    }
+    if convert::path(prefix.clone())?.is_some() {
+        if bucket.is_empty() || !prefix.ends_with(b"/") {
+            return Err(Error::invalid("a prefix needs a bucket, and must end in `/`"));
+        }
+        if small_file_directories != 0 {
+            return Err(Error::invalid("small files are ranked for the cluster, a volume or a bucket, not a prefix"));
+        }
+    }
+    let scope = match (volume.is_empty(), bucket.is_empty()) {
+        (true, true) => Scope::Cluster,
+        (true, false) => return Err(Error::invalid("a bucket needs its volume")),
+        (false, true) => Scope::Volume(VolumeName::new(volume)?),
+        (false, false) => {
+            Scope::Directory(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(bucket)? }, prefix)
+        }
+    };
+    let order = if by_keys { Ranking::Keys } else { Ranking::Bytes };
+    Ok(Query { scope, order, children: children as usize, small_file_directories: small_file_directories as usize })
+}
+
+impl<L: Log> Om<L> {
+    pub(super) async fn get_usage(&self, context: &Context<'_>, request: om::GetUsage) -> Result<Bytes, Error> {
+        let query = parse(request)?;
+        let (subject, buckets) = self.policy_inputs(context.identity).await?;
+        let rights = ListingRights { settings: self.config.settings(), caller: context.caller(), subject, buckets };
+        self.read_blocking(move |view| Ok(reply(Op::Usage(query::usage(view, &query, &rights, Budget::DEFAULT)?))))
+            .await
+    }
+}
