@@ -4,6 +4,7 @@ mod cluster;
 mod identity;
 mod session;
 mod storage;
+mod usage;
 
 use utoipa_axum::router::OpenApiRouter;
 
@@ -17,5 +18,6 @@ pub(crate) fn routes() -> OpenApiRouter<State> {
         .merge(cluster::routes())
         .merge(identity::routes())
         .merge(storage::routes())
+        .merge(usage::routes())
         .merge(session::routes())
 }

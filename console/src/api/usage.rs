@@ -181,7 +181,7 @@ fn text(name: &[u8]) -> (String, bool) {
 #[utoipa::path(
     get,
     path = "/usage",
-    tag = "usage",
+    tag = "Usage",
     params(Scope, Selection),
     responses((status = 200, description = "The usage.", body = Usage))
 )]
@@ -224,7 +224,7 @@ async fn get_usage(
 #[utoipa::path(
     get,
     path = "/usage/small-files",
-    tag = "usage",
+    tag = "Usage",
     params(Scope),
     responses((status = 200, description = "The directories.", body = SmallFiles))
 )]
