@@ -164,6 +164,27 @@ impl ClusterArgs {
     where
         F: Future<Output = Result<T>>,
     {
+        self.connect_and_run(manager, om, true, command)
+    }
+
+    /// Like [`ClusterArgs::run`] for the SCM, but also runs `command` if no manager accepts connections.
+    pub fn run_even_if_down<F, T>(&self, command: impl FnOnce(Connection) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        self.connect_and_run(Manager::Scm, None, false, command)
+    }
+
+    fn connect_and_run<F, T>(
+        &self,
+        manager: Manager,
+        om: Option<&str>,
+        must_be_up: bool,
+        command: impl FnOnce(Connection) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
         let settings = self.settings()?;
         let service_ids = ServiceIds::new(&settings);
         let ca_setting = settings.ca_file.clone();
@@ -187,7 +208,8 @@ impl ClusterArgs {
         let host = om.filter(|name| address::split_port(name).1.is_none() && !service_ids.contains(name));
         let addresses = addresses.to_vec();
         block_on(async {
-            probe(role, &addresses).await.map_err(|error| match host {
+            let probed = if must_be_up { probe(role, &addresses).await } else { Ok(()) };
+            probed.map_err(|error| match host {
                 Some(host) => {
                     error.context(format!("`{host}` is not in `client.service_ids`, so it is taken as a host"))
                 }

@@ -10,6 +10,8 @@
 //! | 5 | A check, such as `ozone admin fsck`, found problems. |
 //! | 130 | The command was interrupted by SIGINT. |
 //! | 141 | The reader of stdout closed the pipe. |
+//!
+//! `ozone admin status` uses the codes 0 to 3 as a Nagios check does.
 
 use std::io;
 use std::process::ExitCode;
@@ -52,6 +54,12 @@ pub fn report(program: &str, error: &anyhow::Error) -> ExitCode {
         eprintln!("{program}: {}", render::name(describe(error).as_bytes()));
     }
     ExitCode::from(code)
+}
+
+/// Like [`report`], but for a monitoring check, whose own failure means UNKNOWN.
+pub fn report_unknown(program: &str, error: &anyhow::Error) -> ExitCode {
+    let code = report(program, error);
+    if matches!(exit_code(error), 130 | 141) { code } else { ExitCode::from(3) }
 }
 
 /// Returns whether a command that has more items to process must stop after `error`, because the error does not concern

@@ -21,6 +21,7 @@ mod page;
 mod router;
 mod server;
 mod state;
+pub mod status;
 mod time;
 
 pub use config::{Config, Oidc};

@@ -101,9 +101,17 @@ pub async fn start(
         ..ozone_client::Config::new(config.om_addresses.clone(), Identity::User(String::new()))
     };
     let client = Client::connect_with(client, Authentication::Role(credentials), env.clone())?;
-    let state = State { auth, budgets: Arc::default(), client: client.clone(), config: Arc::new(config), env };
+    let state = State {
+        auth,
+        budgets: Arc::default(),
+        client: client.clone(),
+        config: Arc::new(config),
+        env,
+        monitor: Arc::default(),
+    };
 
     let (tasks, drain) = (TaskTracker::new(), Drain::default());
+    tasks.spawn(state.monitor.clone().run(client.clone(), state.env.clone(), drain.finished.clone()));
     tasks.spawn(health::serve_draining(http, state.client.clone(), drain.requested.clone(), drain.finished.clone()));
     if let Some(certificate) = certificate.clone() {
         let broken = metrics::gauge!("ozone_console_certificate_broken");

@@ -11,6 +11,7 @@ use ozone_common::env::Env;
 use crate::auth::Authenticator;
 use crate::config::Config;
 use crate::memory::Budgets;
+use crate::status::Monitor;
 
 /// The console's shared state. Cloning is cheap. A handler takes it as the argument `state: State`.
 #[derive(Clone)]
@@ -20,6 +21,7 @@ pub(crate) struct State {
     pub client: Client,
     pub config: Arc<Config>,
     pub env: Env,
+    pub monitor: Arc<Monitor>,
 }
 
 impl FromRequestParts<Self> for State {

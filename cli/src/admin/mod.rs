@@ -17,6 +17,7 @@ mod restore;
 mod rollback;
 mod rotation;
 mod safemode;
+mod status;
 mod time;
 mod token;
 mod upgrade;
@@ -50,6 +51,10 @@ pub struct IgnoredArgs {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    /// Show whether data is safe, what is being repaired, how full the cluster is, and what needs a person
+    ///
+    /// Responds within a few seconds, also if the managers have no quorum or are down.
+    Status(status::StatusArgs),
     /// Inspect, wait for or exit the SCM's safe mode
     ///
     /// The SCM starts in safe mode, and allocates no blocks until enough datanodes have reported.
@@ -121,6 +126,7 @@ impl Admin {
     pub fn run(self) -> Result<ExitCode> {
         let output = self.output;
         let result = match self.command {
+            Command::Status(command) => return Ok(command.run(&self.cluster, output)),
             Command::Safemode(command) => command.run(&self.cluster, output),
             Command::Datanode(command) => command.run(&self.cluster, output),
             Command::PrintTopology { which, order: _, full: _ } => {

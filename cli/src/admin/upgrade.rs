@@ -6,7 +6,8 @@ use anyhow::{Result, bail};
 use clap::Subcommand;
 use ozone_client::proto::consensus::v1::group_command::Command as GroupRequest;
 use ozone_client::proto::consensus::v1::{Empty, Group, GroupCommand};
-use ozone_client::proto::scm::v1::{ListNodes, NodeInfo};
+use ozone_client::proto::scm::v1::{ActiveRole, GetActivity, ListNodes, NodeInfo};
+use ozone_common::ErrorCode;
 use serde::Serialize;
 
 use crate::confirm::confirm;
@@ -16,11 +17,12 @@ use crate::render::{self, Column, Output};
 /// The subcommands of `ozone admin upgrade`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// List the version of each manager and datanode, and say whether the upgrade can be finalized
+    /// List the version of each manager, datanode and gateway, and say whether the upgrade can be finalized
     Status,
     /// Enable the new version's storage formats and the features that need them
     ///
-    /// All managers and datanodes must be running the same version. Afterwards, the cluster cannot be downgraded.
+    /// All managers and datanodes must be running the same version, and so must the gateways that are up. Afterwards,
+    /// the cluster cannot be downgraded.
     Finalize {
         /// Only check whether the upgrade can be finalized
         #[arg(long)]
@@ -92,10 +94,15 @@ impl Status {
     async fn fetch(connection: &Connection) -> Result<Self> {
         let [scm, om] = send(connection, GroupRequest::Describe(Empty {})).await?;
         let datanodes = connection.client.scm()?.list_nodes(&connection.context(), ListNodes::default()).await?.nodes;
-        Ok(Self::new(&scm, &om, &datanodes))
+        let roles = match connection.client.scm()?.get_activity(&connection.context(), GetActivity {}).await {
+            // An SCM of an earlier release does not know the gateways.
+            Err(error) if error.code == ErrorCode::NotSupported => Vec::new(),
+            activity => activity?.roles,
+        };
+        Ok(Self::new(&scm, &om, &datanodes, &roles))
     }
 
-    fn new(scm: &Group, om: &Group, datanodes: &[NodeInfo]) -> Self {
+    fn new(scm: &Group, om: &Group, datanodes: &[NodeInfo], roles: &[ActiveRole]) -> Self {
         let (mut nodes, mut layouts) = (Vec::new(), Vec::new());
         for (role, group) in [("scm", scm), ("om", om)] {
             layouts.push(Layout { role, current: group.layout, supported: group.layout_known });
@@ -112,6 +119,14 @@ impl Status {
             version: node.version.clone(),
             running: node.health == "HEALTHY",
         }));
+        for (service, role) in [("s3", "s3g"), ("fs", "httpfs")] {
+            nodes.extend(roles.iter().filter(|gateway| gateway.service == service).map(|gateway| Node {
+                role,
+                address: gateway.address.clone(),
+                version: gateway.version.clone(),
+                running: true,
+            }));
+        }
         nodes.sort_by(|a, b| a.address.cmp(&b.address));
 
         let silent = nodes.iter().filter(|node| !node.running || node.version.is_empty());
@@ -160,6 +175,15 @@ mod tests {
     }
 
     #[test]
+    fn a_gateway_of_another_version_prevents_finalizing() {
+        let managers = group(1, "new", "HEALTHY");
+        for (version, obstacles) in [("new", 0), ("old", 1)] {
+            let gateway = ActiveRole { service: "s3".into(), version: version.into(), ..ActiveRole::default() };
+            assert_eq!(Status::new(&managers, &managers, &[], &[gateway]).obstacles.len(), obstacles);
+        }
+    }
+
+    #[test]
     fn finalizing_needs_every_node_in_service_to_run_the_same_version() {
         let cases = [
             (("new", "HEALTHY"), ("new", "HEALTHY", "IN_SERVICE"), ""),
@@ -173,7 +197,7 @@ mod tests {
         for (om, (version, health, operation), expected) in cases {
             let (version, health, operation) = (version.into(), health.into(), operation.into());
             let datanode = NodeInfo { version, health, operation, ..NodeInfo::default() };
-            let status = Status::new(&group(2, "new", "HEALTHY"), &group(1, om.0, om.1), &[datanode]);
+            let status = Status::new(&group(2, "new", "HEALTHY"), &group(1, om.0, om.1), &[datanode], &[]);
             let obstacles = status.obstacles.concat();
             assert!(obstacles.contains(expected) && obstacles.is_empty() == expected.is_empty(), "{obstacles}");
             assert!(!status.finalized);

@@ -3,6 +3,7 @@
 mod cluster;
 mod identity;
 mod session;
+mod status;
 mod storage;
 mod usage;
 
@@ -17,6 +18,7 @@ pub(crate) fn routes() -> OpenApiRouter<State> {
     OpenApiRouter::default()
         .merge(cluster::routes())
         .merge(identity::routes())
+        .merge(status::routes())
         .merge(storage::routes())
         .merge(usage::routes())
         .merge(session::routes())

@@ -1,0 +1,199 @@
+//! `ozone admin status`: shows the cluster's health on one screen, and serves as a monitoring check.
+
+use std::io::{self, IsTerminal, Write};
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Args;
+use ozone_common::config::TimeSpan;
+use ozone_common::env::Env;
+use ozone_console::status::{
+    CapacityStatus, Gatherer, GroupStatus, Level, Problem, RepairStatus, Status, assess, count, duration, percent_full,
+};
+
+use crate::connect::{ClusterArgs, Connection};
+use crate::exit;
+use crate::render::{self, Output};
+
+/// The list of exit codes at the end of `--help`.
+const EXIT_CODES: &str = "\
+Exit codes, as for a Nagios check:
+  0: OK.
+  1: WARNING: redundancy is reduced, or a component needs attention.
+  2: CRITICAL: data or service is unavailable. An invalid command line also exits with 2, but prints no status.
+  3: UNKNOWN: the state could not be determined, or the command failed.";
+
+/// Moves the cursor to the top of the terminal and clears the screen.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+/// The arguments of `ozone admin status`.
+#[derive(Args, Debug)]
+#[command(after_help = EXIT_CODES, after_long_help = EXIT_CODES)]
+pub struct StatusArgs {
+    /// Repeat at this interval until interrupted; with --json, print one object per line
+    #[arg(short, long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s", value_parser = parse_interval)]
+    watch: Option<TimeSpan>,
+}
+
+fn parse_interval(text: &str) -> Result<TimeSpan, &'static str> {
+    let interval =
+        text.parse::<u32>().map(|seconds| TimeSpan::secs(seconds.into())).or_else(|_| text.parse::<TimeSpan>());
+    interval.ok().filter(|interval| *interval >= TimeSpan::millis(100)).ok_or("expected at least 100ms, such as 5s")
+}
+
+impl StatusArgs {
+    /// Runs the command.
+    pub fn run(self, cluster: &ClusterArgs, output: Output) -> ExitCode {
+        match cluster.run_even_if_down(async |connection| self.show(&connection, output).await) {
+            Ok(Level::Ok) => ExitCode::SUCCESS,
+            Ok(Level::Warning) => ExitCode::from(1),
+            Ok(Level::Critical) => ExitCode::from(2),
+            Ok(Level::Unknown) => ExitCode::from(3),
+            Err(error) => exit::report_unknown("ozone", &error),
+        }
+    }
+
+    async fn show(&self, connection: &Connection, output: Output) -> Result<Level> {
+        let (mut gatherer, clock) = (Gatherer::new(connection.client.clone()), Env::system().clock);
+        loop {
+            let status = assess(&gatherer.gather(&connection.context(), clock.now_ms()).await);
+            let Some(interval) = self.watch else {
+                output.show(&status, || describe(&status))?;
+                return Ok(status.level);
+            };
+            let text = match output.json {
+                true => serde_json::to_string(&status)?,
+                false => {
+                    let clear = if io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
+                    format!("{clear}{}\n{}", render::time(status.time.0), describe(&status))
+                }
+            };
+            writeln!(io::stdout(), "{text}")?;
+            tokio::time::sleep(interval.duration()).await;
+        }
+    }
+}
+
+/// Returns the name of an enum value in the JSON output, which is its own in upper case.
+fn upper(value: impl std::fmt::Debug) -> String {
+    format!("{value:?}").to_uppercase()
+}
+
+fn describe(status: &Status) -> String {
+    let mut rows = Vec::new();
+    rows.extend(status.repair.as_ref().map(|repair| describe_repair(repair, status.time.0)).unwrap_or_default());
+    for drain in &status.drains {
+        let (left, peak) = (drain.containers_left, count(drain.containers_at_peak.into(), "container"));
+        let operation = drain.operation.to_lowercase().replace('_', " ");
+        let bytes = render::bytes(drain.bytes_left);
+        rows.push(("Drain", format!("{} is {operation}: {left} of {peak} left ({bytes})", drain.address)));
+    }
+    let unknown = || "unknown".to_owned();
+    rows.extend(status.capacity.as_ref().map_or_else(|| vec![("Capacity", unknown())], describe_capacity));
+    let containers = status.containers.as_ref().map(|all| {
+        let others = [
+            (all.under_replicated, "under-replicated"),
+            (all.over_replicated, "over-replicated"),
+            (all.unhealthy, "unhealthy"),
+            (all.missing, "missing"),
+        ];
+        format!("{} of {} healthy{}", all.healthy, all.total, nonzero(&others))
+    });
+    rows.push(("Containers", containers.unwrap_or_else(unknown)));
+    let datanodes = status.datanodes.as_ref().map(|all| {
+        let others = nonzero(&[(all.stale, "stale"), (all.dead, "dead"), (all.out_of_service, "out of service")]);
+        let (disks, failed) = (count(all.disks, "disk"), nonzero(&[(all.failed_disks, "failed")]));
+        format!("{} of {} healthy{others}; {disks}{failed}", all.healthy, all.total)
+    });
+    rows.push(("Datanodes", datanodes.unwrap_or_else(unknown)));
+    rows.extend([("OM", describe_group(&status.om)), ("SCM", describe_group(&status.scm))]);
+    rows.push(("Gateways", if status.datanodes.is_some() { describe_gateways(status) } else { unknown() }));
+    let rows = rows.into_iter().map(|(name, text)| (name, render::name(text.as_bytes())));
+    let mut text = format!("{}: {}\n\n{}", upper(status.level), status.data.summary, render::pairs(rows));
+    for (heading, needs_action) in [("Needs a person", true), ("Needs no action yet", false)] {
+        let problems = status.problems.iter().filter(|problem| problem.needs_action == needs_action);
+        let listed: String = problems.map(describe_problem).collect();
+        if !listed.is_empty() {
+            text += &format!("\n{heading}:\n{listed}");
+        }
+    }
+    text
+}
+
+fn nonzero(counts: &[(u64, &str)]) -> String {
+    counts.iter().filter(|(number, _)| *number > 0).map(|(number, name)| format!(", {number} {name}")).collect()
+}
+
+fn describe_problem(Problem { code, severity, message, command, .. }: &Problem) -> String {
+    format!("  {:<8}  {}\n{:12}{code}; see `{command}`\n", upper(severity), render::name(message.as_bytes()), "")
+}
+
+fn describe_repair(repair: &RepairStatus, now_ms: u64) -> Vec<(&'static str, String)> {
+    let estimate = repair.seconds_left.map(|seconds| format!(", about {} to go", duration(seconds)));
+    let progress = format!(
+        "{} of {} left ({}); under-replicated for {}{}",
+        repair.containers_left,
+        count(repair.containers_at_peak, "container"),
+        render::bytes(repair.bytes_left),
+        duration(now_ms.saturating_sub(repair.since.0) / 1000),
+        estimate.unwrap_or_default()
+    );
+    vec![("Repair", repair.summary.clone()), ("", progress)]
+}
+
+fn describe_capacity(capacity: &CapacityStatus) -> Vec<(&'static str, String)> {
+    let [total, used, available] = [capacity.total, capacity.used, capacity.available].map(render::bytes);
+    let percent = percent_full(capacity.total, capacity.available);
+    let forecast = capacity.full_in_days.map(|days| format!("; full in {}", count(days, "day"))).unwrap_or_default();
+    let mut rows =
+        vec![("Capacity", format!("{percent} % full: {available} of {total} free, {used} in replicas{forecast}"))];
+    if let Some(node) = &capacity.fullest {
+        rows.push((
+            "",
+            format!("fullest datanode: {} at {} %", node.address, percent_full(node.total, node.available)),
+        ));
+    }
+    rows
+}
+
+fn describe_group(group: &GroupStatus) -> String {
+    let up = group.members.iter().filter(|member| member.health != "UNREACHABLE").count();
+    let leader = group.members.iter().find(|member| member.role == "LEADER");
+    let leader = leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader {}", leader.address));
+    let disks = group.members.iter().filter_map(|member| member.disk);
+    let fullest = disks.map(|disk| percent_full(disk.total, disk.available)).max();
+    let disk = fullest.map(|percent| format!("; fullest disk at {percent} %")).unwrap_or_default();
+    format!("{up} of {} up, {leader}{disk}", group.members.len())
+}
+
+fn describe_gateways(status: &Status) -> String {
+    let running = |role: &str| status.gateways.iter().filter(|gateway| gateway.role == role).count();
+    let mut versions: Vec<&str> = status.gateways.iter().map(|gateway| gateway.version.as_str()).collect();
+    versions.sort_unstable();
+    versions.dedup();
+    let versions = if versions.is_empty() { String::new() } else { format!("; version {}", versions.join(", ")) };
+    format!("{} S3, {} filesystem{versions}", running("s3"), running("fs"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+    use ozone_console::status::ProblemCode;
+
+    use super::*;
+
+    #[test]
+    fn the_command_of_every_problem_parses() {
+        for problem in ProblemCode::ALL.iter().map(|code| code.with("")) {
+            let parsed = crate::Cli::command().try_get_matches_from(problem.command.split(' '));
+            assert!(parsed.is_ok(), "{}: {}", problem.command, parsed.unwrap_err());
+        }
+    }
+
+    #[test]
+    fn interval_is_seconds_or_has_a_unit() {
+        for (text, millis) in [("5", Some(5000)), ("100ms", Some(100)), ("99ms", None), ("0", None), ("x", None)] {
+            assert_eq!(parse_interval(text).ok().map(TimeSpan::as_millis), millis, "{text}");
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Turns evidence into a status. This module performs no I/O.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use ozone_client::proto::om::v1::StatusReply;
+use ozone_client::proto::scm::v1::{ActiveRole, Activity, Overview, RoleAlert};
+use ozone_common::time::Utc;
+
+use super::gather::Evidence;
+use super::managers::{self, Assessed, UNREACHABLE};
+use super::model::{ContainerTotals, DataState, DataVerdict, GatewayStatus, Level, Status};
+use super::problem::{Problem, ProblemCode as Code, Severity};
+use super::storage::{self, report};
+use super::text::count;
+use crate::time::Time;
+
+/// A gateway's requests count as failing from this share of server errors, if there is at least one per second.
+const ERROR_SHARE_MIN: f64 = 0.05;
+
+/// Assesses the cluster.
+pub fn assess(evidence: &Evidence) -> Status {
+    let mut found = Vec::new();
+    let problems = &mut found;
+    let om = managers::assess(&managers::OM, &evidence.om_views, evidence.om.as_ref().err(), problems);
+    let scm = managers::assess(&managers::SCM, &evidence.scm_views, evidence.scm.as_ref().err(), problems);
+    let overview = evidence.scm.as_ref().ok();
+    // An SCM on older state does not know all containers.
+    let current = overview.filter(|overview| overview.behind.is_empty());
+    let containers = current.and_then(|overview| Some(storage::containers(overview.containers.as_ref()?, problems)));
+    let repair = current.and_then(|overview| storage::repair(overview, problems));
+    let datanodes = overview.map(|overview| storage::datanodes(overview, problems));
+    let drains = overview.map(|overview| storage::drains(overview, problems)).unwrap_or_default();
+    let capacity = overview.and_then(|overview| storage::capacity(overview, problems));
+    if let Ok(reply) = &evidence.om {
+        check_om(reply, problems);
+    }
+    if let Some(overview) = overview {
+        check_scm(overview, problems);
+    }
+    let activity = overview.and_then(|overview| overview.activity.as_ref());
+    let gateways = activity.map(|activity| check_activity(activity, problems)).unwrap_or_default();
+    check_upgrade([&om, &scm], overview, &gateways, problems);
+    let data = verdict(evidence, [&om, &scm], containers.as_ref());
+    found.sort_by_key(|problem| Reverse(problem.severity));
+    let level = match found.first().map(|problem| problem.severity) {
+        Some(Severity::Critical) => Level::Critical,
+        _ if data.state == DataState::Unknown => Level::Unknown,
+        Some(Severity::Unknown) => Level::Unknown,
+        Some(Severity::Warning) => Level::Warning,
+        Some(Severity::Info) | None => Level::Ok,
+    };
+    let (time, problems, om, scm) = (Time(evidence.time_ms), found, om.status, scm.status);
+    Status { time, level, data, problems, containers, repair, drains, capacity, datanodes, om, scm, gateways }
+}
+
+/// Decides whether the data is safe. Bad news counts even from incomplete knowledge, but good news does not.
+fn verdict(evidence: &Evidence, [om, scm]: [&Assessed; 2], containers: Option<&ContainerTotals>) -> DataVerdict {
+    let verdict = |state, summary| DataVerdict { state, summary };
+    let unknown = |reason: &str| verdict(DataState::Unknown, format!("It is unknown whether data is safe: {reason}."));
+    let (Ok(overview), Some(containers)) = (&evidence.scm, containers) else {
+        return unknown(scm.obstacle.as_deref().unwrap_or("the SCM started on older state"));
+    };
+    let of_all = |number: u64| format!("{number} of {}", count(containers.total, "container"));
+    let unreadable = containers.missing + containers.unhealthy;
+    if unreadable > 0 {
+        let text = format!("Some data is unavailable: {} cannot be read completely.", of_all(unreadable));
+        return verdict(DataState::Unavailable, text);
+    }
+    if let Some(obstacle) = om.obstacle.as_ref().or(scm.obstacle.as_ref()) {
+        return unknown(obstacle);
+    }
+    let doubts = [
+        (evidence.om.as_ref().is_ok_and(|om| !om.behind.is_empty()), "the OM started on older state"),
+        (overview.containers.as_ref().is_some_and(|report| report.rolled_back > 0), "datanodes started on older state"),
+        (!overview.unconfirmed.is_empty(), "the SCM is waiting to hear from a datanode"),
+        (!overview.is_checked, "the SCM has not checked all containers yet"),
+    ];
+    if let Some((_, reason)) = doubts.into_iter().find(|(applies, _)| *applies) {
+        return unknown(reason);
+    }
+    if containers.under_replicated > 0 {
+        let text =
+            format!("All data is readable, but {} should have more replicas.", of_all(containers.under_replicated));
+        return verdict(DataState::Degraded, text);
+    }
+    if [om, scm].iter().flat_map(|group| &group.status.members).any(|member| member.health == UNREACHABLE) {
+        return verdict(DataState::Degraded, "All data is readable, but a copy of the metadata is offline.".to_owned());
+    }
+    let in_maintenance = overview.nodes.iter().any(|node| node.operation == "IN_MAINTENANCE");
+    let text = match containers.total {
+        0 => "Data is safe: there are no containers yet.",
+        _ if in_maintenance => "Data is safe: every container has all its replicas, counting those in maintenance.",
+        _ => "Data is safe: every container has all its replicas.",
+    };
+    verdict(DataState::Safe, text.to_owned())
+}
+
+fn check_om(reply: &StatusReply, problems: &mut Vec<Problem>) {
+    if !reply.behind.is_empty() {
+        problems.push(Code::OmOlderState.with(format!("The OM accepts no changes: {}.", reply.behind)));
+    }
+    if let Some(restore) = &reply.restore {
+        let text = format!("Since the restore of backup {}, no deleted blocks are freed.", restore.backup);
+        problems.push(Code::RestoreHold.with(text));
+    }
+}
+
+fn check_scm(overview: &Overview, problems: &mut Vec<Problem>) {
+    let safe_mode = overview.safe_mode.join("; ");
+    // Safe mode explains a refusal by itself.
+    let refusal = if safe_mode.is_empty() { overview.allocation_error.as_str() } else { "" };
+    for (code, introduction, detail) in [
+        (Code::ScmOlderState, "The SCM allocates and repairs nothing: ", overview.behind.as_str()),
+        (Code::SafeMode, "The SCM is in safe mode and allocates no blocks: ", safe_mode.as_str()),
+        (Code::WritesRefused, "New blocks cannot be placed: ", refusal),
+        (Code::BackupOverdue, "Metadata ", overview.backup_warning.as_str()),
+        (Code::TopologyOutdated, "The topology is not current: ", overview.topology_warning.as_str()),
+    ] {
+        if !detail.is_empty() {
+            problems.push(code.with(format!("{introduction}{detail}.")));
+        }
+    }
+    if !overview.is_checked && overview.behind.is_empty() && overview.unconfirmed.is_empty() {
+        problems.push(Code::CheckIncomplete.with("The SCM has not finished checking all containers."));
+    }
+    let expiring = overview.expiring.iter().map(|c| format!("{} on {}", c.id, Utc::from_ms(c.not_after_ms)));
+    report(problems, Code::CertificateExpiring, &expiring.collect::<Vec<_>>(), "certificate", "will expire soon");
+}
+
+/// Reports the roles' own alerts and failing requests, and returns the gateways.
+fn check_activity(activity: &Activity, problems: &mut Vec<Problem>) -> Vec<GatewayStatus> {
+    for (alert, code, noun, predicate) in [
+        (
+            RoleAlert::CertificateBroken,
+            Code::GatewayCertificateBroken,
+            "gateway",
+            "cannot reload the HTTPS certificate",
+        ),
+        (RoleAlert::NotificationsStuck, Code::NotificationsStuck, "OM", "cannot deliver bucket notifications in time"),
+        (RoleAlert::NotificationsDropped, Code::NotificationsDropped, "OM", "recently dropped bucket notifications"),
+    ] {
+        let roles = activity.roles.iter().filter(|role| role.alerts.contains(&i32::from(alert)));
+        report(problems, code, &roles.map(|role| role.address.clone()).collect::<Vec<_>>(), noun, predicate);
+    }
+    for rates in &activity.services {
+        let share = rates.errors / rates.latencies.iter().sum::<f64>().max(rates.errors);
+        let name = match rates.service.as_str() {
+            "s3" => "S3",
+            "fs" => "filesystem",
+            _ => continue,
+        };
+        if rates.errors >= 1.0 && share >= ERROR_SHARE_MIN {
+            let text = format!("{:.0} % of {name} requests fail with a server error.", share * 100.0);
+            problems.push(Code::RequestsFailing.with(text));
+        }
+    }
+    let describe = |ActiveRole { service, address, version, .. }: &ActiveRole| GatewayStatus {
+        role: service.clone(),
+        address: address.clone(),
+        version: version.clone(),
+    };
+    activity.roles.iter().filter(|role| matches!(role.service.as_str(), "s3" | "fs")).map(describe).collect()
+}
+
+fn check_upgrade(
+    groups: [&Assessed; 2],
+    overview: Option<&Overview>,
+    gateways: &[GatewayStatus],
+    problems: &mut Vec<Problem>,
+) {
+    let managers = groups.iter().flat_map(|group| &group.status.members).filter_map(|member| member.version.as_deref());
+    let nodes = overview.into_iter().flat_map(|overview| &overview.nodes);
+    let nodes =
+        nodes.filter(|node| storage::is_needed(node) && node.health != "DEAD").map(|node| node.version.as_str());
+    let all = managers.chain(nodes).chain(gateways.iter().map(|gateway| gateway.version.as_str()));
+    let versions: BTreeSet<&str> = all.filter(|version| !version.is_empty()).collect();
+    if versions.len() > 1 {
+        let versions: Vec<String> = versions.into_iter().map(str::to_owned).collect();
+        report(problems, Code::VersionsDiffer, &versions, "version", "are running");
+    } else if groups.iter().any(|group| group.can_finalize) {
+        problems.push(Code::UpgradeNotFinalized.with("The upgrade is not finalized, so some features are off."));
+    }
+}

@@ -1,0 +1,291 @@
+//! Assesses a healthy cluster with one change at a time.
+
+use ozone_client::proto::common::v1::NodeAddress;
+use ozone_client::proto::consensus::v1::{Group, Member, Time};
+use ozone_client::proto::om::v1::{RestoreInfo, StatusReply};
+use ozone_client::proto::scm::v1::{
+    ActiveRole, Activity, CapacitySample, DiskVolumeReport, ExpiringCertificate, NodeInfo, Overview, RepairProgress,
+    ReplicationReport, RoleAlert, ServiceRates, Wait,
+};
+use ozone_common::{Error, ErrorCode};
+
+use super::DataState::{Degraded, Safe, Unavailable, Unknown};
+use super::gather::Views;
+use super::{DataState, Evidence, Level, ProblemCode, RepairState, Severity, assess, duration};
+
+const GIB: u64 = 1 << 30;
+const DAY_MS: u64 = 86_400_000;
+
+fn views() -> Views {
+    let member = |id: u64| Member {
+        id,
+        voter: true,
+        leader: id == 1,
+        address: format!("m{id}:1"),
+        health: "HEALTHY".into(),
+        version: "1".into(),
+        ..Member::default()
+    };
+    let (members, disk_capacity, disk_available) = ((1..=3).map(member).collect(), 100 * GIB, 50 * GIB);
+    let group = Group { members, disk_capacity, disk_available, ..Group::default() };
+    (1..=3).map(|responder| (format!("m{responder}:1"), Ok(Group { responder, ..group.clone() }))).collect()
+}
+
+fn healthy() -> Evidence {
+    let node = |n: u32| NodeInfo {
+        address: Some(NodeAddress { host: format!("h{n}"), ..NodeAddress::default() }),
+        health: "HEALTHY".into(),
+        operation: "IN_SERVICE".into(),
+        version: "1".into(),
+        volumes: vec![DiskVolumeReport { capacity: 100, available: 50, ..DiskVolumeReport::default() }],
+        ..NodeInfo::default()
+    };
+    let gateway = ActiveRole { service: "s3".into(), address: "g:1".into(), version: "1".into(), alerts: Vec::new() };
+    let rates = ServiceRates { service: "s3".into(), latencies: vec![100.0], ..ServiceRates::default() };
+    let overview = Overview {
+        containers: Some(ReplicationReport { healthy: 8, open: 2, ..ReplicationReport::default() }),
+        is_checked: true,
+        nodes: (0..5).map(node).collect(),
+        capacity: vec![CapacitySample { time_ms: 9 * DAY_MS, capacity: 500, used: 200, available: 250 }],
+        activity: Some(Activity { services: vec![rates], roles: vec![gateway] }),
+        dead_after_ms: 300_000,
+        ..Overview::default()
+    };
+    Evidence { time_ms: 1, om_views: views(), scm_views: views(), om: Ok(StatusReply::default()), scm: Ok(overview) }
+}
+
+fn scm(evidence: &mut Evidence) -> &mut Overview {
+    evidence.scm.as_mut().unwrap()
+}
+
+fn report(evidence: &mut Evidence) -> &mut ReplicationReport {
+    scm(evidence).containers.as_mut().unwrap()
+}
+
+fn node(evidence: &mut Evidence) -> &mut NodeInfo {
+    &mut scm(evidence).nodes[0]
+}
+
+fn activity(evidence: &mut Evidence) -> &mut Activity {
+    scm(evidence).activity.as_mut().unwrap()
+}
+
+fn timeout() -> Error {
+    Error::new(ErrorCode::Unavailable, "timeout; last failure: connection refused")
+}
+
+/// Changes the view of every member that responds.
+fn each(views: &mut Views, change: fn(&mut Group)) {
+    views.iter_mut().filter_map(|(_, group)| group.as_mut().ok()).for_each(change);
+}
+
+/// Makes the last `count` members stop responding, without the others having noticed.
+fn stop(views: &mut Views, count: usize) {
+    views.iter_mut().rev().take(count).for_each(|(_, group)| *group = Err(timeout()));
+}
+
+fn stop_oms(evidence: &mut Evidence, count: usize) {
+    stop(&mut evidence.om_views, count);
+    evidence.om = Err(timeout());
+}
+
+fn stop_scms(evidence: &mut Evidence, count: usize) {
+    stop(&mut evidence.scm_views, count);
+    evidence.scm = Err(timeout());
+}
+
+fn refuse(evidence: &mut Evidence) {
+    stop_scms(evidence, 3);
+    evidence.scm_views[1].1 = Err(Error::new(ErrorCode::Unauthenticated, "wrong secret"));
+}
+
+fn wait(reason: &str, needs_admin: bool) -> Vec<Wait> {
+    vec![Wait { reason: reason.into(), needs_admin, ..Wait::default() }]
+}
+
+fn degrade(evidence: &mut Evidence, waits: Vec<Wait>) {
+    report(evidence).under_replicated = 2;
+    scm(evidence).repair = Some(RepairProgress { left_ms: Some(1500), ..RepairProgress::default() });
+    scm(evidence).repair_waits = waits;
+}
+
+fn block_drain(evidence: &mut Evidence) {
+    node(evidence).operation = "DECOMMISSIONING".into();
+    node(evidence).waits = wait("NO_ROOM", true);
+}
+
+fn switch_off(evidence: &mut Evidence, operation: &str) {
+    node(evidence).operation = operation.into();
+    node(evidence).health = "DEAD".into();
+}
+
+/// Adds a sample from `days` ago.
+fn earlier(evidence: &mut Evidence, days: f64, used: u64) {
+    let time_ms = ((9.0 - days) * DAY_MS as f64) as u64;
+    scm(evidence).capacity.insert(0, CapacitySample { time_ms, used, ..CapacitySample::default() });
+}
+
+fn alert(evidence: &mut Evidence, alert: RoleAlert) {
+    activity(evidence).roles[0].alerts.push(alert.into());
+}
+
+fn bad_clock(group: &mut Group) {
+    group.time = Some(Time { problem: "the clock jumped".into(), ..Time::default() });
+}
+
+type Change = fn(&mut Evidence);
+
+/// Each change, with the verdict and the problems that it causes.
+const CASES: &[(Change, DataState, &str)] = &[
+    (|_| {}, Safe, ""),
+    (|e| stop_oms(e, 3), Unknown, "OM_UNREACHABLE"),
+    (|e| stop_scms(e, 3), Unknown, "SCM_UNREACHABLE"),
+    (|e| stop_oms(e, 2), Unknown, "OM_NO_QUORUM"),
+    (|e| stop_scms(e, 2), Unknown, "SCM_NO_QUORUM"),
+    (|e| stop_oms(e, 1), Unknown, "OM_UNKNOWN OM_MEMBER_UNREACHABLE"),
+    (refuse, Unknown, "SCM_UNKNOWN"),
+    (|e| e.scm = Err(Error::new(ErrorCode::NotSupported, "old")), Unknown, "SCM_UNKNOWN"),
+    (|e| stop(&mut e.scm_views, 3), Unknown, "SCM_UNKNOWN"),
+    // Only this client is cut off from the member.
+    (|e| stop(&mut e.om_views, 1), Safe, ""),
+    (|e| each(&mut e.om_views, |g| g.members[2].health = "UNREACHABLE".into()), Degraded, "OM_MEMBER_UNREACHABLE"),
+    (|e| each(&mut e.scm_views, |g| g.members[2].health = "UNREACHABLE".into()), Degraded, "SCM_MEMBER_UNREACHABLE"),
+    (|e| each(&mut e.om_views, |g| g.members[2].health = "LAGGING".into()), Safe, "OM_MEMBER_LAGGING"),
+    (|e| each(&mut e.scm_views, |g| g.members[2].health = "LAGGING".into()), Safe, "SCM_MEMBER_LAGGING"),
+    (|e| each(&mut e.om_views, bad_clock), Safe, "OM_TIME"),
+    (|e| each(&mut e.scm_views, bad_clock), Safe, "SCM_TIME"),
+    (|e| each(&mut e.om_views, |g| g.disk_available = 10 * GIB), Safe, "MANAGER_DISK_NEARLY_FULL"),
+    (|e| each(&mut e.scm_views, |g| g.disk_available = GIB / 5), Safe, "MANAGER_DISK_FULL"),
+    (|e| each(&mut e.om_views, |g| g.layout_known = 2), Safe, "UPGRADE_NOT_FINALIZED"),
+    (|e| e.om.as_mut().unwrap().behind = "x".into(), Unknown, "OM_OLDER_STATE"),
+    (|e| e.om.as_mut().unwrap().restore = Some(RestoreInfo::default()), Safe, "RESTORE_HOLD"),
+    (|e| scm(e).behind = "x".into(), Unknown, "SCM_OLDER_STATE"),
+    (|e| scm(e).safe_mode = vec!["x".into()], Safe, "SAFE_MODE"),
+    (|e| scm(e).allocation_error = "x".into(), Safe, "WRITES_REFUSED"),
+    (|e| scm(e).backup_warning = "x".into(), Safe, "BACKUP_OVERDUE"),
+    (|e| scm(e).topology_warning = "x".into(), Safe, "TOPOLOGY_OUTDATED"),
+    (|e| scm(e).expiring.push(ExpiringCertificate::default()), Safe, "CERTIFICATE_EXPIRING"),
+    (|e| scm(e).is_checked = false, Unknown, "CHECK_INCOMPLETE"),
+    (|e| scm(e).unconfirmed.push(NodeAddress::default()), Unknown, "DATANODE_UNCONFIRMED"),
+    (|e| scm(e).rolled_back.push(NodeAddress::default()), Safe, "DATANODE_OLDER_STATE"),
+    (|e| report(e).rolled_back = 1, Unknown, ""),
+    (|e| report(e).missing = 1, Unavailable, "CONTAINERS_MISSING"),
+    (|e| report(e).unhealthy = 1, Unavailable, "CONTAINERS_UNHEALTHY"),
+    (|e| report(e).misplaced = 1, Safe, "CONTAINERS_MIS_REPLICATED"),
+    (|e| report(e).over_replicated = 1, Safe, ""),
+    (|e| report(e).stopped = true, Safe, "REPAIR_STOPPED"),
+    (|e| degrade(e, wait("QUEUED", false)), Degraded, "CONTAINERS_UNDER_REPLICATED"),
+    (|e| degrade(e, wait("NO_DATANODE", true)), Degraded, "CONTAINERS_UNDER_REPLICATED REPAIR_BLOCKED"),
+    (|e| node(e).health = "STALE".into(), Safe, "DATANODE_STALE"),
+    (|e| node(e).health = "DEAD".into(), Safe, "DATANODE_DEAD"),
+    (|e| switch_off(e, "DECOMMISSIONED"), Safe, ""),
+    (|e| switch_off(e, "IN_MAINTENANCE"), Safe, "DATANODE_IN_MAINTENANCE"),
+    (block_drain, Safe, "DRAIN_BLOCKED"),
+    (|e| node(e).volumes[0].failed = true, Safe, "DISK_FAILED"),
+    (|e| node(e).volumes[0].available = 11, Safe, ""),
+    (|e| node(e).volumes[0].available = 10, Safe, "DISK_NEARLY_FULL"),
+    (|e| node(e).corrupt_blocks = 1, Safe, "CORRUPT_BLOCKS"),
+    (|e| node(e).version = "2".into(), Safe, "VERSIONS_DIFFER"),
+    (|e| activity(e).roles[0].version = "2".into(), Safe, "VERSIONS_DIFFER"),
+    (|e| scm(e).capacity[0].available = 50, Safe, "CLUSTER_NEARLY_FULL"),
+    (|e| scm(e).capacity[0].available = 15, Safe, "CLUSTER_FULL"),
+    (|e| earlier(e, 2.0, 100), Safe, "CLUSTER_FILLING_UP"),
+    (|e| activity(e).services[0].errors = 4.0, Safe, ""),
+    (|e| activity(e).services[0].errors = 6.0, Safe, "REQUESTS_FAILING"),
+    (|e| alert(e, RoleAlert::CertificateBroken), Safe, "GATEWAY_CERTIFICATE_BROKEN"),
+    (|e| alert(e, RoleAlert::NotificationsStuck), Safe, "NOTIFICATIONS_STUCK"),
+    (|e| alert(e, RoleAlert::NotificationsDropped), Safe, "NOTIFICATIONS_DROPPED"),
+];
+
+fn changed(change: Change) -> Evidence {
+    let mut evidence = healthy();
+    change(&mut evidence);
+    evidence
+}
+
+#[test]
+fn each_fault_has_its_verdict_and_problems() {
+    for (index, (change, state, codes)) in CASES.iter().enumerate() {
+        let status = assess(&changed(*change));
+        let found: Vec<&str> = status.problems.iter().map(|problem| problem.code).collect();
+        assert_eq!((status.data.state, found.join(" ").as_str()), (*state, *codes), "case {index}: {status:#?}");
+        let has = |severity| status.problems.iter().any(|problem| problem.severity == severity);
+        let level = match () {
+            () if has(Severity::Critical) => Level::Critical,
+            () if *state == Unknown => Level::Unknown,
+            () if has(Severity::Warning) => Level::Warning,
+            () => Level::Ok,
+        };
+        assert_eq!(status.level, level, "case {index}");
+    }
+}
+
+#[test]
+fn a_second_fault_never_improves_the_verdict() {
+    // A change to the response of a manager needs that response.
+    let keeps_responses = |change: Change| changed(change).om.is_ok() && changed(change).scm.is_ok();
+    for (first, first_state, _) in CASES.iter().filter(|(change, ..)| keeps_responses(*change)) {
+        for (second, second_state, _) in CASES {
+            let mut evidence = changed(*first);
+            second(&mut evidence);
+            let state = assess(&evidence).data.state;
+            let states = [*first_state, *second_state];
+            assert!(!states.contains(&Unknown) || matches!(state, Unknown | Unavailable), "{evidence:#?}");
+            assert!(!states.contains(&Unavailable) || matches!(state, Unknown | Unavailable), "{evidence:#?}");
+        }
+    }
+}
+
+#[test]
+fn every_code_is_tested_and_documented() {
+    let manual = include_str!("../../../docs/operations/status.md");
+    for problem in ProblemCode::ALL.iter().map(|code| code.with("")) {
+        let code = problem.code;
+        assert!(CASES.iter().any(|(_, _, codes)| codes.split(' ').any(|tested| tested == code)), "{code}");
+        let heading = format!("### {:?}\n", problem.severity);
+        let section = manual.split(&heading).nth(1).and_then(|rest| rest.split("\n#").next()).unwrap();
+        assert!(section.contains(&format!("`{code}`")), "{code} is not listed under {heading}");
+    }
+}
+
+#[test]
+fn repair_has_an_estimate_only_while_it_runs() {
+    let cases: [(Change, &str, RepairState, &str); 7] = [
+        (|_| {}, "QUEUED", RepairState::Running, "is running"),
+        (|e| report(e).copying = 3, "NO_ROOM", RepairState::Running, "copying 3 replicas"),
+        (|_| {}, "NO_ROOM", RepairState::Blocked, "is blocked"),
+        (|e| report(e).stopped = true, "NO_ROOM", RepairState::Stopped, "is stopped"),
+        (|e| node(e).health = "STALE".into(), "SETTLING", RepairState::Waiting, "starts in 5 min"),
+        (|e| scm(e).safe_mode = vec!["x".into()], "QUEUED", RepairState::Waiting, "safe mode"),
+        (|_| {}, "CLOSING", RepairState::Waiting, "is pending"),
+    ];
+    for (change, reason, state, text) in cases {
+        let mut evidence = changed(change);
+        degrade(&mut evidence, wait(reason, reason == "NO_ROOM"));
+        let repair = assess(&evidence).repair.unwrap();
+        assert_eq!((repair.state, repair.seconds_left), (state, (state == RepairState::Running).then_some(2)));
+        assert!(repair.summary.contains(text), "{}", repair.summary);
+    }
+}
+
+#[test]
+fn forecast_needs_a_day_of_growth() {
+    for (days, used, expected) in
+        [(2.0, 100, Some(5)), (8.0, 196, Some(500)), (0.9, 0, None), (2.0, 200, None), (2.0, 300, None)]
+    {
+        let mut evidence = healthy();
+        earlier(&mut evidence, days, used);
+        assert_eq!(assess(&evidence).capacity.unwrap().full_in_days, expected, "{used} bytes {days} days ago");
+    }
+}
+
+#[test]
+fn sentences_stay_short_and_totals_add_up() {
+    let mut evidence = healthy();
+    scm(&mut evidence).nodes.iter_mut().for_each(|node| node.health = "DEAD".into());
+    *report(&mut evidence) = ReplicationReport { healthy: 5, missing: 4, open: 2, unclosed: 1, ..Default::default() };
+    let status = assess(&evidence);
+    assert_eq!(status.data.summary, "Some data is unavailable: 4 of 10 containers cannot be read completely.");
+    assert_eq!(status.problems[1].message, "5 datanodes stopped responding long ago: h0:0, h1:0, h2:0 and 2 more.");
+    assert_eq!([119, 120, 7199, 7200, 200_000].map(duration), ["119 s", "2 min", "120 min", "2 h", "2 days"]);
+}

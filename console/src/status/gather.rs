@@ -1,0 +1,113 @@
+//! Queries the managers for a status. Every call has a short timeout, and a failure is evidence like any response.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use ozone_client::member::{Manager, Member};
+use ozone_client::proto::consensus::v1::Group;
+use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::scm::v1 as scm;
+use ozone_client::{CallContext, Client};
+use ozone_common::Result;
+use tokio::time::Instant;
+
+/// The timeout of the calls to a leader, which may have to be found first.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout of a call to one member. There are at most two rounds of such calls.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Each address that was queried, with the group as the member there sees it.
+pub(super) type Views = Vec<(String, Result<Group>)>;
+
+/// Everything that the managers said, or why they did not.
+#[derive(Clone, Debug)]
+pub struct Evidence {
+    pub(super) time_ms: u64,
+    pub(super) om_views: Views,
+    pub(super) scm_views: Views,
+    /// A success proves that the OM has a quorum.
+    pub(super) om: Result<om::StatusReply>,
+    /// A success proves that the SCM has a quorum.
+    pub(super) scm: Result<scm::Overview>,
+}
+
+/// Gathers evidence, and keeps its sessions with the members for the next time.
+pub struct Gatherer {
+    client: Client,
+    oms: BTreeMap<String, Member>,
+    scms: BTreeMap<String, Member>,
+}
+
+impl Gatherer {
+    /// Returns a gatherer for the cluster of `client`.
+    pub const fn new(client: Client) -> Self {
+        Self { client, oms: BTreeMap::new(), scms: BTreeMap::new() }
+    }
+
+    /// Queries all managers as the caller of `ctx`. Takes at most 4 s. `time_ms` is the current time.
+    pub async fn gather(&mut self, ctx: &CallContext, time_ms: u64) -> Evidence {
+        let (client, leader) = (&self.client, within(ctx, LEADER_TIMEOUT));
+        let om = async {
+            // Unlike the status, the shard map is read with a quorum.
+            client.shard_map(&leader, om::GetShardMap {}).await?;
+            client.rollback_status(&leader, om::RollbackStatus {}).await
+        };
+        let scm = async { client.scm()?.get_overview(&leader, scm::GetOverview {}).await };
+        let om_views = query_members(client, Manager::Om, &mut self.oms, ctx);
+        let scm_views = query_members(client, Manager::Scm, &mut self.scms, ctx);
+        let (om, scm, om_views, scm_views) = tokio::join!(om, scm, om_views, scm_views);
+        Evidence { time_ms, om_views, scm_views, om, scm }
+    }
+}
+
+fn within(ctx: &CallContext, timeout: Duration) -> CallContext {
+    CallContext { deadline: ctx.deadline.min(Instant::now() + timeout), ..ctx.clone() }
+}
+
+/// Queries the known addresses, and then the other members that the responses name.
+async fn query_members(
+    client: &Client,
+    manager: Manager,
+    sessions: &mut BTreeMap<String, Member>,
+    ctx: &CallContext,
+) -> Views {
+    let known = match client.member_addresses(manager) {
+        Ok(known) => known,
+        Err(error) => return vec![(String::new(), Err(error))],
+    };
+    let mut views = query(client, manager, sessions, ctx, known).await;
+    let groups = || views.iter().filter_map(|(_, group)| group.as_ref().ok());
+    let silent = groups().flat_map(|group| &group.members).filter(|member| groups().all(|g| g.responder != member.id));
+    let mut others: Vec<String> = silent.map(|member| member.address.clone()).collect();
+    others.retain(|address| !address.is_empty() && views.iter().all(|(queried, _)| queried != address));
+    others.sort_unstable();
+    others.dedup();
+    views.extend(query(client, manager, sessions, ctx, others).await);
+    sessions.retain(|address, _| views.iter().any(|(queried, _)| queried == address));
+    views
+}
+
+async fn query(
+    client: &Client,
+    manager: Manager,
+    sessions: &mut BTreeMap<String, Member>,
+    ctx: &CallContext,
+    addresses: Vec<String>,
+) -> Views {
+    let (ctx, mut calls) = (&within(ctx, MEMBER_TIMEOUT), Vec::new());
+    for address in addresses {
+        let member = sessions.get(&address).cloned().map_or_else(|| client.member(manager, &address), Ok);
+        if let Ok(member) = &member {
+            sessions.insert(address.clone(), member.clone());
+        }
+        calls.push(async move {
+            let group = match member {
+                Ok(member) => member.describe(ctx).await,
+                Err(error) => Err(error),
+            };
+            (address, group)
+        });
+    }
+    join_all(calls).await
+}

@@ -1,0 +1,118 @@
+//! The problems that a status can have. docs/operations/status.md describes each code.
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// How bad a problem or an event is, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[schema(as = StatusSeverity)]
+pub enum Severity {
+    /// Nothing is wrong.
+    Info,
+    /// Redundancy is reduced, or a component needs attention.
+    Warning,
+    /// Something could not be determined, and may be critical.
+    Unknown,
+    /// Data or service is unavailable, or is about to be.
+    Critical,
+}
+
+/// A problem of the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+#[schema(as = StatusProblem)]
+pub struct Problem {
+    /// A stable code, such as `DATANODE_DEAD`.
+    #[schema(value_type = String)]
+    pub code: &'static str,
+    /// How bad the problem is.
+    pub severity: Severity,
+    /// A description for people.
+    pub message: String,
+    /// The command that shows more.
+    #[schema(value_type = String)]
+    pub command: &'static str,
+    /// Whether the problem lasts until a person acts.
+    pub needs_action: bool,
+}
+
+/// Whether a problem lasts until a person acts.
+const ACT: bool = true;
+const WAIT: bool = false;
+
+macro_rules! codes {
+    ($($name:ident $code:literal $severity:ident $needs_action:ident $command:literal;)*) => {
+        /// The kind of a problem.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum ProblemCode {
+            $(#[doc = concat!("The code `", $code, "`.")] $name,)*
+        }
+
+        impl ProblemCode {
+            /// All kinds.
+            pub const ALL: &'static [Self] = &[$(Self::$name),*];
+
+            /// Returns a problem of this kind.
+            pub fn with(self, message: impl Into<String>) -> Problem {
+                let (code, severity, needs_action, command) = match self {
+                    $(Self::$name => ($code, Severity::$severity, $needs_action, $command),)*
+                };
+                Problem { code, severity, message: message.into(), command, needs_action }
+            }
+        }
+    };
+}
+
+codes! {
+    OmUnreachable "OM_UNREACHABLE" Critical ACT "ozone getconf ozonemanagers";
+    ScmUnreachable "SCM_UNREACHABLE" Critical ACT "ozone getconf storagecontainermanagers";
+    OmNoQuorum "OM_NO_QUORUM" Critical ACT "ozone admin om roles";
+    ScmNoQuorum "SCM_NO_QUORUM" Critical ACT "ozone admin scm roles";
+    OmOlderState "OM_OLDER_STATE" Critical ACT "ozone admin rollback status";
+    ScmOlderState "SCM_OLDER_STATE" Critical ACT "ozone admin rollback status";
+    ContainersMissing "CONTAINERS_MISSING" Critical ACT "ozone admin container report";
+    ContainersUnhealthy "CONTAINERS_UNHEALTHY" Critical ACT "ozone admin container report";
+    SafeMode "SAFE_MODE" Critical WAIT "ozone admin safemode status";
+    ClusterFull "CLUSTER_FULL" Critical ACT "ozone admin datanode usageinfo --most-used";
+    ManagerDiskFull "MANAGER_DISK_FULL" Critical ACT "ozone admin status --json";
+    WritesRefused "WRITES_REFUSED" Critical ACT "ozone admin datanode list";
+
+    OmUnknown "OM_UNKNOWN" Unknown WAIT "ozone admin om roles";
+    ScmUnknown "SCM_UNKNOWN" Unknown WAIT "ozone admin scm roles";
+    DatanodeUnconfirmed "DATANODE_UNCONFIRMED" Unknown WAIT "ozone admin datanode list";
+    CheckIncomplete "CHECK_INCOMPLETE" Unknown WAIT "ozone admin container report";
+
+    ContainersUnderReplicated "CONTAINERS_UNDER_REPLICATED" Warning WAIT "ozone admin container report";
+    ContainersMisReplicated "CONTAINERS_MIS_REPLICATED" Warning WAIT "ozone admin container report";
+    RepairStopped "REPAIR_STOPPED" Warning ACT "ozone admin replicationmanager status";
+    RepairBlocked "REPAIR_BLOCKED" Warning ACT "ozone admin container report";
+    DatanodeDead "DATANODE_DEAD" Warning ACT "ozone admin datanode list --node-state DEAD";
+    DatanodeStale "DATANODE_STALE" Warning ACT "ozone admin datanode list --node-state STALE";
+    DatanodeOlderState "DATANODE_OLDER_STATE" Warning ACT "ozone admin rollback status";
+    DiskFailed "DISK_FAILED" Warning ACT "ozone admin datanode list --nodes-with-failed-volumes";
+    DiskNearlyFull "DISK_NEARLY_FULL" Warning ACT "ozone admin datanode usageinfo --most-used";
+    ClusterNearlyFull "CLUSTER_NEARLY_FULL" Warning ACT "ozone admin datanode usageinfo --most-used";
+    ClusterFillingUp "CLUSTER_FILLING_UP" Warning ACT "ozone admin datanode usageinfo --most-used";
+    ManagerDiskNearlyFull "MANAGER_DISK_NEARLY_FULL" Warning ACT "ozone admin status --json";
+    DrainBlocked "DRAIN_BLOCKED" Warning ACT "ozone admin datanode status";
+    OmMemberUnreachable "OM_MEMBER_UNREACHABLE" Warning ACT "ozone admin om roles";
+    ScmMemberUnreachable "SCM_MEMBER_UNREACHABLE" Warning ACT "ozone admin scm roles";
+    OmMemberLagging "OM_MEMBER_LAGGING" Warning WAIT "ozone admin om roles";
+    ScmMemberLagging "SCM_MEMBER_LAGGING" Warning WAIT "ozone admin scm roles";
+    OmTime "OM_TIME" Warning ACT "ozone admin om time";
+    ScmTime "SCM_TIME" Warning ACT "ozone admin scm time";
+    RestoreHold "RESTORE_HOLD" Warning ACT "ozone admin restore status";
+    BackupOverdue "BACKUP_OVERDUE" Warning ACT "ozone admin backup list";
+    CertificateExpiring "CERTIFICATE_EXPIRING" Warning ACT "ozone admin cert list";
+    GatewayCertificateBroken "GATEWAY_CERTIFICATE_BROKEN" Warning ACT "ozone config check";
+    TopologyOutdated "TOPOLOGY_OUTDATED" Warning ACT "ozone admin topology";
+    RequestsFailing "REQUESTS_FAILING" Warning ACT "ozone admin om status";
+    NotificationsStuck "NOTIFICATIONS_STUCK" Warning ACT "ozone config show om";
+    NotificationsDropped "NOTIFICATIONS_DROPPED" Warning ACT "ozone config show om";
+
+    DatanodeInMaintenance "DATANODE_IN_MAINTENANCE" Info WAIT "ozone admin datanode status maintenance";
+    CorruptBlocks "CORRUPT_BLOCKS" Info WAIT "ozone admin datanode list --json";
+    VersionsDiffer "VERSIONS_DIFFER" Info ACT "ozone admin upgrade status";
+    UpgradeNotFinalized "UPGRADE_NOT_FINALIZED" Info ACT "ozone admin upgrade status";
+}
