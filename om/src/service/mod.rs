@@ -52,6 +52,8 @@ pub(crate) mod test_support;
 mod time_test;
 mod tree;
 mod usage;
+#[cfg(test)]
+mod usage_test;
 mod user;
 
 use std::sync::Arc;
