@@ -10,6 +10,7 @@ import { OverviewPage } from "./pages/overview/overview";
 // Buckets
 
 // Usage
+import { UsagePage } from "./pages/usage/usage";
 
 // Cluster
 
@@ -34,6 +35,7 @@ export const ROUTES: Route[] = [
   // Buckets
 
   // Usage
+  { path: "/usage", page: UsagePage, nav: { label: "Usage", icon: icons.ChartPie, group: "Storage" } },
 
   // Cluster
 
