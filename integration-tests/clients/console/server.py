@@ -1,0 +1,95 @@
+"""Checks the HTTP server: its headers, its limits, and its answers while the OM is down. It kills the OM."""
+
+import os
+import signal
+import socket
+import sys
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+from api import ADMIN, URL, basic, call, connect, create_user, fetch, log_in
+
+OM_PID, STATUS_ADDRESS = int(sys.argv[1]), sys.argv[2]
+
+
+def every_response_has_the_security_headers() -> None:
+    for method, path, headers, status, content_type in [
+        ("GET", "/", {}, 200, "text/html"),
+        ("GET", "/buckets/s3v/my.bucket", {}, 200, "text/html"),
+        ("GET", "/app.js", {}, 200, "text/javascript"),
+        ("POST", "/", {}, 405, "application/json"),
+        ("GET", "/api/v1/openapi.json", {}, 200, "application/json"),
+        ("GET", "/api/v1/nodes", {}, 401, "application/json"),
+        ("GET", "/api/v1/nothing", {}, 404, "application/json"),
+        ("GET", "/api/v2", {}, 404, "application/json"),
+        ("INVENTED", "/api/v1/session", {}, 405, "application/json"),
+        ("GET", "/", {"Host": "rebound.example"}, 421, "application/json"),
+    ]:
+        response = fetch(method, path, headers)
+        assert (response.status, response.headers.get_content_type()) == (status, content_type), (path, response.body)
+        policy = response.headers["Content-Security-Policy"]
+        assert "default-src 'none'" in policy and "frame-ancestors 'none'" in policy and "unsafe" not in policy, path
+        assert response.headers["X-Content-Type-Options"] == "nosniff" and response.headers["x-request-id"], path
+        assert status != 405 or "GET" in response.headers["Allow"], path
+    cached = fetch("GET", "/app.js", {"If-None-Match": fetch("GET", "/app.js", {}).headers["ETag"]})
+    assert (cached.status, cached.body) == (304, b"")
+    metrics = urllib.request.urlopen(f"http://{STATUS_ADDRESS}/metrics").read().decode()
+    assert 'op="GET /api/v1/nodes"' in metrics and not any(word in metrics for word in ("INVENTED", "my.bucket"))
+
+
+def sizes_are_limited() -> None:
+    json_type = {"Content-Type": "application/json"}
+    for path, headers, limit in [
+        ("/session", json_type, 32 << 10),
+        ("/users", {**json_type, **basic(*ADMIN)}, 1 << 20),
+    ]:
+        call("POST", path, headers, b" " * limit, expect=400)
+        call("POST", path, headers, b" " * (limit + 1), expect=413)
+    call("GET", "/session?bad=%FF", {"x-padding": "x" * 60_000}, expect=401)
+    with socket.create_connection((URL.hostname, URL.port), timeout=60) as connection:
+        connection.sendall(b"GET / HTTP/1.1\r\nx-padding: ".ljust(64 << 10, b"x"))
+        assert connection.recv(100).startswith(b"HTTP/1.1 431")
+
+
+def failed_logins_are_limited() -> None:
+    key, guesser = create_user("frank"), "127.0.0.3"
+
+    def guess(number: int) -> int:
+        if number % 2:
+            return fetch("GET", "/api/v1/session", basic(key[0], str(number)), source=guesser).status
+        return fetch("POST", "/api/v1/session", {}, {"accessKey": key[0], "secretKey": str(number)}, guesser).status
+
+    with ThreadPoolExecutor(20) as pool:
+        statuses = list(pool.map(guess, range(60)))
+    assert set(statuses) == {401, 429} and statuses.count(401) >= 20, statuses
+    call("GET", "/session", basic(*key), expect=200)
+
+
+def only_the_status_is_served_without_the_om() -> None:
+    admin, user = log_in(*ADMIN), log_in(*create_user("grace"))
+    os.kill(OM_PID, signal.SIGKILL)
+    login = {"accessKey": ADMIN[0], "secretKey": ADMIN[1]}
+    cases = [
+        ("GET", "/status", admin, None, 200),
+        ("GET", "/session", admin, None, 200),
+        ("GET", "/status", user, None, 403),
+        ("GET", "/status", basic(*ADMIN), None, 503),
+        ("GET", "/nodes", admin, None, 503),
+        ("PUT", "/balancer", admin, {"running": True}, 503),
+        ("POST", "/session", {}, login, 503),
+    ]
+    with ThreadPoolExecutor(len(cases)) as pool:
+        for response in pool.map(lambda case: call(*case[:4], expect=case[4]), cases):
+            assert response.status != 503 or "the cluster is down" in response.json()["message"], response.body
+    call("DELETE", "/session", admin, expect=204)
+    call("GET", "/status", admin, expect=401)
+
+
+# The console closes these when `console.head_timeout` and `console.body_timeout` have passed.
+silent, stalled = socket.create_connection((URL.hostname, URL.port), timeout=60), connect()
+stalled.request("POST", "/api/v1/session", b"{", {"Content-Type": "application/json", "Content-Length": "100"})
+every_response_has_the_security_headers()
+sizes_are_limited()
+failed_logins_are_limited()
+only_the_status_is_served_without_the_om()
+assert silent.recv(100) == b"" and stalled.getresponse().status == 408
