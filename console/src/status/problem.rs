@@ -108,8 +108,8 @@ codes! {
     GatewayCertificateBroken "GATEWAY_CERTIFICATE_BROKEN" Warning ACT "ozone config check";
     TopologyOutdated "TOPOLOGY_OUTDATED" Warning ACT "ozone admin topology";
     RequestsFailing "REQUESTS_FAILING" Warning ACT "ozone admin om status";
-    NotificationsStuck "NOTIFICATIONS_STUCK" Warning ACT "ozone config show om";
-    NotificationsDropped "NOTIFICATIONS_DROPPED" Warning ACT "ozone config show om";
+    NotificationsStuck "NOTIFICATIONS_STUCK" Warning ACT "ozone config show";
+    NotificationsDropped "NOTIFICATIONS_DROPPED" Warning ACT "ozone config show";
 
     DatanodeInMaintenance "DATANODE_IN_MAINTENANCE" Info WAIT "ozone admin datanode status maintenance";
     CorruptBlocks "CORRUPT_BLOCKS" Info WAIT "ozone admin datanode list --json";

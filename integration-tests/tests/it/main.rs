@@ -56,6 +56,7 @@ mod rollback;
 mod shell;
 mod slow_clients;
 mod stale_replicas;
+mod status;
 mod tokens;
 mod traces;
 mod typed_grpc;
