@@ -118,3 +118,84 @@ impl<L: Log> Om<L> {
         Ok(reply(Op::AccessExplanation(explanation.await?)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ozone_proto::om::v1::om_request::Op as Request;
+    use ozone_proto::om::v1::{AccessRule, OmRequest};
+
+    use super::*;
+    use crate::service::service_test::{ServiceFixture, client, setup};
+
+    async fn call(fixture: &ServiceFixture, user: &str, op: Request) -> Result<Op, ErrorCode> {
+        let request = OmRequest { op: Some(op), ..OmRequest::default() };
+        fixture.call_as(client(7, user), fixture.sequence(), user, request).await.map_err(|error| error.code)
+    }
+
+    #[tokio::test]
+    async fn lists_each_user_once_on_pages_of_any_size() {
+        let fixture = setup(10, |config| config.os_groups = false);
+        for (user, another) in [("ann", false), ("bob", false), ("bob", true), ("dan", true), ("root", false)] {
+            let get = om::GetSecret { user: user.into(), create: true, another };
+            call(&fixture, "root", Request::GetSecret(get)).await.unwrap();
+        }
+        let change = om::IdentityChange::AddUser.into();
+        let join = om::ChangeIdentity { name: "dev".into(), group: true, change, what: "cat".into() };
+        call(&fixture, "root", Request::ChangeIdentity(join)).await.unwrap();
+        for limit in 1..=6 {
+            let (mut found, mut request) = (Vec::new(), om::ListUsers { limit, ..Default::default() });
+            loop {
+                let reply = call(&fixture, "root", Request::ListUsers(request.clone())).await.unwrap();
+                let Op::Users(page) = reply else { panic!("{reply:?}") };
+                found.extend(page.users.iter().map(|it| format!("{} {} {}", it.name, it.access_keys.len(), it.admin)));
+                if !page.truncated {
+                    break;
+                }
+                request.start_after = page.users.last().unwrap().name.clone();
+            }
+            assert_eq!(found, ["ann 1 false", "bob 2 false", "cat 0 false", "dan 1 false", "root 1 true"], "{limit}");
+        }
+        for (caller, expected) in [("root", None), ("bob", None), ("ann", Some(ErrorCode::PermissionDenied))] {
+            let get = Request::GetUser(om::GetUser { user: "bob".into() });
+            assert_eq!(call(&fixture, caller, get).await.err(), expected, "{caller}");
+        }
+    }
+
+    #[tokio::test]
+    async fn explains_access_without_native_acls_and_rejects_bad_input() {
+        use ErrorCode::{BucketNotFound, InvalidArgument, InvalidKeyName, PermissionDenied};
+        let fixture = setup(10, |config| (config.os_groups, config.acl_enabled) = (false, Some(false)));
+        let address = Some(om::BucketAddress { volume: "s3v".into(), bucket: "lake".into() });
+        let create = om::CreateBucket { address, owner: "ann".into(), create_volume: true, ..Default::default() };
+        call(&fixture, "root", Request::CreateBucket(create)).await.unwrap();
+        let put = |user: &str| om::ExplainAccess {
+            user: user.into(),
+            action: "s3:PutObject".into(),
+            bucket: "lake".into(),
+            key: "a".into(),
+            ..Default::default()
+        };
+        let in_groups = |count| om::ExplainAccess { groups: vec!["dev".to_owned(); count], ..put("bob") };
+        for (caller, request, expected) in [
+            ("ann", put("ann"), Ok((true, AccessRule::Owner))),
+            ("bob", put("bob"), Ok((false, AccessRule::DefaultDeny))),
+            ("root", in_groups(GROUPS_MAX), Ok((false, AccessRule::DefaultDeny))),
+            ("root", in_groups(GROUPS_MAX + 1), Err(InvalidArgument)),
+            ("bob", in_groups(1), Err(PermissionDenied)),
+            ("bob", put("ann"), Err(PermissionDenied)),
+            ("bob", put(""), Err(PermissionDenied)),
+            ("bob", om::ExplainAccess { address: "192.0.2.1".into(), ..put("bob") }, Err(PermissionDenied)),
+            ("root", om::ExplainAccess { address: "nowhere".into(), ..put("bob") }, Err(InvalidArgument)),
+            ("root", om::ExplainAccess { action: "s3:RestoreObject".into(), ..put("bob") }, Err(InvalidArgument)),
+            ("root", om::ExplainAccess { action: "s3:Get*".into(), ..put("bob") }, Err(InvalidArgument)),
+            ("root", om::ExplainAccess { bucket: "none".into(), ..put("bob") }, Err(BucketNotFound)),
+            ("root", om::ExplainAccess { key: Bytes::new(), ..put("bob") }, Err(InvalidKeyName)),
+        ] {
+            let verdict = call(&fixture, caller, Request::ExplainAccess(request.clone())).await.map(|reply| {
+                let Op::AccessExplanation(explanation) = reply else { panic!("{reply:?}") };
+                (explanation.allowed, explanation.rule())
+            });
+            assert_eq!(verdict, expected, "{caller}: {request:?}");
+        }
+    }
+}
