@@ -13,8 +13,20 @@ import { OverviewPage } from "./pages/overview/overview";
 import { UsagePage } from "./pages/usage/usage";
 
 // Cluster
+import { BalancerPage } from "./pages/cluster/balancer";
+import { ContainerPage } from "./pages/cluster/container";
+import { ContainersPage } from "./pages/cluster/containers";
+import { ManagersPage } from "./pages/cluster/managers";
+import { NodePage } from "./pages/cluster/node";
+import { NodesPage } from "./pages/cluster/nodes";
 
 // Access
+import { GroupPage, GroupsPage } from "./pages/access/groups";
+import { OwnKeysPage } from "./pages/access/keys";
+import { PoliciesPage, PolicyPage } from "./pages/access/policies";
+import { TenantPage, TenantsPage } from "./pages/access/tenants";
+import { TesterPage } from "./pages/access/tester";
+import { UserPage, UsersPage } from "./pages/access/users";
 
 export interface Route {
   /** Segments that start with a colon are parameters. The first route that fits is shown. */
@@ -27,6 +39,7 @@ export interface Route {
 }
 
 const admins = (session: Schema["Session"]) => session.isAdmin;
+const tenantAdmins = (session: Schema["Session"]) => session.isAdmin || session.isTenantAdmin;
 
 export const ROUTES: Route[] = [
   // Overview
@@ -38,6 +51,56 @@ export const ROUTES: Route[] = [
   { path: "/usage", page: UsagePage, nav: { label: "Usage", icon: icons.ChartPie, group: "Storage" } },
 
   // Cluster
+  { path: "/nodes", page: NodesPage, allow: admins, nav: { label: "Datanodes", icon: icons.Server, group: "Cluster" } },
+  { path: "/nodes/:id", page: NodePage, allow: admins },
+  {
+    path: "/containers",
+    page: ContainersPage,
+    allow: admins,
+    nav: { label: "Containers", icon: icons.Package, group: "Cluster" },
+  },
+  { path: "/containers/:id", page: ContainerPage, allow: admins },
+  {
+    path: "/balancer",
+    page: BalancerPage,
+    allow: admins,
+    nav: { label: "Balancer", icon: icons.Scale, group: "Cluster" },
+  },
+  {
+    path: "/managers",
+    page: ManagersPage,
+    allow: admins,
+    nav: { label: "Managers", icon: icons.Network, group: "Cluster" },
+  },
 
   // Access
+  { path: "/users", page: UsersPage, allow: admins, nav: { label: "Users", icon: icons.User, group: "Access" } },
+  { path: "/users/user", page: UserPage, allow: admins },
+  {
+    path: "/groups",
+    page: GroupsPage,
+    allow: admins,
+    nav: { label: "Groups", icon: icons.UsersRound, group: "Access" },
+  },
+  { path: "/groups/group", page: GroupPage, allow: admins },
+  {
+    path: "/policies",
+    page: PoliciesPage,
+    allow: admins,
+    nav: { label: "Policies", icon: icons.ScrollText, group: "Access" },
+  },
+  { path: "/policies/policy", page: PolicyPage, allow: admins },
+  {
+    path: "/tenants",
+    page: TenantsPage,
+    allow: tenantAdmins,
+    nav: { label: "Tenants", icon: icons.Building2, group: "Access" },
+  },
+  { path: "/tenants/:tenant", page: TenantPage },
+  {
+    path: "/policy-tester",
+    page: TesterPage,
+    nav: { label: "Policy tester", icon: icons.FlaskConical, group: "Access" },
+  },
+  { path: "/access-keys", page: OwnKeysPage, nav: { label: "My access keys", icon: icons.KeyRound, group: "Access" } },
 ];

@@ -1,0 +1,104 @@
+// All datanodes, grouped by rack.
+
+import { Server } from "lucide-preact";
+import { Card, Empty, formatBytes, formatCount, Loaded, Page, Pager, plural, SearchBox } from "../../kit";
+import { Stat, Table, usePaged, useQuery, visible, type Schema } from "../../kit";
+import { Fill, isUsable, NodeLink, NodeState, sum } from "./parts";
+
+type Datanode = Schema["Datanode"];
+
+export function NodesPage() {
+  const list = usePaged("/nodes", { query: { limit: 1000 } }, { every: 2000 });
+  const [search, setSearch] = useQuery("search");
+  return (
+    <Page
+      title="Datanodes"
+      description="The servers that store the data, grouped by rack."
+      actions={<SearchBox label="Filter datanodes" value={search} onChange={setSearch} />}
+    >
+      <Loaded resource={list}>{({ items }) => <Racks nodes={items} search={search.toLowerCase()} />}</Loaded>
+      <Pager list={list} />
+    </Page>
+  );
+}
+
+function Racks({ nodes, search }: { nodes: Datanode[]; search: string }) {
+  const matches = (node: Datanode) =>
+    [node.address, node.id, node.rack, node.health, node.state, node.version].join(" ").toLowerCase().includes(search);
+  const shown = nodes.filter(matches);
+  const racks = [...new Set(shown.map((node) => node.rack))];
+  if (nodes.length === 0) {
+    return (
+      <Card>
+        <Empty icon={Server} title="No datanodes yet">
+          A datanode appears here once it has started and registered with the SCM.
+        </Empty>
+      </Card>
+    );
+  }
+  return (
+    <>
+      <Totals nodes={nodes} />
+      <div class="stack racks">
+        {racks.map((rack) => (
+          <Rack key={rack} name={rack} nodes={shown.filter((node) => node.rack === rack)} />
+        ))}
+      </div>
+      {shown.length === 0 && (
+        <Card>
+          <Empty title="No datanode matches">Filter by address, ID, rack, state or version.</Empty>
+        </Card>
+      )}
+    </>
+  );
+}
+
+function Totals({ nodes }: { nodes: Datanode[] }) {
+  const usable = nodes.filter(isUsable);
+  const silent = nodes.filter((node) => node.health !== "HEALTHY" && node.state !== "DECOMMISSIONED").length;
+  const failedDisks = sum(nodes, (node) => node.failedDisks);
+  const versions = [...new Set(nodes.filter((node) => node.health !== "DEAD").map((node) => node.version))];
+  return (
+    <div class="stats">
+      <Stat label="In service" value={formatCount(usable.length)}>
+        of {plural(nodes.length, "datanode")}
+        {versions.length > 1 && `, with ${versions.length} versions`}
+      </Stat>
+      <Stat label="Not responding" value={formatCount(silent)} tone={silent > 0 ? "danger" : undefined}>
+        Stale or dead
+      </Stat>
+      <Stat label="Failed disks" value={formatCount(failedDisks)} tone={failedDisks > 0 ? "danger" : undefined}>
+        of{" "}
+        {plural(
+          sum(nodes, (node) => node.disks),
+          "disk",
+        )}
+      </Stat>
+      <Stat label="Free space" value={formatBytes(sum(usable, (node) => node.available))}>
+        of {formatBytes(sum(usable, (node) => node.capacity))} in service
+      </Stat>
+    </div>
+  );
+}
+
+function Rack({ name, nodes }: { name: string; nodes: Datanode[] }) {
+  const stored = formatBytes(sum(nodes, (node) => node.used));
+  return (
+    <Card flush title={`Rack ${visible(name)}`} description={`${plural(nodes.length, "datanode")}, ${stored} stored`}>
+      <Table
+        label={`Datanodes in ${visible(name)}`}
+        rows={nodes}
+        rowKey={(node) => node.id}
+        empty={null}
+        columns={[
+          { header: "Address", cell: (node) => <NodeLink node={node} /> },
+          { header: "State", cell: (node) => <NodeState node={node} /> },
+          { header: "Disk usage", cell: (node) => <Fill label={node.address} {...node} /> },
+          { header: "Stored", kind: "number", cell: (node) => formatBytes(node.used) },
+          { header: "Containers", kind: "number", cell: (node) => formatCount(node.containers) },
+          { header: "Version", kind: "number", cell: (node) => node.version },
+        ]}
+      />
+    </Card>
+  );
+}
