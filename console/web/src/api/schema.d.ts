@@ -1,6 +1,2980 @@
 // Generated from the OpenAPI document by `scripts/console.sh types`. Do not edit.
 
-export type paths = Record<string, never>;
+export interface paths {
+  "/access-keys": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["create_access_key"];
+    delete: operations["delete_access_key"];
+  };
+  "/access-tests": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["test_access"];
+  };
+  "/balancer": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_balancer"];
+    put: operations["set_balancer"];
+  };
+  "/balancer/plan": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["plan_balancer"];
+  };
+  "/container-report": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_container_report"];
+  };
+  "/containers": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_containers"];
+  };
+  "/containers/{id}": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_container"];
+  };
+  "/containers/{id}/keys": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_container_keys"];
+  };
+  "/group": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_group"];
+    delete: operations["delete_group"];
+  };
+  "/group/members": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    put: operations["add_group_member"];
+    delete: operations["remove_group_member"];
+  };
+  "/groups": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_groups"];
+  };
+  "/managers": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_managers"];
+  };
+  "/nodes": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_datanodes"];
+  };
+  "/nodes/{id}": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_datanode"];
+  };
+  "/nodes/{id}/disks": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_datanode_disks"];
+  };
+  "/nodes/{id}/state": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    put: operations["set_datanode_state"];
+  };
+  "/nodes/{id}/stop-check": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["check_datanode_stop"];
+  };
+  "/policies": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_identity_policies"];
+    post: operations["create_identity_policy"];
+  };
+  "/policy": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_identity_policy"];
+    put: operations["update_identity_policy"];
+    delete: operations["delete_identity_policy"];
+  };
+  "/policy/attachments": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_policy_attachments"];
+    put: operations["attach_policy"];
+    delete: operations["detach_policy"];
+  };
+  "/session": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_session"];
+    post: operations["log_in"];
+    delete: operations["log_out"];
+  };
+  "/session/oidc/finish": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["finish_oidc_login"];
+  };
+  "/session/oidc/start": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["start_oidc_login"];
+  };
+  "/session/options": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_login_options"];
+  };
+  "/tenants": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_tenants"];
+    post: operations["create_tenant"];
+  };
+  "/tenants/{tenant}": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    delete: operations["delete_tenant"];
+  };
+  "/tenants/{tenant}/users": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_tenant_users"];
+    put: operations["set_tenant_role"];
+    post: operations["add_tenant_user"];
+    delete: operations["remove_tenant_user"];
+  };
+  "/usage": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_usage"];
+  };
+  "/usage/small-files": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_small_files"];
+  };
+  "/user": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_user"];
+    delete: operations["delete_user"];
+  };
+  "/users": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_users"];
+    post: operations["create_user"];
+  };
+  "/volumes": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_volumes"];
+    post: operations["create_volume"];
+  };
+  "/volumes/{volume}": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    delete: operations["delete_volume"];
+    patch: operations["update_volume"];
+  };
+  "/volumes/{volume}/buckets": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_buckets"];
+    post: operations["create_bucket"];
+  };
+  "/volumes/{volume}/buckets/{bucket}": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_bucket"];
+    delete: operations["delete_bucket"];
+    patch: operations["update_bucket"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/encryption": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_bucket_encryption"];
+    put: operations["set_bucket_encryption"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/lifecycle-rules": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_lifecycle_rules"];
+    put: operations["replace_lifecycle_rule"];
+    post: operations["add_lifecycle_rule"];
+    delete: operations["delete_lifecycle_rule"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/object": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_object"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/object/download": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["download_object"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/object/preview": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["preview_object"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/object/restore": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["restore_object_version"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/object/share": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["share_object"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/object/upload": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    put: operations["upload_object"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/objects": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_objects"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/objects/delete": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["delete_objects"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/objects/delete-folder": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["delete_folder"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/objects/find": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["find_objects"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/policy": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_bucket_policy"];
+    put: operations["set_bucket_policy"];
+    delete: operations["delete_bucket_policy"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/public-access-block": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_public_access_block"];
+    put: operations["set_public_access_block"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/replication": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    put: operations["set_bucket_replication"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/snapshots": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_snapshots"];
+    post: operations["create_snapshot"];
+    delete: operations["delete_snapshot"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/snapshots/diff": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["diff_snapshots"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/uploads": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["start_upload"];
+    delete: operations["abort_upload"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/uploads/complete": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    post: operations["complete_upload"];
+  };
+  "/volumes/{volume}/buckets/{bucket}/uploads/part": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    put: operations["upload_part"];
+  };
+}
+export type webhooks = Record<string, never>;
 export interface components {
-  schemas: Record<string, never>;
+  schemas: {
+    AccessKeyOwner: {
+      user: string;
+    };
+    AccessStatement: {
+      decides: boolean;
+      groups: string[];
+      index: number;
+      isDeny: boolean;
+      isDirect: boolean;
+      policy?: string | null;
+      text: string;
+    };
+    AccessTest: {
+      action: components["schemas"]["TestedAction"];
+      address?: string | null;
+      bucket?: string | null;
+      groups?: string[] | null;
+      key?: string | null;
+      tls?: boolean | null;
+      user: string;
+    };
+    AccessVerdict: {
+      address: string;
+      allowed: boolean;
+      detail?: string | null;
+      groups: string[];
+      hidesBucketPolicy: boolean;
+      isKeyMissing: boolean;
+      rule: string;
+      statements: components["schemas"]["AccessStatement"][];
+      tls: boolean;
+      volume: string;
+    };
+    Balancer: {
+      datanodes: number;
+      emptiest: number;
+      fullest: number;
+      isRepairStopped: boolean;
+      mean: number;
+      moved: number;
+      movedBytes: number;
+      moving: components["schemas"]["BalancerMove"][];
+      planned: components["schemas"]["BalancerMove"][];
+      running: boolean;
+      threshold: number;
+    };
+    BalancerChange: {
+      running: boolean;
+      threshold?: number | null;
+    };
+    BalancerMove: {
+      container: string;
+      from: components["schemas"]["DatanodeRef"];
+      size: number;
+      to: components["schemas"]["DatanodeRef"];
+    };
+    Bucket: {
+      created: components["schemas"]["Time"];
+      hasObjectLock: boolean;
+      isReachableOverS3: boolean;
+      keyCount: number;
+      layout: components["schemas"]["BucketLayout"];
+      link?: components["schemas"]["BucketLink"] | null;
+      name: string;
+      owner: string;
+      quotaBytes: number;
+      quotaNames: number;
+      replicatedBytes: number;
+      replication: string;
+      usedBytes: number;
+      versioning: components["schemas"]["BucketVersioning"];
+      volume: string;
+    };
+    BucketChange: {
+      owner?: string | null;
+      quotaBytes?: number | null;
+      quotaNames?: number | null;
+      versioning?: components["schemas"]["BucketVersioning"] | null;
+    };
+    BucketEncryption: {
+      kmsKey?: string | null;
+      mode: components["schemas"]["BucketEncryptionMode"];
+    };
+    BucketEncryptionMode: "none" | "sse-s3" | "sse-kms";
+    BucketLayout: "OBJECT_STORE" | "FILE_SYSTEM_OPTIMIZED";
+    BucketLink: {
+      bucket: string;
+      volume: string;
+    };
+    BucketPolicy: {
+      document: string;
+    };
+    BucketReplication: {
+      replication: string;
+    };
+    BucketVersioning: "off" | "enabled" | "suspended";
+    Container: {
+      blocks: number;
+      id: string;
+      opened: components["schemas"]["Time"];
+      packedInto?: string | null;
+      replicas: components["schemas"]["ContainerReplica"][];
+      replication: string;
+      state: string;
+      used: number;
+    };
+    ContainerKey: {
+      bucket: string;
+      isCurrent: boolean;
+      key: string;
+      size: number;
+      snapshots: string[];
+      uploadId?: string | null;
+      versionId?: string | null;
+      volume: string;
+    };
+    ContainerKeyPage: {
+      items: components["schemas"]["ContainerKey"][];
+      next: string | null;
+      searched: number;
+    };
+    ContainerProblem: {
+      cause?: string | null;
+      health: string;
+      id: string;
+      readableReplicas: number;
+    };
+    ContainerReplica: {
+      blocks: number;
+      datanode: components["schemas"]["DatanodeRef"];
+      digest?: string | null;
+      isMember: boolean;
+      shard?: number | null;
+      state: string;
+      used: number;
+    };
+    ContainerReport: {
+      closing: number;
+      copying: number;
+      deleting: number;
+      healthy: number;
+      isRepairStopped: boolean;
+      misplaced: number;
+      missing: number;
+      open: number;
+      overReplicated: number;
+      rolledBack: number;
+      unchecked: number;
+      underReplicated: number;
+      unhealthy: number;
+      worst: components["schemas"]["ContainerProblem"][];
+    };
+    Datanode: {
+      address: string;
+      available: number;
+      capacity: number;
+      containers: number;
+      corruptBlocks: number;
+      disks: number;
+      failedDisks: number;
+      health: string;
+      host: string;
+      id: string;
+      lastHeartbeatAgeMs: number;
+      machine?: string | null;
+      maintenanceEnd?: components["schemas"]["Time"] | null;
+      progress?: components["schemas"]["DrainProgress"] | null;
+      rack: string;
+      state: string;
+      used: number;
+      version: string;
+    };
+    DatanodeDisk: {
+      available: number;
+      capacity: number;
+      detail?: string | null;
+      media?: string | null;
+      path: string;
+      replicas?: number | null;
+      state: string;
+      used: number;
+    };
+    DatanodeDisks: {
+      disks: components["schemas"]["DatanodeDisk"][];
+      isLive: boolean;
+    };
+    DatanodeRef: {
+      address: string;
+      id: string;
+    };
+    DeleteFailure: {
+      code: string;
+      key: string;
+      message: string;
+      versionId?: string | null;
+    };
+    DeleteFolder: {
+      after?: string | null;
+      allVersions?: boolean | null;
+      prefix: string;
+    };
+    DeleteResult: {
+      deleted: number;
+      failures: components["schemas"]["DeleteFailure"][];
+      next?: string | null;
+    };
+    DeleteTarget: {
+      key: string;
+      versionId?: string | null;
+    };
+    DeleteTargets: {
+      objects: components["schemas"]["DeleteTarget"][];
+    };
+    DrainProgress: {
+      bytesLeft: number;
+      containersLeft: number;
+      containersTotal: number;
+      percentDone?: number | null;
+      waits: components["schemas"]["DrainWait"][];
+    };
+    DrainWait: {
+      containers: number;
+      datanodes: components["schemas"]["DatanodeRef"][];
+      examples: string[];
+      needsAdmin: boolean;
+      reason: string;
+      text: string;
+    };
+    ErrorBody: {
+      code: string;
+      message: string;
+      requestId: string;
+    };
+    IdentityKind: "user" | "group";
+    IdentityPolicy: {
+      attachments: number;
+      created: components["schemas"]["Time"];
+      document: string;
+      modified: components["schemas"]["Time"];
+      name: string;
+    };
+    IdentityPolicyChange: {
+      document: string;
+    };
+    LifecycleRule: {
+      abortUploadsAfterDays?: number | null;
+      enabled: boolean;
+      expireAfterDays?: number | null;
+      expireOn?: components["schemas"]["Time"] | null;
+      id: string;
+      largerThan?: number | null;
+      noncurrentDays?: number | null;
+      noncurrentVersionsKept?: number | null;
+      prefix: string;
+      removeDeleteMarkers?: boolean | null;
+      smallerThan?: number | null;
+      tags: components["schemas"]["LifecycleTag"][];
+    };
+    LifecycleRules: {
+      items: components["schemas"]["LifecycleRule"][];
+    };
+    LifecycleTag: {
+      key: string;
+      value: string;
+    };
+    Login: {
+      csrfToken: string;
+      session: components["schemas"]["Session"];
+    };
+    LoginOptions: {
+      oidc: boolean;
+      version: string;
+    };
+    LoginRequest: {
+      accessKey: string;
+      secretKey: string;
+      sessionToken?: string | null;
+    };
+    ManagerGroup: {
+      error?: string | null;
+      members: components["schemas"]["ManagerMember"][];
+      problems: string[];
+      term: number;
+    };
+    ManagerMember: {
+      address?: string | null;
+      clockAheadMs?: number | null;
+      entriesBehind?: number | null;
+      health: string;
+      id: string;
+      role: string;
+      version?: string | null;
+    };
+    Managers: {
+      om: components["schemas"]["ManagerGroup"];
+      scm: components["schemas"]["ManagerGroup"];
+    };
+    NewAccessKey: {
+      accessKey: string;
+      secretKey: string;
+      user: string;
+    };
+    NewBucket: {
+      layout?: components["schemas"]["BucketLayout"] | null;
+      name: string;
+      objectLock?: boolean | null;
+      owner?: string | null;
+      replication?: string | null;
+    };
+    NewIdentityPolicy: {
+      document: string;
+      name: string;
+    };
+    NewShareLink: {
+      expiresInSeconds: number;
+      key: string;
+      versionId?: string | null;
+    };
+    NewTenant: {
+      name: string;
+      useExistingVolume?: boolean | null;
+    };
+    NewTenantUser: {
+      user: string;
+    };
+    NewUpload: {
+      contentType?: string | null;
+      key: string;
+    };
+    NewUser: {
+      name: string;
+    };
+    NewVolume: {
+      name: string;
+      owner?: string | null;
+      quotaBuckets?: number | null;
+      quotaBytes?: number | null;
+    };
+    NodeStateChange: {
+      maintenanceSeconds?: number | null;
+      state: components["schemas"]["RequestedNodeState"];
+    };
+    ObjectData: string;
+    ObjectDetails: {
+      encryption?: components["schemas"]["ObjectEncryption"] | null;
+      etag: string;
+      hasLegalHold: boolean;
+      headers: {
+        [key: string]: string;
+      };
+      key: string;
+      kmsKey?: string | null;
+      metadata: {
+        [key: string]: string;
+      };
+      modified: components["schemas"]["Time"];
+      owner: string;
+      preview?: components["schemas"]["ObjectPreview"] | null;
+      replication: string;
+      retention?: components["schemas"]["ObjectRetention"] | null;
+      size: number;
+      tags: {
+        [key: string]: string;
+      };
+      versionId?: string | null;
+    };
+    ObjectEncryption: "sse-s3" | "sse-kms" | "sse-c";
+    ObjectEntry: {
+      isAddressable: boolean;
+      isLatest: boolean;
+      key: string;
+      kind: components["schemas"]["ObjectKind"];
+      modified?: components["schemas"]["Time"] | null;
+      size?: number | null;
+      versionId?: string | null;
+    };
+    ObjectKeys: {
+      keys: string[];
+    };
+    ObjectKind: "folder" | "object" | "deleteMarker";
+    ObjectPreview: "image" | "text" | "partialText";
+    ObjectRetention: {
+      mode: string;
+      until: components["schemas"]["Time"];
+    };
+    ObjectVersion: {
+      key: string;
+      versionId: string;
+    };
+    ObjectWritten: {
+      etag: string;
+      versionId?: string | null;
+    };
+    OidcFinish: {
+      code: string;
+      flow: string;
+      state: string;
+    };
+    OidcStart: {
+      flow: string;
+      url: string;
+    };
+    Page_Bucket: {
+      items: {
+        created: components["schemas"]["Time"];
+        hasObjectLock: boolean;
+        isReachableOverS3: boolean;
+        keyCount: number;
+        layout: components["schemas"]["BucketLayout"];
+        link?: components["schemas"]["BucketLink"] | null;
+        name: string;
+        owner: string;
+        quotaBytes: number;
+        quotaNames: number;
+        replicatedBytes: number;
+        replication: string;
+        usedBytes: number;
+        versioning: components["schemas"]["BucketVersioning"];
+        volume: string;
+      }[];
+      next: string | null;
+    };
+    Page_Container: {
+      items: {
+        blocks: number;
+        id: string;
+        opened: components["schemas"]["Time"];
+        packedInto?: string | null;
+        replicas: components["schemas"]["ContainerReplica"][];
+        replication: string;
+        state: string;
+        used: number;
+      }[];
+      next: string | null;
+    };
+    Page_Datanode: {
+      items: {
+        address: string;
+        available: number;
+        capacity: number;
+        containers: number;
+        corruptBlocks: number;
+        disks: number;
+        failedDisks: number;
+        health: string;
+        host: string;
+        id: string;
+        lastHeartbeatAgeMs: number;
+        machine?: string | null;
+        maintenanceEnd?: components["schemas"]["Time"] | null;
+        progress?: components["schemas"]["DrainProgress"] | null;
+        rack: string;
+        state: string;
+        used: number;
+        version: string;
+      }[];
+      next: string | null;
+    };
+    Page_IdentityPolicy: {
+      items: {
+        attachments: number;
+        created: components["schemas"]["Time"];
+        document: string;
+        modified: components["schemas"]["Time"];
+        name: string;
+      }[];
+      next: string | null;
+    };
+    Page_ObjectEntry: {
+      items: {
+        isAddressable: boolean;
+        isLatest: boolean;
+        key: string;
+        kind: components["schemas"]["ObjectKind"];
+        modified?: components["schemas"]["Time"] | null;
+        size?: number | null;
+        versionId?: string | null;
+      }[];
+      next: string | null;
+    };
+    Page_PolicyAttachment: {
+      items: {
+        kind: components["schemas"]["IdentityKind"];
+        name: string;
+      }[];
+      next: string | null;
+    };
+    Page_Snapshot: {
+      items: {
+        created: components["schemas"]["Time"];
+        name: string;
+      }[];
+      next: string | null;
+    };
+    Page_SnapshotChange: {
+      items: {
+        kind: components["schemas"]["SnapshotChangeKind"];
+        newPath?: string | null;
+        path: string;
+      }[];
+      next: string | null;
+    };
+    Page_Tenant: {
+      items: {
+        buckets: number;
+        created: components["schemas"]["Time"];
+        name: string;
+        quota?: number | null;
+        used: number;
+      }[];
+      next: string | null;
+    };
+    Page_TenantUser: {
+      items: {
+        accessId: string;
+        role: components["schemas"]["RoleInTenant"];
+        user: string;
+      }[];
+      next: string | null;
+    };
+    Page_User: {
+      items: {
+        accessKeys: components["schemas"]["UserAccessKey"][];
+        externalGroups: string[];
+        groups: string[];
+        isAdmin: boolean;
+        isFederated: boolean;
+        name: string;
+        policies: string[];
+        tenant?: string | null;
+        tenantRole?: components["schemas"]["RoleInTenant"] | null;
+      }[];
+      next: string | null;
+    };
+    Page_UserGroupSummary: {
+      items: {
+        memberCount: number;
+        name: string;
+        policies: string[];
+      }[];
+      next: string | null;
+    };
+    Page_Volume: {
+      items: {
+        details?: components["schemas"]["VolumeDetails"] | null;
+        isTenant: boolean;
+        name: string;
+      }[];
+      next: string | null;
+    };
+    PolicyAttachment: {
+      kind: components["schemas"]["IdentityKind"];
+      name: string;
+    };
+    PublicAccessBlock: {
+      blockPublicAcls: boolean;
+      blockPublicPolicy: boolean;
+      ignorePublicAcls: boolean;
+      restrictPublicBuckets: boolean;
+    };
+    RequestedNodeState: "IN_SERVICE" | "DECOMMISSIONING" | "ENTERING_MAINTENANCE";
+    RoleInTenant: "USER" | "ADMIN" | "DELEGATED_ADMIN";
+    Session: {
+      accessKey: string;
+      expires: components["schemas"]["Time"] | null;
+      groups: string[];
+      isAdmin: boolean;
+      isTemporary: boolean;
+      isTenantAdmin: boolean;
+      s3Volume: string;
+      user: string;
+      version: string;
+    };
+    ShareLink: {
+      expires: components["schemas"]["Time"];
+      isShortened: boolean;
+      url: string;
+    };
+    SmallFileDirectory: {
+      bucket: string;
+      includesSubdirectories: boolean;
+      isExactName: boolean;
+      prefix: string;
+      smallFiles: number;
+      volume: string;
+    };
+    SmallFiles: {
+      gaps: components["schemas"]["UsageGaps"];
+      items: components["schemas"]["SmallFileDirectory"][];
+      smallFileLimit: number;
+    };
+    Snapshot: {
+      created: components["schemas"]["Time"];
+      name: string;
+    };
+    SnapshotChange: {
+      kind: components["schemas"]["SnapshotChangeKind"];
+      newPath?: string | null;
+      path: string;
+    };
+    SnapshotChangeKind: "deleted" | "renamed" | "created" | "modified";
+    SnapshotName: {
+      name: string;
+    };
+    StartedUpload: {
+      uploadId: string;
+    };
+    StopReason: {
+      reason: string;
+      text: string;
+    };
+    StopVerdict: {
+      okToStop: boolean;
+      reasons: components["schemas"]["StopReason"][];
+    };
+    Tenant: {
+      buckets: number;
+      created: components["schemas"]["Time"];
+      name: string;
+      quota?: number | null;
+      used: number;
+    };
+    TenantRoleChange: {
+      role: components["schemas"]["RoleInTenant"];
+    };
+    TenantUser: {
+      accessId: string;
+      role: components["schemas"]["RoleInTenant"];
+      user: string;
+    };
+    TestedAction: "GetObject" | "PutObject" | "DeleteObject" | "GetObjectAcl" | "GetObjectTagging" | "PutObjectTagging" | "DeleteObjectTagging" | "ListBucket" | "ListBucketVersions" | "ListBucketMultipartUploads" | "ListAllMyBuckets" | "CreateBucket" | "DeleteBucket" | "GetBucketAcl" | "GetBucketPolicy" | "PutBucketPolicy" | "DeleteBucketPolicy" | "GetLifecycleConfiguration" | "PutLifecycleConfiguration" | "PutBucketVersioning";
+    Time: string;
+    UploadCompletion: {
+      overwrite?: boolean | null;
+      parts: components["schemas"]["UploadedPart"][];
+    };
+    UploadedPart: {
+      etag: string;
+      number: number;
+    };
+    Usage: {
+      children: components["schemas"]["UsageChild"][];
+      gaps: components["schemas"]["UsageGaps"];
+      hasMoreChildren: boolean;
+      histogram: components["schemas"]["UsageSizeClass"][];
+      rest: components["schemas"]["UsageTotals"];
+      retainedBytes: number;
+      smallFileLimit: number;
+      totals: components["schemas"]["UsageTotals"];
+    };
+    UsageChild: {
+      isExactName: boolean;
+      name: string;
+      totals: components["schemas"]["UsageTotals"];
+    };
+    UsageGaps: {
+      isPartial: boolean;
+      isRankingApproximate: boolean;
+      isTooDeep: boolean;
+      pendingKeys: number;
+    };
+    UsageSizeClass: {
+      keys: number;
+      minBytes: number;
+    };
+    UsageTotals: {
+      bytes: number;
+      keys: number;
+      replicatedBytes: number;
+    };
+    User: {
+      accessKeys: components["schemas"]["UserAccessKey"][];
+      externalGroups: string[];
+      groups: string[];
+      isAdmin: boolean;
+      isFederated: boolean;
+      name: string;
+      policies: string[];
+      tenant?: string | null;
+      tenantRole?: components["schemas"]["RoleInTenant"] | null;
+    };
+    UserAccessKey: {
+      accessKey: string;
+      created: components["schemas"]["Time"];
+      isInUse: boolean;
+      isRoot: boolean;
+    };
+    UserGroup: {
+      members: string[];
+      name: string;
+      policies: string[];
+    };
+    UserGroupSummary: {
+      memberCount: number;
+      name: string;
+      policies: string[];
+    };
+    Volume: {
+      details?: components["schemas"]["VolumeDetails"] | null;
+      isTenant: boolean;
+      name: string;
+    };
+    VolumeChange: {
+      owner?: string | null;
+      quotaBuckets?: number | null;
+      quotaBytes?: number | null;
+    };
+    VolumeDetails: {
+      bucketCount: number;
+      created: components["schemas"]["Time"];
+      owner: string;
+      quotaBuckets: number;
+      quotaBytes: number;
+      replicatedBytes: number;
+    };
+  };
+  responses: never;
+  parameters: never;
+  requestBodies: never;
+  headers: never;
+  pathItems: never;
+}
+export type $defs = Record<string, never>;
+export interface operations {
+  create_access_key: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["AccessKeyOwner"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["NewAccessKey"];
+        };
+      };
+    };
+  };
+  delete_access_key: {
+    parameters: {
+      query: {
+        user: string;
+        accessKey: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  test_access: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["AccessTest"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["AccessVerdict"];
+        };
+      };
+    };
+  };
+  get_balancer: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Balancer"];
+        };
+      };
+    };
+  };
+  set_balancer: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["BalancerChange"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Balancer"];
+        };
+      };
+    };
+  };
+  plan_balancer: {
+    parameters: {
+      query?: {
+        threshold?: number;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Balancer"];
+        };
+      };
+    };
+  };
+  get_container_report: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ContainerReport"];
+        };
+      };
+    };
+  };
+  list_containers: {
+    parameters: {
+      query?: {
+        state?: string;
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Container"];
+        };
+      };
+    };
+  };
+  get_container: {
+    parameters: {
+      query?: never;
+      path: {
+        id: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Container"];
+        };
+      };
+    };
+  };
+  list_container_keys: {
+    parameters: {
+      query?: {
+        after?: string;
+      };
+      path: {
+        id: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ContainerKeyPage"];
+        };
+      };
+    };
+  };
+  get_group: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["UserGroup"];
+        };
+      };
+    };
+  };
+  delete_group: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  add_group_member: {
+    parameters: {
+      query: {
+        group: string;
+        user: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  remove_group_member: {
+    parameters: {
+      query: {
+        group: string;
+        user: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  list_groups: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_UserGroupSummary"];
+        };
+      };
+    };
+  };
+  get_managers: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Managers"];
+        };
+      };
+    };
+  };
+  list_datanodes: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Datanode"];
+        };
+      };
+    };
+  };
+  get_datanode: {
+    parameters: {
+      query?: never;
+      path: {
+        id: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Datanode"];
+        };
+      };
+    };
+  };
+  list_datanode_disks: {
+    parameters: {
+      query?: never;
+      path: {
+        id: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["DatanodeDisks"];
+        };
+      };
+    };
+  };
+  set_datanode_state: {
+    parameters: {
+      query?: never;
+      path: {
+        id: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NodeStateChange"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Datanode"];
+        };
+      };
+    };
+  };
+  check_datanode_stop: {
+    parameters: {
+      query?: {
+        host?: boolean;
+      };
+      path: {
+        id: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["StopVerdict"];
+        };
+      };
+    };
+  };
+  list_identity_policies: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_IdentityPolicy"];
+        };
+      };
+    };
+  };
+  create_identity_policy: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewIdentityPolicy"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["IdentityPolicy"];
+        };
+      };
+    };
+  };
+  get_identity_policy: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["IdentityPolicy"];
+        };
+      };
+    };
+  };
+  update_identity_policy: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["IdentityPolicyChange"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["IdentityPolicy"];
+        };
+      };
+    };
+  };
+  delete_identity_policy: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  list_policy_attachments: {
+    parameters: {
+      query: {
+        name: string;
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_PolicyAttachment"];
+        };
+      };
+    };
+  };
+  attach_policy: {
+    parameters: {
+      query: {
+        policy: string;
+        kind: "user" | "group";
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  detach_policy: {
+    parameters: {
+      query: {
+        policy: string;
+        kind: "user" | "group";
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  get_session: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Session"];
+        };
+      };
+    };
+  };
+  log_in: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["LoginRequest"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Login"];
+        };
+      };
+    };
+  };
+  log_out: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  finish_oidc_login: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["OidcFinish"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Login"];
+        };
+      };
+    };
+  };
+  start_oidc_login: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["OidcStart"];
+        };
+      };
+    };
+  };
+  get_login_options: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["LoginOptions"];
+        };
+      };
+    };
+  };
+  list_tenants: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Tenant"];
+        };
+      };
+    };
+  };
+  create_tenant: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewTenant"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Tenant"];
+        };
+      };
+    };
+  };
+  delete_tenant: {
+    parameters: {
+      query?: never;
+      path: {
+        tenant: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  list_tenant_users: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        tenant: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_TenantUser"];
+        };
+      };
+    };
+  };
+  set_tenant_role: {
+    parameters: {
+      query: {
+        user: string;
+      };
+      path: {
+        tenant: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["TenantRoleChange"];
+      };
+    };
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  add_tenant_user: {
+    parameters: {
+      query?: never;
+      path: {
+        tenant: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewTenantUser"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["NewAccessKey"];
+        };
+      };
+    };
+  };
+  remove_tenant_user: {
+    parameters: {
+      query: {
+        user: string;
+      };
+      path: {
+        tenant: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  get_usage: {
+    parameters: {
+      query?: {
+        volume?: string;
+        bucket?: string;
+        limit?: number;
+        prefix?: string;
+        by?: "bytes" | "keys";
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Usage"];
+        };
+      };
+    };
+  };
+  get_small_files: {
+    parameters: {
+      query?: {
+        volume?: string;
+        bucket?: string;
+        limit?: number;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["SmallFiles"];
+        };
+      };
+    };
+  };
+  get_user: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["User"];
+        };
+      };
+    };
+  };
+  delete_user: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  list_users: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_User"];
+        };
+      };
+    };
+  };
+  create_user: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewUser"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["NewAccessKey"];
+        };
+      };
+    };
+  };
+  list_volumes: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Volume"];
+        };
+      };
+    };
+  };
+  create_volume: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewVolume"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Volume"];
+        };
+      };
+    };
+  };
+  delete_volume: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  update_volume: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["VolumeChange"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Volume"];
+        };
+      };
+    };
+  };
+  list_buckets: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        volume: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Bucket"];
+        };
+      };
+    };
+  };
+  create_bucket: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewBucket"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Bucket"];
+        };
+      };
+    };
+  };
+  get_bucket: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Bucket"];
+        };
+      };
+    };
+  };
+  delete_bucket: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  update_bucket: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["BucketChange"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Bucket"];
+        };
+      };
+    };
+  };
+  get_bucket_encryption: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["BucketEncryption"];
+        };
+      };
+    };
+  };
+  set_bucket_encryption: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["BucketEncryption"];
+      };
+    };
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  list_lifecycle_rules: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["LifecycleRules"];
+        };
+      };
+    };
+  };
+  replace_lifecycle_rule: {
+    parameters: {
+      query: {
+        id: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["LifecycleRule"];
+      };
+    };
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  add_lifecycle_rule: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["LifecycleRule"];
+      };
+    };
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  delete_lifecycle_rule: {
+    parameters: {
+      query: {
+        id: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  get_object: {
+    parameters: {
+      query: {
+        key: string;
+        versionId?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ObjectDetails"];
+        };
+      };
+    };
+  };
+  download_object: {
+    parameters: {
+      query: {
+        key: string;
+        versionId?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/octet-stream": components["schemas"]["ObjectData"];
+        };
+      };
+      206: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/octet-stream": components["schemas"]["ObjectData"];
+        };
+      };
+    };
+  };
+  preview_object: {
+    parameters: {
+      query: {
+        key: string;
+        versionId?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "image/*": components["schemas"]["ObjectData"];
+          "text/plain": string;
+        };
+      };
+    };
+  };
+  restore_object_version: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["ObjectVersion"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ObjectWritten"];
+        };
+      };
+    };
+  };
+  share_object: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewShareLink"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ShareLink"];
+        };
+      };
+    };
+  };
+  upload_object: {
+    parameters: {
+      query: {
+        key: string;
+        contentType?: string;
+        overwrite?: boolean;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/octet-stream": components["schemas"]["ObjectData"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ObjectWritten"];
+        };
+      };
+    };
+  };
+  list_objects: {
+    parameters: {
+      query?: {
+        prefix?: string;
+        recursive?: boolean;
+        versions?: boolean;
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_ObjectEntry"];
+        };
+      };
+    };
+  };
+  delete_objects: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["DeleteTargets"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["DeleteResult"];
+        };
+      };
+    };
+  };
+  delete_folder: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["DeleteFolder"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["DeleteResult"];
+        };
+      };
+    };
+  };
+  find_objects: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["ObjectKeys"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ObjectKeys"];
+        };
+      };
+    };
+  };
+  get_bucket_policy: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["BucketPolicy"];
+        };
+      };
+    };
+  };
+  set_bucket_policy: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["BucketPolicy"];
+      };
+    };
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  delete_bucket_policy: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  get_public_access_block: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["PublicAccessBlock"];
+        };
+      };
+    };
+  };
+  set_public_access_block: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["PublicAccessBlock"];
+      };
+    };
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  set_bucket_replication: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["BucketReplication"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Bucket"];
+        };
+      };
+    };
+  };
+  list_snapshots: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_Snapshot"];
+        };
+      };
+    };
+  };
+  create_snapshot: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["SnapshotName"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Snapshot"];
+        };
+      };
+    };
+  };
+  delete_snapshot: {
+    parameters: {
+      query: {
+        name: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  diff_snapshots: {
+    parameters: {
+      query: {
+        from: string;
+        to?: string;
+        limit?: number;
+        after?: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_SnapshotChange"];
+        };
+      };
+    };
+  };
+  start_upload: {
+    parameters: {
+      query?: never;
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["NewUpload"];
+      };
+    };
+    responses: {
+      201: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["StartedUpload"];
+        };
+      };
+    };
+  };
+  abort_upload: {
+    parameters: {
+      query: {
+        key: string;
+        uploadId: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody?: never;
+    responses: {
+      204: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content?: never;
+      };
+    };
+  };
+  complete_upload: {
+    parameters: {
+      query: {
+        key: string;
+        uploadId: string;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/json": components["schemas"]["UploadCompletion"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ObjectWritten"];
+        };
+      };
+    };
+  };
+  upload_part: {
+    parameters: {
+      query: {
+        key: string;
+        uploadId: string;
+        number: number;
+      };
+      path: {
+        volume: string;
+        bucket: string;
+      };
+    };
+    requestBody: {
+      content: {
+        "application/octet-stream": components["schemas"]["ObjectData"];
+      };
+    };
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["UploadedPart"];
+        };
+      };
+    };
+  };
 }

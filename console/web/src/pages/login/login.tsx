@@ -24,7 +24,7 @@ function LoginFrame({ children }: { children: ComponentChildren }) {
 }
 
 async function startOidc() {
-  const { url, flow } = await api.post("/session/oidc/start", { body: {} });
+  const { url, flow } = await api.post("/session/oidc/start");
   sessionStorage.setItem(FLOW_KEY, flow);
   sessionStorage.setItem(RETURN_KEY, location.href);
   location.assign(url);
