@@ -8,6 +8,11 @@ import type { Schema } from "./api/client";
 import { OverviewPage } from "./pages/overview/overview";
 
 // Buckets
+import { BrowserPage } from "./pages/buckets/browser";
+import { BucketsPage } from "./pages/buckets/buckets";
+import { BucketSettingsPage } from "./pages/buckets/settings";
+import { SnapshotsPage } from "./pages/buckets/snapshots";
+import { VolumesPage } from "./pages/buckets/volumes";
 
 // Usage
 import { UsagePage } from "./pages/usage/usage";
@@ -46,6 +51,11 @@ export const ROUTES: Route[] = [
   { path: "/", page: OverviewPage, allow: admins, nav: { label: "Overview", icon: icons.Gauge } },
 
   // Buckets
+  { path: "/buckets", page: BucketsPage, nav: { label: "Buckets", icon: icons.Archive, group: "Storage" } },
+  { path: "/buckets/:volume/:bucket", page: BrowserPage },
+  { path: "/buckets/:volume/:bucket/settings", page: BucketSettingsPage },
+  { path: "/buckets/:volume/:bucket/snapshots", page: SnapshotsPage },
+  { path: "/volumes", page: VolumesPage, nav: { label: "Volumes", icon: icons.Layers, group: "Storage" } },
 
   // Usage
   { path: "/usage", page: UsagePage, nav: { label: "Usage", icon: icons.ChartPie, group: "Storage" } },

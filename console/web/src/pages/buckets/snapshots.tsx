@@ -1,0 +1,133 @@
+import { Camera, Equal, GitCompareArrows, Plus, Trash2 } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { api, Badge, Button, Card, confirm, Empty, formatEnum, FormDialog, Modal, Name, openDialog } from "../../kit";
+import { PagedTable, Select, TextField, Time, useGet, usePaged, visible, type Schema } from "../../kit";
+import { addressOf, browserHref, BucketPage, type Address } from "./common";
+
+const SNAPSHOTS = "/volumes/{volume}/buckets/{bucket}/snapshots";
+const TONES = { created: "good", deleted: "danger", modified: "warning", renamed: "info" } as const;
+
+type Snapshot = Schema["Snapshot"];
+
+function CreateSnapshot({ path, onClose }: { path: Address; onClose: () => void }) {
+  const [name, setName] = useState(() => new Date().toISOString().slice(0, 19).replace("T", "-").replaceAll(":", ""));
+  const submit = () => api.post(SNAPSHOTS, { path, body: { name } });
+  const hint = "The snapshot keeps the bucket's current objects until you delete it.";
+  return (
+    <FormDialog title="Create snapshot" submit="Create" onSubmit={submit} onClose={onClose}>
+      <TextField label="Name" required hint={hint} value={name} onChange={setName} />
+    </FormDialog>
+  );
+}
+
+function Changes({ path, from, onClose }: { path: Address; from: Snapshot; onClose: () => void }) {
+  const [to, setTo] = useState("");
+  const all = useGet(SNAPSHOTS, { path, query: { limit: 1000 } }, { every: 0 }).data?.items ?? [];
+  const later = all.filter(({ name, created }) => name !== from.name && created >= from.created);
+  const options = later.map(({ name }) => [name, visible(name)] as const);
+  // A diff costs the OM as much work as there are changes, so it is not refreshed.
+  const changes = usePaged(`${SNAPSHOTS}/diff`, { path, query: { from: from.name, to } }, { every: 0 });
+  return (
+    <Modal wide title={`Changes since ${from.name}`} onClose={onClose}>
+      <Select
+        label="Compare with"
+        value={to}
+        onChange={setTo}
+        options={[["", "The bucket as it is now"], ...options]}
+      />
+      <Card flush>
+        <PagedTable
+          label="Changes"
+          list={changes}
+          rowKey={(change) => `${change.kind} ${change.path}`}
+          empty={<Empty icon={Equal} title="Nothing has changed" />}
+          columns={[
+            {
+              header: "Path",
+              cell: ({ path, newPath }) => (
+                <>
+                  <Name value={path || "/"} />
+                  {newPath && (
+                    <>
+                      {" → "}
+                      <Name value={newPath} />
+                    </>
+                  )}
+                </>
+              ),
+            },
+            { header: "Change", cell: ({ kind }) => <Badge tone={TONES[kind]}>{formatEnum(kind)}</Badge> },
+          ]}
+        />
+      </Card>
+    </Modal>
+  );
+}
+
+function SnapshotActions({ path, snapshot }: { path: Address; snapshot: Snapshot }) {
+  const { name } = snapshot;
+  const compare = () => openDialog((close) => <Changes path={path} from={snapshot} onClose={close} />);
+  const remove = () =>
+    confirm({
+      title: `Delete snapshot ${name}?`,
+      body: "Objects that were deleted or overwritten since, and that no other snapshot holds, are lost for good.",
+      submit: "Delete snapshot",
+      onSubmit: () => api.delete(SNAPSHOTS, { path, query: { name } }),
+    });
+  return (
+    <div class="row">
+      <Button small icon={GitCompareArrows} label={`Changes since ${visible(name)}`} onClick={compare}>
+        Changes
+      </Button>
+      <Button small variant="ghost" icon={Trash2} label={`Delete ${visible(name)}`} onClick={remove} />
+    </div>
+  );
+}
+
+function Snapshots({ path }: { path: Address }) {
+  const snapshots = usePaged(SNAPSHOTS, { path });
+  const create = (
+    <Button
+      variant="primary"
+      icon={Plus}
+      onClick={() => openDialog((close) => <CreateSnapshot path={path} onClose={close} />)}
+    >
+      Create snapshot
+    </Button>
+  );
+  return (
+    <Card flush title="Snapshots" description="Read-only images of the whole bucket." actions={create}>
+      <PagedTable
+        label="Snapshots"
+        list={snapshots}
+        rowKey={(snapshot) => snapshot.name}
+        empty={
+          <Empty icon={Camera} title="No snapshots yet">
+            A snapshot is instant, and uses space only as the bucket changes.
+          </Empty>
+        }
+        columns={[
+          {
+            header: "Name",
+            cell: ({ name }) => (
+              <a class="link entry" href={browserHref(path, `.snapshot/${name}/`)}>
+                <Camera />
+                <Name value={name} />
+              </a>
+            ),
+          },
+          { header: "Created", cell: ({ created }) => <Time value={created} exact /> },
+          {
+            header: "Actions",
+            kind: "actions",
+            cell: (snapshot) => <SnapshotActions path={path} snapshot={snapshot} />,
+          },
+        ]}
+      />
+    </Card>
+  );
+}
+
+export function SnapshotsPage() {
+  return <BucketPage tab="Snapshots">{(bucket) => <Snapshots path={addressOf(bucket)} />}</BucketPage>;
+}
