@@ -215,6 +215,19 @@ GATEWAYS: Sections = {
             p99("WebHDFS latency", "ozone_fs_webhdfs_seconds", "op"),
         ],
     ],
+    "Console and admin API": [
+        [
+            chart("Requests by result", "reqps", {"{{result}}": rate("ozone_console_requests_total", "result")}),
+            chart(
+                "Failed logins",
+                "ops",
+                {
+                    "wrong credential": rate("ozone_console_login_failures_total"),
+                    "throttled": rate("ozone_console_logins_throttled_total"),
+                },
+            ),
+        ],
+    ],
     "Limits and recovery": [
         [
             chart(
@@ -244,7 +257,7 @@ GATEWAYS: Sections = {
             ),
         ],
     ],
-    "Processes": [resources("ozone_s3g_connections or ozone_fs_memory_waits_total")],
+    "Processes": [resources("ozone_client_hedged_reads_total")],
 }
 
 MEMBER = "{{group}} {{instance}}"

@@ -181,7 +181,7 @@ class Deployment:
         if len(self.managers) > 1:
             for host in self.managers:
                 host.certificates.mkdir(exist_ok=True)
-                (self.first.certificates / f"scm-{host.address}-9860").rename(host.certificates / "scm")
+                shutil.move(self.first.certificates / f"scm-{host.address}-9860", host.certificates / "scm")
         return output
 
     def init_shared_secret(self) -> None:
