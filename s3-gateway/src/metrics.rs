@@ -43,6 +43,8 @@ impl Metrics {
     pub fn record(&self, op: Option<Op>, status: StatusCode, seconds: f64) {
         let op_metrics = op.and_then(|op| self.ops.get(op as usize)).unwrap_or(&self.unrouted);
         let result = match status.as_u16() {
+            // Any client can ask for an operation that is not implemented, which must not look like an outage.
+            501 => 1,
             500.. => 2,
             400.. => 1,
             _ => 0,

@@ -9,6 +9,7 @@ import math
 import os
 import random
 import re
+import ssl
 import tempfile
 import urllib.error
 import urllib.request
@@ -18,7 +19,7 @@ from pathlib import Path
 
 from backups import extend_settings, report
 from hdfs_writers import NameNode, RemoteError
-from hosts import CERTIFICATES, HTTP, Deployment, Host, deploy, loopback_hosts, run
+from hosts import CERTIFICATES, Deployment, Host, deploy, loopback_hosts, run
 from prometheus import Prometheus, eventually, scrape
 from shipped import catalog, dashboards, load, metrics_in, promtool, queries, rules
 from unprivileged import WORK
@@ -50,7 +51,8 @@ def start(cluster: Deployment, root: Path) -> None:
         extend_settings(host, "datanode", 'reserved = "16MiB"')
         extend_settings(host, "backup", f'target = "{backups}"\nkey_file = "{key_file}"')
     files = ["-keyout", first.directory / "https.key", "-out", first.directory / "https.pem"]
-    run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "90", "-subj", "/CN=gateway", *files])
+    name = ["-subj", "/CN=gateway", "-addext", f"subjectAltName=IP:{first.address}"]
+    run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "90", *name, *files])
     for section in ("s3", "fs", "console"):
         extend_settings(first, section, 'tls_certificate = "https.pem"\ntls_key = "https.key"')
     extend_settings(first, "fs", f'tls_bind = "{first.address}:14001"\nsimple_auth_networks = ["127.0.0.0/8"]')
@@ -62,16 +64,8 @@ def start(cluster: Deployment, root: Path) -> None:
     cluster.wait_until_ready()
 
 
-def request(method: str, url: str, body: bytes | None = None) -> tuple[int, bytes]:
-    try:
-        with HTTP.open(urllib.request.Request(url, body, method=method), timeout=30) as response:
-            return response.status, response.read()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read()
-
-
 class Load:
-    """Requests over S3, WebHDFS and HDFS."""
+    """Requests over S3, WebHDFS and HDFS, and to the console."""
 
     def __init__(self, cluster: Deployment) -> None:
         self.address = cluster.first.address
@@ -79,9 +73,19 @@ class Load:
         self.s3.create_bucket(Bucket="objects")
         cluster.admin("sh bucket setquota /s3v/objects --space-quota 1GB --namespace-quota 1000")
         self.namenode = NameNode(f"{self.address}:8020", "monitoring")
+        trust = ssl.create_default_context(cafile=cluster.first.directory / "https.pem")
+        https = urllib.request.HTTPSHandler(context=trust)
+        self.http = urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
+
+    def request(self, method: str, url: str, body: bytes | None = None) -> tuple[int, bytes]:
+        try:
+            with self.http.open(urllib.request.Request(url, body, method=method), timeout=30) as response:
+                return response.status, response.read()
+        except urllib.error.HTTPError as error:
+            return error.code, error.read()
 
     def webhdfs(self, method: str, path: str, query: str, body: bytes | None = None) -> tuple[int, bytes]:
-        return request(method, f"http://{self.address}:14000/webhdfs/v1{path}?user.name=ozone&{query}", body)
+        return self.request(method, f"http://{self.address}:14000/webhdfs/v1{path}?user.name=ozone&{query}", body)
 
     def run(self) -> None:
         self.s3.put_object(Bucket="objects", Key="key", Body=BODY)
@@ -89,17 +93,25 @@ class Load:
         assert self.webhdfs("PUT", "/file", "op=CREATE&data=true&overwrite=true", BODY)[0] == 201
         assert self.webhdfs("GET", "/file", "op=OPEN") == (200, BODY)
         assert self.namenode.length("/file") == len(BODY)
+        assert self.request("GET", f"https://{self.address}:9888/")[0] == 200
 
     def run_with_new_names(self) -> None:
         """Sends failing requests in which everything that a client chooses is new."""
         name = f"chosen{random.getrandbits(64)}"
-        assert request("GET", f"http://{self.address}:9878/{name}/{name}?{name}")[0] == 403
+        console = f"https://{self.address}:9888/api/v1"
+        for method in ("GET", name.upper()):
+            for url in (f"http://{self.address}:9878/{name}/{name}", f"{console}/{name}", f"{console}/buckets/{name}"):
+                status, body = self.request(method, url)
+                assert 400 <= status < 500 or status == 501, (method, url, status, body)
+        assert self.request(name.upper(), f"{console}/session")[0] == 405
         assert self.webhdfs("GET", f"/{name}", f"op={name}")[0] == 400
         assert self.webhdfs("GET", f"/{name}", "op=GETFILESTATUS")[0] == 404
         try:
             self.namenode.call(name, {})
         except RemoteError as error:
             assert "Unknown method" in str(error)
+        else:
+            raise AssertionError("an unknown method has succeeded")
 
 
 def pages(cluster: Deployment) -> Iterator[tuple[str, str]]:
@@ -148,6 +160,7 @@ def check_values(cluster: Deployment, prometheus: Prometheus) -> None:
     for metric, days, count in (("https_certificate", 90, 3), ("node_certificate", 30, 12)):
         remaining = prometheus.values(f"round((ozone_{metric}_expiry_timestamp_seconds - time()) / 86400)")
         assert remaining == [days] * count, (metric, remaining)
+    assert prometheus.values('sum(ozone_s3g_requests_total{result="server_error"})') == [0]
     version = re.search(r"\d+\.\d+\.\d+", cluster.admin("--version"))
     assert version and prometheus.values(f'count(ozone_build_info{{version=~"{version[0]}.*"}})') == [12]
 

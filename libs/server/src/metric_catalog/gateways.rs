@@ -3,8 +3,11 @@
 use super::{Metric, counter, gauge, histogram};
 
 pub(super) const S3_GATEWAY: &[Metric] = &[
-    counter("ozone_s3g_requests_total", "S3 requests, with the result `ok`, `client_error` or `server_error`.")
-        .by(&["op", "result"]),
+    counter(
+        "ozone_s3g_requests_total",
+        "S3 requests, with the result `ok`, `client_error` (status 4xx or 501) or `server_error`.",
+    )
+    .by(&["op", "result"]),
     histogram("ozone_s3g_request_seconds", "Duration of S3 requests.").by(&["op"]),
     counter("ozone_s3g_requests_refused_total", "Requests rejected with `SlowDown` because too many were in progress."),
     gauge("ozone_s3g_connections", "Open client connections."),
