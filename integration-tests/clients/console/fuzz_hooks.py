@@ -27,6 +27,9 @@ def before_call(_context: Any, case: schemathesis.Case, _options: Any) -> None:
     # The API itself refuses to revoke the key of the request, or to delete its user.
     case.headers.update(basic(*ADMIN))
     path, turn = case.operation.path, next(turns) % 4
+    # A datanode that left service would make later uploads fail.
+    if path == "/nodes/{id}/state" and isinstance(case.body, dict) and "state" in case.body:
+        case.body["state"] = "IN_SERVICE"
     if turn == 0 or case.method == "DELETE" and path in KEPT:
         return
     # Three of four requests have an existing path, and one of them also existing names in its query and body.
@@ -35,9 +38,5 @@ def before_call(_context: Any, case: schemathesis.Case, _options: Any) -> None:
             values.update({name: EXISTING[name] for name in values if name in EXISTING})
     if "uploadId" in case.query and turn == 1:
         case.query["key"] = "2026/film.mp4"
-    # A datanode that left service would make later uploads fail.
-    leaves_service = path.endswith("/state") and not (
-        isinstance(case.body, dict) and case.body.get("state") == "IN_SERVICE"
-    )
-    if path.startswith("/nodes/") and not leaves_service:
+    if path.startswith("/nodes/"):
         case.path_parameters["id"] = os.environ["FUZZ_NODE"]

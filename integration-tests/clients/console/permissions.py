@@ -12,6 +12,9 @@ from api import ADMIN, BUCKET, CONTENT, basic, call, create_examples, create_use
 PUBLIC = {"POST /session", "GET /session/options", "POST /session/oidc/start", "POST /session/oidc/finish"}
 # These concern only the caller, so their examples name nothing of the other user.
 OWN = {"GET /session", "DELETE /session", "GET /volumes", "GET /volumes/{volume}/buckets"}
+OWN |= {"GET /usage", "GET /usage/small-files"}
+# As in S3, every user may create a bucket, and so learns that a name is taken.
+CREATE_BUCKET = "POST /volumes/{volume}/buckets"
 PRIVATE_WORDS = [b"photos", b"beach", b"analysts", b"acme", b"bob", CONTENT]
 
 document = call("GET", "/openapi.json", {}, expect=200).json()
@@ -75,7 +78,7 @@ for name, method, url, body, operation in operations:
         cases.append(("without the CSRF token", {"Cookie": admin["Cookie"]}, 403))
         cases.append(("with another's CSRF token", {**stranger, "Cookie": admin["Cookie"]}, 403))
     if name not in PUBLIC | OWN:
-        cases.append(("as a stranger", stranger, 403))
+        cases.append(("as a stranger", stranger, 409 if name == CREATE_BUCKET else 403))
     for case, headers, status in cases:
         response = fetch(method, url, headers, body)
         if response.status != status or set(response.json()) != {"code", "message", "requestId"}:
@@ -87,6 +90,8 @@ for name, method, url, body, operation in operations:
         if response.status != 200 or any(word in response.body for word in PRIVATE_WORDS):
             failures.append(f"{name} as a stranger: {response.status} {response.body!r}")
 assert not failures, "\n".join(failures)
+for path in ("/usage", "/usage/small-files"):
+    call("GET", f"{path}?volume=s3v&bucket=photos", stranger, expect=403)
 
 assert call("GET", f"{BUCKET}/object/download?key=2026/beach.jpg", basic(*ADMIN), expect=200).body == CONTENT
 print(f"{len(operations)} operations refuse callers without permission")

@@ -57,13 +57,13 @@ def revocation_ends_sessions() -> None:
     session = log_in(*key)
     denied = call("GET", "/nodes", session, expect=403)
     assert_audited(denied.json()["requestId"], "op=ADMIN_REQUEST", "user=carol", "decision=deny")
-    ozone("s3", "revokesecret", "--user", "carol", "--yes")
+    ozone("s3", "revokesecret", "--user", "carol")
     for headers in (session, basic(*key)):
         call("GET", "/volumes", headers, expect=401)
 
 
 def session_policy_restricts_an_admin() -> None:
-    sts = boto3.client("sts", endpoint_url=os.environ["OZONE_S3_ENDPOINT"])
+    sts = boto3.client("sts", endpoint_url=os.environ["OZONE_S3_ENDPOINT"], region_name=os.environ["AWS_REGION"])
 
     def assume(**options: str) -> list[str]:
         issued = sts.assume_role(RoleArn="arn:aws:iam:::role/any", RoleSessionName="test", **options)["Credentials"]
