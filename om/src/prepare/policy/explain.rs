@@ -165,9 +165,9 @@ impl Probe<'_> {
             A::ListBucketMultipartUploads => {
                 (Op::ListUploads(om::ListUploads { bucket, prefix: key, ..Default::default() }), listing)
             }
-            A::GetBucketPolicy | A::GetBucketAcl | A::GetLifecycleConfiguration => {
-                (self.get_setting(SettingKind::Policy), Target::Bucket)
-            }
+            A::GetBucketPolicy => (self.get_setting(SettingKind::Policy), Target::Bucket),
+            A::GetBucketAcl => (self.get_setting(SettingKind::Acl), Target::Bucket),
+            A::GetLifecycleConfiguration => (self.get_setting(SettingKind::Lifecycle), Target::Bucket),
             A::PutBucketPolicy | A::DeleteBucketPolicy | A::PutLifecycleConfiguration | A::PutBucketVersioning => {
                 (Op::PutSetting(om::PutSetting { address: bucket, ..Default::default() }), Target::Bucket)
             }
@@ -219,6 +219,9 @@ impl Probe<'_> {
         let has_native_rules = self.settings.acl_enabled || bucket.is_some_and(BucketRow::is_shared);
         match (*verdict, explanation.decision) {
             (Verdict::Allowed, Decision::Allowed(reason)) => {
+                // The gateway returns a bucket's ACL from its cache, without a call in the user's name.
+                let is_cached = matches!(op, Op::GetSetting(get) if get.kind() == SettingKind::Acl);
+                let required = if is_cached { &[][..] } else { required };
                 let caller = Caller { gateway_authorized: true, ..self.caller.clone() };
                 let outcome = self.check_native(&caller, required)?;
                 Ok(if outcome.allowed { Outcome::new(true, self.allowing_rule(reason, bucket)) } else { outcome })
