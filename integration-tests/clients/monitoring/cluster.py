@@ -100,7 +100,7 @@ class Load:
         name = f"chosen{random.getrandbits(64)}"
         console = f"https://{self.address}:9888/api/v1"
         for method in ("GET", name.upper()):
-            for url in (f"http://{self.address}:9878/{name}/{name}", f"{console}/{name}", f"{console}/buckets/{name}"):
+            for url in (f"http://{self.address}:9878/{name}/{name}", f"{console}/{name}", f"{console}/status"):
                 status, body = self.request(method, url)
                 assert 400 <= status < 500 or status == 501, (method, url, status, body)
         assert self.request(name.upper(), f"{console}/session")[0] == 405
