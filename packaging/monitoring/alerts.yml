@@ -43,7 +43,7 @@ groups:
           summary: "{{ $value }} containers may have lost data, because their datanodes started on older state."
           runbook_url: docs/operations/troubleshooting.md#a-role-started-on-older-state
       - alert: OzoneCorruptBlocks
-        expr: increase(ozone_datanode_corrupt_blocks_total[1h]) > 0
+        expr: increase(ozone_datanode_replicas_quarantined_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: Datanode {{ $labels.instance }} has found corrupt blocks.

@@ -81,8 +81,8 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'ozone_datanode_corrupt_blocks_total{cluster="a",instance="h1"}', values: 0x4 1x70}
-      - {series: 'ozone_datanode_corrupt_blocks_total{cluster="b",instance="h2"}', values: 7x70}
+      - {series: 'ozone_datanode_replicas_quarantined_total{cluster="a",instance="h1"}', values: 0x4 1x70}
+      - {series: 'ozone_datanode_replicas_quarantined_total{cluster="b",instance="h2"}', values: 7x70}
     alert_rule_test:
       - {alertname: OzoneCorruptBlocks, eval_time: 70m, exp_alerts: []}
       - alertname: OzoneCorruptBlocks
