@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from hosts import ENVIRONMENT, Host, deploy, loopback_hosts, wait_for
+from hosts import ENVIRONMENT, Host, deploy, loopback_hosts, run, wait_for
 from servers import SETTINGS, servers
 
 HOSTILE = 'a\n{"level":"ERROR"}\u2028\x1b[2J\\"'
@@ -67,7 +67,8 @@ def default_audit_files(root: Path) -> None:
         host, audit = cluster.first, cluster.first.directory / "audit"
         cluster.init_shared_secret()
         cluster.found("scm")
-        start_with_defaults(host, "om", "--bootstrap")
+        run(host.role("om", "--init"))
+        start_with_defaults(host, "om")
         start_with_defaults(host, "s3g")
         assert "no place for an audit file" in host.log("s3g")
         cluster.admin("sh volume create /to-file")

@@ -17,7 +17,7 @@ from recovery import lost_quorum, rebuild_scm, rebuild_with_new_root, restore_an
 from restarts import restarts
 from servers import bootstrap_secret, expired_host, first_put, init_and_join, shared_secret, standalone
 from site_pki import site_pki
-from typed_grpc import typed_services, typed_services_without_certificates
+from typed_grpc import typed_followers, typed_services, typed_services_without_certificates
 from unprivileged import WORK
 
 WHOLE_HOSTS = (first_put, init_and_join, standalone, bootstrap_secret, expired_host, shared_secret)
@@ -27,7 +27,7 @@ SCENARIOS = {scenario.__name__: scenario for scenario in WHOLE_HOSTS + SEPARATE_
 SCENARIOS |= {scenario.__name__: scenario for scenario in (declarations, development_cluster)}
 SCENARIOS |= {scenario.__name__: scenario for scenario in (disks, nodes)}
 SCENARIOS |= {scenario.__name__: scenario for scenario in (typed_services, typed_services_without_certificates)}
-SCENARIOS |= {scenario.__name__: scenario for scenario in (json_logs, default_audit_files)}
+SCENARIOS |= {scenario.__name__: scenario for scenario in (typed_followers, json_logs, default_audit_files)}
 RECOVERIES = (lost_quorum, rebuild_scm, rebuild_with_new_root, restore_older_scm, restore_and_release)
 SCENARIOS |= {scenario.__name__: scenario for scenario in RECOVERIES}
 

@@ -11,7 +11,18 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from hosts import ENVIRONMENT, SHARED_SECRET, Deployment, Host, aws_client, deploy, loopback_hosts, run, wait_for
+from hosts import (
+    CERTIFICATES,
+    ENVIRONMENT,
+    SHARED_SECRET,
+    Deployment,
+    Host,
+    aws_client,
+    deploy,
+    loopback_hosts,
+    run,
+    wait_for,
+)
 
 SERVICES = {"om": "ozone.om.v1.OzoneManager", "scm": "ozone.scm.v1.StorageContainerManager"}
 PORTS = {"om": 9862, "scm": 9860}
@@ -73,12 +84,6 @@ def stranger(cluster: Deployment, host: Host, role: str) -> Caller:
     return Caller(host, role, (f"-cacert={roots}", f"-authority={role}.ozone.internal"))
 
 
-def leader_and_follower(cluster: Deployment, role: str) -> tuple[Caller, Caller]:
-    members = [stranger(cluster, host, role) for host in cluster.managers]
-    leader = wait_for(f"an {role} leads", lambda: next((one for one in members if one.is_serving("leader")), None))
-    return leader, next(one for one in members if one != leader)
-
-
 def assert_audited(caller: Caller, *fields: str) -> None:
     path = caller.host.directory / f"{caller.role}.audit"
     wait_for(
@@ -88,23 +93,18 @@ def assert_audited(caller: Caller, *fields: str) -> None:
 
 
 def typed_services(root: Path) -> None:
-    with deploy(loopback_hosts(root, 3), managers=3) as cluster:
-        cluster.configure('certificates = "certificates"')
+    with deploy(loopback_hosts(root, 1), managers=1) as cluster:
+        cluster.configure(CERTIFICATES)
         cluster.init()
         cluster.start_with_tokens()
-        for role in SERVICES:
-            check_discovery(stranger(cluster, cluster.first, role))
-        om, follower = leader_and_follower(cluster, "om")
+        om, scm = (stranger(cluster, cluster.first, role) for role in SERVICES)
+        check_discovery(om)
+        check_discovery(scm)
         admin = om.with_certificate(cluster.first.certificates / "admin")
         check_namespace(cluster, admin)
         check_users(cluster, om, admin)
         check_retries(admin)
-        follower = follower.with_certificate(cluster.first.certificates / "admin")
-        assert follower.call("InfoVolume", volume="typed")["owner"] == "ozone"
-        leader = f"ozone-leader: {om.host.address}:9862"
-        follower.fails("CreateVolume", "Code: Unavailable", "ozone-error-code: NOT_LEADER", leader, volume="other")
-        check_scm(cluster)
-        check_shutdown(cluster)
+        check_scm(cluster, scm)
 
 
 def check_discovery(caller: Caller) -> None:
@@ -127,7 +127,7 @@ def check_namespace(cluster: Deployment, admin: Caller) -> None:
     assert_audited(admin, "user=ozone op=CREATE_VOLUME resource=/typed result=SUCCESS request_id=chosen-1 ")
     admin.call("CreateBucket", address={"volume": "typed", "bucket": "first"}, quotaNames=7)
     assert "first" in cluster.admin("sh bucket list /typed")
-    admin.fails("InfoVolume", "Code: NotFound", "ozone-error-code: VOLUME_NOT_FOUND", "ozone-retry: never", volume="no1")
+    admin.fails("InfoVolume", "Code: NotFound", "code: VOLUME_NOT_FOUND", "ozone-retry: never", volume="no1")
     admin.fails("CreateBucket", "Code: InvalidArgument")
     admin.fails("InfoVolume", "Code: InvalidArgument", volume="\n€" * 100_000)
     admin.fails("InfoVolume", "exceeds the maximum", volume="x" * (2 << 20))
@@ -192,30 +192,63 @@ def client_id() -> uuid.UUID:
     return uuid.UUID(f"{time.time_ns() // 1_000_000:012x}7{uuid.uuid4().hex[13:]}")
 
 
-def check_scm(cluster: Deployment) -> None:
-    certificate = cluster.first.certificates / "admin"
-    scm, follower = leader_and_follower(cluster, "scm")
-    admin = scm.with_certificate(certificate)
-    hosts = {node["address"]["host"] for node in admin.call("ListNodes")["nodes"]}
-    assert hosts == {host.address for host in cluster.hosts}
+def check_scm(cluster: Deployment, scm: Caller) -> None:
+    admin = scm.with_certificate(cluster.first.certificates / "admin")
+    assert [node["address"]["host"] for node in admin.call("ListNodes")["nodes"]] == [cluster.first.address]
     admin.call("SetReplicationManager", running=True)
     assert_audited(scm, "user=ozone op=START_REPLICATION_MANAGER", "result=SUCCESS request_id=grpc-")
     admin.sending("ozone-user: carol").fails("ExitSafeMode", "Code: PermissionDenied")
     scm.with_key("bob", "any").fails("ListNodes", "Code: Unauthenticated", "accepts no access keys")
-    follower.with_certificate(certificate).fails("ListNodes", f"ozone-leader: {scm.host.address}:9860")
 
 
-def check_shutdown(cluster: Deployment) -> None:
+def typed_followers(root: Path) -> None:
+    with deploy(loopback_hosts(root, 3), managers=3) as cluster:
+        cluster.configure(CERTIFICATES)
+        cluster.init()
+        cluster.found("scm")
+        cluster.found("om", OZONE_JOIN_TOKEN=cluster.token("om", "--uses 3"))
+        admin = cluster.first.certificates / "admin"
+        scms = [stranger(cluster, host, "scm").with_certificate(admin) for host in cluster.managers]
+        wait_for("the SCMs name their leader", lambda: call_all(scms, "ListNodes"))
+
+        oms = [stranger(cluster, host, "om").with_certificate(admin) for host in cluster.managers]
+        wait_for("all OMs are serving", lambda: all(om.is_serving("") for om in oms))
+        call = f"ozone-client-id: {client_id()}", "ozone-sequence: 1"
+        numbered = [om.sending(*call) for om in oms]
+        leader, created = wait_for("an OM leads", lambda: call_all(numbered, "CreateVolume", volume="one"))
+        wait_for("all OMs serve reads", lambda: all(om.attempt("InfoVolume", {"volume": "one"}).stdout for om in oms))
+        leader.host.kill("om")
+        numbered.remove(leader)
+        last, retried = wait_for("another OM leads", lambda: call_all(numbered, "CreateVolume", volume="one"))
+        assert retried == created
+        numbered.remove(last)
+        check_shutdown(last, numbered[0].host)
+
+
+def call_all(members: list[Caller], method: str, **request: Any) -> tuple[Caller, Any] | None:
+    """Returns the leader and its response if the other members name it. Returns None during an election."""
+    leader = next((member for member in members if member.is_serving("leader")), None)
+    if not leader:
+        return None
+    done = leader.attempt(method, request)
+    address = f"ozone-leader: {leader.host.address}:{PORTS[leader.role]}"
+    for follower in (member for member in members if member != leader):
+        refused = follower.attempt(method, request, "-v")
+        output = refused.stdout + refused.stderr
+        if not all(text in output for text in ("Code: Unavailable", "ozone-error-code: NOT_LEADER", address)):
+            return None
+    return (leader, json.loads(done.stdout)) if done.returncode == 0 else None
+
+
+def check_shutdown(last: Caller, other: Host) -> None:
     """A member without a quorum is not serving, and a watcher does not keep it from stopping."""
-    last = stranger(cluster, cluster.first, "om")
     with subprocess.Popen(last.command("grpc.health.v1.Health/Watch"), stdout=subprocess.PIPE, text=True) as watcher:
         assert watcher.stdout and any('"SERVING"' in line for line in watcher.stdout)
-        for host in cluster.managers[1:]:
-            host.kill("om")
+        other.kill("om")
         assert any('"NOT_SERVING"' in line for line in watcher.stdout)
-        cluster.first.processes["om"].terminate()
-        assert (watcher.wait(60), cluster.first.processes["om"].wait(60)) == (0, 0)
-    assert "have not ended their requests" not in cluster.first.log("om")
+        last.host.processes["om"].terminate()
+        assert (watcher.wait(60), last.host.processes["om"].wait(60)) == (0, 0)
+    assert "have not ended their requests" not in last.host.log("om")
 
 
 def typed_services_without_certificates(root: Path) -> None:
@@ -235,3 +268,24 @@ def typed_services_without_certificates(root: Path) -> None:
         om.sending("ozone-user: alice").fails("AddShard", "Code: PermissionDenied")
         om.fails("ListVolumes", "Code: Unauthenticated")
         om.with_key("alice", "any").fails("Status", "requires TLS")
+        check_malformed_requests(om)
+
+
+def check_malformed_requests(om: Caller) -> None:
+    """Sends what grpcurl cannot: bytes that are no request."""
+    curl = ["curl", "-sS", "--noproxy", "*", "-m60", "--http2-prior-knowledge", "-D-", "--data-binary", "@-"]
+    curl += ["-H", "content-type: application/grpc", "-H", "ozone-user: ozone"]
+    for method, body, status in [
+        ("InfoVolume", b"\0\0\0\0\2\x0a\x7f", 3),  # The field is longer than the message.
+        ("InfoVolume", b"\0\0\0\0\3\x0a\1\xff", 3),  # The string is not UTF-8.
+        ("Status", b"\0\0\0\x10\0" + b"\x0b" * 4096, 3),  # Groups are nested too deeply.
+        ("InfoVolume", b"\0\xff\xff\xff\xff", 11),
+        ("InfoVolume", b"\0\0\0\0\x09short", 13),
+        ("InfoVolume", b"\7\0\0\0\0", 13),
+        ("InfoVolume", b"", 13),
+        ("LookupSecret", b"", 12),
+    ]:
+        url = f"http://{om.host.address}:9862/{SERVICES['om']}/{method}"
+        done = subprocess.run([*curl, url], input=body, capture_output=True)
+        assert f"grpc-status: {status}\r".encode() in done.stdout, f"{body[:20]!r}: {done.stdout!r} {done.stderr!r}"
+    assert om.is_serving("")
