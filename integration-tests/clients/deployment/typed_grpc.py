@@ -147,7 +147,9 @@ def check_users(cluster: Deployment, om: Caller, admin: Caller) -> None:
     assert [(key["key"], key["length"]) for key in listed] == [(encode("cat"), "100000"), (encode("note"), "5")]
     # This request is larger than any that a stranger may send.
     alice.call("DeleteKeys", bucket=BUCKET, keys=[encode(f"{number:0200}") for number in range(1000)])
-    alice.call("ReleaseGrant", grant=alice.call("AcquireGrant", blocks=1, maxBlockLength=1024)["id"])
+    grant = alice.call("AcquireGrant", replication="RATIS/ONE", blocks=1, maxBlockLength=1024)["id"]
+    admin.fails("RenewGrant", "ozone-error-code: ", grant=grant)
+    assert alice.call("RenewGrant", grant=grant)["id"] == grant
 
     alice.fails("AddShard", "Code: PermissionDenied", "ozone-error-code: PERMISSION_DENIED")
     assert_audited(om, "user=alice op=ADD_SHARD", "decision=deny client=127.")
