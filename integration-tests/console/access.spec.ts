@@ -177,7 +177,9 @@ test("a user replaces her own key, and nobody removes her own last one", async (
 
 test("the attachments of a policy come in pages", async ({ cluster }) => {
   const call = <T>(request: `${string} /${string}`, body?: object) => callApi<T>(cluster, cluster.admin, request, body);
-  const document = JSON.stringify({ Statement: { Effect: "Allow", Action: "s3:GetObject", Resource: "arn:aws:s3:::x/*" } });
+  const document = JSON.stringify({
+    Statement: { Effect: "Allow", Action: "s3:GetObject", Resource: "arn:aws:s3:::x/*" },
+  });
   await call("POST /policies", { name: "access-paged", document });
   const expected = ["group:paged-1", "group:paged-2", "user:paged-1", "user:paged-2", "user:paged-3"];
   for (const [kind, name] of expected.map((identity) => identity.split(":"))) {
@@ -185,9 +187,11 @@ test("the attachments of a policy come in pages", async ({ cluster }) => {
   }
   for (const limit of [1, 2, 5]) {
     const found = [];
-    for (let after: string | null = "group:"; after !== null; ) {
+    for (let after: string | null = "group:"; after !== null;) {
       type Attachments = { items: { kind: string; name: string }[]; next: string | null };
-      const page: Attachments = (await call<Attachments>(`GET /policy/attachments?name=access-paged&limit=${limit}&after=${after}`)).json;
+      const page: Attachments = (
+        await call<Attachments>(`GET /policy/attachments?name=access-paged&limit=${limit}&after=${after}`)
+      ).json;
       found.push(...page.items.map(({ kind, name }) => `${kind}:${name}`));
       after = page.next;
     }

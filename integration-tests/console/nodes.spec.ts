@@ -58,29 +58,11 @@ const stateOf = async (cluster: Cluster, id: string) => (await datanodes(cluster
 const click = (page: Page, name: string) => page.getByRole("button", { name, exact: true }).last().click();
 const rows = (page: Page, name: string) => page.getByRole("table", { name }).locator("tbody tr");
 
-test.beforeAll(async ({ cluster }) => {
-  await cluster.s3("PUT", "stored");
-  for (const name of HOSTILE_NAMES) await cluster.s3("PUT", `stored/${name}`, { body: "x".repeat(100_000) });
-});
-
-test("datanodes are grouped by rack, and managers are listed", async ({ page, cluster, logIn, topology }) => {
+test.beforeAll(async ({ cluster, topology }) => {
   const nodes = await datanodes(cluster);
   writeFileSync(topology, nodes.map(({ id }, index) => `${id} /rack-${index % 2}\n`).join(""));
-  await logIn("/nodes");
-  for (const [index, node] of nodes.entries()) {
-    const row = rows(page, `Datanodes in /rack-${index % 2}`).filter({ hasText: node.address });
-    await expect(row).toContainText(new RegExp(`Healthy.*${node.version}`));
-  }
-  await expect(page.getByRole("group", { name: "In service" })).toContainText("4of 4 datanodes");
-  await checkPage(page, "nodes");
-  await page.getByLabel("Filter datanodes").fill("rack-1");
-  await expect(rows(page, "Datanodes in")).toHaveCount(2);
-
-  await page.getByRole("link", { name: "Managers" }).click();
-  for (const [role, title] of Object.entries({ om: "Ozone Manager", scm: "Storage Container Manager" })) {
-    await expect(rows(page, title)).toContainText([`${cluster.role(role).address}LeaderHealthy`]);
-  }
-  await checkPage(page, "managers");
+  await cluster.s3("PUT", "stored");
+  for (const name of HOSTILE_NAMES) await cluster.s3("PUT", `stored/${name}`, { body: "x".repeat(100_000) });
 });
 
 test("the balancer is planned, started and stopped", async ({ page, cluster, logIn }) => {
@@ -113,7 +95,9 @@ test("maintenance shows the safety check, and ends with a return to service", as
   await click(page, "Start maintenance");
   await expect(page.getByText("You can stop this datanode now")).toBeVisible();
   expect(await stateOf(cluster, node.id)).toBe("IN_MAINTENANCE");
-  const end = Date.parse((await page.getByRole("region", { name: "Details" }).locator("time").getAttribute("datetime")) ?? "");
+  const end = Date.parse(
+    (await page.getByRole("region", { name: "Details" }).locator("time").getAttribute("datetime")) ?? "",
+  );
   expect(Math.round((end - Date.now()) / 3600_000)).toBe(4);
   await click(page, "Return to service");
   await click(page, "Return to service");
@@ -136,6 +120,25 @@ test("bad requests change nothing", async ({ cluster }) => {
     expect((await callApi(cluster, cluster.admin, request, body)).status, request).toBe(status);
   }
   expect(await stateOf(cluster, node.id)).toBe("IN_SERVICE");
+});
+
+test("datanodes are grouped by rack, and managers are listed", async ({ page, cluster, logIn }) => {
+  const nodes = await datanodes(cluster);
+  await logIn("/nodes");
+  for (const [index, node] of nodes.entries()) {
+    const row = rows(page, `Datanodes in /rack-${index % 2}`).filter({ hasText: node.address });
+    await expect(row.getByRole("cell")).toContainText(["Healthy", node.version]);
+  }
+  await expect(page.getByRole("group", { name: "In service" })).toContainText("4of 4 datanodes");
+  await checkPage(page, "nodes");
+  await page.getByLabel("Filter datanodes").fill("rack-1");
+  await expect(rows(page, "Datanodes in")).toHaveCount(2);
+
+  await page.getByRole("link", { name: "Managers" }).click();
+  for (const [role, title] of Object.entries({ om: "Ozone Manager", scm: "Storage Container Manager" })) {
+    await expect(rows(page, title)).toContainText([`${cluster.role(role).address}LeaderHealthy`]);
+  }
+  await checkPage(page, "managers");
 });
 
 test("a blocked decommission says why, and damage leads to the keys", async ({ page, cluster, logIn }) => {
@@ -169,7 +172,8 @@ test("a blocked decommission says why, and damage leads to the keys", async ({ p
   let searches = 0;
   page.on("request", (request) => (searches += Number(request.url().includes("/keys"))));
   await problem.getByRole("link").click();
-  for (const { address } of members.slice(1)) await expect(page.getByRole("table", { name: "Replicas" })).toContainText(address);
+  for (const { address } of members.slice(1))
+    await expect(page.getByRole("table", { name: "Replicas" })).toContainText(address);
   expect(searches).toBe(0);
   await click(page, "Find keys");
   const keys = await cluster.json<{ key: string }[]>("admin", "container", "keys", String(id));

@@ -123,21 +123,30 @@ test.beforeAll(({ cluster }) => setUp(cluster));
 test("every verdict equals the result of the real request", async ({ cluster }) => {
   const outsiders = ["admin", "owner", "guest", "reader", "stranger", "anonymous"];
   const cases = BUCKETS.map((bucket) => outsiders.map((name) => [bucket, name] as const));
-  cases.push([["private", "boss"], ["private", "worker"]], [["link", "owner"]]);
+  cases.push(
+    [
+      ["private", "boss"],
+      ["private", "worker"],
+    ],
+    [["link", "owner"]],
+  );
   const differences: string[] = [];
   const compare = async (name: string, action: string, path: string, send: () => Promise<number>) => {
     const { status, json } = await ask(cluster, cluster.admin, who(name), action, path);
     const real = await send();
     // A denied action on a missing key gets 404 instead, if the decision needs the object and the user may list it.
     const agrees = json.allowed ? real !== 403 : real === 403 || (real === 404 && path.endsWith("missing"));
-    if (status !== 200 || real === 500 || real === 503 || !agrees) differences.push(`${name} ${action} ${path}: ${real} ${json.rule}`);
+    if (status !== 200 || real === 500 || real === 503 || !agrees)
+      differences.push(`${name} ${action} ${path}: ${real} ${json.rule}`);
   };
   await Promise.all(
     cases.map(async (ofOneBucket) => {
       for (const [bucket, name] of ofOneBucket) {
         for (const [action, method, key, subresource, body] of REQUESTS) {
           const path = key ? `${bucket}/${key}` : bucket;
-          await compare(name, action, path, () => realStatus(cluster, who(name), method, `t-${path}`, subresource, body));
+          await compare(name, action, path, () =>
+            realStatus(cluster, who(name), method, `t-${path}`, subresource, body),
+          );
         }
       }
     }),
@@ -148,7 +157,9 @@ test("every verdict equals the result of the real request", async ({ cluster }) 
     await compare(name, "CreateBucket", `of-${name}`, send("PUT", `t-of-${name}`));
     const replace = () => realStatus(cluster, who(name), "PUT", "t-private", "policy", "not a policy");
     await compare(name, "PutBucketPolicy", "private", replace);
-    await compare(name, "DeleteBucketPolicy", "private", () => realStatus(cluster, who(name), "DELETE", "t-private", "policy"));
+    await compare(name, "DeleteBucketPolicy", "private", () =>
+      realStatus(cluster, who(name), "DELETE", "t-private", "policy"),
+    );
   }
   expect(differences).toEqual([]);
 });
@@ -196,7 +207,12 @@ test("a user tests only herself, and learns nothing that she may not read", asyn
   );
   expect(existing?.json.rule).toBe("UNDISCLOSED");
   expect(existing?.text).toBe(missing?.text);
-  for (const [user, rest] of [[owner], [ANONYMOUS], [guest, { address: "192.0.2.9" }], [guest, { groups: ["t-readers"] }]] as const) {
+  for (const [user, rest] of [
+    [owner],
+    [ANONYMOUS],
+    [guest, { address: "192.0.2.9" }],
+    [guest, { groups: ["t-readers"] }],
+  ] as const) {
     expect((await ask(cluster, guest, user, "ListBucket", "shared", rest)).status).toBe(403);
   }
 });
