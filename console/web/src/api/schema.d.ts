@@ -59,6 +59,13 @@ export interface paths {
     };
     get: operations["list_container_keys"];
   };
+  "/events": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["list_cluster_events"];
+  };
   "/group": {
     parameters: {
       query?: never;
@@ -150,6 +157,20 @@ export interface paths {
     put: operations["attach_policy"];
     delete: operations["detach_policy"];
   };
+  "/series": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_request_series"];
+  };
+  "/series/capacity": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_capacity_series"];
+  };
   "/session": {
     parameters: {
       query?: never;
@@ -179,6 +200,13 @@ export interface paths {
       path?: never;
     };
     get: operations["get_login_options"];
+  };
+  "/status": {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    get: operations["get_cluster_status"];
   };
   "/tenants": {
     parameters: {
@@ -518,6 +546,33 @@ export interface components {
       replication: string;
     };
     BucketVersioning: "off" | "enabled" | "suspended";
+    CapacitySeries: {
+      available: number[];
+      time: number[];
+      total: number[];
+      used: number[];
+    };
+    CapacityStatus: {
+      available: number;
+      fullInDays: number | null;
+      fullest: components["schemas"]["FullestDatanode"] | null;
+      total: number;
+      used: number;
+    };
+    ClusterStatus: {
+      capacity: components["schemas"]["CapacityStatus"] | null;
+      containers: components["schemas"]["ContainerTotals"] | null;
+      data: components["schemas"]["DataVerdict"];
+      datanodes: components["schemas"]["DatanodeTotals"] | null;
+      drains: components["schemas"]["DrainStatus"][];
+      gateways: components["schemas"]["GatewayStatus"][];
+      level: components["schemas"]["StatusLevel"];
+      om: components["schemas"]["ManagerGroupStatus"];
+      problems: components["schemas"]["StatusProblem"][];
+      repair: components["schemas"]["RepairStatus"] | null;
+      scm: components["schemas"]["ManagerGroupStatus"];
+      time: components["schemas"]["Time"];
+    };
     Container: {
       blocks: number;
       id: string;
@@ -574,6 +629,21 @@ export interface components {
       unhealthy: number;
       worst: components["schemas"]["ContainerProblem"][];
     };
+    ContainerTotals: {
+      healthy: number;
+      misReplicated: number;
+      missing: number;
+      open: number;
+      overReplicated: number;
+      total: number;
+      underReplicated: number;
+      unhealthy: number;
+    };
+    DataState: "SAFE" | "DEGRADED" | "UNAVAILABLE" | "UNKNOWN";
+    DataVerdict: {
+      state: components["schemas"]["DataState"];
+      summary: string;
+    };
     Datanode: {
       address: string;
       available: number;
@@ -612,6 +682,15 @@ export interface components {
       address: string;
       id: string;
     };
+    DatanodeTotals: {
+      dead: number;
+      disks: number;
+      failedDisks: number;
+      healthy: number;
+      outOfService: number;
+      stale: number;
+      total: number;
+    };
     DeleteFailure: {
       code: string;
       key: string;
@@ -642,6 +721,15 @@ export interface components {
       percentDone?: number | null;
       waits: components["schemas"]["DrainWait"][];
     };
+    DrainStatus: {
+      address: string;
+      bytesAtPeak: number;
+      bytesLeft: number;
+      containersAtPeak: number;
+      containersLeft: number;
+      id: string;
+      operation: string;
+    };
     DrainWait: {
       containers: number;
       datanodes: components["schemas"]["DatanodeRef"][];
@@ -654,6 +742,17 @@ export interface components {
       code: string;
       message: string;
       requestId: string;
+    };
+    FullestDatanode: {
+      address: string;
+      available: number;
+      id: string;
+      total: number;
+    };
+    GatewayStatus: {
+      address: string;
+      role: string;
+      version: string;
     };
     IdentityKind: "user" | "group";
     IdentityPolicy: {
@@ -700,11 +799,19 @@ export interface components {
       secretKey: string;
       sessionToken?: string | null;
     };
+    ManagerDiskSpace: {
+      available: number;
+      total: number;
+    };
     ManagerGroup: {
       error?: string | null;
       members: components["schemas"]["ManagerMember"][];
       problems: string[];
       term: number;
+    };
+    ManagerGroupStatus: {
+      hasQuorum: boolean;
+      members: components["schemas"]["ManagerMemberStatus"][];
     };
     ManagerMember: {
       address?: string | null;
@@ -714,6 +821,13 @@ export interface components {
       id: string;
       role: string;
       version?: string | null;
+    };
+    ManagerMemberStatus: {
+      address: string;
+      disk: components["schemas"]["ManagerDiskSpace"] | null;
+      health: string;
+      role: string;
+      version: string | null;
     };
     Managers: {
       om: components["schemas"]["ManagerGroup"];
@@ -924,6 +1038,16 @@ export interface components {
       }[];
       next: string | null;
     };
+    Page_StatusEvent: {
+      items: {
+        id: string;
+        kind: string;
+        message: string;
+        severity: components["schemas"]["StatusSeverity"];
+        time: components["schemas"]["Time"];
+      }[];
+      next: string | null;
+    };
     Page_Tenant: {
       items: {
         buckets: number;
@@ -982,8 +1106,35 @@ export interface components {
       ignorePublicAcls: boolean;
       restrictPublicBuckets: boolean;
     };
+    RepairState: "RUNNING" | "WAITING" | "BLOCKED" | "STOPPED";
+    RepairStatus: {
+      bytesAtPeak: number;
+      bytesLeft: number;
+      containersAtPeak: number;
+      containersLeft: number;
+      copying: number;
+      secondsLeft: number | null;
+      since: components["schemas"]["Time"];
+      state: components["schemas"]["RepairState"];
+      summary: string;
+    };
+    RequestSeries: {
+      datanode: components["schemas"]["ServiceSeries"];
+      fs: components["schemas"]["ServiceSeries"];
+      om: components["schemas"]["ServiceSeries"];
+      s3: components["schemas"]["ServiceSeries"];
+      time: number[];
+    };
     RequestedNodeState: "IN_SERVICE" | "DECOMMISSIONING" | "ENTERING_MAINTENANCE";
     RoleInTenant: "USER" | "ADMIN" | "DELEGATED_ADMIN";
+    ServiceSeries: {
+      bytesInPerSecond: (number | null)[];
+      bytesOutPerSecond: (number | null)[];
+      errorsPerSecond: (number | null)[];
+      p50Seconds: (number | null)[];
+      p99Seconds: (number | null)[];
+      requestsPerSecond: (number | null)[];
+    };
     Session: {
       accessKey: string;
       expires: components["schemas"]["Time"] | null;
@@ -1029,6 +1180,22 @@ export interface components {
     StartedUpload: {
       uploadId: string;
     };
+    StatusEvent: {
+      id: string;
+      kind: string;
+      message: string;
+      severity: components["schemas"]["StatusSeverity"];
+      time: components["schemas"]["Time"];
+    };
+    StatusLevel: "OK" | "WARNING" | "CRITICAL" | "UNKNOWN";
+    StatusProblem: {
+      code: string;
+      command: string;
+      message: string;
+      needsAction: boolean;
+      severity: components["schemas"]["StatusSeverity"];
+    };
+    StatusSeverity: "INFO" | "WARNING" | "UNKNOWN" | "CRITICAL";
     StopReason: {
       reason: string;
       text: string;
@@ -1337,6 +1504,26 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["ContainerKeyPage"];
+        };
+      };
+    };
+  };
+  list_cluster_events: {
+    parameters: {
+      query?: {
+        limit?: number;
+        after?: string;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["Page_StatusEvent"];
         };
       };
     };
@@ -1713,6 +1900,42 @@ export interface operations {
       };
     };
   };
+  get_request_series: {
+    parameters: {
+      query?: {
+        seconds?: number;
+      };
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["RequestSeries"];
+        };
+      };
+    };
+  };
+  get_capacity_series: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["CapacitySeries"];
+        };
+      };
+    };
+  };
   get_session: {
     parameters: {
       query?: never;
@@ -1817,6 +2040,23 @@ export interface operations {
         };
         content: {
           "application/json": components["schemas"]["LoginOptions"];
+        };
+      };
+    };
+  };
+  get_cluster_status: {
+    parameters: {
+      query?: never;
+      path?: never;
+    };
+    requestBody?: never;
+    responses: {
+      200: {
+        headers: {
+          [name: string]: unknown;
+        };
+        content: {
+          "application/json": components["schemas"]["ClusterStatus"];
         };
       };
     };
