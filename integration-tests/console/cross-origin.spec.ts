@@ -1,5 +1,6 @@
 // A page that the S3 gateway serves shares the console's host, and with it the console's cookies.
 
+import { AwsClient } from "aws4fetch";
 import { expect, test } from "./harness";
 
 test("a page of the S3 gateway can neither use nor replace the session", async ({
@@ -17,15 +18,15 @@ test("a page of the S3 gateway can neither use nor replace the session", async (
   const planted = (await request.post("/api/v1/session", { data: { accessKey, secretKey } })).headers()["set-cookie"];
 
   await logIn("/");
-  const headers = { "x-csrf-token": await page.evaluate(() => localStorage.getItem("csrfToken") ?? "") };
   const objects = `${cluster.console}/api/v1/volumes/s3v/buckets/${bucket}`;
-  const data = { key: "page.html", expiresInSeconds: 600 };
-  const link = (await (await page.request.post(`${objects}/object/share`, { data, headers })).json()) as {
-    url: string;
-  };
-  allowedOrigins.push(new URL(link.url).origin);
+  const s3 = cluster.variable("OZONE_S3_ENDPOINT");
+  const keys = { accessKeyId: cluster.admin.accessKey, secretAccessKey: cluster.admin.secretKey };
+  const signer = new AwsClient({ ...keys, service: "s3", region: cluster.variable("AWS_REGION") });
+  const link = await signer.sign(`${s3}/${bucket}/page.html`, { aws: { signQuery: true } });
+  allowedOrigins.push(s3);
   const hostile = await context.newPage();
   await hostile.goto(link.url);
+  await expect(hostile.getByRole("heading")).toHaveText("Hello");
 
   const outcomes = await hostile.evaluate(async (objects) => {
     const attempt = (path: string, init: RequestInit) =>
