@@ -222,6 +222,8 @@ async fn finish_oidc_login(
             auth::audit(&origin, "", "LOGIN", &state.config.oidc.issuer, Outcome::Failure(&error));
         })
     };
-    let credential = auth::throttled(&state, &origin, &request.flow, exchange).await?;
+    // No access key contains a space, so a chosen `flow` cannot affect the limit of a key.
+    let key = format!("oidc {}", request.flow);
+    let credential = auth::throttled(&state, &origin, &key, exchange).await?;
     start_session(&state, &origin, credential).await
 }

@@ -22,6 +22,7 @@ def every_response_has_the_security_headers() -> None:
         ("GET", "/api/v1/nodes", {}, 401, "application/json"),
         ("GET", "/api/v1/nothing", {}, 404, "application/json"),
         ("GET", "/api/v2", {}, 404, "application/json"),
+        ("INVENTED", "/api/v1/nodes", {}, 405, "application/json"),
         ("INVENTED", "/api/v1/session", {}, 405, "application/json"),
         ("GET", "/", {"Host": "rebound.example"}, 421, "application/json"),
     ]:

@@ -33,7 +33,11 @@ fn console_sessions_follow_their_credentials_in_every_mode() {
     }
     cluster.launch();
     assert!(cluster.variable("OZONE_CONSOLE_ENDPOINT").starts_with("https://"));
-    check_sessions(&cluster, python(&cluster, "console/sessions.py").env("CONSOLE_CA_FILE", &certificate));
+    let mut script = python(&cluster, "console/sessions.py");
+    check_sessions(
+        &cluster,
+        script.env("CONSOLE_CA_FILE", &certificate).env("OZONE_SECRET_FILE", cluster.secret_file()),
+    );
 }
 
 #[test]
