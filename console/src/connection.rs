@@ -23,7 +23,7 @@ use crate::config::Config;
 use crate::origin::Peer;
 
 /// LIMIT: the maximum size in bytes of a request's headers, and of a single read of a body.
-const BUFFER_MAX: usize = 64 << 10;
+const BUFFER_MAX: usize = 32 << 10;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -97,19 +97,22 @@ pub(crate) async fn read_body(state: &State, request: Request) -> Result<Vec<u8>
     let size_max = if slot.is_some() { REQUEST_BYTES_MAX } else { SMALL_BYTES };
     let (mut body, mut bytes) = (request.into_body(), Vec::new());
     let read = async move {
-        while let Some(frame) = body.frame().await {
+        let declared = HttpBody::size_hint(&body).lower() as usize;
+        loop {
+            // A request that waits for the budget leaves its body in the socket.
+            if let Some(LargeBodySlot(slot)) = &slot
+                && declared.max(bytes.len()) > SMALL_BYTES
+                && slot.get().is_none()
+            {
+                let permit = acquire(state, &state.budgets.large_requests).await?;
+                slot.get_or_init(|| permit);
+            }
+            let Some(frame) = body.frame().await else { break };
             let frame = frame.map_err(|error| ApiError::bad_request(format!("failed to read the body: {error}")))?;
             let data = frame.into_data().unwrap_or_default();
             if bytes.len() + data.len() > size_max {
                 let text = format!("the request's body exceeds the maximum of {size_max} bytes");
                 return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE", text));
-            }
-            if let Some(LargeBodySlot(slot)) = &slot
-                && bytes.len() + data.len() > SMALL_BYTES
-                && slot.get().is_none()
-            {
-                let permit = acquire(state, &state.budgets.large_requests).await?;
-                slot.get_or_init(|| permit);
             }
             bytes.extend_from_slice(&data);
         }

@@ -128,7 +128,9 @@ struct OidcFinish {
 }
 
 /// Describe the caller
-#[utoipa::path(get, path = "/session", tag = "session", responses((status = 200, description = "The caller.", body = Session)))]
+#[utoipa::path(
+    get, path = "/session", tag = "session", responses((status = 200, description = "The caller.", body = Session)),
+)]
 async fn get_session(caller: Caller) -> Json<Session> {
     Json(caller.into())
 }
@@ -161,7 +163,9 @@ async fn start_session(state: &State, origin: &Origin, credential: Credential) -
 /// Log out
 ///
 /// Ends the browser session whose cookie and CSRF token the request has. This works while the cluster is down.
-#[utoipa::path(delete, path = "/session", tag = "session", responses((status = 204, description = "The session has ended.")))]
+#[utoipa::path(
+    delete, path = "/session", tag = "session", responses((status = 204, description = "The session has ended.")),
+)]
 async fn log_out(state: State, Extension(origin): Extension<Origin>, headers: HeaderMap) -> Result<Response, ApiError> {
     origin.require_same_origin(&state.config, &headers)?;
     let name = cookie_name(&state.config, &origin);

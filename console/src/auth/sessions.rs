@@ -1,8 +1,9 @@
 //! Browser sessions, which exist only in this process's memory.
 //!
-//! A session has two secrets. The cookie is hidden from scripts, but browsers share cookies between all ports of a host,
-//! so a page that the S3 gateway serves can send it and can plant another. The CSRF token is returned only by the login,
-//! and the application keeps it in storage that belongs to its own port. A planted cookie does not match that token.
+//! A session has two secrets. The cookie is hidden from scripts, but browsers share cookies between all ports of a
+//! host, so a page that the S3 gateway serves can send it and can plant another. The CSRF token is returned only by the
+//! login, and the application keeps it in storage that belongs to its own port. A planted cookie does not match that
+//! token.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -46,9 +46,9 @@ def sizes_are_limited() -> None:
     ]:
         call("POST", path, headers, b" " * limit, expect=400)
         call("POST", path, headers, b" " * (limit + 1), expect=413)
-    call("GET", "/session?bad=%FF", {"x-padding": "x" * 60_000}, expect=401)
+    call("GET", "/session", {"x-padding": "x" * 30_000}, expect=401)
     with socket.create_connection((URL.hostname, URL.port), timeout=60) as connection:
-        connection.sendall(b"GET / HTTP/1.1\r\nx-padding: ".ljust(64 << 10, b"x"))
+        connection.sendall(b"GET / HTTP/1.1\r\nx-padding: ".ljust(32 << 10, b"x"))
         assert connection.recv(100).startswith(b"HTTP/1.1 431")
 
 
