@@ -158,6 +158,9 @@ fn describe_capacity(capacity: &CapacityStatus) -> Vec<(&'static str, String)> {
 
 fn describe_group(group: &GroupStatus) -> String {
     let up = group.members.iter().filter(|member| member.health != "UNREACHABLE").count();
+    if up == 0 {
+        return "unknown".to_owned();
+    }
     let leader = group.members.iter().find(|member| member.role == "LEADER");
     let leader = leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader {}", leader.address));
     let disks = group.members.iter().filter_map(|member| member.disk);

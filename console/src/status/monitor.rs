@@ -76,7 +76,9 @@ impl Monitor {
 
     async fn poll_rates(&self, client: &Client, env: &Env) {
         let step = Duration::from_secs(STEP_SECONDS);
-        let mut interval = tokio::time::interval(step);
+        // Roles that started with the console would otherwise report just as it polls, and jitter would then skip or
+        // repeat reports.
+        let mut interval = tokio::time::interval_at(Instant::now() + step / 2, step);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             interval.tick().await;

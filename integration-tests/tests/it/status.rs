@@ -145,7 +145,15 @@ fn answers_without_a_quorum_and_with_everything_down() {
 fn series_follow_the_load_and_failures_of_the_command_are_unknown() {
     const SIZE: f64 = 262_144.0;
     let cluster = Cluster::start(Options { security: Security::SharedSecret, ..Options::default() });
-    wait_for(&cluster, "SAFE", "", None);
+    let with_secret = |arguments: &[&str]| {
+        let mut command = cluster.ozone(&["admin", "status"]);
+        command.args(arguments).env("OZONE_SECRET_FILE", cluster.secret_file());
+        command
+    };
+    eventually("data is safe", || {
+        let text = String::from_utf8(with_secret(&[]).output().unwrap().stdout).unwrap();
+        text.contains(": Data is safe").then_some(())
+    });
     let curl = r#"curl -fsS --noproxy '*' --aws-sigv4 aws:amz:us-east-1:s3 -H x-amz-content-sha256:UNSIGNED-PAYLOAD \
         -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY""#;
     std::fs::write(cluster.scratch().join("body"), vec![7; SIZE as usize]).unwrap();
@@ -168,17 +176,17 @@ fn series_follow_the_load_and_failures_of_the_command_are_unknown() {
     let gateways: Vec<_> = shown["gateways"].as_array().unwrap().iter().map(|gateway| &gateway["role"]).collect();
     assert_eq!(gateways, ["fs", "s3"]);
 
-    let mut command = cluster.ozone(&["admin", "status", "--json", "--watch", "100ms"]);
+    let mut command = with_secret(&["--json", "--watch", "100ms"]);
     let mut watch = command.stdout(Stdio::piped()).spawn().unwrap();
     for line in BufReader::new(watch.stdout.take().unwrap()).lines().take(2) {
         assert_eq!(serde_json::from_str::<Value>(&line.unwrap()).unwrap()["datanodes"]["total"], 3);
     }
     assert_eq!(watch.wait().unwrap().code(), Some(141));
     for (arguments, code) in [(["--secret-file", "/nonexistent"], 3), (["--watch", "soon"], 2)] {
-        let output = cluster.ozone(&["admin", "status"]).args(arguments).output().unwrap();
+        let output = with_secret(&arguments).output().unwrap();
         assert_eq!((output.status.code(), output.stdout.len()), (Some(code), 0), "{output:?}");
     }
-    let output = cluster.ozone(&["admin", "status"]).env_remove("OZONE_SECRET_FILE").output().unwrap();
+    let output = cluster.ozone(&["admin", "status"]).output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{output:?}");
     assert!(output.stdout.starts_with(b"UNKNOWN: "), "{output:?}");
 }
