@@ -140,6 +140,23 @@ test("the read-write template allows writing only to its bucket", async ({ page,
   await expectStatus(cluster, user, "PUT", "access-open/a", 403);
 });
 
+test("groups are created, joined and left", async ({ page, cluster, logIn }) => {
+  const groups = async () => (await cluster.json<{ groups: string[] }>("s3", "user", "info", "access-joiner")).groups;
+  await logIn("/groups");
+  await click(page, "Create group");
+  await fill(page, "Group name", "access-first");
+  await fill(page, "First member", "access-joiner");
+  await submit(page, "Create group");
+  await rows(page, "Members").getByRole("link").click();
+  await click(page, "Add to group");
+  await fill(page, "Group", "access-second");
+  await submit(page, "Add to group");
+  expect(await groups()).toEqual(["access-first", "access-second"]);
+  await click(page, "Remove from access-first");
+  await submit(page, "Remove from group");
+  expect(await groups()).toEqual(["access-second"]);
+});
+
 test("a user replaces her own key, and nobody removes her own last one", async ({ page, cluster, logIn }) => {
   const [user, other] = [await cluster.createUser("access-ann"), await cluster.createUser("access-bob")];
   await logIn("/access-keys", user);

@@ -33,7 +33,7 @@ const test = base.extend<object, { topology: string }>({
     { scope: "worker" },
   ],
   clusterOptions: [
-    ({ topology }, use) => use({ datanodes: 4, set: [`scm.topology_table=${topology}`] }),
+    ({ topology }, use) => use({ datanodes: 4, set: ["scm.balancer=false", `scm.topology_table=${topology}`] }),
     { scope: "worker" },
   ],
 });
