@@ -143,7 +143,7 @@ function Result({ verdict }: { verdict: Verdict }) {
     <>
       <Card title="Verdict">
         <Notice tone={verdict.allowed ? "good" : "danger"}>
-          <p class="verdict">{verdict.allowed ? "Allowed" : "Denied"}</p>
+          <p class="access-verdict">{verdict.allowed ? "Allowed" : "Denied"}</p>
           <p>{explain(verdict)}</p>
           {verdict.detail && <Message text={verdict.detail} />}
           {verdict.allowed && verdict.isKeyMissing && <p>The key does not exist, so the request would get 404.</p>}
