@@ -37,6 +37,10 @@ test("the time until each page shows its data", async ({ page }) => {
   const { csrfToken } = (await login.json()) as { csrfToken: string };
   await page.evaluate((token) => localStorage.setItem("csrfToken", token), csrfToken);
   await page.addInitScript(watchPage);
+  const assets = process.env.OZONE_CONSOLE_ASSETS;
+  for (const name of assets === undefined ? [] : ["app.js", "vendor.js", "app.css"]) {
+    await page.route(`${endpoint}/${name}`, (route) => route.fulfill({ path: `${assets}/${name}` }));
+  }
 
   await page.goto("/");
   const links = page.getByRole("navigation", { name: "Main" }).getByRole("link");

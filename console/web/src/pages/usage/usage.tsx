@@ -58,7 +58,7 @@ export function UsagePage() {
             <Breakdown place={place} usage={data} measure={measure} up={up} />
             {data.totals.keys > 0 && (
               <div class="columns">
-                <Card title="File sizes" description="The number of files of each size.">
+                <Card title="File sizes" description="The number of files of each size. Small files are amber.">
                   <Histogram usage={data} />
                 </Card>
                 {/* A user may be allowed to list a folder but not its bucket. */}
