@@ -107,17 +107,17 @@ fn a_trace_follows_each_protocol_through_all_roles() {
 
     let header = format!("traceparent: 00-{TRACE}-{CLIENT_SPAN}-01");
     let (status, id) = s3(&cluster, "/private-bucket/private-key", &[&upload[..], &["-H", &header]].concat());
-    let put = collector.wait_for("ozone-s3g", "PutObject", &["ozone-om COMMIT_KEY", "ozone-datanode put_small"]);
+    let put = collector.wait_for("ozone-s3g", "PutObject", &["ozone-om COMMIT_KEY", "ozone-datanode PUT_SMALL"]);
     assert_eq!((hex(&put.trace_id), hex(&put.parent_span_id)), (TRACE.to_owned(), CLIENT_SPAN.to_owned()));
     assert_eq!((status, id), ("200".to_owned(), format!("00-{TRACE}-{}-01", hex(&put.span_id))));
     wait_until_ok(Duration::from_secs(60), "all three replicas are in the trace", || {
         let spans = collector.spans.lock().unwrap();
-        let writes = spans.iter().filter(|(_, span)| span.trace_id == put.trace_id && span.name == "put_small").count();
+        let writes = spans.iter().filter(|(_, span)| span.trace_id == put.trace_id && span.name == "PUT_SMALL").count();
         (writes == 3).then_some(()).ok_or(writes)
     });
 
     assert_eq!(s3(&cluster, "/private-bucket/private-key", &[]).0, "200");
-    let get = collector.wait_for("ozone-s3g", "GetObject", &["ozone-om READ_KEY", "ozone-datanode read_block"]);
+    let get = collector.wait_for("ozone-s3g", "GetObject", &["ozone-om LOOKUP_KEY", "ozone-datanode READ_BLOCK"]);
     assert!(get.parent_span_id.is_empty() && get.status.unwrap_or_default().message.is_empty());
     assert_eq!(s3(&cluster, "/private-bucket/private-absent", &["-I"]).0, "404");
     assert_eq!(collector.wait_for("ozone-s3g", "HeadObject", &[]).status.unwrap().message, "NoSuchKey");
@@ -133,8 +133,8 @@ fn a_trace_follows_each_protocol_through_all_roles() {
         run(&mut cluster.ozone(&load.split(' ').collect::<Vec<_>>()));
     }
     collector.wait_for("ozone-httpfs", "create", &["ozone-om OPEN_FILE"]);
-    collector.wait_for("ozone-httpfs", "writeBlock", &["ozone-datanode write_chunk"]);
-    collector.wait_for("ozone-httpfs", "readBlock", &["ozone-datanode read_block"]);
+    collector.wait_for("ozone-httpfs", "writeBlock", &["ozone-datanode WRITE_CHUNK"]);
+    collector.wait_for("ozone-httpfs", "readBlock", &["ozone-datanode READ_BLOCK"]);
     collector.wait_for("ozone-httpfs", "CREATE", &["ozone-om COMMIT_KEY"]);
 
     let everything = format!("{:?}", collector.spans.lock().unwrap());
