@@ -33,7 +33,7 @@ test("volumes and buckets are created, changed and deleted", async ({ page, clus
   await expect(page.getByText("This folder is empty")).toBeVisible();
   const bucket = await cluster.ozone("sh", "bucket", "info", "/research/genomes", "--json");
   expect(JSON.parse(bucket)).toMatchObject({ owner: "carol", bucketLayout: "FILE_SYSTEM_OPTIMIZED" });
-  expect(bucket).toContain("rs-3-2-1024k");
+  expect(JSON.parse(bucket)).toMatchObject({ replicationConfig: { data: 3, parity: 2 } });
 
   await cluster.ozone("sh", "bucket", "link", "/research/genomes", "/research/latest");
   await callApi(cluster, "POST", "research/buckets/genomes/uploads", { json: { key: "abandoned" } });
