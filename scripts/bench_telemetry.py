@@ -45,18 +45,23 @@ class Frame(NamedTuple):
     library: str
 
 
-def scrape(data: Path, stop: threading.Event) -> None:
-    """Reads the metrics of every role at the usual interval."""
+def scrape(data: Path) -> None:
+    """Reads the metrics of every role."""
     logs = "".join(path.read_text() for path in data.glob("log/*.log") if "audit" not in path.name)
     addresses = set(re.findall(r"http_address=(127\.0\.0\.1:\d+)", logs))
     if not addresses:
         raise RuntimeError(f"the logs in {data} name no status port")
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    for address in addresses:
+        with opener.open(f"http://{address}/metrics", timeout=30) as response:
+            response.read()
+
+
+def scrape_periodically(data: Path, stop: threading.Event) -> None:
+    """Scrapes in the middle of each interval."""
     pause = SCRAPE_SECONDS / 2
     while not stop.wait(pause):
-        for address in addresses:
-            with opener.open(f"http://{address}/metrics", timeout=30) as response:
-                response.read()
+        scrape(data)
         pause = SCRAPE_SECONDS
 
 
@@ -65,9 +70,11 @@ def profile(program: str, load: list[str], variables: dict[str, str], output: Pa
     pids = ",".join(set(re.findall(r"=(\d+)", variables["OZONE_PIDS"])))
     perf = ["perf", "record", "--quiet", "--no-buildid-cache", "--event=cpu-clock", "--freq=997"]
     perf += ["--call-graph=dwarf,8192", f"--pid={pids}", f"--output={output}", "--"]
-    stop = threading.Event()
+    data, stop = Path(variables["OZONE_DATA"]), threading.Event()
+    # The first scrape of a process also pays for the growth of its heap.
+    scrape(data)
     with ThreadPoolExecutor() as pool:
-        scraper = pool.submit(scrape, Path(variables["OZONE_DATA"]), stop)
+        scraper = pool.submit(scrape_periodically, data, stop)
         try:
             report = json.loads(run([*perf, program, "freon", "s3kg", "--json", "--errors-max=1", *load], variables))
         finally:
