@@ -132,7 +132,7 @@ def main() -> None:
     """Prints the table of docs/benchmarks.md."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", help="a build of ozone with the profile `profiling`")
-    parser.add_argument("--seconds", type=int, default=30, help="the duration of each load")
+    parser.add_argument("--seconds", type=int, default=45, help="the duration of each load")
     parser.add_argument("--sizes", nargs="+", default=["4KiB", "1MiB"], help="the sizes of the objects")
     arguments = parser.parse_args()
     program = str(Path(arguments.program).resolve())

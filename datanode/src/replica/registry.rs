@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     pub(super) closing: Mutex<Vec<(PathBuf, JoinHandle<()>)>>,
     pub changes: ChangeLog,
     pub sync_seconds: Histogram,
+    /// The bytes that writes have added to segment files.
+    pub written_bytes: metrics::Counter,
     /// Callbacks that wait for the removal of a replica, by container.
     pub removals: Mutex<HashMap<ContainerId, Vec<Callback>>>,
     /// The move to another disk volume that is in progress, if any.
@@ -82,6 +84,7 @@ impl Shared {
             closing: Mutex::default(),
             changes: ChangeLog::default(),
             sync_seconds: metrics::histogram!("ozone_datanode_segment_sync_seconds"),
+            written_bytes: metrics::counter!("ozone_datanode_written_bytes_total"),
             removals: Mutex::default(),
             relocation: Mutex::default(),
             replicas: RwLock::new(replicas),

@@ -306,7 +306,7 @@ impl SegmentWriter {
                 if let Some(segment) = self.active.get_mut(&batch.replica.id) {
                     segment.length = batch.end;
                 }
-                metrics::counter!("ozone_datanode_written_bytes_total").increment(appended_bytes);
+                self.shared.written_bytes.increment(appended_bytes);
                 Ok(())
             }
             Err(error) if is_full(&error) => {
