@@ -47,6 +47,7 @@ tool() {
 
 browser_tests() {
     command -v "${OZONE_CHROMIUM:-chromium}" >/dev/null || _ozone_packages chromium
+    _ozone_have_inter || _ozone_packages fonts-inter
     (cd "$specs" && playwright test "$@")
 }
 
@@ -90,7 +91,6 @@ case $command in
         ;;
     screenshot)
         command -v pngquant >/dev/null || _ozone_packages pngquant
-        [ -n "$(fc-list Inter)" ] || _ozone_packages fonts-inter
         tool build "$scratch"
         OZONE_CONSOLE_ASSETS=$scratch OZONE_SCREENSHOTS=$scratch OZONE_CONSOLE_SPECS=screenshot.ts browser_tests
         pngquant --force --strip --nofs --speed 1 --output "$root/docs/images/console.png" "$scratch/console.png"

@@ -27,6 +27,10 @@ _ozone_have_libclang() {
     return 1
 }
 
+_ozone_have_inter() {
+    command -v fc-list >/dev/null && [ -n "$(fc-list Inter)" ]
+}
+
 # What a build needs.
 install_for_build() {
     local missing=() cache=${OZONE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/ozone}
@@ -70,6 +74,7 @@ install_for_clients() {
     command -v javac >/dev/null || missing+=(default-jdk-headless) # Hadoop's clients
     command -v npm >/dev/null || missing+=(npm) # the console's browser tests
     command -v "${OZONE_CHROMIUM:-chromium}" >/dev/null || missing+=(chromium)
+    _ozone_have_inter || missing+=(fonts-inter) # whether a page fits a phone depends on the font
     command -v mvn >/dev/null || missing+=(maven)
     if [ ${#missing[@]} -gt 0 ]; then
         _ozone_packages "${missing[@]}" || return 1

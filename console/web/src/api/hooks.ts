@@ -15,7 +15,7 @@ export interface Resource<T> {
 }
 
 export interface LoadOptions {
-  /** Milliseconds between refreshes; 0 loads once. The default is 5 s. */
+  /** Milliseconds between refreshes; 0 loads once, but retries during an outage. The default is 5 s. */
   every?: number;
   /** While this is false, nothing is loaded. */
   enabled?: boolean;
@@ -23,6 +23,10 @@ export interface LoadOptions {
 
 /** The errors of the page's resources that mean that the console (status 0) or the cluster (503) is down. */
 export const outages = new Store<ApiError[]>([]);
+
+function meansDown(error: unknown): error is ApiError {
+  return error instanceof ApiError && (error.status === 0 || error.status === 503);
+}
 
 const generation = new Store(0);
 
@@ -49,6 +53,7 @@ export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T
     const abort = new AbortController();
     let timer: number | undefined;
     const run = async () => {
+      let delay = every;
       try {
         const data = await latestLoad.current(abort.signal);
         if (!abort.signal.aborted) setResult({ key, data });
@@ -57,8 +62,10 @@ export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T
         // An outage leaves the old data on the page. A refusal or a deletion must not.
         const isOutage = thrown instanceof ApiError && (thrown.status === 0 || thrown.status >= 500);
         setResult((old) => ({ key, data: isOutage && old.key === key ? old.data : undefined, error: asError(thrown) }));
+        // The outage banner stays until every resource has loaded again, even one that is never refreshed.
+        if (meansDown(thrown)) delay = Math.min(every || REFRESH_MS, REFRESH_MS);
       }
-      if (every > 0 && !abort.signal.aborted) timer = setTimeout(runWhenVisible, every);
+      if (delay > 0 && !abort.signal.aborted) timer = setTimeout(runWhenVisible, delay);
     };
     const runWhenVisible = () => {
       if (!document.hidden) void run();
@@ -74,7 +81,7 @@ export function useLoad<T>(key: string, load: (signal: AbortSignal) => Promise<T
   const current = enabled && result.key === key ? result : undefined;
   const error = current?.error;
   useLayoutEffect(() => {
-    if (!(error instanceof ApiError) || (error.status !== 0 && error.status !== 503)) return;
+    if (!meansDown(error)) return;
     outages.set([...outages.value, error]);
     return () => outages.set(outages.value.filter((other) => other !== error));
   }, [error]);

@@ -115,7 +115,7 @@ function Sidebar({ path, children }: { path: string; children?: ComponentChildre
         })}
       </nav>
       <div class="row spread">
-        <small>Version {session.version}</small>
+        <small title={`Version ${session.version}`}>Version {session.version.split("+")[0]}</small>
         <div class="themes" role="group" aria-label="Theme">
           {THEMES.map(([value, label, Icon]) => (
             <button aria-label={label} title={label} aria-pressed={value === choice} onClick={() => chooseTheme(value)}>

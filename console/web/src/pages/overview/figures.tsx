@@ -37,7 +37,7 @@ function Capacity({ capacity }: Pick<Status, "capacity">) {
         </>
       }
     >
-      {formatBytes(used)} stored · {formatPercent(fill)} of {formatBytes(total)} full
+      {formatBytes(used)} stored · {formatPercent(fill)} full
       <Progress label="Disk space in use" value={total - available} max={total} tone={fillTone(fill)} />
     </Stat>
   );

@@ -28,6 +28,11 @@ const DATA_STATES = {
 } as const;
 const REPAIR_TONES = { RUNNING: "info", WAITING: "neutral", BLOCKED: "danger", STOPPED: "warning" } as const;
 
+/** A summary has the form "Verdict: reason.", and the heading already gives the verdict. */
+function reason(summary: string): string {
+  return summary.replace(/^[^:]*: (.)/, (_, first: string) => first.toUpperCase());
+}
+
 /** An old verdict must not pass for a current one, so `isStale` withdraws it. */
 export function Health({ status, isStale }: { status: Status; isStale: boolean }) {
   const state = DATA_STATES[isStale ? "UNKNOWN" : status.data.state];
@@ -46,7 +51,7 @@ export function Health({ status, isStale }: { status: Status; isStale: boolean }
                 The last report was received <Time value={status.time} />.
               </>
             ) : (
-              <Message text={status.data.summary} />
+              <Message text={reason(status.data.summary)} />
             )}
           </p>
         </div>
