@@ -91,7 +91,7 @@ test("log in, create, upload, share, lose a datanode and drain another", async (
     await cluster.ozone("admin", "replicationmanager", "start");
     await expect(repair).toBeHidden();
     await expect(verdict).toHaveText("Your data is safe");
-    await expect(page.getByRole("region", { name: "Recent events" })).toContainText(/repair.* finished/i);
+    await expect(page.getByRole("region", { name: "Recent events" })).toContainText("fully replicated again");
     const repaired = (await holders()).map(({ id }) => id);
     expect(repaired).toHaveLength(3);
     expect(repaired).not.toContain(victim?.id);
