@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::Error;
 use ozone_common::env::Env;
 use ozone_common::telemetry::{Outcome, Record, Source, audit_from};
+use ozone_common::{Error, ErrorCode};
 use ozone_proto::om::v1::{self as om, om_request, om_response};
 use ozone_rpc::session::IncomingCall;
 
@@ -19,6 +19,33 @@ use crate::prepare::identity::Identity;
 use crate::prepare::os_groups::{self, OsGroups};
 use crate::prepare::policy::{self, BucketRulesCache, Subject};
 use crate::prepare::principal::{Principal, PrincipalCache};
+
+/// Audits a change whose call is dropped, at its deadline or with its session. The log may still commit the command.
+pub(super) struct AuditGuard<'a, L: Log> {
+    pub om: &'a Om<L>,
+    pub identity: &'a Identity,
+    pub action: Action,
+    pub resource: &'a Resource,
+    pub is_finished: bool,
+}
+
+impl<L: Log> AuditGuard<'_, L> {
+    /// Audits the call with its outcome.
+    pub fn finish(mut self, outcome: Outcome<'_>) {
+        self.is_finished = true;
+        self.om.audit(self.identity, self.action, self.resource, outcome);
+    }
+}
+
+impl<L: Log> Drop for AuditGuard<'_, L> {
+    fn drop(&mut self) {
+        if !self.is_finished && self.action.changes() {
+            let text = "the call timed out or its session ended; the change may have been applied";
+            let error = Error::new(ErrorCode::DeadlineExceeded, text);
+            self.om.audit(self.identity, self.action, self.resource, Outcome::Failure(&error));
+        }
+    }
+}
 
 /// The cached inputs of authorization.
 pub(super) struct Caches {
@@ -127,7 +154,7 @@ impl<L: Log> Om<L> {
     }
 
     /// Writes the audit record of a change or a denial, and of a user's read if `om.audit_reads` is set.
-    pub(super) fn audit(&self, identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>) {
+    fn audit(&self, identity: &Identity, action: Action, resource: &Resource, outcome: Outcome<'_>) {
         if !(action.changes() || outcome.is_denial() || self.config.audit_reads && rule(action).is_for_user()) {
             return;
         }

@@ -76,6 +76,7 @@ use prost::Message;
 use tokio_util::task::TaskTracker;
 
 pub use self::access_key::check_access_key;
+use self::authorization::AuditGuard;
 pub use self::identity::{check_identity_name, check_policy};
 pub use self::secret::check_name;
 use crate::blocks::grant_pool::{GrantPool, PoolSettings};
@@ -263,6 +264,7 @@ impl<L: Log> Om<L> {
         span.set_operation(action.name());
         let identity =
             self.config.with_admins(|admins| Identity::from_call(&call, request.judged, request.origin, admins));
+        let audit = AuditGuard { om: self, identity: &identity, action, resource: &resource, is_finished: false };
         let result = match self
             .check_shard_map(request.shard_map_version)
             .and_then(|()| self.check_rate(&identity, action, &resource))
@@ -270,7 +272,7 @@ impl<L: Log> Om<L> {
             Ok(()) => self.authorize_and_dispatch(&call, &identity, action, &resource, op).await,
             Err(error) => Err(error),
         };
-        self.audit(&identity, action, &resource, Outcome::from(&result));
+        audit.finish(Outcome::from(&result));
         span.finish(result.as_ref().err().map(|error| error.code.name()));
         if let Some(op) = self.metrics.op(action) {
             if result.is_ok() { &op.succeeded } else { &op.failed }.increment(1);
