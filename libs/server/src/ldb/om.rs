@@ -22,7 +22,8 @@ rows! {
     bucket::BucketRow {
         id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
-        former_replications root_attributes root_modified_ms is_indexed posix_permissions; text index_cursor
+        former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics;
+        text index_cursor statistics_cursor
     }
     key::KeyRow {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
@@ -68,7 +69,9 @@ rows! {
     identity::PolicyRow { document created_ms modified_ms attached }
     usage::UsageRow {
         keys bytes replicated_bytes uploads part_bytes directories retained_keys retained_bytes versions version_bytes
-        events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms
+        events replicated_part_bytes quota_bytes quota_names snapshots entries_changed_ms parent small_files deep_keys
+        empty_keys under_1_kib under_4_kib under_16_kib under_64_kib under_256_kib under_1_mib under_4_mib under_16_mib
+        under_64_mib under_256_mib under_1_gib under_4_gib from_4_gib
     }
     hold::HoldRow { from_sequence created_ms expires_ms }
     fsck::ProgressRow {
@@ -146,6 +149,9 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         delegation::EXPIRIES => ("expiresMs", as_text),
         identity::TABLE => ("", message::<identity::IdentityRow>),
         identity::POLICIES => ("", message::<identity::PolicyRow>),
+        // The row of a ranking is only a key. The row of a key prefix has no directory.
+        usage::TABLE if row_key.get(16).is_some_and(|kind| *kind != b'p') => ("bucket", as_text),
+        usage::TABLE if row_key.len() > 16 => ("bucket", message::<usage::UsageRow>),
         usage::TABLE => ("bucket directory", message::<usage::UsageRow>),
         meta::TABLE if row_key == fsck::PROGRESS => ("", message::<fsck::ProgressRow>),
         meta::TABLE if row_key.starts_with(b"delete_hold/") => ("", message::<hold::HoldRow>),
@@ -175,6 +181,17 @@ mod tests {
             let decoded = decode(*table, &[0; 16], value, &mut Map::new()).unwrap();
             assert_eq!(decoded.is_some(), *table != ozone_om::tables::value::TABLE, "{table:?}");
         }
+    }
+
+    #[test]
+    fn usage_statistics_are_not_shown_as_the_root_directory() {
+        let value = usage::UsageRow { small_files: 3, ..Default::default() }.encode_to_vec();
+        let mut row = Map::new();
+        let prefix = decode(usage::TABLE, &[&[0; 16][..], &b"pa/"[..]].concat(), &value, &mut row).unwrap().unwrap();
+        assert_eq!(prefix["smallFiles"], json!(3));
+        let rank = decode(usage::TABLE, &[&[0; 16][..], &b"k"[..]].concat(), &[], &mut row).unwrap().unwrap();
+        assert_eq!(rank, json!(""));
+        assert!(row.contains_key("bucket") && !row.contains_key("directory"));
     }
 
     #[test]
