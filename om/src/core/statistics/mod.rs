@@ -2,7 +2,7 @@
 //!
 //! The command that changes a key also updates the statistics ([`count`]), so they are exact and need no recovery.
 //! Keys from before [`STATISTICS_LAYOUT`](crate::tables::STATISTICS_LAYOUT) are added by [`backfill`]. A [`query`]
-//! reads a bounded number of rows. docs/internals/decisions/0014-usage-statistics.md explains the design.
+//! reads a bounded number of rows. docs/internals/decisions/0015-usage-statistics.md explains the design.
 
 pub(crate) mod backfill;
 mod census;
