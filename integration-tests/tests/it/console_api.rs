@@ -10,8 +10,11 @@ fn check_sessions(cluster: &Cluster, script: &mut Command) {
 
 #[test]
 fn every_api_operation_refuses_callers_without_permission() {
-    let cluster = Cluster::single();
-    run(&mut python(&cluster, "console/permissions.py"));
+    // Without security, native ACLs are off for every protocol except the console's.
+    for security in [Security::Certificates, Security::Off] {
+        let cluster = Cluster::start(Options { security, ..Options::default() });
+        run(&mut python(&cluster, "console/permissions.py"));
+    }
 }
 
 #[test]

@@ -147,6 +147,12 @@ impl Identity {
         }
     }
 
+    /// Returns whether ACLs and S3's default deny apply to this call even if `om.acl_enabled` is off. The console admits
+    /// everybody who has an access key, and S3 keeps those users apart in every mode.
+    pub fn always_checks_acls(&self) -> bool {
+        self.protocol == Protocol::Console
+    }
+
     /// Returns whether an S3 gateway has evaluated the policies for this call. It forwards only calls that no policy
     /// refuses.
     pub fn has_passed_policies(&self) -> bool {

@@ -27,7 +27,8 @@ impl<L: Log> Om<L> {
     /// Completes an access check. The required ACL permissions were already checked, as for every read. Only write
     /// access to the root of the namespace remains to be checked, because the root has no ACL.
     pub(super) fn check_access(&self, context: &Context<'_>, request: &om::CheckAccess) -> Result<Bytes, Error> {
-        if request.object.is_none() && request.write && self.config.enforces_acls() && !context.identity.admin {
+        if request.object.is_none() && request.write && self.enforces_acls(context.identity) && !context.identity.admin
+        {
             return Err(Error::new(ErrorCode::PermissionDenied, "only admins may create volumes"));
         }
         Ok(reply(Op::Empty(om::Empty {})))

@@ -93,8 +93,13 @@ impl<L: Log> Om<L> {
             return Ok(context);
         }
         let subject = self.policy_subject(identity, principal);
-        let policies = policy::check_for(op, subject, &self.authorizer.buckets, self.config.enforces_acls())?;
+        let policies = policy::check_for(op, subject, &self.authorizer.buckets, self.enforces_acls(identity))?;
         Ok(Context { policies, ..context })
+    }
+
+    /// Returns whether ACLs, and S3's default deny, apply to a call.
+    pub(super) fn enforces_acls(&self, identity: &Identity) -> bool {
+        self.config.enforces_acls() || identity.always_checks_acls()
     }
 
     /// Returns the inputs for evaluating policies, for a call that must do so for each of many buckets.

@@ -142,7 +142,7 @@ impl<L: Log> Om<L> {
         let may_create_volume = address.volume.as_str() == S3_VOLUME
             || context.identity.admin
             || request.root_mode.is_some()
-            || !self.config.enforces_acls() && !self.is_root_volume(&address.volume);
+            || !self.enforces_acls(context.identity) && !self.is_root_volume(&address.volume);
         let (owner, root_mode) = self.new_bucket_owner(context, &address, request.owner, request.root_mode)?;
         self.check_new_owner(context, &address, &owner).await?;
         let source = request.source.map(|source| convert::address(Some(source))).transpose()?;

@@ -95,7 +95,7 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         request: om::ListOpenFiles,
     ) -> Result<Bytes, Error> {
-        if request.bucket.is_none() && self.config.enforces_acls() && !context.identity.admin {
+        if request.bucket.is_none() && self.enforces_acls(context.identity) && !context.identity.admin {
             return Err(Error::new(ErrorCode::PermissionDenied, "only admins may list the open files of all buckets"));
         }
         let address = request.bucket.clone().map(|address| convert::address(Some(address))).transpose()?;

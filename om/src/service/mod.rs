@@ -161,6 +161,7 @@ impl Context<'_> {
             superuser: self.superuser,
             policies: self.policies.clone(),
             direct: self.direct_user().is_some(),
+            always_checks_acls: self.identity.always_checks_acls(),
             origin: self.identity.origin.clone(),
         }
     }

@@ -29,8 +29,9 @@ struct ListingRights {
 
 impl ListingRights {
     fn check_for(&self, op: &om_request::Op) -> Result<ReadCheck, Error> {
+        let requires_allow = self.settings.acl_enabled || self.caller.always_checks_acls;
         let policies = match &self.subject {
-            Some(subject) => policy::check_for(op, subject.clone(), &self.buckets, self.settings.acl_enabled)?,
+            Some(subject) => policy::check_for(op, subject.clone(), &self.buckets, requires_allow)?,
             None => Policies::default(),
         };
         let caller = Caller { policies, ..self.caller.clone() };

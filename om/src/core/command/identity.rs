@@ -26,6 +26,8 @@ pub struct Caller {
     /// Whether the user connected with the user's own credentials, rather than through a gateway or as an admin with a
     /// certificate.
     pub direct: bool,
+    /// Whether ACLs apply to this request even if `om.acl_enabled` is off.
+    pub always_checks_acls: bool,
     /// The origin of the request.
     pub origin: Origin,
 }

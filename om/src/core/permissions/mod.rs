@@ -96,18 +96,19 @@ pub(crate) fn check<'a>(
     if caller.admin {
         return Ok(None);
     }
+    let has_acls = settings.acl_enabled || caller.always_checks_acls;
     let is_public = settings.public_without_acl && caller.gateway_authorized && caller.user.is_empty();
-    let Some(reached) = acl::reach_bucket(view, caller, required, settings.acl_enabled && !is_public)? else {
+    let Some(reached) = acl::reach_bucket(view, caller, required, has_acls && !is_public)? else {
         return Ok(None);
     };
-    let native = if settings.acl_enabled { Some(reached.check(view, caller, required)) } else { None };
+    let native = if has_acls { Some(reached.check(view, caller, required)) } else { None };
     if !reached.bucket.posix_permissions {
         return native.unwrap_or(Ok(())).map(|()| None);
     }
     if caller.superuser {
         return Ok(None);
     }
-    let is_private = !reached.bucket.is_shared() && settings.acl_enabled;
+    let is_private = !reached.bucket.is_shared() && has_acls;
     let denial = match native {
         Some(Ok(())) => None,
         Some(Err(CoreError::Rejected(error))) => Some(error.into()),
@@ -117,7 +118,7 @@ pub(crate) fn check<'a>(
     };
     let has_grant = denial.is_none();
     if let Some(denial) = denial
-        && (required.posix.is_none() || settings.acl_enabled && !reached.admits(view, caller, required)?)
+        && (required.posix.is_none() || has_acls && !reached.admits(view, caller, required)?)
     {
         return Err(denial);
     }
