@@ -8,7 +8,8 @@ use clap::Args;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
 use ozone_console::status::{
-    CapacityStatus, Gatherer, GroupStatus, Level, Problem, RepairStatus, Status, assess, count, duration, percent_full,
+    CapacityStatus, DataState, Gatherer, GroupStatus, Level, Problem, RepairStatus, Severity, Status, assess, count,
+    duration, percent_full,
 };
 
 use crate::connect::{ClusterArgs, Connection};
@@ -109,7 +110,11 @@ fn describe(status: &Status) -> String {
     rows.extend([("OM", describe_group(&status.om)), ("SCM", describe_group(&status.scm))]);
     rows.push(("Gateways", if status.datanodes.is_some() { describe_gateways(status) } else { unknown() }));
     let rows = rows.into_iter().map(|(name, text)| (name, render::name(text.as_bytes())));
-    let mut text = format!("{}: {}\n\n{}", upper(status.level), status.data.summary, render::pairs(rows));
+    // A monitoring check shows only the first line, so that must name a critical problem even if the data is safe.
+    let critical = status.problems.iter().find(|problem| problem.severity == Severity::Critical);
+    let cause = critical.filter(|_| status.data.state == DataState::Safe);
+    let cause = cause.map_or_else(String::new, |problem| render::name(problem.message.as_bytes()) + " ");
+    let mut text = format!("{}: {cause}{}\n\n{}", upper(status.level), status.data.summary, render::pairs(rows));
     for (heading, needs_action) in [("Needs a person", true), ("Needs no action yet", false)] {
         let problems = status.problems.iter().filter(|problem| problem.needs_action == needs_action);
         let listed: String = problems.map(describe_problem).collect();
