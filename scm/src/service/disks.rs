@@ -32,11 +32,19 @@ pub(super) fn is_polled(op: &Op) -> bool {
     matches!(op, Op::CheckStop(_)) || matches!(op, Op::ManageDisk(request) if request.action() == DiskAction::List)
 }
 
-/// Returns the resource in the audit log for an operation on a disk, or for the removal of a datanode.
+/// LIMIT: the number of datanodes that one audit record names.
+const AUDITED_NODES_MAX: usize = 256;
+
+/// Returns the resource in the audit log for an operation on disks or datanodes.
 pub(super) fn resource(op: &Op) -> Option<String> {
     let (node, path, force, dry_run) = match op {
         Op::ManageDisk(request) => (&request.datanode, request.path.as_str(), request.force, request.dry_run),
         Op::RemoveNode(request) => (&request.datanode, "", request.force, request.dry_run),
+        Op::SetNodeOperation(request) => {
+            let nodes = request.nodes.iter().filter_map(|node| DatanodeId::from_slice(node).ok());
+            let nodes: Vec<String> = nodes.take(AUDITED_NODES_MAX).map(|id| id.to_string()).collect();
+            return Some(format!("{} {:.32}", nodes.join(","), request.operation));
+        }
         _ => return None,
     };
     let node = DatanodeId::from_slice(node).map(|id| id.to_string()).unwrap_or_default();
