@@ -151,11 +151,11 @@ mod tests {
     #[test]
     fn budgets_follow_the_memory_and_the_roles_unless_they_are_set() {
         for (memory, other, expected) in [
-            ("1GiB", None, [112, 14, 42, 84, 42, 28, 28]),
-            ("8GiB", None, [1259, 157, 472, 944, 472, 314, 314]),
+            ("1GiB", None, [102, 12, 38, 76, 38, 25, 25]),
+            ("8GiB", None, [1249, 156, 468, 936, 468, 312, 312]),
             ("128MiB", None, [16, 8, 16, 16, 16, 16, 16]),
             ("1TiB", None, [32768, 512, 512, 4096, 2048, 2048, 4096]),
-            ("1GiB", Some(("s3.memory_max", "20MiB")), [112, 14, 42, 20, 42, 28, 28]),
+            ("1GiB", Some(("s3.memory_max", "20MiB")), [102, 12, 38, 20, 38, 25, 25]),
             ("1GiB", Some(("cluster.roles", "['s3g']")), [274, 68, 160, 480, 110, 73, 73]),
         ] {
             let flags: Vec<_> = other.into_iter().chain([("cluster.memory", memory)]).collect();
