@@ -105,7 +105,7 @@ export async function sendJson(method: Method, url: string, { body, signal }: An
 
 function caller<M extends Method>(method: M) {
   return <P extends PathOf<M>>(path: P, ...[input]: Arguments<Input<P, M>>) =>
-    sendJson(method, apiUrl(path, input as AnyInput), input as AnyInput) as Promise<Output<P, M>>;
+    sendJson(method, apiUrl(path, input as AnyInput), input) as Promise<Output<P, M>>;
 }
 
 export const api = {

@@ -53,7 +53,7 @@ export function TextField({ label, hint, onChange, type = "text", ...input }: Te
     <Field label={label} hint={hint}>
       {(attributes) => (
         <input
-          type={type as "text"}
+          type={type}
           autocomplete="off"
           autocapitalize="off"
           spellcheck={false}
