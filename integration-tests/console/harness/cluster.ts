@@ -79,7 +79,7 @@ export class Cluster {
       ...args,
     );
     const file = readFileSync(join(this.data, "cluster.env"), "utf8");
-    for (const [, name = "", value] of file.matchAll(/^(\w+)="?(.*?)"?$/gm)) this.#env[name] = value;
+    for (const [, name = "", value] of file.matchAll(/^(\w+)=["']?(.*?)["']?$/gm)) this.#env[name] = value;
     // `freon` measures these processes, and a test may have killed some.
     delete this.#env.OZONE_PIDS;
     this.roles = await this.json<Role[]>("dev", "status", `--data=${this.data}`);
