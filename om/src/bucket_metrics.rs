@@ -75,14 +75,17 @@ fn report(view: &dyn Read) -> Result<()> {
     for index in select(&samples) {
         let sample = &samples[index];
         let (volume, bucket) = bucket::split(&sample.row_key)?;
-        let labels = [("volume", volume.to_owned()), ("bucket", bucket.to_owned())];
-        gauge!("ozone_om_bucket_used_bytes", &labels).set(sample.used_bytes as f64);
-        gauge!("ozone_om_bucket_keys", &labels).set(sample.names as f64);
+        gauge!("ozone_om_bucket_used_bytes", "volume" => volume.to_owned(), "bucket" => bucket.to_owned())
+            .set(sample.used_bytes as f64);
+        gauge!("ozone_om_bucket_keys", "volume" => volume.to_owned(), "bucket" => bucket.to_owned())
+            .set(sample.names as f64);
         if sample.quota_bytes != 0 {
-            gauge!("ozone_om_bucket_quota_bytes", &labels).set(sample.quota_bytes as f64);
+            gauge!("ozone_om_bucket_quota_bytes", "volume" => volume.to_owned(), "bucket" => bucket.to_owned())
+                .set(sample.quota_bytes as f64);
         }
         if sample.quota_names != 0 {
-            gauge!("ozone_om_bucket_quota_keys", &labels).set(sample.quota_names as f64);
+            gauge!("ozone_om_bucket_quota_keys", "volume" => volume.to_owned(), "bucket" => bucket.to_owned())
+                .set(sample.quota_names as f64);
         }
     }
     Ok(())

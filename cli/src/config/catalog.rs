@@ -16,7 +16,6 @@ const NORMAL: &[&str] = &[
     "telemetry.log_filter",
     "telemetry.log_format",
     "telemetry.log_file",
-    "telemetry.audit_file",
     "om.admins",
     "om.replication",
     "om.trash_interval",

@@ -95,7 +95,7 @@ mod tests {
             ("s3.client.prefetch = 3", Origin::Flag),
             ("om.admins = [\"b\"]", Origin::Environment),
             ("om.grant_ttl = \"2min\"", Origin::File),
-            ("om.store_memory = \"112MiB\"", Origin::Derived),
+            ("om.store_memory = \"102MiB\"", Origin::Derived),
             ("om.acl_enabled = false", Origin::Derived),
             ("scm.heartbeat = \"1s\"", Origin::Default),
             ("#s3.tls_key is not set", Origin::Default),

@@ -41,10 +41,13 @@ const OPERATIONS: [(&str, &str); 7] = [
     ),
     (
         "admin console",
-        "manage_disk check_stop set_node_operation close_containers reconcile_containers set_replication_manager \
+        "list_disks check_stop set_node_operation close_containers reconcile_containers set_replication_manager \
          set_container_balancer plan_container_balancer",
     ),
-    ("admin", "remove_disk remove_node accept_container_loss prune_containers exit_safe_mode accept_rollback group"),
+    (
+        "admin",
+        "manage_disk remove_disk remove_node accept_container_loss prune_containers exit_safe_mode accept_rollback group",
+    ),
     (
         "admin",
         "list_certificates revoke_certificate create_join_token list_join_tokens revoke_join_token rotate_keys \
@@ -77,8 +80,12 @@ fn operations() -> Vec<(String, Vec<u8>)> {
     // The required caller of these depends on a field.
     let describe = Op::Group(GroupCommand { command: Some(group_command::Command::Describe(raft::Empty {})) });
     let plan = Op::ContainerBalancerStatus(wire::ContainerBalancerStatus { plan: true, threshold: None });
-    let remove = Op::ManageDisk(wire::ManageDisk { action: wire::DiskAction::Remove.into(), ..Default::default() });
-    for (name, op) in [("describe_group", describe), ("plan_container_balancer", plan), ("remove_disk", remove)] {
+    let disk =
+        |action: wire::DiskAction| Op::ManageDisk(wire::ManageDisk { action: action.into(), ..Default::default() });
+    let (list, remove) = (disk(wire::DiskAction::List), disk(wire::DiskAction::Remove));
+    for (name, op) in
+        [("describe_group", describe), ("plan_container_balancer", plan), ("list_disks", list), ("remove_disk", remove)]
+    {
         operations.push((name.to_owned(), ScmRequest { op: Some(op) }.encode_to_vec()));
     }
     operations

@@ -216,9 +216,9 @@ mod tests {
             (6, 5, false, true),
             (6, 5, true, false),
         ] {
-            let certificate = Issued { not_after_ms: lifetime_days * DAY_MS, ..Issued::default() };
+            let certificate = Issued { not_after_ms: BACKDATE_MS + lifetime_days * DAY_MS, ..Issued::default() };
             assert_eq!(
-                expires_soon(&certificate, is_admin, day * DAY_MS + 1),
+                expires_soon(&certificate, is_admin, BACKDATE_MS + day * DAY_MS + 1),
                 expected,
                 "day {day} of {lifetime_days}"
             );

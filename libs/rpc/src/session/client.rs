@@ -190,7 +190,7 @@ impl SessionClient {
     pub fn with_member(&self, address: &str) -> Result<Self, Error> {
         let Shared { service, identity, env, options, .. } = &*self.shared;
         let options = SessionOptions { follow_members: false, ..options.clone() };
-        Self::connect(*service, vec![address.to_owned()], identity.clone(), env.clone(), options)
+        Self::connect(service, vec![address.to_owned()], identity.clone(), env.clone(), options)
     }
 
     /// Returns the members that the service has reported, followed by the other configured addresses.
