@@ -102,15 +102,19 @@ if (process.env.OZONE_TEST_LONG !== undefined) {
           await new Promise((resolve) => upload.write(data.subarray(0, 2 * MIB), resolve));
           stalled.push(upload);
         }
-        const request = { query, user, headers: { Range: "bytes=0-0" } };
-        await expect.poll(async () => (await callApi(cluster, "GET", `${object}/download`, request)).status).toBe(429);
+        // A probe can take the place of a transfer that is still starting, so each one adds a stalled download.
+        const probe = async () => {
+          stalled.push(await rawRequest(cluster, user, `GET /api/v1/volumes/${object}/download?key=large`));
+          const request = { query, user, headers: { Range: "bytes=0-0" } };
+          return (await callApi(cluster, "GET", `${object}/download`, request)).text();
+        };
+        await expect.poll(probe).toContain("TOO_MANY_TRANSFERS");
       }
       await callApi(cluster, "PUT", `${object}/upload`, { query: { key: "copy" }, body: data });
       expect(await cluster.s3("GET", "busy")).toContain(`<Key>copy</Key>`);
       expect(md5(await (await download()).bytes())).toEqual(md5(data));
       const status = readFileSync(`/proc/${cluster.role("console").pid}/status`, "utf8");
       expect(Number(/RssAnon:\s+(\d+)/.exec(status)?.[1]) / 1024).toBeLessThan(75);
-      console.log(status.match(/(Rss|VmHWM).*/g));
 
       const started = await download();
       for (const datanode of ["dn1", "dn2", "dn3"]) await cluster.kill(datanode);
