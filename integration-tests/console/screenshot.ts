@@ -4,10 +4,10 @@ import { join } from "node:path";
 import { expect, test } from "./harness";
 
 /** The load has this many phases of 10 s, which together fill the time axis of the charts. */
-const PHASES = 12;
+const PHASES = 7;
 
 test.use({
-  clusterOptions: { datanodes: 6, args: ["--oms=3", "--scms=3"], set: ["scm.stale_after=30s", "scm.dead_after=60s"] },
+  clusterOptions: { set: ["scm.stale_after=30s", "scm.dead_after=60s"] },
   viewport: { width: 1360, height: 1000 },
   deviceScaleFactor: 1.5,
 });
