@@ -1,9 +1,9 @@
 // Reads the server's OpenAPI document from standard input and prints src/api/schema.d.ts.
 
-import { readFileSync } from "node:fs";
+import { text } from "node:stream/consumers";
 import openapiTS, { astToString, type OpenAPI3 } from "openapi-typescript";
 
-const document = JSON.parse(readFileSync(0, "utf8"), (key, value: unknown) =>
+const document = JSON.parse(await text(process.stdin), (key, value: unknown) =>
   // Every error has the same body, which `ApiError` reads.
   key === "responses" && typeof value === "object" && value !== null
     ? Object.fromEntries(Object.entries(value).filter(([status]) => status.startsWith("2")))

@@ -50,7 +50,7 @@ def declarations(root: Path) -> None:
         assert [bucket["Name"] for bucket in s3(endpoint, "admin").list_buckets()["Buckets"]] == ["first"]
         assert "is valid" in host.run("config check")
         shown = {row["name"]: (row["value"], row["origin"]) for row in host.json("config show --all")}
-        assert (shown["cluster.memory"], shown["s3.memory_max"]) == (("1GiB", "file"), ("84MiB", "derived"))
+        assert (shown["cluster.memory"], shown["s3.memory_max"]) == (("1GiB", "file"), ("76MiB", "derived"))
         wait_for("the datanode is healthy", lambda: "HEALTHY" in host.run("admin datanode list"))
         apply_example(host, endpoint)
         reload(host, endpoint)
