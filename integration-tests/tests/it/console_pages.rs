@@ -1,13 +1,6 @@
-//! Tests the console's pages. The browser tests themselves are in `integration-tests/console`.
+//! Tests that the console's pages fit its API. The browser tests are in `integration-tests/console`.
 
-use std::process::Command;
-
-use ozone_integration_tests::{Cluster, program, root, run, shell};
-
-#[test]
-fn pages_pass_their_browser_tests() {
-    run(Command::new(root().join("scripts/console.sh")).arg("test").env("OZONE_PROGRAM", program()));
-}
+use ozone_integration_tests::{Cluster, root, run, shell};
 
 #[test]
 fn api_types_of_the_pages_match_the_openapi_document() {
