@@ -108,7 +108,7 @@ async fn serve<B: Backend>(
     let Some(negotiated) = shutdown.run_until_cancelled(negotiation).await else { return Ok(()) };
     let transport = negotiated??;
     match transport.is_http2 {
-        true => serve_http2(transport, gateway, shutdown).await,
+        true => Box::pin(serve_http2(transport, gateway, shutdown)).await,
         false => transport.pacing.clone().scope(Box::pin(serve_http1(transport, gateway, shutdown))).await,
     }
 }
