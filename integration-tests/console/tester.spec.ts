@@ -3,6 +3,9 @@
 import { checkPage, expect, test, type Cluster, type User } from "./harness";
 import { callApi } from "./harness/api";
 
+// These tests open buckets to everybody, which other specs would see.
+test.use({ clusterOptions: { datanodes: 3 } });
+
 interface Verdict {
   allowed: boolean;
   rule: string;
