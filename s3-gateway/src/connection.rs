@@ -53,13 +53,14 @@ pub(crate) async fn accept<B: Backend>(
     let accept_shutdown = shutdown.clone();
     let serve_connection = move |stream| {
         let (certificate, gateway, shutdown) = (certificate.clone(), gateway.clone(), shutdown.clone());
-        async move {
+        // Unboxed, the future would be stored twice in the task that captures and awaits it.
+        Box::pin(async move {
             gateway.metrics.connections.increment(1);
             if let Err(error) = serve(stream, certificate, gateway.clone(), shutdown).await {
                 tracing::debug!(error, "connection closed with an error");
             }
             gateway.metrics.connections.decrement(1);
-        }
+        })
     };
     listener::accept(listener, connections_max, "S3", accept_shutdown, serve_connection).await;
 }
