@@ -135,7 +135,7 @@ fn a_trace_follows_each_protocol_through_all_roles() {
     collector.wait_for("ozone-httpfs", "create", &["ozone-om OPEN_FILE"]);
     collector.wait_for("ozone-httpfs", "writeBlock", &["ozone-datanode WRITE_CHUNK"]);
     collector.wait_for("ozone-httpfs", "readBlock", &["ozone-datanode READ_BLOCK"]);
-    collector.wait_for("ozone-httpfs", "CREATE", &["ozone-om COMMIT_KEY"]);
+    collector.wait_for("ozone-httpfs", "CREATE", &["ozone-om SYNC_FILE", "ozone-datanode WRITE_CHUNK"]);
 
     let everything = format!("{:?}", collector.spans.lock().unwrap());
     assert!(!everything.contains("private-"), "a span contains a name");
