@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use ozone_client::{Authentication, Client, Credentials, Identity, Tuning, health};
 use ozone_common::Error;
 use ozone_common::config::ByteSize;
@@ -72,7 +73,17 @@ fn load_certificate(config: &Config, env: &Env) -> Result<Option<Arc<Certificate
 ///
 /// # Errors
 /// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
-pub async fn start(
+pub fn start(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<Handle, Error>> {
+    // Boxing compiles the future's code in this crate, and not again in each caller.
+    Box::pin(start_services(config, credentials, env, shutdown))
+}
+
+async fn start_services(
     config: Config,
     credentials: Credentials,
     env: Env,

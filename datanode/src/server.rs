@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::future::BoxFuture;
 use ozone_common::config::Updates;
 use ozone_common::env::Env;
 use ozone_common::id::DatanodeId;
@@ -71,7 +72,22 @@ impl Handle {
 /// # Errors
 /// Fails with a one-line message if a setting is invalid, an address cannot be bound, a directory belongs to another
 /// cluster, datanode or role, or no disk volume is usable.
-pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown: CancellationToken) -> Result<Handle> {
+pub fn start(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<Handle>> {
+    // Boxing compiles the future's code in this crate, and not again in each caller.
+    Box::pin(start_services(config, credentials, env, shutdown))
+}
+
+async fn start_services(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> Result<Handle> {
     config.validate()?;
     ozone_common::telemetry::install_metrics();
     // ORDER: bind the ports first, so that a second process with the same settings fails before it touches a directory.

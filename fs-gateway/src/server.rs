@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use ozone_client::fs::FileSystem;
 use ozone_client::{Authentication, Client, Credentials, Identity, health};
 use ozone_common::Error;
@@ -76,7 +77,17 @@ pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
 ///
 /// # Errors
 /// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
-pub async fn start(
+pub fn start(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<Handle, Error>> {
+    // Boxing compiles the future's code in this crate, and not again in each caller.
+    Box::pin(start_services(config, credentials, env, shutdown))
+}
+
+async fn start_services(
     config: Config,
     credentials: Credentials,
     env: Env,

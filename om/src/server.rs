@@ -84,7 +84,17 @@ pub async fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
 /// - a port or the directory is in use,
 /// - the directory belongs to another cluster or role, or
 /// - acknowledged data is corrupt.
-pub async fn start(
+pub fn start(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<Handle, Error>> {
+    // Boxing compiles the future's code in this crate, and not again in each caller.
+    Box::pin(start_services(config, credentials, env, shutdown))
+}
+
+async fn start_services(
     config: Config,
     credentials: Credentials,
     env: Env,

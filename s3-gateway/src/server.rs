@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use ozone_client::{Authentication, CallContext, Client, Credentials, Identity, health};
 use ozone_common::Error;
 use ozone_common::env::Env;
@@ -81,7 +82,17 @@ pub fn check_files(config: &Config, env: &Env) -> Result<(), Error> {
 ///
 /// # Errors
 /// Fails if a setting is invalid, the certificate does not match its key, or an address cannot be bound.
-pub async fn start(
+pub fn start(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<Handle, Error>> {
+    // Boxing compiles the future's code in this crate, and not again in each caller.
+    Box::pin(start_services(config, credentials, env, shutdown))
+}
+
+async fn start_services(
     config: Config,
     credentials: Credentials,
     env: Env,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::peer::PeerRole;
 use ozone_common::{ErrorCode, Result};
@@ -77,8 +78,14 @@ pub async fn recover(config: &Config, credentials: &Credentials, env: &Env) -> R
 /// - the settings are invalid or a port is in use;
 /// - the directory is in use or belongs to another cluster or role;
 /// - acknowledged state is corrupt.
-pub async fn start(config: Config, credentials: Credentials, env: Env, shutdown: CancellationToken) -> Result<Handle> {
-    open(config, credentials, env, shutdown).await.map(|(handle, _)| handle)
+pub fn start(
+    config: Config,
+    credentials: Credentials,
+    env: Env,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<Handle>> {
+    // Boxing compiles the future's code in this crate, and not again in each caller.
+    Box::pin(async move { open(config, credentials, env, shutdown).await.map(|(handle, _)| handle) })
 }
 
 /// Starts an SCM like [`start`], and also returns its shared state.
@@ -179,7 +186,7 @@ pub(crate) async fn serve(
     members: Option<MembersServer<Service<ScmExecutor>>>,
     log: SharedLog,
     wakeups: Arc<Wakeups>,
-    close: Option<futures::future::BoxFuture<'static, Result<()>>>,
+    close: Option<BoxFuture<'static, Result<()>>>,
     shutdown: CancellationToken,
 ) -> Result<(Handle, Arc<Scm>)> {
     let (rpc_address, http_address) = listeners.addresses()?;

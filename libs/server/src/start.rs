@@ -58,7 +58,18 @@ async fn load(
 ///
 /// # Errors
 /// Returns [`Error::Role`] if the role fails to start.
-pub async fn start_role(
+pub fn start_role(
+    role: Role,
+    settings: Settings,
+    token: Option<TokenSource>,
+    env: Env,
+    stop: CancellationToken,
+) -> BoxFuture<'static, Result<RoleFuture, Error>> {
+    // Boxing compiles the future's code in this crate, and not again in each caller.
+    Box::pin(load_and_start(role, settings, token, env, stop))
+}
+
+async fn load_and_start(
     role: Role,
     mut settings: Settings,
     token: Option<TokenSource>,
