@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
-use rustix::net::sockopt;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 /// A congestion control algorithm without pacing, which every Linux kernel has and allows every user to select.
@@ -36,10 +36,11 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 
 /// Enables TCP keep-alive, so that a connection to a host that lost power or its network ends after two minutes.
 pub(crate) fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
-    sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE_INTERVAL)?;
-    Ok(sockopt::set_tcp_keepcnt(socket, KEEP_ALIVE_PROBES)?)
+    let probes = TcpKeepalive::new()
+        .with_time(KEEP_ALIVE_IDLE)
+        .with_interval(KEEP_ALIVE_INTERVAL)
+        .with_retries(KEEP_ALIVE_PROBES);
+    SockRef::from(socket).set_tcp_keepalive(&probes)
 }
 
 /// Returns the bytes in the kernel's send queue that the peer has not acknowledged.
@@ -67,6 +68,8 @@ fn is_same_host(local: IpAddr, peer: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rustix::net::sockopt;
+
     use super::*;
 
     #[tokio::test]
