@@ -14,7 +14,7 @@ use ozone_common::env::Env;
 use ozone_common::id::{ContainerId, DiskVolumeId};
 use ozone_common::reserve::{Reserve, SLICES};
 use ozone_common::{Error, ErrorCode};
-use ozone_kvstore::rocks::{MemoryBudget, RocksOptions, RocksStore};
+use ozone_kvstore::rocks::{MemoryBudget, RocksOptions};
 use parking_lot::Mutex;
 
 use crate::background::balancer::Balancer;
@@ -53,7 +53,7 @@ impl Store {
         let memory = MemoryBudget::new(INDEX_CACHE_BYTES, INDEX_WRITE_BYTES);
         let open_index = move |path: &Path| -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> {
             let options = RocksOptions { memory: memory.clone(), ..RocksOptions::default() };
-            Ok(Arc::new(RocksStore::open(path, TABLES, &options)?))
+            ozone_kvstore::engine().open(path, TABLES, &options)
         };
         let open_index: Arc<OpenIndex> = Arc::new(open_index);
         let opener = VolumeOpener { owner, env, open_index };

@@ -13,11 +13,15 @@
 pub mod batch;
 #[cfg(feature = "test-util")]
 pub mod conformance;
+mod engine;
 pub mod mem;
 pub mod rocks;
 pub mod table;
 
 pub use batch::{Batch, Op};
+#[cfg(feature = "test-util")]
+pub use engine::replace_engine;
+pub use engine::{Engine, engine};
 pub use table::{Table, TableOptions};
 
 use std::ops::Bound;

@@ -178,12 +178,12 @@ impl Export {
         if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), VERIFY_NICENESS) {
             tracing::debug!(%error, "failed to lower the priority of a checkpoint's verification");
         }
-        let verdict =
-            match ozone_kvstore::rocks::verify(&self.directory.path, || self.is_released.load(Ordering::Relaxed)) {
-                Ok(true) => Ok(()),
-                Ok(false) => return,
-                Err(error) => Err(Error::from(StopReason::from(error))),
-            };
+        let is_cancelled = || self.is_released.load(Ordering::Relaxed);
+        let verdict = match ozone_kvstore::engine().verify(&self.directory.path, &is_cancelled) {
+            Ok(true) => Ok(()),
+            Ok(false) => return,
+            Err(error) => Err(Error::from(StopReason::from(error))),
+        };
         self.verdict.get_or_init(|| verdict);
     }
 }

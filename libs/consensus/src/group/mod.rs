@@ -42,7 +42,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ozone_common::env::Clock;
 use ozone_common::{Error, ErrorCode, RetryClass};
-use ozone_kvstore::rocks::{RocksOptions, RocksStore};
+use ozone_kvstore::rocks::RocksOptions;
 use ozone_kvstore::{Store, Table, TableOptions};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{oneshot, watch};
@@ -299,7 +299,7 @@ pub trait OpenStore: Send + Sync + 'static {
 
 impl OpenStore for RocksOptions {
     fn open(&self, dir: &Path, tables: &[(Table, TableOptions)]) -> ozone_kvstore::Result<Arc<dyn Store>> {
-        Ok(Arc::new(RocksStore::open(dir, tables, self)?))
+        ozone_kvstore::engine().open(dir, tables, self)
     }
 }
 

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use ozone_common::env::{DirectoryLock, Env};
 use ozone_common::id::{ClientId, ClusterId};
 use ozone_common::{Error, Result};
-use ozone_kvstore::rocks::{RocksOptions, RocksStore};
-use ozone_kvstore::{Batch, Read, Store};
+use ozone_kvstore::rocks::RocksOptions;
+use ozone_kvstore::{Batch, Read};
 
 use super::position::{GROUP_TABLES, Position};
 use super::snapshots::{BEGUN, GroupDirs};
@@ -222,21 +222,21 @@ fn build_member(
     let dirs = GroupDirs::new(env.disk.clone(), config.dir.clone());
     let _lock = dirs.prepare()?;
     let path = dirs.store()?;
-    ozone_kvstore::rocks::verify(&path, || false)?;
+    ozone_kvstore::engine().verify(&path, &|| false)?;
     let tables: Vec<_> = config.tables.iter().copied().chain(GROUP_TABLES).collect();
-    let store = RocksStore::open(&path, &tables, &RocksOptions::default())?;
+    let store = ozone_kvstore::engine().open(&path, &tables, &RocksOptions::default())?;
     let missing = || StopReason::Snapshot { path: path.clone(), detail: "the store has no position row".into() };
-    let old = Position::read(&store)?.ok_or_else(missing)?;
+    let old = Position::read(&*store)?.ok_or_else(missing)?;
     if old.layout > config.layout {
         return Err(StopReason::Layout { found: old.layout, known: config.layout });
     }
     let last = EntryId { term: old.last.term.next(), index: old.last.index.next() };
     let position = Position { last, members: Membership::single(config.member), ..old };
     let mut rows = Batch::new();
-    edit(&store, &mut rows)?;
+    edit(&*store, &mut rows)?;
     position.write(&mut rows);
     store.write(&rows)?;
-    dirs.take_snapshot(&store, &position)?;
+    dirs.take_snapshot(&*store, &position)?;
     let identity = log_store::Identity { group: config.group, member: config.member };
     let mut log = LogStore::create(env.disk.clone(), env.rng.clone(), &dirs.log(), identity, config.limits.log, last)?;
     log.append(Some(HardState { term: last.term, vote: Some(config.member) }), &[])?;
@@ -271,7 +271,8 @@ mod tests {
     /// Returns a restore whose new member is built.
     fn built(dir: &Path) -> Restore {
         let mut restore = check(dir, CLUSTER, 1).unwrap();
-        let store = RocksStore::open(&restore.begin().unwrap(), &GROUP_TABLES, &RocksOptions::default()).unwrap();
+        let store =
+            ozone_kvstore::engine().open(&restore.begin().unwrap(), &GROUP_TABLES, &RocksOptions::default()).unwrap();
         let mut rows = Batch::new();
         Position { last: EntryId::new(3, 40), ..Position::initial(MemberId(9)) }.write(&mut rows);
         store.write(&rows).unwrap();
