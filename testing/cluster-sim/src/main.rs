@@ -1,2 +1,115 @@
-//! x
-fn main() {}
+//! A deterministic simulator of a whole cluster (docs/development/simulation.md).
+//!
+//! The production code of the OM, the SCM, the datanodes and the client runs on `ozone-sim-os`, from one seed.
+//!
+//! - `runner` starts a process for each seed, in which `run` goes through the phases.
+//! - `plan` chooses the cluster, and `cluster` starts it on the disks of `disk` and the stores of `store`.
+//! - `workload` uses the cluster and compares the results with a model.
+//! - `faults` injects random faults, and `scenarios` injects chosen ones.
+//! - `checks` examines the state of the roles.
+//! - `report`, `log` and `metrics` collect the result.
+
+mod checks;
+mod cluster;
+mod disk;
+mod faults;
+mod log;
+mod metrics;
+mod plan;
+mod random;
+mod report;
+mod run;
+mod runner;
+mod scenarios;
+mod store;
+mod workload;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+use runner::{Case, Options};
+use rustix::process::{Signal, set_parent_process_death_signal};
+
+/// Deterministic simulation of a whole cluster under faults
+#[derive(Parser)]
+enum Command {
+    /// Run consecutive seeds, each with a random cluster, workload and faults
+    Run {
+        /// The first seed
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Number of seeds
+        #[arg(long, default_value_t = 100)]
+        count: usize,
+        /// Inject no faults
+        #[arg(long)]
+        no_faults: bool,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Run scenarios, each of which forces one situation
+    Scenario {
+        /// Names of the scenarios [default: all]
+        names: Vec<String>,
+        /// The first seed
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Number of seeds for each scenario
+        #[arg(long, default_value_t = 1)]
+        count: usize,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// List the scenarios
+    List,
+    /// Run one seed and print its log to standard error
+    Replay {
+        #[command(flatten)]
+        case: Case,
+        /// The log lines to print, such as `info` or `warn,ozone_scm=debug`
+        #[arg(long, value_name = "FILTER", default_value = "warn,ozone_cluster_sim=info")]
+        log: String,
+        /// Print the counters of faults, operations and the roles' metrics
+        #[arg(long)]
+        coverage: bool,
+    },
+    /// Run one seed in this process and print its outcome as JSON, for the other commands and for debuggers
+    Child {
+        #[command(flatten)]
+        case: Case,
+        /// The log lines to print
+        #[arg(long, value_name = "FILTER", default_value = "off")]
+        log: String,
+        /// An empty directory for the cluster's credentials
+        #[arg(long)]
+        directory: PathBuf,
+    },
+}
+
+fn main() -> anyhow::Result<ExitCode> {
+    let passed = match Command::parse() {
+        Command::Run { seed, count, no_faults, options } => {
+            runner::run_all((seed..).take(count).map(|seed| Case { seed, scenario: None, no_faults }), &options)?
+        }
+        Command::Scenario { mut names, seed, count, options } => {
+            if names.is_empty() {
+                names = scenarios::ALL.iter().map(|scenario| scenario.name.to_owned()).collect();
+            }
+            let case = |seed, name: &String| Case { seed, scenario: Some(name.clone()), no_faults: false };
+            let cases = (seed..).take(count).flat_map(|seed| names.iter().map(move |name| case(seed, name)));
+            runner::run_all(cases, &options)?
+        }
+        Command::List => {
+            scenarios::ALL.iter().for_each(|scenario| println!("{}", scenario.name));
+            true
+        }
+        Command::Replay { case, log, coverage } => runner::replay(&case, &log, coverage)?,
+        Command::Child { case, log, directory } => {
+            set_parent_process_death_signal(Some(Signal::KILL))?;
+            run::main(case, &log, std::path::absolute(directory)?)?;
+            true
+        }
+    };
+    Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

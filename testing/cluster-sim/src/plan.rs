@@ -1,0 +1,96 @@
+//! The cluster of a run and its settings, as a function of the seed.
+//!
+//! Plans differ widely between seeds (swarm testing). Sizes are reduced so that a few MiB of data fill containers and
+//! span blocks, but timers keep their defaults.
+
+use std::time::Duration;
+
+use ozone_client::Tuning;
+use ozone_common::config::ByteSize;
+
+use crate::random::Random;
+
+/// How the roles authenticate each other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Security {
+    SharedSecret,
+    /// Certificates of the SCM's authority, with TLS on all connections.
+    Certificates,
+}
+
+/// The cluster of one run.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub seed: u64,
+    pub oms: u32,
+    pub scms: u32,
+    pub datanodes: u32,
+    /// The number of racks, to which the nodes are assigned in turn.
+    pub racks: u32,
+    /// The number of disk volumes of each datanode.
+    pub volumes: u32,
+    /// The size of each disk volume, in bytes.
+    pub volume_capacity: u64,
+    pub has_rotational_volumes: bool,
+    pub security: Security,
+    /// How long the workload and the faults run.
+    pub duration: Duration,
+    pub has_faults: bool,
+    /// The settings of all roles that differ from the defaults, as `--set` takes them. Later entries take precedence.
+    pub settings: Vec<(String, String)>,
+    /// The settings of all clients.
+    pub tuning: Tuning,
+}
+
+impl Plan {
+    /// Returns the plan from which scenarios start: three OMs, three SCMs and five datanodes in one rack.
+    pub fn basic(seed: u64) -> Self {
+        let mut plan = Self {
+            seed,
+            oms: 3,
+            scms: 3,
+            datanodes: 5,
+            racks: 1,
+            volumes: 2,
+            volume_capacity: ByteSize::gib(64).get(),
+            has_rotational_volumes: false,
+            security: Security::Certificates,
+            duration: Duration::from_secs(60),
+            has_faults: true,
+            settings: Vec::new(),
+            tuning: Tuning {
+                block_size: ByteSize::mib(2),
+                chunk_size: ByteSize::kib(256),
+                read_size: ByteSize::kib(64),
+                local: false,
+                ..Tuning::default()
+            },
+        };
+        plan.set("scm.container_size", "64MiB");
+        plan
+    }
+
+    /// Returns the random plan of a seed.
+    pub fn new(seed: u64) -> Self {
+        let (random, mut plan) = (Random::new(seed), Self::basic(seed));
+        plan.oms = random.weighted(&[(1, 1), (5, 3)]);
+        plan.scms = random.weighted(&[(1, 1), (5, 3)]);
+        (plan.datanodes, plan.racks) = random.weighted(&[(12, (5, 1)), (4, (6, 3)), (2, (7, 1)), (1, (9, 3))]);
+        plan.volumes = random.weighted(&[(3, 1), (4, 2), (1, 4)]);
+        plan.has_rotational_volumes = random.chance(0.25);
+        plan.security = random.weighted(&[(1, Security::SharedSecret), (2, Security::Certificates)]);
+        let seconds = random.weighted(&[(80, 20..=120), (18, 120..=900), (2, 3600..=7200)]);
+        plan.duration = Duration::from_secs(random.log_range(seconds));
+        plan.set("scm.container_size", random.weighted(&[(2, "16MiB"), (2, "256MiB"), (1, "5GiB")]));
+        plan.tuning.chunk_size = ByteSize::kib(random.weighted(&[(1, 16), (2, 64), (2, 256), (1, 1024)]));
+        plan.tuning.block_size = ByteSize::mib(random.weighted(&[(2, 1), (2, 2), (1, 256)]));
+        plan.tuning.read_size = ByteSize::kib(random.weighted(&[(1, 16), (2, 64), (1, 4096)]));
+        plan
+    }
+
+    /// Changes a setting of all roles, such as `scm.container_size`.
+    pub fn set(&mut self, name: &str, value: impl ToString) {
+        self.settings.retain(|(other, _)| other != name);
+        self.settings.push((name.to_owned(), value.to_string()));
+    }
+}

@@ -1,0 +1,82 @@
+//! One run, from the start of the cluster until all its space has been returned.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{self, Cluster};
+use crate::faults::{self, Nemesis};
+use crate::plan::Plan;
+use crate::random::Random;
+use crate::runner::Case;
+use crate::workload::{self, Workload};
+use crate::{checks, log, metrics, report, scenarios, store};
+
+/// How long the cluster may take to become healthy after the last fault.
+const HEALTHY_WITHIN: Duration = Duration::from_secs(3600);
+/// How long the cluster may take to return all space after the last delete.
+const EMPTY_WITHIN: Duration = Duration::from_secs(4 * 3600);
+/// The simulated time after which a phase counts as stuck.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+
+/// Runs `case` in this OS process, and ends the process. `directory` is a real, empty directory.
+pub fn main(case: Case, log_filter: &str, directory: PathBuf) -> anyhow::Result<()> {
+    metrics::install()?;
+    log::install(log_filter)?;
+    store::install();
+    ozone_sim_os::run(case.seed, move || {
+        let outcome = cluster::block_on(run(&case, &directory));
+        report::finish(outcome.err().map(|error| format!("{error:#}")));
+    })?;
+    Ok(())
+}
+
+async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
+    let scenario =
+        case.scenario.as_deref().map(|name| scenarios::find(name).context("unknown scenario")).transpose()?;
+    let mut plan = if scenario.is_some() { Plan::basic(case.seed) } else { Plan::new(case.seed) };
+    if let Some(scenario) = scenario {
+        (scenario.plan)(&mut plan);
+    }
+    plan.has_faults &= !case.no_faults;
+    // The plan has used the seed's own sequence.
+    let random = Random::new(!case.seed);
+    let (workload_plan, faults_plan) =
+        (workload::Plan::new(&random.fork(), &plan), faults::Plan::new(&random.fork(), &plan));
+    let faults_plan = if plan.has_faults && scenario.is_none() { faults_plan } else { faults::Plan::none() };
+    tracing::info!(?plan, ?workload_plan, ?faults_plan, "planned the run");
+
+    let duration = plan.duration;
+    let cluster = phase("start", Cluster::start(plan, random.fork(), directory)).await?;
+    let checks = checks::spawn(&cluster);
+    let mut workload = phase("prepare", Workload::start(&cluster, workload_plan)).await?;
+    let nemesis = Nemesis::start(&cluster, faults_plan);
+    phase("work", async {
+        match scenario {
+            Some(scenario) => (scenario.run)(cluster.clone(), random.fork()).await?,
+            None => sleep(duration).await,
+        }
+        Ok(())
+    })
+    .await?;
+    phase("heal", nemesis.heal()).await?;
+    phase("stop", workload.stop()).await?;
+    let unhealthy =
+        |invariant: &str, unhealthy: checks::Unhealthy| anyhow!("{invariant}: {}", unhealthy.problems.join("; "));
+    phase("recover", async { checks.await_healthy(HEALTHY_WITHIN).await.map_err(|error| unhealthy("I7", error)) })
+        .await?;
+    phase("verify", workload.verify()).await?;
+    phase("delete", workload.delete_all()).await?;
+    phase("reclaim", async { checks.await_empty(EMPTY_WITHIN).await.map_err(|error| unhealthy("I8", error)) }).await
+}
+
+/// Runs one phase, and counts the simulated time that it takes.
+async fn phase<T>(name: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tracing::info!("phase `{name}` begins");
+    let started = ozone_sim_os::now();
+    let outcome = timeout(PHASE_TIMEOUT, Box::pin(work)).await.unwrap_or_else(|_| Err(anyhow!("it never ends")));
+    report::add(&format!("phase.{name}_seconds"), (ozone_sim_os::now() - started).as_secs());
+    outcome.with_context(|| format!("phase `{name}`"))
+}
