@@ -177,7 +177,7 @@ impl Cluster {
     pub async fn describe(&self, group: Group) -> Result<consensus::Group, ozone_common::Error> {
         let command = GroupCommand { command: Some(group_command::Command::Describe(Empty {})) };
         match group {
-            Group::Om => self.admin().group(&self.context(CALL_TIMEOUT), command).await,
+            Group::Om => self.admin().om_group(&self.context(CALL_TIMEOUT), command).await,
             Group::Scm => self.admin().scm()?.group(&self.context(CALL_TIMEOUT), command).await,
         }
     }
