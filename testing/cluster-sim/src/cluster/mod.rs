@@ -16,7 +16,8 @@ use anyhow::{Context, ensure};
 pub use node::Node;
 use ozone_client::proto::consensus::v1::{self as consensus, Empty, GroupCommand, group_command};
 use ozone_client::proto::scm::v1::{ListNodes, RotateKeys, SafeModeStatus};
-use ozone_client::{CallContext, Client};
+use ozone_client::{Authentication, CallContext, Client, Config};
+use ozone_common::env::Env;
 use ozone_common::keyring::Purpose;
 use ozone_server::Role;
 use ozone_sim_os::{Host, Process};
@@ -192,6 +193,20 @@ impl Cluster {
     pub async fn rotate_keys(&self) -> Result<(), ozone_common::Error> {
         let request = RotateKeys { purposes: Purpose::ALL.map(|purpose| purpose.name().to_owned()).to_vec() };
         self.admin().scm()?.rotate_keys(&self.context(CALL_TIMEOUT), request).await.map(drop)
+    }
+
+    pub fn client_config(&self) -> Config {
+        self.0.site.client_config()
+    }
+
+    /// Returns the environment for a client of the calling process.
+    pub fn client_env(&self) -> Env {
+        self.0.site.client_env()
+    }
+
+    /// Returns the credentials of [`Self::admin`].
+    pub fn admin_authentication(&self) -> anyhow::Result<Authentication> {
+        self.0.site.credentials.admin()
     }
 
     pub fn client_hosts(&self) -> Vec<Host> {

@@ -10,7 +10,7 @@ use anyhow::Context;
 use ozone_client::proto::scm::v1::CreateJoinToken;
 use ozone_client::{CallContext, Client, Config, Identity};
 use ozone_common::config::Sources;
-use ozone_common::env::RealDisk;
+use ozone_common::env::{Env, RealDisk};
 use ozone_common::peer::write_private;
 use ozone_server::{Role, Settings};
 use ozone_sim_os::Host;
@@ -90,9 +90,12 @@ impl Site {
 
     /// Returns a client of the calling process, with the rights of the admin.
     pub fn connect(&self) -> anyhow::Result<Client> {
-        let env = env::new(Host::current(), self.random.fork(), Arc::new(RealDisk));
-        let client = Client::connect_with(self.client_config(), self.credentials.admin()?, env)?;
+        let client = Client::connect_with(self.client_config(), self.credentials.admin()?, self.client_env())?;
         Ok(client.acting_as(ADMIN))
+    }
+
+    pub fn client_env(&self) -> Env {
+        env::new(Host::current(), self.random.fork(), Arc::new(RealDisk))
     }
 
     pub fn client_config(&self) -> Config {
