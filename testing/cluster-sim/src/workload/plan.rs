@@ -1,0 +1,168 @@
+//! The workload of one seed. Each seed leaves out some features, so that it exercises the others more (swarm testing).
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::files;
+use super::model::Versioning;
+use crate::random::Random;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+
+/// The kinds of requests that a client chooses from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    /// Overwrites a key on which clients collide.
+    Put,
+    /// Writes a new key, which most likely stays until the end of the run.
+    PutNew,
+    /// Writes a key to which a lifecycle rule applies.
+    PutExpiring,
+    ConditionalPut,
+    /// Writes with pauses, in the mode that gateways use for slow clients.
+    SlowPut,
+    Get,
+    /// Pauses a download while the key is overwritten or deleted.
+    SlowGet,
+    Copy,
+    Rename,
+    /// Changes the replication of a key.
+    Rewrite,
+    Delete,
+    BatchDelete,
+    List,
+    Multipart,
+    /// Reads, deletes or locks one of a key's versions.
+    Version,
+    Snapshot,
+    /// Suspends or enables versioning, or sets the lifecycle rules again.
+    Configure,
+}
+
+/// The size of an object, by the path that its data takes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Size {
+    Empty,
+    Inline,
+    Small,
+    /// Still one frame. A few of these make a container worth packing.
+    Medium,
+    /// Streamed in chunks, and split into shards in an erasure-coded bucket.
+    Large,
+}
+
+impl Size {
+    /// Returns the possible lengths in bytes.
+    pub fn lengths(self) -> RangeInclusive<u64> {
+        match self {
+            Self::Empty => 0..=0,
+            Self::Inline => 1..=4 * KIB,
+            Self::Small => 4 * KIB + 1..=64 * KIB,
+            Self::Medium => 64 * KIB..=MIB,
+            Self::Large => MIB + 1..=4 * MIB,
+        }
+    }
+}
+
+/// One bucket.
+#[derive(Clone, Debug)]
+pub struct BucketPlan {
+    pub replication: &'static str,
+    pub versioning: Versioning,
+    /// Requires [`Versioning::Enabled`].
+    pub has_lock: bool,
+    pub has_lifecycle: bool,
+    pub is_encrypted: bool,
+    /// The number of keys on which clients collide.
+    pub hot_keys: u64,
+    /// The sizes of objects, with their weights.
+    pub sizes: Vec<(u32, Size)>,
+}
+
+/// The clients and what they do.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub buckets: Vec<BucketPlan>,
+    /// The replication configs for which the cluster has enough datanodes.
+    pub replications: Vec<&'static str>,
+    pub clients: u32,
+    pub tasks_per_client: u32,
+    /// The actions, with their weights.
+    pub actions: Vec<(u32, Action)>,
+    /// The interval between rounds. All clients start a few actions at the start of a round, so that they collide.
+    pub round: Duration,
+    /// The deadline of each request.
+    pub timeout: Duration,
+    /// The number of bytes after which clients write only small objects.
+    pub byte_budget: u64,
+    /// The number of times that a client is killed during an action, on average.
+    pub kills: u32,
+    /// Whether the final check waits until lifecycle rules have expired every key that is due.
+    pub awaits_expiry: bool,
+    pub files: files::Plan,
+}
+
+impl Plan {
+    /// Chooses a workload that fits the cluster and the duration of `run`.
+    pub fn new(random: &Random, run: &crate::plan::Plan) -> Self {
+        let configs = [(1, "RATIS/THREE"), (4, "EC/xor-2-1-512k"), (5, "EC/rs-3-2-512k"), (9, "EC/rs-6-3-512k")];
+        let fitting = configs.into_iter().filter(|(datanodes, _)| u64::from(run.datanodes) >= *datanodes);
+        let replications = Vec::from_iter(fitting.map(|(_, config)| config));
+        let (clients, tasks_per_client) = (random.range(2..=4) as u32, random.range(1..=2) as u32);
+        let rounds = random.log_range(60..=240) as u32 / (clients * tasks_per_client);
+        Self {
+            buckets: (0..random.range(1..=3)).map(|_| BucketPlan::new(random, &replications)).collect(),
+            replications,
+            clients,
+            tasks_per_client,
+            actions: choose_actions(random),
+            round: (run.duration / rounds).max(Duration::from_millis(100)),
+            timeout: Duration::from_secs(if run.has_faults { random.log_range(1..=60) } else { 30 }),
+            byte_budget: random.log_range(3 * MIB..=24 * MIB),
+            kills: if run.has_faults && random.chance(0.15) { random.range(1..=6) as u32 } else { 0 },
+            awaits_expiry: random.chance(0.4),
+            files: files::Plan::new(&random.fork(), run),
+        }
+    }
+}
+
+impl BucketPlan {
+    fn new(random: &Random, replications: &[&'static str]) -> Self {
+        let versioning = random.weighted(&[(5, Versioning::Off), (3, Versioning::Enabled), (1, Versioning::Toggled)]);
+        let replication = replications[if random.chance(0.3) { 0 } else { random.index(replications.len()) }];
+        let optional = [(1, Size::Empty), (10, Size::Inline), (5, Size::Medium), (3, Size::Large)];
+        let sizes = optional.into_iter().filter(|_| random.chance(0.7)).chain([(20, Size::Small)]).collect();
+        Self {
+            replication,
+            versioning,
+            has_lock: versioning == Versioning::Enabled && random.chance(0.5),
+            has_lifecycle: random.chance(0.4),
+            is_encrypted: random.chance(0.15),
+            hot_keys: random.range(1..=4),
+            sizes,
+        }
+    }
+}
+
+fn choose_actions(random: &Random) -> Vec<(u32, Action)> {
+    use Action::*;
+    let optional = [
+        (8, ConditionalPut),
+        (1, SlowPut),
+        (1, SlowGet),
+        (2, Copy),
+        (3, Rename),
+        (2, Rewrite),
+        (8, Delete),
+        (2, BatchDelete),
+        (4, List),
+        (4, Multipart),
+        (8, Version),
+        (5, Snapshot),
+        (2, Configure),
+    ];
+    let chosen = optional.into_iter().filter(|_| random.chance(0.7));
+    let chosen = chosen.map(|(weight, action)| (weight * random.range(1..=3) as u32, action));
+    chosen.chain([(20, Put), (20, PutNew), (10, PutExpiring), (30, Get)]).collect()
+}
