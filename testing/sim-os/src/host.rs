@@ -105,6 +105,12 @@ impl Process {
         kernel::with(|kernel| kernel.processes[self.0].held.is_some())
     }
 
+    /// Returns the real CPU time that the process has used since [`crate::measure_cpu_time`] was called. It differs
+    /// between runs, so no decision of a simulation may depend on it.
+    pub fn cpu_time(self) -> Duration {
+        kernel::with(|kernel| kernel.processes[self.0].cpu_time)
+    }
+
     /// Ends the process like `SIGKILL`, and closes its sockets. Does not return if the caller belongs to the process.
     pub fn kill(self) {
         kernel::with(|kernel| kernel.kill(self));

@@ -6,6 +6,7 @@
 //!
 //! - A [`Host`] has an IP address and clocks, and runs [`Process`]es. Each process has threads and sockets.
 //! - Threads are coroutines. A thread runs until it blocks, and computation takes no simulated time.
+//! - Sockets are IPv4 and never block, as tokio uses them. Host names do not resolve.
 //! - All processes share one address space, so a test can pass them an `Arc` or a channel.
 //! - Files are not simulated. A simulated disk can use `std::thread::sleep` for its latency.
 //!
@@ -23,8 +24,8 @@ use std::time::Duration;
 
 pub use host::{Host, Process};
 
-/// The wall-clock time at which each simulation starts: 2030-01-01T00:00:00Z.
-pub const EPOCH: Duration = Duration::from_secs(1_893_456_000);
+/// The wall-clock time at which each simulation starts: 2029-12-31T23:58:30Z, so that even a short run sees a new day.
+pub const EPOCH: Duration = Duration::from_secs(1_893_455_910);
 
 /// Why a simulation ended before its main function returned.
 #[derive(Debug, thiserror::Error)]
@@ -78,6 +79,11 @@ pub fn now() -> Duration {
 /// Returns whether the calling thread is simulated.
 pub fn is_running() -> bool {
     kernel::is_simulated()
+}
+
+/// Starts to measure [`Process::cpu_time`], which costs two real system calls for each switch between threads.
+pub fn measure_cpu_time() {
+    kernel::with(|kernel| kernel.is_measuring_cpu = true);
 }
 
 /// Returns the statistics of the running simulation.
