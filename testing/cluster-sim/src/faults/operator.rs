@@ -1,0 +1,153 @@
+//! The operator, who performs only the actions that the cluster's status or a node's error names.
+//!
+//! An action that gives up data is performed only if a fault has really destroyed that data. If the product asks for it
+//! otherwise, or needs an action that it does not name, the problem remains and the run fails.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Result;
+use ozone_client::proto::consensus::v1::Group as Description;
+use ozone_client::proto::consensus::v1::group_command::Command;
+use ozone_client::proto::scm::v1 as scm;
+use ozone_common::ErrorCode;
+
+use super::claims::Aspect;
+use super::{Context, Tier, admin, damage};
+use crate::cluster::Node;
+use crate::report;
+
+/// The time between two looks at the status.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Operates the cluster until the task is aborted.
+pub(super) async fn run(context: Context) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        for node in context.cluster.nodes() {
+            follow_error(&context, &node);
+        }
+        let status = context.status().await;
+        for (node, group) in &status.members {
+            if let Ok(group) = group {
+                log_refusal(correct_time(&context, node, group).await);
+            }
+        }
+        let Ok(overview) = &status.overview else { continue };
+        log_refusal(accept_older_state(&context, overview).await);
+        for info in &overview.nodes {
+            log_refusal(remove_if_gone(&context, overview, info).await);
+            log_refusal(restore_disks(&context, info).await);
+        }
+    }
+}
+
+/// Logs a failed action. It is repeated as long as the status names it.
+fn log_refusal(outcome: Result<()>) {
+    if let Err(error) = outcome {
+        tracing::info!("an action of the operator failed: {error:#}");
+    }
+}
+
+fn record(action: &str, target: impl std::fmt::Display) {
+    tracing::info!("OPERATOR {action}: {target}");
+    report::count(&format!("operator: {action}"));
+}
+
+/// Follows the advice in the error with which a damaged node refuses to start.
+fn follow_error(context: &Context, node: &Node) {
+    let Some(error) = node.last_error().filter(|_| context.budget.is_damaged(node)) else { return };
+    let claims = [Aspect::Identity, Aspect::Disks, Aspect::Process];
+    if claims.into_iter().any(|aspect| context.claims.is_claimed(node.host(), aspect)) {
+        return;
+    }
+    if error.contains("move the directory away and start with --bootstrap") || error.contains("as a new datanode") {
+        record("start on empty directories", node);
+        damage::erase(context, node);
+        node.start();
+    }
+}
+
+/// Runs `time confirm` or `time repair` if a leader asks for it and all clocks are right.
+async fn correct_time(context: &Context, node: &Node, description: &Description) -> Result<()> {
+    let is_leader = description.members.iter().any(|member| member.leader && member.id == description.responder);
+    let (Some(group), Some(time), true) = (Tier::of(node).group(), &description.time, is_leader) else { return Ok(()) };
+    let Ok(_clocks_stay_right) = context.wrong_clock.try_lock() else { return Ok(()) };
+    if time.clock_ms.abs_diff(admin::now_ms()) > 30_000 {
+        return Ok(());
+    }
+    let (action, command) = if time.problem.contains("time confirm`") {
+        ("time confirm", Command::ConfirmTime(admin::now_ms()))
+    } else if time.problem.contains("time repair`") {
+        ("time repair", Command::RepairTime(admin::now_ms()))
+    } else {
+        return Ok(());
+    };
+    admin::command(&context.cluster, group, command).await?;
+    record(action, node);
+    Ok(())
+}
+
+/// Runs `rollback accept` for the SCM or the datanodes if their newer state is really lost.
+async fn accept_older_state(context: &Context, overview: &scm::Overview) -> Result<()> {
+    // The documentation says to start all datanodes first.
+    let is_listed = |node: &Node| overview.nodes.iter().any(|info| admin::is_at(info, node) && info.health == "HEALTHY");
+    let all_run = context.cluster.datanodes().iter().all(Node::is_running);
+    let scm = overview.behind.contains("rollback accept scm") && context.scm_state_is_lost.load(Ordering::Relaxed);
+    let datanodes = !overview.rolled_back.is_empty()
+        && overview.rolled_back.iter().all(|node| context.budget.was_damaged(&node.host))
+        && context.cluster.datanodes().iter().all(is_listed);
+    if !all_run || !(scm || datanodes) {
+        return Ok(());
+    }
+    let request = scm::AcceptRollback { scm, datanodes: !scm };
+    context.cluster.admin().scm()?.accept_rollback(&context.cluster.context(admin::TIMEOUT), request).await?;
+    record(if scm { "rollback accept scm" } else { "rollback accept datanodes" }, "done");
+    Ok(())
+}
+
+/// Runs `datanode remove` for a dead or decommissioned datanode that no longer exists.
+async fn remove_if_gone(context: &Context, overview: &scm::Overview, info: &scm::NodeInfo) -> Result<()> {
+    let node = context.cluster.datanodes().into_iter().find(|node| admin::is_at(info, node));
+    let is_replaced =
+        |node: &Node| overview.nodes.iter().any(|other| admin::is_at(other, node) && other.health == "HEALTHY");
+    let is_gone = match &node {
+        Some(node) => info.health == "DEAD" && is_replaced(node),
+        None => info.health == "DEAD" || info.operation == "DECOMMISSIONED",
+    };
+    if is_gone {
+        let request = scm::RemoveNode { datanode: admin::id_of(info), ..Default::default() };
+        context.cluster.admin().scm()?.remove_node(&context.cluster.context(admin::TIMEOUT), request).await?;
+        record("datanode remove", info.address.as_ref().map_or("", |address| &address.host));
+    }
+    Ok(())
+}
+
+/// Runs `disk enable` for each failed disk volume whose fault has ended, and `disk replace` if its data is unusable.
+async fn restore_disks(context: &Context, info: &scm::NodeInfo) -> Result<()> {
+    let cluster = &context.cluster;
+    let node = cluster.datanodes().into_iter().find(|node| admin::is_at(info, node) && info.health == "HEALTHY");
+    let Some(node) = node.filter(|_| info.volumes.iter().any(|volume| volume.failed)) else { return Ok(()) };
+    let Some(_disks) = context.claims.try_claim(node.host(), Aspect::Disks) else { return Ok(()) };
+    for volume in info.volumes.iter().filter(|volume| volume.failed) {
+        let manage = |action: scm::DiskAction| async move {
+            let (datanode, path) = (admin::id_of(info), volume.path.clone());
+            let request = scm::ManageDisk { datanode, action: action.into(), path, ..Default::default() };
+            cluster.admin().scm()?.manage_disk(&cluster.context(Duration::from_secs(30)), request).await
+        };
+        let target = format!("{} of {node}", volume.path);
+        let Err(error) = manage(scm::DiskAction::Enable).await else {
+            record("disk enable", target);
+            continue;
+        };
+        let names_replace = error.code == ErrorCode::InvalidArgument && error.message.contains("`disk replace`");
+        if !names_replace || !context.budget.is_damaged(&node) {
+            return Err(error.into());
+        }
+        node.disk().device(Path::new(&volume.path)).wipe();
+        manage(scm::DiskAction::Replace).await?;
+        record("disk replace", target);
+    }
+    Ok(())
+}
