@@ -14,10 +14,6 @@ use crate::runner::Case;
 use crate::workload::{self, Workload};
 use crate::{checks, log, metrics, report, scenarios, store};
 
-/// How long the cluster may take to become healthy after the last fault.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(3600);
-/// How long the cluster may take to return all space after the last delete.
-const EMPTY_WITHIN: Duration = Duration::from_secs(4 * 3600);
 /// The simulated time after which a phase counts as stuck.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
@@ -50,7 +46,7 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
 
     let duration = plan.duration;
     let cluster = phase("start", Cluster::start(plan, random.fork(), directory)).await?;
-    let checks = checks::spawn(&cluster);
+    checks::spawn();
     let mut workload = phase("prepare", Workload::start(&cluster, workload_plan)).await?;
     let nemesis = Nemesis::start(&cluster, faults_plan);
     phase("work", async {
@@ -63,13 +59,10 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     .await?;
     phase("heal", nemesis.heal()).await?;
     phase("stop", workload.stop()).await?;
-    let unhealthy =
-        |invariant: &str, unhealthy: checks::Unhealthy| anyhow!("{invariant}: {}", unhealthy.problems.join("; "));
-    phase("recover", async { checks.await_healthy(HEALTHY_WITHIN).await.map_err(|error| unhealthy("I7", error)) })
-        .await?;
+    phase("recover", checks::await_healthy(&cluster)).await?;
     phase("verify", workload.verify()).await?;
     phase("delete", workload.delete_all()).await?;
-    phase("reclaim", async { checks.await_empty(EMPTY_WITHIN).await.map_err(|error| unhealthy("I8", error)) }).await
+    phase("reclaim", checks::await_empty(&cluster)).await
 }
 
 /// Runs one phase, and counts the simulated time that it takes.

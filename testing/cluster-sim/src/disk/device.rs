@@ -133,6 +133,11 @@ impl Device {
         self.with(|files| files.used())
     }
 
+    /// Returns the part of [`Device::used`] that belongs to removed files that are still open.
+    pub fn unlinked_bytes(&self) -> u64 {
+        self.with(|files| files.unlinked_bytes())
+    }
+
     /// Returns the size and the free space.
     pub fn space(&self) -> Space {
         let (capacity, foreign_bytes) = (self.0.model.capacity, self.0.faults.lock().foreign_bytes);

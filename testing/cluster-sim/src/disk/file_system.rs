@@ -98,8 +98,13 @@ impl FileSystem {
 
     /// Returns the space in use, including that of removed files that are still open.
     pub fn used(&self) -> u64 {
+        self.linked_bytes + self.unlinked_bytes()
+    }
+
+    /// Returns the space of removed files that are still open.
+    pub fn unlinked_bytes(&self) -> u64 {
         let open = self.unlinked.iter().map(|inode| &self.files[inode]).filter(|file| file.is_open());
-        self.linked_bytes + open.map(|file| file.contents.allocated()).sum::<u64>()
+        open.map(|file| file.contents.allocated()).sum()
     }
 
     pub fn resolve(&self, path: &Path) -> io::Result<Inode> {

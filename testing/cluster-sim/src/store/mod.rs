@@ -9,6 +9,7 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use ozone_common::env::Disk;
@@ -25,6 +26,8 @@ use sim_store::SimStore;
 
 /// A store that a process has open.
 pub struct OpenStore {
+    /// A number that no other opening of a store has.
+    pub id: u64,
     /// The process that opened the store.
     pub process: Process,
     /// The store's directory.
@@ -36,8 +39,9 @@ pub struct OpenStore {
 }
 
 /// Is called before a batch is applied to a store. It must not block.
-pub type Observer = Arc<dyn Fn(&Arc<OpenStore>, &Batch) + Send + Sync>;
+pub type Observer = Arc<dyn Fn(&OpenStore, &Batch) + Send + Sync>;
 
+static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 static OPEN: Mutex<Vec<Weak<OpenStore>>> = Mutex::new(Vec::new());
 static OBSERVERS: Mutex<Vec<Observer>> = Mutex::new(Vec::new());
 
@@ -70,7 +74,13 @@ impl Engine for SimEngine {
         let random = Random::new(ozone_sim_os::statistics().trace);
         let mut store = SimStore::open(host_disk()?, path, tables, random)?;
         let tables = tables.iter().map(|(table, _)| *table).collect();
-        let open = OpenStore { process: Process::current(), path: path.to_path_buf(), tables, rows: store.rows() };
+        let open = OpenStore {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            process: Process::current(),
+            path: path.to_path_buf(),
+            tables,
+            rows: store.rows(),
+        };
         let open = Arc::new(open);
         OPEN.lock().push(Arc::downgrade(&open));
         store.before_write(move |batch| {

@@ -1,0 +1,122 @@
+//! Checks of the invariants that clients cannot observe directly. They read the stores and disks of the roles.
+//!
+//! | Invariant | Checked | In |
+//! | --- | --- | --- |
+//! | I6: counters equal a recount, and the rows of each manager are consistent | periodically | `rows` |
+//! | I7: every needed block has all its replicas in time | after the faults | `healthy` |
+//! | I8: no needed block is deleted | at each delete on a datanode | `deletes` |
+//! | I8: every other block is deleted, and its space is returned | at the end | `empty` |
+//! | I9: members have equal rows at an equal log index | at each applied batch | `members` |
+
+mod deletes;
+mod empty;
+mod healthy;
+mod members;
+mod rows;
+mod volumes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::bail;
+use ozone_kvstore::Batch;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::{Cluster, Group};
+use crate::report;
+use crate::store::{self, OpenStore};
+
+/// How long the cluster may take to become healthy after the last fault.
+const HEALTHY_WITHIN: Duration = Duration::from_secs(3600);
+/// How long the cluster may take to return all space after the last delete.
+const EMPTY_WITHIN: Duration = Duration::from_secs(4 * 3600);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// LIMIT: the number of problems in one error message.
+const PROBLEMS_SHOWN: usize = 12;
+
+/// Starts the checks that run all the time.
+pub fn spawn() {
+    store::observe(Arc::new(|store, batch| {
+        if let Err(error) = observe(store, batch) {
+            report::violation("I9", format_args!("unreadable rows in `{}`: {error:#}", store.path.display()));
+        }
+    }));
+    tokio::spawn(async {
+        let (started, mut checker) = (Instant::now(), rows::Checker::default());
+        loop {
+            sleep(pause_after(started.elapsed()) * 4).await;
+            if let Err(error) = checker.check() {
+                report::violation("I6", format_args!("{error:#}"));
+            }
+        }
+    });
+}
+
+fn observe(store: &OpenStore, batch: &Batch) -> anyhow::Result<()> {
+    match members::group_of(store) {
+        Some(group) => members::observe(group, store, batch),
+        None => deletes::observe(store, batch),
+    }
+}
+
+/// Declares that all members of a group may go back to older state, after which they can reuse log indexes.
+pub fn allow_rollback(group: Group) {
+    members::allow_rollback(group);
+}
+
+/// Returns why the cluster is not healthy now, or nothing if it is.
+pub async fn problems(cluster: &Cluster) -> Vec<String> {
+    healthy::problems(cluster).await
+}
+
+/// Waits until all roles run, all needed blocks have all their replicas, and the product's own reports agree.
+pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
+    wait("I7: the cluster is not healthy", HEALTHY_WITHIN, async || {
+        let found = problems(cluster).await;
+        if found.is_empty() { healthy::fsck(cluster).await } else { found }
+    })
+    .await?;
+    rows::Checker::default().check()
+}
+
+/// Waits until no block is left after all keys were deleted. Then closes the containers, because compaction ignores a
+/// few MiB of deleted blocks in each segment, and waits until no replica is left.
+pub async fn await_empty(cluster: &Cluster) -> anyhow::Result<()> {
+    wait("I8: deleted data remains", EMPTY_WITHIN, async || listed(empty::remaining_blocks(cluster))).await?;
+    let remaining_space = async || listed(empty::close_and_find_replicas(cluster).await);
+    wait("I8: space was not returned", EMPTY_WITHIN, remaining_space).await?;
+    rows::Checker::default().check()
+}
+
+/// Treats the failure of a check as one more problem.
+fn listed(problems: anyhow::Result<Vec<String>>) -> Vec<String> {
+    problems.unwrap_or_else(|error| vec![format!("{error:#}")])
+}
+
+/// Returns the time between two checks. It grows, so that long runs stay cheap.
+fn pause_after(elapsed: Duration) -> Duration {
+    (elapsed / 16).clamp(Duration::from_millis(500), Duration::from_secs(30))
+}
+
+/// Waits until `problems` returns none. Fails with the remaining ones after `limit`.
+async fn wait(failure: &str, limit: Duration, problems: impl AsyncFn() -> Vec<String>) -> anyhow::Result<()> {
+    let (started, mut previous) = (Instant::now(), String::new());
+    loop {
+        let found = problems().await;
+        if found.is_empty() {
+            return Ok(());
+        }
+        let mut text = found[..found.len().min(PROBLEMS_SHOWN)].join("; ");
+        if found.len() > PROBLEMS_SHOWN {
+            text += &format!("; and {} more", found.len() - PROBLEMS_SHOWN);
+        }
+        if started.elapsed() >= limit {
+            bail!("{failure} after {} s: {text}", limit.as_secs());
+        }
+        if text != previous {
+            tracing::info!("waiting: {text}");
+            previous = text;
+        }
+        sleep(pause_after(started.elapsed())).await;
+    }
+}

@@ -1,0 +1,85 @@
+//! The disk volumes that datanodes have in use, as their files and block indexes show them.
+
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use ozone_common::id::{BlockId, DatanodeId, LOCAL_BITS};
+use ozone_kvstore::mem::MemStore;
+use ozone_kvstore::{Direction, Read, Table};
+
+use super::members::group_of;
+use crate::cluster::{Cluster, Node};
+use crate::disk::Device;
+use crate::store;
+
+// The tables of the block index, as in docs/internals/formats/segment.md.
+pub(super) const BLOCKS: Table = Table("block");
+pub(super) const TOMBSTONES: Table = Table("tombstone");
+
+pub(super) struct Volume {
+    pub node: Node,
+    pub path: PathBuf,
+    pub tables: Vec<Table>,
+    index: MemStore,
+    /// The text of the file that names the volume's datanode.
+    identity: String,
+}
+
+/// Returns the volumes whose index is open.
+pub(super) fn in_use(cluster: &Cluster) -> Vec<Volume> {
+    let nodes = cluster.datanodes();
+    let indexes = store::open_stores().into_iter().filter(|store| group_of(store).is_none());
+    let volume = |store: std::sync::Arc<store::OpenStore>| {
+        let node = nodes.iter().find(|node| node.host() == store.process.host())?.clone();
+        let path = store.path.parent()?.to_path_buf();
+        let identity = node.disk().device(&path).inspect(&path.join("VOLUME")).unwrap_or_default();
+        let identity = String::from_utf8_lossy(&identity).into_owned();
+        Some(Volume { node, path, tables: store.tables.clone(), index: store.rows.clone(), identity })
+    };
+    indexes.filter_map(volume).collect()
+}
+
+/// Returns the block or container ID at the start of an index key.
+pub(super) fn leading_id(key: &[u8]) -> anyhow::Result<u64> {
+    Ok(u64::from_be_bytes(*key.first_chunk().context("an index key is too short")?))
+}
+
+pub(super) fn block_name(block: u64) -> String {
+    format!("block {} of container {}", block % (1 << LOCAL_BITS), block >> LOCAL_BITS)
+}
+
+impl Volume {
+    pub fn belongs_to(&self, datanode: DatanodeId) -> bool {
+        self.identity.contains(&format!("datanode {datanode}"))
+    }
+
+    pub fn device(&self) -> Device {
+        self.node.disk().device(&self.path)
+    }
+
+    /// Returns the first block of `block`'s container that the index lists, starting from `block`.
+    pub fn first_block_from(&self, block: BlockId) -> anyhow::Result<Option<BlockId>> {
+        let start = block.get().to_be_bytes();
+        let mut rows = self.index.scan(BLOCKS, Bound::Included(&start[..]), Bound::Unbounded, Direction::Forward)?;
+        let Some((key, _)) = rows.next().transpose()? else { return Ok(None) };
+        Ok(BlockId::new(leading_id(&key)?).filter(|found| found.container() == block.container()))
+    }
+
+    /// Returns the IDs with which the keys of a table start.
+    pub fn ids(&self, table: Table) -> anyhow::Result<Vec<u64>> {
+        self.index.scan_prefix(table, b"", Bound::Unbounded)?.map(|row| leading_id(&row?.0)).collect()
+    }
+
+    /// Returns the files of all replicas, relative to the directory that contains them.
+    pub fn replica_files(&self) -> Vec<PathBuf> {
+        let (directory, files) = (self.path.join("containers"), self.device().files());
+        files.iter().filter_map(|file| file.strip_prefix(&directory).ok().map(Path::to_path_buf)).collect()
+    }
+}
+
+impl std::fmt::Display for Volume {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.node, self.path.display())
+    }
+}
