@@ -141,6 +141,7 @@ impl Subscription {
             failed: volume.failed.is_some(),
             media: Media::from(volume.media) as i32,
             path: volume.path.display().to_string(),
+            ..Default::default()
         });
         NodeReport {
             volumes: volumes.collect(),

@@ -137,6 +137,7 @@ fn repair_progress(scm: &Scm) -> Result<wire::RepairProgress> {
         containers_at_peak: progress.containers_at_peak,
         bytes_at_peak: progress.bytes_at_peak,
         left_ms: progress.left_ms(),
+        ..Default::default()
     })
 }
 
