@@ -122,7 +122,7 @@ impl Plan {
             byte_budget: random.log_range(3 * MIB..=24 * MIB),
             kills: if run.has_faults && random.chance(0.15) { random.range(1..=6) as u32 } else { 0 },
             awaits_expiry: random.chance(0.4),
-            files: files::Plan::new(&random.fork(), run),
+            files: files::Plan::new(&random.fork()),
         }
     }
 }

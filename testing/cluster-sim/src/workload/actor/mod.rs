@@ -53,6 +53,12 @@ pub(super) struct Actor {
 }
 
 impl Actor {
+    /// Returns an actor of the calling process whose requests must all succeed.
+    pub fn strict(client: Client, random: Random, shared: Arc<Shared>) -> Self {
+        let name = Process::current().name();
+        Self { name, client, random, failures: Failures::forbidden(), timeout: super::TIMEOUT, shared }
+    }
+
     /// Runs rounds of random actions until the workload stops.
     pub async fn run(self) {
         let Shared { plan, buckets, stopping, .. } = &*self.shared;

@@ -137,7 +137,9 @@ impl Actor {
         let key = bucket.new_key("slow/");
         self.put(bucket, &key, content, None).await?;
         let found = self.lookup(bucket, &key).await??;
-        let mut download = self.download(bucket, &found, 0..found.object.length())?;
+        let length = found.object.length();
+        let start = if self.random.chance(0.7) { 0 } else { length - self.random.log_range(length / 32..=length) };
+        let mut download = self.download(bucket, &found, start..length)?;
         download.reader.set_window(NARROW);
         download.next().await?;
         match self.random.chance(0.5) {

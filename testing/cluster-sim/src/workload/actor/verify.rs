@@ -32,10 +32,15 @@ impl Actor {
         }
     }
 
+    /// Checks that a client that has lived through the faults can read and write again.
+    pub async fn verify_recovery(&self) {
+        for bucket in &self.shared.buckets {
+            self.get_any_range(bucket, &bucket.any_key(&self.random)).await;
+            self.put_any(bucket, &bucket.new_key("final/")).await;
+        }
+    }
+
     async fn verify_bucket(&self, bucket: &Bucket) -> Option<()> {
-        let info = self.client.info_bucket(&self.context(), om::InfoBucket { address: bucket.address() }).await;
-        let info = self.check(bucket, "get the properties", info)?;
-        *bucket.info.lock() = info;
         self.list_versions(bucket, "").await?;
         self.verify_uploads(bucket).await?;
         let mut read = AlreadyRead::new();
