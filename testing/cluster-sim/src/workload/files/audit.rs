@@ -101,11 +101,12 @@ async fn audit(session: &mut Session) -> Result<(), Interrupted> {
     observe(session).await
 }
 
-/// Queries all names, lengths, counters and quotas.
+/// Queries all names, lengths, counters, quotas and ACLs.
 async fn observe(session: &mut Session) -> Result<(), Interrupted> {
     let mut directories = vec![String::new()];
     while let Some(path) = directories.pop() {
         query(session, None, Query::Usage { path: path.clone() }).await?;
+        query(session, None, Query::Acl { path: path.clone() }).await?;
         let entries = list(session, None, Query::ListDirectory { path }).await?;
         directories.extend(entries.into_iter().filter(|entry| entry.is_directory).map(|entry| entry.path));
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ozone_common::ErrorCode;
 
 use super::operation::{Call, Entry, Operation, Outcome, PLACEHOLDER_LEASES, Query, Reply};
-use super::tree::{File, NOT_FOUND, REPLICAS, Refusal, Tree};
+use super::tree::{File, REPLICAS, Refusal, Tree};
 
 /// The facts that apply to all states.
 #[derive(Debug, Default)]
@@ -137,7 +137,9 @@ impl State {
             }
             Operation::Rename { from, to, replace } => tree.rename(from, to, *replace)?,
             Operation::Delete { path, recursive } => tree.delete(path, *recursive)?,
-            Operation::SetQuota { path, quota } => *tree.directories.get_mut(path).ok_or(NOT_FOUND)? = *quota,
+            Operation::SetQuota { path, quota } => tree.directory(path)?.quota = *quota,
+            Operation::ChangeAcl { path, user, is_added: true } => tree.directory(path)?.acl |= 1 << user,
+            Operation::ChangeAcl { path, user, is_added: false } => tree.directory(path)?.acl &= !(1 << user),
             Operation::CreateSnapshot { name } => {
                 if self.snapshots.insert(name.clone(), Arc::new(tree.snapshot())).is_some() {
                     return Err(&[ErrorCode::SnapshotAlreadyExists]);
@@ -205,7 +207,9 @@ impl State {
             (tree, Outcome::Refused(ErrorCode::KeyNotFound)) => {
                 let exists = tree.is_some_and(|tree| match query {
                     Query::Read { path, .. } => tree.files.contains_key(path),
-                    Query::ListDirectory { path } | Query::Usage { path } => tree.directories.contains_key(path),
+                    Query::ListDirectory { path } | Query::Usage { path } | Query::Acl { path } => {
+                        tree.directories.contains_key(path)
+                    }
                     Query::ListFiles => true,
                 });
                 return (!exists).then(|| self.clone());
@@ -218,10 +222,11 @@ impl State {
                 file.length() == *file_length && file.contains(*offset, &bytes.0, &rules.pool)
             }
             (Query::Usage { path }, Reply::Usage { usage, replicated_bytes, quota }) => {
-                tree.directories.get(path) == Some(quota)
+                tree.directories.get(path)?.quota == *quota
                     && tree.usage(path) == *usage
                     && (!rules.has_uniform_replication || *replicated_bytes == usage.length * REPLICAS)
             }
+            (Query::Acl { path }, Reply::Acl(users)) => tree.directories.get(path)?.acl == *users,
             (Query::ListDirectory { path }, Reply::Entries(observed)) => {
                 return self.observe_entries(&tree.children(path).ok()?, observed, rules);
             }

@@ -83,6 +83,12 @@ pub enum Operation {
         path: String,
         quota: Quota,
     },
+    /// Adds or removes the ACL entry of a user, whose number is below 8.
+    ChangeAcl {
+        path: String,
+        user: u8,
+        is_added: bool,
+    },
     CreateSnapshot {
         name: String,
     },
@@ -109,6 +115,9 @@ pub enum Query {
     },
     /// Lists the files of the whole tree in one request.
     ListFiles,
+    Acl {
+        path: String,
+    },
     Usage {
         path: String,
     },
@@ -173,6 +182,8 @@ pub enum Reply {
     },
     /// The entries are sorted by path.
     Entries(Vec<Entry>),
+    /// One bit for each user that has an entry.
+    Acl(u8),
     Usage {
         usage: Usage,
         replicated_bytes: u64,

@@ -47,7 +47,7 @@ pub struct Plan {
     pub rounds: u32,
     /// The weight of each action.
     pub actions: Vec<(u32, Action)>,
-    /// The share of rounds in which all clients rename or delete the same two directories.
+    /// The share of rounds in which all clients rename, delete or change the ACL of the same directories.
     pub race_share: f64,
     /// The share of reads that pause after their first bytes for longer than a read token lasts.
     pub slow_read_share: f64,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ozone_client::fs::acl::{AclChange, AclEntry, Kind};
 use ozone_client::fs::path::{ResolvedPath, Root};
 use ozone_client::fs::{Creation, FileSystem};
 use ozone_client::proto::om::v1 as om;
@@ -145,6 +146,10 @@ impl Session {
                 };
                 fs.client().update_directory(ctx, request).await?;
             }
+            Operation::ChangeAcl { path, user, is_added } => {
+                let change = if *is_added { AclChange::Modify } else { AclChange::Remove };
+                fs.change_acl(ctx, &at(path), change(vec![acl_entry(*user)])).await?;
+            }
             Operation::CreateSnapshot { name } => {
                 let request = om::CreateSnapshot { bucket: Some(bucket()), name: join(root, name) };
                 fs.client().create_snapshot(ctx, request).await?;
@@ -183,6 +188,11 @@ impl Session {
                     replicated_bytes: used.space_consumed,
                     quota: Quota { names: used.quota_names, bytes: used.quota_bytes },
                 });
+            }
+            Query::Acl { path } => {
+                let acl = self.fs.status(ctx, &at(path)).await?.acl();
+                let users = (0..8).filter(|user| acl.contains(&acl_entry(*user)));
+                return Ok(Reply::Acl(users.fold(0, |bits, user| bits | (1 << user))));
             }
             Query::ListDirectory { path } => {
                 let listing = self.fs.list(ctx, &at(path), b"", 0).await?;
@@ -243,6 +253,10 @@ pub async fn list_files(client: &Client, ctx: &CallContext, prefix: &str) -> Res
         Entry { path, is_directory: false, length: info.length, lease: info.lease }
     };
     Ok(files.map(entry).collect())
+}
+
+fn acl_entry(user: u8) -> AclEntry {
+    AclEntry { is_default: false, kind: Kind::User, name: format!("user{user}"), rights: 5 }
 }
 
 /// Returns whether the code describes the state of the tree. The model then decides whether it is right.

@@ -9,7 +9,7 @@ use super::operation::{Entry, Extent, Quota, Usage, is_within, join, parent};
 /// The error codes with which the filesystem may refuse a call.
 pub type Refusal = &'static [ErrorCode];
 
-pub const NOT_FOUND: Refusal = &[ErrorCode::KeyNotFound];
+const NOT_FOUND: Refusal = &[ErrorCode::KeyNotFound];
 const NO_PARENT: Refusal = &[ErrorCode::DirectoryNotFound];
 const EXISTS: Refusal = &[ErrorCode::KeyAlreadyExists];
 const NOT_EMPTY: Refusal = &[ErrorCode::DirectoryNotEmpty];
@@ -57,21 +57,33 @@ impl File {
     }
 }
 
+/// The properties of a directory.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Directory {
+    pub quota: Quota,
+    /// One bit for each user that has an ACL entry.
+    pub acl: u8,
+}
+
 /// A tree. A method that returns a [`Refusal`] may leave it partly changed, so callers work on a copy.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Tree {
     /// Includes the root.
-    pub directories: BTreeMap<String, Quota>,
+    pub directories: BTreeMap<String, Directory>,
     pub files: BTreeMap<String, File>,
 }
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { directories: BTreeMap::from([(String::new(), Quota::default())]), files: BTreeMap::new() }
+        Self { directories: BTreeMap::from([(String::new(), Directory::default())]), files: BTreeMap::new() }
     }
 }
 
 impl Tree {
+    pub fn directory(&mut self, path: &str) -> Result<&mut Directory, Refusal> {
+        self.directories.get_mut(path).ok_or(NOT_FOUND)
+    }
+
     pub fn file(&mut self, path: &str) -> Result<&mut File, Refusal> {
         self.files.get_mut(path).ok_or(NOT_FOUND)
     }
@@ -186,7 +198,7 @@ impl Tree {
     pub fn check_quotas(&self, before: &Self, moved_to: Option<&str>) -> Result<(), Refusal> {
         let is_moved = |path: &str| moved_to.is_some_and(|top| is_within(path, top));
         let exceeds = |quota: u64, old: u64, new: u64| quota != 0 && new > old && new > quota;
-        for (path, quota) in &self.directories {
+        for (path, Directory { quota, .. }) in &self.directories {
             if *quota == Quota::default() || is_moved(path) {
                 continue;
             }
@@ -204,7 +216,7 @@ impl Tree {
     pub fn snapshot(&self) -> Self {
         let mut copy = self.clone();
         copy.files.values_mut().for_each(|file| file.lease = 0);
-        copy.directories.values_mut().for_each(|quota| *quota = Quota::default());
+        copy.directories.values_mut().for_each(|directory| directory.quota = Quota::default());
         copy
     }
 }

@@ -67,9 +67,15 @@ impl User {
         if let Outcome::Replied(reply) = outcome { Some(reply) } else { None }
     }
 
-    /// Moves or deletes one of two directories that the other clients are changing at the same time.
+    /// Changes the same directories as the other clients, at the same time.
     async fn race(&mut self, shared: &Random) {
         let tree = self.state().tree;
+        if shared.chance(0.25) {
+            let (path, user) = (directory(&tree, shared), self.random.below(8) as u8);
+            self.call(Operation::ChangeAcl { path: path.clone(), user, is_added: self.random.chance(0.6) }).await;
+            self.call(Operation::Query { snapshot: None, query: Query::Acl { path } }).await;
+            return;
+        }
         let mut pair = [subdirectory(&tree, shared), subdirectory(&tree, shared)];
         self.random.shuffle(&mut pair);
         let [from, other] = pair;
@@ -203,6 +209,7 @@ fn query(state: &State, random: &Random) -> Operation {
         1 => Query::ListDirectory { path: directory(tree, random) },
         // A snapshot has no usage counters.
         2 if snapshot.is_none() => Query::Usage { path: directory(tree, random) },
+        3 if snapshot.is_some() => Query::Acl { path: directory(tree, random) },
         _ => {
             let path = existing_file(tree, random);
             let length = tree.files.get(&path).map_or(0, File::length);
