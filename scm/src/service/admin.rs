@@ -294,5 +294,6 @@ pub(super) fn status(scm: &Scm) -> wire::StatusReply {
         applied: status.applied,
         leader: status.leader,
         members: status.voters,
+        reach: None,
     }
 }
