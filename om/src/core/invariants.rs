@@ -82,6 +82,18 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     Ok(checker.violations)
 }
 
+/// Returns the blocks that hold the data of keys, versions, parts and snapshots.
+///
+/// # Errors
+/// Fails if a row cannot be read or decoded.
+pub fn needed_blocks(view: &dyn Read) -> Result<BTreeSet<u64>> {
+    let references = References::collect(view, &Selection { listed: BTreeSet::new(), from: 0 }, usize::MAX)?;
+    let blocks = references.containers.iter().flat_map(|(container, referenced)| {
+        referenced.needed.iter().map(move |local| *container << 24 | u64::from(local))
+    });
+    Ok(blocks.collect())
+}
+
 /// The state that the checks collect while they scan the tables.
 #[derive(Default)]
 struct Checker {

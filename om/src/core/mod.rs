@@ -9,7 +9,7 @@
 //! only if the view cannot be read, and that stops the member.
 
 pub mod command;
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 pub mod invariants;
 
 pub(crate) mod buckets;

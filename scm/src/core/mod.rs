@@ -4,7 +4,7 @@
 //! `invariants` lists the invariants by name. Property tests check them after every command.
 
 pub mod command;
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 pub mod invariants;
 
 pub mod adoption;

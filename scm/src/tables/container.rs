@@ -326,7 +326,7 @@ pub fn count_phases(view: &dyn Read) -> Result<BTreeMap<Phase, u64>> {
 }
 
 /// Returns every key of the index, for the invariant checks.
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 pub(crate) fn active_keys(view: &dyn Read) -> Result<Vec<Bytes>> {
     view.scan_prefix(ACTIVE, b"", Bound::Unbounded)?.map(|row| row.map(|(key, _)| key)).collect()
 }

@@ -7,7 +7,7 @@
 pub(crate) mod backfill;
 mod census;
 pub(crate) mod count;
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 pub(crate) mod invariants;
 #[cfg(test)]
 mod model_test;
