@@ -51,7 +51,7 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     let nemesis = Nemesis::start(&cluster, faults_plan);
     phase("work", async {
         match scenario {
-            Some(scenario) => (scenario.run)(cluster.clone(), random.fork()).await?,
+            Some(scenario) => (scenario.run)(nemesis.context().clone()).await?,
             None => sleep(duration).await,
         }
         Ok(())

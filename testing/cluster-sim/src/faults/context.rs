@@ -62,7 +62,7 @@ impl Context {
         Self(Arc::new(Shared {
             cluster: cluster.clone(),
             random: cluster.random(),
-            network: Network::default(),
+            network: Network::new(cluster),
             plan,
             claims: Claims::default(),
             budget: Budget::default(),

@@ -40,7 +40,6 @@ pub struct Nemesis {
 impl Nemesis {
     /// Starts to inject the faults of `plan`.
     pub fn start(cluster: &Cluster, plan: Plan) -> Self {
-        tracing::info!(?plan, "starting the nemesis");
         let context = Context::new(cluster, plan);
         let operator = AbortOnDropHandle::new(tokio::spawn(operator::run(context.clone())));
         Self { injector: tokio::spawn(inject(context.clone())), context, operator }

@@ -1,6 +1,7 @@
 //! Faults of the network: partitions, loss, delay and resets.
 //!
-//! Each fault is a rule. If several rules match a link, the link gets the worst value of each property.
+//! Each fault is a rule. If several rules match a link, the link gets the worst value of each property. A host
+//! that is added later is affected from the next change of the rules on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::cluster::{Cluster, Node};
 pub enum Hosts {
     /// These hosts.
     Only(BTreeSet<Host>),
-    /// All other hosts, including those that are added later.
+    /// All other hosts.
     Except(BTreeSet<Host>),
 }
 
@@ -71,8 +72,11 @@ impl Rule {
 }
 
 /// The active rules.
-#[derive(Clone, Default)]
-pub struct Network(Arc<Mutex<Rules>>);
+#[derive(Clone)]
+pub struct Network {
+    cluster: Cluster,
+    rules: Arc<Mutex<Rules>>,
+}
 
 #[derive(Default)]
 struct Rules {
@@ -88,6 +92,10 @@ pub struct Disturbance {
 }
 
 impl Network {
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        Self { cluster: cluster.clone(), rules: Arc::default() }
+    }
+
     /// Drops all packets between two sets of hosts.
     pub fn cut(&self, a: Hosts, b: Hosts) -> Disturbance {
         self.add(Rule { from: a, to: b, is_two_way: true, link: Link::CUT })
@@ -109,7 +117,7 @@ impl Network {
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        self.0.lock().active.is_empty()
+        self.rules.lock().active.is_empty()
     }
 
     pub(super) fn heal(&self) {
@@ -126,12 +134,14 @@ impl Network {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Rules) -> T) -> T {
-        let mut rules = self.0.lock();
+        let mut rules = self.rules.lock();
         let result = change(&mut rules);
-        let active: Vec<Rule> = rules.active.values().cloned().collect();
-        net::set_default_links(move |from, to| {
-            active.iter().filter(|rule| rule.matches(from, to)).map(|rule| rule.link).fold(Link::LAN, worst)
-        });
+        let mut hosts = self.cluster.client_hosts();
+        hosts.extend(self.cluster.nodes().iter().map(Node::host).chain([Host::current()]));
+        for (from, to) in hosts.iter().flat_map(|from| hosts.iter().map(|to| (*from, *to))) {
+            let matching = rules.active.values().filter(|rule| rule.matches(from, to));
+            net::set_link(from, to, matching.map(|rule| rule.link).fold(Link::LAN, worst));
+        }
         result
     }
 }

@@ -10,9 +10,6 @@ use super::Context;
 use super::claims::Aspect;
 use crate::cluster::Node;
 
-/// How long a service manager waits for a graceful stop before it kills the process.
-const STOP_TIMEOUT: Duration = Duration::from_secs(90);
-
 /// Kills a node.
 pub(super) async fn kill(context: &Context) -> Result<()> {
     let Some((node, _claim)) = context.claim_any(Aspect::Process).await else { return Ok(()) };
@@ -27,9 +24,7 @@ pub(super) async fn kill(context: &Context) -> Result<()> {
 pub(super) async fn restart(context: &Context) -> Result<()> {
     let Some((node, _claim)) = context.claim_any(Aspect::Process).await else { return Ok(()) };
     context.record("restart", &node);
-    if tokio::time::timeout(STOP_TIMEOUT, node.stop()).await.is_err() {
-        node.kill();
-    }
+    node.stop().await;
     context.start(&node);
     Ok(())
 }

@@ -96,6 +96,7 @@ pub async fn older_group(
     sleep(MARK_DELAY).await;
 
     context.record(&format!("older {group:?} group"), format_args!("{outcome:?}"));
+    crate::checks::allow_rollback(group);
     nodes.iter().for_each(Node::power_off);
     let newer: Vec<Backup> = nodes.iter().map(Backup::of).collect();
     // An OM on older state serves reads, which are then not linearizable.
@@ -132,7 +133,7 @@ async fn change_state(context: &Context, group: Group) -> Result<()> {
         Group::Om => {
             let volume = format!("rollback-{}", context.random.next_u64());
             client.create_volume(&call, om::CreateVolume { volume: volume.clone(), ..Default::default() }).await?;
-            client.delete_volume(&call, om::DeleteVolume { volume, ..Default::default() }).await?;
+            client.delete_volume(&call, om::DeleteVolume { volume }).await?;
         }
         Group::Scm => {
             let node = context.cluster.datanodes().pop().context("the cluster has no datanode")?;

@@ -7,7 +7,7 @@
 mod actor;
 mod bucket;
 mod cleanup;
-mod content;
+pub mod content;
 mod files;
 mod lifecycle;
 mod model;

@@ -1,0 +1,47 @@
+//! Scenarios in which one clock is wrong.
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::probe::{Load, Probe};
+use super::steps::{FAILOVER, GROUPS, members, wait};
+use crate::faults::{Context, admin};
+
+const HOUR_MS: i64 = 3_600_000;
+/// How far a group's time may be from the true time.
+const TOLERANCE_MS: u64 = 10_000;
+
+/// A leader's clock jumps 40 days ahead, and then 3 hours back. The group's time does not move, and service continues.
+pub async fn jump_on_leader(context: &Context) -> Result<()> {
+    let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
+    for group in GROUPS {
+        for (error_ms, seconds) in [(40 * 24 * HOUR_MS, 70), (-3 * HOUR_MS, 10)] {
+            let (leader, followers) = members(context, group).await?;
+            leader.host().set_clock_error_ms(error_ms);
+            wait(seconds).await;
+            leader.host().set_clock_error_ms(0);
+            for node in followers.iter().chain([&leader]) {
+                let time = admin::describe(&context.cluster, node).await?.time.context("the group has no time")?;
+                let is_right = |time_ms: u64| time_ms.abs_diff(admin::now_ms()) <= TOLERANCE_MS;
+                ensure!(is_right(time.now_ms) && is_right(time.expiry_ms), "{node} has the wrong time {time:?}");
+            }
+            context.await_recovery().await?;
+            probe.expect(&format!("while the clock of {leader} is off by {error_ms} ms"), FAILOVER).await?;
+        }
+    }
+    probe.finish().await
+}
+
+/// A datanode's clock is hours off, so that it refuses tokens. Clients use the other datanodes.
+pub async fn jump_on_datanode(context: &Context) -> Result<()> {
+    let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
+    for error_ms in [3 * HOUR_MS, -3 * HOUR_MS] {
+        let node = probe.holder().await?;
+        node.host().set_clock_error_ms(error_ms);
+        wait(40).await;
+        probe.verify().await?;
+        node.host().set_clock_error_ms(0);
+        context.await_recovery().await?;
+        probe.expect(&format!("while the clock of {node} is off by {error_ms} ms"), FAILOVER).await?;
+    }
+    probe.finish().await
+}

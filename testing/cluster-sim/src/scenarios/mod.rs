@@ -1,0 +1,99 @@
+//! Named runs, each of which forces one situation.
+//!
+//! A scenario replaces the random faults of a run. The workload, the continuous checks and the final phases stay the
+//! same, so every scenario checks safety. Most also measure availability and latency with a [`probe::Probe`].
+
+mod clocks;
+mod crashes;
+mod disks;
+mod lost_state;
+mod membership;
+mod network;
+mod probe;
+mod steps;
+mod uploads;
+
+use anyhow::Result;
+use futures::future::LocalBoxFuture;
+
+use crate::faults::Context;
+use crate::plan::{Plan, Security};
+
+/// A named run.
+pub struct Scenario {
+    /// The name on the command line.
+    pub name: &'static str,
+    /// Changes the basic plan.
+    pub plan: fn(&mut Plan),
+    /// Injects the faults, and fails if the cluster does not behave as promised.
+    pub run: fn(Context) -> LocalBoxFuture<'static, Result<()>>,
+}
+
+/// Lists a scenario, given its name, the function that changes its plan, and an `async fn(&Context) -> Result<()>`.
+macro_rules! scenario {
+    ($name:literal, $plan:expr, $run:path) => {
+        Scenario { name: $name, plan: $plan, run: |context| Box::pin(async move { $run(&context).await }) }
+    };
+}
+
+/// All scenarios.
+pub const ALL: &[Scenario] = &[
+    scenario!("kill-leaders", basic, crashes::kill_leaders),
+    scenario!("kill-random-roles", basic, crashes::kill_random_roles),
+    scenario!("kill-all", basic, crashes::kill_all),
+    scenario!("rack-loss", three_racks, crashes::rack_loss),
+    scenario!("cluster-power-loss", basic, crashes::cluster_power_loss),
+    scenario!("scm-failover-during-repair", early_repair, crashes::scm_failover_during_repair),
+    scenario!("shard-loss", seven_datanodes, crashes::shard_loss),
+    scenario!("failed-sync-on-leader", basic, disks::failed_sync_on_leader),
+    scenario!("failed-sync-on-datanode", basic, disks::failed_sync_on_datanode),
+    scenario!("lying-sync-on-datanode", basic, disks::lying_sync_on_datanode),
+    scenario!("lying-sync-on-manager", basic, disks::lying_sync_on_manager),
+    scenario!("minority-partition", basic, network::minority_partition),
+    scenario!("leader-partition", basic, network::leader_partition),
+    scenario!("one-way-partition", basic, network::one_way_partition),
+    scenario!("partial-partition", basic, network::partial_partition),
+    scenario!("lossy-network", basic, network::lossy_network),
+    scenario!("connection-resets", basic, network::connection_resets),
+    scenario!("lost-responses", basic, network::lost_responses),
+    scenario!("clock-jump-on-leader", basic, clocks::jump_on_leader),
+    scenario!("clock-jump-on-datanode", basic, clocks::jump_on_datanode),
+    scenario!("leader-churn", basic, membership::leader_churn),
+    scenario!("membership-change", basic, membership::replace_leaders),
+    scenario!("wiped-manager", basic, lost_state::wiped_manager),
+    scenario!("manager-wiped-twice", basic, lost_state::manager_wiped_twice),
+    scenario!("wiped-datanode", early_repair, lost_state::wiped_datanode),
+    scenario!("cloned-datanode", shared_secret, lost_state::cloned_datanode),
+    scenario!("older-datanode", basic, lost_state::older_datanode),
+    scenario!("stale-shard", basic, lost_state::stale_shard),
+    scenario!("older-manager", basic, lost_state::older_manager),
+    scenario!("older-om-group", basic, lost_state::older_om_group),
+    scenario!("older-scm-group", basic, lost_state::older_scm_group),
+    scenario!("writer-dies", basic, uploads::writer_dies),
+    scenario!("complete-races-abort", basic, uploads::complete_races_abort),
+];
+
+/// Returns the scenario with this name.
+pub fn find(name: &str) -> Option<&'static Scenario> {
+    ALL.iter().find(|scenario| scenario.name == name)
+}
+
+fn basic(_: &mut Plan) {}
+
+fn three_racks(plan: &mut Plan) {
+    (plan.datanodes, plan.racks) = (9, 3);
+}
+
+fn seven_datanodes(plan: &mut Plan) {
+    plan.datanodes = 7;
+}
+
+/// Adds a spare datanode, and lets repair begin after 30 s.
+fn early_repair(plan: &mut Plan) {
+    plan.datanodes = 6;
+    plan.set("scm.dead_after", "30s");
+}
+
+fn shared_secret(plan: &mut Plan) {
+    plan.security = Security::SharedSecret;
+}
