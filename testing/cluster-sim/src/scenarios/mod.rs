@@ -10,6 +10,7 @@ mod lost_state;
 mod membership;
 mod network;
 mod probe;
+mod security;
 mod steps;
 mod uploads;
 
@@ -71,6 +72,8 @@ pub const ALL: &[Scenario] = &[
     scenario!("older-scm-group", basic, lost_state::older_scm_group),
     scenario!("writer-dies", basic, uploads::writer_dies),
     scenario!("complete-races-abort", basic, uploads::complete_races_abort),
+    scenario!("key-and-certificate-rotation", security::plan_rotation, security::rotate),
+    scenario!("unauthorized-access", security::plan_unauthorized, security::access_unauthorized),
 ];
 
 /// Returns the scenario with this name.
