@@ -39,8 +39,11 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     plan.has_faults &= !case.no_faults;
     // The plan has used the seed's own sequence.
     let random = Random::new(!case.seed);
-    let (workload_plan, faults_plan) =
+    let (mut workload_plan, faults_plan) =
         (workload::Plan::new(&random.fork(), &plan), faults::Plan::new(&random.fork(), &plan));
+    if let Some(scenario) = scenario {
+        (scenario.workload)(&mut workload_plan);
+    }
     let faults_plan = if plan.has_faults && scenario.is_none() { faults_plan } else { faults::Plan::none() };
     tracing::info!(?plan, ?workload_plan, ?faults_plan, "planned the run");
 

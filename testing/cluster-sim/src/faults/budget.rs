@@ -108,6 +108,14 @@ impl Budget {
         Some(Permit { budget: self, tier })
     }
 
+    /// Records that a node which is already damaged has lost more data.
+    pub fn spend(&self, node: &Node) {
+        let ended = Some(ozone_sim_os::now());
+        let mut state = self.0.lock();
+        let damage = state.damage.entry(Tier::of(node)).or_insert(Damage { host: node.host(), ended });
+        damage.ended = damage.ended.and(ended);
+    }
+
     /// Records that a tier was healthy in a status that was requested at `observed`.
     pub fn renew(&self, tier: Tier, observed: Duration) {
         let mut state = self.0.lock();

@@ -166,6 +166,7 @@ async fn await_other_members(context: &Context, node: &Node) -> Result<()> {
 /// Powers a node off and empties its disks.
 pub(super) fn erase(context: &Context, node: &Node) {
     node.wipe();
+    context.budget.spend(node);
     context.budget.set_latent(node, false);
 }
 

@@ -3,6 +3,7 @@
 //! An action that gives up data is performed only if a fault has really destroyed that data. If the product asks for it
 //! otherwise, or needs an action that it does not name, the problem remains and the run fails.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,23 +13,36 @@ use ozone_client::proto::consensus::v1::Group as Description;
 use ozone_client::proto::consensus::v1::group_command::Command;
 use ozone_client::proto::scm::v1 as scm;
 use ozone_common::ErrorCode;
+use tokio::time::Instant;
 
 use super::claims::Aspect;
+use super::status::Status;
 use super::{Context, Tier, admin, damage};
 use crate::cluster::Node;
 use crate::report;
 
 /// The time between two looks at the status.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// An error that lasts this long without a fault has outlived a restart by the supervisor.
+const PERSISTENT_AFTER: Duration = Duration::from_secs(35);
+/// The words with which a manager and a datanode advise giving up their files.
+const START_EMPTY_ADVICE: [&str; 2] = ["move the directory away and start with --bootstrap", "as a new datanode"];
 
 /// Operates the cluster until the task is aborted.
 pub(super) async fn run(context: Context) {
+    let mut advised = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        for node in context.cluster.nodes() {
-            follow_error(&context, &node);
-        }
         let status = context.status().await;
+        for node in context.cluster.nodes() {
+            if !should_start_empty(&context, &status, &node) {
+                advised.remove(&node.host());
+            } else if advised.entry(node.host()).or_insert_with(Instant::now).elapsed() > PERSISTENT_AFTER {
+                record("start on empty directories", &node);
+                damage::erase(&context, &node);
+                node.start();
+            }
+        }
         for (node, group) in &status.members {
             if let Ok(group) = group {
                 log_refusal(correct_time(&context, node, group).await);
@@ -55,18 +69,16 @@ fn record(action: &str, target: impl std::fmt::Display) {
     report::count(&format!("operator: {action}"));
 }
 
-/// Follows the advice in the error with which a damaged node refuses to start.
-fn follow_error(context: &Context, node: &Node) {
-    let Some(error) = node.last_error().filter(|_| context.budget.is_damaged(node)) else { return };
-    let claims = [Aspect::Identity, Aspect::Disks, Aspect::Process];
-    if claims.into_iter().any(|aspect| context.claims.is_claimed(node.host(), aspect)) {
-        return;
-    }
-    if error.contains("move the directory away and start with --bootstrap") || error.contains("as a new datanode") {
-        record("start on empty directories", node);
-        damage::erase(context, node);
-        node.start();
-    }
+/// Returns whether a damaged node's error, or the other members' report about it, advises giving up its files.
+fn should_start_empty(context: &Context, status: &Status, node: &Node) -> bool {
+    let is_in_fault = [Aspect::Identity, Aspect::Disks, Aspect::Process]
+        .into_iter()
+        .any(|aspect| context.claims.is_claimed(node.host(), aspect));
+    let groups = status.members.iter().filter_map(|(_, group)| group.as_ref().ok());
+    let reports = groups.flat_map(|group| &group.problems).filter(|problem| problem.contains(&node.address()));
+    let error = node.last_error();
+    let is_advised = reports.chain(&error).any(|text| START_EMPTY_ADVICE.iter().any(|advice| text.contains(advice)));
+    is_advised && !is_in_fault && context.budget.is_damaged(node)
 }
 
 /// Runs `time confirm` or `time repair` if a leader asks for it and all clocks are right.
@@ -92,7 +104,8 @@ async fn correct_time(context: &Context, node: &Node, description: &Description)
 /// Runs `rollback accept` for the SCM or the datanodes if their newer state is really lost.
 async fn accept_older_state(context: &Context, overview: &scm::Overview) -> Result<()> {
     // The documentation says to start all datanodes first.
-    let is_listed = |node: &Node| overview.nodes.iter().any(|info| admin::is_at(info, node) && info.health == "HEALTHY");
+    let is_listed =
+        |node: &Node| overview.nodes.iter().any(|info| admin::is_at(info, node) && info.health == "HEALTHY");
     let all_run = context.cluster.datanodes().iter().all(Node::is_running);
     let scm = overview.behind.contains("rollback accept scm") && context.scm_state_is_lost.load(Ordering::Relaxed);
     let datanodes = !overview.rolled_back.is_empty()
@@ -141,10 +154,12 @@ async fn restore_disks(context: &Context, info: &scm::NodeInfo) -> Result<()> {
             record("disk enable", target);
             continue;
         };
-        let names_replace = error.code == ErrorCode::InvalidArgument && error.message.contains("`disk replace`");
-        if !names_replace || !context.budget.is_damaged(&node) {
+        let is_unusable =
+            matches!(error.code, ErrorCode::InvalidArgument | ErrorCode::VolumeFailed | ErrorCode::Corrupt);
+        if !is_unusable || !context.budget.is_damaged(&node) {
             return Err(error.into());
         }
+        context.budget.spend(&node);
         node.disk().device(Path::new(&volume.path)).wipe();
         manage(scm::DiskAction::Replace).await?;
         record("disk replace", target);

@@ -29,6 +29,20 @@ pub async fn kill_leaders(context: &Context) -> Result<()> {
     probe.finish().await
 }
 
+/// The workload's clients rename and delete the same directories at once, while the OM's leader dies again and again.
+pub async fn rename_races(context: &Context) -> Result<()> {
+    let end = ozone_sim_os::now() + context.cluster.plan().duration;
+    while ozone_sim_os::now() < end {
+        let (leader, followers) = members(context, Group::Om).await?;
+        leader.kill();
+        elect_among(&context.cluster, &followers).await?;
+        restart(&context.cluster, &leader).await?;
+        sleep(context.random.duration(Duration::from_secs(1)..=Duration::from_secs(5))).await;
+    }
+    ensure!(crate::report::counted("files: calls in rename races") > 0, "no renames have raced");
+    Ok(())
+}
+
 /// No operation fails while one random node after another is killed.
 pub async fn kill_random_roles(context: &Context) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;

@@ -19,6 +19,7 @@ use futures::future::LocalBoxFuture;
 
 use crate::faults::Context;
 use crate::plan::{Plan, Security};
+use crate::workload;
 
 /// A named run.
 pub struct Scenario {
@@ -26,14 +27,25 @@ pub struct Scenario {
     pub name: &'static str,
     /// Changes the basic plan.
     pub plan: fn(&mut Plan),
+    /// Changes the seed's workload.
+    pub workload: fn(&mut workload::Plan),
     /// Injects the faults, and fails if the cluster does not behave as promised.
     pub run: fn(Context) -> LocalBoxFuture<'static, Result<()>>,
 }
 
-/// Lists a scenario, given its name, the function that changes its plan, and an `async fn(&Context) -> Result<()>`.
+/// Lists a scenario, given its name, the function that changes its plan, optionally one that changes its workload, and
+/// an `async fn(&Context) -> Result<()>`.
 macro_rules! scenario {
     ($name:literal, $plan:expr, $run:path) => {
-        Scenario { name: $name, plan: $plan, run: |context| Box::pin(async move { $run(&context).await }) }
+        scenario!($name, $plan, |_| (), $run)
+    };
+    ($name:literal, $plan:expr, $workload:expr, $run:path) => {
+        Scenario {
+            name: $name,
+            plan: $plan,
+            workload: $workload,
+            run: |context| Box::pin(async move { $run(&context).await }),
+        }
     };
 }
 
@@ -42,6 +54,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("kill-leaders", basic, crashes::kill_leaders),
     scenario!("kill-random-roles", basic, crashes::kill_random_roles),
     scenario!("kill-all", basic, crashes::kill_all),
+    scenario!("rename-races", basic, |workload| workload.files.race_share = 0.4, crashes::rename_races),
     scenario!("rack-loss", three_racks, crashes::rack_loss),
     scenario!("cluster-power-loss", basic, crashes::cluster_power_loss),
     scenario!("scm-failover-during-repair", early_repair, crashes::scm_failover_during_repair),
