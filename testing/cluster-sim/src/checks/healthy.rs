@@ -1,6 +1,7 @@
 //! Finds out why a cluster is not healthy (I7), both from the product's reports and from the datanodes' indexes.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use ozone_client::proto::om::v1::{FsckPhase, GetFsck, StartFsck};
@@ -12,7 +13,8 @@ use ozone_scm::tables::container::Container;
 
 use super::volumes::{self, Volume, block_name};
 use super::{CALL_TIMEOUT, deletes, listed, members};
-use crate::cluster::{Cluster, Group};
+use crate::cluster::{Cluster, Group, Node};
+use crate::disk::Device;
 
 pub(super) async fn problems(cluster: &Cluster) -> Vec<String> {
     let mut found = Vec::new();
@@ -28,7 +30,18 @@ pub(super) async fn problems(cluster: &Cluster) -> Vec<String> {
     }
     found.extend(listed(scm_problems(cluster).await));
     found.extend(listed(missing_replicas(cluster)));
+    found.extend(cluster.nodes().iter().flat_map(volatile_files));
     found
+}
+
+/// Finds segments and Raft logs that are in use although a failed sync has left a part of them in the page cache.
+fn volatile_files(node: &Node) -> Vec<String> {
+    let holds_data = |file: &PathBuf| {
+        file.iter().any(|part| part == "containers" || part == "log") && file.extension().is_none_or(|it| it != "tmp")
+    };
+    let mut files: Vec<PathBuf> = node.disk().devices().iter().flat_map(Device::files).filter(holds_data).collect();
+    files.retain(|file| node.disk().device(file).has_abandoned_data(file));
+    files.iter().map(|file| format!("{node} would lose a part of `{}` at a power loss", file.display())).collect()
 }
 
 async fn group_problems(cluster: &Cluster, group: Group) -> anyhow::Result<Vec<String>> {

@@ -168,6 +168,13 @@ impl Contents {
         }
     }
 
+    /// Returns whether reads return data that a failed sync did not write, and that no later sync will write.
+    pub fn has_abandoned_data(&self) -> bool {
+        let bytes = |page: Option<&Arc<[u8; PAGE as usize]>>| page.map_or([0; PAGE as usize], |page| **page);
+        let mut abandoned = self.stored.iter().filter(|(_, stored)| stored.is_abandoned);
+        abandoned.any(|(index, stored)| bytes(stored.page.as_ref()) != bytes(self.pages.get(index)))
+    }
+
     /// Discards the cache. Of the changed sectors, all, none, the first few or a random subset have been written.
     pub fn power_loss(&mut self, random: &Random) {
         if self.stored.is_empty() && self.length == self.stored_length {

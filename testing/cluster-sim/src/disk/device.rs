@@ -228,6 +228,11 @@ impl Device {
         })?
     }
 
+    /// Returns whether a file has data that is only in the page cache, and stays there, because its sync failed.
+    pub fn has_abandoned_data(&self, path: &Path) -> bool {
+        self.with_contents(path, |contents| contents.has_abandoned_data()).unwrap_or(false)
+    }
+
     /// Flips a random bit of a file. Returns false if the file does not exist or has no data.
     pub fn flip_bit(&self, path: &Path) -> bool {
         self.damage(path, Contents::flip_bit)

@@ -64,6 +64,7 @@ fn a_later_sync_does_not_save_the_data_of_a_failed_sync() {
     assert!(file.sync_data().is_err());
     file.sync_data().unwrap();
     assert_eq!(disk.read(path("/d/f")).unwrap(), b"new");
+    assert!(disk.device(path("/d")).has_abandoned_data(path("/d/f")));
     disk.power_loss();
     assert_eq!(disk.read(path("/d/f")).unwrap(), b"old");
 }
