@@ -34,7 +34,8 @@ pub fn plan_rotation(plan: &mut Plan) {
 }
 
 /// Rotates all keys every five seconds, and then the root certificate twice.
-pub async fn rotate(Context { cluster, .. }: &Context) -> Result<()> {
+pub async fn rotate(scenario: &Context) -> Result<()> {
+    let cluster = &scenario.cluster;
     let active_keys = |report: SecurityReport| -> Vec<(String, u32)> {
         report.keys.into_iter().filter(|key| key.state == "ACTIVE").map(|key| (key.purpose, key.id)).collect()
     };
@@ -82,7 +83,8 @@ pub fn plan_unauthorized(plan: &mut Plan) {
 }
 
 /// Tries to read a private key without credentials, with another cluster's, as another user, and with invalid tokens.
-pub async fn access_unauthorized(Context { cluster, random, .. }: &Context) -> Result<()> {
+pub async fn access_unauthorized(scenario: &Context) -> Result<()> {
+    let (cluster, random) = (&scenario.cluster, &scenario.random);
     let admin = cluster.admin();
     let address = om::BucketAddress { volume: "private".into(), bucket: "private".into() };
     let (key, data) = (Bytes::from_static(b"key"), Bytes::from(random.bytes(64 << 10)));
