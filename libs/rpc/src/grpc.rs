@@ -145,6 +145,9 @@ async fn accept(listener: &TcpListener, slots: &Arc<Semaphore>, limits: Limits) 
                 continue;
             }
         };
+        if !crate::descriptors::admit(&stream) {
+            continue;
+        }
         if let Ok(slot) = slots.clone().try_acquire_owned() {
             return (stream, slot);
         }

@@ -24,6 +24,7 @@ pub mod address_range;
 pub mod channel;
 mod credentials;
 pub mod data;
+mod descriptors;
 pub mod drain;
 pub mod frame;
 #[cfg(test)]

@@ -17,6 +17,8 @@ use tonic::transport::server::{Router, TcpIncoming};
 
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 4096;
+/// A port with at most this many connections may use the reserved file descriptors, so that health checks still work.
+const FEW_CONNECTIONS: usize = 16;
 
 /// Rejects any address other than loopback while security is disabled.
 ///
@@ -118,6 +120,9 @@ pub async fn accept<F>(
                 }
             },
         };
+        if connections_max > FEW_CONNECTIONS && !crate::descriptors::admit(&stream) {
+            continue;
+        }
         let served = serve(stream);
         connections.spawn(async move {
             served.await;

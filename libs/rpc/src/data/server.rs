@@ -288,6 +288,8 @@ pub async fn serve<H: DataHandler>(
             () = shutdown.cancelled() => break,
         };
         match accepted {
+            Ok(Accepted::Network(socket, _)) if !crate::descriptors::admit(&socket) => {}
+            Ok(Accepted::Local(socket)) if !crate::descriptors::admit(&socket) => {}
             Ok(socket) if connections.len() < server.config.connections_max => {
                 let server = server.clone();
                 match socket {

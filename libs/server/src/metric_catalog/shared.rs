@@ -57,6 +57,7 @@ pub(super) const RPC: &[Metric] = &[
         "Requests `refused` or `delayed`, and transfer pauses (`paced`), by a `user` or `bucket` limit.",
     )
     .by(&["scope", "action"]),
+    counter("ozone_rpc_descriptor_refusals_total", "Connections closed because few file descriptors were left."),
     gauge("ozone_rpc_data_connections_open", "Open connections to a datanode's data port and local socket."),
     counter(
         "ozone_rpc_data_connections_refused_total",
