@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use super::admission::Admission;
+
 /// LIMIT: maximum number of chunks that narrow writers have in flight to datanodes.
 const CHUNKS_MAX: usize = 128;
 /// How long a chunk waits for a permit. The chunk is already in memory, so after this time it is sent without one.
@@ -31,6 +33,7 @@ type Budgets = Mutex<BTreeMap<Replication, Arc<Semaphore>>>;
 pub(crate) struct WriteBudgets {
     chunks: Budgets,
     stripes: Budgets,
+    admissions: Mutex<BTreeMap<Replication, Arc<Admission>>>,
     pub(super) long_tails: Arc<Semaphore>,
     pub(super) large_merges: Semaphore,
 }
@@ -39,7 +42,13 @@ impl Default for WriteBudgets {
     fn default() -> Self {
         let long_tails = Arc::new(Semaphore::new(LONG_TAILS_MAX));
         let large_merges = Semaphore::new(LARGE_MERGES_MAX);
-        Self { chunks: Budgets::default(), stripes: Budgets::default(), long_tails, large_merges }
+        Self {
+            chunks: Budgets::default(),
+            stripes: Budgets::default(),
+            admissions: Mutex::default(),
+            long_tails,
+            large_merges,
+        }
     }
 }
 
@@ -48,6 +57,11 @@ fn budget(budgets: &Budgets, replication: Replication, size: usize) -> Arc<Semap
 }
 
 impl WriteBudgets {
+    /// Returns the limit for new small objects, whose writes time out after `timeout`.
+    pub(super) fn admission(&self, replication: Replication, timeout: Duration) -> Arc<Admission> {
+        self.admissions.lock().entry(replication).or_insert_with(|| Arc::new(Admission::new(timeout))).clone()
+    }
+
     /// Waits briefly for a permit to send a narrow writer's chunk. Returns `None` on timeout, and the caller then sends
     /// the chunk anyway.
     pub(super) async fn chunk_permit(&self, replication: Replication) -> Option<OwnedSemaphorePermit> {

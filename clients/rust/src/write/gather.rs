@@ -14,8 +14,9 @@ pub(crate) struct Gathered<T> {
     pub failed: Vec<(usize, Error)>,
 }
 
-/// Waits for all `calls`. Once `needed` of them have succeeded, the others get at most `lag_max` more. A call that is
-/// still pending then, or at `deadline`, counts as failed.
+/// Waits for all `calls`. Once `needed` of them have succeeded, the others get `lag_max` more, or as long again as
+/// those took: if all replicas are busy, none is faulty. A call that is still pending then, or at `deadline`, counts as
+/// failed.
 ///
 /// If the caller can retry in another container, `needed` is 1, because one success shows that the others are slow. If
 /// the data exists nowhere else, `needed` is the block's minimum number of replicas, so that the writer waits when
@@ -35,7 +36,7 @@ where
     let mut waiting: FuturesUnordered<_> =
         calls.into_iter().map(|(index, call)| async move { (index, call.await) }).collect();
     let mut gathered = Gathered { succeeded: Vec::with_capacity(pending.len()), failed: Vec::new() };
-    let mut cutoff = deadline;
+    let (started, mut cutoff) = (Instant::now(), deadline);
     while !pending.is_empty() {
         let Ok(next) = timeout_at(cutoff, waiting.next()).await else { break };
         let Some((index, outcome)) = next else { break };
@@ -44,7 +45,7 @@ where
             Ok(value) => {
                 gathered.succeeded.push((index, value));
                 if gathered.succeeded.len() == needed {
-                    cutoff = cutoff.min(Instant::now() + lag_max);
+                    cutoff = cutoff.min(Instant::now() + lag_max.max(started.elapsed()));
                 }
             }
             Err(error) => gathered.failed.push((index, error)),
@@ -64,6 +65,14 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn lag_limit_grows_with_the_latency_of_the_fastest_replica() {
+        let calls = [3, 5, 7].map(|seconds| tokio::time::sleep(Duration::from_secs(seconds)).map(Ok));
+        let (calls, deadline) = (calls.into_iter().enumerate().collect(), Instant::now() + Duration::from_secs(30));
+        let result = gather(calls, 1, Duration::from_secs(1), deadline).await;
+        assert_eq!((result.succeeded.len(), result.failed.len()), (2, 1));
+    }
 
     #[tokio::test]
     async fn slow_calls_time_out_only_after_enough_succeed() {

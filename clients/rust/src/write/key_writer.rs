@@ -87,6 +87,8 @@ pub struct KeyWriter {
     replication: Replication,
     durability: Durability,
     inline_max: usize,
+    /// Whether the data extends or replaces stored data. Refusing such a write under overload would fail a whole file.
+    is_continuation: bool,
     cipher: Cipher,
     /// The number of bytes to store, after encryption.
     length: u64,
@@ -160,6 +162,7 @@ impl Client {
             replication: bucket.replication.parse()?,
             durability,
             inline_max: usize::try_from(bucket.inline_max).unwrap_or(0),
+            is_continuation: false,
             cipher,
             length: 0,
             initial_buffer: Payload::default(),
@@ -335,9 +338,10 @@ impl KeyWriter {
         self.ctx = ctx.clone();
     }
 
-    /// Disables inline storage, so that even a small value is written to blocks.
+    /// Disables inline storage, so that even a small value is written to blocks. This is meant for data that continues
+    /// a file, so the write is also exempt from admission control.
     pub fn use_blocks(&mut self) {
-        self.inline_max = 0;
+        (self.inline_max, self.is_continuation) = (0, true);
     }
 
     /// Returns the number of bytes written so far.
@@ -510,7 +514,8 @@ impl KeyWriter {
     /// Writes the remaining data, waits until all of it has the bucket's durability, and returns the result to commit.
     ///
     /// # Errors
-    /// The same as [`KeyWriter::write`].
+    /// The same as [`KeyWriter::write`], and `Overloaded` if this client writes more small objects than the datanodes
+    /// can store.
     pub async fn finish(mut self) -> Result<Written, Error> {
         self.check_usable()?;
         if let Cipher::Pending(_) = self.cipher {
@@ -549,10 +554,8 @@ impl KeyWriter {
                     written.inline = Some(bytes);
                     return Ok(written);
                 }
-                let ctx = self.ctx.clone();
-                let (block, hold) =
-                    small::put(&self.client, &ctx, self.replication.small(), self.durability, bytes).await?;
-                self.add_block(Some((block, hold)));
+                let block = self.put_only_block(bytes).await?;
+                self.add_block(Some(block));
                 return Ok(self.complete_written(written));
             }
             self.chunk = bytes.into();
@@ -572,6 +575,18 @@ impl KeyWriter {
         drop(permit);
         self.end_block().await?;
         Ok(self.complete_written(written))
+    }
+
+    /// Writes the data as one small block.
+    async fn put_only_block(&mut self, bytes: Bytes) -> Result<(Block, GrantHold), Error> {
+        let (inner, replication) = (&self.client.inner, self.replication.small());
+        // Boxed, so that the future is not stored once for each branch.
+        let put = Box::pin(small::put(&self.client, &self.ctx, replication, self.durability, bytes));
+        if self.is_continuation {
+            return put.await;
+        }
+        let admission = inner.write_budgets.admission(replication, inner.tuning.step_timeout.duration());
+        admission.run(self.ctx.deadline, put).await
     }
 
     fn complete_written(&mut self, mut written: Written) -> Written {

@@ -15,6 +15,7 @@
 //! Guarantee: a writer returns a block only after every member datanode of its container, as of the block's epoch, has
 //! acknowledged the block with the bucket's durability. There are at least `min_replicas` such members.
 
+mod admission;
 mod attempts;
 mod block_writer;
 mod budget;
