@@ -405,3 +405,16 @@ async fn followers_track_datanodes_and_redirect_calls_to_leader() {
         other => panic!("{other:?}"),
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_hands_over_to_the_member_that_hears_the_datanodes() {
+    let group = Group::start().await;
+    let nodes = group.datanodes().await;
+    let om = group.om();
+    wait_until("allocation succeeds", || async { om.allocate(1).await.is_ok() }).await;
+    let follower = group.members.iter().find(|member| !member.is_leader()).unwrap();
+    drop(nodes);
+    let _nodes: Vec<_> = (1..=3).map(|n| Datanode::start(n, 1, BTreeMap::new(), vec![follower.address])).collect();
+    wait_until("that member leads", || async { follower.is_leader() }).await;
+    om.allocate(1).await.unwrap();
+}

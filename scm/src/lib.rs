@@ -20,6 +20,7 @@ pub mod config;
 pub mod core;
 mod execute;
 pub mod executor;
+mod handover;
 mod leadership;
 mod log;
 mod metrics;

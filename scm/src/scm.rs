@@ -17,6 +17,7 @@ use crate::execute::delete_tracker::DeleteTracker;
 use crate::execute::disk_commands::DiskCommands;
 use crate::execute::health_check::HealthReport;
 use crate::execute::queue::Queues;
+use crate::handover::OmContact;
 use crate::leadership::LeaderTerm;
 use crate::leadership::Leadership;
 use crate::log::{SharedLog, Wakeups};
@@ -67,6 +68,7 @@ pub(crate) struct Scm {
     pub env: Env,
     pub log: SharedLog,
     pub leadership: Leadership,
+    pub om_contact: OmContact,
     pub witnesses: Witnesses,
     pub adoptions: Adoptions,
     pub security: Security,
@@ -146,6 +148,7 @@ impl Scm {
             env,
             log,
             leadership: Leadership::default(),
+            om_contact: OmContact::default(),
             witnesses: Witnesses::default(),
             adoptions: Adoptions::default(),
             wakeups,

@@ -37,7 +37,7 @@ use crate::tables::{LAYOUT, TABLES};
 pub use ozone_rpc::startup::ManagerHandle as Handle;
 
 /// The service name that the MAC of a session handshake is bound to.
-const SESSIONS_SERVICE: &str = "scm.Sessions";
+pub(crate) const SESSIONS_SERVICE: &str = "scm.Sessions";
 /// The service name that the MAC of a handshake between group members is bound to.
 const MEMBERS_SERVICE: &str = "scm.Members";
 
@@ -201,7 +201,7 @@ pub(crate) async fn serve(
         shutdown: shutdown.clone(),
     };
     let tls = credentials.tls().cloned();
-    let mut sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, credentials, env, shutdown.clone());
+    let mut sessions = SessionConfig::new(SESSIONS_SERVICE, PeerRole::Scm, credentials.clone(), env, shutdown.clone());
     sessions.allow_clients = !scm.config.security_enabled;
     let handler = Arc::new(RequestHandler(scm.clone()));
     let routes = grpc::Routes::new(service(sessions.clone(), handler.clone())).add_service(
@@ -229,6 +229,7 @@ pub(crate) async fn serve(
     let routes = typed::add_services(routes, manager).await?;
     spawn_grpc_server("SCM", &tasks, listeners.service, channel::high_fan_in_server(), routes, tls, shutdown.clone());
     tasks.spawn(leadership::run(scm.clone(), shutdown.clone()));
+    tasks.spawn(crate::handover::run(scm.clone(), credentials, shutdown.clone()));
     tasks.spawn(rollback::monitor::run(scm.clone(), shutdown.clone()));
     tasks.spawn(adopter::run(scm.clone(), shutdown.clone()));
     tasks.spawn(labeler::run(scm.clone(), shutdown.clone()));

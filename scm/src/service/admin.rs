@@ -294,6 +294,6 @@ pub(super) fn status(scm: &Scm) -> wire::StatusReply {
         applied: status.applied,
         leader: status.leader,
         members: status.voters,
-        reach: None,
+        reach: crate::handover::offered_reach(scm),
     }
 }

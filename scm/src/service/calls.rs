@@ -41,6 +41,9 @@ impl RequestHandler {
             .ok_or_else(|| Error::new(ErrorCode::NotSupported, "this SCM does not support the requested operation"))?;
         let (name, required) = describe(&op);
         let allowed = self.admit(required, &call);
+        if allowed.is_ok() && matches!(&op, Op::CompareMarks(request) if request.om_leader_term != 0) {
+            self.0.om_contact.record(self.0.env.clock.boot());
+        }
         let reads_checkpoint = matches!(&op, Op::Checkpoint(command) if !backup::is_create(command));
         if allowed.is_ok() && !reads_checkpoint && !matches!(op, Op::Status(_) | Op::Group(_) | Op::LocateContainers(_))
         {

@@ -20,6 +20,7 @@ pub(super) const SCM: &[Metric] = &[
     gauge("ozone_scm_used_bytes", "The part of the capacity that replicas occupy; only on the leader."),
     gauge("ozone_scm_available_bytes", "The part of the capacity that is free for new data; only on the leader."),
     counter("ozone_scm_node_commands_dropped_total", "Commands dropped because a datanode's command queue was full."),
+    counter("ozone_scm_handovers_total", "Leadership transfers to a member that reaches more datanodes, or the OM."),
     counter("ozone_scm_blocks_allocated_total", "Block ids allocated."),
     counter("ozone_scm_allocations_refused_total", "Block allocation requests that were rejected."),
     counter("ozone_scm_replicas_failed_total", "Replica failures that writers reported."),
