@@ -75,3 +75,33 @@ pub fn shutdown(runtime: Runtime) {
     runtime.shutdown_background();
     flush_audit();
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::Command;
+
+    use rustix::process::Signal;
+
+    use super::*;
+
+    /// Tokio would catch the panic, and the role would continue without the task. The test runs itself as the role.
+    #[test]
+    fn panic_in_a_task_is_logged_and_aborts_the_process() {
+        const IS_CHILD: &str = "OZONE_TEST_PANICKING_CHILD";
+        if std::env::var_os(IS_CHILD).is_some() {
+            setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).unwrap();
+            init_logging(&LogSettings::default(), DefaultAudit::Log).unwrap();
+            let runtime = build().unwrap();
+            let task = runtime.spawn(async { panic!("an injected fault") });
+            assert!(runtime.block_on(task).is_err());
+            return;
+        }
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args(["--exact", "--nocapture", std::thread::current().name().unwrap()]);
+        let output = child.env(IS_CHILD, "1").env_remove("RUST_LOG").output().unwrap();
+        assert_eq!(output.status.signal(), Some(Signal::ABORT.as_raw()), "{output:?}");
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.contains("a thread panicked") && log.contains("an injected fault"), "{log}");
+    }
+}
