@@ -1,7 +1,7 @@
 //! The cluster of a run and its settings, as a function of the seed.
 //!
 //! Plans differ widely between seeds (swarm testing). Sizes are reduced so that a few MiB of data fill containers and
-//! span blocks, but timers keep their defaults.
+//! span blocks. Most runs also shorten the timers of slow effects, because even an idle cluster costs CPU time.
 
 use std::time::Duration;
 
@@ -9,6 +9,22 @@ use ozone_client::Tuning;
 use ozone_common::config::ByteSize;
 
 use crate::random::Random;
+
+/// Settings with which deleted data and abandoned writes are reclaimed within two minutes.
+const EARLY_RECLAIM: [(&str, &str); 5] = [
+    ("om.read_token_ttl", "10s"),
+    ("om.grant_ttl", "70s"),
+    ("om.pool_ttl", "30s"),
+    ("om.lease_hard_limit", "60s"),
+    ("scm.allocated_close_after", "2min"),
+];
+/// Settings with which repair, packing and scans occur in a run of a minute.
+const EARLY_MAINTENANCE: [(&str, &str); 4] = [
+    ("scm.dead_after", "25s"),
+    ("scm.pack_after", "5s"),
+    ("datanode.scan_interval", "1min"),
+    ("datanode.metadata_scan_interval", "1min"),
+];
 
 /// How the roles authenticate each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +52,8 @@ pub struct Plan {
     /// How long the workload and the faults run.
     pub duration: Duration,
     pub has_faults: bool,
+    /// Whether no timer is shortened. Otherwise deleted data and abandoned writes are reclaimed within two minutes.
+    pub has_default_timers: bool,
     /// The settings of all roles that differ from the defaults, as `--set` takes them. Later entries take precedence.
     pub settings: Vec<(String, String)>,
     /// The settings of all clients.
@@ -57,6 +75,7 @@ impl Plan {
             security: Security::Certificates,
             duration: Duration::from_secs(60),
             has_faults: true,
+            has_default_timers: false,
             settings: Vec::new(),
             tuning: Tuning {
                 block_size: ByteSize::mib(2),
@@ -67,6 +86,7 @@ impl Plan {
             },
         };
         plan.set("scm.container_size", "64MiB");
+        plan.set_all(&EARLY_RECLAIM);
         plan
     }
 
@@ -78,8 +98,17 @@ impl Plan {
         (plan.datanodes, plan.racks) = random.weighted(&[(12, (5, 1)), (4, (6, 3)), (2, (7, 1)), (1, (9, 3))]);
         plan.volumes = random.weighted(&[(3, 1), (4, 2), (1, 4)]);
         plan.has_rotational_volumes = random.chance(0.25);
-        plan.security = random.weighted(&[(1, Security::SharedSecret), (2, Security::Certificates)]);
-        let seconds = random.weighted(&[(80, 20..=120), (18, 120..=900), (2, 3600..=7200)]);
+        plan.security = random.weighted(&[(1, Security::SharedSecret), (1, Security::Certificates)]);
+        let (seconds, has_default_timers) = random.weighted(&[
+            (180, (10..=60, false)),
+            (12, (60..=300, false)),
+            (7, (60..=900, true)),
+            (1, (3600..=7200, true)),
+        ]);
+        match has_default_timers {
+            true => plan.use_default_timers(),
+            false => plan.set_all(&EARLY_MAINTENANCE),
+        }
         plan.duration = Duration::from_secs(random.log_range(seconds));
         plan.set("scm.container_size", random.weighted(&[(2, "16MiB"), (2, "256MiB"), (1, "5GiB")]));
         plan.tuning.chunk_size = ByteSize::kib(random.weighted(&[(1, 16), (2, 64), (2, 256), (1, 1024)]));
@@ -92,5 +121,15 @@ impl Plan {
     pub fn set(&mut self, name: &str, value: impl ToString) {
         self.settings.retain(|(other, _)| other != name);
         self.settings.push((name.to_owned(), value.to_string()));
+    }
+
+    /// Undoes the shortening of timers.
+    pub fn use_default_timers(&mut self) {
+        self.has_default_timers = true;
+        self.settings.retain(|(name, _)| EARLY_RECLAIM.iter().all(|(timer, _)| timer != name));
+    }
+
+    fn set_all(&mut self, settings: &[(&str, &str)]) {
+        settings.iter().for_each(|(name, value)| self.set(name, value));
     }
 }

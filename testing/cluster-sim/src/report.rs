@@ -47,11 +47,16 @@ pub fn counted(name: &str) -> u64 {
     COUNTERS.lock().get(name).copied().unwrap_or_else(|| crate::metrics::total(name))
 }
 
+/// Returns the real CPU time of the run so far. It differs between repetitions, so no choice may depend on it.
+pub fn cpu_time() -> Duration {
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 /// Prints the outcome and ends the OS process.
 #[expect(unsafe_code, reason = "`std::process::exit` runs destructors, which could wait for simulated threads")]
 pub fn finish(violation: Option<String>) -> ! {
-    let cpu_time = clock_gettime(ClockId::ProcessCPUTime);
-    let cpu_time = Duration::new(cpu_time.tv_sec as u64, cpu_time.tv_nsec as u32);
+    let cpu_time = cpu_time();
     let mut outcome = Outcome { violation, cpu_time, counters: COUNTERS.lock().clone(), ..Outcome::default() };
     outcome.counters.extend(crate::metrics::totals());
     if ozone_sim_os::is_running() {

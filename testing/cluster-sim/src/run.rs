@@ -68,11 +68,12 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     phase("reclaim", checks::await_empty(&cluster)).await
 }
 
-/// Runs one phase, and counts the simulated time that it takes.
+/// Runs one phase, and counts the simulated time and the CPU time that it takes.
 async fn phase<T>(name: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tracing::info!("phase `{name}` begins");
-    let started = ozone_sim_os::now();
+    let (started, cpu_time) = (ozone_sim_os::now(), report::cpu_time());
     let outcome = timeout(PHASE_TIMEOUT, Box::pin(work)).await.unwrap_or_else(|_| Err(anyhow!("it never ends")));
     report::add(&format!("phase.{name}_seconds"), (ozone_sim_os::now() - started).as_secs());
+    report::add(&format!("phase.{name}_cpu_ms"), (report::cpu_time() - cpu_time).as_millis() as u64);
     outcome.with_context(|| format!("phase `{name}`"))
 }

@@ -23,6 +23,9 @@ const PROGRESS_FILTER: &str = "ozone_cluster_sim::run=info";
 const LOG_LINES_SHOWN: usize = 6;
 /// A directory in memory, in which syncing the files of credentials takes no time.
 const SHARED_MEMORY: &str = "/dev/shm";
+/// Gives all simulated threads one heap in huge pages, which is about a tenth faster than a heap for each.
+const MALLOC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.hugetlb=1:glibc.malloc.top_pad=16777216:\
+    glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=1073741824";
 
 /// Runs `case`. With a `log_filter`, its log goes to standard error.
 pub fn run(case: &Case, log_filter: Option<&str>) -> Result<Outcome> {
@@ -32,7 +35,7 @@ pub fn run(case: &Case, log_filter: Option<&str>) -> Result<Outcome> {
     let mut command = Command::new("/proc/self/exe");
     command.arg("child").args(case.arguments()).arg("--directory").arg(directory.path());
     command.arg("--log").arg(log_filter.unwrap_or(PROGRESS_FILTER));
-    command.stdin(Stdio::null()).stdout(output.try_clone()?);
+    command.env("GLIBC_TUNABLES", MALLOC_TUNABLES).stdin(Stdio::null()).stdout(output.try_clone()?);
     if log_filter.is_none() {
         command.stderr(log.try_clone()?);
     }
