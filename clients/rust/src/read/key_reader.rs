@@ -34,7 +34,7 @@ const START_WITHIN_MS: u64 = 2_000;
 /// Maximum number of lookups without progress, after which the reader returns the last error.
 const REFRESHES_MAX: u32 = 3;
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
-/// A read of up to this many bytes completes in one request, so it needs no read lease.
+/// A request for up to this many bytes is answered whether or not the reader is polled, so it needs no read lease.
 const UNLEASED_MAX: u64 = 64 << 10;
 /// Maximum number of bytes that a reader with a window returns at a time. A stalled connection keeps a copy of one such
 /// slice.
@@ -471,11 +471,23 @@ impl KeyReader {
     }
 
     fn take_lease(&mut self, found: &KeyFound) {
-        if !self.is_lease_shared
-            && !found.is_inline
-            && (self.lease.is_some() || self.end - self.position > UNLEASED_MAX)
-        {
+        if !self.is_lease_shared && !found.is_inline && (self.lease.is_some() || !self.needs_one_small_request()) {
             self.lease = Some(self.client.lease_stored(found, self.position..self.end));
+        }
+    }
+
+    /// Returns whether at most one small request fetches the rest of the range. Even a short range can need many,
+    /// because each sync of a file ends a block.
+    fn needs_one_small_request(&self) -> bool {
+        match &self.sources[..] {
+            [] => true,
+            [source] => {
+                let read_size = self.client.inner.tuning.read_size.get();
+                let step = source.scheme.map_or(read_size, |scheme| scheme.stripe_size() as u64);
+                let first_request_end = source.offset + ((self.position - source.offset) / step + 1) * step;
+                self.end <= first_request_end.min(self.position + UNLEASED_MAX)
+            }
+            _ => false,
         }
     }
 

@@ -96,6 +96,22 @@ async fn paused_reader_renews_lease_and_outlives_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_reader_of_short_file_with_many_blocks_outlives_it() {
+    let (cluster, data) = (start("RATIS/THREE").await, pattern(8_000));
+    let mut blocks = Vec::new();
+    for synced in data.chunks(1_000) {
+        blocks.extend(cluster.write(synced, MIB).await.unwrap().blocks);
+    }
+    cluster.om.state.lock().blocks = blocks;
+    cluster.om.state.lock().read_token_ttl_ms = 600;
+    let mut paused = reader(&cluster, 0..data.len());
+    let first = paused.next().await.unwrap().unwrap();
+    cluster.om.state.lock().generation += 1;
+    wait_until("the lease is renewed", || cluster.om.state.lock().read_renewals >= 4).await;
+    assert!([first.to_vec(), read_changing_window(paused).await.unwrap()].concat() == data);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn narrow_writer_waits_for_slow_replica() {
     let tuning = Tuning { late_finish: TimeSpan::secs(20), ..Tuning::default() };
     let (cluster, data) = (Cluster::start(3, tuning).await, pattern(300_000));
