@@ -129,3 +129,19 @@ fn interrupted_concat_never_deletes_its_source_without_appending_it() {
         assert_eq!(run(&mut history(), calls), is_legal, "{files:?}");
     }
 }
+
+#[test]
+fn acl_of_an_ancestor_applies_after_a_rename() {
+    let (denied, empty) = (Outcome::Refused(ErrorCode::PermissionDenied), Outcome::Replied(Reply::Entries(Vec::new())));
+    for (user, outcome, is_legal) in [(1, &denied, true), (1, &empty, false), (2, &denied, false), (2, &empty, true)] {
+        let calls = vec![
+            (Operation::ChangeAcl { path: "a".into(), user: 1, is_added: true }, DONE),
+            (rename("b", "a/b"), DONE),
+            (
+                Operation::Query { snapshot: None, query: Query::ListAsUser { path: "a/b".into(), user } },
+                outcome.clone(),
+            ),
+        ];
+        assert_eq!(run(&mut history(), calls), is_legal, "{user} {outcome:?}");
+    }
+}

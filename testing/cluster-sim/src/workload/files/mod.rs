@@ -137,6 +137,12 @@ async fn create_tree(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
         ..Default::default()
     };
     client.create_bucket(ctx, request).await?;
+    // All users may enter the bucket, so that the POSIX ACLs decide.
+    for bucket in [String::new(), bucket().bucket] {
+        let object = Some(om::AclObject { volume: VOLUME.to_owned(), bucket, ..Default::default() });
+        let request = om::ChangeAcl { object, mode: om::AclMode::Add.into(), entries: vec!["world::rl".to_owned()] };
+        client.change_acl(ctx, request).await?;
+    }
     FileSystem::new(client.clone(), Root::Volumes).make_directory(ctx, &resolve(&root_name(0)), 0o755, true).await?;
     let (bucket, path) = (Some(bucket()), root_name(0).into());
     let request = om::UpdateDirectory { bucket, path, snapshottable: Some(true), ..Default::default() };

@@ -198,6 +198,11 @@ impl State {
     /// shows that a lease has ended.
     fn observe(&self, snapshot: Option<&str>, query: &Query, outcome: &Outcome, rules: &Rules) -> Option<Self> {
         let tree = snapshot.map_or(Some(&self.tree), |name| self.snapshots.get(name));
+        if let Query::ListAsUser { path, user } = query
+            && tree.is_some_and(|tree| tree.denies(path, *user))
+        {
+            return (*outcome == Outcome::Refused(ErrorCode::PermissionDenied)).then(|| self.clone());
+        }
         let (tree, reply) = match (tree, outcome) {
             (Some(tree), Outcome::Replied(reply)) => (tree, reply),
             // A listing by prefix is empty if the snapshot does not exist.
@@ -207,9 +212,10 @@ impl State {
             (tree, Outcome::Refused(ErrorCode::KeyNotFound)) => {
                 let exists = tree.is_some_and(|tree| match query {
                     Query::Read { path, .. } => tree.files.contains_key(path),
-                    Query::ListDirectory { path } | Query::Usage { path } | Query::Acl { path } => {
-                        tree.directories.contains_key(path)
-                    }
+                    Query::ListDirectory { path }
+                    | Query::ListAsUser { path, .. }
+                    | Query::Usage { path }
+                    | Query::Acl { path } => tree.directories.contains_key(path),
                     Query::ListFiles => true,
                 });
                 return (!exists).then(|| self.clone());
@@ -227,7 +233,7 @@ impl State {
                     && (!rules.has_uniform_replication || *replicated_bytes == usage.length * REPLICAS)
             }
             (Query::Acl { path }, Reply::Acl(users)) => tree.directories.get(path)?.acl == *users,
-            (Query::ListDirectory { path }, Reply::Entries(observed)) => {
+            (Query::ListDirectory { path } | Query::ListAsUser { path, .. }, Reply::Entries(observed)) => {
                 return self.observe_entries(&tree.children(path).ok()?, observed, rules);
             }
             (Query::ListFiles, Reply::Entries(observed)) => {

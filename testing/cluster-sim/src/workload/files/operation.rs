@@ -83,7 +83,7 @@ pub enum Operation {
         path: String,
         quota: Quota,
     },
-    /// Adds or removes the ACL entry of a user, whose number is below 8.
+    /// Adds or removes an ACL entry that denies a user all access. The user's number is below 8.
     ChangeAcl {
         path: String,
         user: u8,
@@ -113,6 +113,11 @@ pub enum Query {
     ListDirectory {
         path: String,
     },
+    /// Lists a directory as an ordinary user, to whom the ACLs apply.
+    ListAsUser {
+        path: String,
+        user: u8,
+    },
     /// Lists the files of the whole tree in one request.
     ListFiles,
     Acl {
@@ -135,6 +140,7 @@ impl Operation {
             Self::Query { query: Query::Read { .. }, .. } => "I2",
             Self::Query { query: Query::Usage { .. }, .. } => "I6",
             Self::Query { query: Query::ListFiles, .. } | Self::Rename { .. } => "I5",
+            Self::Query { query: Query::ListAsUser { .. }, .. } => "I11",
             _ => "I3",
         }
     }

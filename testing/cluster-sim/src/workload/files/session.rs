@@ -194,8 +194,10 @@ impl Session {
                 let users = (0..8).filter(|user| acl.contains(&acl_entry(*user)));
                 return Ok(Reply::Acl(users.fold(0, |bits, user| bits | (1 << user))));
             }
-            Query::ListDirectory { path } => {
-                let listing = self.fs.list(ctx, &at(path), b"", 0).await?;
+            Query::ListDirectory { path } | Query::ListAsUser { path, .. } => {
+                let user =
+                    if let Query::ListAsUser { user, .. } = query { Some(user_name(*user).into()) } else { None };
+                let listing = self.fs.list(&CallContext { user, ..ctx.clone() }, &at(path), b"", 0).await?;
                 Vec::from_iter(listing.entries.into_iter().map(|status| Entry {
                     path: join(path, &String::from_utf8_lossy(&status.name)),
                     is_directory: status.is_directory,
@@ -256,7 +258,11 @@ pub async fn list_files(client: &Client, ctx: &CallContext, prefix: &str) -> Res
 }
 
 fn acl_entry(user: u8) -> AclEntry {
-    AclEntry { is_default: false, kind: Kind::User, name: format!("user{user}"), rights: 5 }
+    AclEntry { is_default: false, kind: Kind::User, name: user_name(user), rights: 0 }
+}
+
+fn user_name(user: u8) -> String {
+    format!("user{user}")
 }
 
 /// Returns whether the code describes the state of the tree. The model then decides whether it is right.
@@ -264,5 +270,5 @@ fn is_refusal(code: ErrorCode) -> bool {
     use ErrorCode::*;
     matches!(code, KeyNotFound | DirectoryNotFound | KeyAlreadyExists | DirectoryNotEmpty | InvalidArgument)
         || matches!(code, LeaseHeld | LeaseEnded | KeyChanged | PreconditionFailed | QuotaExceeded | NameQuotaExceeded)
-        || matches!(code, SnapshotNotFound | SnapshotAlreadyExists)
+        || matches!(code, SnapshotNotFound | SnapshotAlreadyExists | PermissionDenied)
 }

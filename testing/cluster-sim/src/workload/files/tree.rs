@@ -107,6 +107,11 @@ impl Tree {
         self.files.keys().chain(self.directories.keys()).any(|other| other != path && is_within(other, path))
     }
 
+    /// Returns whether the ACL of a directory or of one of its ancestors keeps `user` out.
+    pub fn denies(&self, path: &str, user: u8) -> bool {
+        self.directories.iter().any(|(top, directory)| is_within(path, top) && directory.acl & (1 << user) != 0)
+    }
+
     pub fn usage(&self, top: &str) -> Usage {
         let files = || self.files.iter().filter(|(path, _)| is_within(path, top));
         Usage {

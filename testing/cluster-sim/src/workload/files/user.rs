@@ -73,7 +73,8 @@ impl User {
         if shared.chance(0.25) {
             let (path, user) = (directory(&tree, shared), self.random.below(8) as u8);
             self.call(Operation::ChangeAcl { path: path.clone(), user, is_added: self.random.chance(0.6) }).await;
-            self.call(Operation::Query { snapshot: None, query: Query::Acl { path } }).await;
+            self.call(Operation::Query { snapshot: None, query: Query::Acl { path: path.clone() } }).await;
+            self.call(Operation::Query { snapshot: None, query: Query::ListAsUser { path, user } }).await;
             return;
         }
         let mut pair = [subdirectory(&tree, shared), subdirectory(&tree, shared)];
@@ -210,6 +211,7 @@ fn query(state: &State, random: &Random) -> Operation {
         // A snapshot has no usage counters.
         2 if snapshot.is_none() => Query::Usage { path: directory(tree, random) },
         3 if snapshot.is_some() => Query::Acl { path: directory(tree, random) },
+        3 => Query::ListAsUser { path: directory(tree, random), user: random.below(8) as u8 },
         _ => {
             let path = existing_file(tree, random);
             let length = tree.files.get(&path).map_or(0, File::length);
