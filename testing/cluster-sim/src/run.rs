@@ -42,6 +42,7 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     let (mut workload_plan, faults_plan) =
         (workload::Plan::new(&random.fork(), &plan), faults::Plan::new(&random.fork(), &plan));
     if let Some(scenario) = scenario {
+        workload_plan.awaits_expiry = false;
         (scenario.workload)(&mut workload_plan);
     }
     let faults_plan = if plan.has_faults && scenario.is_none() { faults_plan } else { faults::Plan::none() };

@@ -1,13 +1,16 @@
 //! The admin commands that faults, the operator and scenarios use.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use ozone_client::member::Manager;
+use ozone_client::member::{Manager, Member};
 use ozone_client::proto::consensus::v1::group_command::Command;
 use ozone_client::proto::consensus::v1::{Group as Description, GroupCommand};
 use ozone_client::proto::scm::v1 as scm;
+use ozone_sim_os::Host;
+use parking_lot::Mutex;
 
 use super::Tier;
 use crate::cluster::{Cluster, Group, Node};
@@ -15,14 +18,21 @@ use crate::cluster::{Cluster, Group, Node};
 /// The deadline of an admin command.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An idle session with each manager, because handshakes would dominate the CPU time of a run.
+static SESSIONS: Mutex<BTreeMap<Host, Member>> = Mutex::new(BTreeMap::new());
+
 /// Returns a manager's view of its group.
 ///
 /// # Errors
 /// Fails if the manager does not respond.
 pub async fn describe(cluster: &Cluster, node: &Node) -> Result<Description> {
     let manager = if Tier::of(node) == Tier::Om { Manager::Om } else { Manager::Scm };
-    let member = cluster.admin().member(manager, &node.address())?;
-    member.describe(&cluster.context(Duration::from_secs(2))).await.with_context(|| format!("{node} does not respond"))
+    let idle = SESSIONS.lock().remove(&node.host());
+    let member = idle.map_or_else(|| cluster.admin().member(manager, &node.address()), Ok)?;
+    let description = member.describe(&cluster.context(Duration::from_secs(2))).await;
+    let description = description.with_context(|| format!("{node} does not respond"))?;
+    SESSIONS.lock().insert(node.host(), member);
+    Ok(description)
 }
 
 /// Runs a command on a group.

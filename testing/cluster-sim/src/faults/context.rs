@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -20,11 +21,11 @@ use crate::cluster::{Cluster, Group, Node};
 use crate::random::Random;
 use crate::report;
 
-/// How long the cluster may take to recover, or to complete an admin's request, once it has no faults. This allows for
-/// `scm.dead_after` several times.
-const RECOVERY_MAX: Duration = Duration::from_secs(30 * 60);
-/// How long the nemesis waits for the cluster to recover before it continues anyway.
-const CALM_MAX: Duration = Duration::from_secs(6 * 60);
+/// How long the cluster may take to recover, or to complete an admin's request, once it has no faults and has declared
+/// lost datanodes dead. Supervisors and clients back off for up to 30 s.
+const RECOVERY_MAX: Duration = Duration::from_secs(150);
+/// How long after that the nemesis waits for the cluster to recover, before it continues anyway.
+const CALM_MAX: Duration = Duration::from_secs(40);
 
 /// A handle to the state that all faults share.
 #[derive(Clone)]
@@ -45,6 +46,10 @@ pub struct Shared {
     pub(super) wrong_clock: tokio::sync::Mutex<()>,
     /// Whether the SCM group has lost its newer state, so that the operator may accept the older one.
     pub(super) scm_state_is_lost: AtomicBool,
+    /// Notified whenever a task waits for the cluster, so that the operator looks at its status.
+    pub(super) waiting: Notify,
+    /// The setting `scm.dead_after`.
+    dead_after: Duration,
     ending: CancellationToken,
     ended_at: Mutex<Option<Duration>>,
 }
@@ -68,6 +73,8 @@ impl Context {
             budget: Budget::default(),
             wrong_clock: tokio::sync::Mutex::default(),
             scm_state_is_lost: AtomicBool::new(false),
+            waiting: Notify::new(),
+            dead_after: cluster.scms()[0].settings().scm.dead_after.duration(),
             ending: CancellationToken::new(),
             ended_at: Mutex::default(),
         }))
@@ -143,7 +150,8 @@ impl Context {
     where
         F: Future<Output = Result<T>>,
     {
-        let (started, mut pause) = (ozone_sim_os::now(), Duration::from_millis(100));
+        let (started, mut pause) = (ozone_sim_os::now(), Duration::from_millis(200));
+        let limit = self.dead_after + RECOVERY_MAX;
         loop {
             let error = match attempt().await {
                 Ok(value) => return Ok(value),
@@ -151,12 +159,13 @@ impl Context {
             };
             // A scenario's faults are its own, so the limit counts from the first attempt.
             let calm_since = if self.plan.kinds.is_empty() { Some(started) } else { *self.ended_at.lock() };
-            if calm_since.is_some_and(|since| ozone_sim_os::now() > since.max(started) + RECOVERY_MAX) {
-                bail!("failed to {goal} within {RECOVERY_MAX:?} without faults: {error:#}");
+            if calm_since.is_some_and(|since| ozone_sim_os::now() > since.max(started) + limit) {
+                bail!("failed to {goal} within {limit:?} without faults: {error:#}");
             }
+            self.waiting.notify_one();
             tracing::debug!("waiting to {goal}: {error:#}");
             sleep(pause).await;
-            pause = (pause * 3 / 2).min(Duration::from_secs(3));
+            pause = (pause * 3 / 2).min(Duration::from_secs(2));
         }
     }
 
@@ -194,12 +203,13 @@ impl Context {
     /// Waits until no fault is active and the cluster has recovered. Returns `false` if that takes too long, or if the
     /// faults are ending.
     pub(super) async fn await_calm(&self) -> bool {
-        let deadline = ozone_sim_os::now() + CALM_MAX;
+        let deadline = ozone_sim_os::now() + self.dead_after + CALM_MAX;
         while !self.is_ending() && ozone_sim_os::now() < deadline {
             if !self.claims.is_any_claimed() && self.network.is_healthy() && self.require_recovered().await.is_ok() {
                 return true;
             }
-            self.sleep(Duration::from_secs(2)).await;
+            self.waiting.notify_one();
+            self.sleep(Duration::from_secs(1)).await;
         }
         false
     }

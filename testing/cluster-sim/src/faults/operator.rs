@@ -21,8 +21,8 @@ use super::{Context, Tier, admin, damage};
 use crate::cluster::Node;
 use crate::report;
 
-/// The time between two looks at the status.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// The least time between two looks at the status.
+const INTERVAL: Duration = Duration::from_secs(3);
 /// An error that lasts this long without a fault has outlived a restart by the supervisor.
 const PERSISTENT_AFTER: Duration = Duration::from_secs(35);
 /// The words with which a manager and a datanode advise giving up their files.
@@ -33,6 +33,9 @@ pub(super) async fn run(context: Context) {
     let mut advised = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
+        if !context.budget.is_spent() {
+            context.waiting.notified().await;
+        }
         let status = context.status().await;
         for node in context.cluster.nodes() {
             if !should_start_empty(&context, &status, &node) {

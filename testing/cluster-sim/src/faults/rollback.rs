@@ -13,9 +13,7 @@ use super::{Context, Tier, admin};
 use crate::cluster::{Group, Node};
 
 /// How long the other roles may take to store a manager's high-water mark.
-const MARK_DELAY: Duration = Duration::from_secs(5);
-/// Long enough for the grants in an older copy to expire and for their blocks to be freed.
-const GRANT_EXPIRY: Duration = Duration::from_secs(15 * 60);
+const MARK_DELAY: Duration = Duration::from_secs(3);
 
 /// What happens after a whole group has run on older copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,9 +67,15 @@ pub(super) async fn random_older_group(context: &Context) -> Result<()> {
         (1, (Group::Scm, Outcome::NewerStateReturns)),
         (1, (Group::Scm, Outcome::Accepted)),
     ]);
-    let is_long = group == Group::Om && context.random.chance(0.5);
-    let duration = if is_long { GRANT_EXPIRY } else { context.duration() + Duration::from_secs(15) };
+    let is_long = group == Group::Om && context.random.chance(0.7);
+    let duration = if is_long { grant_expiry(context) } else { context.duration() + Duration::from_secs(5) };
     older_group(context, group, context.duration() + Duration::from_secs(3), duration, outcome).await
+}
+
+/// Returns how long the grants in an older copy take to expire, and their blocks to be freed.
+pub fn grant_expiry(context: &Context) -> Duration {
+    let om = context.cluster.oms()[0].settings().om;
+    om.grant_ttl.duration() + om.read_token_ttl.duration() + Duration::from_secs(40)
 }
 
 /// Runs all members of a group for `duration` on copies that are older by `age`, and requires that they notice.
@@ -89,9 +93,7 @@ pub async fn older_group(
     let nodes = Tier::from(group).nodes(cluster);
     tracing::info!("copying all members of the {group:?} group");
     let older: Vec<Backup> = nodes.iter().map(Backup::of).collect();
-    if !context.sleep(age).await {
-        return Ok(());
-    }
+    context.sleep(age).await;
     context.persist("change the group's state", || change_state(context, group)).await?;
     sleep(MARK_DELAY).await;
 

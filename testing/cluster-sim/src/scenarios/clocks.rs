@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::probe::{Load, Probe};
 use super::steps::{FAILOVER, GROUPS, members, wait};
+use crate::cluster::Group;
 use crate::faults::{Context, admin};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -14,7 +15,7 @@ const TOLERANCE_MS: u64 = 10_000;
 pub async fn jump_on_leader(context: &Context) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
     for group in GROUPS {
-        for (error_ms, seconds) in [(40 * 24 * HOUR_MS, 70), (-3 * HOUR_MS, 10)] {
+        for (error_ms, seconds) in [(40 * 24 * HOUR_MS, if group == Group::Om { 70 } else { 10 }), (-3 * HOUR_MS, 10)] {
             let (leader, followers) = members(context, group).await?;
             leader.host().set_clock_error_ms(error_ms);
             wait(seconds).await;
@@ -37,7 +38,7 @@ pub async fn jump_on_datanode(context: &Context) -> Result<()> {
     for error_ms in [3 * HOUR_MS, -3 * HOUR_MS] {
         let node = probe.holder().await?;
         node.host().set_clock_error_ms(error_ms);
-        wait(40).await;
+        wait(15).await;
         probe.verify().await?;
         node.host().set_clock_error_ms(0);
         context.await_recovery().await?;

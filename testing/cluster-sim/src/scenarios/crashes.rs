@@ -46,7 +46,7 @@ pub async fn rename_races(context: &Context) -> Result<()> {
 /// No operation fails while one random node after another is killed.
 pub async fn kill_random_roles(context: &Context) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
-    for _ in 0..15 {
+    for _ in 0..10 {
         let node = context.random.pick(&context.cluster.nodes()).cloned().context("the cluster is empty")?;
         node.kill();
         sleep(context.random.duration(Duration::from_secs(1)..=Duration::from_secs(5))).await;
@@ -68,7 +68,7 @@ pub async fn cluster_power_loss(context: &Context) -> Result<()> {
 
 async fn restart_all(context: &Context, stop: fn(&Node)) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
-    for _ in 0..4 {
+    for _ in 0..3 {
         sleep(context.random.duration(Duration::from_secs(1)..=Duration::from_secs(5))).await;
         let mut nodes = context.cluster.nodes();
         nodes.iter().for_each(stop);

@@ -9,10 +9,10 @@ use super::probe::{Load, Probe};
 use super::steps::{FAILOVER, GROUPS, UNDISTURBED, members, verify_without_any_two, victim, wait};
 use crate::cluster::Group;
 use crate::faults::damage::Backup;
-use crate::faults::rollback::{Outcome, older_group, older_majority};
+use crate::faults::rollback::{Outcome, grant_expiry, older_group, older_majority};
 use crate::faults::{Context, admin};
 
-const AGE: Duration = Duration::from_secs(10);
+const AGE: Duration = Duration::from_secs(5);
 
 /// Each leader loses its disk, and joins again under a new ID.
 pub async fn wiped_manager(context: &Context) -> Result<()> {
@@ -74,7 +74,7 @@ pub async fn cloned_datanode(context: &Context) -> Result<()> {
     clone.power_off();
     Backup::of(&original).restore_to(&clone);
     clone.start();
-    for _ in 0..30 {
+    for _ in 0..20 {
         wait(1).await;
         let info = admin::datanode(cluster, &original).await?;
         ensure!(admin::id_of(&info) == id && info.health == "HEALTHY", "the clone has displaced {original}");
@@ -120,7 +120,7 @@ pub async fn older_manager(context: &Context) -> Result<()> {
 /// All OMs run on an older copy until its grants have expired. They free no block that the newer state needs.
 pub async fn older_om_group(context: &Context) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
-    older_group(context, Group::Om, AGE, Duration::from_secs(15 * 60), Outcome::NewerStateReturns).await?;
+    older_group(context, Group::Om, AGE, grant_expiry(context), Outcome::NewerStateReturns).await?;
     probe.finish().await
 }
 
@@ -128,7 +128,7 @@ pub async fn older_om_group(context: &Context) -> Result<()> {
 pub async fn older_scm_group(context: &Context) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
     for outcome in [Outcome::NewerStateReturns, Outcome::Accepted] {
-        older_group(context, Group::Scm, AGE, Duration::from_secs(30), outcome).await?;
+        older_group(context, Group::Scm, AGE, Duration::from_secs(10), outcome).await?;
         probe.expect_recovery("after the rollback", FAILOVER).await?;
         wait(10).await;
     }

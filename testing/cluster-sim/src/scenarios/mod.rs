@@ -14,6 +14,8 @@ mod security;
 mod steps;
 mod uploads;
 
+use std::time::Duration;
+
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
 
@@ -67,6 +69,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("leader-partition", basic, network::leader_partition),
     scenario!("one-way-partition", basic, network::one_way_partition),
     scenario!("partial-partition", basic, network::partial_partition),
+    scenario!("scm-leader-cut-from-datanodes", basic, network::scm_leader_cut_from_datanodes),
     scenario!("lossy-network", basic, network::lossy_network),
     scenario!("connection-resets", basic, network::connection_resets),
     scenario!("lost-responses", basic, network::lost_responses),
@@ -94,20 +97,29 @@ pub fn find(name: &str) -> Option<&'static Scenario> {
     ALL.iter().find(|scenario| scenario.name == name)
 }
 
-fn basic(_: &mut Plan) {}
+/// Lets only even seeds use certificates, because their handshakes are expensive.
+fn basic(plan: &mut Plan) {
+    plan.duration = Duration::from_secs(30);
+    if plan.seed % 2 == 1 {
+        shared_secret(plan);
+    }
+}
 
 fn three_racks(plan: &mut Plan) {
+    basic(plan);
     (plan.datanodes, plan.racks) = (9, 3);
 }
 
 fn seven_datanodes(plan: &mut Plan) {
+    basic(plan);
     plan.datanodes = 7;
 }
 
-/// Adds a spare datanode, and lets repair begin after 30 s.
+/// Adds a spare datanode, and lets repair begin after 20 s.
 fn early_repair(plan: &mut Plan) {
+    basic(plan);
     plan.datanodes = 6;
-    plan.set("scm.dead_after", "30s");
+    plan.set("scm.dead_after", "20s");
 }
 
 fn shared_secret(plan: &mut Plan) {

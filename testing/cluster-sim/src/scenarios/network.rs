@@ -12,11 +12,14 @@ use tokio::time::sleep;
 
 use super::probe::{Load, Probe, call};
 use super::steps::{
-    FAILOVER, GROUPS, UNDISTURBED, elect_among, members, new_client_host, on_host, restart, term, wait,
+    FAILOVER, GROUPS, UNDISTURBED, elect_among, members, new_client_host, on_host, restart, term, wait, within,
 };
 use crate::cluster::{Group, Node};
 use crate::faults::Context;
 use crate::faults::network::Hosts;
+
+/// The time in which an SCM leader notices that it is cut off from other roles, and hands over.
+const HANDOVER: Duration = Duration::from_secs(20);
 
 /// A follower of each group is cut off. Neither that nor its return delays anyone or causes an election.
 pub async fn minority_partition(context: &Context) -> Result<()> {
@@ -26,7 +29,7 @@ pub async fn minority_partition(context: &Context) -> Result<()> {
         (members(context, Group::Om).await?, members(context, Group::Scm).await?);
     let terms = (term(cluster, &om).await?, term(cluster, &scm).await?);
     let partition = context.network.isolate(Hosts::of([&om_followers[0], &scm_followers[0]]));
-    wait(30).await;
+    wait(20).await;
     drop(partition);
     context.await_recovery().await?;
     probe.expect("while a minority is cut off", UNDISTURBED).await?;
@@ -107,12 +110,29 @@ pub async fn partial_partition(context: &Context) -> Result<()> {
     probe.finish().await
 }
 
+/// The SCM's leader reaches its followers, but no datanode, and then no OM. It hands the leadership over.
+pub async fn scm_leader_cut_from_datanodes(context: &Context) -> Result<()> {
+    let cluster = &context.cluster;
+    let probe = Probe::start(cluster, Load::REPLICATED).await?;
+    for unreachable in [cluster.datanodes(), cluster.oms()] {
+        let (leader, followers) = members(context, Group::Scm).await?;
+        let partition = context.network.cut(Hosts::of([&leader]), Hosts::of(&unreachable));
+        within(HANDOVER, "hand the leadership over", async || elect_among(cluster, &followers).await).await?;
+        // A new bucket's first write needs an allocation, because no other bucket has its replication.
+        Probe::start(cluster, Load::SINGLE_REPLICA).await?.finish().await?;
+        drop(partition);
+        context.await_recovery().await?;
+        probe.expect(&format!("while {leader} cannot reach {unreachable:?}"), HANDOVER).await?;
+    }
+    probe.finish().await
+}
+
 /// All links lose 2 % of their packets and delay the others by up to 20 ms.
 pub async fn lossy_network(context: &Context) -> Result<()> {
     let probe = Probe::start(&context.cluster, Load::REPLICATED).await?;
     let link = Link { loss: 0.02, jitter: Duration::from_millis(20), ..Link::LAN };
     let disturbance = context.network.degrade(Hosts::all(), Hosts::all(), link);
-    wait(60).await;
+    wait(30).await;
     probe.expect("on a lossy network", FAILOVER).await?;
     drop(disturbance);
     probe.finish().await

@@ -32,6 +32,8 @@ pub struct Load {
 impl Load {
     /// Small blocks with three replicas.
     pub const REPLICATED: Self = Self { replication: "THREE", length: 3000, pause: Duration::from_millis(250) };
+    /// Small blocks without redundancy, which the workload never writes.
+    pub const SINGLE_REPLICA: Self = Self { replication: "ONE", ..Self::REPLICATED };
     /// Blocks that are just large enough to be written as shards.
     pub const ERASURE_CODED: Self =
         Self { replication: "rs-3-2-1024k", length: 1_100_000, pause: Duration::from_secs(2) };
