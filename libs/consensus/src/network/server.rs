@@ -131,24 +131,20 @@ impl<E: Executor> Service<E> {
         Ok(ReceiverStream::new(stream))
     }
 
-    /// Performs the next step of a join: adds the member as a learner, promotes it, or removes its predecessor.
+    /// Performs the next step of a join: adds the member as a learner, removes its predecessor, or promotes it.
     async fn advance_join(&self, member: MemberId, address: &str) -> Result<()> {
         let group = self.group.members().await?;
-        let change = match group.members.iter().find(|listed| listed.id == member) {
-            None => Change::AddLearner(member),
-            Some(listed) if !listed.voter => Change::Promote(member),
-            Some(_) => {
-                // A previous member at the same address has lost its files and can never return.
-                let is_predecessor = |other: &&GroupMember| {
-                    other.id != member
-                        && other.address.as_deref() == Some(address)
-                        && !self.connected_members.contains(other.id)
-                };
-                match group.members.iter().find(is_predecessor) {
-                    Some(predecessor) => Change::Remove(predecessor.id),
-                    None => return Ok(()),
-                }
-            }
+        // A previous member at the same address has lost its files and can never return.
+        let is_predecessor = |other: &&GroupMember| other.id != member && other.address.as_deref() == Some(address);
+        let listed = group.members.iter().find(|listed| listed.id == member);
+        // ORDER: the predecessor leaves first. Otherwise a host that loses its files twice would have two lost votes,
+        // and a group of three would lose its quorum for good.
+        let change = match (listed, group.members.iter().find(is_predecessor)) {
+            (None, _) => Change::AddLearner(member),
+            (Some(_), Some(predecessor)) if self.connected_members.contains(predecessor.id) => return Ok(()),
+            (Some(_), Some(predecessor)) => Change::Remove(predecessor.id),
+            (Some(listed), None) if !listed.voter => Change::Promote(member),
+            (Some(_), None) => return Ok(()),
         };
         self.group.change_members(change).await
     }
