@@ -174,7 +174,9 @@ fn open_shared(configs: &[VolumeConfig], options: Options, opener: &VolumeOpener
     });
     if !slots.iter().any(|slot| matches!(slot, VolumeSlot::InUse(_))) {
         let reason = first_failure.unwrap_or_else(|| "none is configured".into());
-        return Err(Error::new(ErrorCode::VolumeFailed, format!("no usable disk volume: {reason}")));
+        let advice = "bring a disk back. If all are lost for good, move the data directory aside and start on empty \
+                      disks, as a new datanode";
+        return Err(Error::new(ErrorCode::VolumeFailed, format!("no usable disk volume: {reason}; {advice}")));
     }
     let shared = Arc::new(Shared::new(opener.owner.datanode, opener.env.clock.clone(), options, slots, replicas));
     // LIMIT: a disk that starts to hang at this point blocks startup.

@@ -24,6 +24,10 @@ pub(crate) const ASIDE_PREFIX: &str = "before-recovery-";
 /// The marker file of a restore that has not finished. See [`crate::group::Restore`].
 pub(crate) const RESTORING: &str = "RESTORING";
 
+/// What an admin can do about a member whose files are unusable.
+pub(crate) const REJOIN_ADVICE: &str =
+    "if the group has other members, move the directory away and start with --bootstrap";
+
 /// The persistent identity of a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
@@ -67,15 +71,17 @@ pub fn load(env: &Env, dir: &Path, role: &str, cluster: ClusterId) -> Result<Opt
         }
         return Ok(None);
     }
-    let bytes = env.disk.read(&path).map_err(|e| dir_error(&e))?;
+    let bytes = env.disk.read(&path).map_err(|error| {
+        dir_error(&format!("failed to read `{role}`: {error}; make the file readable, or {REJOIN_ADVICE}"))
+    })?;
     let (stored_cluster, identity) = parse(role, &bytes).ok_or_else(|| {
-        dir_error(&format!(
-            "identity file `{role}` is corrupt; restore the file, or if the group has other members, move the \
-             directory away and start with --bootstrap"
-        ))
+        dir_error(&format!("identity file `{role}` is corrupt; restore the file, or {REJOIN_ADVICE}"))
     })?;
     if stored_cluster != cluster {
-        return Err(dir_error(&format!("belongs to cluster {stored_cluster}, not to {cluster}")));
+        return Err(dir_error(&format!(
+            "belongs to cluster {stored_cluster}, not to {cluster}; check the settings and the mounts. If both are \
+             right, the file `{role}` is corrupt: {REJOIN_ADVICE}"
+        )));
     }
     Ok(Some(identity))
 }

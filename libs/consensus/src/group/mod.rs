@@ -197,6 +197,9 @@ pub enum StopReason {
     Invariant(String),
 }
 
+/// The error number of a read that hits a bad sector.
+pub(crate) const EIO: i32 = 5;
+
 impl StopReason {
     /// Returns whether this member's files are missing or corrupt, in which case it can recover from the other members.
     /// Divergence does not count, because it is unknown which member has the correct state.
@@ -211,6 +214,17 @@ impl StopReason {
                 | Self::StateMissing { .. }
                 | Self::Snapshot { .. }
         )
+    }
+
+    /// Returns whether this member's files may be damaged, although a wrong mount or a passing fault of the disk has
+    /// the same symptom. Only an admin may give such files up.
+    pub(crate) fn may_be_corruption(&self) -> bool {
+        match self {
+            Self::Log(LogError::Io { source, .. })
+            | Self::Store(ozone_kvstore::Error::Io { source, .. })
+            | Self::Disk { source, .. } => source.raw_os_error() == Some(EIO),
+            reason => matches!(reason, Self::Log(LogError::IdentityMismatch { .. })),
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use ozone_common::{Error, Result};
 use parking_lot::Mutex;
 
 use crate::core::MemberId;
+use crate::group::EIO;
 
 const FILE: &str = "ADDRESSES";
 
@@ -34,14 +35,19 @@ pub(super) struct Build {
 }
 
 impl AddressBook {
-    /// Loads the stored addresses, skipping malformed lines.
+    /// Loads the stored addresses, skipping malformed lines. A file with a bad sector counts as empty.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self> {
         let path = dir.join(FILE);
         let text = match disk.exists(&path) {
             false => Vec::new(),
-            true => disk
-                .read(&path)
-                .map_err(|error| Error::invalid(format!("failed to read `{}`: {error}", path.display())))?,
+            true => match disk.read(&path) {
+                Ok(text) => text,
+                Err(error) if error.raw_os_error() == Some(EIO) => {
+                    tracing::warn!(%error, path = %path.display(), "ignoring the members' unreadable addresses");
+                    Vec::new()
+                }
+                Err(error) => return Err(Error::invalid(format!("failed to read `{}`: {error}", path.display()))),
+            },
         };
         let parse_line = |line: &str| {
             let (id, address) = line.split_once(' ')?;

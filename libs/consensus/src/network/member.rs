@@ -194,7 +194,7 @@ impl<E: Executor + Clone> Member<E> {
             }
             opened => opened,
         };
-        let (group, local, address_book) = opened.map_err(|reason| Error::from(reason).context(&label))?;
+        let (group, local, address_book) = opened.map_err(|reason| startup_error(reason).context(&label))?;
         Ok(opener.serve(group, local, address_book, identity))
     }
 }
@@ -431,6 +431,16 @@ impl JoinTask {
             );
         }
     }
+}
+
+/// Converts the reason why a member cannot start, and adds the next step if its files may be damaged.
+fn startup_error(reason: StopReason) -> Error {
+    let may_be_corruption = reason.may_be_corruption();
+    let mut error = Error::from(reason);
+    if may_be_corruption {
+        error.message += &format!("; check the disk. If its data is damaged: {}", identity::REJOIN_ADVICE);
+    }
+    error
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {

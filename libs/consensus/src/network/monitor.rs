@@ -174,8 +174,14 @@ impl<E: Executor> Monitor<E> {
             }
             return Err(Error::invalid("the process at its address belongs to another generation of this group"));
         }
+        if reply.unfounded.is_some() {
+            return Err(Error::invalid("the process at its address does not belong to this group yet"));
+        }
         if reply.founder != status.group.founder.0 {
-            return Err(Error::invalid("the process at its address does not belong to this group"));
+            return Err(Error::invalid(
+                "the process at its address does not belong to this group; if one member disagrees with all others, \
+                 its identity file is corrupt: move the directory away and start with --bootstrap",
+            ));
         }
         if status.group.members.iter().any(|listed| listed.id == member) {
             self.learn_addresses(status, &reply);
