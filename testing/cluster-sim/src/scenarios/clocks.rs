@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 
 use super::probe::{Load, Probe};
-use super::steps::{FAILOVER, GROUPS, members, wait};
-use crate::cluster::Group;
+use super::steps::{FAILOVER, GROUPS, RESTART, members, wait, within};
+use crate::cluster::{Group, Node};
 use crate::faults::{Context, admin};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -19,17 +19,34 @@ pub async fn jump_on_leader(context: &Context) -> Result<()> {
             let (leader, followers) = members(context, group).await?;
             leader.host().set_clock_error_ms(error_ms);
             wait(seconds).await;
-            leader.host().set_clock_error_ms(0);
-            for node in followers.iter().chain([&leader]) {
-                let time = admin::describe(&context.cluster, node).await?.time.context("the group has no time")?;
-                let is_right = |time_ms: u64| time_ms.abs_diff(admin::now_ms()) <= TOLERANCE_MS;
-                ensure!(is_right(time.now_ms) && is_right(time.expiry_ms), "{node} has the wrong time {time:?}");
+            for node in &followers {
+                require_true_time(context, node).await?;
             }
+            leader.host().set_clock_error_ms(0);
             context.await_recovery().await?;
+            require_true_time(context, &leader).await?;
             probe.expect(&format!("while the clock of {leader} is off by {error_ms} ms"), FAILOVER).await?;
         }
     }
     probe.finish().await
+}
+
+async fn require_true_time(context: &Context, node: &Node) -> Result<()> {
+    let time = admin::describe(&context.cluster, node).await?.time.context("the group has no time")?;
+    let is_right = |time_ms: u64| time_ms.abs_diff(admin::now_ms()) <= TOLERANCE_MS;
+    ensure!(is_right(time.now_ms) && is_right(time.expiry_ms), "{node} has the wrong time {time:?}");
+    Ok(())
+}
+
+/// A datanode joins while the clock of the SCM's leader is hours ahead. Its certificate is valid at once.
+pub async fn join_during_jump(context: &Context) -> Result<()> {
+    let (leader, _) = members(context, Group::Scm).await?;
+    leader.host().set_clock_error_ms(3 * HOUR_MS);
+    wait(2).await;
+    context.cluster.add_datanode(0);
+    wait(5).await;
+    leader.host().set_clock_error_ms(0);
+    within(RESTART, "register the new datanode", async || context.await_recovery().await).await
 }
 
 /// A datanode's clock is hours off, so that it refuses tokens. Clients use the other datanodes.

@@ -75,6 +75,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("lost-responses", basic, network::lost_responses),
     scenario!("clock-jump-on-leader", basic, clocks::jump_on_leader),
     scenario!("clock-jump-on-datanode", basic, clocks::jump_on_datanode),
+    scenario!("join-during-clock-jump", certificates, clocks::join_during_jump),
     scenario!("leader-churn", basic, membership::leader_churn),
     scenario!("membership-change", basic, membership::replace_leaders),
     scenario!("wiped-manager", basic, lost_state::wiped_manager),
@@ -120,6 +121,11 @@ fn early_repair(plan: &mut Plan) {
     basic(plan);
     plan.datanodes = 6;
     plan.set("scm.dead_after", "20s");
+}
+
+fn certificates(plan: &mut Plan) {
+    basic(plan);
+    plan.security = Security::Certificates;
 }
 
 fn shared_secret(plan: &mut Plan) {
