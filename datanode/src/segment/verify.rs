@@ -4,7 +4,6 @@
 //! ranges, so that adjacent records cost one read. Verifying only headers uses smaller reads.
 
 use std::io;
-use std::sync::Arc;
 
 use ozone_common::buffers::{Buffer, PAYLOADS};
 use ozone_common::checksum::crc32c;
@@ -37,10 +36,10 @@ pub(crate) enum VerifyDepth {
     All,
 }
 
-/// An open segment file, and the range of it that is in the buffer.
+/// The range of a segment that is in the buffer. It holds no open file, which would keep the space of a removed segment
+/// in use until the next scan.
 struct BufferedRange {
     segment: (ContainerId, u32),
-    file: Arc<dyn DiskFile>,
     start: u64,
     length: usize,
 }
@@ -154,14 +153,12 @@ impl Verifier {
         if let Some(range) = self.buffered.as_ref().filter(|buffered| buffered.segment == key).and_then(range) {
             return Ok(self.buffer.get(range));
         }
-        let file = match self.buffered.take() {
-            Some(buffered) if buffered.segment == key => buffered.file,
-            _ => reader.direct_file(segment)?,
-        };
+        self.buffered = None;
+        let file = reader.direct_file(segment)?;
         let start = at - at % DIRECT_ALIGN as u64;
         let length = read_full(&*file, &mut self.buffer, start).map_err(|error| reader.read_error(&error))?;
         self.unpaced_bytes += length as u64;
-        let buffered = self.buffered.insert(BufferedRange { segment: key, file, start, length });
+        let buffered = self.buffered.insert(BufferedRange { segment: key, start, length });
         Ok(range(buffered).and_then(|range| self.buffer.get(range)))
     }
 }
