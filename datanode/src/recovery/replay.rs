@@ -17,7 +17,7 @@ use crate::index::digest::compute_digest;
 use crate::index::index_error;
 use crate::replica_state::{Phase, Replica, Segment};
 use crate::segment::scan::{ExpectedSegment, ScanResult, is_ended, scan};
-use crate::segment::write_end;
+use crate::segment::{rewrite_in_place, write_end};
 use crate::volume::DiskVolume;
 
 /// Number of pending changes at which recovery commits an edit.
@@ -293,7 +293,11 @@ impl Recovery<'_> {
         let volume = self.volume;
         // Hide the error kind, so that a failed sync is never treated as a full disk and retried. A second sync would
         // succeed without the dirty pages that the first one dropped.
-        let sync = || file.sync_data().map_err(std::io::Error::other);
+        let sync = || {
+            let durable = scanned.records.iter().map(|header| header.durable_to).fold(row.synced, u64::max);
+            rewrite_in_place(file, durable..scanned.valid_end.min(scanned.length))?;
+            file.sync_data().map_err(std::io::Error::other)
+        };
         let truncate_and_end = || -> std::io::Result<u64> {
             let covered =
                 scanned.records.is_empty() && scanned.valid_end == row.applied && scanned.length == row.applied;
