@@ -4,6 +4,7 @@
 //! a command of a later term.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode, Result};
@@ -16,7 +17,10 @@ const HEADER: &str = "ozone-scm-term 1\n";
 pub(crate) struct TermGuard {
     env: Env,
     path: PathBuf,
-    highest: Mutex<u64>,
+    /// Read without a lock, so that the runtime's threads never wait for a disk that may hang.
+    highest: AtomicU64,
+    /// Held while the file is written.
+    writing: Mutex<()>,
 }
 
 impl TermGuard {
@@ -34,7 +38,7 @@ impl TermGuard {
         } else {
             0
         };
-        Ok(Self { env: env.clone(), path, highest: Mutex::new(highest) })
+        Ok(Self { env: env.clone(), path, highest: AtomicU64::new(highest), writing: Mutex::default() })
     }
 
     /// Checks that a destructive command of `term` may run. A new highest term is first made durable, which blocks on
@@ -45,13 +49,14 @@ impl TermGuard {
     /// not run then.
     pub fn admit(&self, term: u64) -> Result<()> {
         // Hold the lock while writing, so that other commands of this term wait until it is durable.
-        let mut highest = self.highest.lock();
-        if term < *highest {
+        let _writing = self.writing.lock();
+        let highest = self.highest();
+        if term < highest {
             let text = format!("rejected a command of stale SCM term {term}: term {highest} was already accepted");
             return Err(Error::new(ErrorCode::NotLeader, text));
         }
-        if term > *highest {
-            self.store(&mut highest, term)?;
+        if term > highest {
+            self.store(term)?;
         }
         Ok(())
     }
@@ -61,24 +66,25 @@ impl TermGuard {
     /// # Errors
     /// If the term cannot be made durable.
     pub fn reset(&self, term: u64) -> Result<()> {
-        self.store(&mut self.highest.lock(), term)
+        let _writing = self.writing.lock();
+        self.store(term)
     }
 
-    fn store(&self, highest: &mut u64, term: u64) -> Result<()> {
+    fn store(&self, term: u64) -> Result<()> {
         let written = self.env.disk.write_atomic(&self.path, format!("{HEADER}{term}\n").as_bytes());
         written.map_err(|error| Error::internal(format!("failed to write `{}`: {error}", self.path.display())))?;
-        *highest = term;
+        self.highest.store(term, Ordering::SeqCst);
         Ok(())
     }
 
     /// Returns the highest term accepted so far.
     pub fn highest(&self) -> u64 {
-        *self.highest.lock()
+        self.highest.load(Ordering::SeqCst)
     }
 
     /// Returns whether `term` is the highest term so far, in which case [`TermGuard::admit`] needs no disk write.
     pub fn is_current(&self, term: u64) -> bool {
-        *self.highest.lock() == term
+        self.highest() == term
     }
 }
 
@@ -106,7 +112,9 @@ mod tests {
         let error = guard.admit(6).unwrap_err();
         assert!(error.code == ErrorCode::NotLeader && error.message.contains("term 7 was already accepted"), "{error}");
         let guard = TermGuard::load(&env, data).unwrap();
-        assert!(guard.is_current(7) && !guard.is_current(8));
+        let writing = guard.writing.lock();
+        assert!(guard.is_current(7) && !guard.is_current(8), "reads must not wait for a write");
+        drop(writing);
         assert!(guard.admit(6).is_err());
         env.disk.write_atomic(&data.join("SCM_TERM"), b"ozone-scm-term 1\n7x\n").unwrap();
         assert!(TermGuard::load(&env, data).is_err());
