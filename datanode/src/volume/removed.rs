@@ -13,6 +13,8 @@ use ozone_common::env::Disk;
 use ozone_common::id::ContainerId;
 use parking_lot::Mutex;
 
+use crate::disk_error::is_unreadable;
+
 /// LIMIT: how long a removed container is tracked, in milliseconds. Grants expire within minutes, but are renewed while
 /// a block is being written.
 const RETENTION_MS: u64 = 24 * 3_600_000;
@@ -32,7 +34,16 @@ pub(crate) struct RemovedContainers {
 impl RemovedContainers {
     pub(super) fn load(disk: Arc<dyn Disk>, volume: &std::path::Path) -> io::Result<Self> {
         let path = volume.join(FILE);
-        let bytes = if disk.exists(&path) { disk.read(&path)? } else { Vec::new() };
+        let bytes = match disk.read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            // Refusing the volume would lose this list too, and all replicas with it.
+            Err(error) if is_unreadable(&error) => {
+                tracing::error!(path = %path.display(), %error, "replacing an unreadable list of removed replicas");
+                disk.write_atomic(&path, b"")?;
+                Vec::new()
+            }
+            read => read?,
+        };
         let line = |line: &str| {
             let (id, ms) = line.split_once(' ')?;
             Some((ContainerId::new(id.parse().ok()?)?, ms.parse().ok()?))
@@ -71,6 +82,17 @@ mod tests {
     use ozone_common::env::mem_disk::MemDisk;
 
     use super::*;
+
+    #[test]
+    fn an_unreadable_file_does_not_fail_the_volume() {
+        let (disk, id) = (Arc::new(MemDisk::default()), ContainerId::new(1).unwrap());
+        disk.create_dir_all("/volume".as_ref()).unwrap();
+        let load = || RemovedContainers::load(disk.clone(), "/volume".as_ref()).unwrap();
+        load().add(id, 1).unwrap();
+        disk.lose_sector("/volume/removed".as_ref(), 0);
+        load().add(id, 2).unwrap();
+        assert!(load().contains(id));
+    }
 
     #[test]
     fn lookup_does_not_wait_for_file_write() {
