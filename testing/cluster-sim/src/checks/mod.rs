@@ -26,10 +26,9 @@ use crate::cluster::{Cluster, Group};
 use crate::report;
 use crate::store::{self, OpenStore};
 
-/// How long the cluster may take to become healthy after the last fault.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(3600);
-/// How long the cluster may take to return all space after the last delete.
-const EMPTY_WITHIN: Duration = Duration::from_secs(4 * 3600);
+/// How long each wait may take, with the default timers and with shortened ones.
+const LIMIT_WITH_DEFAULT_TIMERS: Duration = Duration::from_secs(40 * 60);
+const LIMIT_WITH_SHORT_TIMERS: Duration = Duration::from_secs(6 * 60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// LIMIT: the number of problems in one error message.
 const PROBLEMS_SHOWN: usize = 12;
@@ -44,7 +43,7 @@ pub fn spawn() {
     tokio::spawn(async {
         let (started, mut checker) = (Instant::now(), rows::Checker::default());
         loop {
-            sleep(pause_after(started.elapsed()) * 4).await;
+            sleep(pause_after(started.elapsed()) * 6).await;
             if let Err(error) = checker.check() {
                 report::violation("I6", format_args!("{error:#}"));
             }
@@ -71,7 +70,7 @@ pub async fn problems(cluster: &Cluster) -> Vec<String> {
 
 /// Waits until all roles run, all needed blocks have all their replicas, and the product's own reports agree.
 pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
-    wait("I7: the cluster is not healthy", HEALTHY_WITHIN, async || {
+    wait(cluster, "I7: the cluster is not healthy", async || {
         let found = problems(cluster).await;
         if found.is_empty() { healthy::fsck(cluster).await } else { found }
     })
@@ -82,9 +81,9 @@ pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
 /// Waits until no block is left after all keys were deleted. Then closes the containers, because compaction ignores a
 /// few MiB of deleted blocks in each segment, and waits until no replica is left.
 pub async fn await_empty(cluster: &Cluster) -> anyhow::Result<()> {
-    wait("I8: deleted data remains", EMPTY_WITHIN, async || listed(empty::remaining_blocks(cluster))).await?;
+    wait(cluster, "I8: deleted data remains", async || listed(empty::remaining_blocks(cluster))).await?;
     let remaining_space = async || listed(empty::close_and_find_replicas(cluster).await);
-    wait("I8: space was not returned", EMPTY_WITHIN, remaining_space).await?;
+    wait(cluster, "I8: space was not returned", remaining_space).await?;
     rows::Checker::default().check()
 }
 
@@ -95,11 +94,12 @@ fn listed(problems: anyhow::Result<Vec<String>>) -> Vec<String> {
 
 /// Returns the time between two checks. It grows, so that long runs stay cheap.
 fn pause_after(elapsed: Duration) -> Duration {
-    (elapsed / 16).clamp(Duration::from_millis(500), Duration::from_secs(30))
+    (elapsed / 32).clamp(Duration::from_millis(500), Duration::from_secs(10))
 }
 
-/// Waits until `problems` returns none. Fails with the remaining ones after `limit`.
-async fn wait(failure: &str, limit: Duration, problems: impl AsyncFn() -> Vec<String>) -> anyhow::Result<()> {
+/// Waits until `problems` returns none. Fails with the remaining ones if that takes too long.
+async fn wait(cluster: &Cluster, failure: &str, problems: impl AsyncFn() -> Vec<String>) -> anyhow::Result<()> {
+    let limit = if cluster.plan().has_default_timers { LIMIT_WITH_DEFAULT_TIMERS } else { LIMIT_WITH_SHORT_TIMERS };
     let (started, mut previous) = (Instant::now(), String::new());
     loop {
         let found = problems().await;
@@ -114,7 +114,7 @@ async fn wait(failure: &str, limit: Duration, problems: impl AsyncFn() -> Vec<St
             bail!("{failure} after {} s: {text}", limit.as_secs());
         }
         if text != previous {
-            tracing::info!("waiting: {text}");
+            tracing::debug!("waiting: {text}");
             previous = text;
         }
         sleep(pause_after(started.elapsed())).await;

@@ -87,11 +87,6 @@ impl SimDisk {
         self.devices().iter().for_each(Device::power_loss);
     }
 
-    /// Ends the faults of all devices. Damaged data stays damaged.
-    pub fn heal(&self) {
-        self.devices().iter().for_each(Device::heal);
-    }
-
     fn common_device(&self, from: &Path, to: &Path) -> io::Result<Device> {
         let device = self.device(from);
         if device.mount_point() == self.device(to).mount_point() { Ok(device) } else { Err(Errno::XDEV.into()) }

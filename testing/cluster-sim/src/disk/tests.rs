@@ -100,7 +100,7 @@ fn a_full_device_writes_what_fits() {
     disk.device(path("/d")).inject(Fault::Full { available: 4096 });
     assert_eq!(write(&file, &[2; 20_000], 100).unwrap_err().kind(), ErrorKind::StorageFull);
     assert_eq!(file.len().unwrap(), 2 * 4096);
-    disk.heal();
+    disk.device(Path::new("/d")).heal();
     write(&file, &[2; 20_000], 100).unwrap();
 }
 

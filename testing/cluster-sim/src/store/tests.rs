@@ -33,7 +33,7 @@ fn a_power_loss_at_any_step_keeps_a_prefix_with_all_flushed_writes() {
         let flushed = (0..30).take_while(|number| put(&store, *number).and_then(|()| store.flush()).is_ok()).count();
         drop(store);
         disk.power_loss();
-        disk.heal();
+        disk.device(Path::new("/")).heal();
         let rows = conformance::contents(&open(&disk, "/store").unwrap());
         assert!((flushed..=flushed + 1).contains(&rows.len()), "step {step}: {} of {flushed} rows", rows.len());
         assert!(rows.keys().zip(0..).all(|((_, key), number)| *key == [number]), "step {step}");
@@ -63,7 +63,7 @@ fn writes_resume_when_a_full_disk_has_space_again() {
     put(&store, 1).unwrap();
     disk.device(Path::new("/")).inject(Fault::Full { available: 0 });
     assert!(store.flush().is_err() && put(&store, 2).is_err());
-    disk.heal();
+    disk.device(Path::new("/")).heal();
     put(&store, 3).unwrap();
     drop(store);
     assert_eq!(conformance::contents(&open(&disk, "/store").unwrap()).len(), 2);
