@@ -45,6 +45,8 @@ struct Peer {
     clock: Option<i64>,
     /// Why the last request for a report failed.
     failure: Option<String>,
+    /// The last report, even if later requests failed. Before the first report: when the peer became known, and zero.
+    progress: Option<(Duration, Index)>,
 }
 
 /// The health information about the other members. All times are readings of the boot clock.
@@ -63,11 +65,17 @@ impl PeerTracker {
     pub fn record_report(&mut self, member: MemberId, applied: Index, clock: Option<i64>, now: Duration) {
         let peer = self.peers.entry(member).or_default();
         (peer.report, peer.clock, peer.failure) = (Some((now, applied)), clock, None);
+        peer.progress = peer.report;
     }
 
     pub fn record_failure(&mut self, member: MemberId, failure: String) {
         let peer = self.peers.entry(member).or_default();
         (peer.report, peer.clock, peer.failure) = (None, None, Some(failure));
+    }
+
+    /// Records that a member exists. Until it reports, it is assumed to have no entries.
+    pub fn record_member(&mut self, member: MemberId, now: Duration) {
+        self.peers.entry(member).or_default().progress.get_or_insert((now, Index::ZERO));
     }
 
     /// Records the group's progress, given an index that is known to be committed, and drops former members.
@@ -101,6 +109,14 @@ impl PeerTracker {
     /// Returns whether a member has sent a message recently enough that the log should be retained for it.
     pub fn is_recently_active(&self, member: MemberId, now: Duration) -> bool {
         self.peers.get(&member).and_then(|peer| peer.message_at).is_some_and(|at| now <= at + CATCH_UP_IDLE_MAX)
+    }
+
+    /// Returns the last known applied index of a member, unless it has not reported for minutes.
+    pub fn recent_progress(&self, member: MemberId, now: Duration) -> Option<Index> {
+        match self.peers.get(&member).and_then(|peer| peer.progress) {
+            Some((at, applied)) => (now <= at + CATCH_UP_IDLE_MAX).then_some(applied),
+            None => Some(Index::ZERO),
+        }
     }
 
     /// Returns when a member last reported and its applied index, if that was recently.

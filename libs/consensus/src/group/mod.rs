@@ -255,7 +255,7 @@ pub struct Limits {
     /// The log growth, in bytes, after which the member takes a snapshot and compacts the log.
     pub snapshot_log_bytes: u64,
     /// The maximum log size, in bytes, that is retained for unreachable members. For a member that is catching up, the
-    /// maximum is 32 times as large.
+    /// maximum is 32 times as large, or the remaining free space if that is more.
     pub kept_log_bytes: u64,
     /// The maximum number of client sessions whose replies are stored.
     pub sessions_max: usize,

@@ -29,6 +29,12 @@ pub(super) enum Event {
         incarnation: u64,
         fetch: Fetch,
     },
+    /// A slow fetch completes.
+    Copied {
+        fetch: Fetch,
+        node: MemberId,
+        result: Result<(), Error>,
+    },
     Restart {
         node: MemberId,
     },
@@ -89,6 +95,8 @@ pub(super) struct Cluster {
     pub healed: bool,
     /// Whether members exchange reports and wall clocks jump in this run.
     has_reports: bool,
+    /// The time between choosing the snapshot for a fetch and completing the fetch.
+    pub copy_us: u64,
     /// The member whose wall clock is wrong, and by how many milliseconds.
     pub wrong_clock: Option<(MemberId, i64)>,
     /// Whether the leader's time was in the future at the last exchange of reports.
@@ -120,6 +128,7 @@ impl Cluster {
             limits: random_limits(&mut rng),
             healed: false,
             has_reports: seed.is_multiple_of(4),
+            copy_us: 0,
             wrong_clock: None,
             is_leader_time_ahead: false,
             clients: Vec::new(),
@@ -197,6 +206,10 @@ impl Cluster {
                 Ok(())
             }
             Event::Fetched { node, incarnation, fetch } => self.complete_fetch(node, incarnation, fetch),
+            Event::Copied { fetch, node, result } => {
+                (fetch.done)(result);
+                self.drive_member(node)
+            }
             Event::Restart { node } => self.start(node),
             Event::Resume { node } => self.drive_member(node),
             Event::Client(number) => self.run_client(number),
@@ -255,7 +268,10 @@ impl Cluster {
         };
         let from = fetch.from;
         self.trace.record(self.now_us, "fetched", &[id.0, from.0, u64::from(copied.is_ok())]);
-        (fetch.done)(copied);
+        match self.copy_us {
+            0 => (fetch.done)(copied),
+            delay => self.schedule(delay, Event::Copied { fetch, node: id, result: copied }),
+        }
         self.drive_member(from)?;
         self.drive_member(id)
     }

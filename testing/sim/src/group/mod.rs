@@ -10,6 +10,8 @@
 //! and discarding the overlay, void entries, the retry cache, the log files, fetching and installing snapshots, and
 //! recovery after a power loss.
 
+#[cfg(test)]
+mod catch_up;
 mod clients;
 mod cluster;
 mod faults;

@@ -48,7 +48,7 @@ fn run(seed: u64, print: bool) -> Result<Report> {
 
 impl Cluster {
     /// Ends fault injection, repairs all faults and restarts crashed members.
-    fn heal(&mut self) -> Result<()> {
+    pub(super) fn heal(&mut self) -> Result<()> {
         self.trace.record(self.now_us, "heal", &[]);
         self.healed = true;
         self.network_faults = NetworkFaults::HEALED;
@@ -67,7 +67,7 @@ impl Cluster {
 
     /// Returns whether the group has its target size, and all members have applied the same entries and compacted their
     /// logs.
-    fn has_converged(&self) -> bool {
+    pub(super) fn has_converged(&self) -> bool {
         let leaders = self.leaders();
         let members =
             |id: &MemberId| self.nodes.get(id).and_then(|node| node.member.as_ref()).map(|member| member.members());
@@ -81,7 +81,7 @@ impl Cluster {
             && group.members.iter().all(|member| is_in_sync(member.id) && is_compacted(member.id))
     }
 
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let lines = self.nodes.values().map(|node| match &node.member {
             None => format!("member {} is down", node.id),
             Some(member) => format!("member {}: {:?}", node.id, member.members()),

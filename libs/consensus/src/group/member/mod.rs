@@ -11,6 +11,7 @@
 
 mod admin;
 mod monitor;
+mod retention;
 mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -525,7 +526,7 @@ impl<E: Executor> Member<E> {
             let must_persist = output.must_persist();
             self.publish_lease();
             for envelope in output.messages {
-                self.parts.transport.send(envelope);
+                self.send(envelope);
             }
             if must_persist {
                 let started = self.parts.clock.boot();

@@ -188,6 +188,9 @@ impl<E: Executor> Member<E> {
         let missing_commit = Some(raft.committed_floor()).filter(|floor| *floor > raft.last());
         let committed = self.parts.position.index().max(missing_commit.unwrap_or_default().index);
         self.monitor.peers.sample(committed, now, |member| raft.members().contains(member));
+        for member in raft.members().iter().filter(|member| *member != raft.id()) {
+            self.monitor.peers.record_member(member, now);
+        }
         self.publish_problems(now);
         Ok(())
     }

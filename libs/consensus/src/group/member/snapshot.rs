@@ -1,4 +1,4 @@
-//! Takes snapshots and compacts the log, and fetches and installs snapshots from other members.
+//! Takes snapshots, and fetches and installs snapshots from other members.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,8 +13,6 @@ use crate::executor::Executor;
 /// The disk space in bytes that a snapshot needs in addition to the store's flush, for hard links and a few small
 /// files.
 const SNAPSHOT_OVERHEAD_BYTES: u64 = 256 << 10;
-/// LIMIT: the multiple of `kept_log_bytes` that a leader retains for a reachable member that is catching up.
-const KEPT_FOR_REACHABLE_FACTOR: u64 = 32;
 
 impl<E: Executor> Member<E> {
     /// Starts a snapshot if the log has grown enough since the last one, or if another member has requested one.
@@ -73,28 +71,6 @@ impl<E: Executor> Member<E> {
             self.parts.dirs.discard_partial_fetches(None)?;
         }
         tracing::info!(group = self.parts.name, entry = %outcome.position.last, "took a Raft snapshot");
-        Ok(())
-    }
-
-    /// Compacts the log up to the latest snapshot. Within limits, retains the entries that an offline member or one
-    /// that is fetching a snapshot still needs, because that member would otherwise need another snapshot right away.
-    pub(super) fn compact_log(&mut self) -> Result<(), StopReason> {
-        let (bytes, retained_max) = (self.parts.log.disk_bytes(), self.parts.limits.kept_log_bytes);
-        let index =
-            if bytes > retained_max.saturating_mul(KEPT_FOR_REACHABLE_FACTOR) || self.parts.reserve.is_low_on_space() {
-                self.parts.raft.snapshot().last.index
-            } else if bytes > retained_max {
-                let now = self.parts.clock.boot();
-                self.parts.raft.compaction_limit_for(|member| self.monitor.peers.is_recently_active(member, now))
-            } else {
-                self.parts.raft.compaction_limit()
-            };
-        if index > self.compacted {
-            self.parts.raft.compact_log(index);
-            self.parts.log.compact(index)?;
-            self.compacted = index;
-            self.parts.metrics.log_bytes.set(self.parts.log.disk_bytes() as f64);
-        }
         Ok(())
     }
 

@@ -1,0 +1,67 @@
+//! Decides how much of the log a member retains for members that are behind.
+//!
+//! Copying a large snapshot takes hours, and its recipient then needs every entry that was written meanwhile. If those
+//! entries are gone, it must copy another snapshot, and under load it may never catch up. Followers retain the entries
+//! too, because one of them may become the leader during the copy.
+
+use super::super::StopReason;
+use super::Member;
+use crate::core::{Body, Envelope, Index};
+use crate::executor::Executor;
+
+/// LIMIT: the multiple of `kept_log_bytes` that is always retained for a reachable member that is catching up. Beyond
+/// that, the log grows until it is as large as the remaining free space.
+const KEPT_FOR_REACHABLE_FACTOR: u64 = 32;
+
+impl<E: Executor> Member<E> {
+    /// Compacts the log up to the latest snapshot, except for the entries that other members still need.
+    pub(super) fn compact_log(&mut self) -> Result<(), StopReason> {
+        let latest = self.parts.raft.snapshot().last.index;
+        if latest <= self.compacted {
+            return Ok(());
+        }
+        let index = if self.has_space_to_retain() { self.last_unneeded_entry() } else { latest };
+        if index > self.compacted {
+            self.parts.raft.compact_log(index);
+            self.parts.log.compact(index)?;
+            self.compacted = index;
+            self.parts.metrics.log_bytes.set(self.parts.log.disk_bytes() as f64);
+        }
+        Ok(())
+    }
+
+    fn has_space_to_retain(&self) -> bool {
+        let bytes = self.parts.log.disk_bytes();
+        // If the free space is unknown, the smaller limit is the safe choice. The reserve logs the error.
+        let is_below_free_space = || self.parts.dirs.space().is_ok_and(|space| bytes <= space.available);
+        !self.parts.reserve.is_low_on_space()
+            && (bytes <= self.parts.limits.kept_log_bytes.saturating_mul(KEPT_FOR_REACHABLE_FACTOR)
+                || is_below_free_space())
+    }
+
+    /// Returns the highest index up to which no other member needs the log. A member that is offline counts only while
+    /// the log is small.
+    fn last_unneeded_entry(&self) -> Index {
+        let (raft, peers, now) = (&self.parts.raft, &self.monitor.peers, self.parts.clock.boot());
+        let is_small = self.parts.log.disk_bytes() <= self.parts.limits.kept_log_bytes;
+        let limit = raft.compaction_limit_for(|member| is_small || peers.is_recently_active(member, now));
+        if !self.parts.transport.delivers_reports() {
+            return limit;
+        }
+        // Only the leader that offered a snapshot knows its index, so the other members rely on reports.
+        let others = raft.members().iter().filter(|member| *member != raft.id());
+        others.filter_map(|member| peers.recent_progress(member, now)).fold(limit, Index::min)
+    }
+
+    /// Sends a Raft message, unless it offers a snapshot from before its recipient joined the group. The followers
+    /// retain entries for a member only from then on, so such a snapshot is replaced by a new one first.
+    pub(super) fn send(&mut self, envelope: Envelope) {
+        let is_too_old =
+            matches!(&envelope.message.body, Body::SnapshotOffer { mark } if !mark.members.contains(envelope.to));
+        if !is_too_old || self.parts.reserve.is_low_on_space() {
+            self.parts.transport.send(envelope);
+        } else if !self.snapshot_running && self.parts.position.members.contains(envelope.to) {
+            self.snapshot_requested = true;
+        }
+    }
+}
