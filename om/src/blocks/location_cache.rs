@@ -1,7 +1,9 @@
 //! A cache of container locations: the member datanodes, their addresses and the epoch, as the SCM last reported them.
 //!
-//! The first reader of an expired entry refreshes it, while other readers keep using it. If the SCM is unreachable or
-//! does not know the container, the cached entry stays in use: readers fail over between replicas and verify all data.
+//! The first reader of an expired entry refreshes it, while other readers keep using it. With millions of containers,
+//! nearly every read finds an expired entry. Such refreshes are therefore rate-limited: an entry that must wait stays in
+//! use, and is included in the next request. It also stays in use if the SCM is unreachable or does not know the
+//! container. That is safe, because readers fail over between replicas, verify all data, and can demand a refresh.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,8 +22,12 @@ use parking_lot::Mutex;
 use super::locator::{LEADER_WAIT, Located, locate};
 use super::scm_client::Scm;
 
-/// LIMIT: cached containers, about 200 bytes each: 5 PiB of full containers with three replicas.
-const ENTRIES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
+/// LIMIT: the minimum capacity, in containers of about 200 bytes each: 5 PiB of full containers with three replicas.
+const CAPACITY_MIN: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
+/// LIMIT: the capacity is one container for this many bytes of `om.store_memory`, so a full cache adds a fifth to it.
+const STORE_BYTES_PER_ENTRY: u64 = 1 << 10;
+/// LIMIT: the minimum time between two requests that only refresh expired entries.
+const REFRESH_INTERVAL_MS: u64 = 10;
 /// LIMIT: distinct datanode addresses that entries share. At the limit, the table of shared addresses is cleared.
 const ADDRESSES_MAX: usize = 1 << 16;
 /// How long a reader waits for the SCM if it can fall back on cached entries.
@@ -112,6 +118,16 @@ fn readable_non_members(replication: Replication, replicas: Vec<scm::ReplicaInfo
 struct CacheEntry {
     location: Arc<Location>,
     updated_ms: u64,
+    /// Boot time from which the next reader refreshes the entry.
+    expires_ms: u64,
+}
+
+/// The expired entries that wait for the next request to the SCM.
+#[derive(Default)]
+struct Expired {
+    containers: Vec<u64>,
+    /// Boot time from which the next request may be sent.
+    next_request_ms: u64,
 }
 
 /// Caches container locations, and requests missing or expired ones from the SCM.
@@ -119,7 +135,9 @@ pub struct LocationCache {
     scm: Arc<dyn Scm>,
     clock: Arc<dyn Clock>,
     ttl_ms: u64,
+    capacity: usize,
     entries: Mutex<HashMap<ContainerId, CacheEntry>>,
+    expired: Mutex<Expired>,
     /// The latest address of each datanode, shared by the entries.
     addresses: Mutex<HashMap<Bytes, Arc<NodeAddress>>>,
     /// Boot time until which requests go to all SCM members at once, without first waiting for the leader.
@@ -143,13 +161,21 @@ impl LocationCache {
             scm,
             clock,
             ttl_ms,
+            capacity: CAPACITY_MIN,
             entries: Mutex::default(),
+            expired: Mutex::default(),
             addresses: Mutex::default(),
             leaderless_until_ms: AtomicU64::new(0),
             unreachable_until_ms: AtomicU64::new(0),
             misses,
             size,
         }
+    }
+
+    /// Raises the capacity in proportion to the memory of the OM's store.
+    #[must_use]
+    pub fn sized_for(self, store_memory: u64) -> Self {
+        Self { capacity: CAPACITY_MIN.max((store_memory / STORE_BYTES_PER_ENTRY) as usize), ..self }
     }
 
     fn now_ms(&self) -> u64 {
@@ -163,16 +189,17 @@ impl LocationCache {
         }
         self.share_addresses(&mut location);
         let updated_ms = self.now_ms();
+        let expires_ms = updated_ms.saturating_add(self.ttl_ms);
         let mut entries = self.entries.lock();
         if entries.get(&container).is_some_and(|before| before.location.epoch > location.epoch) {
             return;
         }
-        if entries.len() >= ENTRIES_MAX && !entries.contains_key(&container) {
+        if entries.len() >= self.capacity && !entries.contains_key(&container) {
             // Evict arbitrary entries. Any that are still in use will be requested again.
-            let evicted: Vec<ContainerId> = entries.keys().copied().take(ENTRIES_MAX / 64).collect();
+            let evicted: Vec<ContainerId> = entries.keys().copied().take(CAPACITY_MIN / 64).collect();
             evicted.iter().for_each(|container| drop(entries.remove(container)));
         }
-        entries.insert(container, CacheEntry { location: Arc::new(location), updated_ms });
+        entries.insert(container, CacheEntry { location: Arc::new(location), updated_ms, expires_ms });
         self.size.set(entries.len() as f64);
     }
 
@@ -206,9 +233,9 @@ impl LocationCache {
         if refresh && age >= REFRESH_FLOOR_MS {
             return None;
         }
-        if age >= self.ttl_ms {
-            // This caller refreshes the entry. Resetting its age lets other callers keep using it meanwhile.
-            entry.updated_ms = now_ms;
+        if now_ms >= entry.expires_ms {
+            // This caller arranges the refresh, and other callers keep using the entry meanwhile.
+            entry.expires_ms = now_ms.saturating_add(self.ttl_ms);
             return None;
         }
         Some(entry.location.clone())
@@ -223,6 +250,9 @@ impl LocationCache {
         let found: Vec<Option<Arc<Location>>> = containers.iter().map(|id| self.peek(*id, refresh)).collect();
         let mut missing: Vec<u64> =
             containers.iter().zip(&found).filter(|(_, found)| found.is_none()).map(|(id, _)| id.get()).collect();
+        if !missing.is_empty() && !refresh && self.are_cached(&missing) {
+            missing = self.batch_expired(missing);
+        }
         missing.sort_unstable();
         missing.dedup();
         let mut failure = None;
@@ -241,12 +271,27 @@ impl LocationCache {
         containers.iter().zip(found).map(|(id, found)| found.map_or_else(|| cached(id), Ok)).collect()
     }
 
+    fn are_cached(&self, ids: &[u64]) -> bool {
+        let entries = self.entries.lock();
+        ids.iter().all(|id| ContainerId::new(*id).is_some_and(|id| entries.contains_key(&id)))
+    }
+
+    /// Queues expired entries for a refresh. Returns the whole queue if a request may be sent now, and otherwise
+    /// nothing. An entry for which the queue has no space is queued when it expires again.
+    fn batch_expired(&self, ids: Vec<u64>) -> Vec<u64> {
+        let (now_ms, mut expired) = (self.now_ms(), self.expired.lock());
+        let space = REQUEST_CONTAINERS_MAX - expired.containers.len();
+        expired.containers.extend(ids.into_iter().take(space));
+        if now_ms < expired.next_request_ms {
+            return Vec::new();
+        }
+        expired.next_request_ms = now_ms + REFRESH_INTERVAL_MS;
+        std::mem::take(&mut expired.containers)
+    }
+
     /// Updates the entries of `ids` as far as possible. Returns an error if the SCM's leader did not describe them.
     async fn fetch(&self, ids: &[u64]) -> Result<(), Error> {
-        let are_cached = {
-            let entries = self.entries.lock();
-            ids.iter().all(|id| ContainerId::new(*id).is_some_and(|id| entries.contains_key(&id)))
-        };
+        let are_cached = self.are_cached(ids);
         let is_active = |until_ms: &AtomicU64| self.now_ms() < until_ms.load(Ordering::Relaxed);
         if are_cached && is_active(&self.unreachable_until_ms) {
             return Ok(());

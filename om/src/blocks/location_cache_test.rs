@@ -102,12 +102,51 @@ async fn error_for_unknown_container_includes_its_id() {
 
 #[tokio::test]
 async fn the_cache_is_bounded_and_stores_each_address_once() {
-    let (cache, _) = cache(&fake_scm(Behavior::Epoch(1), &[]));
-    for id in 1..=2 * ENTRIES_MAX as u64 {
+    for (store_memory, capacity) in [(0, CAPACITY_MIN), (4 << 20, 4096)] {
+        let cache = cache(&fake_scm(Behavior::Epoch(1), &[])).0.sized_for(store_memory);
+        for id in 1..=2 * capacity as u64 {
+            epoch(&cache, id, false).await.unwrap();
+        }
+        let count = cache.entries.lock().len();
+        assert!((capacity * 9 / 10..=capacity).contains(&count), "{count}");
+        let addresses = cache.addresses.lock();
+        assert_eq!(addresses.values().map(Arc::strong_count).collect::<Vec<_>>(), [count + 1]);
+    }
+}
+
+#[tokio::test]
+async fn reads_of_many_expired_containers_share_few_requests() {
+    let scm = fake_scm(Behavior::Epoch(1), &[]);
+    let (cache, clock) = cache(&scm);
+    for id in 1..=1000 {
         epoch(&cache, id, false).await.unwrap();
     }
-    let count = cache.entries.lock().len();
-    assert!((ENTRIES_MAX * 9 / 10..=ENTRIES_MAX).contains(&count), "{count}");
-    let addresses = cache.addresses.lock();
-    assert_eq!(addresses.values().map(Arc::strong_count).collect::<Vec<_>>(), [count + 1]);
+    *scm.behavior.lock() = Behavior::Epoch(2);
+    scm.calls.store(0, Ordering::SeqCst);
+    clock.advance(TTL_MS);
+    // 10,000 reads a second, for a tenth of a second.
+    for id in 1..=1000 {
+        if id % 10 == 0 {
+            clock.advance(1);
+        }
+        epoch(&cache, id, false).await.unwrap();
+    }
+    for id in 1..=1000 {
+        assert_eq!(epoch(&cache, id, false).await.unwrap(), 2, "container {id}");
+    }
+    assert_eq!(scm.calls.load(Ordering::SeqCst), 11);
+}
+
+#[tokio::test]
+async fn demanded_refresh_does_not_wait_for_the_next_batch() {
+    let scm = fake_scm(Behavior::Epoch(1), &[]);
+    let (cache, clock) = cache(&scm);
+    for id in [1, 2] {
+        epoch(&cache, id, false).await.unwrap();
+    }
+    *scm.behavior.lock() = Behavior::Epoch(2);
+    clock.advance(TTL_MS);
+    assert_eq!(epoch(&cache, 1, false).await.unwrap(), 2);
+    assert_eq!(epoch(&cache, 2, false).await.unwrap(), 1);
+    assert_eq!(epoch(&cache, 2, true).await.unwrap(), 2);
 }

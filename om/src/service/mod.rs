@@ -184,13 +184,14 @@ impl<L: Log> Om<L> {
         let metrics = Metrics::new();
         let scm = Arc::new(MarkedScm::new(scm));
         let fence = Fence::new(scm.clone(), env.clock.boot());
-        let locations = Arc::new(LocationCache::new(
+        let locations = LocationCache::new(
             scm.clone(),
             env.clock.clone(),
             config.location_cache_ttl.as_millis(),
             metrics.location_misses.clone(),
             metrics.locations.clone(),
-        ));
+        );
+        let locations = Arc::new(locations.sized_for(config.store_memory.get()));
         let settings = PoolSettings {
             small_blocks: config.pool_small_blocks,
             large_blocks: config.pool_large_blocks,
