@@ -26,7 +26,7 @@ row() { # what, then the arguments of ommg
     . "$folder/cluster.env"
     OZONE_PIDS=$(tr ' ' '\n' <<<"$OZONE_PIDS" | grep '^om=') timeout 600 "$ozone" freon ommg -b big --errors-max 5 "$@" |
         awk -v what="$what" '
-            $1 ~ /^(CREATE|STAT|LIST|DELETE)$/ && $3 ~ /^[0-9]+$/ { rate = $4; p50 = $7; p99 = $9; errors = $3 }
+            $1 ~ /^(CREATE|INSERT|OVERWRITE|STAT|LIST|DELETE)$/ && $3 ~ /^[0-9]+$/ { rate = $4; p50 = $7; p99 = $9; errors = $3 }
             $3 == "keys," { rate = rate " (" int($4) " keys)" }
             $1 == "om" { print "| " what " | " rate " | " p50 " | " p99 " | " $3 " | " $6 " |" (errors ? " " errors " errors" : "") }'
 }
@@ -45,8 +45,10 @@ row "stat, 64 callers" -o stat -k "$keys" -n 300000 -t 64
 row "stat, 8 callers" -o stat -k "$keys" -n 50000 -t 8
 row "stat of 1,000 keys a call" -o stat -k "$keys" -n 500 -t 4 --batch 1000
 row "page of 1,000 keys" -o list -k "$keys" -n 2000 -t 2 --batch 1000
-row "create, 256 callers" -n 300000 -t 256 -p second
-row "create, 16 callers" -n 30000 -t 16 -p third
+row "create with sorted names, 256 callers" -n 300000 -t 256 -p second
+row "create with random names, 256 callers" -o insert -k "$keys" -n 300000 -t 256
+row "create with random names, 16 callers" -o insert -k "$keys" -n 30000 -t 16
+row "overwrite of random keys, 256 callers" -o overwrite -k "$keys" -n 300000 -t 256
 if [ "$keys" -le 10000000 ]; then
     row "delete of 1,000 keys a call, 5 of 6 keys" -o delete -n $((keys * 5 / 6 / 1000)) -t 4 --batch 1000
     row "page of 1,000 keys afterwards" -o list -k "$keys" -n 2000 -t 2 --batch 1000

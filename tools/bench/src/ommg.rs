@@ -33,6 +33,10 @@ pub enum Operation {
     List,
     /// Delete keys in name order
     Delete,
+    /// Commit new keys whose names fall at random positions among the existing keys
+    Insert,
+    /// Commit new values for random existing keys
+    Overwrite,
 }
 
 /// Options that select the operation and its keys.
@@ -41,7 +45,7 @@ pub struct Options {
     /// Select the operation to run
     #[arg(short, long, value_enum, default_value = "create")]
     pub operation: Operation,
-    /// Choose from this many existing keys, for stat and list [default: the value of --number-of-tests]
+    /// Choose from this many existing keys, except for create and delete [default: the value of --number-of-tests]
     #[arg(short, long, value_name = "COUNT")]
     pub keys: Option<u64>,
     /// Start at this key number, for create and delete
@@ -130,14 +134,14 @@ impl OmWorker {
         }
     }
 
-    async fn create(&self, n: u64) -> Result<u64> {
+    async fn commit(&self, n: u64, key: Bytes) -> Result<u64> {
         let (grant, mut block) = self.next_block().await?;
         let random = [mix64(n), mix64(!n)];
         block.crc32c = random[0] as u32;
         let request = om::CommitKey {
             bucket: self.bucket.address.clone(),
             bucket_id: self.bucket.id,
-            key: self.names.name(self.options.first + n),
+            key,
             length: KEY_LENGTH,
             meta: Some(om::ObjectMeta {
                 etag_md5: Bytes::from(random.map(u64::to_be_bytes).concat()),
@@ -157,6 +161,11 @@ impl OmWorker {
     fn random_key(&self, n: u64) -> Bytes {
         let run_seed = mix64(u64::from(std::process::id()));
         self.names.name(mix64(run_seed.wrapping_add(n)) % self.key_count)
+    }
+
+    /// Returns a new name that sorts directly after a pseudorandom existing key.
+    fn random_new_key(&self, n: u64) -> Bytes {
+        [&self.random_key(n)[..], format!(".{:x}.{n:x}", std::process::id()).as_bytes()].concat().into()
     }
 
     async fn stat(&self, n: u64) -> Result<u64> {
@@ -210,7 +219,9 @@ impl OmWorker {
 impl Worker for OmWorker {
     async fn step(&mut self, n: u64) -> StepOutcome {
         let (operation, outcome) = match self.options.operation {
-            Operation::Create => ("CREATE", self.create(n).await),
+            Operation::Create => ("CREATE", self.commit(n, self.names.name(self.options.first + n)).await),
+            Operation::Insert => ("INSERT", self.commit(n, self.random_new_key(n)).await),
+            Operation::Overwrite => ("OVERWRITE", self.commit(n, self.random_key(n)).await),
             Operation::Stat => ("STAT", self.stat(n).await),
             Operation::List => ("LIST", self.list(n).await),
             Operation::Delete => ("DELETE", self.delete(n).await),
