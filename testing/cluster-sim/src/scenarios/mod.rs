@@ -9,6 +9,7 @@ mod disks;
 mod lost_state;
 mod membership;
 mod network;
+mod objects;
 mod probe;
 mod security;
 mod steps;
@@ -73,7 +74,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("lossy-network", basic, network::lossy_network),
     scenario!("connection-resets", basic, network::connection_resets),
     scenario!("lost-responses", basic, network::lost_responses),
-    scenario!("clock-jump-on-leader", basic, clocks::jump_on_leader),
+    scenario!("clock-jump-on-leader", basic, workload::Plan::focus_on_expiry, clocks::jump_on_leader),
     scenario!("clock-jump-on-datanode", basic, clocks::jump_on_datanode),
     scenario!("join-during-clock-jump", certificates, clocks::join_during_jump),
     scenario!("leader-churn", basic, membership::leader_churn),
@@ -87,6 +88,9 @@ pub const ALL: &[Scenario] = &[
     scenario!("older-manager", basic, lost_state::older_manager),
     scenario!("older-om-group", basic, lost_state::older_om_group),
     scenario!("older-scm-group", basic, lost_state::older_scm_group),
+    scenario!("slow-readers", objects::no_faults, workload::Plan::focus_on_slow_readers, objects::slow_readers),
+    scenario!("expiry-at-midnight", objects::no_faults, workload::Plan::focus_on_expiry, objects::expiry_at_midnight),
+    scenario!("packing", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),
     scenario!("writer-dies", basic, uploads::writer_dies),
     scenario!("complete-races-abort", basic, uploads::complete_races_abort),
     scenario!("key-and-certificate-rotation", security::plan_rotation, security::rotate),

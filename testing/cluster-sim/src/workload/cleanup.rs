@@ -10,8 +10,8 @@ use super::bucket::Bucket;
 use crate::cluster::Cluster;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The time within which all retention periods must end. It includes the lag of the OM's confirmed time.
-const RETENTION_WAIT_MAX: Duration = Duration::from_secs(20 * 60);
+/// The time within which all retention periods must end.
+const RETENTION_WAIT_MAX: Duration = Duration::from_secs(5 * 60);
 const RETENTION_POLL: Duration = Duration::from_secs(5);
 
 /// Deletes `bucket`. Waits for the retention periods that cannot be bypassed.

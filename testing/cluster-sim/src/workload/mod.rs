@@ -39,7 +39,7 @@ use crate::cluster::Cluster;
 /// The deadline of each request outside the time of faults.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time within which the requests in flight must end after the faults have stopped.
-const STOP_WITHIN: Duration = Duration::from_secs(30 * 60);
+const STOP_WITHIN: Duration = Duration::from_secs(5 * 60);
 const STOP_POLL: Duration = Duration::from_millis(100);
 
 /// The state that all clients share. It outlives a killed client.

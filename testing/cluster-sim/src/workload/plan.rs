@@ -29,6 +29,8 @@ pub enum Action {
     Rename,
     /// Changes the replication of a key.
     Rewrite,
+    /// Closes the container of a key, after adding enough data that the SCM packs it in an erasure-coded bucket.
+    CloseContainer,
     Delete,
     BatchDelete,
     List,
@@ -121,9 +123,42 @@ impl Plan {
             timeout: Duration::from_secs(if run.has_faults { random.log_range(1..=60) } else { 30 }),
             byte_budget: random.log_range(3 * MIB..=24 * MIB),
             kills: if run.has_faults && random.chance(0.15) { random.range(1..=6) as u32 } else { 0 },
-            awaits_expiry: random.chance(0.4),
+            awaits_expiry: random.chance(0.1),
             files: files::Plan::new(&random.fork()),
         }
+    }
+}
+
+/// The workloads of scenarios.
+impl Plan {
+    /// Makes clients pause their downloads while the keys are replaced.
+    pub fn focus_on_slow_readers(&mut self) {
+        self.actions = vec![(1, Action::SlowGet), (4, Action::Put)];
+        self.buckets.iter_mut().for_each(|bucket| (bucket.versioning, bucket.has_lock) = (Versioning::Off, false));
+        (self.round, self.byte_budget) = (Duration::from_secs(1), 16 * MIB);
+    }
+
+    /// Makes clients use lifecycle rules and object locks.
+    pub fn focus_on_expiry(&mut self) {
+        let plain =
+            BucketPlan { versioning: Versioning::Off, has_lock: false, has_lifecycle: true, ..self.buckets[0].clone() };
+        self.buckets = vec![BucketPlan { versioning: Versioning::Enabled, has_lock: true, ..plain.clone() }, plain];
+        self.actions.extend([
+            (40, Action::PutExpiring),
+            (40, Action::Version),
+            (10, Action::List),
+            (5, Action::Configure),
+        ]);
+        self.awaits_expiry = true;
+    }
+
+    /// Makes clients read, delete and snapshot small keys while their containers are packed.
+    pub fn focus_on_packing(&mut self) {
+        self.buckets.truncate(1);
+        (self.buckets[0].replication, self.buckets[0].is_encrypted) = ("EC/rs-3-2-512k", false);
+        self.buckets[0].sizes = vec![(1, Size::Small)];
+        self.actions.extend([(5, Action::CloseContainer), (10, Action::Delete), (5, Action::Snapshot)]);
+        self.byte_budget = 16 * MIB;
     }
 }
 
@@ -154,6 +189,7 @@ fn choose_actions(random: &Random) -> Vec<(u32, Action)> {
         (2, Copy),
         (3, Rename),
         (2, Rewrite),
+        (2, CloseContainer),
         (8, Delete),
         (2, BatchDelete),
         (4, List),

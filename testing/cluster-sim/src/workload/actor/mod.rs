@@ -121,6 +121,7 @@ impl Actor {
             Action::Copy => self.copy(bucket, &any).await,
             Action::Rename => self.rename(bucket, &any, &bucket.hot_key(self.random.next_u64())).await,
             Action::Rewrite => self.rewrite(bucket, &any).await,
+            Action::CloseContainer => self.close_container(bucket).await,
             Action::Delete if self.random.chance(0.3) => self.delete_conditionally(bucket, &any).await,
             Action::Delete => self.delete(bucket, &any, None).await,
             Action::BatchDelete => self.delete_batch(bucket, hot).await,

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use ozone_client::KeyReader;
 use ozone_client::flow::NARROW;
 use ozone_client::proto::om::v1 as om;
+use ozone_common::limits::CLOCK_SKEW_MS;
 use ozone_common::{Error, ErrorCode, RetryClass};
 
 use super::{Actor, Unsuccessful, to_bytes, to_name};
 use crate::report;
 use crate::workload::bucket::Bucket;
 use crate::workload::content::Content;
+use crate::workload::lifecycle::true_time_ms;
 use crate::workload::model::{Condition, Object, Operation};
 
 /// The result of a lookup.
@@ -108,6 +110,9 @@ impl Actor {
         let label = format!("read {range:?} of {} ({:?}, {})", to_name(&info.key), found.object.id, info.replication);
         let reader = self.client.reader(&self.context(), &bucket.address()?, &found.response, range.clone());
         let reader = self.check(bucket, &label, reader)?;
+        if found.response.blocks.iter().any(|located| located.lease_token.is_some()) {
+            report::count("objects: reads of packed blocks");
+        }
         Some(Download { actor: self, bucket, object: &found.object, label, reader, remaining: range })
     }
 
@@ -149,7 +154,10 @@ impl Actor {
         let pause = self.random.duration(Duration::ZERO..=Duration::from_secs(400)).min(self.time_left());
         self.shared.stopping.run_until_cancelled(tokio::time::sleep(pause)).await;
         download.finish().await?;
-        report::count(if pause.as_secs() > 150 { "objects: reads after a long pause" } else { "objects: slow reads" });
+        // By then, only a read lease can have kept the blocks.
+        let expires_ms = found.response.blocks.first()?.token.as_ref()?.expires_ms;
+        let is_late = true_time_ms() > expires_ms + CLOCK_SKEW_MS;
+        report::count(if is_late { "objects: reads long after their token expired" } else { "objects: slow reads" });
         Some(())
     }
 }

@@ -13,8 +13,8 @@ use crate::workload::content::Content;
 use crate::workload::lifecycle::{self, Rules, true_time_ms};
 use crate::workload::model::{ObjectId, Versioning};
 
-/// The time that the OM may take to expire a key that is due. It includes the lag of the OM's confirmed time.
-const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(20 * 60);
+/// The time that the OM may take to expire a key that is due.
+const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(5 * 60);
 const EXPIRY_POLL: Duration = Duration::from_secs(5);
 /// A key that is dated this shortly before midnight may be committed after that day's lifecycle pass.
 const MIDNIGHT_MARGIN_MS: u64 = 30_000;

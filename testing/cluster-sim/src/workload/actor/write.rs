@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_client::proto::om::v1 as om;
+use ozone_client::proto::scm::v1 as scm;
 use ozone_client::{KeyWriter, Written};
+use ozone_common::id::LOCAL_BITS;
 use ozone_common::{Error, ErrorCode};
 
 use super::{Actor, millis, to_bytes};
@@ -167,6 +169,19 @@ impl Actor {
             report::count("objects: rewrites");
         }
         Some(())
+    }
+
+    /// Writes the largest small block, which is enough for its container to be packed, and closes that container.
+    pub(super) async fn close_container(&self, bucket: &Bucket) -> Option<()> {
+        let is_erasure_coded = bucket.plan.replication.starts_with("EC/");
+        let length = *if is_erasure_coded { Size::Medium } else { Size::Small }.lengths().end();
+        self.can_afford(length).then_some(())?;
+        let key = bucket.new_key("new/");
+        self.put(bucket, &key, Content { seed: self.random.next_u64(), length }, None).await?;
+        let block = self.lookup(bucket, &key).await??.response.blocks.first()?.block?;
+        let request = scm::CloseContainers { containers: vec![block.id >> LOCAL_BITS] };
+        let close = async { self.client.scm()?.close_containers(&self.context(), request).await };
+        self.check(bucket, "close a container", close.await).map(drop)
     }
 
     fn writer(&self, bucket: &Bucket, length: u64) -> Option<KeyWriter> {

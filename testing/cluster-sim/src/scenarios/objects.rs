@@ -1,0 +1,49 @@
+//! Scenarios in which background work meets clients. No fault is injected, so no request may fail.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use tokio::time::sleep;
+
+use super::steps::within;
+use crate::faults::Context;
+use crate::plan::Plan;
+use crate::report;
+
+/// The time after the end of the planned duration within which a scenario must have reached its situation.
+const MARGIN: Duration = Duration::from_secs(30);
+
+/// Requires every request to succeed, and runs past the first midnight.
+pub fn no_faults(plan: &mut Plan) {
+    (plan.has_faults, plan.duration) = (false, Duration::from_secs(95));
+}
+
+/// Requires every request to succeed, and packs containers as soon as they are closed.
+pub fn early_packing(plan: &mut Plan) {
+    plan.has_faults = false;
+    plan.set("scm.pack_after", "5s");
+}
+
+/// Downloads pause for longer than their tokens last while their keys are replaced, and still get the old bytes.
+pub async fn slow_readers(context: &Context) -> Result<()> {
+    run_until_counted(context, "objects: reads long after their token expired").await
+}
+
+/// Lifecycle rules and retention periods come due while clients write, and neither takes effect early.
+pub async fn expiry_at_midnight(context: &Context) -> Result<()> {
+    run_until_counted(context, "objects: deletes that a lock prevented").await
+}
+
+/// Small keys stay readable while their containers are packed.
+pub async fn packing(context: &Context) -> Result<()> {
+    run_until_counted(context, "objects: reads of packed blocks").await
+}
+
+async fn run_until_counted(context: &Context, event: &str) -> Result<()> {
+    sleep(context.cluster.plan().duration).await;
+    within(MARGIN, event, async || {
+        ensure!(report::counted(event) > 0, "the workload has not reached this situation");
+        Ok(())
+    })
+    .await
+}
