@@ -219,6 +219,41 @@ async fn caller_gets_no_key_of_an_object_that_it_may_not_read() {
 }
 
 #[tokio::test]
+async fn only_an_empty_part_of_an_encrypted_upload_needs_no_salt() {
+    let fixture = fixture().await;
+    set_default(&fixture, "AES256").await;
+    let encryption = issue(&fixture, count(1)).await.unwrap().encryption;
+    let initiate = om::InitiateUpload { bucket: address(), key: "parts".into(), meta: meta(encryption) };
+    let Reply::UploadInitiated(initiated) = fixture.call(Op::InitiateUpload(initiate)).await.unwrap() else { panic!() };
+    let (key, upload, md5) = (Bytes::from("parts"), initiated.upload, Bytes::from(vec![1; 16]));
+    let parts = vec![om::CompletedPart { part: 1, md5: md5.clone(), checksum: None }];
+    let empty = om::CommitPart {
+        bucket: address(),
+        key: key.clone(),
+        upload: upload.clone(),
+        part: 1,
+        md5,
+        ..Default::default()
+    };
+
+    let grant = fixture.acquire_grant(1).await;
+    let plaintext = om::CommitPart {
+        length: 9,
+        blocks: vec![block(&grant.ranges[0], 0, 9)],
+        grants: vec![grant.id],
+        ..empty.clone()
+    };
+    let error = fixture.call(Op::CommitPart(plaintext)).await.unwrap_err();
+    assert!(error.message.contains("must be encrypted"), "{error}");
+
+    fixture.call(Op::CommitPart(empty)).await.unwrap();
+    let complete = om::CompleteUpload { bucket: address(), key, upload, parts, ..Default::default() };
+    fixture.call(Op::CompleteUpload(complete)).await.unwrap();
+    assert_eq!(fixture.get("parts", false).await.unwrap().info.unwrap().length, 0);
+    fixture.check_invariants();
+}
+
+#[tokio::test]
 async fn lookup_explains_why_it_has_no_keys() {
     let fixture = fixture().await;
     for (key, kind, reason) in [("customer", SSE_C, "SSE-C"), ("kms", SSE_KMS, "s3.kms"), ("future", 9, "not know")] {
