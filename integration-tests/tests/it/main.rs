@@ -20,6 +20,7 @@ mod docs;
 mod encryption;
 mod encryption_model;
 mod erasure;
+mod faults;
 mod files;
 mod filesystem;
 mod freon;

@@ -1,0 +1,26 @@
+"""Runs one fault scenario on test hosts.
+
+Usage, as root: PYTHONPATH=../operations unshare --net --mount python3 main.py SCENARIO
+OZONE_PROGRAM names the program.
+"""
+
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+from overload import overload
+from partitions import handover, partitions
+from resources import descriptors, memory
+from slow_disk import throttled_disk
+from testbed import testbed
+
+SCENARIOS = {run.__name__: run for run in (partitions, handover, throttled_disk, overload, descriptors, memory)}
+
+if __name__ == "__main__":
+    os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "AWS_CONFIG_FILE": os.devnull}
+    # The scenarios need little CPU time, but measure latencies while other tests keep all cores busy.
+    os.nice(-10)
+    with tempfile.TemporaryDirectory() as directory, testbed(Path(directory)) as bed:
+        SCENARIOS[sys.argv[1]](bed)
+    print(f"{sys.argv[1]}: passed")
