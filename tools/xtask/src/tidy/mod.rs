@@ -1,10 +1,12 @@
 //! Checks repository rules that the compiler does not enforce: allowed dependencies between crates and modules, purity
-//! of `core` modules, justification of `unsafe`, file size limits, and dependency licenses.
+//! of `core` modules, justification of `unsafe`, file size limits, dependency licenses, and the names in the fault
+//! matrix.
 //!
 //! Each rule is a function from its input to a list of findings, so that unit tests can verify that it reports
 //! violations.
 
 mod edges;
+mod fault_matrix;
 mod layers;
 mod lexer;
 mod licenses;
@@ -59,6 +61,7 @@ pub fn run() -> Result<Vec<String>> {
         findings.extend(sources::check_manifest(&path, &manifest));
         findings.extend(member.dependencies.iter().filter_map(|dependency| test_util::check(&path, dependency)));
     }
+    let mut test_names = fault_matrix::Names::default();
     for path in tracked_files(root)? {
         match std::fs::read(root.join(&path)) {
             Ok(bytes) => {
@@ -66,6 +69,7 @@ pub fn run() -> Result<Vec<String>> {
                 if let Ok(text) = String::from_utf8(bytes) {
                     findings.extend(sources::check_file(&path, &text));
                     findings.extend(layers::check_file(&path, &text));
+                    test_names.add_file(&path, &text);
                 }
             }
             // Skip files whose deletion is not committed yet, and dangling symlinks.
@@ -73,6 +77,8 @@ pub fn run() -> Result<Vec<String>> {
             Err(error) => return Err(error).with_context(|| format!("failed to read {path}")),
         }
     }
+    let matrix = std::fs::read_to_string(root.join(fault_matrix::PAGE)).context("failed to read the fault matrix")?;
+    findings.extend(fault_matrix::check(&matrix, &test_names));
     findings.sort();
     Ok(findings)
 }
