@@ -55,18 +55,22 @@ pub struct Config {
     /// Whether clients and datanodes on the same host connect through a Unix socket and shared memory instead of TCP.
     pub local: bool,
     /// Maximum bandwidth for container replication, in bytes per second. Applies separately to inbound and outbound
-    /// traffic.
-    pub copy_bandwidth: ByteSize,
+    /// traffic. Unless it is set, it is 40MiB for each HDD and 200MiB for each SSD, but from 100MiB to 800MiB in total.
+    pub copy_bandwidth: Option<ByteSize>,
     /// A disk volume is marked as failed if a read or write takes this long.
     pub disk_timeout: TimeSpan,
     /// Read bandwidth per disk volume, in bytes per second, for the background scan that detects corruption. 0 disables
-    /// the scan.
-    pub scan_bandwidth: ByteSize,
-    /// How often each disk volume is scanned in full, if `scan_bandwidth` allows it.
+    /// the scan. Unless it is set, it is as high as `scan_interval` requires: from 10MiB to 100MiB on an HDD, or to
+    /// 500MiB on an SSD.
+    pub scan_bandwidth: Option<ByteSize>,
+    /// How often each disk volume is scanned in full. The datanode reports a disk volume whose scan takes longer.
     pub scan_interval: TimeSpan,
     /// Minimum time between the starts of two metadata scans, which check the block index against the disk volume's
     /// contents.
     pub metadata_scan_interval: TimeSpan,
+    /// Maximum time until compaction starts to remove the bytes of a deleted small block from its segment. A shorter
+    /// time rewrites more data.
+    pub compact_after: TimeSpan,
     /// Bandwidth, in bytes per second, at which the disk balancer moves replicas from fuller to emptier disk volumes of
     /// this datanode. 0 disables the disk balancer.
     pub balancer_bandwidth: ByteSize,
@@ -103,11 +107,12 @@ impl Default for Config {
             queued_per_connection: ByteSize::mib(8),
             open_blocks_memory: ByteSize::mib(128),
             local: true,
-            copy_bandwidth: ByteSize::mib(100),
+            copy_bandwidth: None,
             disk_timeout: TimeSpan::secs(60),
-            scan_bandwidth: ByteSize::mib(10),
+            scan_bandwidth: None,
             scan_interval: TimeSpan::hours(7 * 24),
             metadata_scan_interval: TimeSpan::hours(3),
+            compact_after: TimeSpan::hours(14 * 24),
             balancer_bandwidth: ByteSize::mib(10),
             balancer_threshold: 0.1,
             security_enabled: false,
@@ -141,7 +146,8 @@ impl Config {
         check(paths().all(|path| path != self.data), "volumes: must not contain the `data` directory itself")?;
         let is_printable = |path: &Path| path.to_str().is_some_and(|text| !text.chars().any(char::is_control));
         check(paths().all(is_printable), "volumes: paths must be UTF-8 without control characters")?;
-        check(self.copy_bandwidth.get() >= 1 << 20, "copy_bandwidth: must be at least 1MiB")?;
+        check(self.copy_bandwidth.is_none_or(|it| it.get() >= 1 << 20), "copy_bandwidth: must be at least 1MiB")?;
+        check(self.compact_after >= TimeSpan::mins(1), "compact_after: must be at least 1min")?;
         check(self.disk_timeout.as_millis() >= 1000, "disk_timeout: must be at least 1s")?;
         check(
             BALANCER_THRESHOLDS.contains(&self.balancer_threshold),
@@ -175,7 +181,9 @@ mod tests {
     #[test]
     fn accepts_defaults_and_rejects_invalid_settings() {
         Config::default().validate().unwrap();
-        let invalid_changes: [fn(&mut Config); 13] = [
+        let invalid_changes: [fn(&mut Config); 15] = [
+            |c| c.copy_bandwidth = Some(ByteSize::kib(0)),
+            |c| c.compact_after = TimeSpan::secs(59),
             |c| c.host = "h1:9859".into(),
             |c| c.host = "http://h1".into(),
             |c| c.scm_addresses.clear(),

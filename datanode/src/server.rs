@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::BoxFuture;
-use ozone_common::config::Updates;
+use ozone_common::config::{ByteSize, Updates};
 use ozone_common::env::Env;
 use ozone_common::id::DatanodeId;
 use ozone_common::{Error, Result};
@@ -106,11 +106,11 @@ async fn start_services(
 
     let tasks = TaskTracker::new();
     let foreground = Arc::new(ClientLatency::new(Instant::now()));
-    let copy_bandwidth = store.shared().options.copy_bandwidth.clone();
-    let (copy_rate, balancer_rate) = (copy_bandwidth.clone(), store.shared().options.balancer_bandwidth.clone());
+    let (copy_bandwidth, shared) = (store.shared().copy_bandwidth.clone(), store.shared().clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(config.updates.clone().for_each(move |config| {
-        copy_rate.store(config.copy_bandwidth.get(), Ordering::Relaxed);
-        balancer_rate.store(config.balancer_bandwidth.get(), Ordering::Relaxed);
+        shared.options.copy_bandwidth.store(config.copy_bandwidth.map_or(0, ByteSize::get), Ordering::Relaxed);
+        shared.options.balancer_bandwidth.store(config.balancer_bandwidth.get(), Ordering::Relaxed);
+        shared.update_copy_bandwidth();
     })));
     let volume_settings = follow_volume_settings(disks.clone(), config.updates.clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(volume_settings));
@@ -165,12 +165,13 @@ fn open_storage(
     let options = Options {
         write_queue_bytes: 2 * config.open_blocks_memory.as_usize(),
         disk_timeout: config.disk_timeout.duration(),
-        scan_bandwidth: config.scan_bandwidth.get(),
+        scan_bandwidth: config.scan_bandwidth.map(ByteSize::get),
         scan_interval_ms: config.scan_interval.as_millis(),
         metadata_scan_interval_ms: config.metadata_scan_interval.as_millis(),
         balancer_bandwidth: Arc::new(AtomicU64::new(config.balancer_bandwidth.get())),
         balancer_threshold: config.balancer_threshold,
-        copy_bandwidth: Arc::new(AtomicU64::new(config.copy_bandwidth.get())),
+        copy_bandwidth: Arc::new(AtomicU64::new(config.copy_bandwidth.map_or(0, ByteSize::get))),
+        compact_after_ms: config.compact_after.as_millis(),
         ..Options::default()
     };
     Ok((owner.datanode, Disks::open(config, identity, owner, options, env)?, term, marks))

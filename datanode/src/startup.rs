@@ -98,7 +98,7 @@ impl Store {
         }
         let worker = MaintenanceWorker::new(shared.clone(), volume.clone());
         self.spawn("dn-upkeep".into(), Some(volume), move || worker.run())?;
-        if shared.options.scan_bandwidth > 0 {
+        if shared.options.scan_bandwidth != Some(0) {
             let scanner = Scanner::new(shared.clone(), volume.clone());
             self.spawn("dn-scan".into(), Some(volume), move || scanner.run())?;
         }

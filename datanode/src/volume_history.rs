@@ -84,6 +84,8 @@ mod tests {
             used_bytes: 0,
             available_bytes: 1,
             failed: failed.map(str::to_owned),
+            scan: Default::default(),
+            compaction_lag: Default::default(),
         };
         let restart_with = |volumes: &[VolumeReport]| {
             clock.advance(1000);

@@ -52,20 +52,24 @@ struct MovableReplica {
     bytes: u64,
 }
 
-/// Chooses the next replica to move and its target volume. Has no side effects.
-///
-/// A move is needed if a volume's utilization differs from the overall utilization by more than `threshold`. The move
-/// takes the largest replica from the fullest volume that does not make the emptiest volume the fuller of the two.
-fn plan_move(volumes: &[VolumeSpace], replicas: &[MovableReplica], threshold: f64) -> Option<(ContainerId, usize)> {
+/// Returns the emptiest and the fullest volume, if the utilization of either differs from the overall utilization by
+/// more than `threshold`.
+fn find_imbalance(volumes: &[VolumeSpace], threshold: f64) -> Option<(&VolumeSpace, &VolumeSpace)> {
     let by_utilization = |a: &&VolumeSpace, b: &&VolumeSpace| a.utilization(0).total_cmp(&b.utilization(0));
     let (emptiest, fullest) = (volumes.iter().min_by(by_utilization)?, volumes.iter().max_by(by_utilization)?);
     let sum = |field: fn(&VolumeSpace) -> u64| volumes.iter().map(field).sum();
     let total =
         VolumeSpace { volume: 0, capacity: sum(|space| space.capacity), available: sum(|space| space.available) };
     let deviation = (fullest.utilization(0) - total.utilization(0)).max(total.utilization(0) - emptiest.utilization(0));
-    if deviation <= threshold {
-        return None;
-    }
+    (deviation > threshold).then_some((emptiest, fullest))
+}
+
+/// Chooses the next replica to move and its target volume, if the volumes are unbalanced. Has no side effects.
+///
+/// The move takes the largest replica from the fullest volume that does not make the emptiest volume the fuller of the
+/// two.
+fn plan_move(volumes: &[VolumeSpace], replicas: &[MovableReplica], threshold: f64) -> Option<(ContainerId, usize)> {
+    let (emptiest, fullest) = find_imbalance(volumes, threshold)?;
     let improves_balance = |replica: &&MovableReplica| {
         let bytes = replica.bytes as i64;
         replica.volume == fullest.volume && bytes > 0 && fullest.utilization(-bytes) >= emptiest.utilization(bytes)
@@ -130,6 +134,11 @@ impl Balancer {
             };
             same_media.filter_map(space).collect()
         };
+        let threshold = shared.options.balancer_threshold;
+        if Media::ALL.into_iter().all(|media| find_imbalance(&spaces(media), threshold).is_none()) {
+            skipped.clear();
+            return false;
+        }
         let replicas: Vec<MovableReplica> = shared
             .all_replicas()
             .iter()
@@ -140,7 +149,6 @@ impl Balancer {
                 bytes: replica.totals.lock().counts.used,
             })
             .collect();
-        let threshold = shared.options.balancer_threshold;
         let planned = Media::ALL.into_iter().find_map(|media| plan_move(&spaces(media), &replicas, threshold));
         let Some((container, target)) = planned else {
             skipped.clear();

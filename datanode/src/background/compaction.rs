@@ -3,7 +3,7 @@
 //!
 //! Only ended segments are removed or rewritten, so an active segment with much dead space is ended first. A rewritten
 //! segment is kept for a while, for reads that were planned before the rewrite. [`crate::volume::pressure`] decides
-//! which segments are worth compacting.
+//! which segments are worth compacting, and [`super::scheduled_compaction`] when the others are compacted anyway.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use ozone_common::id::ContainerId;
 
 use crate::disk_error::{is_transient, is_unreadable};
 use crate::format::manifest::Corruption;
-use crate::format::record::{HEADER_BYTES, Header, Kind, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::format::record::{HEADER_BYTES, Header, Kind, PAGE, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::format::row::{BlockLayout, RecordLocation};
 use crate::replica::registry::Shared;
 use crate::replica_state::{Phase, Removal, Replica, Segment};
@@ -80,7 +80,7 @@ pub(crate) fn punch_holes(shared: &Shared, volume: &DiskVolume, moving: Option<C
         let Some(segment) = replica.totals.lock().segments.get(&hole.segment).copied() else { continue };
         let file = volume.files.get(&replica, hole.segment, segment.paged);
         match file.and_then(|file| file.punch_hole(hole.start, hole.length)) {
-            Ok(()) => punched += hole.length,
+            Ok(()) => punched += hole.length / PAGE * PAGE,
             // Some file systems cannot punch holes. The space is then freed when the segment is removed.
             Err(error) if error.kind() == std::io::ErrorKind::Unsupported => {}
             Err(error) => return Err(volume.write_error("punch a hole in a segment", &error)),
@@ -128,7 +128,7 @@ pub(crate) fn find_reclaimable(
 
 /// Asks a segment writer to end its active segment of a replica. The writer then schedules the replica for another
 /// compaction check.
-fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>, paged: bool) {
+pub(super) fn end_active(shared: &Arc<Shared>, volume: &DiskVolume, replica: &Arc<Replica>, paged: bool) {
     let is_stable = {
         let state = replica.state.lock();
         !state.importing && !state.moving && state.removal == Removal::NotRequested
@@ -352,6 +352,23 @@ fn copy_live_records(
     let end = write_end(&*file, replica.id, target, end).map_err(failed)?;
     volume.add_used(end);
     Ok(Some((moved, end)))
+}
+
+/// Returns whether an ended segment of small records may contain the payload of a deleted block. If the segment is
+/// corrupt or unreadable, the result is true, so that its rewrite reports the fault.
+///
+/// # Errors
+/// `VolumeFailed` if the index cannot be read.
+pub(super) fn may_hold_deleted_data(volume: &DiskVolume, replica: &Replica, number: u32) -> Result<bool, Error> {
+    let expected = ExpectedSegment { container: replica.id, segment: number, paged: false };
+    let found = volume.files.get(replica, number, false).and_then(|file| scan(&*file, expected, 0, |_| Ok(false)));
+    let Some(found) = found.ok().filter(|found| found.corruptions.is_empty()) else { return Ok(true) };
+    for header in found.records.iter().filter(|header| header.kind.has_payload()) {
+        if !is_live(volume, header)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns whether a record must be kept in the rewritten segment.

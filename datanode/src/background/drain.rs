@@ -42,7 +42,7 @@ pub(crate) fn is_complete(shared: &Shared, volume: &DiskVolume) -> bool {
 
 impl Drain {
     pub(super) fn new(shared: &Shared) -> Self {
-        Self { limiter: BandwidthLimiter::following(shared.options.copy_bandwidth.clone()), deferred: BTreeMap::new() }
+        Self { limiter: BandwidthLimiter::following(shared.copy_bandwidth.clone()), deferred: BTreeMap::new() }
     }
 
     /// Copies the next replica. Returns `false` if there is nothing to do for now.

@@ -9,6 +9,7 @@ use ozone_common::id::{BlockId, ContainerId};
 use ozone_common::{Error, ErrorCode};
 
 use super::compaction::{self, ObsoleteSegment, Reclaimable, RewriteCandidate};
+use super::scheduled_compaction::ScheduledCompaction;
 use crate::format::manifest::Corruption;
 use crate::recovery::repair_block_rows;
 use crate::replica::close::{self, CloseAttempt};
@@ -44,6 +45,7 @@ pub(crate) struct MaintenanceWorker {
     closing: BTreeSet<ContainerId>,
     sparse: BTreeSet<ContainerId>,
     obsolete: Vec<ObsoleteSegment>,
+    scheduled: ScheduledCompaction,
     /// Replicas whose compaction failed because the disk was full. They are retried at `retry_ms`.
     deferred: BTreeSet<ContainerId>,
     retry_ms: Option<u64>,
@@ -66,8 +68,8 @@ fn is_pending(deadline_ms: u64, now_ms: u64) -> bool {
 impl MaintenanceWorker {
     pub(crate) fn new(shared: Arc<Shared>, volume: Arc<DiskVolume>) -> Self {
         // Check every replica once, because a crash may have left space to reclaim.
-        let on_volume = shared.all_replicas().into_iter().filter(|replica| replica.volume == volume.number);
-        let sparse = on_volume.map(|replica| replica.id).collect();
+        let sparse = shared.replicas_on(&volume).iter().map(|replica| replica.id).collect();
+        let scheduled = ScheduledCompaction::load(&shared, &volume);
         let (closing, deferred) = Default::default();
         let (obsolete, discarded, probed_at) = (Vec::new(), Vec::new(), shared.clock.boot());
         Self {
@@ -76,6 +78,7 @@ impl MaintenanceWorker {
             closing,
             sparse,
             obsolete,
+            scheduled,
             deferred,
             retry_ms: None,
             pressure: Pressure::None,
@@ -139,6 +142,14 @@ impl MaintenanceWorker {
         self.discarded.extend(tasks.discarded);
         self.purge_discarded();
         self.reclaim_space();
+        for replica in tasks.overdue.into_iter().filter_map(|id| shared.get(id)) {
+            self.scheduled.add_overdue(&replica);
+        }
+        if volume.failure().is_none()
+            && let Err(error) = self.scheduled.tick(&shared, &volume, &mut self.obsolete)
+        {
+            shared.handle_disk_error(&volume, &error);
+        }
         if volume.failure().is_none()
             && let Err(error) = self.check_volume()
         {
@@ -186,8 +197,7 @@ impl MaintenanceWorker {
         let pressure = volume.pressure();
         if std::mem::replace(&mut self.pressure, pressure) < pressure {
             // Dead space that was not worth a rewrite may be now.
-            let on_volume = shared.all_replicas().into_iter().filter(|replica| replica.volume == volume.number);
-            self.sparse.extend(on_volume.map(|replica| replica.id));
+            self.sparse.extend(shared.replicas_on(&volume).iter().map(|replica| replica.id));
         }
         if volume.failure().is_some() || self.sparse.is_empty() && self.obsolete.is_empty() && !is_retry {
             return;
@@ -260,7 +270,12 @@ impl MaintenanceWorker {
     fn verify(&self, block: BlockId, offset: u64) {
         let Some(replica) = self.replica_on_volume(block.container()) else { return };
         let volume = &*self.volume;
-        match find_corruption(volume, &replica, block) {
+        // A delete or a seal during the check makes the block's rows look inconsistent.
+        let found = volume.index.block(block).and_then(|before| {
+            let problem = find_corruption(volume, &replica, block)?;
+            Ok((problem, before, volume.index.block(block)?))
+        });
+        match found.map(|(problem, before, after)| problem.filter(|_| before == after)) {
             Ok(None) => {
                 tracing::warn!(
                     %block,

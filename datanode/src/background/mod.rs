@@ -6,4 +6,5 @@ mod compaction;
 pub(crate) mod drain;
 pub(crate) mod maintenance;
 pub(crate) mod scanner;
+mod scheduled_compaction;
 pub(crate) mod watchdog;

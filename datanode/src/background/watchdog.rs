@@ -25,6 +25,7 @@ pub(crate) fn run(shared: &Shared) {
     while !shared.sleep_or_stop(TICK) {
         last_check = check_volumes(shared, last_check);
         shared.release_failed_volumes();
+        shared.update_copy_bandwidth();
     }
 }
 

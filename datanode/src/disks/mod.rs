@@ -10,6 +10,7 @@ mod location;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,6 +64,7 @@ struct Contents {
 /// Reports the state and the space of each disk volume. Does not access the disks.
 fn collect_metrics(store: &Store) {
     let failed = gauge!("ozone_datanode_volumes_failed");
+    gauge!("ozone_datanode_copy_bandwidth_bytes").set(store.shared().copy_bandwidth.load(Ordering::Relaxed) as f64);
     for volume in store.usage() {
         let path = volume.path.display().to_string();
         gauge!("ozone_datanode_volume_up", "path" => path.clone()).set(u8::from(volume.failed.is_none()));
@@ -72,6 +74,9 @@ fn collect_metrics(store: &Store) {
         }
         gauge!("ozone_datanode_volume_capacity_bytes", "path" => path.clone()).set(volume.capacity_bytes as f64);
         gauge!("ozone_datanode_volume_used_bytes", "path" => path.clone()).set(volume.used_bytes as f64);
+        gauge!("ozone_datanode_volume_scan_seconds", "path" => path.clone()).set(volume.scan.duration);
+        gauge!("ozone_datanode_volume_scan_behind", "path" => path.clone()).set(u8::from(volume.scan.is_behind));
+        gauge!("ozone_datanode_volume_compaction_lag_seconds", "path" => path.clone()).set(volume.compaction_lag);
         gauge!("ozone_datanode_volume_available_bytes", "path" => path).set(volume.available_bytes as f64);
     }
 }
@@ -212,6 +217,10 @@ impl Disks {
             let (state, detail) = match &volume {
                 None => (DiskState::Failed, report.failed.unwrap_or_default()),
                 Some(volume) if volume.is_draining() => (DiskState::Draining, self.drain_obstacle(volume, contents)),
+                Some(_) if report.scan.is_behind => {
+                    let hours = report.scan.duration.as_secs().div_ceil(3600);
+                    (DiskState::Healthy, format!("a scan takes {hours} h, longer than `datanode.scan_interval`"))
+                }
                 Some(_) => (DiskState::Healthy, String::new()),
             };
             let id = list.entries.get(&report.path).and_then(|entry| entry.id);

@@ -266,9 +266,9 @@ impl Extent {
         Self { payload_start, end: (payload_start + u64::from(length)).next_multiple_of(RECORD_ALIGN) }
     }
 
-    /// Returns the range of whole pages in a page-aligned payload, which hole punching can free.
-    pub(crate) fn pages(&self) -> std::ops::Range<u64> {
-        self.payload_start..(self.end / PAGE * PAGE).max(self.payload_start)
+    /// Returns the range of the payload and its padding.
+    pub(crate) fn payload(&self) -> std::ops::Range<u64> {
+        self.payload_start..self.end
     }
 }
 

@@ -141,7 +141,7 @@ impl Subscription {
             failed: volume.failed.is_some(),
             media: Media::from(volume.media) as i32,
             path: volume.path.display().to_string(),
-            ..Default::default()
+            scan_behind: volume.failed.is_none() && volume.scan.is_behind,
         });
         NodeReport {
             volumes: volumes.collect(),

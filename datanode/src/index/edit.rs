@@ -537,14 +537,14 @@ impl<'a> Edit<'a> {
         self.changed_chunks.insert(block);
     }
 
-    /// Schedules the pages of a dead record for hole punching. Does nothing if the segment's payloads are not
-    /// page-aligned.
+    /// Schedules the payload of a dead record for hole punching, which frees its whole pages and zeroes the rest. Does
+    /// nothing if the segment's payloads are not page-aligned.
     fn add_hole(&mut self, replica: &Arc<Replica>, segment: u32, extent: Extent) {
-        let pages = extent.pages();
+        let payload = extent.payload();
         let paged = self.delta_for(replica).paged.get(&segment).copied().unwrap_or(false);
-        if paged && !pages.is_empty() {
-            let key = hole_key(replica.id, segment, pages.start).to_vec();
-            self.batch.put(HOLES, key, (pages.end - pages.start).to_le_bytes().to_vec());
+        if paged && !payload.is_empty() {
+            let key = hole_key(replica.id, segment, payload.start).to_vec();
+            self.batch.put(HOLES, key, (payload.end - payload.start).to_le_bytes().to_vec());
         }
     }
 

@@ -150,6 +150,9 @@ pub(crate) fn finish(shared: &Arc<Shared>, replica: &Arc<Replica>) {
         return retry_close(shared, replica, &error);
     }
     replica.state.lock().close();
+    if shared.options.scan_bandwidth != Some(0) {
+        volume.newly_closed.lock().insert(replica.id);
+    }
     tracing::info!(container = %replica.id, "closed a replica");
     shared.changes.record_replica(replica.id);
 }

@@ -45,6 +45,8 @@ pub(crate) struct Shared {
     pub datanode: DatanodeId,
     pub clock: Arc<dyn Clock>,
     pub options: Options,
+    /// The bytes per second that replication and drains may use now.
+    pub copy_bandwidth: Arc<AtomicU64>,
     pub slots: RwLock<Vec<VolumeSlot>>,
     /// The threads that close released volumes, each with the volume's directory.
     pub(super) closing: Mutex<Vec<(PathBuf, JoinHandle<()>)>>,
@@ -75,11 +77,12 @@ impl Shared {
         slots: Vec<VolumeSlot>,
         replicas: BTreeMap<ContainerId, Arc<Replica>>,
     ) -> Self {
-        Self {
+        let shared = Self {
             datanode,
             started: clock.boot(),
             clock,
             options,
+            copy_bandwidth: Arc::default(),
             slots: RwLock::new(slots),
             closing: Mutex::default(),
             changes: ChangeLog::default(),
@@ -92,7 +95,9 @@ impl Shared {
             stopping: Mutex::new(false),
             stopped: Condvar::new(),
             all_volumes_since_ms: AtomicU64::new(u64::MAX),
-        }
+        };
+        shared.update_copy_bandwidth();
+        shared
     }
 
     // ---- replicas
@@ -183,6 +188,11 @@ impl Shared {
     /// Returns all replicas, ordered by container.
     pub(crate) fn all_replicas(&self) -> Vec<Arc<Replica>> {
         self.replicas.read().values().cloned().collect()
+    }
+
+    /// Returns the replicas on a disk volume, ordered by container.
+    pub(crate) fn replicas_on(&self, volume: &DiskVolume) -> Vec<Arc<Replica>> {
+        self.replicas.read().values().filter(|replica| replica.volume == volume.number).cloned().collect()
     }
 
     /// Returns up to `limit` replicas in container order, starting after the container `after`.

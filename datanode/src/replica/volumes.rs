@@ -22,7 +22,8 @@ use super::registry::Shared;
 use super::remove;
 use crate::disk_error::is_transient;
 use crate::replica_state::Replica;
-use crate::types::VolumeReport;
+use crate::throttle;
+use crate::types::{ScanStatus, VolumeReport};
 use crate::volume::DiskVolume;
 
 /// Interval between checks for whether a released volume is still referenced.
@@ -56,6 +57,8 @@ impl VolumeSlot {
             used_bytes: 0,
             available_bytes: 0,
             failed: Some(reason),
+            scan: ScanStatus::default(),
+            compaction_lag: Duration::ZERO,
         };
         Self::Failed { report, has_unknown_replicas: true }
     }
@@ -107,6 +110,16 @@ impl Shared {
             Some(VolumeSlot::Retired { path }) => out_of_use(path, "the replica's disk was taken out of use"),
             None => Err(Error::internal("a replica refers to a disk volume that is not open")),
         }
+    }
+
+    /// Sets [`Shared::copy_bandwidth`] from the setting, or else from the volumes that work now.
+    pub(crate) fn update_copy_bandwidth(&self) {
+        let working = self.volumes().filter(|volume| !volume.is_out_of_use());
+        let bandwidth = match self.options.copy_bandwidth.load(Ordering::Relaxed) {
+            0 => throttle::copy_bandwidth(working.map(|volume| volume.media)),
+            configured => configured,
+        };
+        self.copy_bandwidth.store(bandwidth, Ordering::Relaxed);
     }
 
     /// Returns a report for every volume that is not retired.

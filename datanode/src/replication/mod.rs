@@ -31,6 +31,7 @@ mod source;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ozone_common::env::Env;
@@ -71,6 +72,8 @@ pub(crate) struct Replicator {
     token_key: TokenKey,
     env: Env,
     task_permits: Semaphore,
+    /// The total number of `task_permits`.
+    task_limit: AtomicUsize,
     merge_permits: Semaphore,
     /// See [`crate::disks::Disks::replication_lock`].
     replication_lock: Arc<tokio::sync::RwLock<()>>,
@@ -96,14 +99,14 @@ impl Replicator {
         let options = DataOptions { tls: credentials.tls().cloned(), ..DataOptions::default() };
         let client = DataClient::new(Some(credentials.cluster), ClientId::from_bytes(id), options);
         let (in_progress, packed) = Default::default();
-        let task_permits = Semaphore::new(store.usage().len().clamp(TASK_LIMIT_BOUNDS[0], TASK_LIMIT_BOUNDS[1]));
         Self {
             store,
             datanode,
             client,
             token_key: credentials.token_key(),
             env,
-            task_permits,
+            task_permits: Semaphore::new(0),
+            task_limit: AtomicUsize::new(0),
             merge_permits: Semaphore::new(MERGES_MAX),
             replication_lock: disks.replication_lock.clone(),
             in_progress,
@@ -147,7 +150,7 @@ impl Replicator {
             return Ok(());
         }
         let outcome = async {
-            let _permit = self.task_permits.acquire().await.expect("the semaphore is never closed");
+            let _permit = self.task_permits().acquire().await.expect("the semaphore is never closed");
             pack::pack(self, command).await
         };
         let outcome = outcome.await;
@@ -162,6 +165,13 @@ impl Replicator {
         }
         self.in_progress.lock().remove(&into);
         outcome
+    }
+
+    /// Returns the permits of replication and packing tasks, after adding those for new disk volumes.
+    fn task_permits(&self) -> &Semaphore {
+        let limit = self.store.usage().len().clamp(TASK_LIMIT_BOUNDS[0], TASK_LIMIT_BOUNDS[1]);
+        self.task_permits.add_permits(limit.saturating_sub(self.task_limit.fetch_max(limit, Ordering::Relaxed)));
+        &self.task_permits
     }
 
     /// Returns a handle for reading a container's replica from the datanode at `address`.
@@ -222,7 +232,7 @@ impl Replicator {
     }
 
     async fn run_task(&self, container: ContainerId, command: &ReplicateContainer) -> Result<()> {
-        let permits = if command.only_deletes { &self.merge_permits } else { &self.task_permits };
+        let permits = if command.only_deletes { &self.merge_permits } else { self.task_permits() };
         let _permit = permits.acquire().await.expect("the semaphore is never closed");
         let _running = self.replication_lock.read().await;
         let mut sources = Vec::with_capacity(command.sources.len());

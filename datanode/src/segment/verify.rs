@@ -18,7 +18,7 @@ use crate::format::record::{HEADER_BYTES, WORDS_MAX};
 /// Read size in bytes when payloads are verified.
 const READ_BYTES: usize = 1 << 20;
 /// Read size in bytes when only headers are verified.
-const HEADER_READ_BYTES: usize = 64 << 10;
+pub(crate) const HEADER_READ_BYTES: usize = 64 << 10;
 /// Number of blocks whose records are sorted by location and verified together.
 const BLOCKS_PER_PAGE: usize = 4096;
 
@@ -115,10 +115,12 @@ impl Verifier {
         pace: &mut dyn FnMut(u64) -> bool,
         mut on_corrupt: impl FnMut(BlockId, u64),
     ) -> Result<bool, Error> {
-        (self.verified, self.buffered) = ((0, 0), None);
+        self.verified = (0, 0);
         let mut next = Some(0);
         while let Some(first) = next {
             let page = index_source.volume.index.final_blocks(index_source.replica.id, first, BLOCKS_PER_PAGE)?;
+            // In an open replica, the buffer may predate the records of these blocks.
+            self.buffered = None;
             let mut records = Vec::with_capacity(page.len());
             for (block, row) in &page {
                 self.verified = (self.verified.0 + 1, self.verified.1 + u64::from(row.length));

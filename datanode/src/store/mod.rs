@@ -52,7 +52,7 @@ use crate::volume::{DiskVolume, VolumeOpener};
 
 pub use crate::types::{
     Admission, Changes, CorruptBlock, Durability, LocalRange, NewReplica, Options, Owner, Read, ReadChunk,
-    ReplicaReport, ReplicaState, Seal, VolumeConfig, VolumeReport,
+    ReplicaReport, ReplicaState, ScanStatus, Seal, VolumeConfig, VolumeReport,
 };
 pub(crate) use replicas::ReplicaCondition;
 pub use replicas::{BlockPage, StoredBlock};

@@ -29,6 +29,7 @@ pub(crate) struct BandwidthLimiter {
 
 impl BandwidthLimiter {
     /// Creates a limiter with a fixed rate.
+    #[cfg(test)]
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self::following(Arc::new(AtomicU64::new(bytes_per_second)))
     }

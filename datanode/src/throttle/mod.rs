@@ -2,6 +2,8 @@
 
 mod client_latency;
 mod limiter;
+mod rates;
 
 pub(crate) use client_latency::{ClientLatency, WaitKind};
 pub(crate) use limiter::BandwidthLimiter;
+pub(crate) use rates::{ScanCost, ScanPass, copy_bandwidth};

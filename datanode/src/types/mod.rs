@@ -12,7 +12,7 @@ use ozone_common::buffers::PayloadLocation;
 use ozone_common::id::{BlockId, ClusterId, DatanodeId, DiskVolumeId};
 use ozone_common::media::Media;
 
-pub use report::{Changes, CorruptBlock, ReplicaReport, ReplicaState, VolumeReport};
+pub use report::{Changes, CorruptBlock, ReplicaReport, ReplicaState, ScanStatus, VolumeReport};
 
 /// A directory in which replicas are stored, usually a whole disk.
 #[derive(Clone, Debug)]
@@ -57,8 +57,9 @@ pub struct Options {
     pub write_queue_bytes: usize,
     /// A volume is taken out of use if a read or write takes this long.
     pub disk_timeout: Duration,
-    /// Bytes per second that the scanner reads from each volume to detect corruption. 0 disables the scanner.
-    pub scan_bandwidth: u64,
+    /// Bytes per second that the scanner reads from each volume to detect corruption. 0 disables the scanner. `None`
+    /// derives the rate from the volume's data and `scan_interval_ms`.
+    pub scan_bandwidth: Option<u64>,
     /// Minimum time between the starts of two data scans.
     pub scan_interval_ms: u64,
     /// Minimum time between the starts of two metadata scans, which compare only manifests, record headers and the
@@ -68,8 +69,11 @@ pub struct Options {
     pub balancer_bandwidth: Arc<AtomicU64>,
     /// How far a volume's utilization may differ from the overall utilization, as a fraction of its capacity.
     pub balancer_threshold: f64,
-    /// Bytes per second that replication transfers, and that the drain of a volume copies and reads back.
+    /// Bytes per second that replication transfers, and that the drain of a volume copies and reads back. 0 derives
+    /// the rate from the working volumes.
     pub copy_bandwidth: Arc<AtomicU64>,
+    /// Interval at which each replica is compacted however little dead space it has, in milliseconds.
+    pub compact_after_ms: u64,
 }
 
 impl Default for Options {
@@ -78,12 +82,13 @@ impl Default for Options {
             seal_grace_ms: 30_000,
             write_queue_bytes: 64 << 20,
             disk_timeout: Duration::from_secs(60),
-            scan_bandwidth: 10 << 20,
+            scan_bandwidth: None,
             scan_interval_ms: 7 * 24 * 3_600_000,
             metadata_scan_interval_ms: 3 * 3_600_000,
             balancer_bandwidth: Arc::new(AtomicU64::new(10 << 20)),
             balancer_threshold: 0.1,
-            copy_bandwidth: Arc::new(AtomicU64::new(100 << 20)),
+            copy_bandwidth: Arc::default(),
+            compact_after_ms: 14 * 24 * 3_600_000,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The store's reports about its replicas and disk volumes.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ozone_common::id::{BlockId, ContainerId, DiskVolumeId};
 use ozone_common::media::Media;
@@ -111,4 +112,17 @@ pub struct VolumeReport {
     pub available_bytes: u64,
     /// Why the volume is out of use, or `None` if it is in use.
     pub failed: Option<String>,
+    /// The state of the data scan.
+    pub scan: ScanStatus,
+    /// For how long the compaction of a replica has been overdue.
+    pub compaction_lag: Duration,
+}
+
+/// The state of a volume's data scan.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ScanStatus {
+    /// The expected duration of the current pass, or the duration of the last one. Zero until a pass has run.
+    pub duration: Duration,
+    /// Whether that is longer than the scan interval.
+    pub is_behind: bool,
 }

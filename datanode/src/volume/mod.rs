@@ -50,7 +50,7 @@ use self::tasks::TaskQueue;
 use self::write_queue::WriteQueue;
 use crate::disk_error::{is_full, is_too_many_open_files};
 use crate::index::{self, Index};
-use crate::types::{Owner, VolumeConfig, VolumeReport};
+use crate::types::{Owner, ScanStatus, VolumeConfig, VolumeReport};
 
 /// A function that opens the index tables in a directory, creating them if they do not exist.
 pub(crate) type OpenIndex = dyn Fn(&Path) -> ozone_kvstore::Result<Arc<dyn ozone_kvstore::Store>> + Send + Sync;
@@ -90,6 +90,11 @@ pub(crate) struct DiskVolume {
     pub bulk_queue: WriteQueue,
     /// Pending tasks of the maintenance thread.
     pub tasks: TaskQueue,
+    /// The replicas that closed during or after the latest pass of the data scan, which reads them while it is idle.
+    pub newly_closed: Mutex<BTreeSet<ContainerId>>,
+    pub scan_status: Mutex<ScanStatus>,
+    /// See [`VolumeReport::compaction_lag`].
+    pub compaction_lag: Mutex<Duration>,
     /// Held while segments are removed, rewritten or hole-punched, so that no relocation starts copying them.
     pub compacting: Mutex<()>,
     /// The disk operations in progress on all threads, for detecting a hung disk.
@@ -153,6 +158,9 @@ impl DiskVolume {
             small_queue: WriteQueue::new(queue_bytes),
             bulk_queue: WriteQueue::new(queue_bytes),
             tasks: TaskQueue::default(),
+            newly_closed: Mutex::default(),
+            scan_status: Mutex::default(),
+            compaction_lag: Mutex::default(),
             compacting: Mutex::default(),
             io_tracker: io_tracker.clone(),
             ignore_delays_until_ms: AtomicU64::new(0),
@@ -417,6 +425,8 @@ impl DiskVolume {
             used_bytes,
             available_bytes: if failed.is_some() || self.is_draining() { 0 } else { self.available() },
             failed,
+            scan: *self.scan_status.lock(),
+            compaction_lag: *self.compaction_lag.lock(),
         }
     }
 }

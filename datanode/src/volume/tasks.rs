@@ -20,6 +20,8 @@ pub(crate) struct PendingTasks {
     pub suspects: VecDeque<(BlockId, u64)>,
     /// Replicas with dead space that may be reclaimable.
     pub reclaimable: BTreeSet<ContainerId>,
+    /// Replicas that moved here while their scheduled compaction was due.
+    pub overdue: BTreeSet<ContainerId>,
     /// Replicas to remove.
     pub removing: BTreeSet<ContainerId>,
     /// Unregistered replicas whose files are deleted after the given time (UTC milliseconds), once the disk has space

@@ -136,6 +136,8 @@ impl Reloader {
             .filter(|name| self.roles.iter().any(|role| is_read_by(name, *role)))
             .cloned()
             .partition(|name| is_reloadable(name));
+        // A setting that is no longer set has no value.
+        self.effective.retain(|name, _| !is_reloadable(name));
         self.effective.extend(values.into_iter().filter(|(name, _)| is_reloadable(name)));
         self.sender.send(settings);
         Ok(Changes { applied, need_restart })
@@ -160,6 +162,7 @@ mod tests {
     #[test]
     fn a_reload_names_new_changes_and_all_that_wait_for_a_restart() {
         let mut settings = Settings::default();
+        settings.datanode.copy_bandwidth = Some(ozone_common::config::ByteSize::mib(1));
         let mut reloader = Reloader::attach(&mut settings, vec![Role::Om(1)]).unwrap();
         assert!(RELOADABLE.iter().all(|name| reloader.effective.contains_key(*name)));
         let changed = "om.admins = ['a']\nom.audit_reads = true\nom.acl_enabled = true\ns3.region = 'x'\nfs.root = '/'";

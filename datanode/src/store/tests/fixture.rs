@@ -59,6 +59,8 @@ pub(crate) struct Fixture {
     pub hanging_volume: Option<(usize, Arc<Mutex<()>>)>,
     /// Number of upcoming index opens after which the index finds the disk full.
     pub full_index_opens: Arc<Mutex<u64>>,
+    /// The option for the next startup. By default, only dead space triggers compaction.
+    pub compact_after_ms: u64,
     pub clock: Arc<ManualClock>,
     pub rng: Arc<SeededRng>,
     /// `drop_store` drops the store after the writers and the maintenance workers.
@@ -92,6 +94,7 @@ impl Fixture {
             broken_volume: None,
             hanging_volume: None,
             full_index_opens: Arc::default(),
+            compact_after_ms: u64::MAX,
             clock: Arc::new(ManualClock::at(1_000_000)),
             rng: Arc::new(SeededRng::new(seed)),
             store: None,
@@ -160,7 +163,8 @@ impl Fixture {
         };
         // Effectively disable the bandwidth limits, so that tests never pause.
         let options = Options {
-            scan_bandwidth: 1 << 50,
+            scan_bandwidth: Some(1 << 50),
+            compact_after_ms: self.compact_after_ms,
             balancer_bandwidth: Arc::new((1_u64 << 50).into()),
             ..Options::default()
         };

@@ -96,7 +96,13 @@ fn writes_the_latest_format_version() {
     fixture.restart();
     assert_contents(&fixture);
     let read = |path: &PathBuf| std::fs::read(golden(VERSION).join(path)).unwrap_or_default();
-    let expected: BTreeMap<PathBuf, Vec<u8>> = written.keys().map(|path| (path.clone(), read(path))).collect();
+    let mut expected: BTreeMap<PathBuf, Vec<u8>> = written.keys().map(|path| (path.clone(), read(path))).collect();
+    // The golden file still has the dropped last chunks of the blocks 11 and 12, which are shorter than a page. No
+    // version reads them, and this one zeroes them.
+    let bulk = expected.get_mut(Path::new("0000000001/00000002.bulk")).unwrap();
+    for start in [61_440, 90_112] {
+        bulk[start..][..20_000 - (16 << 10)].fill(0);
+    }
     if written == expected {
         return;
     }

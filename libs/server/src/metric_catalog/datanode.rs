@@ -46,6 +46,19 @@ pub(super) const DATANODE: &[Metric] = &[
     gauge("ozone_datanode_volume_used_bytes", "Space that replicas occupy on the disk volume.").by(&["path"]),
     gauge("ozone_datanode_volume_available_bytes", "Space for new data on the disk volume, without its reserve.")
         .by(&["path"]),
+    gauge(
+        "ozone_datanode_volume_scan_seconds",
+        "Expected duration of the disk volume's current data scan, or the duration of the last one.",
+    )
+    .by(&["path"]),
+    gauge("ozone_datanode_volume_scan_behind", "1 if that scan takes longer than `datanode.scan_interval`.")
+        .by(&["path"]),
+    gauge(
+        "ozone_datanode_volume_compaction_lag_seconds",
+        "How long deleted bytes may have stayed on the disk volume beyond `datanode.compact_after`.",
+    )
+    .by(&["path"]),
+    gauge("ozone_datanode_copy_bandwidth_bytes", "Bytes per second that replication may use in each direction."),
     gauge("ozone_datanode_volumes_failed", "Disk volumes that have failed or are missing."),
     counter("ozone_datanode_volume_failures_total", "Disk volumes that failed and were taken out of use."),
 ];
