@@ -61,6 +61,9 @@ pub struct Config {
     pub stale_after: TimeSpan,
     /// Time without heartbeats after which a datanode is DEAD and its replicas count as lost.
     pub dead_after: TimeSpan,
+    /// How long repair waits for a rack of which most datanodes are offline. It does not wait with a container that
+    /// could not survive another failure. A time up to `dead_after` turns the wait off.
+    pub rack_dead_after: TimeSpan,
     /// How long placement avoids a datanode after a writer reported a failure on it, if enough others are available.
     pub suspect_for: TimeSpan,
     /// Size at which a container is full and accepts no more blocks.
@@ -90,6 +93,9 @@ pub struct Config {
     /// Delay before a closed container with small keys of erasure-coded buckets is packed. Until then the keys are
     /// stored as full replicas. Afterwards they have the same storage overhead as the bucket's other keys.
     pub pack_after: TimeSpan,
+    /// Maximum time until a packed container with a deleted block is packed again, which removes the block's bytes. A
+    /// shorter time rewrites more data.
+    pub repack_after: TimeSpan,
     /// Interval between two runs of the replication manager. Each run checks the replicas of the containers that
     /// changed, and of the next 10,000 containers in rotation.
     pub replication_interval: TimeSpan,
@@ -128,6 +134,7 @@ impl Default for Config {
             heartbeat: TimeSpan::secs(1),
             stale_after: TimeSpan::secs(15),
             dead_after: TimeSpan::mins(5),
+            rack_dead_after: TimeSpan::mins(30),
             suspect_for: TimeSpan::secs(10),
             container_size: ByteSize::gib(5),
             open_containers: 2,
@@ -139,6 +146,7 @@ impl Default for Config {
             balancer: true,
             balancer_threshold: 0.1,
             pack_after: TimeSpan::mins(60),
+            repack_after: TimeSpan::hours(14 * 24),
             replication_interval: TimeSpan::secs(1),
             replication_tasks_max: 10_000,
             rack_replication_tasks_max: 500,

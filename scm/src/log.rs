@@ -136,6 +136,8 @@ pub struct Wakeups {
     for_closer: Mutex<BTreeSet<ContainerId>>,
     /// Containers that the replicator has to check.
     for_replicator: Mutex<BTreeSet<ContainerId>>,
+    /// Original containers whose packing the packer has to check.
+    for_packer: Mutex<BTreeSet<ContainerId>>,
     /// Notified when the closer has containers to check. The replicator needs no notification, because it polls.
     pub containers_changed: Notify,
     /// Notified when deletes are queued, are acknowledged, or can be sent.
@@ -148,6 +150,7 @@ impl Wakeups {
         match apply_hint {
             Hint::Containers(ids) => self.mark_changed(ids),
             Hint::Deletes => self.deletes_changed.notify_one(),
+            Hint::Packings(ids) => self.for_packer.lock().extend(ids),
             Hint::Allocated(blocks) => metrics::counter!("ozone_scm_blocks_allocated_total").increment(blocks.into()),
         }
     }
@@ -178,6 +181,11 @@ impl Wakeups {
     /// Removes and returns the containers that the closer has to check.
     pub fn take_for_closer(&self) -> BTreeSet<ContainerId> {
         std::mem::take(&mut *self.for_closer.lock())
+    }
+
+    /// Removes and returns the original containers whose packing the packer has to check.
+    pub fn take_for_packer(&self) -> BTreeSet<ContainerId> {
+        std::mem::take(&mut *self.for_packer.lock())
     }
 
     /// Removes and returns the containers that the replicator has to check.

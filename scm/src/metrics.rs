@@ -47,6 +47,8 @@ pub struct Metrics {
     pub replications_started: Counter,
     /// 1 while the SCM is in safe mode, otherwise 0.
     pub safe_mode: Gauge,
+    /// For how many seconds the repacking of a container has been overdue.
+    pub repack_lag: Gauge,
 }
 
 impl Default for Metrics {
@@ -67,6 +69,7 @@ impl Default for Metrics {
             catch_ups: counter!("ozone_scm_replica_catch_ups_total"),
             replications_started: counter!("ozone_scm_container_copies_total"),
             safe_mode: gauge!("ozone_scm_safe_mode"),
+            repack_lag: gauge!("ozone_scm_repack_lag_seconds"),
         }
     }
 }
@@ -97,6 +100,7 @@ fn collect_containers(scm: &Scm) {
     gauge!("ozone_scm_containers_misplaced").set(report.misplaced as f64);
     gauge!("ozone_scm_containers_unchecked").set(report.unchecked as f64);
     gauge!("ozone_scm_under_replicated_bytes").set(report.under_replicated_bytes as f64);
+    gauge!("ozone_scm_datanodes_in_offline_racks").set(report.rack_outages.datanode_count() as f64);
     gauge!("ozone_scm_replication_tasks").set(report.replicating as f64);
     gauge!("ozone_scm_drain_remaining_bytes").set(report.blocking.values().map(|left| left.bytes as f64).sum::<f64>());
 }

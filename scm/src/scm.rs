@@ -1,11 +1,11 @@
 //! The state that all parts of a running SCM share: the log, the observed state of datanodes, and the command queues.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ozone_common::env::Env;
-use ozone_common::id::{ClusterId, DatanodeId};
+use ozone_common::id::{ClusterId, ContainerId, DatanodeId};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode, Result, RetryClass};
 use parking_lot::Mutex;
@@ -78,6 +78,8 @@ pub(crate) struct Scm {
     /// LIMIT: only one part of a full report is processed at a time.
     pub full_reports: Semaphore,
     pub deletes: Mutex<DeleteTracker>,
+    /// The original container of each packed container that this leader is having written.
+    pub packing_origins: Mutex<BTreeMap<ContainerId, ContainerId>>,
     pub queues: Queues,
     pub disk_commands: DiskCommands,
     /// The most recently loaded topology. Lock it before `observed`.
@@ -155,6 +157,7 @@ impl Scm {
             observed: Mutex::new(observed),
             full_reports: Semaphore::new(1),
             deletes: Mutex::default(),
+            packing_origins: Mutex::default(),
             queues: Queues::default(),
             disk_commands: DiskCommands::default(),
             topology: Mutex::default(),

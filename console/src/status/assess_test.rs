@@ -182,6 +182,7 @@ const CASES: &[(Change, DataState, &str)] = &[
     (|e| switch_off(e, "IN_MAINTENANCE"), Safe, "DATANODE_IN_MAINTENANCE"),
     (block_drain, Safe, "DRAIN_BLOCKED"),
     (|e| node(e).volumes[0].failed = true, Safe, "DISK_FAILED"),
+    (|e| node(e).volumes[0].scan_behind = true, Safe, "SCAN_BEHIND"),
     (|e| node(e).volumes[0].available = 11, Safe, ""),
     (|e| node(e).volumes[0].available = 10, Safe, "DISK_NEARLY_FULL"),
     (|e| node(e).corrupt_blocks = 1, Safe, "CORRUPT_BLOCKS"),
@@ -265,6 +266,20 @@ fn repair_has_an_estimate_only_while_it_runs() {
         let repair = assess(&evidence).repair.unwrap();
         assert_eq!((repair.state, repair.seconds_left), (state, (state == RepairState::Running).then_some(2)));
         assert!(repair.summary.contains(text), "{}", repair.summary);
+    }
+}
+
+#[test]
+fn repair_says_how_long_it_waits_for_an_offline_rack() {
+    for (copying, summary) in [
+        (0, "Repair starts in 25 min, unless the offline rack returns."),
+        (2, "Repair is copying 2 replicas. The rest waits for an offline rack, for at most 25 min."),
+    ] {
+        let mut evidence = changed(|e| node(e).health = "STALE".into());
+        degrade(&mut evidence, wait("RACK_OFFLINE", false));
+        scm(&mut evidence).repair.as_mut().unwrap().rack_wait_ms = Some(1_500_000);
+        report(&mut evidence).copying = copying;
+        assert_eq!(assess(&evidence).repair.unwrap().summary, summary);
     }
 }
 

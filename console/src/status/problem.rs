@@ -91,6 +91,7 @@ codes! {
     DatanodeStale "DATANODE_STALE" Warning ACT "ozone admin datanode list --node-state STALE";
     DatanodeOlderState "DATANODE_OLDER_STATE" Warning ACT "ozone admin rollback status";
     DiskFailed "DISK_FAILED" Warning ACT "ozone admin datanode list --nodes-with-failed-volumes";
+    ScanBehind "SCAN_BEHIND" Warning ACT "ozone config show --all";
     DiskNearlyFull "DISK_NEARLY_FULL" Warning ACT "ozone admin datanode usageinfo --most-used";
     ClusterNearlyFull "CLUSTER_NEARLY_FULL" Warning ACT "ozone admin datanode usageinfo --most-used";
     ClusterFillingUp "CLUSTER_FILLING_UP" Warning ACT "ozone admin datanode usageinfo --most-used";

@@ -54,6 +54,11 @@ pub(super) fn datanodes(overview: &Overview, problems: &mut Vec<Problem>) -> Dat
         failed.extend(node.volumes.iter().filter(|disk| disk.failed).map(|disk| disk_name(node, disk)));
     }
     report(problems, Code::DiskFailed, &failed, "disk", "failed or went missing");
+    let mut unscanned = Vec::new();
+    for node in needed().filter(|node| node.health == "HEALTHY") {
+        unscanned.extend(node.volumes.iter().filter(|disk| disk.scan_behind).map(|disk| disk_name(node, disk)));
+    }
+    report(problems, Code::ScanBehind, &unscanned, "disk", "cannot be scanned within `datanode.scan_interval`");
     let unconfirmed: Vec<String> = overview.unconfirmed.iter().map(host_and_port).collect();
     report(problems, Code::DatanodeUnconfirmed, &unconfirmed, "datanode", "just stopped or started reporting");
     let rolled_back: Vec<String> = overview.rolled_back.iter().map(host_and_port).collect();
@@ -136,14 +141,19 @@ pub(super) fn repair(overview: &Overview, problems: &mut Vec<Problem>) -> Option
     let dead_in_ms = stale.map(|node| overview.dead_after_ms.saturating_sub(node.last_heartbeat_ms)).min();
     let is_passive = |wait: &&Wait| matches!(wait.reason.as_str(), "CLOSING" | "SILENT_DATANODE" | "UNREADABLE");
     let passive = overview.repair_waits.first().filter(|_| overview.repair_waits.iter().all(|wait| is_passive(&wait)));
+    let rack_wait = progress.rack_wait_ms.map(|ms| duration(ms.div_ceil(1000)));
     let (state, summary) = if report.stopped {
         (RepairState::Stopped, "Repair is stopped by an admin.".to_owned())
     } else if report.copying > 0 {
-        (RepairState::Running, format!("Repair is copying {}.", count(report.copying.into(), "replica")))
+        let rest = rack_wait.map(|time| format!(" The rest waits for an offline rack, for at most {time}."));
+        let copying = count(report.copying.into(), "replica");
+        (RepairState::Running, format!("Repair is copying {copying}.{}", rest.unwrap_or_default()))
     } else if !overview.safe_mode.is_empty() {
         (RepairState::Waiting, "Repair starts when the SCM leaves safe mode.".to_owned())
     } else if let Some(text) = blocker {
         (RepairState::Blocked, text)
+    } else if let Some(time) = rack_wait {
+        (RepairState::Waiting, format!("Repair starts in {time}, unless the offline rack returns."))
     } else if let Some(ms) = dead_in_ms {
         let text = format!("Repair starts in {}, unless the stale datanode returns.", duration(ms.div_ceil(1000)));
         (RepairState::Waiting, text)

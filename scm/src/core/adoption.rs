@@ -76,7 +76,15 @@ pub(super) fn distrust_unsettled(view: &dyn Read, rows: &mut Batch) -> Result<Ve
 /// Returns the row of an original container whose blocks are in `packed`, with no packing in progress.
 fn settled_packing(view: &dyn Read, container: ContainerId, packed: ContainerId) -> Result<Packing> {
     let deleted = packing::count_blocks(&packing::deleted_ranges(view, container)?.0);
-    Ok(Packing { container, packed: Some(packed), next: None, is_written: false, excluded_through: 0, deleted })
+    Ok(Packing {
+        container,
+        packed: Some(packed),
+        next: None,
+        is_written: false,
+        excluded_through: 0,
+        deleted,
+        deleted_since_ms: 0,
+    })
 }
 
 pub(super) fn adopt(view: &dyn Read, stamp: Stamp, adoption: Adoption) -> Result<Outcome> {
@@ -98,7 +106,8 @@ pub(super) fn adopt(view: &dyn Read, stamp: Stamp, adoption: Adoption) -> Result
         None => {}
     }
     after.put(&mut rows, before.as_ref());
-    Ok(Outcome::success(rows, Reply::Empty).with_hint(Hint::Containers(changed)).with_hint(Hint::Deletes))
+    let outcome = Outcome::success(rows, Reply::Empty).with_hint(Hint::Containers(changed)).with_hint(Hint::Deletes);
+    Ok(outcome.with_hint(Hint::Packings(Vec::from_iter(origin))))
 }
 
 fn unknown_node(id: DatanodeId, stamp: Stamp) -> Node {

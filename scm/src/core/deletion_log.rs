@@ -17,6 +17,7 @@ use crate::tables::sequence::Sequence;
 
 pub(super) fn queue_deletes(
     view: &dyn Read,
+    now_ms: u64,
     om_sequence: u64,
     deletes: Vec<(ContainerId, Vec<Range>)>,
 ) -> Result<Outcome> {
@@ -61,7 +62,7 @@ pub(super) fn queue_deletes(
     }
     let transaction = Sequence::DeleteTransaction.last(view)? + 1;
     Sequence::DeleteTransaction.set(&mut rows, transaction);
-    let mut live = Vec::with_capacity(containers.len());
+    let (mut live, mut packings) = (Vec::with_capacity(containers.len()), Vec::new());
     for (id, (container, ranges)) in containers {
         let Some(container) = container else {
             // The record was lost in a rollback. The delete waits until a datanode reports the container.
@@ -69,7 +70,8 @@ pub(super) fn queue_deletes(
             continue;
         };
         if let Some(packing) = packing::get(view, id)? {
-            packing.record_delete(&mut rows, transaction, &ranges);
+            packing.record_delete(&mut rows, transaction, &ranges, now_ms);
+            packings.push(id);
         }
         // A container that is being deleted needs no block deletes.
         if container.state < ContainerState::Deleting {
@@ -79,7 +81,7 @@ pub(super) fn queue_deletes(
     if !live.is_empty() {
         Deletion { transaction, containers: live }.put(&mut rows);
     }
-    Ok(Outcome::success(rows, Reply::Empty).with_hint(Hint::Deletes))
+    Ok(Outcome::success(rows, Reply::Empty).with_hint(Hint::Deletes).with_hint(Hint::Packings(packings)))
 }
 
 /// Returns whether `acked` includes every current member of every container in the transaction. A member that was

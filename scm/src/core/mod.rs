@@ -61,6 +61,8 @@ pub enum Hint {
     Containers(Vec<ozone_common::id::ContainerId>),
     /// Deletes were queued.
     Deletes,
+    /// The packings of these original containers may have more deleted blocks.
+    Packings(Vec<ozone_common::id::ContainerId>),
     /// This number of block IDs was allocated. A retry that receives the stored reply has no hint.
     Allocated(u32),
 }
@@ -129,7 +131,9 @@ fn dispatch(view: &dyn Read, stamp: Stamp, command: Command) -> Result<Outcome> 
         }
         Command::SetContainerMarks { containers } => container::set_marks(view, containers),
         Command::MarkReported { containers } => container::mark_reported(view, &containers),
-        Command::QueueDeletes { om_sequence, containers } => deletion_log::queue_deletes(view, om_sequence, containers),
+        Command::QueueDeletes { om_sequence, containers } => {
+            deletion_log::queue_deletes(view, stamp.now_ms, om_sequence, containers)
+        }
         Command::BeginPacking { container, members, excluded_through: without, clean_through } => {
             packing::begin(view, stamp, container, members, without, clean_through)
         }

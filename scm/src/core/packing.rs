@@ -107,8 +107,18 @@ pub(super) fn begin(
     Sequence::Container.set(&mut rows, target_id.get());
     target.put(&mut rows, None);
     let packed = before.and_then(|before| before.packed);
-    Packing { container: id, packed, next: Some(target_id), is_written: false, excluded_through, deleted: 0 }
-        .put(&mut rows);
+    // The deleted blocks stay until the switch.
+    let deleted_since_ms = before.map_or(0, |before| before.oldest_delete_ms(&source).unwrap_or(0));
+    Packing {
+        container: id,
+        packed,
+        next: Some(target_id),
+        is_written: false,
+        excluded_through,
+        deleted: 0,
+        deleted_since_ms,
+    }
+    .put(&mut rows);
     Ok(Outcome::success(rows, Reply::Container(target, nodes)))
 }
 
@@ -163,8 +173,17 @@ pub(super) fn advance(
                 Container { epoch: old.epoch + 1, ..next.clone() }.put(&mut rows, Some(&next));
             }
             packing::forget_deletes(&mut rows, id, packing.excluded_through);
-            Packing { packed: Some(target), next: None, is_written: false, excluded_through: 0, ..packing }
-                .put(&mut rows);
+            // The target omits the blocks that were deleted before it was opened.
+            let deleted_since_ms = if packing.deleted > 0 { packing.deleted_since_ms.max(next.opened_ms) } else { 0 };
+            Packing {
+                packed: Some(target),
+                next: None,
+                is_written: false,
+                excluded_through: 0,
+                deleted_since_ms,
+                ..packing
+            }
+            .put(&mut rows);
         }
         Step::Abort => {
             next.to_deleting(stamp.now_ms).put(&mut rows, Some(&next));

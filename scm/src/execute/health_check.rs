@@ -15,6 +15,7 @@ use crate::plan::availability::{Availability, Cause, availability};
 use crate::plan::compare::{Comparison, ReplicaSummary};
 use crate::plan::marks;
 use crate::plan::placement::{Candidate, mean_utilization};
+use crate::plan::rack_outage::RackOutages;
 use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, RepairPlan, ReplicaStatus, plan};
 use crate::plan::spread::{DomainCounts, FailureDomain, find_misplaced};
 use crate::scm::{ObservedState, RepairSettings, Scm, storage_error};
@@ -63,6 +64,7 @@ pub(crate) struct HealthReport {
     /// The state that the check was based on. `None` until this member has checked as the leader.
     pub basis: Option<CheckBasis>,
     pub progress: RepairProgress,
+    pub rack_outages: RackOutages,
 }
 
 impl HealthReport {

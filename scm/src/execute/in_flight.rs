@@ -21,7 +21,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_millis(REMOVAL_TTL_MS + CLOCK_S
 /// Number of consecutive failures after which the exponential backoff stops growing, at about 10 minutes.
 const FAILURES_MAX: u32 = 6;
 /// LIMIT: maximum number and total bytes of replication tasks to or from one datanode. A new task starts only if the
-/// datanode is below both limits.
+/// datanode is below both limits. A datanode with more than two disks gets half of `BYTES_MAX` for each of them.
 const TASKS_MAX: u32 = 32;
 const BYTES_MAX: u64 = 8 << 30;
 
@@ -48,15 +48,6 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub fn is_full(self) -> bool {
-        self.tasks >= TASKS_MAX || self.bytes >= BYTES_MAX
-    }
-
-    /// Returns how many more tasks can start, assuming that they stay below the byte limit.
-    pub fn free_slots(self) -> usize {
-        if self.is_full() { 0 } else { (TASKS_MAX - self.tasks) as usize }
-    }
-
     fn add(&mut self, bytes: u64) {
         *self = Self { bytes: self.bytes + bytes, tasks: self.tasks + 1 };
     }
@@ -69,6 +60,8 @@ pub(super) struct InFlight {
     ops: BTreeMap<(ContainerId, DatanodeId), (PendingOp, Duration)>,
     inbound: HashMap<DatanodeId, Load>,
     outbound: HashMap<DatanodeId, Load>,
+    /// The number of working disk volumes of each datanode.
+    disks: HashMap<DatanodeId, u64>,
     /// The rack of each datanode.
     racks: HashMap<DatanodeId, u32>,
     /// Number of replication tasks that enter or leave each rack.
@@ -120,6 +113,7 @@ impl InFlight {
                 }
             }
         }
+        self.disks = nodes.iter().map(|(node, state)| (node, state.working_disks() as u64)).collect();
         self.racks = nodes.iter().map(|(node, state)| (node, state.failure_domain.rack)).collect();
         (self.inbound, self.outbound, self.uplinks) = Default::default();
         let ops: Vec<_> = self.ops.iter().map(|((_, node), (op, _))| (*node, *op)).collect();
@@ -210,6 +204,22 @@ impl InFlight {
         self.inbound.values().map(|load| load.tasks as usize).sum()
     }
 
+    /// Returns how many more tasks a datanode with `load` can take, assuming that they stay below its byte limit.
+    fn free_slots(&self, node: DatanodeId, load: Load) -> usize {
+        let bytes_max = BYTES_MAX.max(BYTES_MAX / 2 * self.disks.get(&node).copied().unwrap_or(0));
+        if load.bytes >= bytes_max { 0 } else { TASKS_MAX.saturating_sub(load.tasks) as usize }
+    }
+
+    /// Returns how many more tasks can replicate to a datanode.
+    pub fn inbound_slots(&self, node: DatanodeId) -> usize {
+        self.free_slots(node, self.inbound_load(node))
+    }
+
+    /// Returns how many more tasks can replicate from a datanode.
+    pub fn outbound_slots(&self, node: DatanodeId) -> usize {
+        self.free_slots(node, self.outbound_load(node))
+    }
+
     /// Returns the load of the tasks that replicate to a datanode.
     pub fn inbound_load(&self, node: DatanodeId) -> Load {
         self.inbound.get(&node).copied().unwrap_or_default()
@@ -228,7 +238,7 @@ impl InFlight {
 
 #[cfg(test)]
 mod tests {
-    use ozone_proto::scm::v1::ContainerReplicaReport;
+    use ozone_proto::scm::v1::{ContainerReplicaReport, DiskVolumeReport};
 
     use super::*;
     use crate::observe::node_health::HealthTimeouts;
@@ -257,6 +267,24 @@ mod tests {
             }
             in_flight.refresh(&nodes, &ReplicaMap::default(), later);
             assert!(!in_flight.is_pending(id, target), "the task can go to another datanode");
+        }
+    }
+
+    #[test]
+    fn a_datanode_with_more_working_disks_gets_more_tasks() {
+        let (target, now) = (DatanodeId::from_bytes([2; 16]), Duration::ZERO);
+        for (working, failed, expected) in [(1, 0, 2), (2, 10, 2), (12, 0, 10), (64, 0, TASKS_MAX as usize)] {
+            let (mut nodes, mut in_flight) = (Nodes::default(), InFlight::default());
+            let stream = nodes.register(target, [1; 16], now);
+            let disks = (0..working + failed).map(|n| DiskVolumeReport { failed: n >= working, ..Default::default() });
+            nodes.record_heartbeat(target, stream, now).unwrap().volumes = disks.collect();
+            in_flight.refresh(&nodes, &ReplicaMap::default(), now);
+            while in_flight.inbound_slots(target) > 0 {
+                let id = ContainerId::new(in_flight.task_count() as u64 + 1).unwrap();
+                let op = PendingOp::Replicate { from: None, shard: Some(0), bytes: 5 << 30, partial: false };
+                in_flight.add(id, target, op, now);
+            }
+            assert_eq!(in_flight.task_count(), expected, "{working} working disks");
         }
     }
 
@@ -321,11 +349,8 @@ mod tests {
         );
         in_flight.refresh(&nodes, &replicas, at(1));
         assert_eq!((unscheduled(&in_flight), in_flight.task_count()), (vec![2], 1));
-        assert!(
-            in_flight.inbound_load(target).is_full()
-                && in_flight.outbound_load(source).is_full()
-                && !in_flight.inbound_load(source).is_full()
-        );
+        assert_eq!([in_flight.inbound_slots(target), in_flight.outbound_slots(source)], [0, 0]);
+        assert_eq!(in_flight.inbound_slots(source), TASKS_MAX as usize);
 
         // A task stays pending while the datanode reports working on it. If it then yields no replica, it is retried
         // with a backoff.

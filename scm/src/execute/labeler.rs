@@ -21,10 +21,13 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const LABELS_MAX: usize = 32;
 /// How often, and for how many rounds, [`finalize`] checks whether the datanodes have stored their labels.
 const FINAL_POLL: (Duration, u32) = (Duration::from_millis(50), 20);
+/// How long the origins of all packed containers stay cached after their last use, so that a repair scans them once.
+const ORIGINS_TTL: Duration = Duration::from_secs(600);
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let mut labeler = Labeler { scm, cursors: BTreeMap::new(), origins: HashMap::new() };
+    let mut labeler =
+        Labeler { scm, cursors: BTreeMap::new(), origins: HashMap::new(), origins_used_at: Duration::ZERO };
     let work = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -78,14 +81,18 @@ struct Labeler {
     scm: Arc<Scm>,
     /// For each datanode, the container after which the next batch starts.
     cursors: BTreeMap<DatanodeId, u64>,
-    /// The original container of each packed one. It takes a scan to build, and is kept while replicas lack labels.
+    /// The original container of each packed one. It takes a scan to build, and is kept for [`ORIGINS_TTL`].
     origins: HashMap<ContainerId, ContainerId>,
+    /// The boot time at which `origins` was last needed.
+    origins_used_at: Duration,
 }
 
 impl Labeler {
     async fn tick(&mut self) -> Result<()> {
+        if self.scm.env.clock.boot().saturating_sub(self.origins_used_at) >= ORIGINS_TTL {
+            self.origins = HashMap::new();
+        }
         let Some(leading) = self.scm.leadership.current() else { return Ok(()) };
-        let mut is_idle = true;
         for (node, _) in self.scm.queues.nodes() {
             let after = self.cursors.remove(&node).unwrap_or(0);
             let ids: Vec<ContainerId> =
@@ -95,16 +102,12 @@ impl Labeler {
             for id in ids {
                 let record = container::get(&*self.scm.log.store(), id).map_err(storage_error)?;
                 if let Some(record) = record.filter(|record| record.state < ContainerState::Deleting) {
-                    is_idle = false;
                     labels.extend(self.due_label(node, &record).await?);
                 }
             }
             if !labels.is_empty() {
                 send(&self.scm, leading, node, labels);
             }
-        }
-        if is_idle {
-            self.origins = HashMap::new();
         }
         Ok(())
     }
@@ -114,15 +117,24 @@ impl Labeler {
         if !matches!(record.replication.redundancy, Redundancy::EcPacked(_)) {
             return Ok(Some(label_of(record)));
         }
-        if !self.origins.contains_key(&record.id) {
-            self.load_origins().await?;
-        }
-        let Some(origin) = self.origins.get(&record.id).copied() else { return Ok(None) };
+        let Some(origin) = self.origin(record.id).await? else { return Ok(None) };
         let packing = packing::get(&*self.scm.log.store(), origin).map_err(storage_error)?;
         let incomplete = packing.is_none_or(|packing| packing.packed != Some(record.id));
         let seen = self.scm.observed.lock();
         let is_missing = seen.replicas.get(record.id).any(|(on, it)| on == node && it.label() == LabelState::Missing);
         Ok((is_missing || !incomplete).then(|| ReplicaLabel { origin: origin.get(), incomplete, ..label_of(record) }))
+    }
+
+    /// Returns the original container of a packed one. Scans all packings only for a replica that repair created.
+    async fn origin(&mut self, packed: ContainerId) -> Result<Option<ContainerId>> {
+        if let Some(origin) = self.scm.packing_origins.lock().get(&packed).copied() {
+            return Ok(Some(origin));
+        }
+        self.origins_used_at = self.scm.env.clock.boot();
+        if !self.origins.contains_key(&packed) {
+            self.load_origins().await?;
+        }
+        Ok(self.origins.get(&packed).copied())
     }
 
     async fn load_origins(&mut self) -> Result<()> {

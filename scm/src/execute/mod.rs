@@ -10,11 +10,14 @@ pub mod health_check;
 mod in_flight;
 pub mod labeler;
 pub mod packer;
+#[cfg(test)]
+mod packer_test;
 mod pending_deletes;
 pub mod queue;
 pub mod reconcile;
 pub mod refill;
 pub mod relocation;
+mod repack_queue;
 mod repair_queue;
 pub mod replicator;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! take several times their size until their container has been idle long enough to be packed.
 //!
 //! ```text
-//!  source is CLOSED and idle, or packed with a third of its blocks deleted
+//!  source is CLOSED and idle, or packed and due for repacking (`repack_queue`)
 //!    ─▶ open a target container ─▶ a datanode writes the blocks to it ─▶ close the target
 //!    ─▶ switch reads to the target ─▶ delete the source
 //! ```
@@ -31,8 +31,10 @@ use crate::core::packing::Step;
 use crate::execute::labeler;
 use crate::execute::pending_deletes::Sweep;
 use crate::execute::reconcile::observed_replicas;
+use crate::execute::repack_queue::{RepackQueue, read_packed};
 use crate::executor::address;
 use crate::leadership::LeaderTerm;
+use crate::observe::nodes::ObservedNode;
 use crate::observe::replica_map::ReportedReplica;
 use crate::plan::compare::Comparison;
 use crate::plan::container_close::elapsed_ms;
@@ -45,10 +47,11 @@ use crate::tables::packing::{self, Packing};
 
 /// Interval between iterations of the packer.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// LIMIT: maximum number of packed containers whose share of deleted blocks is checked in one iteration.
-const CHECKS_MAX: usize = 1000;
-/// LIMIT: concurrent packings are limited to one for every two datanodes, or to `PACKINGS_MIN` if that is more.
+/// LIMIT: maximum number of unpacked containers that are read in one iteration.
+const PAGE_MAX: usize = 1000;
+/// LIMIT: concurrent packings are limited to the highest of these three bounds.
 const DATANODES_PER_PACKING: usize = 2;
+const DISKS_PER_PACKING: usize = 8;
 const PACKINGS_MIN: usize = 4;
 /// If no datanode reports working on a packing after this time, the command is considered lost.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,12 +60,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const RANGES_MAX: usize = 1 << 20;
 /// Minimum bytes in a container to pack. For less data, the overhead of up to nine shard replicas exceeds the savings.
 const USED_MIN: u64 = 1 << 20;
-/// A container is repacked when at least one in this many of its blocks has been deleted.
-const SPARSE_DIVISOR: u64 = 3;
 
 /// Runs until shutdown.
 pub(crate) async fn run(scm: Arc<Scm>, shutdown: CancellationToken) {
-    let mut packer = Packer { scm, term: 0, active: BTreeMap::new(), sweep: None, sparse_cursor: None };
+    let mut packer = Packer::new(scm);
     let work = async {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -86,77 +87,137 @@ struct ActivePacking {
     since: Duration,
     /// The token of the source's replicas when the packing began; `None` if another leader began it.
     source_token: Option<u32>,
+    /// Whether the source is a packed container.
+    is_repacking: bool,
 }
 
-struct Packer {
+pub(super) struct Packer {
     scm: Arc<Scm>,
-    /// The term for which `active` is valid.
+    /// The term for which the other fields are valid.
     term: u64,
     /// Packings in progress, by the ID of the original container.
     active: BTreeMap<ContainerId, ActivePacking>,
-    /// The running search for pending deletes in the containers that are due for their first packing.
+    /// The containers of the current page that are due for their first packing.
+    due: Vec<ContainerId>,
+    /// The last container of that page, unless it was the last page.
+    page_end: Option<Container>,
+    /// The running search for pending deletes in `due`.
     sweep: Option<Sweep>,
-    /// The check for sparse packed containers continues after this container.
-    sparse_cursor: Option<ContainerId>,
+    repacks: RepackQueue,
+}
+
+/// Returns how many packings may run at once.
+pub(super) fn concurrency_max(datanodes: usize, disks: usize) -> usize {
+    PACKINGS_MIN.max(datanodes / DATANODES_PER_PACKING).max(disks / DISKS_PER_PACKING)
 }
 
 impl Packer {
-    async fn tick(&mut self) -> Result<()> {
-        let Some(leading) = self.scm.leadership.current() else { return Ok(()) };
-        if self.scm.observed.lock().safe_mode.is_on() || !self.scm.repair_settings().await?.repair_enabled {
+    pub(super) fn new(scm: Arc<Scm>) -> Self {
+        let (active, due, page_end, sweep, repacks) = Default::default();
+        Self { scm, term: 0, active, due, page_end, sweep, repacks }
+    }
+
+    pub(super) async fn tick(&mut self) -> Result<()> {
+        let Some(leading) = self.scm.leadership.current() else {
+            self.scm.metrics.repack_lag.set(0.0);
+            return Ok(());
+        };
+        if self.scm.observed.lock().safe_mode.is_on() {
             return Ok(());
         }
+        let is_enabled = self.scm.repair_settings().await?.repair_enabled;
         if leading.term != self.term {
-            // This is the only scan of all packings in a term, because this leader begins every later packing itself.
-            let all = packing::all(&*self.scm.log.store()).map_err(storage_error)?;
-            let active = all.iter().filter(|packing| packing.next.is_some());
-            let since = self.scm.env.clock.boot();
-            self.active =
-                active.map(|packing| (packing.container, ActivePacking { since, source_token: None })).collect();
-            (self.term, self.sweep) = (leading.term, None);
+            self.begin_term(leading).await?;
         }
+        if is_enabled {
+            self.advance_active(leading).await?;
+        }
+        let now_ms = self.scm.now_ms();
+        self.scm.wakeups.take_for_packer().into_iter().for_each(|id| self.repacks.mark_changed(id, now_ms));
+        let emptied = self.repacks.check_due(&self.scm, now_ms)?;
+        self.scm.metrics.repack_lag.set(Duration::from_millis(self.repacks.lag_ms(now_ms)));
+        if !is_enabled {
+            return Ok(());
+        }
+        for containers in emptied.chunks(PAGE_MAX) {
+            self.scm.log.propose(None, Command::DeleteEmptied { containers: containers.to_vec() }).await?;
+        }
+        // Repackings have priority for half of the slots, so that neither kind of packing starves the other.
+        let limit = self.concurrency_max()?;
+        let repacking = self.active.values().filter(|active| active.is_repacking).count();
+        self.begin_repackings(leading, limit.min(self.active.len() + (limit / 2).saturating_sub(repacking))).await?;
+        self.begin_first_packings(leading, limit).await?;
+        self.begin_repackings(leading, limit).await
+    }
+
+    /// Finds the packings that are in progress or have deleted blocks. This is the only scan of all packings in a term,
+    /// because this leader makes every later change itself.
+    async fn begin_term(&mut self, leading: LeaderTerm) -> Result<()> {
+        let store = self.scm.log.store();
+        let scan = tokio::task::spawn_blocking(move || packing::all(&*store)).await;
+        let all = scan.map_err(|error| Error::internal(format!("the scan of packings was interrupted: {error}")))?;
+        let all = all.map_err(storage_error)?;
+        *self = Self { term: leading.term, ..Self::new(self.scm.clone()) };
+        self.scm.packing_origins.lock().clear();
+        let (since, now_ms) = (self.scm.env.clock.boot(), self.scm.now_ms());
+        for packing in all {
+            if packing.next.is_some() {
+                let is_repacking = packing.packed.is_some();
+                self.active.insert(packing.container, ActivePacking { since, source_token: None, is_repacking });
+            }
+            if packing.deleted > 0 {
+                self.repacks.mark_changed(packing.container, now_ms);
+            }
+        }
+        Ok(())
+    }
+
+    async fn advance_active(&mut self, leading: LeaderTerm) -> Result<()> {
         for (id, active) in self.active.clone() {
             let packing = packing::get(&*self.scm.log.store(), id).map_err(storage_error)?;
             let Some((packing, target)) = packing.and_then(|packing| Some((packing, packing.next?))) else {
-                self.active.remove(&id);
+                self.end(id);
                 continue;
             };
-            if let Some(step) = self.next_step(leading, &packing, target, active)? {
-                // ORDER: the labels before the switch, because they are the only other record of the new location.
-                if step == Step::Activate {
-                    let is_labeled = labeler::finalize(&self.scm, leading, &self.get(target)?, id).await;
-                    // The source may have gained blocks during that wait.
-                    if !is_labeled || self.next_step(leading, &packing, target, active)? != Some(step) {
-                        continue;
-                    }
+            let Some(step) = self.next_step(leading, &packing, target, active)? else { continue };
+            // ORDER: the labels before the switch, because they are the only other record of the new location.
+            if step == Step::Activate {
+                let is_labeled = labeler::finalize(&self.scm, leading, &self.get(target)?, id).await;
+                // The source may have gained blocks during that wait.
+                if !is_labeled || self.next_step(leading, &packing, target, active)? != Some(step) {
+                    continue;
                 }
-                tracing::info!(container = %id, packed_container = %target, ?step, "advancing the packing of small blocks");
-                self.scm.log.propose(None, Command::AdvancePacking { container: id, target, step }).await?;
+            }
+            tracing::info!(container = %id, packed_container = %target, ?step, "advancing the packing of small blocks");
+            self.scm.log.propose(None, Command::AdvancePacking { container: id, target, step }).await?;
+            if step == Step::Activate {
+                self.end(id);
             }
         }
-        let concurrency_max = PACKINGS_MIN.max(self.scm.candidates(&[])?.len() / DATANODES_PER_PACKING);
-        let mut free_slots = concurrency_max.saturating_sub(self.active.len());
-        if free_slots > 0 {
-            let waiting =
-                container::in_phase(&*self.scm.log.store(), Phase::AwaitingPacking, None).map_err(storage_error)?;
-            let is_due =
-                |container: &Container| !self.active.contains_key(&container.id) && self.is_ready_to_pack(container);
-            let due = waiting.into_iter().filter(is_due).collect();
-            free_slots -= self.begin_new(leading, due, free_slots).await?;
-        }
-        let page = packing::page(&*self.scm.log.store(), self.sparse_cursor, CHECKS_MAX).map_err(storage_error)?;
-        self.sparse_cursor = page.last().filter(|_| page.len() == CHECKS_MAX).map(|packing| packing.container);
-        for packing in page {
-            let Some(packed) = packing.packed.filter(|_| packing.next.is_none()) else { continue };
-            match self.sparseness(&packing, packed)? {
-                Sparseness::Empty => {
-                    let containers = vec![packing.container];
-                    self.scm.log.propose(None, Command::DeleteEmptied { containers }).await?;
-                }
-                Sparseness::Sparse(container, packed) if free_slots > 0 => {
-                    free_slots -= usize::from(self.begin(leading, &container, Some(*packed), 0).await?);
-                }
-                Sparseness::Sparse(..) | Sparseness::Dense => {}
+        Ok(())
+    }
+
+    /// Frees the slot of a packing that is no longer in progress.
+    fn end(&mut self, id: ContainerId) {
+        self.active.remove(&id);
+        self.scm.packing_origins.lock().retain(|_, origin| *origin != id);
+        self.repacks.mark_changed(id, self.scm.now_ms());
+    }
+
+    fn concurrency_max(&self) -> Result<usize> {
+        let mut nodes = self.scm.candidates(&[])?;
+        nodes.retain(|node| node.healthy);
+        let seen = self.scm.observed.lock();
+        let disks = nodes.iter().filter_map(|node| seen.nodes.get(node.id)).map(ObservedNode::working_disks).sum();
+        Ok(concurrency_max(nodes.len(), disks))
+    }
+
+    /// Begins repackings until `limit` packings are in progress.
+    async fn begin_repackings(&mut self, leading: LeaderTerm, limit: usize) -> Result<()> {
+        for _ in self.active.len()..limit {
+            let Some(id) = self.repacks.take_ready(self.scm.now_ms()) else { break };
+            if let Some((_, packed)) = read_packed(&self.scm, id)?.filter(|_| !self.active.contains_key(&id)) {
+                self.begin(leading, &self.get(id)?, Some(packed), 0).await?;
             }
         }
         Ok(())
@@ -168,7 +229,7 @@ impl Packer {
         let replicas = observed_replicas(&self.scm.observed.lock(), container.id, &BTreeSet::new());
         let comparison = Comparison { container, replicas: &replicas };
         let are_identical = !comparison.members_differ() && comparison.uncovered().next().is_none();
-        let is_complete = self.is_complete(container) && !marks::review(comparison, false).rolled_back;
+        let is_complete = is_complete(&self.scm, container) && !marks::review(comparison, false).rolled_back;
         (are_identical && is_complete).then(|| comparison.token())
     }
 
@@ -183,26 +244,36 @@ impl Packer {
         Ok(self.source_token(&source).map(|_| Step::Activate))
     }
 
-    /// Begins packing up to `limit` of the `due` containers, skipping any with pending deletes. Returns the number of
-    /// packings that began.
-    async fn begin_new(&mut self, leading: LeaderTerm, due: Vec<Container>, limit: usize) -> Result<usize> {
-        if due.is_empty() {
-            self.sweep = None;
-            return Ok(0);
+    /// Begins first packings until `limit` packings are in progress. A container that has pending deletes, or cannot be
+    /// packed now, is tried again when its page is next read.
+    async fn begin_first_packings(&mut self, leading: LeaderTerm, limit: usize) -> Result<()> {
+        if self.active.len() >= limit {
+            return Ok(());
         }
-        let new_sweep = || Sweep::new(due.iter().map(|container| container.id).collect());
-        let sweep = self.sweep.get_or_insert_with(new_sweep);
+        if self.due.is_empty() {
+            let store = self.scm.log.store();
+            let page = container::page_in_phase(&*store, Phase::AwaitingPacking, self.page_end.as_ref(), PAGE_MAX);
+            let page = page.map_err(storage_error)?;
+            self.page_end = page.get(PAGE_MAX - 1).cloned();
+            self.due = page.iter().rev().filter(|it| self.is_ready_to_pack(it)).map(|it| it.id).collect();
+        }
+        if self.due.is_empty() {
+            return Ok(());
+        }
+        let sweep = self.sweep.get_or_insert_with(|| Sweep::new(self.due.iter().copied().collect()));
         if !sweep.advance(&self.scm).await? {
-            return Ok(0);
+            return Ok(());
         }
-        let Some(Sweep { clean, through }) = self.sweep.take() else { return Ok(0) };
-        let mut started = 0;
-        for container in due.iter().filter(|container| clean.contains(&container.id)) {
-            if started < limit {
-                started += usize::from(self.begin(leading, container, None, through).await?);
+        let Some(Sweep { clean, through }) = self.sweep.take() else { return Ok(()) };
+        while self.active.len() < limit
+            && let Some(id) = self.due.pop()
+        {
+            let container = self.get(id)?;
+            if clean.contains(&id) && self.is_ready_to_pack(&container) {
+                self.begin(leading, &container, None, through).await?;
             }
         }
-        Ok(started)
+        Ok(())
     }
 
     fn get(&self, id: ContainerId) -> Result<Container> {
@@ -237,27 +308,10 @@ impl Packer {
             ContainerState::Open if is_writing || now.saturating_sub(active.since) < START_TIMEOUT => None,
             ContainerState::Closing if packing.is_written => None,
             // Wait for the replication manager to rebuild the shards that were lost in the meantime.
-            ContainerState::Closed if packing.is_written && !self.is_complete(&container) => None,
+            ContainerState::Closed if packing.is_written && !is_complete(&self.scm, &container) => None,
             ContainerState::Closed if packing.is_written => self.plan_activation(packing, active)?,
             _ => Some(Step::Abort),
         })
-    }
-
-    /// Returns whether every member has a closed replica, and each packed shard has the blocks that the mark records.
-    fn is_complete(&self, container: &Container) -> bool {
-        let seen = self.scm.observed.lock();
-        let has_shards = container.replication.scheme().is_some();
-        let has_replica = |(node, index): (&DatanodeId, u32)| {
-            let mut replicas = seen.replicas.get(container.id);
-            let is_expected_shard = |replica: &ReportedReplica| {
-                let blocks = marks::shard_blocks(container, index).map(u64::from);
-                !has_shards || replica.position() == index && blocks == Some(replica.blocks())
-            };
-            replicas.any(|(holder, replica)| {
-                holder == *node && replica.state() == ReplicaState::Closed && is_expected_shard(replica)
-            })
-        };
-        container.members.iter().zip(1..).all(has_replica)
     }
 
     fn is_ready_to_pack(&self, container: &Container) -> bool {
@@ -269,31 +323,11 @@ impl Packer {
             let first = replicas.first().filter(|first| first.used >= USED_MIN);
             first.is_some_and(|first| replicas.iter().all(|replica| replica.digest() == first.digest()))
         };
-        is_idle && self.is_complete(container) && are_identical()
+        let is_waiting = container.state == ContainerState::Closed && !self.active.contains_key(&container.id);
+        is_waiting && is_idle && is_complete(&self.scm, container) && are_identical()
     }
 
-    /// Returns how much of a packed container's data has been deleted.
-    fn sparseness(&self, packing: &Packing, packed: ContainerId) -> Result<Sparseness> {
-        let packed = self.get(packed)?;
-        if packed.state != ContainerState::Closed || !self.is_complete(&packed) {
-            return Ok(Sparseness::Dense);
-        }
-        let data_shards = packed.replication.readable_from() as u32;
-        let seen = self.scm.observed.lock();
-        let columns =
-            seen.replicas.get(packed.id).filter(|(_, replica)| (1..=data_shards).contains(&replica.position()));
-        let stored: u64 = columns.map(|(_, replica)| replica.blocks()).sum();
-        drop(seen);
-        Ok(match u64::from(packing.deleted) {
-            _ if stored == 0 => Sparseness::Empty,
-            deleted if deleted * SPARSE_DIVISOR >= stored => {
-                Sparseness::Sparse(Box::new(self.get(packing.container)?), Box::new(packed))
-            }
-            _ => Sparseness::Dense,
-        })
-    }
-
-    /// Opens a target container and tells a datanode to write the small blocks of `container` to it. Returns false if
+    /// Opens a target container and tells a datanode to write the small blocks of `container` to it. Does nothing if
     /// the packing cannot begin now.
     ///
     /// When repacking, the blocks are read from `packed`. Otherwise the caller has verified that no delete up to
@@ -304,14 +338,14 @@ impl Packer {
         container: &Container,
         packed: Option<Container>,
         clean_through: u64,
-    ) -> Result<bool> {
+    ) -> Result<()> {
         let from = packed.as_ref().unwrap_or(container);
         let (Redundancy::EcSmall(scheme) | Redundancy::EcPacked(scheme)) = from.replication.redundancy else {
-            return Ok(false);
+            return Ok(());
         };
         let replication = Replication { redundancy: Redundancy::EcPacked(scheme), ..from.replication };
-        let Some(source_token) = self.source_token(from) else { return Ok(false) };
-        let Ok(usable) = self.scm.usable_datanodes(replication, &[])? else { return Ok(false) };
+        let Some(source_token) = self.source_token(from) else { return Ok(()) };
+        let Ok(usable) = self.scm.usable_datanodes(replication, &[])? else { return Ok(()) };
         let members = choose_members(replication, &usable, &mut |n| self.scm.env.rng.below(n));
         // The writer is a member of the source, because it has the blocks or most of them. A random choice lets a retry
         // use another member.
@@ -319,7 +353,7 @@ impl Packer {
             from.members.iter().copied().filter(|node| usable.iter().any(|usable| usable.id == *node)).collect();
         let writer = self.scm.env.rng.below(holders.len().max(1) as u64) as usize;
         let Some(writer) = holders.get(writer).copied().filter(|_| members.len() == replication.replicas()) else {
-            return Ok(false);
+            return Ok(());
         };
         let (mut excluded, mut last_transaction) =
             packing::deleted_ranges(&*self.scm.log.store(), container.id).map_err(storage_error)?;
@@ -334,16 +368,23 @@ impl Packer {
             clean_through,
         };
         // ORDER: insert before proposing the command, because its outcome may remain unknown.
-        self.active
-            .insert(container.id, ActivePacking { since: self.scm.env.clock.boot(), source_token: Some(source_token) });
+        self.active.insert(
+            container.id,
+            ActivePacking {
+                since: self.scm.env.clock.boot(),
+                source_token: Some(source_token),
+                is_repacking: packed.is_some(),
+            },
+        );
         let target = match self.scm.log.propose(None, begin).await {
             Ok(reply) => decode_opened_container(reply)?,
             // The container's latest deletes are still in flight.
-            Err(error) if error.code == ErrorCode::Unavailable => return Ok(false),
+            Err(error) if error.code == ErrorCode::Unavailable => return Ok(()),
             Err(error) => return Err(error),
         };
         let id = ContainerId::new(target.id)
             .ok_or_else(|| Error::internal("the reply to BeginPacking has no container ID"))?;
+        self.scm.packing_origins.lock().insert(id, container.id);
         let sources = match packed.is_some() {
             true => self.addresses(&from.members[..scheme.code().data()])?,
             false => self.addresses(&[writer])?,
@@ -364,7 +405,7 @@ impl Packer {
             container = %container.id, source = %from.id, packed_container = %id, datanode = %writer,
             address = %self.scm.datanode_address(writer), is_sent, "packing small blocks"
         );
-        Ok(true)
+        Ok(())
     }
 
     fn addresses(&self, nodes: &[DatanodeId]) -> Result<Vec<NodeAddress>> {
@@ -377,12 +418,21 @@ impl Packer {
     }
 }
 
-/// How much of a packed container's data has been deleted.
-enum Sparseness {
-    Dense,
-    /// Worth repacking. Contains the original container and the packed container.
-    Sparse(Box<Container>, Box<Container>),
-    Empty,
+/// Returns whether every member has a closed replica, and each packed shard has the blocks that the mark records.
+pub(super) fn is_complete(scm: &Scm, container: &Container) -> bool {
+    let seen = scm.observed.lock();
+    let has_shards = container.replication.scheme().is_some();
+    let has_replica = |(node, index): (&DatanodeId, u32)| {
+        let mut replicas = seen.replicas.get(container.id);
+        let is_expected_shard = |replica: &ReportedReplica| {
+            let blocks = marks::shard_blocks(container, index).map(u64::from);
+            !has_shards || replica.position() == index && blocks == Some(replica.blocks())
+        };
+        replicas.any(|(holder, replica)| {
+            holder == *node && replica.state() == ReplicaState::Closed && is_expected_shard(replica)
+        })
+    };
+    container.members.iter().zip(1..).all(has_replica)
 }
 
 fn decode_opened_container(reply: Bytes) -> Result<ContainerInfo> {

@@ -11,6 +11,8 @@
 //! If an admin has stopped the replication manager, it still checks and counts containers, closes containers on
 //! datanodes that are leaving service, and releases the datanodes that no container needs.
 //!
+//! The replicas of an offline rack are replaced only after a longer wait ([`crate::plan::rack_outage`]).
+//!
 //! The number of tasks in flight is limited per datanode ([`super::in_flight`]). Datanodes limit their own bandwidth.
 
 use std::cmp::Reverse;
@@ -39,6 +41,7 @@ use crate::executor::address;
 use crate::leadership::LeaderTerm;
 use crate::plan::availability::Cause;
 use crate::plan::placement::Candidate;
+use crate::plan::rack_outage::{RackMember, RackOutages};
 use crate::plan::replication::{ContainerHealth, Holder, MissingReplica, ReplicaStatus};
 use crate::plan::spread::{FailureDomain, count_colocated};
 use crate::scm::{RepairSettings, Scm, storage_error};
@@ -97,6 +100,7 @@ pub(super) struct Replicator {
     basis: Option<CheckBasis>,
     /// The source of [`HealthReport::progress`].
     progress: RepairProgress,
+    rack_outages: RackOutages,
 }
 
 /// When the next iteration is due.
@@ -108,7 +112,7 @@ enum NextTick {
 impl Replicator {
     pub(super) fn new(scm: Arc<Scm>) -> Self {
         let (in_flight, moving, merges, catching_up, repair_queue, peak_blocking, moved) = Default::default();
-        let (basis, progress) = Default::default();
+        let (basis, progress, rack_outages) = Default::default();
         Self {
             scm,
             term: 0,
@@ -121,6 +125,7 @@ impl Replicator {
             moved,
             basis,
             progress,
+            rack_outages,
         }
     }
 
@@ -147,6 +152,7 @@ impl Replicator {
         let settings = self.scm.repair_settings().await?;
         let mut targets = Targets::new(self.scm.candidates(&[])?, &self.in_flight);
         let cluster = ClusterView::new(&self.scm, leading, now, settings, &targets.nodes)?;
+        self.update_rack_outages(now, &cluster)?;
         self.basis =
             Some(CheckBasis { term: leading.term, at: now, stale: cluster.node_states.stale.clone(), reporting });
         let mut batch =
@@ -227,6 +233,7 @@ impl Replicator {
         HealthReport {
             basis: self.basis.clone(),
             progress: self.progress,
+            rack_outages: self.rack_outages.clone(),
             replicating: self.in_flight.task_count(),
             moving: self.moving.clone(),
             peak_blocking: self.peak_blocking.clone(),
@@ -249,6 +256,42 @@ impl Replicator {
         };
         let in_flight = &self.in_flight;
         self.moving.retain(|id, Move { to, .. }| in_flight.is_pending(*id, *to) || has_closed_replica(id, to));
+    }
+
+    /// Determines the datanodes that are offline together with their rack.
+    fn update_rack_outages(&mut self, now: Duration, cluster: &ClusterView) -> Result<()> {
+        let (scm, states) = (&self.scm, &cluster.node_states);
+        let before = self.rack_outages.datanode_count();
+        if states.stale.is_empty() && before == 0 {
+            return Ok(());
+        }
+        // An admin who decommissions or removes a datanode does not expect it back.
+        let (mut nodes, removed) = (node::all(&*scm.log.store()).map_err(storage_error)?, scm.removed_datanodes()?);
+        nodes.retain(|node| !removed.contains(&node.id) && !states.operational_states.contains_key(&node.id));
+        let topology = scm.topology.lock();
+        let members: Vec<RackMember<'_>> = {
+            let seen = scm.observed.lock();
+            let silence = |id| now.saturating_sub(seen.nodes.get(id).map_or(scm.started, |it| it.last_heartbeat));
+            nodes.iter().map(|it| RackMember { id: it.id, rack: topology.rack(it), silence: silence(it.id) }).collect()
+        };
+        self.rack_outages.update(now, &members, scm.health_timeouts(), scm.config.rack_dead_after.duration());
+        let datanodes = self.rack_outages.datanode_count();
+        if datanodes > before {
+            tracing::warn!(datanodes, "a rack is offline; repair waits for it until `scm.rack_dead_after` has passed");
+        }
+        Ok(())
+    }
+
+    /// Returns the replicas to create for a task now.
+    fn due_replicas(&mut self, task: &RepairTask, now: Duration) -> Vec<MissingReplica> {
+        let mut due = self.rack_outages.due(&task.container, &task.missing, task.readable);
+        if self.waits_for_catch_up(task, now) {
+            let shard = task.catching_up.map_or(0, |node| task.container.replica_index(node));
+            if let Some(index) = due.iter().position(|missing| [0, shard].contains(&missing.shard)) {
+                due.remove(index);
+            }
+        }
+        due
     }
 
     pub(super) async fn check(&self, mut cluster: ClusterView, batch: CheckBatch) -> Result<CheckResult> {
@@ -326,12 +369,7 @@ impl Replicator {
             if targets.is_exhausted() || started >= limit {
                 break;
             }
-            let mut needed = task.missing.clone();
-            if self.waits_for_catch_up(task, now) {
-                let shard = task.catching_up.map_or(0, |node| task.container.replica_index(node));
-                let index = needed.iter().position(|missing| [0, shard].contains(&missing.shard));
-                index.into_iter().for_each(|index| _ = needed.remove(index));
-            }
+            let needed = self.due_replicas(task, now);
             for missing in self.in_flight.unscheduled(task.container.id, &needed, now) {
                 let Some(target) = self.choose_target(targets, task, missing) else { break };
                 if !self.send_replicate(leading, now, task, missing, target)? {
@@ -508,7 +546,8 @@ impl Replicator {
                 |holder: &&Holder| holder.node == *node && (!is_shard || [0, shard].contains(&holder.position));
             let priority = rank(task.holders.iter().find(is_this_shard)?, shard)?;
             let (load, uplink) = (self.in_flight.outbound_load(*node), self.in_flight.uplink_load(*node, target));
-            let is_busy = load.is_full() || uplink > self.scm.config.rack_replication_tasks_max;
+            let is_busy =
+                self.in_flight.outbound_slots(*node) == 0 || uplink > self.scm.config.rack_replication_tasks_max;
             Some((priority, is_busy, uplink > 0, load, *node))
         };
         let mut ranked: Vec<_> = others.filter_map(source).collect();

@@ -21,15 +21,14 @@ pub(super) struct Targets {
 
 impl Targets {
     pub fn new(nodes: Vec<Candidate>, in_flight: &InFlight) -> Self {
-        let is_available =
-            |node: &Candidate| node.healthy && !node.suspect && !in_flight.inbound_load(node.id).is_full();
+        let is_available = |node: &Candidate| node.healthy && !node.suspect && in_flight.inbound_slots(node.id) > 0;
         let available = (0..nodes.len()).filter(|index| is_available(&nodes[*index])).collect();
         Self { by_id: nodes.iter().map(|node| node.id).zip(0..).collect(), available, nodes }
     }
 
     /// Returns how many more replication tasks the datanodes can accept, ignoring the limit on bytes.
     pub fn free_slots(&self, in_flight: &InFlight) -> usize {
-        self.available.iter().map(|at| in_flight.inbound_load(self.nodes[*at].id).free_slots()).sum()
+        self.available.iter().map(|at| in_flight.inbound_slots(self.nodes[*at].id)).sum()
     }
 
     pub fn get(&self, node: DatanodeId) -> Option<&Candidate> {
@@ -58,7 +57,7 @@ impl Targets {
 
     /// Marks a datanode as unavailable if the task that it was just sent has brought it to its limit.
     pub fn task_started(&mut self, node: DatanodeId, in_flight: &InFlight) {
-        if in_flight.inbound_load(node).is_full() {
+        if in_flight.inbound_slots(node) == 0 {
             self.available.retain(|at| self.nodes[*at].id != node);
         }
     }

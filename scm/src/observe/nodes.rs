@@ -62,6 +62,11 @@ impl ObservedNode {
         health(now.saturating_sub(self.last_heartbeat), timeouts)
     }
 
+    /// Returns the number of disk volumes that have not failed.
+    pub fn working_disks(&self) -> usize {
+        self.volumes.iter().filter(|volume| !volume.failed).count()
+    }
+
     /// Records a corrupt block. Returns true if this is the first report of the block.
     pub fn record_corrupt_block(&mut self, block: BlockId) -> bool {
         let is_new = !self.corrupt_logged.contains(&block);

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use ozone_common::id::DatanodeId;
 use ozone_proto::scm::v1::ReplicaState;
 
+use super::rack_outage::RackOutages;
 use super::replication::{Holder, MissingReplica, RepairPlan, ReplicaStatus, plan};
 use crate::tables::container::{Container, ContainerState};
 use crate::tables::operational_state::OperationalState;
@@ -38,6 +39,8 @@ pub enum WaitReason {
     Closing,
     /// A datanode that may have a replica has not reported. The wait ends when it reports or becomes DEAD.
     DatanodeUnresponsive,
+    /// The missing replicas are in an offline rack, which may return.
+    RackOffline,
     /// The container is queued for replication.
     Queued,
     /// A replication task is in progress.
@@ -62,6 +65,7 @@ impl WaitReason {
             Self::Counting => "COUNTING",
             Self::Closing => "CLOSING",
             Self::DatanodeUnresponsive => "SILENT_DATANODE",
+            Self::RackOffline => "RACK_OFFLINE",
             Self::Queued => "QUEUED",
             Self::Replicating => "COPYING",
             Self::Merging => "MERGING",
@@ -84,6 +88,7 @@ impl WaitReason {
             Self::Counting => "the replication manager is still checking containers",
             Self::Closing => "waiting for replicas to close",
             Self::DatanodeUnresponsive => "waiting until a datanode that may have a replica reports or becomes DEAD",
+            Self::RackOffline => "waiting for an offline rack to return, at most for `scm.rack_dead_after`",
             Self::Queued => "queued for replication",
             Self::Replicating => "replication is in progress",
             Self::Merging => "replicas differ and are being merged; if this persists, see the datanode logs",
@@ -118,6 +123,8 @@ pub struct WaitContext<'a> {
     pub targets: &'a [(DatanodeId, bool)],
     /// The DEAD datanodes, whose replicas count as lost.
     pub dead: &'a BTreeSet<DatanodeId>,
+    /// The datanodes that are offline together with their rack.
+    pub rack_outages: &'a RackOutages,
 }
 
 /// Returns why a container still needs a member that is leaving service, and the datanodes that the container is
@@ -172,6 +179,9 @@ pub fn wait_reason(
         () if !context.repair_enabled => WaitReason::ManagerStopped,
         () if changed.is_some() || missing.is_empty() => WaitReason::UpdatingMembers,
         () if context.is_replicating => WaitReason::Replicating,
+        () if context.rack_outages.due(container, &missing, sound).is_empty() => {
+            return (WaitReason::RackOffline, context.rack_outages.awaited_members(container).collect());
+        }
         () if context.failures >= FAILURE_THRESHOLD => WaitReason::ReplicationFails,
         () if has_target(true) => WaitReason::Queued,
         () if !unsettled.is_empty() => return (WaitReason::Closing, unsettled),
@@ -233,8 +243,14 @@ mod tests {
         // replica.
         let dead = (2..).map(node).zip(&replicas[1..]).filter(|(_, replica)| **replica == ReplicaStatus::Lost);
         let dead = dead.map(|(node, _)| node).collect();
-        let context =
-            WaitContext { repair_enabled: true, is_replicating: false, failures: 0, targets: &others, dead: &dead };
+        let context = WaitContext {
+            repair_enabled: true,
+            is_replicating: false,
+            failures: 0,
+            targets: &others,
+            dead: &dead,
+            rack_outages: &RackOutages::default(),
+        };
         let (reason, awaited) = wait_reason(&container, &holders, &context);
         for (expected, context) in [
             (WaitReason::ManagerStopped, WaitContext { repair_enabled: false, ..context }),
@@ -299,8 +315,14 @@ mod tests {
         };
         let dead = BTreeSet::new();
         let others = [(node(2), true), (node(3), true)];
-        let context =
-            WaitContext { repair_enabled: true, is_replicating: false, failures: 0, targets: &others, dead: &dead };
+        let context = WaitContext {
+            repair_enabled: true,
+            is_replicating: false,
+            failures: 0,
+            targets: &others,
+            dead: &dead,
+            rack_outages: &RackOutages::default(),
+        };
         for (dropped, expected) in [
             (OPEN, (WaitReason::Closing, vec![node(3)])),
             (ReplicaStatus::Awaited, (WaitReason::Closing, vec![node(3)])),

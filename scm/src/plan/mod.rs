@@ -11,6 +11,7 @@ pub mod container_close;
 pub mod decommission;
 pub mod marks;
 pub mod placement;
+pub mod rack_outage;
 pub mod replication;
 pub mod safemode;
 mod shards;

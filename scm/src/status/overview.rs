@@ -130,14 +130,17 @@ fn allocation_error(scm: &Scm, now: Duration) -> Result<String> {
 
 fn repair_progress(scm: &Scm) -> Result<wire::RepairProgress> {
     let condition = Condition::get(&*scm.log.store(), events::REPAIR).map_err(storage_error)?;
-    let progress = scm.replication_report.lock().progress;
+    let (progress, rack_deadline) = {
+        let report = scm.replication_report.lock();
+        (report.progress, report.rack_outages.first_deadline())
+    };
     Ok(wire::RepairProgress {
         since_ms: condition.filter(|repair| repair.state == events::ON).map_or(0, |repair| repair.since_ms),
         bytes_left: progress.bytes_left,
         containers_at_peak: progress.containers_at_peak,
         bytes_at_peak: progress.bytes_at_peak,
         left_ms: progress.left_ms(),
-        ..Default::default()
+        rack_wait_ms: rack_deadline.map(|deadline| deadline.saturating_sub(scm.env.clock.boot()).as_millis() as u64),
     })
 }
 

@@ -15,7 +15,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use ozone_common::id::{ContainerId, DatanodeId, LOCAL_MAX};
 use ozone_common::replication::{Redundancy, Replication};
-use ozone_kvstore::{Batch, Read, Result, Table};
+use ozone_kvstore::{Batch, Direction, Read, Result, Table};
 use prost::Message;
 
 use super::container_mark::Mark;
@@ -289,7 +289,7 @@ pub fn get_many<'a>(
 /// Returns all containers whose ID is greater than `after`, in ID order.
 pub fn scan(view: &dyn Read, after: u64) -> Result<impl Iterator<Item = Result<Container>> + '_> {
     let key = after.to_be_bytes();
-    let rows = view.scan(CONTAINERS, Bound::Excluded(&key), Bound::Unbounded, ozone_kvstore::Direction::Forward)?;
+    let rows = view.scan(CONTAINERS, Bound::Excluded(&key), Bound::Unbounded, Direction::Forward)?;
     Ok(rows.map(|row| row.and_then(|(key, value)| Container::decode(&key, &value))))
 }
 
@@ -297,8 +297,22 @@ pub fn scan(view: &dyn Read, after: u64) -> Result<impl Iterator<Item = Result<C
 pub fn in_phase(view: &dyn Read, phase: Phase, replication: Option<Replication>) -> Result<Vec<Container>> {
     let mut prefix = vec![phase as u8];
     prefix.extend(replication.map(|replication| replication.number() as u8));
+    indexed_records(view, view.scan_prefix(ACTIVE, &prefix, Bound::Unbounded)?)
+}
+
+/// Returns at most `limit` containers in a phase, in the order of the index. `after` is the last one of the previous
+/// page.
+pub fn page_in_phase(view: &dyn Read, phase: Phase, after: Option<&Container>, limit: usize) -> Result<Vec<Container>> {
+    let start = after.and_then(Container::active_key).unwrap_or_else(|| vec![phase as u8].into());
+    let end = [phase as u8 + 1];
+    let rows = view.scan(ACTIVE, Bound::Excluded(&start[..]), Bound::Excluded(&end[..]), Direction::Forward)?;
+    indexed_records(view, rows.take(limit))
+}
+
+/// Returns the records that rows of the index refer to.
+fn indexed_records(view: &dyn Read, rows: impl Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<Vec<Container>> {
     let mut ids = Vec::new();
-    for row in view.scan_prefix(ACTIVE, &prefix, Bound::Unbounded)? {
+    for row in rows {
         let (key, _) = row?;
         let id = key.get(2..).map(|id| decode_u64(ACTIVE, id)).transpose()?.and_then(ContainerId::new);
         ids.push(id.ok_or_else(|| corrupt(ACTIVE, "the key has no container ID"))?);

@@ -132,6 +132,7 @@ mod tests {
             is_written: true,
             excluded_through: 5,
             deleted: 6,
+            deleted_since_ms: 7,
         };
         assert_eq!(packing.encode(), example("packing value"), "{}", hex(&packing.encode()));
         assert_eq!(Packing::decode(&example("packing key"), &example("packing value")).unwrap(), packing);

@@ -6,6 +6,7 @@ use ozone_common::id::ContainerId;
 use ozone_kvstore::{Batch, Direction, Read, Result, Table};
 use prost::Message;
 
+use super::container::Container;
 use super::deleted_block::{self, Range};
 use super::{corrupt, decode_u64};
 
@@ -30,6 +31,9 @@ pub struct Packing {
     /// Number of blocks deleted since the packing into `next` began, or into `packed` if there is no `next`. Includes
     /// block IDs that were never written.
     pub deleted: u32,
+    /// The earliest time of a delete whose blocks may still be stored, in UTC milliseconds; 0 if there is no such
+    /// delete, or its time is unknown.
+    pub deleted_since_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -44,33 +48,46 @@ struct Stored {
     excluded_through: u64,
     #[prost(uint32, tag = "5")]
     deleted: u32,
+    #[prost(uint64, tag = "6")]
+    deleted_since_ms: u64,
 }
 
 impl Packing {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let raw_id = |id: Option<ContainerId>| id.map_or(0, ContainerId::get);
         let (packed, next) = (raw_id(self.packed), raw_id(self.next));
-        let Self { is_written, excluded_through: without, deleted, .. } = *self;
-        Stored { packed, next, is_written, excluded_through: without, deleted }.encode_to_vec()
+        let Self { is_written, excluded_through: without, deleted, deleted_since_ms, .. } = *self;
+        Stored { packed, next, is_written, excluded_through: without, deleted, deleted_since_ms }.encode_to_vec()
     }
 
     pub(crate) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let container =
             ContainerId::new(decode_u64(PACKINGS, key)?).ok_or_else(|| corrupt(PACKINGS, "invalid container ID"))?;
-        let Stored { packed, next, is_written, excluded_through: without, deleted } =
+        let Stored { packed, next, is_written, excluded_through: without, deleted, deleted_since_ms } =
             Stored::decode(value).map_err(|e| corrupt(PACKINGS, e))?;
         let (packed, next) = (ContainerId::new(packed), ContainerId::new(next));
-        Ok(Self { container, packed, next, is_written, excluded_through: without, deleted })
+        Ok(Self { container, packed, next, is_written, excluded_through: without, deleted, deleted_since_ms })
     }
 
     pub(crate) fn put(&self, batch: &mut Batch) {
         batch.put(PACKINGS, self.container.get().to_be_bytes().to_vec(), self.encode());
     }
 
-    /// Records the blocks that a transaction deleted.
-    pub(crate) fn record_delete(&self, batch: &mut Batch, transaction: u64, ranges: &[Range]) {
+    /// Returns the earliest time of a delete whose blocks `packed` may still store, if there is such a delete.
+    pub(crate) fn oldest_delete_ms(&self, packed: &Container) -> Option<u64> {
+        match self.deleted_since_ms {
+            // Older releases and adoptions do not record the time.
+            0 => (self.deleted > 0).then_some(packed.opened_ms),
+            since_ms => Some(since_ms),
+        }
+    }
+
+    /// Records the blocks that a transaction deleted at `now_ms`.
+    pub(crate) fn record_delete(&self, batch: &mut Batch, transaction: u64, ranges: &[Range], now_ms: u64) {
         put_delete(batch, self.container, transaction, ranges);
-        Self { deleted: self.deleted.saturating_add(count_blocks(ranges)), ..*self }.put(batch);
+        let is_first = self.deleted == 0 && self.deleted_since_ms == 0;
+        let deleted_since_ms = if is_first { now_ms } else { self.deleted_since_ms };
+        Self { deleted: self.deleted.saturating_add(count_blocks(ranges)), deleted_since_ms, ..*self }.put(batch);
     }
 }
 

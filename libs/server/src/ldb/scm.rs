@@ -20,7 +20,7 @@ rows! {
     node::Node { id host data_port http_port version registered_ms }
     deleted_block::Deletion { transaction containers }
     deleted_block::Range { first count }
-    packing::Packing { container packed next is_written excluded_through deleted }
+    packing::Packing { container packed next is_written excluded_through deleted deleted_since_ms }
     switch::Switch { enabled threshold }
     security::Secrets { roots keys }
     security::Root { fingerprint certificate stage since_ms version rotate_ms is_untracked, secret private_key }

@@ -38,6 +38,14 @@ pub(super) const SCM: &[Metric] = &[
         "Containers that changed since their last health check; only on the leader.",
     ),
     gauge("ozone_scm_under_replicated_bytes", "Size of the containers that wait for repair; only on the leader."),
+    gauge(
+        "ozone_scm_datanodes_in_offline_racks",
+        "Datanodes whose replicas are not replaced yet because their rack is offline; only on the leader.",
+    ),
+    gauge(
+        "ozone_scm_repack_lag_seconds",
+        "How long deleted bytes have stayed in a packed container beyond `scm.repack_after`; 0 on followers.",
+    ),
     gauge("ozone_scm_replication_tasks", "Replication tasks in flight; only on the leader."),
     gauge(
         "ozone_scm_drain_remaining_bytes",

@@ -1,0 +1,228 @@
+//! Tests when the packer begins packings, on an SCM without network connections.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ozone_common::env::{Env, ManualClock};
+use ozone_common::id::{ContainerId, DatanodeId};
+use ozone_kvstore::Batch;
+use ozone_proto::scm::v1::{ContainerReplicaReport, NodeReport, ReplicaState};
+
+use super::packer::{Packer, concurrency_max};
+use crate::core::Command;
+use crate::core::packing::Step;
+use crate::log::{ReplicatedLog, Wakeups};
+use crate::log_test::LocalLog;
+use crate::scm::Scm;
+use crate::tables::container::{self, Container, ContainerState};
+use crate::tables::container_mark::Mark;
+use crate::tables::deleted_block::Range;
+use crate::tables::node::Node;
+use crate::tables::packing::{self, Packing};
+use crate::tables::sequence::Sequence;
+use crate::test_support::{config, empty_report, secret};
+
+/// The time at which [`LocalLog`] executes commands, to within a second.
+const START_MS: u64 = 1_000_000;
+const DAY_MS: u64 = 86_400_000;
+/// The blocks in each shard of a packed container, which has three shards with data.
+const SHARD_BLOCKS: u32 = 100;
+/// The packed container of the original container `n` is `PACKED + n`.
+const PACKED: u64 = 100_000;
+
+fn id(n: u64) -> ContainerId {
+    ContainerId::new(n).unwrap()
+}
+
+fn node(n: u32) -> DatanodeId {
+    DatanodeId::from_bytes([n as u8; 16])
+}
+
+fn closed(n: u64, replication: &str) -> Container {
+    let replication: ozone_common::replication::Replication = replication.parse().unwrap();
+    Container {
+        id: id(n),
+        state: ContainerState::Closed,
+        replication,
+        epoch: 1,
+        members: (1..=replication.replicas() as u32).map(node).collect(),
+        reserved_bytes: 5,
+        next_local: 1000,
+        opened_ms: 1,
+        spent_ms: 1,
+        reported: true,
+        large_blocks: false,
+        mark: None,
+    }
+}
+
+/// A leader with five datanodes, and therefore four slots for packings.
+struct Fixture {
+    scm: Arc<Scm>,
+    log: Arc<LocalLog>,
+    packer: Packer,
+    lag_seconds: Arc<AtomicU64>,
+    om_sequence: u64,
+}
+
+impl Fixture {
+    /// The containers `1..=packed` are packed. They are followed by unpacked ones with the given bytes.
+    async fn new(packed: u64, unpacked: &[u64]) -> Self {
+        let wakeups = Arc::new(Wakeups::default());
+        let log = Arc::new(LocalLog::new(wakeups.clone()));
+        let (mut rows, mut stored) = (Batch::new(), Vec::new());
+        for n in 1..=packed {
+            closed(n, "EC-SMALL/rs-3-2-1024k").to_deleting(1).put(&mut rows, None);
+            let mark = Some(Mark { shards: vec![SHARD_BLOCKS; 5], is_final: true, ..Mark::default() });
+            stored.push((Container { mark, ..closed(PACKED + n, "EC-PACKED/rs-3-2-1024k") }, 1 << 20));
+            let (container, packed, next) = (id(n), Some(id(PACKED + n)), None);
+            Packing {
+                container,
+                packed,
+                next,
+                is_written: false,
+                excluded_through: 0,
+                deleted: 0,
+                deleted_since_ms: 0,
+            }
+            .put(&mut rows);
+        }
+        stored.extend((packed + 1..).zip(unpacked).map(|(n, used)| (closed(n, "EC-SMALL/rs-3-2-1024k"), *used)));
+        stored.iter().for_each(|(container, _)| container.put(&mut rows, None));
+        Sequence::Container.set(&mut rows, 2 * PACKED);
+        for n in 1..=5 {
+            let (host, version) = (format!("datanode-{n}"), String::new());
+            Node { id: node(n), host, data_port: 1, http_port: 1, incarnation: [1; 16], version, registered_ms: 0 }
+                .put(&mut rows);
+        }
+        log.store().write(&rows).unwrap();
+        let env = Env { clock: Arc::new(ManualClock::default()), ..Env::system() };
+        let mut scm = Scm::new(config(), secret().cluster, env, log.clone(), wakeups).unwrap();
+        let lag_seconds = Arc::new(AtomicU64::new(0));
+        Arc::get_mut(&mut scm).unwrap().metrics.repack_lag = metrics::Gauge::from_arc(lag_seconds.clone());
+        assert!(crate::leadership::refresh(&scm).await);
+        for n in 1..=5 {
+            let replica = |(container, used): &(Container, u64)| ContainerReplicaReport {
+                container: container.id.get(),
+                state: ReplicaState::Closed as i32,
+                used: *used,
+                blocks: SHARD_BLOCKS.into(),
+                digest: vec![9; 32].into(),
+                place: n,
+                ..Default::default()
+            };
+            let containers =
+                stored.iter().filter(|(container, _)| container.has_member(node(n))).map(replica).collect();
+            let stream = scm.observed.lock().nodes.register(node(n), [1; 16], scm.env.clock.boot());
+            assert!(scm.process_report(node(n), stream, NodeReport { full: true, containers, ..empty_report() }));
+        }
+        scm.observed.lock().safe_mode.force_exit();
+        Self { packer: Packer::new(scm.clone()), scm, log, lag_seconds, om_sequence: 0 }
+    }
+
+    /// Deletes `count` more blocks of an original container.
+    async fn delete(&mut self, n: u64, count: u32) {
+        self.om_sequence += 1;
+        let containers = vec![(id(n), vec![Range { first: self.packing(n).deleted + 1, count }])];
+        self.log.propose(None, Command::QueueDeletes { om_sequence: self.om_sequence, containers }).await.unwrap();
+    }
+
+    fn packing(&self, n: u64) -> Packing {
+        packing::get(&*self.log.store(), id(n)).unwrap().unwrap()
+    }
+
+    /// Runs an iteration `after_ms` after the start. Returns the original containers that are being packed.
+    async fn tick(&mut self, after_ms: u64) -> Vec<u64> {
+        *self.log.now_ms.lock() = Some(START_MS + after_ms);
+        self.packer.tick().await.unwrap();
+        let all = packing::all(&*self.log.store()).unwrap();
+        all.iter().filter(|packing| packing.next.is_some()).map(|packing| packing.container.get()).collect()
+    }
+
+    fn lag_days(&self) -> u64 {
+        (f64::from_bits(self.lag_seconds.load(Ordering::Relaxed)) / 86_400.0).round() as u64
+    }
+}
+
+#[test]
+fn concurrency_follows_the_datanodes_and_their_disks() {
+    assert_eq!([(5, 5), (100, 100), (100, 1200)].map(|(nodes, disks)| concurrency_max(nodes, disks)), [4, 50, 150]);
+}
+
+#[tokio::test]
+async fn one_deleted_block_is_repacked_at_its_deadline_also_by_a_new_leader() {
+    for has_new_leader in [false, true] {
+        let mut fixture = Fixture::new(2, &[]).await;
+        assert!(fixture.tick(0).await.is_empty());
+        fixture.delete(2, 1).await;
+        let first_delete_ms = fixture.packing(2).deleted_since_ms;
+        fixture.delete(2, 1).await;
+        assert_eq!(fixture.packing(2).deleted_since_ms, first_delete_ms, "a later delete does not move the deadline");
+        assert!(fixture.tick(14 * DAY_MS - 1000).await.is_empty());
+        if has_new_leader {
+            fixture.packer = Packer::new(fixture.scm.clone());
+        }
+        assert_eq!(fixture.tick(14 * DAY_MS + 1000).await, [2]);
+    }
+}
+
+#[tokio::test]
+async fn a_sparse_container_is_repacked_at_once_however_many_are_packed() {
+    let mut fixture = Fixture::new(3000, &[]).await;
+    fixture.tick(0).await;
+    fixture.delete(2999, SHARD_BLOCKS - 1).await;
+    fixture.delete(3000, SHARD_BLOCKS).await;
+    assert_eq!(fixture.tick(5000).await, [3000]);
+}
+
+#[tokio::test]
+async fn a_repacking_that_cannot_begin_is_reported_as_overdue() {
+    let mut fixture = Fixture::new(1, &[]).await;
+    fixture.delete(1, 1).await;
+    fixture.scm.observed.lock().replicas.remove_datanode(node(5));
+    for (days, lag_days) in [(13, 0), (16, 2)] {
+        assert!(fixture.tick(days * DAY_MS).await.is_empty());
+        assert_eq!(fixture.lag_days(), lag_days);
+    }
+}
+
+#[tokio::test]
+async fn the_deadline_survives_an_abort_and_ends_with_the_switch() {
+    for (step, deletes_meanwhile) in [(Step::Abort, false), (Step::Activate, false), (Step::Activate, true)] {
+        let mut fixture = Fixture::new(1, &[]).await;
+        fixture.delete(1, 1).await;
+        let first_delete_ms = fixture.packing(1).deleted_since_ms;
+        assert_eq!(fixture.tick(15 * DAY_MS).await, [1]);
+        if deletes_meanwhile {
+            fixture.delete(1, 1).await;
+        }
+        let open = container::get(&*fixture.log.store(), fixture.packing(1).next.unwrap()).unwrap().unwrap();
+        let mut rows = Batch::new();
+        Container { state: ContainerState::Closed, ..open.clone() }.put(&mut rows, Some(&open));
+        Packing { is_written: true, ..fixture.packing(1) }.put(&mut rows);
+        fixture.log.store().write(&rows).unwrap();
+        fixture.log.propose(None, Command::AdvancePacking { container: id(1), target: open.id, step }).await.unwrap();
+        let expected = match step {
+            Step::Abort => Some(first_delete_ms),
+            _ => deletes_meanwhile.then_some(open.opened_ms),
+        };
+        assert_eq!(fixture.packing(1).oldest_delete_ms(&open), expected, "{step:?} {deletes_meanwhile}");
+    }
+}
+
+#[tokio::test]
+async fn first_packings_and_repackings_share_the_slots() {
+    let mut fixture = Fixture::new(5, &[1 << 20; 5]).await;
+    for n in (1..=5).rev() {
+        fixture.delete(n, 1).await;
+    }
+    assert_eq!(fixture.tick(15 * DAY_MS).await, [4, 5, 6, 7], "the oldest deletes come first");
+}
+
+#[tokio::test]
+async fn containers_that_are_too_small_are_read_one_page_per_iteration() {
+    let mut fixture = Fixture::new(0, &[vec![1; 2500], vec![1 << 20]].concat()).await;
+    for expected in [&[][..], &[], &[2501]] {
+        assert_eq!(fixture.tick(DAY_MS).await, expected);
+    }
+}

@@ -1,0 +1,158 @@
+//! Decides which packed containers are repacked or deleted, and in which order.
+//!
+//! A packed container is checked when blocks are deleted from it, and when its oldest delete is `scm.repack_after` old.
+//! A slow review of all packings finds any whose hint was lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ozone_common::Result;
+use ozone_common::id::ContainerId;
+
+use super::packer::is_complete;
+use crate::plan::container_close::elapsed_ms;
+use crate::scm::{Scm, storage_error};
+use crate::tables::container::{self, Container, ContainerState};
+use crate::tables::packing::{self, Packing};
+
+/// LIMIT: maximum number of packed containers that are checked in one iteration.
+const CHECKS_MAX: usize = 5000;
+/// LIMIT: the review advances by this many packings once per [`REVIEW_INTERVAL_MS`].
+const REVIEW_STEP: usize = 1000;
+const REVIEW_INTERVAL_MS: u64 = 60_000;
+/// Delay before a container is checked again that could not be repacked, for example because it lacks a shard.
+const RETRY_MS: u64 = 15_000;
+/// A container is repacked when at least one in this many of its blocks has been deleted.
+const SPARSE_DIVISOR: u64 = 3;
+
+/// Original containers, each with one time, in the order of those times.
+#[derive(Default)]
+struct Timetable {
+    times: BTreeMap<ContainerId, u64>,
+    order: BTreeSet<(u64, ContainerId)>,
+}
+
+impl Timetable {
+    /// Sets a container's time, or removes the container.
+    fn set(&mut self, id: ContainerId, time_ms: Option<u64>) {
+        if let Some(before) = self.times.remove(&id) {
+            self.order.remove(&(before, id));
+        }
+        self.times.extend(time_ms.map(|ms| (id, ms)));
+        self.order.extend(time_ms.map(|ms| (ms, id)));
+    }
+
+    /// Sets a container's time, unless it already has an earlier one.
+    fn set_at_most(&mut self, id: ContainerId, time_ms: u64) {
+        self.set(id, Some(self.times.get(&id).map_or(time_ms, |before| time_ms.min(*before))));
+    }
+
+    /// Returns the first container if its time is at most `time_ms`.
+    fn first_by(&self, time_ms: u64) -> Option<(u64, ContainerId)> {
+        self.order.first().copied().filter(|(first, _)| *first <= time_ms)
+    }
+}
+
+/// The packed containers with deleted blocks, by the ID of their original container. Times are those of the group.
+#[derive(Default)]
+pub(super) struct RepackQueue {
+    /// When each is checked next.
+    checks: Timetable,
+    /// When the repacking of each must begin.
+    deadlines: Timetable,
+    /// Those that wait only for a free slot, with their deadlines.
+    ready: Timetable,
+    /// The review continues after this container.
+    review_cursor: Option<ContainerId>,
+    reviewed_ms: u64,
+}
+
+impl RepackQueue {
+    /// Schedules a check of a container whose packing has changed.
+    pub fn mark_changed(&mut self, id: ContainerId, now_ms: u64) {
+        self.checks.set_at_most(id, now_ms);
+    }
+
+    /// Runs the checks that are due. Returns the containers that have no blocks left.
+    pub fn check_due(&mut self, scm: &Scm, now_ms: u64) -> Result<Vec<ContainerId>> {
+        if now_ms.abs_diff(self.reviewed_ms) >= REVIEW_INTERVAL_MS {
+            let page = packing::page(&*scm.log.store(), self.review_cursor, REVIEW_STEP).map_err(storage_error)?;
+            self.review_cursor = page.get(REVIEW_STEP - 1).map(|packing| packing.container);
+            self.reviewed_ms = now_ms;
+            page.iter().for_each(|packing| self.mark_changed(packing.container, now_ms));
+        }
+        let mut emptied = Vec::new();
+        for _ in 0..CHECKS_MAX {
+            let Some((_, id)) = self.checks.first_by(now_ms) else { break };
+            // ORDER: postpone the check first, so that an error neither loses it nor blocks the others.
+            self.checks.set(id, Some(now_ms + RETRY_MS));
+            if self.check(scm, id, now_ms)? {
+                emptied.push(id);
+            }
+        }
+        Ok(emptied)
+    }
+
+    /// Schedules the next step of a container. Returns true if it has no blocks left.
+    fn check(&mut self, scm: &Scm, id: ContainerId, now_ms: u64) -> Result<bool> {
+        self.ready.set(id, None);
+        let Some((packing, packed)) = read_packed(scm, id)? else {
+            self.checks.set(id, None);
+            self.deadlines.set(id, None);
+            return Ok(false);
+        };
+        let repack_after = scm.config.repack_after.as_millis();
+        // A delete that a wrong clock dated in the future is due at once.
+        let deadline_of =
+            |ms| if elapsed_ms(ms, now_ms) == u64::MAX { now_ms } else { repack_after.saturating_add(ms) };
+        let deadline = packing.oldest_delete_ms(&packed).map(deadline_of);
+        self.deadlines.set(id, deadline);
+        let is_due = deadline.is_some_and(|deadline| deadline <= now_ms);
+        let next_check = match stored_blocks(scm, &packed) {
+            // The packer marks the container as changed when that packing ends.
+            _ if packing.next.is_some() => None,
+            None => deadline.map(|_| now_ms + RETRY_MS),
+            // The retry finds the packing gone, unless the deletion failed.
+            Some(0) => return Ok(true),
+            Some(stored) if is_due || u64::from(packing.deleted) * SPARSE_DIVISOR >= stored => {
+                self.ready.set(id, deadline);
+                None
+            }
+            Some(_) => deadline,
+        };
+        self.checks.set(id, next_check);
+        Ok(false)
+    }
+
+    /// Takes the container with the earliest deadline that is ready. It is checked again later, in case its repacking
+    /// does not begin.
+    pub fn take_ready(&mut self, now_ms: u64) -> Option<ContainerId> {
+        let (_, id) = self.ready.first_by(u64::MAX)?;
+        self.ready.set(id, None);
+        self.checks.set_at_most(id, now_ms + RETRY_MS);
+        Some(id)
+    }
+
+    /// Returns for how long the oldest deadline has passed without a completed repacking, in milliseconds.
+    pub fn lag_ms(&self, now_ms: u64) -> u64 {
+        self.deadlines.first_by(now_ms).map_or(0, |(deadline, _)| now_ms - deadline)
+    }
+}
+
+/// Returns the packing of an original container and the packed container that serves its reads, if there is one.
+pub(super) fn read_packed(scm: &Scm, id: ContainerId) -> Result<Option<(Packing, Container)>> {
+    let store = scm.log.store();
+    let Some(packing) = packing::get(&*store, id).map_err(storage_error)? else { return Ok(None) };
+    let Some(packed) = packing.packed else { return Ok(None) };
+    Ok(container::get(&*store, packed).map_err(storage_error)?.map(|packed| (packing, packed)))
+}
+
+/// Returns the number of blocks in a packed container, or `None` if it is not closed and complete.
+fn stored_blocks(scm: &Scm, packed: &Container) -> Option<u64> {
+    if packed.state != ContainerState::Closed || !is_complete(scm, packed) {
+        return None;
+    }
+    let columns = 1..=packed.replication.readable_from() as u32;
+    let seen = scm.observed.lock();
+    let replicas = seen.replicas.get(packed.id).filter(|(_, replica)| columns.contains(&replica.position()));
+    Some(replicas.map(|(_, replica)| replica.blocks()).sum())
+}
