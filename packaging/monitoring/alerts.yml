@@ -48,6 +48,27 @@ groups:
         annotations:
           summary: Datanode {{ $labels.instance }} has found corrupt blocks.
           runbook_url: docs/operations/troubleshooting.md#a-datanode-finds-corrupt-blocks
+      - alert: OzoneScanBehind
+        expr: ozone_datanode_volume_scan_behind == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Disk volume {{ $labels.path }} on {{ $labels.instance }} is not scanned within its interval.
+          runbook_url: docs/operations/troubleshooting.md#a-disk-is-not-scanned-in-time
+      - alert: OzoneRepackingOverdue
+        expr: max by (cluster) (ozone_scm_repack_lag_seconds) > 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A packed container has kept deleted data for over a day too long.
+          runbook_url: docs/operations/troubleshooting.md#deleted-data-stays-too-long
+      - alert: OzoneCompactionOverdue
+        expr: ozone_datanode_volume_compaction_lag_seconds > 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Disk volume {{ $labels.path }} on {{ $labels.instance }} has kept deleted data for too long.
+          runbook_url: docs/operations/troubleshooting.md#deleted-data-stays-too-long
       - alert: OzoneBackupOverdue
         expr: max by (cluster) (ozone_scm_backup_overdue) == 1
         for: 15m

@@ -95,6 +95,44 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ozone_datanode_volume_scan_behind{cluster="a",instance="h1",path="/d1"}', values: 1x70}
+      - {series: 'ozone_datanode_volume_scan_behind{cluster="a",instance="h1",path="/d2"}', values: 0x70}
+    alert_rule_test:
+      - {alertname: OzoneScanBehind, eval_time: 59m, exp_alerts: []}
+      - alertname: OzoneScanBehind
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: h1, path: /d1}
+            exp_annotations:
+              summary: Disk volume /d1 on h1 is not scanned within its interval.
+              runbook_url: docs/operations/troubleshooting.md#a-disk-is-not-scanned-in-time
+
+  - interval: 1m
+    input_series:
+      - {series: 'ozone_scm_repack_lag_seconds{cluster="a",instance="h1"}', values: 86370+60x20}
+      - {series: 'ozone_scm_repack_lag_seconds{cluster="b",instance="h2"}', values: 3600x20}
+      - series: 'ozone_datanode_volume_compaction_lag_seconds{cluster="a",instance="h1",path="/d1"}'
+        values: 86370+60x20
+    alert_rule_test:
+      - {alertname: OzoneRepackingOverdue, eval_time: 15m, exp_alerts: []}
+      - {alertname: OzoneCompactionOverdue, eval_time: 15m, exp_alerts: []}
+      - alertname: OzoneRepackingOverdue
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: A packed container has kept deleted data for over a day too long.
+              runbook_url: docs/operations/troubleshooting.md#deleted-data-stays-too-long
+      - alertname: OzoneCompactionOverdue
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: h1, path: /d1}
+            exp_annotations:
+              summary: Disk volume /d1 on h1 has kept deleted data for too long.
+              runbook_url: docs/operations/troubleshooting.md#deleted-data-stays-too-long
+
+  - interval: 1m
+    input_series:
       - {series: 'ozone_scm_backup_overdue{cluster="a",instance="h1"}', values: 1x20}
       - {series: 'ozone_scm_backup_overdue{cluster="b",instance="h2"}', values: 0x20}
     alert_rule_test:
