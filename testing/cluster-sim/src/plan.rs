@@ -18,10 +18,13 @@ const EARLY_RECLAIM: [(&str, &str); 5] = [
     ("om.lease_hard_limit", "60s"),
     ("scm.allocated_close_after", "2min"),
 ];
-/// Settings with which repair, packing and scans occur in a run of a minute.
-const EARLY_MAINTENANCE: [(&str, &str); 4] = [
+/// Settings with which repair, packing, compaction and scans occur in a run of a minute.
+const EARLY_MAINTENANCE: [(&str, &str); 7] = [
     ("scm.dead_after", "25s"),
+    ("scm.rack_dead_after", "1min"),
     ("scm.pack_after", "5s"),
+    ("scm.repack_after", "20s"),
+    ("datanode.compact_after", "1min"),
     ("datanode.scan_interval", "1min"),
     ("datanode.metadata_scan_interval", "1min"),
 ];

@@ -6,6 +6,7 @@
 mod clocks;
 mod crashes;
 mod disks;
+mod idle_cost;
 mod lost_state;
 mod membership;
 mod network;
@@ -13,6 +14,7 @@ mod objects;
 mod probe;
 mod security;
 mod steps;
+mod upkeep;
 mod uploads;
 
 use std::time::Duration;
@@ -59,6 +61,10 @@ pub const ALL: &[Scenario] = &[
     scenario!("kill-all", basic, crashes::kill_all),
     scenario!("rename-races", basic, |workload| workload.files.race_share = 0.4, crashes::rename_races),
     scenario!("rack-loss", three_racks, crashes::rack_loss),
+    scenario!("rack-briefly-offline", upkeep::plan_racks, upkeep::rack_briefly_offline),
+    scenario!("rack-stays-offline", upkeep::plan_racks, upkeep::rack_stays_offline),
+    scenario!("rot-in-open-container", upkeep::plan_scans, upkeep::rot_in_open_container),
+    scenario!("deleted-bytes-leave", upkeep::plan_rewrites, upkeep::deleted_bytes_leave),
     scenario!("cluster-power-loss", basic, crashes::cluster_power_loss),
     scenario!("scm-failover-during-repair", early_repair, crashes::scm_failover_during_repair),
     scenario!("shard-loss", seven_datanodes, crashes::shard_loss),
@@ -97,9 +103,16 @@ pub const ALL: &[Scenario] = &[
     scenario!("unauthorized-access", security::plan_unauthorized, security::access_unauthorized),
 ];
 
+/// The scenarios that measure instead of checking. They run only if they are named.
+const BENCHMARKS: &[Scenario] = &[
+    scenario!("idle-10-datanodes", idle_cost::plan::<10>, idle_cost::no_workload, idle_cost::measure),
+    scenario!("idle-30-datanodes", idle_cost::plan::<30>, idle_cost::no_workload, idle_cost::measure),
+    scenario!("idle-100-datanodes", idle_cost::plan::<100>, idle_cost::no_workload, idle_cost::measure),
+];
+
 /// Returns the scenario with this name.
 pub fn find(name: &str) -> Option<&'static Scenario> {
-    ALL.iter().find(|scenario| scenario.name == name)
+    ALL.iter().chain(BENCHMARKS).find(|scenario| scenario.name == name)
 }
 
 /// Lets only even seeds use certificates, because their handshakes are expensive.

@@ -65,7 +65,8 @@ impl Bucket {
         self.0.address.clone()
     }
 
-    async fn put(&self, client: &Client, content: Content) -> Result<()> {
+    /// Writes an object under the name that [`key`] gives it.
+    pub async fn put(&self, client: &Client, content: Content) -> Result<()> {
         let context = call();
         let mut writer = client.writer(&context, &self.0, Some(content.length))?;
         writer.write(content.bytes(0..content.length)).await?;
@@ -81,7 +82,8 @@ impl Bucket {
         client.lookup_key(&call(), request).await
     }
 
-    async fn get(&self, client: &Client, content: Content) -> Result<()> {
+    /// Reads an object, and checks its bytes.
+    pub async fn get(&self, client: &Client, content: Content) -> Result<()> {
         let found = self.lookup(client, key(content)).await?;
         let mut reader = client.reader(&call(), &self.address().unwrap_or_default(), &found, 0..content.length)?;
         let mut offset = 0;
@@ -117,7 +119,8 @@ pub fn call() -> CallContext {
     CallContext::new("scenario", None, TIMEOUT)
 }
 
-fn key(content: Content) -> String {
+/// Returns the name of an object.
+pub fn key(content: Content) -> String {
     format!("key-{}", content.seed)
 }
 
