@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::attempts::Attempts;
-use super::gather::{Gathered, gather};
+use super::gather::{Gathered, gather, gather_all};
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{BlockLease, GrantHold, SizeClass};
@@ -83,7 +83,7 @@ pub(super) async fn open(
             }
         });
         let lag_max = inner.tuning.late_replica.duration();
-        let mut gathered = gather(opening.enumerate().collect(), 1, lag_max, ctx.deadline).await;
+        let mut gathered = gather_all(opening.enumerate().collect(), lag_max, ctx.deadline).await;
         if gathered.failed.is_empty() {
             guard.connections.lock().clear();
             gathered.succeeded.sort_by_key(|(index, _)| *index);

@@ -18,14 +18,37 @@ pub(crate) struct Gathered<T> {
 /// those took: if all replicas are busy, none is faulty. A call that is still pending then, or at `deadline`, counts as
 /// failed.
 ///
-/// If the caller can retry in another container, `needed` is 1, because one success shows that the others are slow. If
-/// the data exists nowhere else, `needed` is the block's minimum number of replicas, so that the writer waits when
-/// several disks stall at once.
+/// `needed` is the block's minimum number of replicas, so that the writer waits when several disks stall at once. A
+/// caller that can retry in another container uses [`gather_all`].
 ///
 /// cancel-safe: dropping the future drops the calls.
 pub(crate) async fn gather<T, F>(
     calls: Vec<(usize, F)>,
     needed: usize,
+    lag_max: Duration,
+    deadline: Instant,
+) -> Gathered<T>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    collect(calls, needed, false, lag_max, deadline).await
+}
+
+/// Like [`gather`], for a caller that retries in another container unless all `calls` succeed.
+///
+/// One success shows that the others are slow. One failure makes it pointless to wait longer than `lag_max` for them.
+/// If nothing has succeeded by then, the pending calls are in neither list, because they may just be busy.
+pub(crate) async fn gather_all<T, F>(calls: Vec<(usize, F)>, lag_max: Duration, deadline: Instant) -> Gathered<T>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    collect(calls, 1, true, lag_max, deadline).await
+}
+
+async fn collect<T, F>(
+    calls: Vec<(usize, F)>,
+    needed: usize,
+    needs_all: bool,
     lag_max: Duration,
     deadline: Instant,
 ) -> Gathered<T>
@@ -45,11 +68,19 @@ where
             Ok(value) => {
                 gathered.succeeded.push((index, value));
                 if gathered.succeeded.len() == needed {
-                    cutoff = cutoff.min(Instant::now() + lag_max.max(started.elapsed()));
+                    cutoff = deadline.min(Instant::now() + lag_max.max(started.elapsed()));
                 }
             }
-            Err(error) => gathered.failed.push((index, error)),
+            Err(error) => {
+                gathered.failed.push((index, error));
+                if needs_all && gathered.succeeded.is_empty() {
+                    cutoff = cutoff.min(Instant::now() + lag_max);
+                }
+            }
         }
+    }
+    if needs_all && gathered.succeeded.is_empty() && !gathered.failed.is_empty() {
+        return gathered;
     }
     let reason = if gathered.succeeded.len() < needed {
         "timed out waiting for the replica"
@@ -72,6 +103,15 @@ mod tests {
         let (calls, deadline) = (calls.into_iter().enumerate().collect(), Instant::now() + Duration::from_secs(30));
         let result = gather(calls, 1, Duration::from_secs(1), deadline).await;
         assert_eq!((result.succeeded.len(), result.failed.len()), (2, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_ends_the_wait_for_a_silent_replica_without_blaming_it() {
+        let refused = async { Err::<(), _>(Error::new(ErrorCode::ContainerNotOpen, "closed")) }.boxed();
+        let (calls, started) = (vec![(0, refused), (1, std::future::pending().boxed())], Instant::now());
+        let result = gather_all(calls, Duration::from_secs(1), started + Duration::from_secs(30)).await;
+        assert_eq!(started.elapsed(), Duration::from_secs(1));
+        assert_eq!(result.failed.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [0]);
     }
 
     #[tokio::test]

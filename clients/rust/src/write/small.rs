@@ -10,7 +10,7 @@ use ozone_rpc::data::ConnectionClass;
 
 use super::attempts::Attempts;
 use super::block_writer::new_request;
-use super::gather::gather;
+use super::gather::gather_all;
 use crate::client::Client;
 use crate::context::CallContext;
 use crate::lease::{GrantHold, SizeClass};
@@ -64,7 +64,8 @@ pub(super) async fn put_with_token(
         let request = new_request(ctx, request::Op::PutSmall(put));
         let calls =
             lease.replicas.iter().map(|target| inner.data.call(target, class, &request, payload.clone(), ctx.deadline));
-        let gathered = gather(calls.enumerate().collect(), 1, inner.tuning.late_replica.duration(), ctx.deadline).await;
+        let gathered =
+            gather_all(calls.enumerate().collect(), inner.tuning.late_replica.duration(), ctx.deadline).await;
         if gathered.failed.is_empty() {
             let block = Block { id: lease.block.get(), epoch: lease.epoch, length: payload.len() as u64, crc32c };
             return Ok((block, lease.hold, lease.token));
