@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode, Result};
-use ozone_consensus::group::{Group, Problems};
+use ozone_consensus::group::{Group, GroupTime, Problems};
 use ozone_consensus::network::administer;
 pub use ozone_consensus::{Call, GroupState};
 use ozone_kvstore::Store;
@@ -34,8 +34,8 @@ pub trait ReplicatedLog: Send + Sync + 'static {
     fn status(&self) -> GroupState;
     /// Returns a receiver that is notified whenever this member's term or leadership changes.
     fn status_changes(&self) -> watch::Receiver<()>;
-    /// Returns the group's time in UTC milliseconds, if the log keeps one.
-    fn now_ms(&self) -> Option<u64> {
+    /// Returns the group's time, if the log keeps one.
+    fn time(&self) -> Option<GroupTime> {
         None
     }
     /// Returns the current problems with the group's members and clocks.
@@ -103,8 +103,8 @@ impl ReplicatedLog for Group<ScmExecutor> {
     fn status_changes(&self) -> watch::Receiver<()> {
         self.state_changes()
     }
-    fn now_ms(&self) -> Option<u64> {
-        Some(self.time().now_ms)
+    fn time(&self) -> Option<GroupTime> {
+        Some(Group::time(self))
     }
     fn problems(&self) -> Problems {
         Group::problems(self)

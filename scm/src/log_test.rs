@@ -70,8 +70,8 @@ impl ReplicatedLog for LocalLog {
     fn store(&self) -> Arc<dyn Store> {
         Arc::new(self.store.clone())
     }
-    fn now_ms(&self) -> Option<u64> {
-        *self.now_ms.lock()
+    fn time(&self) -> Option<ozone_consensus::group::GroupTime> {
+        self.now_ms.lock().map(ozone_consensus::group::GroupTime::at)
     }
     fn report_corruption(&self, reason: &str) {
         panic!("the in-memory store is corrupt: {reason}");

@@ -113,7 +113,14 @@ pub(crate) fn storage_error(error: ozone_kvstore::Error) -> Error {
 impl Scm {
     /// Returns the group's time in UTC milliseconds. Compare stored timestamps with this, not with the machine's clock.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.log.now_ms().unwrap_or_else(|| self.env.clock.now_ms())
+        self.log.time().map_or_else(|| self.env.clock.now_ms(), |time| time.now_ms)
+    }
+
+    /// Returns the time that the other hosts' clocks most likely show, in UTC milliseconds. The members' median clock
+    /// is one of the group's two times, so this host's clock counts only if it lies between them.
+    pub(crate) fn common_clock_ms(&self) -> u64 {
+        let clock_ms = self.env.clock.now_ms();
+        self.log.time().map_or(clock_ms, |time| clock_ms.min(time.now_ms).max(time.expiry_ms))
     }
 
     pub(crate) fn new(

@@ -112,7 +112,7 @@ fn sign(scm: &Scm, subject: &Subject, key: &SigningRequest, lifetime_ms: u64) ->
     let secrets = secrets(scm)?;
     let root = active_root(&secrets)?;
     // Peers check the validity against their clocks, so this is the machine's time and not the group's.
-    let certificate = authority(root)?.issue(subject, key, scm.env.clock.now_ms(), lifetime_ms)?;
+    let certificate = authority(root)?.issue(subject, key, scm.common_clock_ms(), lifetime_ms)?;
     let certificate = issued(&certificate, std::slice::from_ref(root))?;
     Ok(Enrollee { id: subject.id.clone(), role: subject.role.name().to_owned(), certificate })
 }
