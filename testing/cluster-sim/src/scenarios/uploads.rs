@@ -89,6 +89,8 @@ pub async fn complete_races_abort(context: &Context) -> Result<()> {
         let abort = om::AbortUpload { bucket: bucket.address(), key: key.clone(), upload: upload.clone() };
         let parts = vec![om::CompletedPart { part: 1, md5: MD5, checksum: None }];
         let complete = om::CompleteUpload { bucket: bucket.address(), key, upload, parts, ..Default::default() };
+        // The last round's transfer may still be in progress.
+        sleep(Duration::from_millis(100)).await;
         let (_, followers) = members(context, Group::Om).await?;
         let (completed, aborted, transferred) = tokio::join!(
             async {
