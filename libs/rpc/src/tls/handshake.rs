@@ -17,7 +17,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::read_ahead::ReadAhead;
 use super::stream::{Stream, stream_error};
-use super::verify::{PROVIDER, Verifier};
+use super::verify::{CLIENT_PROVIDER, PROVIDER, Verifier};
 use super::{SENT_ROOTS_MAX, State, Tls, Trust};
 use crate::refusals::audit_refusal;
 
@@ -45,7 +45,7 @@ impl Tls {
     pub async fn connect(&self, socket: TcpStream, role: CertificateRole) -> Result<Stream, Error> {
         let state = self.state();
         let verifier = self.verifier(&state, Some(role));
-        let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
+        let builder = ClientConfig::builder_with_provider(CLIENT_PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
         let builder =
             builder.map_err(configuration_error)?.dangerous().with_custom_certificate_verifier(verifier.clone());
         let mut config = match &state.identity {

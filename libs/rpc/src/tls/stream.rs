@@ -95,6 +95,13 @@ impl Stream {
         }
     }
 
+    /// Returns the state of the TLS connection, if there is one.
+    #[cfg(test)]
+    pub(super) fn tls_state(&self) -> Option<&tokio_rustls::rustls::CommonState> {
+        let Kind::Encrypted(stream, _) = &self.0 else { return None };
+        Some(stream.get_ref().1)
+    }
+
     /// Returns the connection's channel binding, or `None` without TLS.
     pub fn binding(&self) -> Option<ChannelBinding> {
         let Kind::Encrypted(stream, _) = &self.0 else { return None };

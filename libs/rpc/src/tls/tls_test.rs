@@ -8,6 +8,7 @@ use ozone_common::telemetry::Protocol;
 use ozone_pki::{Authority, CertificateRole as Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::rustls::{HandshakeKind, NamedGroup};
 
 use super::*;
 
@@ -49,6 +50,16 @@ async fn connect(client: &Tls, server: &Tls) -> (Result<Stream, Error>, Result<S
 fn assert_refused(result: Result<Stream, Error>, cause: &str) {
     let error = result.err().unwrap_or_else(|| panic!("accepted instead of: {cause}"));
     assert!(error.code == ErrorCode::Unauthenticated && error.message.contains(cause), "{cause}: {error}");
+}
+
+#[tokio::test]
+async fn negotiates_x25519_without_a_second_round_trip() {
+    let authority = authority();
+    let (om, datanode) = (node(&authority, Role::Om, "om1"), node(&authority, Role::Datanode, "dn1"));
+    let client = connect(&datanode, &om).await.0.unwrap();
+    let state = client.tls_state().unwrap();
+    assert_eq!(state.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519);
+    assert_eq!(state.handshake_kind(), Some(HandshakeKind::Full));
 }
 
 #[tokio::test]

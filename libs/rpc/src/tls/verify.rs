@@ -12,7 +12,7 @@ use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::crypto::ring::cipher_suite::{
     TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
 };
-use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use tokio_rustls::rustls::crypto::ring::kx_group::X25519;
 use tokio_rustls::rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -24,13 +24,16 @@ use tokio_rustls::rustls::{
 
 use super::Trust;
 
-/// The cryptography of all connections. AES-128 comes first because it costs the least CPU per byte. X25519 is as strong
-/// as that cipher and the certificates, and the default of P-384 would take most of a handshake's CPU time.
+/// The cryptography of all connections. AES-128 comes first because it costs the least CPU per byte.
 pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
-    let kx_groups = vec![X25519, SECP256R1, SECP384R1];
-    Arc::new(CryptoProvider { cipher_suites, kx_groups, ..CryptoProvider::clone(&crate::https::crypto_provider()) })
+    Arc::new(CryptoProvider { cipher_suites, ..CryptoProvider::clone(&crate::https::crypto_provider()) })
 });
+
+/// The cryptography that a client offers. X25519 is as strong as AES-128 and the certificates. A server would choose
+/// P-384 if that were offered too, in any order, and P-384 takes most of a handshake's CPU time.
+pub(super) static CLIENT_PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(CryptoProvider { kx_groups: vec![X25519], ..CryptoProvider::clone(&PROVIDER) }));
 
 /// Verifies the peer of one connection.
 pub(super) struct Verifier {
