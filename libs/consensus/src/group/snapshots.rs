@@ -11,10 +11,12 @@
 //!  snapshots/from-…/     a snapshot that is being fetched from that member
 //!  snapshots/fetched/    a fetched snapshot that is waiting to be installed
 //!  snapshots/export-…/   a checkpoint that a backup is copying
+//!  snapshots/removed-…/  a snapshot that is being deleted
 //! ```
-//! Numbered snapshots and `fetched` are complete, because they are synced before they are renamed. A local snapshot may
-//! contain effects of entries after the position in its META, because the store keeps changing while the snapshot is
-//! written. The position row inside the snapshot is exact, and so is the META of a fetched snapshot.
+//! The latest numbered snapshot and `fetched` are complete, because they get their names after they are synced, and
+//! lose them before they are deleted. A local snapshot may contain effects of entries after the position in its META,
+//! because the store keeps changing while the snapshot is written. The position row inside the snapshot is exact, and
+//! so is the META of a fetched snapshot.
 //!
 //! Installing a snapshot takes one durable step: resetting the log to start after the snapshot's position. A restart
 //! before that step uses the old state and discards the fetched snapshot. A restart after it adopts the snapshot and
@@ -40,6 +42,7 @@ const NEW: &str = "new";
 const FETCHED: &str = "fetched";
 const FROM: &str = "from-";
 const EXPORT: &str = "export-";
+const REMOVED: &str = "removed-";
 const STORE: &str = "store";
 /// The marker file that records that this member has had a log.
 pub(super) const BEGUN: &str = "BEGUN";
@@ -159,7 +162,7 @@ impl GroupDirs {
             self.remove(&path)?;
         }
         let names = self.disk.list(&snapshots).map_err(self.disk_error("list", &snapshots))?;
-        for name in names.iter().filter(|name| name.starts_with(EXPORT)) {
+        for name in names.iter().filter(|name| name.starts_with(EXPORT) || name.starts_with(REMOVED)) {
             self.remove(&snapshots.join(name))?;
         }
         self.remove_older_stores()?;
@@ -182,7 +185,7 @@ impl GroupDirs {
             return Ok(());
         }
         let position = self.read_meta(&fetched)?;
-        if position.last == log_starts_after { self.adopt(&position) } else { self.remove(&fetched) }
+        if position.last == log_starts_after { self.adopt(&position) } else { self.discard_fetched() }
     }
 
     /// Makes the fetched snapshot this member's latest snapshot.
@@ -195,7 +198,19 @@ impl GroupDirs {
 
     /// Discards the fetched snapshot because it is no longer needed.
     pub fn discard_fetched(&self) -> Result<(), StopReason> {
-        self.remove(&self.snapshots().join(FETCHED))
+        self.unpublish(&self.snapshots().join(FETCHED))
+    }
+
+    /// Removes a complete snapshot if it exists. ORDER: rename it first, because a crash during the deletion would
+    /// leave a part of it under the name of a complete one.
+    fn unpublish(&self, path: &Path) -> Result<(), StopReason> {
+        let Some(name) = path.file_name().filter(|_| self.disk.exists(path)) else { return Ok(()) };
+        let dir = self.snapshots();
+        let removed = dir.join(format!("{REMOVED}{}", name.display()));
+        self.remove(&removed)?;
+        self.disk.rename(path, &removed).map_err(self.disk_error("rename snapshot", path))?;
+        self.disk.sync_dir(&dir).map_err(self.disk_error("sync directory", &dir))?;
+        self.remove(&removed)
     }
 
     /// Removes the directories of interrupted fetches, except for `keep`. Must not be called while a fetch is in
@@ -248,7 +263,7 @@ impl GroupDirs {
     fn publish(&self, written: &Path, position: &Position, path: &Path) -> Result<(), StopReason> {
         let (meta, dir) = (written.join(META), self.snapshots());
         self.disk.write_atomic(&meta, &encode_meta(position)).map_err(self.disk_error("write", &meta))?;
-        self.remove(path)?;
+        self.unpublish(path)?;
         self.disk.rename(written, path).map_err(self.disk_error("rename the snapshot to", path))?;
         self.disk.sync_dir(&dir).map_err(self.disk_error("sync directory", &dir))
     }
@@ -391,6 +406,25 @@ mod tests {
     use ozone_common::env::mem_disk::MemDisk;
 
     use super::*;
+
+    #[test]
+    fn starts_after_a_crash_in_the_middle_of_discarding_a_snapshot() {
+        let disk = MemDisk::new();
+        let dirs = GroupDirs::new(Arc::new(disk.clone()), "/group".into());
+        dirs.prepare().unwrap();
+        let written = dirs.fetch_dir(MemberId(1)).unwrap();
+        disk.write_atomic(&written.join("000007.sst"), b"rows").unwrap();
+        dirs.publish(&written, &Position::initial(MemberId(1)), &dirs.snapshots().join(FETCHED)).unwrap();
+        // `MemDisk` deletes a directory in one step. Stop before that step, and delete only the first file.
+        disk.faults.stop_after(2);
+        assert!(dirs.discard_fetched().is_err());
+        disk.faults.clear();
+        disk.remove_file(disk.files().iter().find(|file| file.ends_with(META)).unwrap()).unwrap();
+
+        dirs.prepare().unwrap();
+        dirs.finish_install(EntryId::new(1, 5)).unwrap();
+        assert!(disk.list(&dirs.snapshots()).unwrap().is_empty());
+    }
 
     #[test]
     fn keeps_partial_fetch_only_for_the_same_member() {
