@@ -9,6 +9,7 @@ use std::path::Path;
 
 use ozone_common::checksum::crc32c;
 use ozone_common::env::Disk;
+use rustix::io::Errno;
 
 use crate::core::EntryId;
 
@@ -24,13 +25,18 @@ pub(crate) struct CommitMarks {
 }
 
 impl CommitMarks {
-    /// Reads the marks. Returns empty marks if the file is missing or corrupt, because the log does not depend on them.
+    /// Reads the marks. Returns empty marks if the file is missing, corrupt or has a bad sector, because the log does
+    /// not depend on them.
     pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
         let path = dir.join(FILE);
         if !disk.exists(&path) {
             return Ok(Self::default());
         }
-        Ok(Self::parse(&String::from_utf8_lossy(&disk.read(&path)?)).unwrap_or_else(|| {
+        let bytes = match disk.read(&path) {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Vec::new(),
+            read => read?,
+        };
+        Ok(Self::parse(&String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {
             tracing::warn!(path = %path.display(), "ignoring corrupt commit marks; they will be written again");
             Self::default()
         }))
@@ -60,7 +66,18 @@ impl CommitMarks {
 
 #[cfg(test)]
 mod tests {
+    use ozone_common::env::mem_disk::MemDisk;
+
     use super::*;
+
+    #[test]
+    fn a_bad_sector_counts_as_corruption() {
+        let (disk, dir) = (MemDisk::new(), Path::new("/group"));
+        disk.create_dir_all(dir).unwrap();
+        CommitMarks { applied: EntryId::new(3, 40), others: EntryId::ZERO }.write(&disk, dir).unwrap();
+        disk.lose_sector(&dir.join(FILE), 0);
+        assert_eq!(CommitMarks::read(&disk, dir).unwrap(), CommitMarks::default());
+    }
 
     #[test]
     fn round_trips_and_rejects_truncated_or_modified_file() {
