@@ -252,7 +252,7 @@ impl Disks {
             format!("waiting for the SCM to replace {} corrupt replicas", contents.corrupt)
         } else if contents.unclosed > 0 {
             format!("waiting for {} replicas to close", contents.unclosed)
-        } else if let Some(container) = volume.duplicates.lock().first() {
+        } else if let Some(container) = volume.duplicates.lock().keys().next() {
             format!("holds a second replica of container {container}, which may have blocks that the first lacks")
         } else {
             String::new()

@@ -200,7 +200,8 @@ impl CommandExecutor {
                 tracing::info!(%container, term, "removing a replica at the SCM's request");
                 let (sender, done) = oneshot::channel();
                 executor.store.remove(container, send_result(sender));
-                receive_result(done).await
+                receive_result(done).await?;
+                executor.replicator.adopt_duplicate(container).await
             };
             if let Err(error) = remove.await {
                 executor.record_failure("remove", Subject::Container(command.container), &error);

@@ -10,6 +10,7 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode};
 
 use super::close::end_segments;
@@ -39,6 +40,25 @@ pub(crate) fn adopt(shared: &Arc<Shared>, returned: &Arc<Replica>) -> Result<(),
     shared.schedule_close_or_removal(returned);
     shared.schedule_reclaim(returned.id);
     Ok(())
+}
+
+/// Registers a duplicate of a container whose replica was removed, as the next startup would. The SCM then decides
+/// whether its blocks are needed. Does nothing if there is no duplicate.
+///
+/// # Errors
+/// The same as [`adopt`].
+pub(crate) fn adopt_duplicate(shared: &Arc<Shared>, container: ContainerId) -> Result<(), Error> {
+    let Some(duplicate) = shared.volumes().find_map(|volume| volume.duplicates.lock().remove(&container)) else {
+        return Ok(());
+    };
+    {
+        let mut state = duplicate.state.lock();
+        state.removal = Removal::NotRequested;
+        if state.phase == Phase::Open {
+            state.phase = Phase::Closing { requested: false };
+        }
+    }
+    adopt(shared, &duplicate)
 }
 
 /// Returns false if the registered replica is busy or has just changed.

@@ -252,7 +252,7 @@ fn release(shared: &Shared, original: &Arc<Replica>) {
 /// replica lacks.
 pub(crate) fn resolve_duplicate(shared: &Arc<Shared>, duplicate: &Arc<Replica>) {
     let Ok(volume) = shared.volume_of(duplicate) else { return };
-    volume.duplicates.lock().insert(duplicate.id);
+    volume.duplicates.lock().insert(duplicate.id, duplicate.clone());
     let is_redundant =
         shared.get(duplicate.id).map_or(Ok(false), |primary| contains_all_blocks(shared, &primary, &volume, duplicate));
     let found = is_redundant.and_then(|is_redundant| Ok((is_redundant, volume.index.deleted_ranges(duplicate.id)?)));
@@ -269,10 +269,11 @@ pub(crate) fn resolve_duplicate(shared: &Arc<Shared>, duplicate: &Arc<Replica>) 
     let (callback_shared, duplicate, id) = (shared.clone(), duplicate.clone(), duplicate.id);
     let done = move |outcome: Result<(), Error>| match outcome {
         Ok(()) if is_redundant => {
-            if let Ok(volume) = callback_shared.volume_of(&duplicate) {
-                volume.duplicates.lock().remove(&duplicate.id);
+            // The duplicate may have been registered in the meantime.
+            let volume = callback_shared.volume_of(&duplicate);
+            if volume.is_ok_and(|volume| volume.duplicates.lock().remove(&duplicate.id).is_some()) {
+                callback_shared.discard(&duplicate, 0);
             }
-            callback_shared.discard(&duplicate, 0);
         }
         Ok(()) => {
             tracing::error!(

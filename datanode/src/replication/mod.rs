@@ -135,6 +135,20 @@ impl Replicator {
         outcome
     }
 
+    /// Registers the second replica of a container whose first one was removed, once no task is running.
+    ///
+    /// # Errors
+    /// An error of the local disks.
+    pub async fn adopt_duplicate(&self, container: ContainerId) -> Result<()> {
+        if !self.store.has_duplicate(container) {
+            return Ok(());
+        }
+        let _paused = self.replication_lock.write().await;
+        let store = self.store.clone();
+        let adopted = tokio::task::spawn_blocking(move || store.adopt_duplicate(container)).await;
+        adopted.map_err(|error| Error::internal(format!("failed to register a duplicate replica: {error}")))?
+    }
+
     /// Returns the packed containers that this datanode has recently finished writing.
     pub fn packed(&self) -> Vec<ContainerId> {
         self.packed.lock().iter().copied().collect()

@@ -9,7 +9,7 @@ use ozone_common::{Error, ErrorCode};
 
 use super::{LocalRange, NewReplica, Store};
 use crate::format::manifest::Corruption;
-use crate::replica::remove;
+use crate::replica::{adopt, remove};
 use crate::replica_state::{Phase, Removal};
 
 /// A block of a CLOSED replica.
@@ -181,6 +181,20 @@ impl Store {
         }
         self.shared.clear_lost(container);
         self.begin_close(container, epoch, &[])
+    }
+
+    /// Returns whether a disk volume has an unregistered second replica of the container.
+    pub(crate) fn has_duplicate(&self, container: ContainerId) -> bool {
+        self.shared.volumes().any(|volume| volume.duplicates.lock().contains_key(&container))
+    }
+
+    /// Registers the second replica of a container after the first was removed. No replication task may run meanwhile.
+    /// Can block.
+    ///
+    /// # Errors
+    /// `VolumeFailed`, `DiskFull`, `Overloaded`.
+    pub(crate) fn adopt_duplicate(&self, container: ContainerId) -> Result<(), Error> {
+        adopt::adopt_duplicate(&self.shared, container)
     }
 
     /// Removes a replica with all its blocks. Calls `done` once the removal is durable. Succeeds if there is no

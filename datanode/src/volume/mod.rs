@@ -27,7 +27,7 @@ pub(crate) use file_cache::FileCache;
 pub(crate) use io_tracker::IoTracker;
 pub use media::VolumeFolder;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -50,6 +50,7 @@ use self::tasks::TaskQueue;
 use self::write_queue::WriteQueue;
 use crate::disk_error::{is_full, is_too_many_open_files};
 use crate::index::{self, Index};
+use crate::replica_state::Replica;
 use crate::types::{Owner, ScanStatus, VolumeConfig, VolumeReport};
 
 /// A function that opens the index tables in a directory, creating them if they do not exist.
@@ -82,8 +83,8 @@ pub(crate) struct DiskVolume {
     pub index: Index,
     pub files: FileCache,
     pub removed: RemovedContainers,
-    /// The containers with an unregistered duplicate replica on this volume that may have blocks of its own.
-    pub duplicates: Mutex<BTreeSet<ContainerId>>,
+    /// The unregistered duplicate replicas on this volume that may have blocks of their own.
+    pub duplicates: Mutex<BTreeMap<ContainerId, Arc<Replica>>>,
     /// The queue of the writer thread for small records.
     pub small_queue: WriteQueue,
     /// The queue of the writer thread for chunks, finishes, seals and larger blocks.

@@ -435,8 +435,8 @@ fn duplicate_replicas_combine_their_deletes() {
     }
 }
 
-#[test]
-fn drain_waits_for_a_duplicate_with_other_blocks() {
+/// Returns a fixture in which each of two disk volumes has a replica of container 1, with different blocks.
+fn fixture_with_different_duplicates() -> Fixture {
     let mut fixture = fixture_with_failed_disk();
     fixture.store().begin_import(container(1), 0, Default::default()).unwrap();
     let data = content(block(1, 3), 5000);
@@ -450,6 +450,28 @@ fn drain_waits_for_a_duplicate_with_other_blocks() {
     fixture.run_until_idle();
     fixture.restart();
     fixture.run_until_idle();
+    fixture
+}
+
+#[test]
+fn a_duplicate_is_reported_and_removable_after_the_first_replica_is_removed() {
+    let mut fixture = fixture_with_different_duplicates();
+    for has_duplicate in [true, false] {
+        assert_eq!(fixture.store().has_duplicate(container(1)), has_duplicate);
+        assert!(fixture.report(1).unwrap().block_count > 0);
+        let (removed, done) = pending_result();
+        fixture.store().remove(container(1), done);
+        fixture.run_until_idle();
+        take_result(&removed).unwrap();
+        fixture.store().adopt_duplicate(container(1)).unwrap();
+    }
+    assert!(fixture.report(1).is_none());
+    assert!(replica_dirs(&fixture).iter().all(|dir| !dir.ends_with("0000000001")), "{:?}", replica_dirs(&fixture));
+}
+
+#[test]
+fn drain_waits_for_a_duplicate_with_other_blocks() {
+    let fixture = fixture_with_different_duplicates();
     let shared = fixture.store().shared().clone();
     let registered = shared.get(container(1)).unwrap().volume;
     for volume in shared.volumes() {
