@@ -22,7 +22,7 @@ pub(super) struct Volume {
     pub path: PathBuf,
     pub tables: Vec<Table>,
     index: MemStore,
-    /// The text of the file that names the volume's datanode.
+    /// The text of the file that has the datanode's ID.
     identity: String,
 }
 
@@ -33,7 +33,8 @@ pub(super) fn in_use(cluster: &Cluster) -> Vec<Volume> {
     let volume = |store: std::sync::Arc<store::OpenStore>| {
         let node = nodes.iter().find(|node| node.host() == store.process.host())?.clone();
         let path = store.path.parent()?.to_path_buf();
-        let identity = node.disk().device(&path).inspect(&path.join("VOLUME")).unwrap_or_default();
+        let file = node.data_directory().join("DATANODE");
+        let identity = node.disk().device(&file).inspect(&file).unwrap_or_default();
         let identity = String::from_utf8_lossy(&identity).into_owned();
         Some(Volume { node, path, tables: store.tables.clone(), index: store.rows.clone(), identity })
     };
@@ -51,7 +52,7 @@ pub(super) fn block_name(block: u64) -> String {
 
 impl Volume {
     pub fn belongs_to(&self, datanode: DatanodeId) -> bool {
-        self.identity.contains(&format!("datanode {datanode}"))
+        self.identity.contains(&datanode.to_string())
     }
 
     pub fn device(&self) -> Device {
