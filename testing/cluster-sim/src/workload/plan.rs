@@ -149,7 +149,7 @@ impl Plan {
             (10, Action::List),
             (5, Action::Configure),
         ]);
-        self.awaits_expiry = true;
+        (self.round, self.awaits_expiry) = (self.round.min(Duration::from_secs(3)), true);
     }
 
     /// Makes clients read, delete and snapshot small keys while their containers are packed.

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use ozone_client::proto::om::v1 as om;
 use ozone_client::proto::scm::v1 as scm;
-use ozone_client::{KeyWriter, Written};
+use ozone_client::{CallContext, KeyWriter, Written};
 use ozone_common::id::LOCAL_BITS;
 use ozone_common::{Error, ErrorCode};
 
 use super::{Actor, millis, to_bytes};
+use crate::cluster::ADMIN;
 use crate::report;
 use crate::workload::bucket::Bucket;
 use crate::workload::content::Content;
@@ -180,7 +181,8 @@ impl Actor {
         self.put(bucket, &key, Content { seed: self.random.next_u64(), length }, None).await?;
         let block = self.lookup(bucket, &key).await??.response.blocks.first()?.block?;
         let request = scm::CloseContainers { containers: vec![block.id >> LOCAL_BITS] };
-        let close = async { self.client.scm()?.close_containers(&self.context(), request).await };
+        let ctx = CallContext { user: Some(ADMIN.into()), ..self.context() };
+        let close = async { self.client.scm()?.close_containers(&ctx, request).await };
         self.check(bucket, "close a container", close.await).map(drop)
     }
 
