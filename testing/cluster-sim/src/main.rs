@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use runner::{Case, Options};
+use runner::{Case, Options, Variant};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 /// Deterministic simulation of a whole cluster under faults
@@ -42,9 +42,8 @@ enum Command {
         /// Number of seeds
         #[arg(long, default_value_t = 100)]
         count: usize,
-        /// Inject no faults
-        #[arg(long)]
-        no_faults: bool,
+        #[command(flatten)]
+        variant: Variant,
         #[command(flatten)]
         options: Options,
     },
@@ -58,6 +57,8 @@ enum Command {
         /// Number of seeds for each scenario
         #[arg(long, default_value_t = 1)]
         count: usize,
+        #[command(flatten)]
+        variant: Variant,
         #[command(flatten)]
         options: Options,
     },
@@ -89,14 +90,14 @@ enum Command {
 
 fn main() -> anyhow::Result<ExitCode> {
     let passed = match Command::parse() {
-        Command::Run { seed, count, no_faults, options } => {
-            runner::run_all((seed..).take(count).map(|seed| Case { seed, scenario: None, no_faults }), &options)?
+        Command::Run { seed, count, variant, options } => {
+            runner::run_all((seed..).take(count).map(|seed| Case { seed, scenario: None, variant }), &options)?
         }
-        Command::Scenario { mut names, seed, count, options } => {
+        Command::Scenario { mut names, seed, count, variant, options } => {
             if names.is_empty() {
                 names = scenarios::ALL.iter().map(|scenario| scenario.name.to_owned()).collect();
             }
-            let case = |seed, name: &String| Case { seed, scenario: Some(name.clone()), no_faults: false };
+            let case = |seed, name: &String| Case { seed, scenario: Some(name.clone()), variant };
             let cases = (seed..).take(count).flat_map(|seed| names.iter().map(move |name| case(seed, name)));
             runner::run_all(cases, &options)?
         }

@@ -129,7 +129,8 @@ impl Plan {
     /// Undoes the shortening of timers.
     pub fn use_default_timers(&mut self) {
         self.has_default_timers = true;
-        self.settings.retain(|(name, _)| EARLY_RECLAIM.iter().all(|(timer, _)| timer != name));
+        self.settings
+            .retain(|(name, _)| EARLY_RECLAIM.iter().chain(&EARLY_MAINTENANCE).all(|(timer, _)| timer != name));
     }
 
     fn set_all(&mut self, settings: &[(&str, &str)]) {

@@ -33,14 +33,20 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     let scenario =
         case.scenario.as_deref().map(|name| scenarios::find(name).context("unknown scenario")).transpose()?;
     let mut plan = if scenario.is_some() { Plan::basic(case.seed) } else { Plan::new(case.seed) };
+    if case.variant.default_timers {
+        plan.use_default_timers();
+    }
     if let Some(scenario) = scenario {
         (scenario.plan)(&mut plan);
     }
-    plan.has_faults &= !case.no_faults;
+    plan.has_faults &= !case.variant.no_faults;
     // The plan has used the seed's own sequence.
     let random = Random::new(!case.seed);
     let (mut workload_plan, faults_plan) =
         (workload::Plan::new(&random.fork(), &plan), faults::Plan::new(&random.fork(), &plan));
+    if case.variant.default_timers {
+        plan.use_default_timers();
+    }
     if let Some(scenario) = scenario {
         workload_plan.awaits_expiry = false;
         (scenario.workload)(&mut workload_plan);

@@ -117,19 +117,6 @@ impl Cluster {
         self.nodes().into_iter().filter(|node| matches!(node.role(), Role::Datanode(_))).collect()
     }
 
-    /// Returns the node of `role`. Panics if there is none.
-    pub fn node(&self, role: Role) -> Node {
-        self.nodes().into_iter().find(|node| node.role() == role).unwrap_or_else(|| panic!("no node runs {role}"))
-    }
-
-    pub fn om_addresses(&self) -> Vec<String> {
-        self.0.site.om_addresses()
-    }
-
-    pub fn scm_addresses(&self) -> Vec<String> {
-        self.0.site.scm_addresses()
-    }
-
     /// Adds and starts a datanode.
     pub fn add_datanode(&self, rack: u32) -> Node {
         self.add(Role::Datanode, rack)

@@ -30,8 +30,6 @@ const TOKEN_ADVICE: &str = "ozone admin token create";
 /// The end of a role's process, unless it was killed.
 #[derive(Clone, Debug)]
 pub struct Exit {
-    /// The simulated time.
-    pub at: Duration,
     /// What the role printed, or `None` after a requested shutdown that succeeded.
     pub error: Option<String>,
 }
@@ -136,11 +134,6 @@ impl Node {
 
     pub fn is_running(&self) -> bool {
         self.process().is_some()
-    }
-
-    /// Returns whether the supervisor keeps the role running.
-    pub fn is_enabled(&self) -> bool {
-        self.0.state.lock().is_enabled
     }
 
     pub fn exits(&self) -> Vec<Exit> {
@@ -267,7 +260,7 @@ impl Node {
         }
         let mut state = self.0.state.lock();
         state.last_error.clone_from(&error);
-        state.exits.push(Exit { at: ozone_sim_os::now(), error });
+        state.exits.push(Exit { error });
         if !state.is_enabled {
             return;
         }

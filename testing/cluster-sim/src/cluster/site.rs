@@ -106,11 +106,11 @@ impl Site {
         }
     }
 
-    pub fn om_addresses(&self) -> Vec<String> {
+    fn om_addresses(&self) -> Vec<String> {
         self.racks.lock().keys().filter(|role| matches!(role, Role::Om(_))).copied().map(address).collect()
     }
 
-    pub fn scm_addresses(&self) -> Vec<String> {
+    fn scm_addresses(&self) -> Vec<String> {
         self.racks.lock().keys().filter(|role| matches!(role, Role::Scm(_))).copied().map(address).collect()
     }
 

@@ -21,9 +21,19 @@ pub struct Case {
     /// Run this scenario instead of random faults
     #[arg(long, value_name = "NAME")]
     pub scenario: Option<String>,
+    #[command(flatten)]
+    pub variant: Variant,
+}
+
+/// Changes to the plan of a seed.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Variant {
     /// Inject no random faults
     #[arg(long)]
     pub no_faults: bool,
+    /// Shorten no timer, unless a scenario sets it
+    #[arg(long)]
+    pub default_timers: bool,
 }
 
 impl Case {
@@ -31,7 +41,8 @@ impl Case {
     fn arguments(&self) -> Vec<String> {
         let mut arguments = vec![self.seed.to_string()];
         arguments.extend(self.scenario.iter().flat_map(|name| ["--scenario".to_owned(), name.clone()]));
-        arguments.extend(self.no_faults.then(|| "--no-faults".to_owned()));
+        arguments.extend(self.variant.no_faults.then(|| "--no-faults".to_owned()));
+        arguments.extend(self.variant.default_timers.then(|| "--default-timers".to_owned()));
         arguments
     }
 }
