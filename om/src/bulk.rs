@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use ozone_common::env::Env;
-use ozone_common::id::BucketId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode};
@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Config;
 use crate::core::command::{Address, Command, CreateBucket, InlinePolicy, Layout, Quota};
+use crate::core::lifecycle::scan;
 use crate::core::statistics::count::{Run, count_empty_keys};
 use crate::core::{CoreError, NamespaceView, Settings, find_bucket};
 use crate::server::{member_config, open_member, store_options};
@@ -177,7 +178,12 @@ fn load(
     store.ingest(key::TABLE, &(0..files).map(path).collect::<Vec<PathBuf>>())?;
     let mut combined = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc64Nvme);
     digests.into_inner().iter().for_each(|digest| combined.update(&digest.to_be_bytes()));
-    Ok(Loaded { commands: options.keys, digest: combined.finalize(), rows: Batch::new() })
+    let mut rows = Batch::new();
+    if bucket.lifecycle_revision != 0 {
+        // The loaded keys have no expiry entries.
+        scan::request(&mut rows, id, DirectoryId::ROOT, first.sequence, 0);
+    }
+    Ok(Loaded { commands: options.keys, digest: combined.finalize(), rows })
 }
 
 fn add_to_runs(runs: &mut Vec<Run>, bucket: &BucketRow, name: Bytes) {

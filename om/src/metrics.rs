@@ -31,6 +31,10 @@ pub(crate) struct Metrics {
     pub purged_blocks: Counter,
     /// Number of grants that expired.
     pub expired_grants: Counter,
+    /// Number of expiry entries that were checked against the lifecycle rules.
+    pub lifecycle_checks: Counter,
+    /// Number of buckets that have lifecycle work.
+    pub lifecycle_buckets: Gauge,
 }
 
 impl Metrics {
@@ -49,6 +53,8 @@ impl Metrics {
             locations: gauge!("ozone_om_locations_known"),
             purged_blocks: counter!("ozone_om_purged_blocks_total"),
             expired_grants: counter!("ozone_om_expired_grants_total"),
+            lifecycle_checks: counter!("ozone_om_lifecycle_checks_total"),
+            lifecycle_buckets: gauge!("ozone_om_lifecycle_pending_buckets"),
         }
     }
 

@@ -19,6 +19,7 @@ use ozone_consensus::network::Member;
 use ozone_kvstore::rocks::{MemoryBudget, RocksOptions, RocksStore, count_blocks_read};
 use ozone_kvstore::{Direction, Read};
 use ozone_proto::common::v1::Block;
+use ozone_proto::om::v1::lifecycle::Rule;
 use ozone_proto::om::v1::{OmResponse, om_response::Op};
 use ozone_rpc::Credentials;
 use prost::Message;
@@ -27,13 +28,17 @@ use tokio_util::sync::CancellationToken;
 use crate::Config;
 use crate::bulk::{FillOptions, fill};
 use crate::core::command::{AcquireGrant, Address, Command, CommitKey, Conditions, Data, EventType, ObjectMetadata};
-use crate::core::{Core, find_bucket, invariants};
+use crate::core::lifecycle::plan::{self, Cursor, Limits};
+use crate::core::lifecycle::test_support::put_rules;
+use crate::core::{Core, NamespaceView, find_bucket, invariants};
 use crate::server::open_member;
 use crate::tables::grant::GrantRange;
-use crate::tables::{TABLES, key, usage};
+use crate::tables::{TABLES, expiry, key, usage};
 
 /// Maximum bytes on disk per small file, including all overhead.
 const KEY_BYTES_MAX: f64 = 130.0;
+/// Maximum bytes on disk per key in the expiry index.
+const EXPIRY_ENTRY_BYTES_MAX: f64 = 30.0;
 /// The store's memory limit, which is a fraction of the size of the larger test's rows.
 const STORE_MEMORY: usize = 16 << 20;
 
@@ -223,4 +228,49 @@ async fn small_file_key_stays_within_disk_budget() {
         .sum();
     let bytes_per_key = total_bytes as f64 / KEYS as f64;
     assert!((50.0..KEY_BYTES_MAX).contains(&bytes_per_key), "{bytes_per_key} bytes per key");
+}
+
+/// Does the lifecycle work that is due, as the background loop does.
+async fn run_lifecycle(member: &Member<Core>) {
+    let (store, now_ms) = (member.group.store(), member.group.time().expiry_ms);
+    for bucket in plan::buckets_with_work(&*store, now_ms).unwrap() {
+        let mut cursor = Cursor::default();
+        let mut next = || plan::next_step(&NamespaceView::uncached(&*store), bucket, &mut cursor, now_ms, Limits::STEP);
+        while let Some(commands) = next().unwrap() {
+            let proposals = commands.into_iter().map(|command| member.group.propose_internal(command.into()));
+            futures::future::try_join_all(proposals).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_loaded_keys_expire_and_their_index_stays_within_disk_budget() {
+    const KEYS: u64 = 20_000;
+    const EXPIRED: u64 = 10_000;
+    let dir = tempfile::tempdir().unwrap();
+    fill_keys(dir.path(), 0, 0).await.unwrap();
+    let member = open(dir.path()).await;
+    let rules = vec![
+        Rule { expire_days: 30, ..Rule::default() },
+        Rule { prefix: "freon/000000".into(), expire_ms: Some(0), ..Rule::default() },
+    ];
+    member.group.propose_internal(put_rules(&address(), rules).into()).await.unwrap();
+    run_lifecycle(&member).await;
+    member.close().await.unwrap();
+    drop(member);
+
+    fill_keys(dir.path(), 0, KEYS).await.unwrap();
+    let member = open(dir.path()).await;
+    member.group.read_barrier().await.unwrap();
+    run_lifecycle(&member).await;
+    member.close().await.unwrap();
+    drop(member);
+
+    let (store, _) = open_store(dir.path());
+    assert_eq!(invariants::check(&store).unwrap(), Vec::<String>::new());
+    let bucket = BucketId(find_bucket(&store, &address()).unwrap().id);
+    assert_eq!(usage::get(&store, bucket, DirectoryId::ROOT).unwrap().keys, KEYS - EXPIRED);
+    store.compact(expiry::TABLE, None, None).unwrap();
+    let bytes_per_entry = store.table_bytes(expiry::TABLE).unwrap() as f64 / (KEYS - EXPIRED) as f64;
+    assert!((10.0..EXPIRY_ENTRY_BYTES_MAX).contains(&bytes_per_entry), "{bytes_per_entry} bytes per entry");
 }

@@ -243,11 +243,11 @@ pub(crate) async fn serve<L: Log>(
     tasks.spawn(reclaim::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(grant_expiry::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(notify::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
-    tasks.spawn(housekeeping::run_loop(om.clone(), wakers, shutdown.clone()));
+    tasks.spawn(housekeeping::run_loop(om.clone(), wakers.clone(), shutdown.clone()));
     tasks.spawn(backfill::run_loop(om.clone(), shutdown.clone()));
     tasks.spawn(crate::bucket_metrics::run(om.clone(), shutdown.clone()));
     tasks.spawn(reencrypt::run_loop(om.clone(), shutdown.clone()));
-    tasks.spawn(lifecycle::run_loop(om.clone(), shutdown.clone()));
+    tasks.spawn(lifecycle::run_loop(om.clone(), wakers, shutdown.clone()));
     tasks.spawn(crate::fsck::run_loop(
         om.clone(),
         crate::fsck::DatanodeClient::new(&credentials, &om.env),

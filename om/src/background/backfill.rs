@@ -1,10 +1,12 @@
-//! Adds the entries of old buckets to the inode index and to the usage statistics, once the upgrade is finalized. Later
-//! buckets have both from the start, so the loop has no further work once it has finished the buckets that it found.
+//! Adds the entries of old buckets to the inode index and to the usage statistics, and old uploads to the index by age,
+//! once the upgrade is finalized. Later rows are indexed from the start, so the loop has no further work once it has
+//! finished the tasks that it found.
 
 use std::sync::Arc;
 
 use ozone_common::id::BucketId;
 use ozone_common::{Error, ErrorCode};
+use ozone_kvstore::Read;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +17,7 @@ use crate::core::directories::inodes;
 use crate::core::statistics::backfill;
 use crate::log::Log;
 use crate::service::Om;
-use crate::tables::{INODE_LAYOUT, STATISTICS_LAYOUT, bucket};
+use crate::tables::{EXPIRY_INDEX_LAYOUT, INODE_LAYOUT, STATISTICS_LAYOUT, bucket, expiry};
 
 /// LIMIT: maximum number of entries that one command adds.
 const ROWS_MAX: usize = 256;
@@ -24,18 +26,20 @@ const PAUSE_MS: u64 = 2;
 /// Interval at which a member checks whether it has become the leader of an upgraded group, in milliseconds.
 const POLL_MS: u64 = 500;
 
-// One check of the layout version serves both tasks.
+// One check of the layout version serves all tasks.
 const _: () = assert!(INODE_LAYOUT == STATISTICS_LAYOUT);
+const _: () = assert!(INODE_LAYOUT == EXPIRY_INDEX_LAYOUT);
 
-/// The structure that lacks entries of a bucket.
+/// The structure that lacks entries.
 #[derive(Clone, Copy)]
 enum Task {
-    InodeIndex,
-    Statistics,
+    InodeIndex(BucketId),
+    Statistics(BucketId),
+    UploadAges,
 }
 
 /// The remaining work, with the next task last, or `None` until this member has searched for it.
-type Remaining = Mutex<Option<Vec<(Task, BucketId)>>>;
+type Remaining = Mutex<Option<Vec<Task>>>;
 
 /// Runs the loop until `shutdown` is cancelled.
 pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
@@ -57,27 +61,38 @@ async fn step<L: Log>(om: &Om<L>, remaining: &Remaining) -> Result<Step, Error> 
             checked => checked?,
         };
         let found = om.read_blocking(|view| {
-            let statistics = backfill::pending_buckets(view)?.into_iter().map(|id| (Task::Statistics, id));
-            let index = inodes::unindexed_buckets(view)?.into_iter().map(|id| (Task::InodeIndex, id));
-            Ok(statistics.chain(index).collect::<Vec<_>>())
+            let statistics = backfill::pending_buckets(view)?.into_iter().map(Task::Statistics);
+            let index = inodes::unindexed_buckets(view)?.into_iter().map(Task::InodeIndex);
+            let uploads = (!expiry::upload_ages_backfill(view)?.done).then_some(Task::UploadAges);
+            Ok(statistics.chain(index).chain(uploads).collect::<Vec<_>>())
         });
         let found = found.await?;
         *remaining.lock() = Some(found);
     }
     let next = remaining.lock().as_ref().and_then(|tasks| tasks.last().copied());
-    let Some((task, id)) = next else { return Ok(Step::Idle) };
+    let Some(task) = next else { return Ok(Step::Idle) };
     let command = match task {
-        Task::InodeIndex => Command::IndexBucket { bucket: id, limit: ROWS_MAX },
-        Task::Statistics => Command::BackfillStatistics { bucket: id, limit: ROWS_MAX },
+        Task::InodeIndex(bucket) => Command::IndexBucket { bucket, limit: ROWS_MAX },
+        Task::Statistics(bucket) => Command::BackfillStatistics { bucket, limit: ROWS_MAX },
+        Task::UploadAges => Command::IndexUploads { limit: ROWS_MAX },
     };
     om.log.propose_internal(command).await?;
-    let row = bucket::by_id(&*om.log.store(), id).map_err(|error| crate::error::store(&error))?;
+    if is_pending(&*om.log.store(), task).map_err(|error| crate::error::store(&error))? {
+        return Ok(Step::After(PAUSE_MS));
+    }
     match task {
-        Task::InodeIndex if row.as_ref().is_some_and(inodes::is_unindexed) => return Ok(Step::After(PAUSE_MS)),
-        Task::Statistics if row.as_ref().is_some_and(backfill::is_pending) => return Ok(Step::After(PAUSE_MS)),
-        Task::InodeIndex => tracing::info!(bucket = %id, "indexed the inode IDs of a bucket"),
-        Task::Statistics => tracing::info!(bucket = %id, "added the keys of a bucket to the usage statistics"),
+        Task::InodeIndex(id) => tracing::info!(bucket = %id, "indexed the inode IDs of a bucket"),
+        Task::Statistics(id) => tracing::info!(bucket = %id, "added the keys of a bucket to the usage statistics"),
+        Task::UploadAges => tracing::debug!("indexed the multipart uploads by age"),
     }
     remaining.lock().get_or_insert_default().pop();
     Ok(Step::After(PAUSE_MS))
+}
+
+fn is_pending(view: &dyn Read, task: Task) -> ozone_kvstore::Result<bool> {
+    Ok(match task {
+        Task::InodeIndex(id) => bucket::by_id(view, id)?.as_ref().is_some_and(inodes::is_unindexed),
+        Task::Statistics(id) => bucket::by_id(view, id)?.as_ref().is_some_and(backfill::is_pending),
+        Task::UploadAges => !expiry::upload_ages_backfill(view)?.done,
+    })
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use ozone_common::Error;
 use ozone_common::id::BucketId;
-use ozone_common::name::{BucketName, KeyName, VolumeName};
+use ozone_common::name::KeyName;
 use ozone_consensus::group::GroupTime;
 use ozone_kvstore::{Direction, Read, Table};
 use ozone_proto::om::v1::lifecycle::Rule;
@@ -17,15 +17,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Step, Wakers, run};
 use crate::config::Config;
-use crate::core::command::{Address, Command};
+use crate::core::command::Command;
 use crate::core::directories::trash;
-use crate::core::versions::lifecycle;
-use crate::core::{CoreError, NamespaceView};
+use crate::core::lifecycle::rules;
+use crate::core::{CoreError, NamespaceView, bucket_address};
 use crate::log::Log;
 use crate::service::Om;
-use crate::tables::open::{self, OpenRow};
+use crate::tables::open::{self, HolderRow, OpenRow};
 use crate::tables::upload::{self, UploadRow};
-use crate::tables::{bucket, decode};
+use crate::tables::{decode, expiry};
 
 /// LIMIT: maximum number of upload aborts per step, of trash commands per step, and of files that one command closes.
 const STEP_MAX: usize = 64;
@@ -38,12 +38,14 @@ const SCANNED_MAX: usize = 10_000;
 pub(crate) struct Pass {
     files: Option<Bytes>,
     uploads: Option<Bytes>,
+    upload_ages: Option<Bytes>,
     trash: bool,
 }
 
 impl Pass {
-    pub(crate) const START: Self = Self { files: Some(Bytes::new()), uploads: Some(Bytes::new()), trash: true };
-    const END: Self = Self { files: None, uploads: None, trash: false };
+    pub(crate) const START: Self =
+        Self { files: Some(Bytes::new()), uploads: Some(Bytes::new()), upload_ages: Some(Bytes::new()), trash: true };
+    pub(crate) const END: Self = Self { files: None, uploads: None, upload_ages: None, trash: false };
 }
 
 /// Returns the next commands that are due at `time`, and advances `pass`. Does not change any rows.
@@ -55,12 +57,14 @@ pub(crate) fn plan(
 ) -> Result<Vec<Command>, CoreError> {
     let mut commands =
         Vec::from_iter(plan_lease_expiry(view, time.expiry_ms, config.lease_hard_limit.as_millis(), &mut pass.files)?);
-    commands.extend(plan_upload_aborts(
-        view,
-        time.expiry_ms,
-        config.multipart_upload_ttl.as_millis(),
-        &mut pass.uploads,
-    )?);
+    let ttl_ms = config.multipart_upload_ttl.as_millis();
+    if expiry::upload_ages_backfill(view)?.done {
+        commands.extend(plan_upload_aborts(view, time.expiry_ms, ttl_ms, &mut pass.upload_ages)?);
+        pass.uploads = None;
+    } else {
+        commands.extend(plan_unindexed_upload_aborts(view, time.expiry_ms, ttl_ms, &mut pass.uploads)?);
+        pass.upload_ages = None;
+    }
     let interval_ms = config.trash_interval.as_millis();
     if std::mem::take(&mut pass.trash) && interval_ms != 0 {
         let due = trash::plan(&NamespaceView::uncached(view), time, interval_ms, STEP_MAX)?;
@@ -100,6 +104,10 @@ fn plan_lease_expiry(
     hard_limit_ms: u64,
     cursor: &mut Option<Bytes>,
 ) -> Result<Option<Command>, CoreError> {
+    // A writer has one row for all of its files, so the files are read only if a writer has stopped.
+    if cursor.as_ref().is_some_and(Bytes::is_empty) && !has_idle_holder(view, now_ms, hard_limit_ms)? {
+        *cursor = None;
+    }
     let files = scan(view, open::TABLE, cursor, |key, value| {
         let row: OpenRow = decode(open::TABLE, value)?;
         let renewed_ms = open::holder(view, &row.holder)?.map_or(0, |holder| holder.renewed_ms);
@@ -108,9 +116,42 @@ fn plan_lease_expiry(
     Ok((!files.is_empty()).then_some(Command::ExpireLeases { files, idle_ms: hard_limit_ms }))
 }
 
-/// Returns commands that abort the uploads that are older than `ttl_ms` or that a lifecycle rule of their bucket
-/// expires. A `ttl_ms` of 0 means no age limit.
+fn has_idle_holder(view: &dyn Read, now_ms: u64, hard_limit_ms: u64) -> Result<bool, CoreError> {
+    for entry in view.scan(open::HOLDERS, Bound::Unbounded, Bound::Unbounded, Direction::Forward)? {
+        if decode::<HolderRow>(open::HOLDERS, entry?.1)?.renewed_ms.saturating_add(hard_limit_ms) <= now_ms {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns commands that abort the oldest uploads, if they are older than `ttl_ms`. A `ttl_ms` of 0 means no age limit.
 fn plan_upload_aborts(
+    view: &dyn Read,
+    now_ms: u64,
+    ttl_ms: u64,
+    cursor: &mut Option<Bytes>,
+) -> Result<Vec<Command>, CoreError> {
+    let mut commands = Vec::new();
+    let (Some(after), Some(latest_ms)) = (cursor.take(), now_ms.checked_sub(ttl_ms)) else { return Ok(commands) };
+    let end = expiry::upload_age_key(latest_ms + 1, &[]);
+    if ttl_ms == 0 || after >= end {
+        return Ok(commands);
+    }
+    let rows = view.scan(expiry::TABLE, Bound::Excluded(&after), Bound::Excluded(&end), Direction::Forward)?;
+    for (index, entry) in rows.take(STEP_MAX).enumerate() {
+        let (age_key, _) = entry?;
+        let (id, key, upload) = upload::split(expiry::split_upload_age(&age_key)?.1)?;
+        let key = KeyName::new(key)?;
+        commands.extend(bucket_address(view, id)?.map(|address| Command::AbortUpload { address, key, upload }));
+        *cursor = (index + 1 == STEP_MAX).then_some(age_key);
+    }
+    Ok(commands)
+}
+
+/// Like [`plan_upload_aborts`], until the uploads of layout version 1 are indexed. Reads every upload, and also applies
+/// the lifecycle rules, because buckets may have no expiry index yet.
+fn plan_unindexed_upload_aborts(
     view: &dyn Read,
     now_ms: u64,
     ttl_ms: u64,
@@ -121,7 +162,7 @@ fn plan_upload_aborts(
         let row: UploadRow = decode(upload::TABLE, value)?;
         let (id, key, upload) = upload::split(row_key)?;
         if rules.0 != id {
-            rules = (id, lifecycle::rules(view, id)?);
+            rules = (id, rules::read(view, id)?);
         }
         let is_old = ttl_ms != 0 && row.initiated_ms.saturating_add(ttl_ms) <= now_ms;
         let is_due = |rule: &Rule| rule.abort_ms(&key, row.initiated_ms).is_some_and(|ms| ms <= now_ms);
@@ -131,12 +172,6 @@ fn plan_upload_aborts(
         let key = KeyName::new(key)?;
         Ok(bucket_address(view, id)?.map(|address| Command::AbortUpload { address, key, upload }))
     })
-}
-
-fn bucket_address(view: &dyn Read, id: BucketId) -> Result<Option<Address>, CoreError> {
-    let Some(name) = view.get(bucket::NAMES, &bucket::name_key(id))? else { return Ok(None) };
-    let (volume, name) = bucket::split(&name)?;
-    Ok(Some(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? }))
 }
 
 /// Runs the housekeeping loop until `shutdown` is cancelled.

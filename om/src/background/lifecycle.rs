@@ -1,54 +1,56 @@
-//! Applies the lifecycle rules of buckets ([`crate::core::versions::lifecycle`]). The loop scans a bucket's keys on a
-//! blocking thread, and proposes a command to expire the versions that are due.
+//! Applies the lifecycle rules of buckets ([`crate::core::lifecycle`]). Buckets that have work take turns, and each
+//! step is planned on a blocking thread.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use ozone_common::Error;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use ozone_common::id::BucketId;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{Step, run};
+use super::{Step, Wakers, run};
 use crate::core::command::Command;
-use crate::core::versions::lifecycle::{PendingPass, ScanLimits, ScanResult, next_pending_pass, scan_versions};
-use crate::core::{CoreError, NamespaceView};
+use crate::core::lifecycle::plan::{self, Cursor, Limits};
 use crate::log::Log;
 use crate::service::Om;
-use crate::tables::bucket;
-use crate::tables::lifecycle::{self, PassRow};
 
-/// LIMIT: maximum number of versions that one step scans. The scan stops at the first version that is due.
-const STEP_LIMITS: ScanLimits = ScanLimits { scanned: 10_000, due: 0 };
-/// Maximum pause between steps. The loop pauses for as long as its last step took, so that its rate adapts to the
-/// machine.
+/// Interval between the searches for buckets that have work. Work becomes due only at midnight or with a hint, so the
+/// other searches only compensate for lost hints and for commands that were in flight at midnight.
+const SEARCH_INTERVAL_MS: u64 = 60 * 60 * 1000;
+/// Interval between the commands of a step, in which client requests have the leader to themselves.
+const COMMAND_INTERVAL: Duration = Duration::from_millis(2);
+/// LIMIT: maximum number of threads that read the rows of a step into the cache.
+const PREFETCH_THREADS_MAX: usize = 16;
+/// Maximum pause between steps. The loop pauses for as long as it took to plan the last step, so that a scan uses at
+/// most half of a core.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-const PAUSE_AFTER_COMMAND: Duration = Duration::from_millis(1);
-/// Maximum number of steps between saves of the scan position if no version is due. A new leader repeats these steps.
-const STEPS_UNSAVED_MAX: u32 = 50;
 
-/// The loop's position, which is kept only in memory.
+/// The loop's state, which a new leader rebuilds from the rows of the buckets.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The row key of the bucket that was last scanned to its end.
-    after: Vec<u8>,
-    /// The pass over the current bucket.
-    current: Option<PendingPass>,
-    /// Number of steps since the position was last saved in the log.
-    unsaved_steps: u32,
+    /// The term and the interval of the last search.
+    searched: Option<(u64, u64)>,
+    /// The buckets that may have work.
+    buckets: BTreeMap<BucketId, Cursor>,
+    /// The ID from which the bucket of the next step is chosen.
+    next_bucket: u64,
 }
 
 /// Runs the lifecycle loop until `shutdown` is cancelled.
-pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, shutdown: CancellationToken) {
-    let progress = Mutex::default();
-    // This loop runs only on a timer, so its waker is never notified.
-    run("lifecycle expiry", &Notify::new(), shutdown, || async {
-        let mut position = std::mem::take(&mut *progress.lock());
-        let result = step(&om, &mut position).await;
-        // After a failure, the next step resumes from the position that is stored in the rows.
-        if result.is_ok() {
-            *progress.lock() = position;
+pub(crate) async fn run_loop<L: Log>(om: Arc<Om<L>>, wakers: Arc<Wakers>, shutdown: CancellationToken) {
+    let progress = Mutex::new(Progress::default());
+    run("lifecycle expiry", &wakers.lifecycle, shutdown, || async {
+        let mut progress = progress.lock().await;
+        let hinted = std::mem::take(&mut *wakers.lifecycle_buckets.lock());
+        for bucket in hinted {
+            progress.buckets.entry(bucket).or_default();
         }
+        let result = step(&om, &mut progress).await;
+        om.metrics.lifecycle_buckets.set(progress.buckets.len() as f64);
         result
     })
     .await;
@@ -59,42 +61,59 @@ pub(crate) async fn step<L: Log>(om: &Om<L>, progress: &mut Progress) -> Result<
         *progress = Progress::default();
         return Ok(Step::Idle);
     }
-    let (store, now_ms) = (om.log.store(), om.time().expiry_ms);
+    let now_ms = om.time().expiry_ms;
+    let search = Some((om.log.state().term, now_ms / SEARCH_INTERVAL_MS));
+    if progress.searched != search {
+        for bucket in om.read_blocking(move |view| plan::buckets_with_work(view, now_ms)).await? {
+            progress.buckets.entry(bucket).or_default();
+        }
+        progress.searched = search;
+    }
+    let mut in_turn = progress.buckets.range(BucketId(progress.next_bucket)..).chain(&progress.buckets);
+    let Some(bucket) = in_turn.next().map(|(bucket, _)| *bucket) else { return Ok(Step::Idle) };
+    // The turn passes on even if this step fails, so that one bucket cannot block the others.
+    progress.next_bucket = bucket.get() + 1;
+    let mut cursor = progress.buckets.insert(bucket, Cursor::default()).unwrap_or_default();
     let started = om.env.clock.boot();
-    let pause = |max: Duration| Step::After(om.env.clock.boot().saturating_sub(started).min(max).as_millis() as u64);
-    let (work, after) = (progress.current.take(), progress.after.clone());
-    let scan_ahead = move || {
-        let Some(mut work) = work.map_or_else(|| next_pending_pass(&*store, &after, now_ms), |work| Ok(Some(work)))?
-        else {
-            return Ok(None);
-        };
-        let Some(row) = bucket::by_id(&*store, work.bucket)? else { return Ok(Some((work, true))) };
-        let ScanResult { pass, is_next_due, .. } =
-            scan_versions(&NamespaceView::uncached(&*store), &row, &work.pass, now_ms, STEP_LIMITS)?;
-        // Leave `done` unset, because the command must reach the end of the bucket itself.
-        let needs_command = pass.done || is_next_due;
-        work.pass = PassRow { done: false, ..pass };
-        Ok::<_, CoreError>(Some((work, needs_command)))
+    let planned =
+        om.read_blocking(move |view| Ok((plan::next_step(view, bucket, &mut cursor, now_ms, Limits::STEP)?, cursor)));
+    let (Some(commands), cursor) = planned.await? else {
+        progress.buckets.remove(&bucket);
+        return Ok(Step::Again);
     };
-    let scanned = tokio::task::spawn_blocking(scan_ahead).await;
-    let scanned =
-        scanned.map_err(|error| Error::internal(format!("the lifecycle scan was interrupted: {error}")))??;
-    let Some((work, needs_command)) = scanned else {
-        let was_first = progress.after.is_empty();
-        *progress = Progress::default();
-        return Ok(if was_first { Step::Idle } else { Step::Again });
-    };
-    progress.unsaved_steps += 1;
-    if !needs_command && progress.unsaved_steps < STEPS_UNSAVED_MAX {
-        progress.current = Some(work);
-        return Ok(pause(PAUSE_MAX));
+    let pause = om.env.clock.boot().saturating_sub(started).min(PAUSE_MAX);
+    prefetch(om, &commands).await?;
+    propose(om, commands).await?;
+    progress.buckets.insert(bucket, cursor);
+    Ok(Step::After(pause.as_millis() as u64))
+}
+
+/// Reads the rows that `commands` will expire, on several threads.
+async fn prefetch<L: Log>(om: &Om<L>, commands: &[Command]) -> Result<(), Error> {
+    let mut reads = Vec::new();
+    for command in commands {
+        if let Command::ExpireEntries { entries, .. } = command {
+            let (store, entries) = (om.log.store(), entries.clone());
+            reads.push(async move {
+                let read = tokio::task::spawn_blocking(move || plan::prefetch(&*store, &entries)).await;
+                let interrupted = |error| Error::internal(format!("the read of expired rows was interrupted: {error}"));
+                read.map_err(interrupted)?.map_err(Error::from)
+            });
+        }
     }
-    om.log.propose_internal(Command::Expire { bucket: work.bucket, pass: work.pass.clone() }).await?;
-    progress.unsaved_steps = 0;
-    let pass = lifecycle::get(&*om.log.store(), work.bucket).map_err(|error| crate::error::store(&error))?;
-    match pass.done || pass.day != work.pass.day {
-        true => progress.after = work.name.to_vec(),
-        false => progress.current = Some(PendingPass { pass, ..work }),
-    }
-    Ok(pause(PAUSE_AFTER_COMMAND))
+    stream::iter(reads).buffer_unordered(PREFETCH_THREADS_MAX).try_collect().await
+}
+
+/// Proposes the commands of a step in order. None waits for an earlier one to become durable, because the latency of a
+/// commit would then limit the rate of expiry.
+async fn propose<L: Log>(om: &Om<L>, commands: Vec<Command>) -> Result<(), Error> {
+    let paced = commands.into_iter().enumerate().map(|(index, command)| async move {
+        tokio::time::sleep(index as u32 * COMMAND_INTERVAL).await;
+        let entries = if let Command::ExpireEntries { entries, .. } = &command { entries.len() } else { 0 };
+        om.log.propose_internal(command).await?;
+        om.metrics.lifecycle_checks.increment(entries as u64);
+        Ok::<(), Error>(())
+    });
+    // A full disk refuses new entries but not expiry, which must not slow down then. Failed work is planned again.
+    join_all(paced).await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
 }

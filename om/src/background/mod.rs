@@ -14,8 +14,11 @@ pub mod reclaim;
 pub mod reencrypt;
 pub mod time;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ozone_common::id::BucketId;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +38,9 @@ pub struct Wakers {
     reclaim: Notify,
     grants: Notify,
     events: Notify,
+    lifecycle: Notify,
+    /// The buckets of the lifecycle hints that the loop has not taken yet.
+    lifecycle_buckets: Mutex<BTreeSet<BucketId>>,
     /// Never notified, because housekeeping runs only on a timer.
     housekeeping: Notify,
 }
@@ -49,6 +55,10 @@ impl Wakers {
             }
             Hint::Grants => self.grants.notify_one(),
             Hint::Events => self.events.notify_one(),
+            Hint::Lifecycle(bucket) => {
+                self.lifecycle_buckets.lock().insert(bucket);
+                self.lifecycle.notify_one();
+            }
             Hint::EventsDropped { bucket, count, reason } => notify::report_dropped(bucket, None, count, reason),
         }
     }

@@ -19,6 +19,7 @@
 //! - *Names*: a bucket's ID and name map to each other, its shard is in the shard map, and its volume exists and counts
 //!   the bucket.
 //! - *Settings*: every setting belongs to a bucket whose row is marked as having settings.
+//! - *Expiry*: every row that a lifecycle rule will expire has one entry or awaits a scan, and every entry has its row.
 //! - *Events*: a delivery queue exists if it has events, and its length matches a recount.
 //! - *Tokens*: every delegation token is counted and appears exactly once in the expiry index.
 //! - *Users*: the per-user counters of grants and open files match a recount.
@@ -72,6 +73,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_snapshots(view)?;
     checker.check_usage(view)?;
     checker.violations.extend(statistics::check(view)?);
+    checker.violations.extend(super::lifecycle::invariants::check(view)?);
     checker.check_volumes_and_buckets(view)?;
     checker.check_leases(view)?;
     checker.check_user_counters(view)?;

@@ -20,6 +20,7 @@ pub(crate) mod fsck;
 mod grants;
 pub(crate) mod identity;
 mod keys;
+pub(crate) mod lifecycle;
 pub(crate) mod maintenance;
 mod multipart;
 pub(crate) mod permissions;
@@ -62,8 +63,7 @@ pub(crate) use multipart::upload::upload_not_found;
 pub use queries::{list, read};
 use snapshots::snapshot;
 use transaction::Tx;
-pub(crate) use transaction::find_bucket;
-use versions::lifecycle;
+pub(crate) use transaction::{bucket_address, find_bucket};
 pub use view::NamespaceView;
 
 /// The leader's settings that affect the execution of commands.
@@ -96,6 +96,8 @@ pub enum Hint {
     Grants,
     /// An event was queued for a bucket notification.
     Events,
+    /// A bucket's lifecycle rules changed, or one of its directories must be scanned for them.
+    Lifecycle(BucketId),
     /// Events were dropped.
     EventsDropped {
         /// The bucket of the events.
@@ -254,7 +256,10 @@ fn run(tx: &mut Tx<'_>, command: Command) -> Result<Op, CoreError> {
         Command::DeferDeletes { from, through, blocks } => purge::defer(tx, from, through, &blocks),
         Command::Purged { from, through } => purge::remove_purged(tx, from, through),
         Command::ReclaimParts { limit } => purge::reclaim_parts(tx, limit),
-        Command::Expire { bucket, pass } => lifecycle::expire(tx, bucket, &pass),
+        Command::Expire { bucket, pass } => lifecycle::continue_daily_pass(tx, bucket, &pass),
+        Command::ExpireEntries { bucket, entries } => lifecycle::expire::expire_entries(tx, bucket, &entries),
+        Command::IndexExpiries { bucket, steps } => lifecycle::scan::apply(tx, bucket, steps),
+        Command::IndexUploads { limit } => multipart::age::backfill(tx, limit),
         Command::DispatchEvents { bucket } => event::queue::dispatch(tx, bucket),
         Command::RemoveEvents { rows } => event::queue::remove(tx, rows),
         Command::Checkpoint { scm } => rollback::checkpoint(tx, scm),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::id::{BucketId, DirectoryId};
+use ozone_common::name::{BucketName, VolumeName};
 use ozone_common::{Error, ErrorCode};
 use ozone_consensus::executor::{Effects, Stamp};
 use ozone_kvstore::{Batch, Read};
@@ -21,6 +22,7 @@ use super::command::{Address, Caller};
 use super::directories::path::{Directory, Entry, EntryLocation};
 use super::files::file::LeaseHolders;
 use super::grants::per_user::UserCounts;
+use super::lifecycle::index::Updates;
 use super::snapshots::history::Removal;
 use super::statistics::count::Sign;
 use super::{CoreError, Hint, NamespaceView, Settings};
@@ -68,6 +70,8 @@ pub(crate) struct Tx<'a> {
     pub(super) queued_events: u16,
     /// Whether this command's deletes are lifecycle expirations.
     pub(super) is_expiry: bool,
+    /// The items whose entries in the expiry index this command updates.
+    pub(super) expiry_updates: Updates,
     /// Buckets in which this command changed or removed an existing directory.
     pub(super) changed_directories: BTreeSet<BucketId>,
     /// Directories whose modification time this command changed while a snapshot shows their rows.
@@ -86,12 +90,18 @@ struct BucketState {
     layout: Layout,
     /// The name up to which keys are in the usage statistics, or `None` if all keys are.
     statistics_cursor: Option<Bytes>,
+    has_expiry_index: bool,
 }
 
 impl From<&BucketRow> for BucketState {
     fn from(row: &BucketRow) -> Self {
         let statistics_cursor = (!row.has_statistics).then(|| row.statistics_cursor.clone());
-        Self { last_snapshot: row.last_snapshot, layout: row.layout(), statistics_cursor }
+        Self {
+            last_snapshot: row.last_snapshot,
+            layout: row.layout(),
+            statistics_cursor,
+            has_expiry_index: row.lifecycle_revision != 0,
+        }
     }
 }
 
@@ -155,6 +165,7 @@ impl<'a> Tx<'a> {
             journal_entries: 0,
             queued_events: 0,
             is_expiry: false,
+            expiry_updates: Updates::new(),
             changed_directories: BTreeSet::new(),
             touched_directories: BTreeMap::new(),
             preserved_directories: BTreeSet::new(),
@@ -216,6 +227,11 @@ impl<'a> Tx<'a> {
     /// Returns whether a bucket exists and has the FSO layout.
     pub fn has_directories(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
         Ok(self.bucket_state(bucket)?.layout == Layout::FileSystemOptimized)
+    }
+
+    /// Returns whether a bucket exists and has an expiry index.
+    pub fn has_expiry_index(&mut self, bucket: BucketId) -> Result<bool, CoreError> {
+        Ok(self.bucket_state(bucket)?.has_expiry_index)
     }
 
     /// Returns the usage counters of a bucket or one of its directories for updating.
@@ -435,6 +451,7 @@ impl<'a> Tx<'a> {
     /// Writes the accumulated rows, checks quotas and returns the command's effects.
     pub fn finish(mut self, reply: Op) -> Result<Effects<Hint>, CoreError> {
         self.preserve_touched_directories()?;
+        self.update_expiry_index()?;
         if !self.freed.is_empty() {
             deleted::merge(&mut self.freed);
             let row = DeletedRow { not_before_ms: self.freed_not_before_ms, ranges: std::mem::take(&mut self.freed) };
@@ -522,6 +539,13 @@ pub(crate) fn find_bucket_or_link(view: &dyn Read, address: &Address) -> Result<
         }
         None => Err(Error::new(ErrorCode::BucketNotFound, format!("bucket `{address}` does not exist")).into()),
     }
+}
+
+/// Returns the address of the bucket with this ID, or `None` if it was deleted.
+pub(crate) fn bucket_address(view: &dyn Read, id: BucketId) -> Result<Option<Address>, CoreError> {
+    let Some(name) = view.get(bucket::NAMES, &bucket::name_key(id))? else { return Ok(None) };
+    let (volume, name) = bucket::split(&name)?;
+    Ok(Some(Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? }))
 }
 
 /// Returns the error for a volume that does not exist.

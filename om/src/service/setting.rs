@@ -113,8 +113,10 @@ mod tests {
     use ozone_proto::om::v1::{OmRequest, lifecycle::Rule};
 
     use super::*;
+    use crate::background::Step;
     use crate::background::lifecycle::{Progress, step};
     use crate::service::service_test::{ServiceFixture, address, client, gateway, setup};
+    use crate::tables::key;
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -211,39 +213,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_leader_resumes_lifecycle_pass() {
+    async fn new_leader_resumes_lifecycle_scan_and_expiry() {
+        const KEYS: usize = 600;
         let setup = setup(1000, |_| ());
         setup.create_bucket().await;
-        let (keys, grant) = (["a", "b", "c", "d", "e", "f"], setup.acquire_grant(6).await);
-        for (block_index, key) in (0..).zip(keys) {
-            setup.put(key, &grant, block_index).await.unwrap();
+        for number in 0..KEYS {
+            let commit = om::CommitKey { bucket: address(), key: number.to_string().into(), ..Default::default() };
+            setup.call(RequestOp::CommitKey(commit)).await.unwrap();
         }
         let rules = vec![Rule { expire_days: 1, ..Rule::default() }];
         let document = Some(om::Lifecycle { rules }.encode_to_vec().into());
         let kind = SettingKind::Lifecycle as i32;
         setup.call(RequestOp::PutSetting(om::PutSetting { address: address(), kind, document })).await.unwrap();
         setup.clock.advance(3 * DAY_MS);
-        let pending_pass = || {
-            crate::core::versions::lifecycle::next_pending_pass(
-                &*setup.om.log.store(),
-                b"",
-                setup.om.env.clock.now_ms(),
-            )
-            .unwrap()
-        };
+        let mut remaining = Vec::new();
         // Each step starts with empty progress, like a new leader that has only the rows.
-        step(&setup.om, &mut Progress::default()).await.unwrap();
-        assert!(!pending_pass().expect("the pass is incomplete").pass.name.is_empty(), "the position must be saved");
-        assert!(setup.get("a", false).await.is_err());
-        assert!(setup.get("f", false).await.is_ok());
-        for _ in keys {
-            step(&setup.om, &mut Progress::default()).await.unwrap();
+        while step(&setup.om, &mut Progress::default()).await.unwrap() != Step::Idle {
+            let store = setup.om.log.store();
+            remaining.push(store.scan_prefix(key::TABLE, &[], std::ops::Bound::Unbounded).unwrap().count());
+            setup.check_invariants();
         }
-        assert!(pending_pass().is_none());
-        for key in keys {
-            assert_eq!(setup.get(key, false).await.unwrap_err().code, ErrorCode::KeyNotFound);
-        }
-        setup.check_invariants();
+        assert_eq!(
+            remaining,
+            [KEYS, KEYS - 256, KEYS - 512, 0],
+            "each step expires the keys that the last one indexed"
+        );
     }
 
     #[tokio::test]

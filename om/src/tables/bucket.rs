@@ -77,7 +77,7 @@ pub struct BucketLockRow {
     pub years: u32,
 }
 
-/// A bucket or bucket link. Tags 1–21 and 30–36 in use.
+/// A bucket or bucket link. Tags 1–21 and 30–37 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BucketRow {
     /// The [`BucketId`]: 16 bits of namespace shard, then 48 bits of the creating command's sequence number.
@@ -165,6 +165,10 @@ pub struct BucketRow {
     /// Until then, the name in the table `key` up to which the keys are in the statistics. Empty = none are.
     #[prost(bytes = "bytes", tag = "36")]
     pub statistics_cursor: Bytes,
+    /// Sequence number of the command that started to index the current lifecycle rules; 0 = the bucket has no
+    /// [expiry index](super::expiry).
+    #[prost(uint64, tag = "37")]
+    pub lifecycle_revision: u64,
 }
 
 impl BucketRow {

@@ -20,7 +20,7 @@ use super::acl::AclRow;
 /// The table of keys and directories.
 pub const TABLE: Table = Table("key");
 
-/// A key or directory. Tags 1–28, 32, 40 and 41 in use.
+/// A key or directory. Tags 1–29, 32, 40 and 41 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyRow {
     /// Sequence number of the command that created the key's data.
@@ -110,6 +110,9 @@ pub struct KeyRow {
     /// Empty = the end of the bucket. See `core::snapshots::skip_pointer`.
     #[prost(bytes = "bytes", optional, tag = "28")]
     pub skip_to: Option<Bytes>,
+    /// The day of the row's entry in the [expiry index](super::expiry); 0 = none.
+    #[prost(uint32, tag = "29")]
+    pub expiry_day: u32,
     /// The version ID, if it was assigned before the commit instead of being the generation.
     #[prost(message, optional, tag = "32")]
     pub assigned_id: Option<super::version::AssignedId>,

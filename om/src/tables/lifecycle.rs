@@ -1,12 +1,12 @@
-//! The progress of each bucket's lifecycle pass, which scans the bucket for expired versions.
+//! The progress of the daily lifecycle pass over each bucket that has no [expiry index](super::expiry).
 //!
 //! `lifecycle`: bucket id → [`PassRow`].
 
 use bytes::Bytes;
 use ozone_common::id::BucketId;
-use ozone_kvstore::{Read, Result, Table};
+use ozone_kvstore::{Batch, Read, Result, Table};
 
-/// The table of lifecycle passes.
+/// The table of lifecycle passes and expiry indexes.
 pub const TABLE: Table = Table("lifecycle");
 
 /// The position of a pass over all versions of a bucket, ordered by name and then newest first. Tags 1–6 in use. Tag 7
@@ -41,6 +41,11 @@ pub fn key(bucket: BucketId) -> [u8; 8] {
 /// Reads a bucket's latest pass. A missing row reads as the default.
 pub fn get(view: &dyn Read, bucket: BucketId) -> Result<PassRow> {
     Ok(super::get(view, TABLE, &key(bucket))?.unwrap_or_default())
+}
+
+/// Deletes a bucket's pass and its expiry index.
+pub fn delete_all(batch: &mut Batch, bucket: BucketId) {
+    batch.delete_range(TABLE, key(bucket).to_vec(), key(BucketId(bucket.get() + 1)).to_vec());
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ pub mod bucket;
 pub mod delegation;
 pub mod deleted;
 pub mod event;
+pub mod expiry;
 pub mod fsck;
 pub mod grant;
 pub mod hold;
@@ -54,6 +55,8 @@ pub const SEGMENTS_LAYOUT: u32 = 2;
 pub const PINS_LAYOUT: u32 = 2;
 /// The first layout version with usage [`statistics`]. Earlier builds would not update them.
 pub const STATISTICS_LAYOUT: u32 = 2;
+/// The first layout version with the [`expiry`] indexes. Earlier builds would not update them.
+pub const EXPIRY_INDEX_LAYOUT: u32 = 2;
 
 /// All tables of the OM, each with its access pattern.
 pub const TABLES: &[(Table, TableOptions)] = &[
@@ -63,7 +66,7 @@ pub const TABLES: &[(Table, TableOptions)] = &[
     (bucket::TABLE, TableOptions::Resident),
     (bucket::NAMES, TableOptions::Resident),
     (setting::TABLE, TableOptions::Rows),
-    (lifecycle::TABLE, TableOptions::Resident),
+    (lifecycle::TABLE, TableOptions::Queue),
     (event::TABLE, TableOptions::Queue),
     (event::QUEUES, TableOptions::Queue),
     (event::DELIVERIES, TableOptions::Queue),

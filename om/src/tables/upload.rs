@@ -56,7 +56,7 @@ impl fmt::Debug for UploadId {
     }
 }
 
-/// A multipart upload in progress. Tags 1–6 in use.
+/// A multipart upload in progress. Tags 1–7 in use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UploadRow {
     /// Start time, in milliseconds since the Unix epoch.
@@ -77,6 +77,9 @@ pub struct UploadRow {
     /// The number of the upload's `Replication`; 0 = the bucket's initial replication.
     #[prost(uint32, tag = "6")]
     pub replication: u32,
+    /// The day of the row's entry in the [expiry index](super::expiry); 0 = none.
+    #[prost(uint32, tag = "7")]
+    pub expiry_day: u32,
 }
 
 impl UploadRow {
@@ -137,6 +140,7 @@ mod tests {
             content_type: 1,
             checksum: Some(ChecksumRow { algorithm: 2, value: Bytes::new(), composite: true, parts: 0 }),
             replication: 0,
+            expiry_day: 0,
         };
         crate::tables::test_support::check_example(&row, "upload");
         let id = UploadId::new(5, 6);

@@ -4,8 +4,8 @@ use ozone_client::proto::om::v1::{S3Acl, S3Grant};
 use ozone_common::id::{LOCAL_BITS, LOCAL_MAX};
 use ozone_kvstore::Table;
 use ozone_om::tables::{
-    acl, bucket, delegation, deleted, event, fsck, grant, hold, identity, inode, key, lifecycle, meta, open, part,
-    past, secret, setting, snapshot, upload, usage, version, volume,
+    acl, bucket, delegation, deleted, event, expiry, fsck, grant, hold, identity, inode, key, lifecycle, meta, open,
+    part, past, secret, setting, snapshot, upload, usage, version, volume,
 };
 use prost::Message;
 use serde_json::{Map, Value, json};
@@ -22,13 +22,14 @@ rows! {
     bucket::BucketRow {
         id owner created_ms modified_after_ms replication durability inline layout quota_bytes quota_names last_snapshot
         versioning acl prefix_acl_count tags link directories_changed settings_revision lock has_notifications
-        former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics;
+        former_replications root_attributes root_modified_ms is_indexed posix_permissions has_statistics
+        lifecycle_revision;
         text index_cursor statistics_cursor
     }
     key::KeyRow {
         generation modified_ms length etag_md5 etag_parts slices content_type meta checksum inline_replicas upload owner
         replication directory implicit since versioned null_version acl attributes lease appended snapshot_slice_bound
-        renamed_by last_lease last_concat inline_crc32c skip_to assigned_id inode entries_changed_ms
+        renamed_by last_lease last_concat inline_crc32c skip_to expiry_day assigned_id inode entries_changed_ms
     }
     key::AttributesRow { mode group accessed_ms extended block_size }
     key::ExtendedRow { name; text value }
@@ -44,7 +45,7 @@ rows! {
     version::AssignedId { after random }
     past::PastRow { row removed shares_data replaced_slices }
     past::DirectoryRow { removed; text name }
-    upload::UploadRow { initiated_ms owner meta content_type checksum replication }
+    upload::UploadRow { initiated_ms owner meta content_type checksum replication expiry_day }
     part::PartRow { length modified_ms md5 slices checksum salt overhead }
     snapshot::SnapshotRow { sequence created_ms root_attributes }
     snapshot::ChangeRow { past_since is_hidden; text name }
@@ -57,6 +58,8 @@ rows! {
     deleted::DeletedPartsRow { not_before_ms bucket upload; text cursor }
     deleted::DeletedDirectoryRow { not_before_ms bucket directory removed; text cursor }
     lifecycle::PassRow { day settings_revision done generation modified_ms; text name }
+    expiry::ScanRow { requested not_before_day tables_done; text cursor }
+    expiry::BackfillRow { done; text cursor }
     event::EventRow {
         event_type version time_ms length etag_md5 etag_parts user generation source_address request_id gateway
         contents_omitted; text key
@@ -120,6 +123,15 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         bucket::TABLE => ("", message::<bucket::BucketRow>),
         bucket::NAMES | setting::TABLE => ("bucket", as_text),
         acl::TABLE => ("bucket", message::<acl::PrefixRow>),
+        lifecycle::TABLE if row_key.starts_with(&expiry::UPLOAD_AGES) => {
+            let (initiated_ms, upload) = expiry::split_upload_age(row_key).map_err(|error| error.to_string())?;
+            return Ok(Some(json!({ "initiatedMs": initiated_ms, "rowKey": text(upload) })));
+        }
+        lifecycle::TABLE if row_key.get(8) == Some(&expiry::ENTRY) => {
+            let (day, item) = expiry::split_entry(row_key).map_err(|error| error.to_string())?;
+            return Ok(Some(json!({ "day": day, "table": item.kind.table().0, "rowKey": text(&item.row_key) })));
+        }
+        lifecycle::TABLE if row_key.get(8) == Some(&expiry::SCAN) => ("bucket", message::<expiry::ScanRow>),
         lifecycle::TABLE => ("bucket", message::<lifecycle::PassRow>),
         event::TABLE => ("bucket sequence", message::<event::EventRow>),
         event::QUEUES => ("", message::<event::QueueRow>),
@@ -154,6 +166,7 @@ pub(super) fn decode(table: Table, row_key: &[u8], value: &[u8], row: &mut Map<S
         usage::TABLE if row_key.len() > 16 => ("bucket", message::<usage::UsageRow>),
         usage::TABLE => ("bucket directory", message::<usage::UsageRow>),
         meta::TABLE if row_key == fsck::PROGRESS => ("", message::<fsck::ProgressRow>),
+        meta::TABLE if row_key == expiry::UPLOAD_AGES_BACKFILL => ("", message::<expiry::BackfillRow>),
         meta::TABLE if row_key.starts_with(b"delete_hold/") => ("", message::<hold::HoldRow>),
         meta::TABLE
             if [&b"timeline"[..], &b"scm_mark"[..], &b"restore"[..]].iter().any(|it| row_key.starts_with(it)) =>
@@ -192,6 +205,19 @@ mod tests {
         let rank = decode(usage::TABLE, &[&[0; 16][..], &b"k"[..]].concat(), &[], &mut row).unwrap().unwrap();
         assert_eq!(rank, json!(""));
         assert!(row.contains_key("bucket") && !row.contains_key("directory"));
+    }
+
+    #[test]
+    fn expiry_rows_are_not_shown_as_passes() {
+        let bucket = ozone_common::id::BucketId(7);
+        let show = |row_key: &[u8], value: &[u8]| decode(lifecycle::TABLE, row_key, value, &mut Map::new()).unwrap();
+        let item = expiry::Item { kind: expiry::Kind::Key, row_key: key::key(bucket, b"k") };
+        let entry = json!({ "day": 9, "table": "key", "rowKey": text(&item.row_key) });
+        assert_eq!(show(&item.entry_key(9), &[]), Some(entry));
+        assert_eq!(show(&expiry::upload_age_key(5, b"u"), &[]), Some(json!({ "initiatedMs": 5, "rowKey": "u" })));
+        let scan = expiry::ScanRow { requested: 3, ..Default::default() }.encode_to_vec();
+        let row_key = expiry::scan_key(bucket, ozone_common::id::DirectoryId::ROOT);
+        assert_eq!(show(&row_key, &scan).unwrap()["requested"], json!(3));
     }
 
     #[test]

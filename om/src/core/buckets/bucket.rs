@@ -55,7 +55,7 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
     }
     // Of several documents of one kind, the last is stored.
     let notification = create.settings.iter().rfind(|(kind, _)| *kind == SettingKind::Notification);
-    let row = BucketRow {
+    let mut row = BucketRow {
         id: ShardMap::read(tx.view)?.new_bucket_id(tx.stamp.sequence).get(),
         owner: create.owner.clone(),
         created_ms: tx.stamp.now_ms,
@@ -88,6 +88,9 @@ pub(crate) fn create(tx: &mut Tx<'_>, create: &CreateBucket) -> Result<Op, CoreE
         has_notifications: !rules::parse(notification.map(|(_, document)| document))?.is_empty(),
         ..BucketRow::default()
     };
+    if let Some((_, document)) = create.settings.iter().rfind(|(kind, _)| *kind == SettingKind::Lifecycle) {
+        tx.change_rules(&mut row, Some(document.clone()))?;
+    }
     for (kind, document) in &create.settings {
         tx.batch.put(setting::TABLE, setting::key(BucketId(row.id), *kind).to_vec(), document.clone());
     }
@@ -196,7 +199,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, address: &Address) -> Result<Op, CoreError
         queue::dispatch_last(tx, id)?;
         let (start, end) = (setting::first_key(id), setting::first_key(BucketId(row.id + 1)));
         tx.batch.delete_range(setting::TABLE, start.to_vec(), end.to_vec());
-        tx.batch.delete(lifecycle::TABLE, lifecycle::key(id).to_vec());
+        lifecycle::delete_all(&mut tx.batch, id);
         tx.batch.delete_range(event::TABLE, event::key(id, 0, 0), event::key(BucketId(row.id + 1), 0, 0));
     }
     let count = meta::get(tx.view, GlobalCounter::Buckets)?;

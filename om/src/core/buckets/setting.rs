@@ -44,6 +44,9 @@ pub(crate) fn put(
     } else {
         row.has_notifications
     };
+    if kind == SettingKind::Lifecycle && setting::get(tx.view, BucketId(row.id), kind)? != document {
+        tx.change_rules(&mut row, document.clone())?;
+    }
     match document {
         Some(document) => tx.batch.put(setting::TABLE, key, document),
         None if setting::get(tx.view, BucketId(row.id), kind)?.is_none() => return Ok(empty_response()),

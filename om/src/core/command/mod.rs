@@ -35,6 +35,7 @@ pub use super::identity::acl::{AclChange, AclTarget};
 pub use super::identity::declared_key::DeclaredKey;
 pub use super::identity::delegation::TokenChange;
 pub use super::identity::stored_secret::{NewSecret, ReencryptedRow};
+pub use super::lifecycle::scan::ScanStep;
 pub use super::maintenance::pin::PinChange;
 pub use super::permissions::{Operation, RequiredAccess};
 pub use crate::tables::bucket::{BucketLockRow, Layout, Versioning};
@@ -271,12 +272,31 @@ pub enum Command {
         /// Maximum number of parts to process.
         limit: usize,
     },
-    /// Continues a lifecycle pass over a bucket and deletes the expired entries.
+    /// Continues the daily lifecycle pass over a bucket, or starts the bucket's expiry index if the layout has one.
     Expire {
         /// The bucket to scan.
         bucket: BucketId,
         /// The progress of the pass so far.
         pass: PassRow,
+    },
+    /// Checks the items of expiry entries against the lifecycle rules, and removes those that are due.
+    ExpireEntries {
+        /// The bucket of the entries.
+        bucket: BucketId,
+        /// The row keys of the entries.
+        entries: Vec<Bytes>,
+    },
+    /// Adds the expiry entries that scans have found to be missing, and advances the scans.
+    IndexExpiries {
+        /// The scanned bucket.
+        bucket: BucketId,
+        /// The progress of each scanned directory.
+        steps: Vec<ScanStep>,
+    },
+    /// Adds uploads that predate the index by age to that index.
+    IndexUploads {
+        /// Maximum number of uploads to add.
+        limit: usize,
     },
     /// Moves a bucket's oldest events to the queues of their targets.
     DispatchEvents {

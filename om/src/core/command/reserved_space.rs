@@ -25,6 +25,7 @@ impl Command {
             | Self::ReleaseRestore
             | Self::DeferDeletes { .. }
             | Self::Expire { .. }
+            | Self::ExpireEntries { .. }
             | Self::RemoveEvents { .. }
             | Self::RepairTimes(_)
             | Self::DeletePath { .. }
@@ -61,6 +62,8 @@ impl Command {
             | Self::UpdateDirectory(_)
             | Self::CheckInodeIndex
             | Self::IndexBucket { .. }
+            | Self::IndexExpiries { .. }
+            | Self::IndexUploads { .. }
             | Self::BackfillStatistics { .. }
             | Self::Rename(_)
             | Self::CreateSnapshot { .. }

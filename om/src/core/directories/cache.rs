@@ -17,6 +17,7 @@ use ozone_consensus::executor::Stamp;
 use parking_lot::Mutex;
 
 use super::path::{Directory, innermost};
+use crate::core::lifecycle::rules::RuleCache;
 use crate::core::snapshots::gap_cache::Gaps;
 use crate::tables::key;
 
@@ -32,9 +33,9 @@ struct CacheState {
     directories: BTreeMap<Bytes, (u64, Arc<Directory>)>,
 }
 
-/// The directory cache. It also holds the cache of snapshot gaps, because the same views use both.
+/// The directory cache. It also holds the caches of snapshot gaps and lifecycle rules, which the same views use.
 #[derive(Default)]
-pub struct DirectoryCache(Mutex<CacheState>, Gaps);
+pub struct DirectoryCache(Mutex<CacheState>, Gaps, RuleCache);
 
 impl std::fmt::Debug for DirectoryCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -47,6 +48,10 @@ impl DirectoryCache {
         &self.1
     }
 
+    pub(crate) fn rules(&self) -> &RuleCache {
+        &self.2
+    }
+
     /// Prepares the cache for the next command.
     ///
     /// Clears the cache if earlier commands may have been discarded: if the term has changed, or if a sequence number
@@ -55,6 +60,7 @@ impl DirectoryCache {
         let mut state = self.0.lock();
         if state.term != term || sequence <= state.sequence {
             state.directories.clear();
+            self.rules().clear();
         }
         (state.term, state.sequence) = (term, sequence);
     }

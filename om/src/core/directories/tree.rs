@@ -211,6 +211,9 @@ impl Tx<'_> {
             contents = *self.usage_under(id, innermost(&to.ancestors), DirectoryId(source.row.directory))?;
             // A change of the directory's time may have preserved its row already, with an entry that diffs skip.
             self.record_change(id, &source.location.name)?;
+            if !contents.is_empty() {
+                self.scan_moved_directory(id, source, &to)?;
+            }
         }
         let row = KeyRow {
             since: self.stamp.sequence,

@@ -54,6 +54,8 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (snapshot::CHANGES, Content::NoBlocks),
     (past::DIRECTORIES, Content::NoBlocks),
     (inode::TABLE, Content::NoBlocks),
+    // An expiry entry names a row of `key`, `version` or `upload`.
+    (lifecycle::TABLE, Content::NoBlocks),
     // All blocks of a live grant count, whether they are used or not.
     (grant::USED, Content::NoBlocks),
     // A hold in `meta` keeps rows in `deleted`, as a read lease does.
@@ -65,7 +67,6 @@ const CONTENTS: [(Table, Content); TABLES.len()] = [
     (bucket::NAMES, Content::NoBlocks),
     (acl::TABLE, Content::NoBlocks),
     (setting::TABLE, Content::NoBlocks),
-    (lifecycle::TABLE, Content::NoBlocks),
     (event::TABLE, Content::NoBlocks),
     (event::QUEUES, Content::NoBlocks),
     (event::DELIVERIES, Content::NoBlocks),

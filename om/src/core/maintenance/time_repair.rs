@@ -116,6 +116,9 @@ pub(crate) fn repair(
         if table == delegation::TABLE {
             delegation::delete(&mut tx.batch, &key, decode::<TokenRow>(table, old)?.expires_ms);
             delegation::put(&mut tx.batch, &key, &decode(table, new)?);
+        } else if table == upload::TABLE {
+            tx.delete_upload(&key, decode::<UploadRow>(table, old)?.initiated_ms);
+            tx.put_upload(&key, &decode(table, new)?);
         } else {
             tx.batch.put(table, key, new);
         }

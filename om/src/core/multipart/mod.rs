@@ -1,5 +1,6 @@
 //! Multipart uploads and the checksums of the objects that they create.
 
+pub(super) mod age;
 pub(super) mod checksum;
 pub(super) mod upload;
 

@@ -60,8 +60,9 @@ pub(crate) fn initiate(tx: &mut Tx<'_>, initiate: InitiateUpload) -> Result<Op, 
         content_type: initiate.metadata.content_type,
         checksum: initiate.metadata.checksum.filter(|sum| sum.algorithm != 0),
         replication: replication.map_or(0, Replication::number),
+        expiry_day: 0,
     };
-    tx.batch.put(upload::TABLE, upload::key(bucket, initiate.key.as_bytes(), id), encode(&row));
+    tx.put_upload(&upload::key(bucket, initiate.key.as_bytes(), id), &row);
     tx.usage(bucket, DirectoryId::ROOT)?.uploads += 1;
     Ok(Op::UploadInitiated(om::UploadInitiated { upload: id.to_string(), initiated_ms: tx.stamp.now_ms }))
 }
@@ -153,7 +154,7 @@ pub(crate) fn complete(tx: &mut Tx<'_>, complete: CompleteUpload) -> Result<Op, 
         tx.batch.delete(part::TABLE, part::key(bucket, complete.upload, number).to_vec());
         part_lengths.push(row.length);
     }
-    tx.batch.delete(upload::TABLE, upload::key(bucket, complete.key.as_bytes(), complete.upload));
+    tx.delete_upload(&upload::key(bucket, complete.key.as_bytes(), complete.upload), upload.initiated_ms);
     let replication = upload.replication();
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.uploads = usage.uploads.saturating_sub(1);
@@ -204,7 +205,7 @@ pub(crate) fn abort(tx: &mut Tx<'_>, address: &Address, key: &KeyName, id: Uploa
         tx.usage(bucket, DirectoryId::ROOT)?.subtract_part(replication, row.length);
         has_parts = true;
     }
-    tx.batch.delete(upload::TABLE, upload::key(bucket, key.as_bytes(), id));
+    tx.delete_upload(&upload::key(bucket, key.as_bytes(), id), upload.initiated_ms);
     let usage = tx.usage(bucket, DirectoryId::ROOT)?;
     usage.uploads = usage.uploads.saturating_sub(1);
     if has_parts {

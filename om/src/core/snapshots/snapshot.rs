@@ -379,6 +379,7 @@ pub(crate) fn diff(
         snapshot_slice_bound: 0,
         renamed_by: 0,
         skip_to: None,
+        expiry_day: 0,
         entries_changed_ms: 0,
         ..row.clone()
     };

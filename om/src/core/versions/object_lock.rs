@@ -127,8 +127,10 @@ mod tests {
     use super::*;
     use crate::core::command::*;
     use crate::core::invariants;
+    use crate::core::lifecycle::test_support::{Worker, put_rules, run_due_work};
     use crate::core::test_support::{CoreFixture, address, bucket, delete, name, put};
-    use crate::core::versions::lifecycle;
+    use crate::tables::version;
+    use ozone_kvstore::Read;
     use ozone_proto::om::v1::{Lifecycle, lifecycle::Rule, om_response::Op};
     use prost::Message;
 
@@ -233,12 +235,15 @@ mod tests {
         let document = Some(Lifecycle { rules }.encode_to_vec().into());
         let (address, kind) = (test.bucket.clone(), SettingKind::Lifecycle);
         test.fixture.run(Command::PutSetting { address, caller: by, kind, document }).unwrap();
+        run_due_work(&mut test.fixture);
         test.fixture.expiry_ms = test.fixture.now_ms;
         let expires = |test: &mut Test| {
             test.fixture.now_ms += 40 * DAY_MS;
-            test.fixture.apply(0);
-            let work = lifecycle::next_pending_pass(&test.fixture.store, b"", test.fixture.now_ms).unwrap().unwrap();
-            test.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+            // The leader plans by a later time than the one that is confirmed when the commands execute.
+            let confirmed_ms = std::mem::replace(&mut test.fixture.expiry_ms, u64::MAX);
+            let commands = Worker::default().plan(&mut test.fixture).unwrap();
+            test.fixture.expiry_ms = confirmed_ms;
+            commands.into_iter().for_each(|command| drop(test.fixture.run(command).unwrap()));
             test.fixture.apply(0);
             crate::core::lookup(&test.fixture.view(), &test.bucket, &name(b"k")).is_err()
         };
@@ -263,17 +268,7 @@ mod tests {
         let (address, kind) = (test.bucket.clone(), SettingKind::Lifecycle);
         test.fixture.run(Command::PutSetting { address, caller: by.clone(), kind, document }).unwrap();
         test.fixture.now_ms = one_year_later - 1;
-        let run_pass = |test: &mut Test| {
-            for _ in 0..10 {
-                test.fixture.apply(0);
-                let Some(work) = lifecycle::next_pending_pass(&test.fixture.store, b"", test.fixture.now_ms).unwrap()
-                else {
-                    return;
-                };
-                test.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
-            }
-        };
-        run_pass(&mut test);
+        run_due_work(&mut test.fixture);
         let keys = vec![Ok((name(b"k"), Some(retained)))];
         let delete_keys = Command::DeleteKeys { address: test.bucket.clone(), keys, bypass: true };
         let Op::Deleted(reply) = test.fixture.run(delete_keys).unwrap() else { panic!() };
@@ -286,9 +281,31 @@ mod tests {
         assert_eq!(test.fixture.run(suspend).err(), Some(ErrorCode::InvalidBucketState));
 
         test.fixture.now_ms = one_year_later + 2 * DAY_MS;
-        run_pass(&mut test);
+        run_due_work(&mut test.fixture);
         assert_eq!(test.delete(retained, false), Ok(()), "the version is already expired or can now be deleted");
         assert_eq!(invariants::check(&test.fixture.store).unwrap(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn locked_version_expires_when_its_retention_or_its_legal_hold_ends() {
+        let mut test = Test::new(BucketLockRow::default());
+        let rules = vec![Rule { noncurrent_days: 1, ..Rule::default() }];
+        test.fixture.run(put_rules(&test.bucket, rules)).unwrap();
+        let held = test.put_version(Some(LockRow { mode: 0, until_ms: 0, legal_hold: Some(true) })).unwrap();
+        test.put_version(Some(LockRow { mode: COMPLIANCE, until_ms: 10 * DAY_MS - 1, legal_hold: None })).unwrap();
+        test.put_version(None).unwrap();
+        let noncurrent_on = |test: &mut Test, day| {
+            test.fixture.now_ms = day * DAY_MS;
+            run_due_work(&mut test.fixture);
+            let rows = test.fixture.store.scan_prefix(version::TABLE, &[], std::ops::Bound::Unbounded);
+            rows.unwrap().count()
+        };
+        assert_eq!([9, 10, 100].map(|day| noncurrent_on(&mut test, day)), [2, 1, 1]);
+        let change = MetaChange::Lock(LockChange { retention: None, legal_hold: Some(false), bypass: false });
+        let set =
+            SetMeta { address: test.bucket.clone(), key: name(b"k"), version: Some(held), if_generation: 0, change };
+        test.fixture.run(Command::SetMeta(set)).unwrap();
+        assert_eq!([100, 101].map(|day| noncurrent_on(&mut test, day)), [1, 0]);
     }
 
     #[test]

@@ -1,20 +1,23 @@
-//! Simulates days of random writes and compares the remaining versions with a simple model. Each command starts from
-//! the stored position, as it would after a leader change.
+//! Simulates days of random writes and compares the remaining versions with a simple model, for the daily pass, for the
+//! expiry index, and across the upgrade from one to the other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ozone_common::env::Rng;
+use ozone_common::id::BucketId;
+use ozone_consensus::group::FIRST_LAYOUT;
 use ozone_proto::om::v1::lifecycle::{Rule, Tag};
-use ozone_proto::om::v1::{self as om, SettingKind};
-use prost::Message;
+use ozone_proto::om::v1::{self as om};
 
-use super::{lifecycle, version};
+use super::test_support::{Worker, put_rules, run_due_work};
+use super::{DAY_MS, daily_pass};
 use crate::core::command::*;
-use crate::core::invariants;
 use crate::core::test_support::{CoreFixture, address, bucket, name, put, seeds};
+use crate::core::versions::version;
+use crate::core::{find_bucket, invariants};
+use crate::tables::LAYOUT;
 use crate::tables::key::{EncryptionRow, MetaRow, Pair};
 
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const KEYS: [&[u8]; 5] = [b"a/b", b"a/c", b"b", b"c/d/e", b"d"];
 
 #[derive(Clone, PartialEq, Debug)]
@@ -51,6 +54,12 @@ fn midnight(time_ms: u64, days: u32) -> u64 {
     midnight
 }
 
+fn covers(rule: &Rule, key: &[u8], version: &Version) -> bool {
+    key.starts_with(rule.prefix.as_bytes())
+        && rule.larger_than.is_none_or(|than| version.length > than)
+        && (rule.tags.is_empty() || version.tag)
+}
+
 struct Test {
     fixture: CoreFixture,
     bucket: Address,
@@ -61,8 +70,10 @@ struct Test {
 }
 
 impl Test {
+    /// Creates a bucket in the layout version of release 0.1.0.
     fn new(seed: u64) -> Self {
         let mut fixture = CoreFixture::new(seed);
+        fixture.layout = FIRST_LAYOUT;
         let bucket_address = address(&("s3v".into(), "bucket".into()));
         let layout = if fixture.one_in(4) { Layout::FileSystemOptimized } else { Layout::ObjectStore };
         fixture.run(Command::CreateBucket(bucket(bucket_address.clone(), "alice", layout))).unwrap();
@@ -94,11 +105,7 @@ impl Test {
 
     fn set_rules(&mut self) {
         self.rules = rules().into_iter().filter(|_| self.fixture.one_in(3)).collect();
-        let document = om::Lifecycle { rules: self.rules.clone() }.encode_to_vec().into();
-        let kind = SettingKind::Lifecycle;
-        let put =
-            Command::PutSetting { address: self.bucket.clone(), caller: Self::alice(), kind, document: Some(document) };
-        self.fixture.run(put).unwrap();
+        self.fixture.run(put_rules(&self.bucket, self.rules.clone())).unwrap();
     }
 
     /// Adds a new latest version to the model.
@@ -184,11 +191,7 @@ impl Test {
         let now_ms = self.fixture.now_ms;
         for key in KEYS {
             let versions = self.model.remove(key).unwrap_or_default();
-            let covers = |rule: &Rule, version: &Version| {
-                key.starts_with(rule.prefix.as_bytes())
-                    && rule.larger_than.is_none_or(|than| version.length > than)
-                    && (rule.tags.is_empty() || version.tag)
-            };
+            let covers = |rule: &Rule, version: &Version| covers(rule, key, version);
             let after_days = |rule: &Rule, ms| rule.expire_days != 0 && midnight(ms, rule.expire_days) <= now_ms;
             let expires = |rule: &&Rule, version: &Version| {
                 let by_date = rule.expire_ms.is_some_and(|ms| ms <= now_ms);
@@ -226,24 +229,98 @@ impl Test {
         }
     }
 
-    fn expire(&mut self) {
-        for _ in 0..1000 {
-            self.fixture.apply(0);
-            let Some(work) = lifecycle::next_pending_pass(&self.fixture.store, b"", self.fixture.now_ms).unwrap()
-            else {
-                return;
-            };
-            self.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
-        }
-        panic!("the lifecycle pass did not finish");
+    /// Executes one command of the daily pass from its stored position, as after a leader change. Returns `false` if no
+    /// pass is pending.
+    fn continue_pass(&mut self) -> bool {
+        self.fixture.apply(0);
+        let row = find_bucket(&self.fixture.store, &self.bucket).unwrap();
+        let pass = daily_pass::pending(&self.fixture.store, &row, self.fixture.now_ms).unwrap();
+        pass.map(|pass| self.fixture.run(Command::Expire { bucket: BucketId(row.id), pass }).unwrap()).is_some()
     }
 
-    fn check(&mut self, when: &str) {
+    fn expire(&mut self) {
+        assert!((0..1000).any(|_| !self.continue_pass()), "the lifecycle pass did not finish");
+    }
+
+    /// Returns the key and the modification time of each version of the model that the rules allow to remove now.
+    fn due_in_model(&self) -> BTreeSet<(Vec<u8>, u64)> {
+        let now_ms = self.fixture.now_ms;
+        let has_passed = |since_ms, days| days != 0 && midnight(since_ms, days) <= now_ms;
+        let mut due = BTreeSet::new();
+        for (key, versions) in &self.model {
+            for (position, version) in versions.iter().enumerate() {
+                let expires = |rule: &Rule| {
+                    let is_old = rule.expire_ms.is_some_and(|ms| ms <= now_ms)
+                        || has_passed(version.modified_ms, rule.expire_days);
+                    match position.checked_sub(1) {
+                        None if version.is_marker => versions.len() == 1 && (is_old || rule.expire_marker),
+                        None => is_old,
+                        Some(newer) => {
+                            newer >= rule.noncurrent_keep as usize
+                                && has_passed(versions[newer].modified_ms, rule.noncurrent_days)
+                        }
+                    }
+                };
+                let is_due = self.rules.iter().any(|rule| covers(rule, key, version) && expires(rule));
+                due.extend(is_due.then(|| (key.clone(), version.modified_ms)));
+            }
+        }
+        due
+    }
+
+    /// Executes a command of the expiry index, and removes from the model the due versions that the command expired.
+    /// Any other difference fails the comparison.
+    fn run_and_follow(&mut self, command: Command) {
+        // Versions are identified by their times.
+        self.fixture.now_ms += 1;
+        let due = self.due_in_model();
+        self.fixture.run(command).unwrap();
+        let listed = self.list();
+        for key in KEYS {
+            let found: Vec<u64> =
+                listed.iter().filter(|(name, ..)| name == key).map(|(_, version, _)| version.modified_ms).collect();
+            let is_due = |version: &Version| due.contains(&(key.to_vec(), version.modified_ms));
+            let versions = self.model.entry(key.to_vec()).or_default();
+            let is_replaced = |latest: &Version| found.first() != Some(&latest.modified_ms);
+            if versions.first().is_some_and(|latest| !latest.is_marker && is_due(latest) && is_replaced(latest)) {
+                self.push_version(key, self.version(true, 0, false));
+                self.expired_count += 1;
+            } else {
+                let count = versions.len();
+                versions.retain(|version| !is_due(version) || found.contains(&version.modified_ms));
+                self.expired_count += count - versions.len();
+            }
+        }
+        self.compare("after a command");
+    }
+
+    fn tag_random_version(&mut self) {
+        let listed = self.list();
+        let Some((key, version, id)) = listed.get(self.fixture.random_below(listed.len() + 1)) else { return };
+        if version.is_marker {
+            return;
+        }
+        let modeled = self.model.get_mut(key).unwrap().iter_mut().find(|old| old.modified_ms == version.modified_ms);
+        let modeled = modeled.unwrap();
+        modeled.tag = !modeled.tag;
+        let change =
+            MetaChange::Tags(modeled.tag.then(|| Pair { name: "t".into(), value: "1".into() }).into_iter().collect());
+        let (address, version) = (self.bucket.clone(), VersionId::parse(id));
+        self.fixture
+            .run(Command::SetMeta(SetMeta { address, key: name(key), version, if_generation: 0, change }))
+            .unwrap();
+    }
+
+    fn compare(&mut self, when: &str) {
         let found: Vec<_> = self.list().into_iter().map(|(key, version, _)| (key, version)).collect();
         let versions = |(key, versions): (&Vec<u8>, &Vec<Version>)| {
             versions.iter().map(|version| (key.clone(), Version { tag: false, ..version.clone() })).collect::<Vec<_>>()
         };
         assert_eq!(found, self.model.iter().flat_map(versions).collect::<Vec<_>>(), "{when}: {:?}", self.rules);
+    }
+
+    fn check(&mut self, when: &str) {
+        self.compare(when);
         assert_eq!(invariants::check(&self.fixture.store).unwrap(), Vec::<String>::new());
     }
 }
@@ -255,19 +332,13 @@ fn recounts_newer_versions_after_a_delete_during_a_pass() {
         test = Test::new(test.fixture.rng.next_u64());
     }
     test.rules = vec![Rule { noncurrent_days: 1, noncurrent_keep: 2, ..Rule::default() }];
-    let document = om::Lifecycle { rules: test.rules.clone() }.encode_to_vec().into();
-    let kind = SettingKind::Lifecycle;
-    let put_rules =
-        Command::PutSetting { address: test.bucket.clone(), caller: Test::alice(), kind, document: Some(document) };
-    test.fixture.run(put_rules).unwrap();
+    test.fixture.run(put_rules(&test.bucket, test.rules.clone())).unwrap();
     for _ in 0..8 {
         test.fixture.now_ms += 1;
         test.fixture.run(Command::CommitKey(put(test.bucket.clone(), b"b", "alice", vec![7]))).unwrap();
     }
     test.fixture.now_ms += 3 * DAY_MS;
-    test.fixture.apply(0);
-    let work = lifecycle::next_pending_pass(&test.fixture.store, b"", test.fixture.now_ms).unwrap().unwrap();
-    test.fixture.run(Command::Expire { bucket: work.bucket, pass: work.pass }).unwrap();
+    assert!(test.continue_pass());
     let remaining = test.list();
     assert!(remaining.len() > 4, "the pass must still be in progress: {remaining:?}");
     let latest = DeleteKey {
@@ -309,4 +380,75 @@ fn daily_expiry_matches_the_model() {
         expired_count += test.expired_count;
     }
     assert!(expired_count > 200, "only {expired_count} versions expired");
+}
+
+/// The order in which the index expires versions is not modeled. Instead, each command may remove only versions that
+/// are due, and no version may stay due from midnight until the work is finished.
+#[test]
+fn indexed_expiry_matches_the_model() {
+    let mut expired_count = 0;
+    for seed in seeds(60) {
+        let (mut test, mut worker, mut in_flight) = (Test::new(seed), Worker::default(), Vec::new());
+        let upgrade_day = test.fixture.random_below(6);
+        for day in 0..16 {
+            for _ in 0..test.fixture.random_below(16) {
+                test.fixture.now_ms += 1 + test.fixture.rng.below(DAY_MS / 20);
+                match test.fixture.random_below(32) {
+                    0 => test.set_rules(),
+                    1 if test.versioning == Versioning::Enabled => test.set_versioning(Versioning::Suspended),
+                    1..4 if test.versioning == Versioning::Suspended => test.set_versioning(Versioning::Enabled),
+                    4..8 => test.tag_random_version(),
+                    8..14 => test.delete(),
+                    // Clients change the bucket between the planning of a step and its commands.
+                    14..18 if day > upgrade_day => {
+                        std::mem::take(&mut in_flight).into_iter().for_each(|command| test.run_and_follow(command));
+                        in_flight = worker.plan(&mut test.fixture).unwrap_or_default();
+                    }
+                    _ => test.write(),
+                }
+            }
+            test.fixture.now_ms = midnight(test.fixture.now_ms + 1, 0) + test.fixture.rng.below(1000);
+            if day < upgrade_day {
+                test.expire_in_model();
+                run_due_work(&mut test.fixture);
+                test.check(&format!("seed {seed} day {day}, before the upgrade"));
+                continue;
+            }
+            test.fixture.layout = LAYOUT;
+            let mut overdue = test.due_in_model();
+            while let Some(commands) = worker.plan(&mut test.fixture) {
+                for command in commands {
+                    test.run_and_follow(command);
+                    overdue = &overdue & &test.due_in_model();
+                }
+            }
+            assert_eq!(overdue, BTreeSet::new(), "seed {seed} day {day}: {:?} {:?}", test.rules, test.model);
+            test.check(&format!("seed {seed} day {day}"));
+        }
+        expired_count += test.expired_count;
+    }
+    assert!(expired_count > 400, "only {expired_count} versions expired");
+}
+
+#[test]
+fn upgrade_during_a_daily_pass_expires_the_rest_of_the_bucket() {
+    let mut test = Test::new(1);
+    for key in KEYS {
+        test.fixture.run(Command::CommitKey(put(test.bucket.clone(), key, "alice", vec![7]))).unwrap();
+    }
+    test.fixture.run(put_rules(&test.bucket, vec![Rule { expire_days: 1, ..Rule::default() }])).unwrap();
+    test.fixture.now_ms += 3 * DAY_MS;
+    let current_keys = |test: &mut Test| {
+        test.fixture.apply(0);
+        KEYS.into_iter()
+            .filter(|key| crate::core::lookup(&test.fixture.view(), &test.bucket, &name(key)).is_ok())
+            .count()
+    };
+    assert!(test.continue_pass());
+    assert_eq!(current_keys(&mut test), 3);
+    test.fixture.layout = LAYOUT;
+    run_due_work(&mut test.fixture);
+    assert_eq!(current_keys(&mut test), 0);
+    assert_ne!(find_bucket(&test.fixture.store, &test.bucket).unwrap().lifecycle_revision, 0);
+    assert_eq!(invariants::check(&test.fixture.store).unwrap(), Vec::<String>::new());
 }

@@ -1,34 +1,32 @@
-//! Applies S3 lifecycle rules, which expire current versions, noncurrent versions and delete markers that no longer
-//! hide a version.
+//! Applies lifecycle rules in layout version 1, which has no expiry index.
 //!
-//! A *pass* scans every version in a bucket. It runs once a day, because all expirations take effect at midnight UTC,
-//! and after each change of the rules. Its position is stored in a row, so that a new leader can resume it. Only the
-//! command decides what has expired, when it executes. The background task scans ahead only to skip versions that have
-//! not expired.
+//! A *pass* scans every version in a bucket, once a day and after each change of the rules. Its position is stored in a
+//! row, so that a new leader can resume it. Only the command decides what has expired, when it executes. The background
+//! task scans ahead only to skip versions that have not expired. Once the upgrade is finalized, the next command starts
+//! the bucket's index instead.
 
 use std::ops::Bound;
 
-use bytes::Bytes;
 use ozone_common::id::BucketId;
-use ozone_common::name::{BucketName, KeyName, VolumeName};
-use ozone_kvstore::{Direction, Read};
+use ozone_common::name::KeyName;
+use ozone_kvstore::Read;
 use ozone_proto::om::v1::lifecycle::Rule;
-use ozone_proto::om::v1::{Lifecycle, SettingKind, om_response::Op};
+use ozone_proto::om::v1::{SettingKind, om_response::Op};
 
-use super::version::Versions;
-use crate::core::command::{Address, KeyAndVersion};
+use super::due::{NEWER_MAX, covers, has_older_version};
+use super::{DAY_MS, rules};
+use crate::core::command::{Command, KeyAndVersion};
 use crate::core::keys::key as keys;
-use crate::core::transaction::{FREED_MAX, Tx, empty_response};
+use crate::core::transaction::{FREED_MAX, Tx, bucket_address, empty_response};
+use crate::core::versions::version::Versions;
 use crate::core::{CoreError, NamespaceView};
-use crate::tables::bucket::{self, BucketRow, Versioning};
-use crate::tables::key::{self, KeyRow};
+use crate::tables::bucket::{BucketRow, Versioning};
 use crate::tables::lifecycle::{self, PassRow};
 use crate::tables::version::{self, VersionId};
-use crate::tables::{decode, encode, past, setting};
+use crate::tables::{EXPIRY_INDEX_LAYOUT, encode, key, past, setting};
 
-/// LIMIT: newer versions of a key that are counted. No rule can retain this many.
-const NEWER_MAX: usize = 1_000;
-const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// Maximum number of steps between saves of the position if no version is due. A new leader repeats these steps.
+const STEPS_UNSAVED_MAX: u32 = 50;
 /// LIMIT: versions that one command scans, and versions that it expires.
 const COMMAND_LIMITS: ScanLimits = match cfg!(test) {
     // Small limits make a pass over a few keys take several commands.
@@ -38,63 +36,70 @@ const COMMAND_LIMITS: ScanLimits = match cfg!(test) {
 
 /// The maximum numbers of versions that one call of [`scan_versions`] scans and returns as due.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ScanLimits {
-    pub scanned: usize,
-    pub due: usize,
+struct ScanLimits {
+    scanned: usize,
+    due: usize,
 }
 
-/// Returns a bucket's enabled lifecycle rules.
-pub(crate) fn rules(view: &dyn Read, bucket: BucketId) -> Result<Vec<Rule>, CoreError> {
-    let document = setting::get(view, bucket, SettingKind::Lifecycle)?;
-    let rules = document.map(|document| decode::<Lifecycle>(setting::TABLE, document)).transpose()?;
-    Ok(rules.unwrap_or_default().rules.into_iter().filter(|rule| !rule.disabled).collect())
-}
-
-/// A bucket that needs a pass, and the position from which the pass continues.
-#[derive(Clone, Debug)]
-pub(crate) struct PendingPass {
-    /// The bucket's row key in the table `bucket`.
-    pub name: Bytes,
-    pub bucket: BucketId,
-    pub pass: PassRow,
-}
-
-/// Returns the first bucket after the row key `after` that has lifecycle rules and has not completed a pass since
-/// midnight UTC and since its settings last changed.
-pub(crate) fn next_pending_pass(view: &dyn Read, after: &[u8], now_ms: u64) -> Result<Option<PendingPass>, CoreError> {
-    for entry in view.scan(bucket::TABLE, Bound::Excluded(after), Bound::Unbounded, Direction::Forward)? {
-        let (name, value) = entry?;
-        let row: BucketRow = decode(bucket::TABLE, value)?;
-        let id = BucketId(row.id);
-        if row.settings_revision == 0 || rules(view, id)?.is_empty() {
-            continue;
-        }
-        let pass = lifecycle::get(view, id)?;
-        let new_pass = PassRow { day: now_ms / DAY_MS, settings_revision: row.settings_revision, ..PassRow::default() };
-        let is_current = (pass.day, pass.settings_revision) == (new_pass.day, new_pass.settings_revision);
-        match pass {
-            // Finish an incomplete pass first, so that a pass that takes more than a day still reaches the end.
-            pass if pass.day != 0 && !pass.done => return Ok(Some(PendingPass { name, bucket: id, pass })),
-            _ if is_current => {}
-            _ => return Ok(Some(PendingPass { name, bucket: id, pass: new_pass })),
-        }
+/// Returns the position from which a bucket's pass continues, if the bucket has rules and has not completed a pass
+/// since midnight UTC and since its settings last changed.
+pub(super) fn pending(view: &dyn Read, bucket: &BucketRow, now_ms: u64) -> Result<Option<PassRow>, CoreError> {
+    let id = BucketId(bucket.id);
+    if bucket.settings_revision == 0 || rules::read(view, id)?.is_empty() {
+        return Ok(None);
     }
-    Ok(None)
+    let pass = lifecycle::get(view, id)?;
+    // Finish an incomplete pass first, so that a pass that takes more than a day still reaches the end.
+    if pass.settings_revision != 0 && !pass.done {
+        return Ok(Some(pass));
+    }
+    let (day, settings_revision) = (now_ms / DAY_MS, bucket.settings_revision);
+    let is_current = (pass.day, pass.settings_revision) == (day, settings_revision);
+    Ok((!is_current).then(|| PassRow { day, settings_revision, ..PassRow::default() }))
+}
+
+/// The position up to which the background task has found nothing that is due, if that is ahead of the stored one.
+#[derive(Default)]
+pub(super) struct ReadAhead {
+    pass: Option<PassRow>,
+    unsaved_steps: u32,
+}
+
+impl ReadAhead {
+    /// Scans up to `scanned` versions. Returns the next command, if one is needed, or `None` if no pass is pending.
+    pub fn next_step(
+        &mut self,
+        view: &NamespaceView<'_>,
+        bucket: &BucketRow,
+        now_ms: u64,
+        scanned: usize,
+    ) -> Result<Option<Vec<Command>>, CoreError> {
+        let Self { pass, unsaved_steps } = std::mem::take(self);
+        let Some(pass) = (if pass.is_some() { pass } else { pending(view, bucket, now_ms)? }) else { return Ok(None) };
+        let ScanResult { pass, is_next_due, .. } =
+            scan_versions(view, bucket, &pass, now_ms, ScanLimits { scanned, due: 0 })?;
+        if !pass.done && !is_next_due && unsaved_steps < STEPS_UNSAVED_MAX {
+            *self = Self { pass: Some(pass), unsaved_steps: unsaved_steps + 1 };
+            return Ok(Some(Vec::new()));
+        }
+        // Leave `done` unset, because the command must reach the end of the bucket itself.
+        Ok(Some(vec![Command::Expire { bucket: BucketId(bucket.id), pass: PassRow { done: false, ..pass } }]))
+    }
 }
 
 /// The result of [`scan_versions`].
 #[derive(Debug)]
-pub(crate) struct ScanResult {
+struct ScanResult {
     /// The keys and versions that are due to expire.
-    pub due: Vec<KeyAndVersion>,
+    due: Vec<KeyAndVersion>,
     /// The position after the last version that was scanned.
-    pub pass: PassRow,
+    pass: PassRow,
     /// Whether the scan stopped at a further version that is due.
-    pub is_next_due: bool,
+    is_next_due: bool,
 }
 
 /// Scans the versions after the position `pass` and collects the ones that are due to expire.
-pub(crate) fn scan_versions(
+fn scan_versions(
     view: &NamespaceView<'_>,
     bucket: &BucketRow,
     pass: &PassRow,
@@ -102,7 +107,7 @@ pub(crate) fn scan_versions(
     limits: ScanLimits,
 ) -> Result<ScanResult, CoreError> {
     let id = BucketId(bucket.id);
-    let rules = rules(view, id)?;
+    let rules = rules::read(view, id)?;
     let (mut position, mut due, mut is_next_due) = (pass.clone(), Vec::<KeyAndVersion>::new(), false);
     // Number of noncurrent versions of the key that are newer than the next version to scan.
     let mut newer = count_newer(view, bucket, pass)?;
@@ -132,13 +137,14 @@ pub(crate) fn scan_versions(
             // A version became noncurrent when its successor was written, which is the previous version in the scan.
             (false, _) => rule.noncurrent_expiry_ms(position.modified_ms, newer),
         };
-        let covering = rules.iter().filter(|rule| rule.covers(&name, row.object_length(), |tag| tag_of(&row, tag)));
+        let covering = rules.iter().filter(|rule| covers(rule, &name, &row));
         let is_due = covering.filter_map(expires).any(|ms| ms <= now_ms)
             && !row.implicit
             && row.lease == 0
             && !(latest && is_marker && has_older_version(view, id, &name, row.generation)?);
-        if is_due {
-            let named = (KeyName::new(name.clone())?, (!latest || is_marker).then(|| VersionId::of(&row)));
+        // Renames can make a path too long for a key name. Such a file must not stop the pass.
+        if is_due && let Ok(key) = KeyName::new(name.clone()) {
+            let named = (key, (!latest || is_marker).then(|| VersionId::of(&row)));
             // A key and its noncurrent versions are expired by separate commands, so that the second sees the changes
             // of the first.
             let follows_its_key = due.last().is_some_and(|(key, version)| *key == named.0 && version.is_none());
@@ -198,24 +204,18 @@ fn resume_scan<'a>(view: &'a NamespaceView<'a>, bucket: &BucketRow, pass: &PassR
     }
 }
 
-fn tag_of<'r>(row: &'r KeyRow, name: &str) -> Option<&'r str> {
-    let tags = &row.meta.as_ref()?.tags;
-    tags.iter().find(|tag| tag.name == name).map(|tag| &*tag.value)
-}
-
-/// Returns whether the key has a version older than the delete marker with generation `marker`.
-fn has_older_version(view: &dyn Read, bucket: BucketId, name: &[u8], marker: u64) -> Result<bool, CoreError> {
-    let from = past::key(bucket, name, marker);
-    let earlier = view.scan_prefix(version::TABLE, &past::prefix(bucket, name), Bound::Excluded(&from))?.next();
-    Ok(earlier.transpose()?.is_some())
-}
-
 /// Expires the versions that are due after the position `pass`, and stores the new position.
 pub(crate) fn expire(tx: &mut Tx<'_>, id: BucketId, pass: &PassRow) -> Result<Op, CoreError> {
-    let Some(name) = tx.view.get(bucket::NAMES, &bucket::name_key(id))? else { return Ok(empty_response()) };
-    let (volume, name) = bucket::split(&name)?;
-    let address = Address { volume: VolumeName::new(volume)?, bucket: BucketName::new(name)? };
-    let row = tx.bucket(&address)?;
+    let Some(address) = bucket_address(tx.view, id)? else { return Ok(empty_response()) };
+    let mut row = tx.bucket(&address)?;
+    if tx.stamp.layout >= EXPIRY_INDEX_LAYOUT {
+        if row.lifecycle_revision == 0 {
+            let document = setting::get(tx.view, id, SettingKind::Lifecycle)?;
+            tx.change_rules(&mut row, document)?;
+            tx.put_bucket(&row)?;
+        }
+        return Ok(empty_response());
+    }
     let ScanResult { due, pass, .. } = scan_versions(tx.view, &row, pass, tx.expiry_ms, COMMAND_LIMITS)?;
     tx.is_expiry = true;
     // Each delete succeeds or fails on its own, so locked versions remain.

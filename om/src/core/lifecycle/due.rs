@@ -1,0 +1,130 @@
+//! Computes the day on which a key, a version or an upload expires.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use ozone_common::id::{BucketId, DirectoryId};
+use ozone_kvstore::{Direction, Read};
+use ozone_proto::om::v1::lifecycle::Rule;
+
+use super::{DAY_MS, day_of};
+use crate::core::CoreError;
+use crate::core::snapshots::history::directory_path;
+use crate::tables::bucket::{BucketRow, Layout};
+use crate::tables::expiry::{Item, ItemRow};
+use crate::tables::key::{self, KeyRow};
+use crate::tables::version::{self, VersionRow};
+use crate::tables::{decode, past, split_u64, upload};
+
+/// LIMIT: newer versions of a key that are counted. No rule can retain this many.
+pub(super) const NEWER_MAX: usize = 1_000;
+
+/// Evaluates the rules of one bucket in one view.
+pub(super) struct Evaluator<'a> {
+    view: &'a dyn Read,
+    bucket: &'a BucketRow,
+    rules: &'a [Rule],
+    /// The paths of the directories that were resolved so far; `None` if the directory was deleted.
+    directories: BTreeMap<u64, Option<Vec<u8>>>,
+}
+
+impl<'a> Evaluator<'a> {
+    pub fn new(view: &'a dyn Read, bucket: &'a BucketRow, rules: &'a [Rule]) -> Self {
+        Self { view, bucket, rules, directories: BTreeMap::new() }
+    }
+
+    /// Returns the first day on which an item may be removed, or `None` if it stays until it or its key changes. The
+    /// day is never 0.
+    pub fn due_day(&mut self, item: &Item, row: &ItemRow) -> Result<Option<u32>, CoreError> {
+        let due_ms = match row {
+            ItemRow::Key(row) => self.key_due_ms(key::split(&item.row_key)?.1, row)?,
+            ItemRow::Version(version) => self.version_due_ms(&item.row_key, version)?,
+            ItemRow::Upload(row) => {
+                let name = upload::split(&item.row_key)?.1;
+                self.rules.iter().filter_map(|rule| rule.abort_ms(&name, row.initiated_ms)).min()
+            }
+        };
+        Ok(due_ms.map(|ms| day_of(ms.saturating_add(DAY_MS - 1)).max(1)))
+    }
+
+    /// Returns the path of the row of `key` that is stored under `name`, or `None` if an ancestor was deleted.
+    pub fn path(&mut self, name: &[u8]) -> Result<Option<Vec<u8>>, CoreError> {
+        if self.bucket.layout() == Layout::ObjectStore {
+            return Ok(Some(name.to_vec()));
+        }
+        let (parent, part) = split_u64(key::TABLE, name)?;
+        Ok(self.directory_path(DirectoryId(parent))?.map(|parent| [parent, part].concat()))
+    }
+
+    /// Returns the path of a directory with its trailing slash, or `None` if it was deleted.
+    pub fn directory_path(&mut self, directory: DirectoryId) -> Result<Option<&[u8]>, CoreError> {
+        if !self.directories.contains_key(&directory.get()) {
+            let path = directory_path(self.view, BucketId(self.bucket.id), directory, u64::MAX)?;
+            self.directories.insert(directory.get(), path);
+        }
+        Ok(self.directories.get(&directory.get()).and_then(Option::as_deref))
+    }
+
+    fn key_due_ms(&mut self, name: &[u8], row: &KeyRow) -> Result<Option<u64>, CoreError> {
+        if row.implicit || row.lease != 0 {
+            return Ok(None);
+        }
+        let rules = self.rules;
+        // A path costs one read per ancestor, and only prefixes need it.
+        let needs_path = rules.iter().any(|rule| !rule.prefix.is_empty() && rule.expiry_ms(0).is_some());
+        let Some(path) = (if needs_path { self.path(name)? } else { Some(Vec::new()) }) else { return Ok(None) };
+        Ok(rules
+            .iter()
+            .filter(|rule| covers(rule, &path, row))
+            .filter_map(|rule| rule.expiry_ms(row.modified_ms))
+            .min())
+    }
+
+    fn version_due_ms(&self, row_key: &[u8], version: &VersionRow) -> Result<Option<u64>, CoreError> {
+        let (id, name) = (BucketId(self.bucket.id), past::split(row_key)?.0);
+        let Some(row) = &version.row else { return Ok(None) };
+        let applies = |rule: &&Rule| (rule.noncurrent_days != 0 || version.is_marker()) && covers(rule, &name, row);
+        let rules: Vec<&Rule> = self.rules.iter().filter(applies).collect();
+        let lock = row.meta.as_ref().and_then(|meta| meta.lock).unwrap_or_default();
+        if rules.is_empty() || lock.legal_hold == Some(true) {
+            return Ok(None);
+        }
+        let keep = rules.iter().map(|rule| rule.noncurrent_keep as usize).max().unwrap_or(0).min(NEWER_MAX);
+        let first = past::prefix(id, &name);
+        let rows =
+            self.view.scan(version::TABLE, Bound::Included(&first), Bound::Excluded(row_key), Direction::Reverse)?;
+        let newer = rows.take(keep + 1).collect::<Result<Vec<_>, _>>()?;
+        let current = key::get(self.view, id, &name)?;
+        // A version became noncurrent when its successor was written.
+        let noncurrent_ms = match (newer.first(), &current) {
+            (Some((_, value)), _) => decode::<VersionRow>(version::TABLE, value.clone())?.into_row().modified_ms,
+            (None, Some(current)) => current.modified_ms,
+            (None, None) if !version.is_marker() || has_older_version(self.view, id, &name, row.generation)? => {
+                return Ok(None);
+            }
+            (None, None) => return Ok(rules.iter().filter_map(|rule| rule.marker_expiry_ms(row.modified_ms)).min()),
+        };
+        // Without a current row, the newest row is the latest delete marker, which is not noncurrent.
+        let newer = (newer.len() - usize::from(current.is_none())) as u32;
+        let due_ms = rules.iter().filter_map(|rule| rule.noncurrent_expiry_ms(noncurrent_ms, newer)).min();
+        Ok(due_ms.map(|ms| ms.max(lock.until_ms)))
+    }
+}
+
+/// Returns whether a rule's filter matches a version of the key at `path`.
+pub(super) fn covers(rule: &Rule, path: &[u8], row: &KeyRow) -> bool {
+    let tags = row.meta.as_ref().map_or(&[][..], |meta| &meta.tags);
+    rule.covers(path, row.object_length(), |name| tags.iter().find(|tag| tag.name == name).map(|tag| &*tag.value))
+}
+
+/// Returns whether the key has a version older than the delete marker with generation `marker`.
+pub(super) fn has_older_version(
+    view: &dyn Read,
+    bucket: BucketId,
+    name: &[u8],
+    marker: u64,
+) -> Result<bool, CoreError> {
+    let from = past::key(bucket, name, marker);
+    let earlier = view.scan_prefix(version::TABLE, &past::prefix(bucket, name), Bound::Excluded(&from))?.next();
+    Ok(earlier.transpose()?.is_some())
+}
