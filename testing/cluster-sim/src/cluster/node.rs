@@ -158,6 +158,10 @@ impl Node {
     pub async fn stop(&self) {
         self.set_enabled(false);
         let Some((process, shutdown)) = self.0.state.lock().process.clone() else { return };
+        if !process.is_alive() {
+            // The signal would wake the runtime of a dead process.
+            return;
+        }
         shutdown.cancel();
         let deadline = Instant::now() + STOP_TIMEOUT;
         while process.is_alive() {

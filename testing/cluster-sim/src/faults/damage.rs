@@ -61,11 +61,13 @@ impl<'a> Victim<'a> {
     /// # Errors
     /// Fails if the other members of a manager's group make no progress.
     pub async fn lie_about_syncs(self, duration: Duration) -> Result<()> {
+        // After another fault's power loss, the node must not start without the wait in `restart_after`.
+        let process = self.context.claims.claim_process(self.node.host()).await;
         self.context.record("lying sync", &self.node);
         let devices = disk::devices(&self.node);
         devices.iter().for_each(|device| device.inject(Fault::LyingSync));
         self.context.sleep(duration).await;
-        self.while_off(|| devices.iter().for_each(Device::heal)).await
+        self.restart_after(process, || devices.iter().for_each(Device::heal)).await
     }
 
     /// Starts the node on a copy of its disks that is older by `age`. `only_one_disk` spares its other disks.
@@ -126,8 +128,12 @@ impl<'a> Victim<'a> {
 
     /// Cuts the node's power, runs `change`, and starts the node again.
     async fn while_off(self, change: impl FnOnce()) -> Result<()> {
+        let process = self.context.claims.claim_process(self.node.host()).await;
+        self.restart_after(process, change).await
+    }
+
+    async fn restart_after(self, _process: Claim, change: impl FnOnce()) -> Result<()> {
         let (context, node) = (self.context, &self.node);
-        let _process = context.claims.claim_process(node.host()).await;
         node.power_off();
         change();
         if Tier::of(node) != Tier::Datanodes {
