@@ -23,10 +23,8 @@ use crate::workload::outcome::Failures;
 
 /// The number of changes with an unknown outcome that triggers an audit.
 const UNKNOWN_CHANGES_MAX: u32 = 3;
-/// The default soft limit of a lease, with a margin.
-const TAKEOVER_LIMIT: Duration = Duration::from_secs(90);
-/// The default hard limit of a lease, with a margin.
-const EXPIRY_LIMIT: Duration = Duration::from_secs(25 * 60);
+/// How long a lease may outlast its limit. The OM looks for expired leases once a minute.
+const LEASE_MARGIN: Duration = Duration::from_secs(75);
 /// The number of random actions that must work after the faults.
 const FINAL_ACTIONS: usize = 8;
 
@@ -57,15 +55,15 @@ pub async fn verify(client: Client, setup: Arc<Setup>, random: Random) {
     let mut session = Session::new(client, &setup, Failures::forbidden());
     session.is_auditor = true;
     let mut user = User::new(session, setup.clone(), random);
-    if verify_with(&mut user, setup.plan.lease_ending).await.is_err() {
+    if verify_with(&mut user, &setup).await.is_err() {
         report::violation("availability", "the verification of the files was interrupted");
     }
     user.finish().await;
 }
 
-async fn verify_with(user: &mut User, lease_ending: LeaseEnding) -> Result<(), Interrupted> {
+async fn verify_with(user: &mut User, setup: &Setup) -> Result<(), Interrupted> {
     audit(&mut user.session).await?;
-    end_leases(&mut user.session, lease_ending).await?;
+    end_leases(&mut user.session, setup).await?;
     // The root has no quota, so these calls reach the datanodes whatever the random ones do.
     let create = Operation::Create { path: "x-last".to_owned(), overwrite: false, creates_parents: false };
     if let Some(Reply::Opened { lease, .. }) = call(&mut user.session, create).await? {
@@ -119,8 +117,10 @@ async fn observe(session: &mut Session) -> Result<(), Interrupted> {
 }
 
 /// Closes the files that killed writers have left open.
-async fn end_leases(session: &mut Session, ending: LeaseEnding) -> Result<(), Interrupted> {
-    let limit = if ending == LeaseEnding::Expiry { EXPIRY_LIMIT } else { TAKEOVER_LIMIT };
+async fn end_leases(session: &mut Session, setup: &Setup) -> Result<(), Interrupted> {
+    let (ending, om) = (setup.plan.lease_ending, &setup.om);
+    let limit = if ending == LeaseEnding::Expiry { om.lease_hard_limit } else { om.lease_soft_limit };
+    let limit = limit.duration() + LEASE_MARGIN;
     let deadline = Instant::now() + limit;
     loop {
         let files = list(session, None, Query::ListFiles).await?;
@@ -139,7 +139,7 @@ async fn end_leases(session: &mut Session, ending: LeaseEnding) -> Result<(), In
                 call(session, Operation::Close { lease, data: None }).await?;
             }
             Some(_) => {}
-            None => sleep(limit / 20).await,
+            None => sleep(limit / 40).await,
         }
     }
 }

@@ -53,6 +53,8 @@ struct Setup {
     plan: Plan,
     seed: u64,
     round_length: Duration,
+    /// The OM's settings, which include the limits of leases and tokens.
+    om: ozone_om::Config,
     /// The bytes from which all files are made.
     pool: Bytes,
     recorder: Recorder,
@@ -79,7 +81,8 @@ impl Files {
             ..Rules::default()
         });
         let (seed, round_length) = (random.next_u64(), (duration / plan.rounds).max(POLL_INTERVAL));
-        let setup = Arc::new(Setup { plan: plan.clone(), seed, round_length, pool, recorder });
+        let om = cluster.oms().first().context("the cluster has no OM")?.settings().om;
+        let setup = Arc::new(Setup { plan: plan.clone(), seed, round_length, om, pool, recorder });
         let auditor = Session::new(cluster.admin().clone(), &setup, failures.clone());
         let audit_interval = duration.div_f64(f64::from(plan.audits) + 0.5);
         let mut tasks = vec![spawn_local(audit::run(auditor, audit_interval))];

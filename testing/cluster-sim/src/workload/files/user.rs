@@ -113,7 +113,8 @@ impl User {
             _ => {
                 let operation = self.operation(action);
                 let is_slow = !self.session.is_auditor && random.chance(self.setup.plan.slow_read_share);
-                self.session.read_pause = Duration::from_secs(if is_slow { random.range(70..=200) } else { 0 });
+                let ttl = self.setup.om.read_token_ttl.duration();
+                self.session.read_pause = if is_slow { random.duration(ttl..=3 * ttl) } else { Duration::ZERO };
                 self.call(operation).await;
             }
         }
