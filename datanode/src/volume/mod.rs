@@ -27,7 +27,7 @@ pub(crate) use file_cache::FileCache;
 pub(crate) use io_tracker::IoTracker;
 pub use media::VolumeFolder;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
