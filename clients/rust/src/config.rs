@@ -108,8 +108,8 @@ pub struct Tuning {
     /// Maximum time that a reader waits for a datanode before it sends a hedged request to another replica.
     pub hedge_max: TimeSpan,
     /// How long a replica may lag behind the others before a writer treats it as failed. It counts from the first
-    /// acknowledgment of a small block, or from the last required acknowledgment of a chunk. If that acknowledgment
-    /// took longer than this, the replica gets as long again.
+    /// acknowledgment of a small block, or from the last required acknowledgment of a chunk. It is extended while all
+    /// writes are slow.
     #[serde(rename = "slow_replica_timeout", alias = "late_replica")]
     pub late_replica: TimeSpan,
     /// How long a replica may lag behind the others in making a large block durable before a writer treats it as

@@ -49,6 +49,7 @@ pub(super) async fn put_with_token(
     let crc32c = combine_windows(&crcs, payload.len() as u64);
     let class = if payload.len() <= SMALL_WRITE_MAX { ConnectionClass::Small } else { ConnectionClass::Bulk };
     let inner = &client.inner;
+    let admission = inner.write_budgets.admission(replication, inner.tuning.step_timeout.duration());
     let mut attempts = Attempts::default();
     loop {
         let lease = inner.leases.take(client, ctx, replication, SizeClass::Small).await?;
@@ -64,8 +65,8 @@ pub(super) async fn put_with_token(
         let request = new_request(ctx, request::Op::PutSmall(put));
         let calls =
             lease.replicas.iter().map(|target| inner.data.call(target, class, &request, payload.clone(), ctx.deadline));
-        let gathered =
-            gather_all(calls.enumerate().collect(), inner.tuning.late_replica.duration(), ctx.deadline).await;
+        let lag_max = inner.tuning.late_replica.duration() + admission.expected_lag();
+        let gathered = gather_all(calls.enumerate().collect(), lag_max, ctx.deadline).await;
         if gathered.failed.is_empty() {
             let block = Block { id: lease.block.get(), epoch: lease.epoch, length: payload.len() as u64, crc32c };
             return Ok((block, lease.hold, lease.token));
