@@ -121,10 +121,43 @@ async fn call(address: &str, tls: &Tls, request: Request) -> Result<Result<Joine
     };
     let response = timeout(REQUEST_TIMEOUT, response).await;
     let response = response.map_err(|_| Error::new(ErrorCode::Unavailable, format!("{address} did not respond")))?;
-    Ok(response.map_err(|status| status::from_status(&status)))
+    Ok(response.map_err(|status| match status::from_status(&status) {
+        // An SCM that is still joining its group does not have this service. A real refusal has details.
+        error if error.code == ErrorCode::NotSupported && status.details().is_empty() => {
+            Error::new(ErrorCode::Unavailable, format!("{address} does not issue certificates yet"))
+        }
+        error => error,
+    }))
 }
 
 fn is_transient(error: &Error) -> bool {
     use ErrorCode::{DeadlineExceeded, NotLeader, Overloaded, ShuttingDown, Unavailable};
     matches!(error.code, Unavailable | NotLeader | Overloaded | ShuttingDown | DeadlineExceeded)
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_common::env::Env;
+    use ozone_common::id::ClusterId;
+    use ozone_rpc::grpc;
+    use ozone_rpc::pki::{Authority, Subject};
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn scm_that_is_still_joining_its_group_does_not_end_the_join() {
+        const DAY_MS: u64 = 24 * 3_600_000;
+        let (cluster, now_ms) = (ClusterId::from_bytes([1; 16]), Env::system().clock.now_ms());
+        let authority = Authority::generate(cluster, now_ms, 2 * DAY_MS).unwrap();
+        let subject = Subject::new(cluster, CertificateRole::Scm, "scm1").unwrap();
+        let (certificate, key) = authority.issue_with_key(&subject, now_ms, DAY_MS).unwrap();
+        let tls = Tls::new(vec![authority.certificate.clone()], vec![certificate], &key).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (routes, limits, stop) = (grpc::Routes::default(), grpc::Limits::default(), CancellationToken::new());
+        tokio::spawn(grpc::serve(listener, channel::server(), routes, limits, Some(tls.clone()), stop));
+        let error = call(&address, &tls, Request::Host(JoinHostRequest::default())).await.unwrap().unwrap_err();
+        assert!(is_transient(&error) && error.message.contains("certificates yet"), "{error}");
+    }
 }
