@@ -101,3 +101,4 @@ def handover(bed: Testbed) -> None:
         om_leader = bed.leader("om")
         with load.phase("SCM leader without the OM leader", 13), cut(bed, both_ways([leader], [om_leader])):
             write_to_new_container("after-om", "RATIS/ONE@SSD")
+            assert bed.leader("scm") != leader

@@ -204,8 +204,10 @@ class Loads:
         self.files = FileLoad(bed.address("httpfs"), SEED)
 
     def advance(self) -> None:
+        """Waits until both loads have completed some more requests."""
+        goal = self.files.acknowledged + 10
         self.objects.advance()
-        self.files.advance()
+        self.files.advance(goal - self.files.acknowledged)
 
     @contextmanager
     def phase(self, name: str, latency_max: float) -> Iterator[None]:
@@ -213,7 +215,6 @@ class Loads:
 
         The short form shares the machine with other tests, and allows 10 seconds more.
         """
-        self.advance()
         self.objects.slowest = self.files.slowest = 0
         yield
         self.advance()
@@ -228,6 +229,7 @@ def loads(bed: Testbed) -> Iterator[Loads]:
     both = Loads(bed)
     both.objects.start()
     both.files.start()
+    both.advance()
     yield both
     both.objects.stop()
     both.files.stop()
