@@ -84,9 +84,12 @@ impl Kernel {
         Ok(())
     }
 
+    /// Closes the descriptors of a killed process. Its eventfds stay open, because a channel that it shared with
+    /// another process can still wake its runtime, and tokio panics if that fails.
     pub(super) fn close_all(&mut self, process: Process) {
+        let closes = |open: &&Descriptor| open.process == process && !matches!(open.target, Target::Event);
         for index in 0..self.descriptors.open.len() {
-            if let Some(descriptor) = self.descriptors.open[index].as_ref().filter(|open| open.process == process) {
+            if let Some(descriptor) = self.descriptors.open[index].as_ref().filter(closes) {
                 self.close_target(FIRST + index as RawFd, descriptor.target);
             }
         }

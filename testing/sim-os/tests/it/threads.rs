@@ -114,6 +114,19 @@ fn process_stops_while_it_is_paused_and_after_it_is_killed() {
 }
 
 #[test]
+fn waking_a_task_of_a_killed_process_has_no_effect() {
+    simulate(1, || {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let process = crate::spawn(host(2), async { receiver.await.unwrap() });
+        sleep(SECOND);
+        process.kill();
+        sender.send(()).unwrap();
+        sleep(SECOND);
+        assert!(!process.is_alive());
+    });
+}
+
+#[test]
 fn process_ends_with_its_main_function() {
     simulate(1, || {
         let host = host(2);
