@@ -68,6 +68,8 @@ fn config(directory: &Path, is_measured: bool) -> config::Config {
         heartbeat: TimeSpan::millis(heartbeat),
         stale_after: TimeSpan::millis(stale),
         dead_after: TimeSpan::millis(dead.as_millis() as u64),
+        // The benchmark measures the repair of a lost rack, so the SCM must not wait for it.
+        rack_dead_after: TimeSpan::millis(0),
         topology_table: Some(directory.join("topology")),
         ..config::Config::default()
     }
