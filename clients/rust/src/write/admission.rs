@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 /// LIMIT: the range of the number of writes in flight, and its initial value.
 const IN_FLIGHT_MIN: usize = 8;
 const IN_FLIGHT_MAX: usize = 8192;
-const IN_FLIGHT_INITIAL: usize = 64;
+const IN_FLIGHT_INITIAL: usize = 32;
 
 /// A finished write.
 #[derive(Clone, Copy)]
@@ -249,6 +249,7 @@ mod tests {
         };
         assert_eq!(run(vec![1; 10]).await, IN_FLIGHT_INITIAL, "an unused limit does not rise");
         assert!(run(vec![1; 2000]).await > 500);
+        assert!(run(vec![9; 10]).await > 500, "the period also had fast writes");
         assert_eq!(run(vec![9; 10]).await, IN_FLIGHT_MIN);
         assert!(run(vec![1; 500]).await > 100);
     }
