@@ -217,7 +217,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
         #[test]
-        fn each_container_is_due_once_per_period(period_ms in 60_000..1u64 << 32, id in 1..1u64 << 30, start in 0..1u64 << 30) {
+        fn each_container_is_due_once_per_period(
+            period_ms in 60_000..1u64 << 32, id in 1..1u64 << 30, start in 0..1u64 << 30,
+        ) {
             let (slots, id) = (Slots::new(period_ms), container(id));
             let due = (start..start + slots.per_period).filter(|after| slots.is_due(id, *after, after + 1));
             prop_assert_eq!(due.count(), 1);

@@ -159,7 +159,8 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
         #[test]
         fn a_pass_ends_in_time_or_is_reported_as_behind(
-            bytes in TB / 10..40 * TB, disk_speed in 5 * MIB..300 * MIB, read_factor in 1..3u64, downtime_days in 0..6u32,
+            bytes in TB / 10..40 * TB, disk_speed in 5 * MIB..300 * MIB,
+            read_factor in 1..3u64, downtime_days in 0..6u32,
         ) {
             let pass = ScanPass { elapsed: downtime_days * DAY, ..weekly_pass(bytes, None) };
             let (duration, behind_since) = run(pass, disk_speed, read_factor);
