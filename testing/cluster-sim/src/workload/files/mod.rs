@@ -41,6 +41,7 @@ use crate::random::Random;
 use crate::report;
 
 const VOLUME: &str = "files";
+const AUDITOR: &str = "files-auditor";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may take to close its files when the workload stops. It is killed afterwards.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,13 +84,11 @@ impl Files {
         let (seed, round_length) = (random.next_u64(), (duration / plan.rounds).max(POLL_INTERVAL));
         let om = cluster.oms().first().context("the cluster has no OM")?.settings().om;
         let setup = Arc::new(Setup { plan: plan.clone(), seed, round_length, om, pool, recorder });
-        let auditor = Session::new(cluster.admin().clone(), &setup, failures.clone());
-        let audit_interval = duration.div_f64(f64::from(plan.audits) + 0.5);
-        let mut tasks = vec![spawn_local(audit::run(auditor, audit_interval))];
-        for number in 1..=plan.clients {
-            let (cluster, setup, failures) = (cluster.clone(), setup.clone(), failures.clone());
-            tasks.push(spawn_local(supervise(cluster, format!("files{number}"), setup, failures, random.fork())));
-        }
+        // The auditor is a client like the others, because the director can also reach an OM that runs on older state.
+        let users = (1..=plan.clients).map(|number| format!("files{number}"));
+        let start =
+            |name| spawn_local(supervise(cluster.clone(), name, setup.clone(), failures.clone(), random.fork()));
+        let tasks = users.chain([AUDITOR.to_owned()]).map(start).collect();
         Ok(Self { cluster: cluster.clone(), setup, random, tasks })
     }
 
@@ -156,17 +155,25 @@ async fn create_tree(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
 /// Keeps one client running until the workload stops. Kills it as often as the plan says, usually during a call.
 async fn supervise(cluster: Cluster, name: String, setup: Arc<Setup>, failures: Failures, random: Random) {
     let (plan, recorder) = (&setup.plan, &setup.recorder);
+    let audit_interval = cluster.plan().duration.div_f64(f64::from(plan.audits) + 0.5);
     let mut host: Option<Host> = None;
     while !recorder.lock().is_stopping {
         let (shared, failures, choices) = (setup.clone(), failures.clone(), random.fork());
-        let main = |client| User::new(Session::new(client, &shared, failures), shared, choices).run();
+        let is_auditor = name == AUDITOR;
+        let main = move |client| async move {
+            let session = Session::new(client, &shared, failures);
+            match is_auditor {
+                true => audit::run(session, audit_interval).await,
+                false => User::new(session, shared, choices).run().await,
+            }
+        };
         let process = match host {
             Some(host) => cluster.spawn_client_on(host, &name, main),
             None => cluster.spawn_client(&name, main),
         };
         host = Some(process.host());
         while setup.next_round().await.is_some() && process.is_alive() {
-            if random.chance(f64::from(plan.kills) / f64::from(plan.rounds * plan.clients)) {
+            if random.chance(f64::from(plan.kills) / f64::from(plan.rounds * (plan.clients + 1))) {
                 sleep(random.log_duration(Duration::ZERO..=Duration::from_millis(20))).await;
                 report::count("files: clients killed");
                 process.kill();
