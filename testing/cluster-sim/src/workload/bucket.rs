@@ -38,7 +38,7 @@ impl Bucket {
             address: bucket.address(),
             replication: bucket.plan.replication.into(),
             create_volume: true,
-            settings: rules.map(Rules::setting).into_iter().chain(encryption).collect(),
+            settings: rules.map(|rules| rules.setting(0)).into_iter().chain(encryption).collect(),
             lock: bucket.plan.has_lock.then(om::BucketLock::default),
             ..Default::default()
         };

@@ -31,9 +31,9 @@ impl Rules {
         Self { midnight_ms: true_time_ms().next_multiple_of(DAY_MS) }
     }
 
-    /// Returns the bucket setting.
-    pub fn setting(self) -> om::Setting {
-        let rule = |prefix: &str| Rule { id: prefix.into(), prefix: prefix.into(), ..Rule::default() };
+    /// Returns the bucket setting. Revisions differ only in the IDs of the rules.
+    pub fn setting(self, revision: u64) -> om::Setting {
+        let rule = |prefix: &str| Rule { id: format!("{prefix}{revision}"), prefix: prefix.into(), ..Rule::default() };
         let rules = vec![
             Rule { expire_ms: Some(self.midnight_ms - DAY_MS), ..rule(OVERDUE) },
             Rule { expire_ms: Some(self.midnight_ms), ..rule(MIDNIGHT) },

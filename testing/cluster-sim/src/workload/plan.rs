@@ -100,8 +100,6 @@ pub struct Plan {
     pub byte_budget: u64,
     /// The number of times that a client is killed during an action, on average.
     pub kills: u32,
-    /// Whether the final check waits until lifecycle rules have expired every key that is due.
-    pub awaits_expiry: bool,
     pub files: files::Plan,
 }
 
@@ -123,7 +121,6 @@ impl Plan {
             timeout: Duration::from_secs(if run.has_faults { random.log_range(1..=60) } else { 30 }),
             byte_budget: random.log_range(3 * MIB..=24 * MIB),
             kills: if run.has_faults && random.chance(0.15) { random.range(1..=6) as u32 } else { 0 },
-            awaits_expiry: random.chance(0.1),
             files: files::Plan::new(&random.fork()),
         }
     }
@@ -149,7 +146,7 @@ impl Plan {
             (10, Action::List),
             (5, Action::Configure),
         ]);
-        (self.round, self.awaits_expiry) = (self.round.min(Duration::from_secs(3)), true);
+        self.round = self.round.min(Duration::from_secs(3));
     }
 
     /// Makes clients read, delete and snapshot small keys while their containers are packed.

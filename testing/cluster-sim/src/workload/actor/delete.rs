@@ -18,7 +18,7 @@ impl Actor {
             conditions: precondition.as_ref().map(Precondition::to_wire),
             ..Default::default()
         };
-        let condition = Precondition::to_model(precondition.as_ref());
+        let condition = Precondition::condition(precondition.as_ref());
         let delete = |marker| vec![(key.to_owned(), Operation::Delete { condition, marker })];
         let (ctx, label) = (self.context(), format!("delete {key}"));
         let deleted = self.client.delete_key(&ctx, request);

@@ -15,7 +15,7 @@ use crate::workload::model::{ObjectId, Versioning};
 
 /// The time that the OM may take to expire a key that is due.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(5 * 60);
-const EXPIRY_POLL: Duration = Duration::from_secs(5);
+const EXPIRY_POLL: Duration = Duration::from_secs(1);
 /// A key that is dated this shortly before midnight may be committed after that day's lifecycle pass.
 const MIDNIGHT_MARGIN_MS: u64 = 30_000;
 
@@ -137,12 +137,10 @@ impl Actor {
         {
             self.await_expiry(bucket, lifecycle::MIDNIGHT, rules.midnight_ms - MIDNIGHT_MARGIN_MS).await?;
         }
-        if self.shared.plan.awaits_expiry {
-            self.put_rules(bucket).await?;
-            self.await_expiry(bucket, lifecycle::OVERDUE, u64::MAX).await?;
-            if is_after_midnight {
-                self.await_expiry(bucket, lifecycle::MIDNIGHT, u64::MAX).await?;
-            }
+        self.put_rules(bucket).await?;
+        self.await_expiry(bucket, lifecycle::OVERDUE, u64::MAX).await?;
+        if is_after_midnight {
+            self.await_expiry(bucket, lifecycle::MIDNIGHT, u64::MAX).await?;
         }
         Some(())
     }

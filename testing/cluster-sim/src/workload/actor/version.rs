@@ -108,9 +108,10 @@ impl Actor {
         self.put_rules(bucket).await
     }
 
-    /// Sets the bucket's lifecycle rules again, which makes the OM apply them to all keys.
+    /// Sets a new revision of the bucket's lifecycle rules, which makes the OM apply them to all keys.
     pub(super) async fn put_rules(&self, bucket: &Bucket) -> Option<()> {
-        let om::Setting { kind, document } = bucket.rules?.setting();
+        let revision = bucket.model().next_number();
+        let om::Setting { kind, document } = bucket.rules?.setting(revision);
         let result = self
             .client
             .put_setting(&self.context(), om::PutSetting { address: bucket.address(), kind, document })

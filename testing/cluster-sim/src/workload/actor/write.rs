@@ -26,7 +26,7 @@ const NARROW_TICK: Duration = Duration::from_secs(5);
 pub(super) struct Precondition(pub Option<Arc<Object>>);
 
 impl Precondition {
-    pub fn to_model(this: Option<&Self>) -> Condition {
+    pub fn condition(this: Option<&Self>) -> Condition {
         this.map_or(Condition::Any, |this| Condition::exactly(this.0.as_ref().map(|object| object.id)))
     }
 
@@ -223,7 +223,7 @@ impl Actor {
             conditions: precondition.as_ref().map(Precondition::to_wire),
             ..Default::default()
         });
-        let condition = Precondition::to_model(precondition.as_ref());
+        let condition = Precondition::condition(precondition.as_ref());
         let put = |version| vec![(key.to_owned(), Operation::Put { object: object.id, condition, version, lock })];
         let (ctx, label) = (self.context(), format!("put {key} of {} bytes", object.length()));
         let committed = self.client.commit_key(&ctx, request);

@@ -73,7 +73,7 @@ fn checks_versions_and_locks() {
         ("delete after retention", true, &[(21, 22, delete(1))]),
     ];
     for (name, expected, rest) in cases {
-        let entries = [&[(1, 2, locked.clone()), (3, 0, put(2, Condition::Any))], rest].concat();
+        let entries = [&[(1, 2, locked.clone()), (3, 0, put(2, Condition::Any))][..], rest].concat();
         assert_eq!(is_linearizable(Versioning::Enabled, None, &entries), expected, "{name}");
     }
 }
