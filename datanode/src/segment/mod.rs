@@ -11,10 +11,8 @@ use std::ops::Range;
 use ozone_common::env::{DIRECT_ALIGN, DiskFile};
 use ozone_common::id::ContainerId;
 
+use crate::disk_error::is_unreadable;
 use crate::format::record::{Header, Kind, RECORD_ALIGN};
-
-/// Number of bytes that [`rewrite_in_place`] reads at a time.
-const REWRITE_BYTES: usize = 1 << 20;
 
 /// Appends an `End` record at position `length`, syncs it, and returns the segment's new length. All bytes before
 /// `length` must already be durable.
@@ -31,20 +29,20 @@ pub(crate) fn write_end(file: &dyn DiskFile, container: ContainerId, segment: u3
 /// Writes the bytes in `range` again, so that the next sync covers them.
 ///
 /// After a failed sync, Linux keeps the pages readable but marks them clean, so no later sync would write them. Pages
-/// of zeros are skipped, because they may be punched holes.
+/// of zeros are skipped, because they may be punched holes, and so are unreadable pages, which are not in the cache.
 pub(crate) fn rewrite_in_place(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
+    const PAGE_BYTES: u64 = DIRECT_ALIGN as u64;
+    let mut buffer = [0_u8; DIRECT_ALIGN];
     let mut position = range.start;
     while position < range.end {
-        let page_start = position - position % DIRECT_ALIGN as u64;
-        let mut bytes = vec![0; REWRITE_BYTES.min((range.end - page_start) as usize)];
-        file.read_exact_at(&mut bytes, page_start)?;
-        position = page_start;
-        for page in bytes.chunks(DIRECT_ALIGN) {
-            if page.iter().any(|byte| *byte != 0) {
-                file.write_all_at(&mut [IoSlice::new(page)], position)?;
-            }
-            position += page.len() as u64;
+        let page_start = position - position % PAGE_BYTES;
+        let page = &mut buffer[..PAGE_BYTES.min(range.end - page_start) as usize];
+        match file.read_exact_at(page, page_start) {
+            Ok(()) if page.iter().any(|byte| *byte != 0) => file.write_all_at(&mut [IoSlice::new(page)], page_start)?,
+            Err(error) if !is_unreadable(&error) => return Err(error),
+            _ => {}
         }
+        position = page_start + PAGE_BYTES;
     }
     Ok(())
 }
