@@ -58,7 +58,7 @@ pub(crate) fn adopt_duplicate(shared: &Arc<Shared>, container: ContainerId) -> R
             state.phase = Phase::Closing { requested: false };
         }
     }
-    adopt(shared, &duplicate)
+    adopt(shared, &duplicate).inspect_err(|_| resolve_duplicate(shared, &duplicate))
 }
 
 /// Returns false if the registered replica is busy or has just changed.
