@@ -51,7 +51,7 @@ pub async fn put(cluster: &Cluster, bucket: &Bucket, length: u64) -> Result<(Con
 }
 
 async fn container(cluster: &Cluster, id: u64) -> Result<scm::ContainerInfo> {
-    let mut list = cluster.admin().scm()?.get_replicas(&call(), scm::GetReplicas { containers: vec![id] }).await?;
+    let mut list = cluster.admin().scm()?.get_containers(&call(), scm::GetContainers { containers: vec![id] }).await?;
     list.containers.pop().with_context(|| format!("the SCM has no container {id}"))
 }
 
