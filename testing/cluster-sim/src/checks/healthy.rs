@@ -35,7 +35,7 @@ pub(super) async fn problems(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Finds segments and Raft logs that are in use although a failed sync has left a part of them in the page cache.
-fn volatile_files(node: &Node) -> Vec<String> {
+pub fn volatile_files(node: &Node) -> Vec<String> {
     let holds_data = |file: &PathBuf| {
         file.iter().any(|part| part == "containers" || part == "log") && file.extension().is_none_or(|it| it != "tmp")
     };

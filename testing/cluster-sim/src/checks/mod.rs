@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
+pub use healthy::volatile_files;
 use ozone_kvstore::Batch;
 use tokio::time::{Instant, sleep};
 

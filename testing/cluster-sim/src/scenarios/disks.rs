@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::probe::{Load, Probe};
 use super::steps::{FAILOVER, GROUPS, elect_among, members, verify_without_any_two, victim, wait, within};
+use crate::checks;
 use crate::cluster::Group;
 use crate::disk::{Device, Fault};
 use crate::faults::{Context, admin};
@@ -45,6 +46,9 @@ pub async fn failed_sync_on_datanode(context: &Context) -> Result<()> {
     devices.iter().for_each(Device::heal);
     drop(victim);
     context.await_recovery().await?;
+    // The data of the failed sync is still readable, so only this check sees whether recovery has written it again.
+    let volatile = checks::volatile_files(&node);
+    ensure!(volatile.is_empty(), "{}", volatile.join("; "));
     node.power_off();
     node.start();
     context.await_recovery().await?;
