@@ -16,7 +16,7 @@ use super::due::{Evaluator, NEWER_MAX};
 use super::{day_of, rules};
 use crate::core::CoreError;
 use crate::core::transaction::Tx;
-use crate::tables::bucket::{self, Versioning};
+use crate::tables::bucket::{self, Layout, Versioning};
 use crate::tables::expiry::{self, Item, ItemRow, Kind};
 use crate::tables::{key, past, split_u64, version};
 
@@ -95,7 +95,10 @@ impl Tx<'_> {
             return Ok(());
         }
         let mut effects = Overlay::default();
-        effects.add(self.stamp.sequence, &self.batch);
+        // Only paths and versions depend on other rows.
+        if bucket.layout() == Layout::FileSystemOptimized || bucket.versioning() != Versioning::Off {
+            effects.add(self.stamp.sequence, &self.batch);
+        }
         let after = View::new(self.view, &effects);
         if bucket.versioning() != Versioning::Off {
             for name in changed_names(&updates)? {
@@ -108,7 +111,11 @@ impl Tx<'_> {
         for (item, update) in updates {
             let old_row = item.get(self.view)?;
             let old_day = old_row.as_ref().map_or(0, ItemRow::expiry_day);
-            let row = if update.op.is_some() { item.get(&after)? } else { old_row };
+            let row = match update.op.and_then(|position| self.batch.ops.get(position)) {
+                Some(Op::Put { value, .. }) => Some(ItemRow::decode(item.kind, value.clone())?),
+                Some(_) => None,
+                None => old_row,
+            };
             let due_day = row.as_ref().map(|row| evaluator.due_day(&item, row)).transpose()?.flatten();
             let day = due_day.map_or(0, |due_day| update.day(due_day, old_day));
             if old_day != 0 && old_day != day {
