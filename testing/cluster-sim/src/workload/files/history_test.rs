@@ -145,3 +145,14 @@ fn acl_of_an_ancestor_applies_after_a_rename() {
         assert_eq!(run(&mut history(), calls), is_legal, "{user} {outcome:?}");
     }
 }
+
+#[test]
+fn refused_concat_may_have_appended_to_a_file_whose_writer_was_dropped() {
+    let put = |offset| Operation::Put { path: "y".into(), data: Extent { offset, length: 2 }, overwrite: true };
+    let concat = Operation::Concat { target: "a/x".into(), source: "y".into() };
+    let mut history = history();
+    history.abandon_lease(LEASE);
+    assert!(run(&mut history, vec![(put(5), DONE)]));
+    assert!(overlap(&mut history, vec![(concat, Outcome::Refused(ErrorCode::KeyChanged)), (put(7), DONE)]));
+    assert!(run(&mut history, vec![read("01256")]));
+}

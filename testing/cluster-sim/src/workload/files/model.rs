@@ -65,7 +65,8 @@ impl State {
             return state.map(|state| Successor { state, is_last: true }).into_iter().collect();
         }
         let mut successors = Vec::from_iter(self.step(call));
-        if successors.is_empty() {
+        // A refused truncate or concat does not show at which step it ended.
+        if successors.is_empty() || call.operation.has_steps() {
             let leases = self.leases_affecting(call).filter(|lease| rules.may_end(*lease));
             successors.extend(leases.filter_map(|lease| self.without_lease(lease).step(call)));
         }

@@ -118,6 +118,7 @@ impl Records {
 
     /// Records that a writer was dropped, which closes its file in the background.
     pub fn drop_writer(&mut self, lease: u64) {
+        tracing::info!(lease, "the writer of a file is gone");
         self.writers.remove(&lease);
         self.history.abandon_lease(lease);
     }
