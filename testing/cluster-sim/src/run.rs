@@ -48,7 +48,6 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
         plan.use_default_timers();
     }
     if let Some(scenario) = scenario {
-        workload_plan.awaits_expiry = false;
         (scenario.workload)(&mut workload_plan);
     }
     let faults_plan = if plan.has_faults && scenario.is_none() { faults_plan } else { faults::Plan::none() };

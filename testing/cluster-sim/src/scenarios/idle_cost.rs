@@ -25,7 +25,7 @@ pub fn plan<const DATANODES: u32>(plan: &mut Plan) {
 }
 
 pub fn no_workload(workload: &mut workload::Plan) {
-    (workload.clients, workload.files.clients, workload.awaits_expiry) = (0, 0, false);
+    (workload.clients, workload.files.clients) = (0, 0);
 }
 
 /// Writes one closed container for each datanode, and then measures the idle cluster.
