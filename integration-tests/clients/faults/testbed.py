@@ -101,10 +101,7 @@ class Testbed:
         script += [f"exec {OZONE} server " + " ".join(f"--set {key}={value}" for key, value in flags.items())]
         with (self.root / name / "log").open("wb") as log:
             command = [*self.hosts[name].prefix, "sh", "-ec", "\n".join(script)]
-            # The scheduler may share the CPU by session. The server still ends with its host.
-            self._processes[name] = subprocess.Popen(
-                command, env=ENVIRONMENT | VARIABLES, stdout=log, stderr=log, start_new_session=True
-            )
+            self._processes[name] = subprocess.Popen(command, env=ENVIRONMENT | VARIABLES, stdout=log, stderr=log)
         if spec.has_disk:
             # A process cannot exit while it waits for a throttled disk.
             self._servers.callback(self.disks[name].heal)
