@@ -110,7 +110,8 @@ async fn accept_older_state(context: &Context, overview: &scm::Overview) -> Resu
     let is_listed =
         |node: &Node| overview.nodes.iter().any(|info| admin::is_at(info, node) && info.health == "HEALTHY");
     let all_run = context.cluster.datanodes().iter().all(Node::is_running);
-    let scm = overview.behind.contains("ozone admin rollback accept") && context.scm_state_is_lost.load(Ordering::Relaxed);
+    let scm =
+        overview.behind.contains("ozone admin rollback accept") && context.scm_state_is_lost.load(Ordering::Relaxed);
     let datanodes = !overview.rolled_back.is_empty()
         && overview.rolled_back.iter().all(|node| context.budget.was_damaged(&node.host))
         && context.cluster.datanodes().iter().all(is_listed);

@@ -87,7 +87,8 @@ impl Status {
         let report = overview.containers.clone().unwrap_or_default();
         if report.under_replicated + report.missing + report.unhealthy + report.divergent + report.closing > 0 {
             let waits: Vec<&str> = overview.repair_waits.iter().map(|wait| wait.text.as_str()).collect();
-            problems.push(format!("{} containers are closing; {:?}; waiting for {waits:?}", report.closing, report.worst));
+            problems
+                .push(format!("{} containers are closing; {:?}; waiting for {waits:?}", report.closing, report.worst));
         }
         problems
     }

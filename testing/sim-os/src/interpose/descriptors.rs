@@ -1,5 +1,7 @@
 //! Calls on any descriptor, and epoll.
 
+#![expect(unsafe_code, reason = "implements functions of the C library")]
+
 use std::ffi::{c_int, c_uint, c_ulong, c_void};
 use std::time::Duration;
 

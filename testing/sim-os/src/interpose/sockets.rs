@@ -1,5 +1,7 @@
 //! Sockets. A simulated thread cannot create a socket that reaches the real network, or query a real name server.
 
+#![expect(unsafe_code, reason = "implements functions of the C library")]
+
 use std::ffi::{c_int, c_uint, c_void};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! Threads, futexes and randomness.
 
+#![expect(unsafe_code, reason = "implements functions of the C library")]
+
 use std::ffi::{c_int, c_long, c_uint, c_void};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! Clocks and sleep.
 
+#![expect(unsafe_code, reason = "implements functions of the C library")]
+
 use std::ffi::c_int;
 use std::time::Duration;
 
