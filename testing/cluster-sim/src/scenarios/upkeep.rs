@@ -213,13 +213,16 @@ fn holders_of(cluster: &Cluster, content: Content) -> Result<Vec<Node>> {
 pub async fn deleted_bytes_leave(context: &Context) -> Result<()> {
     let cluster = &context.cluster;
     let (coded, replicated) = (Bucket::create(cluster, "rs-3-2-1024k").await?, Bucket::create(cluster, "THREE").await?);
-    let mut objects = Vec::new();
-    for (bucket, count, length) in [(&coded, 12, 120_000), (&replicated, 2, 3000)] {
-        for _ in 0..count {
-            objects.push((bucket, put(cluster, bucket, length).await?));
-        }
+    let (packed, source) = put(cluster, &coded, 120_000).await?;
+    let mut objects = vec![(&coded, (packed, source))];
+    // Writes take turns among the open containers, and a container is packed only if it holds 1 MiB.
+    while objects.iter().filter(|(_, (_, container))| *container == source).count() < 12 {
+        ensure!(objects.len() < 200, "container {source} gets no more blocks");
+        objects.push((&coded, put(cluster, &coded, 120_000).await?));
     }
-    let (_, (packed, source)) = objects[0];
+    for _ in 0..2 {
+        objects.push((&replicated, put(cluster, &replicated, 3000).await?));
+    }
     close(cluster, source).await?;
     within(2 * WORK, "pack the container", async || {
         let state = container(cluster, source).await?.state;
