@@ -36,7 +36,8 @@ pub fn plan_scans(plan: &mut Plan) {
 
 pub fn plan_rewrites(plan: &mut Plan) {
     plan.duration = 5 * REWRITE_AFTER;
-    plan.set("scm.pack_after", "10s");
+    // The grants end first. Their unused block IDs would count as deleted, and make the packed container sparse.
+    plan.set("scm.pack_after", "100s");
     plan.set("scm.repack_after", REWRITE_AFTER.as_secs());
     plan.set("datanode.compact_after", REWRITE_AFTER.as_secs());
 }
@@ -224,7 +225,7 @@ pub async fn deleted_bytes_leave(context: &Context) -> Result<()> {
         objects.push((&replicated, put(cluster, &replicated, 3000).await?));
     }
     close(cluster, source).await?;
-    within(2 * WORK, "pack the container", async || {
+    within(4 * WORK, "pack the container", async || {
         let state = container(cluster, source).await?.state;
         ensure!(state == "DELETED", "container {source} is {state}");
         Ok(())
