@@ -96,7 +96,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("older-scm-group", basic, lost_state::older_scm_group),
     scenario!("slow-readers", objects::no_faults, workload::Plan::focus_on_slow_readers, objects::slow_readers),
     scenario!("expiry-at-midnight", objects::no_faults, workload::Plan::focus_on_expiry, objects::expiry_at_midnight),
-    scenario!("packing", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),
+    scenario!("packing-under-load", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),
     scenario!("writer-dies", basic, uploads::writer_dies),
     scenario!("complete-races-abort", basic, uploads::complete_races_abort),
     scenario!("key-and-certificate-rotation", security::plan_rotation, security::rotate),
