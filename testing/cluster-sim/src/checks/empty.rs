@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use anyhow::Context;
 use ozone_client::proto::scm::v1::CloseContainers;
 use ozone_common::id::ContainerId;
 use ozone_kvstore::{Read, Table};
@@ -10,7 +11,7 @@ use ozone_om::tables as om;
 use ozone_scm::tables::container::{self, ContainerState};
 use ozone_scm::tables::{deleted_block, packing};
 
-use super::volumes::{self, BLOCKS, block_name};
+use super::volumes::{self, BLOCKS, block_name, leading_id};
 use super::{CALL_TIMEOUT, members};
 use crate::cluster::{Cluster, Group};
 
@@ -28,7 +29,7 @@ const OM_TABLES: &[Table] = &[
     om::snapshot::DELETED,
 ];
 /// The tables of the SCM that have rows only for pending deletes and packed blocks.
-const SCM_TABLES: &[Table] = &[deleted_block::DELETED_BLOCKS, packing::PACKINGS, packing::PACKED_DELETES];
+const SCM_TABLES: &[Table] = &[deleted_block::DELETED_BLOCKS, packing::PACKINGS];
 
 fn remaining_rows(group: Group, tables: &[Table]) -> anyhow::Result<Vec<String>> {
     let (rows, mut found) = (members::current(group)?, Vec::new());
@@ -41,9 +42,23 @@ fn remaining_rows(group: Group, tables: &[Table]) -> anyhow::Result<Vec<String>>
     Ok(found)
 }
 
+/// Returns the recorded deletes of packed blocks. Deletes of a container whose record was lost in a rollback are in the
+/// same table. They stay by design, because a datanode may still report that container.
+fn remaining_packed_deletes() -> anyhow::Result<Vec<String>> {
+    let (scm, mut found) = (members::current(Group::Scm)?, BTreeSet::new());
+    for row in scm.scan_prefix(packing::PACKED_DELETES, b"", Bound::Unbounded)? {
+        let id = ContainerId::new(leading_id(&row?.0)?).context("invalid container ID")?;
+        if !members::allows_rollback(Group::Scm) || container::get(&scm, id)?.is_some() {
+            found.insert(format!("the SCM has recorded deletes of packed blocks of container {id}"));
+        }
+    }
+    Ok(found.into_iter().collect())
+}
+
 /// Returns the rows and blocks that have yet to be deleted.
 pub(super) fn remaining_blocks(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let mut found = [remaining_rows(Group::Om, OM_TABLES)?, remaining_rows(Group::Scm, SCM_TABLES)?].concat();
+    found.extend(remaining_packed_deletes()?);
     for volume in volumes::in_use(cluster) {
         let blocks = volume.ids(BLOCKS)?;
         if let Some(first) = blocks.first() {
