@@ -9,15 +9,15 @@ from urllib.parse import urlsplit
 
 from load import BUCKET
 from slow_disk import HOSTS
-from testbed import IS_LONG, Testbed
+from testbed import Testbed
 
 BODY = os.urandom(64 << 10)
 DISK_BYTES_PER_SECOND = 768 << 10
-# The time after which the clients and the gateway give up. The long form has the default.
-TIMEOUT = 30 if IS_LONG else 12
+# The clients give up when the gateway does, after `s3.request_timeout`.
+TIMEOUT = 30
 # The queues of a gateway that admits everything exceed the timeout after 1.25 times that long.
-OVERLOAD_SECONDS = (4 if IS_LONG else 2) * TIMEOUT
-PEAK_SECONDS, PEAK_CLIENTS = (20 if IS_LONG else 5), 16
+OVERLOAD_SECONDS = 4 * TIMEOUT
+PEAK_SECONDS, PEAK_CLIENTS = 20, 16
 RECOVERY_SECONDS_MAX = 30
 
 
@@ -116,7 +116,7 @@ async def run(bed: Testbed, client: Client) -> None:
 
 
 def overload(bed: Testbed) -> None:
-    bed.deploy(HOSTS, {"s3.request_timeout": f"{TIMEOUT}s", "s3.client.step_timeout": f"{TIMEOUT}s"})
+    bed.deploy(HOSTS)
     client, s3 = Client(bed), bed.s3()
     asyncio.run(run(bed, client))
     stored = {result.key for result in client.results if result.outcome == "stored"}

@@ -54,7 +54,7 @@ class Testbed:
         self._network, self._resources, self._servers = hosts, resources, servers
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
 
-    def deploy(self, specs: Mapping[str, Spec], settings: Mapping[str, str] | None = None) -> None:
+    def deploy(self, specs: Mapping[str, Spec]) -> None:
         """Starts the cluster and creates the loads' bucket. The host h1 must be a manager."""
         self.specs = dict(specs)
         for name in specs:
@@ -62,12 +62,12 @@ class Testbed:
         managers = self.hosts_with("om")
         others = [name for name in specs if name not in managers]
         founded = self.ozone(f"init --managers {','.join(managers)}")
-        self._start("h1", settings or {})
+        self._start("h1")
 
         def join(name: str, output: str) -> None:
             arguments = output.split("ozone join")[1].splitlines()[0]
             self.ozone(f"join {arguments} --set cluster.roles={specs[name].roles}", name)
-            self._start(name, settings or {})
+            self._start(name)
 
         for name in managers[1:]:
             join(name, founded)
@@ -93,9 +93,9 @@ class Testbed:
             (self.memory_cgroups[name] / "memory.limit_in_bytes").write_text(str(spec.memory))
         self._network.boot(name, shared)
 
-    def _start(self, name: str, settings: Mapping[str, str]) -> None:
+    def _start(self, name: str) -> None:
         spec = self.specs[name]
-        flags = {**settings, "cluster.roles": spec.roles} | ({"datanode.volumes": "/disk/o3"} if spec.has_disk else {})
+        flags = {"cluster.roles": spec.roles} | ({"datanode.volumes": "/disk/o3"} if spec.has_disk else {})
         script = ["ulimit -c 0", *self.enter_cgroups(name)]
         script += [f"ulimit -n {spec.descriptors}"] if spec.descriptors else []
         script += [f"exec {OZONE} server " + " ".join(f"--set {key}={value}" for key, value in flags.items())]

@@ -52,6 +52,9 @@ fn throttled_disk_delays_few_requests() {
 
 #[test]
 fn overload_keeps_the_goodput_and_is_followed_by_recovery() {
+    if std::env::var_os("OZONE_TEST_LONG").is_none() {
+        return skip("this test compares rates, so it runs only with OZONE_TEST_LONG");
+    }
     if Disk::is_supported() && has_cgroup("blkio") {
         scenario("overload");
     }
