@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
-use ozone_client::proto::om::v1::{FsckPhase, GetFsck, StartFsck};
+use anyhow::Context;
 use ozone_client::proto::scm::v1::{GetOverview, NodeInfo, ReplicationReport};
 use ozone_common::id::{BlockId, DatanodeId};
 use ozone_common::replication::Redundancy;
@@ -159,21 +158,4 @@ fn missing_replica(
         }
     }
     Ok((!is_in_a_column).then(|| format!("it is in no column of the {container}")))
-}
-
-/// Runs `ozone admin fsck`, which must find no damaged block and no wrong counter.
-pub(super) async fn fsck(cluster: &Cluster) -> Vec<String> {
-    let check = async {
-        let (admin, context) = (cluster.admin(), || cluster.context(CALL_TIMEOUT));
-        let mut status = admin.start_fsck(&context(), StartFsck::default()).await?;
-        while status.phase() != FsckPhase::Done {
-            ensure!(status.phase() != FsckPhase::Failed, "{}", status.error);
-            status = admin.get_fsck(&context(), GetFsck { id: status.id }).await?;
-        }
-        let totals = status.totals.unwrap_or_default();
-        let damaged = totals.lost_blocks + totals.unavailable_blocks + totals.suspect_blocks;
-        ensure!(damaged + totals.drifted_counters == 0, "{:?} {:?}", status.containers, status.counters);
-        anyhow::Ok(Vec::new())
-    };
-    listed(check.await.context("fsck"))
 }

@@ -10,6 +10,7 @@
 
 mod deletes;
 mod empty;
+mod fsck;
 mod healthy;
 mod members;
 mod rows;
@@ -18,7 +19,7 @@ mod volumes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 pub use healthy::volatile_files;
 use ozone_kvstore::Batch;
 use tokio::time::{Instant, sleep};
@@ -73,7 +74,7 @@ pub async fn problems(cluster: &Cluster) -> Vec<String> {
 pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
     wait(cluster, "I7: the cluster is not healthy", async || {
         let found = problems(cluster).await;
-        if found.is_empty() { healthy::fsck(cluster).await } else { found }
+        if found.is_empty() { listed(fsck::problems(cluster).await) } else { found }
     })
     .await?;
     rows::Checker::default().check()
@@ -82,6 +83,10 @@ pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
 /// Waits until no block is left after all keys were deleted. Then closes the containers, because compaction ignores a
 /// few MiB of deleted blocks in each segment, and waits until no replica is left.
 pub async fn await_empty(cluster: &Cluster) -> anyhow::Result<()> {
+    if members::allows_rollback(Group::Scm) {
+        // Deletes that only the SCM's lost state had leave orphans (docs/operations/rollback.md).
+        fsck::free_orphans(cluster).await.context("failed to free the orphans of a rollback")?;
+    }
     wait(cluster, "I8: deleted data remains", async || listed(empty::remaining_blocks(cluster))).await?;
     let remaining_space = async || listed(empty::close_and_find_replicas(cluster).await);
     wait(cluster, "I8: space was not returned", remaining_space).await?;

@@ -1,0 +1,41 @@
+//! Runs the product's own consistency check, `ozone admin fsck`.
+
+use anyhow::{Context, ensure};
+use ozone_client::proto::om::v1::{FsckPhase, FsckStatus, GetFsck, RepairFsck, StartFsck};
+
+use super::CALL_TIMEOUT;
+use crate::cluster::Cluster;
+use crate::report;
+
+/// Returns the damaged blocks and wrong counters that a check finds.
+pub(super) async fn problems(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    let status = check(cluster).await.context("fsck failed")?;
+    let totals = status.totals.unwrap_or_default();
+    let count = totals.lost_blocks + totals.unavailable_blocks + totals.suspect_blocks + totals.drifted_counters;
+    Ok(Vec::from_iter((count > 0).then(|| format!("fsck finds {:?} {:?}", status.containers, status.counters))))
+}
+
+/// Frees the orphans that a check finds.
+pub(super) async fn free_orphans(cluster: &Cluster) -> anyhow::Result<()> {
+    let status = check(cluster).await?;
+    if status.totals.unwrap_or_default().orphan_blocks > 0 {
+        report::count("operator: fsck repair");
+        let request = RepairFsck { id: status.id, orphans: true, counters: false };
+        let started = cluster.admin().repair_fsck(&cluster.context(CALL_TIMEOUT), request).await?;
+        finish(cluster, started).await?;
+    }
+    Ok(())
+}
+
+async fn check(cluster: &Cluster) -> anyhow::Result<FsckStatus> {
+    let started = cluster.admin().start_fsck(&cluster.context(CALL_TIMEOUT), StartFsck::default()).await?;
+    finish(cluster, started).await
+}
+
+async fn finish(cluster: &Cluster, mut status: FsckStatus) -> anyhow::Result<FsckStatus> {
+    while status.phase() != FsckPhase::Done {
+        ensure!(status.phase() != FsckPhase::Failed, "{}", status.error);
+        status = cluster.admin().get_fsck(&cluster.context(CALL_TIMEOUT), GetFsck { id: status.id }).await?;
+    }
+    Ok(status)
+}
