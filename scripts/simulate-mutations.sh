@@ -40,7 +40,8 @@ find_seed() {
     local name=$1 first=1 arguments output seed
     read -ra arguments <<<"$(sed -n 's/^Arguments: //p' "$patches/$name.patch")"
     while [ "$first" -le $seeds_max ]; do
-        output=$("$mutated" run --seed "$first" --count $((seeds_max - first + 1)) --fail-fast "${arguments[@]}") && break
+        output=$("$mutated" run --seed "$first" --count $((seeds_max - first + 1)) --fail-fast "${arguments[@]}") &&
+            break
         seed=$(awk '$1 == "FAILED" { print $2 }' <<<"$output" | sort -n | sed -n 1p)
         [ -n "$seed" ] || { echo "$name: the simulator failed to run" >&2 && return 1; }
         if "$original" run --seed "$seed" --count 1 "${arguments[@]}" >/dev/null; then

@@ -87,7 +87,7 @@ impl Session {
         outcome
     }
 
-    /// A concat that another client interrupts at a late step reports this as an internal error that must not be retried.
+    /// A concat that another client interrupts at a late step fails with an internal error that forbids a retry.
     fn may_have_lost_race(&self, operation: &Operation, error: &Error) -> bool {
         !self.is_auditor
             && matches!(operation, Operation::Concat { .. })
