@@ -71,7 +71,7 @@ fn position() -> String {
     }
 }
 
-/// Installs the log, and makes every panic a violation. `filter` selects the lines to print, as in `warn,ozone_om=debug`.
+/// Installs the log, and makes every panic a violation. `filter` selects the lines to print.
 pub fn install(filter: &str) -> anyhow::Result<()> {
     tracing::subscriber::set_global_default(Log { printed: filter.parse()? })?;
     let print_panic = std::panic::take_hook();
