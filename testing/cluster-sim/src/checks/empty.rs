@@ -1,10 +1,10 @@
 //! Finds what is left after all keys have been deleted (I8).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use anyhow::Context;
-use ozone_client::proto::scm::v1::{CloseContainers, PruneContainers};
+use ozone_client::proto::scm::v1::CloseContainers;
 use ozone_common::id::ContainerId;
 use ozone_kvstore::{Read, Table};
 use ozone_om::tables as om;
@@ -14,7 +14,6 @@ use ozone_scm::tables::{deleted_block, packing};
 use super::volumes::{self, BLOCKS, block_name, leading_id};
 use super::{CALL_TIMEOUT, members};
 use crate::cluster::{Cluster, Group};
-use crate::report;
 
 /// The tables of the OM that have rows only for keys, uploads, snapshots and their pending deletes.
 const OM_TABLES: &[Table] = &[
@@ -70,12 +69,8 @@ pub(super) fn remaining_blocks(cluster: &Cluster) -> anyhow::Result<Vec<String>>
 }
 
 /// Closes the open containers that have replicas, and returns what still takes space on the disk volumes.
-///
-/// Also prunes the closed containers that have only placeholders, which the SCM never deletes by itself
-/// (docs/internals/repair.md).
 pub(super) async fn close_and_find_replicas(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let (scm, mut found, mut open) = (members::current(Group::Scm)?, Vec::new(), BTreeSet::new());
-    let mut has_only_placeholders: BTreeMap<u64, bool> = BTreeMap::new();
     for volume in volumes::in_use(cluster) {
         let files = volume.replica_files();
         let directories: BTreeSet<_> = files.iter().filter_map(|file| file.iter().next()?.to_str()).collect();
@@ -85,9 +80,6 @@ pub(super) async fn close_and_find_replicas(cluster: &Cluster) -> anyhow::Result
                 Some(record) => {
                     found.push(format!("{volume} has a replica of the {} container {}", record.state, record.id));
                     open.extend((record.state == ContainerState::Open).then_some(record.id.get()));
-                    if record.state == ContainerState::Closed {
-                        *has_only_placeholders.entry(record.id.get()).or_insert(true) &= volume.is_placeholder(name);
-                    }
                 }
                 None => found.push(format!("{volume} has the directory `{name}`, which is of no known container")),
             }
@@ -103,12 +95,6 @@ pub(super) async fn close_and_find_replicas(cluster: &Cluster) -> anyhow::Result
     if !open.is_empty() {
         let request = CloseContainers { containers: open.into_iter().collect() };
         cluster.admin().scm()?.close_containers(&cluster.context(CALL_TIMEOUT), request).await?;
-    }
-    has_only_placeholders.retain(|_, is_prunable| *is_prunable);
-    if !has_only_placeholders.is_empty() {
-        report::count("operator: container prune");
-        let request = PruneContainers { containers: has_only_placeholders.into_keys().collect() };
-        cluster.admin().scm()?.prune_containers(&cluster.context(CALL_TIMEOUT), request).await?;
     }
     Ok(found)
 }

@@ -7,7 +7,6 @@ use anyhow::Context;
 use ozone_common::id::{BlockId, DatanodeId, LOCAL_BITS};
 use ozone_kvstore::mem::MemStore;
 use ozone_kvstore::{Direction, Read, Table};
-use prost::Message;
 
 use super::members::group_of;
 use crate::cluster::{Cluster, Node};
@@ -17,16 +16,6 @@ use crate::store;
 // The tables of the block index, as in docs/internals/formats/segment.md.
 pub(super) const BLOCKS: Table = Table("block");
 pub(super) const TOMBSTONES: Table = Table("tombstone");
-
-/// The length of a manifest's magic number and checksum, in bytes.
-const MANIFEST_HEADER_BYTES: usize = 12;
-
-/// One field of a replica's manifest.
-#[derive(Clone, PartialEq, Message)]
-struct Manifest {
-    #[prost(bytes = "vec", repeated, tag = "3")]
-    members: Vec<Vec<u8>>,
-}
 
 pub(super) struct Volume {
     pub node: Node,
@@ -81,13 +70,6 @@ impl Volume {
     /// Returns the IDs with which the keys of a table start.
     pub fn ids(&self, table: Table) -> anyhow::Result<Vec<u64>> {
         self.index.scan_prefix(table, b"", Bound::Unbounded)?.map(|row| leading_id(&row?.0)).collect()
-    }
-
-    /// Returns whether the empty replica in the directory `name` is a placeholder, whose manifest lists no members.
-    pub fn is_placeholder(&self, name: &str) -> bool {
-        let bytes = self.device().inspect(&self.path.join("containers").join(name).join("replica")).unwrap_or_default();
-        let manifest = bytes.get(MANIFEST_HEADER_BYTES..).and_then(|body| Manifest::decode(body).ok());
-        manifest.is_some_and(|manifest| manifest.members.is_empty())
     }
 
     /// Returns the files of all replicas, relative to the directory that contains them.
