@@ -38,6 +38,7 @@ pub(super) async fn run(context: Context) {
         }
         let status = context.status().await;
         for node in context.cluster.nodes() {
+            log_refusal(delete_corrupt_file(&context, &node));
             if !should_start_empty(&context, &status, &node) {
                 advised.remove(&node.host());
             } else if advised.entry(node.host()).or_insert_with(Instant::now).elapsed() > PERSISTENT_AFTER {
@@ -70,6 +71,17 @@ fn log_refusal(outcome: Result<()>) {
 fn record(action: &str, target: impl std::fmt::Display) {
     tracing::info!("OPERATOR {action}: {target}");
     report::count(&format!("operator: {action}"));
+}
+
+/// Deletes a corrupt file of a damaged node, if the node's error advises that. The supervisor then restarts the node.
+fn delete_corrupt_file(context: &Context, node: &Node) -> Result<()> {
+    let Some(error) = node.last_error().filter(|error| error.contains("then delete the file")) else { return Ok(()) };
+    let (Some(path), disk) = (error.split('`').nth(1).map(Path::new), node.env().disk) else { return Ok(()) };
+    if context.budget.is_damaged(node) && !context.claims.is_claimed(node.host(), Aspect::Disks) && disk.exists(path) {
+        disk.remove_file(path)?;
+        record("delete a corrupt file", format_args!("{} of {node}", path.display()));
+    }
+    Ok(())
 }
 
 /// Returns whether a damaged node's error, or the other members' report about it, advises giving up its files.
