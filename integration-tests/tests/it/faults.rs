@@ -7,6 +7,9 @@ use ozone_integration_tests::{Disk, program, root, run, skip, tool};
 
 /// Runs a scenario on test hosts, and prints its measurements.
 fn scenario(name: &str) {
+    if std::env::var_os("OZONE_TEST_LONG").is_none() {
+        return skip("this test checks latency and takes CPU time from the others, so it needs OZONE_TEST_LONG");
+    }
     let unshare = || {
         let mut command = Command::new("unshare");
         command.args(["--net", "--mount"]);
@@ -52,9 +55,6 @@ fn throttled_disk_delays_few_requests() {
 
 #[test]
 fn overload_keeps_the_goodput_and_is_followed_by_recovery() {
-    if std::env::var_os("OZONE_TEST_LONG").is_none() {
-        return skip("this test compares rates, so it runs only with OZONE_TEST_LONG");
-    }
     if Disk::is_supported() && has_cgroup("blkio") {
         scenario("overload");
     }
