@@ -111,7 +111,7 @@ fn lifetime_ms(scm: &Scm, role: CertificateRole) -> u64 {
 fn sign(scm: &Scm, subject: &Subject, key: &SigningRequest, lifetime_ms: u64) -> Result<Enrollee> {
     let secrets = secrets(scm)?;
     let root = active_root(&secrets)?;
-    // Peers check the validity against their clocks, so this is the machine's time and not the group's.
+    // Peers check the validity against their clocks, so neither one wrong clock nor the log's time may date it.
     let certificate = authority(root)?.issue(subject, key, scm.common_clock_ms(), lifetime_ms)?;
     let certificate = issued(&certificate, std::slice::from_ref(root))?;
     Ok(Enrollee { id: subject.id.clone(), role: subject.role.name().to_owned(), certificate })
