@@ -1,4 +1,4 @@
-//! Counts the rows that background work reads, to show that their number follows what is due and not what is stored.
+//! Counts the rows that background work reads, to show that their number does not grow with the namespace.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};

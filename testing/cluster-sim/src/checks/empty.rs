@@ -1,4 +1,4 @@
-//! Finds what is left after all keys have been deleted (I8).
+//! Finds the rows, blocks and disk space that remain after all keys have been deleted (I8).
 
 use std::collections::BTreeSet;
 use std::ops::Bound;

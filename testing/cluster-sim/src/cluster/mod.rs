@@ -143,7 +143,7 @@ impl Cluster {
         node
     }
 
-    /// Powers a node off for good, and removes it from the settings of the others. The cluster is not told.
+    /// Powers a node off permanently, and removes it from the settings of the others. No admin command is sent.
     pub fn retire(&self, node: &Node) {
         node.power_off();
         self.0.site.remove(node.role());

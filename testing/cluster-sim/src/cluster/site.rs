@@ -41,7 +41,7 @@ pub struct Site {
     racks: Mutex<BTreeMap<Role, u32>>,
 }
 
-/// Returns the address of a node's host. Its second byte tells the role, and the rest is the node's number.
+/// Returns the address of a node's host. Its second byte identifies the role, and the rest is the node's number.
 pub fn ip(role: Role) -> Ipv4Addr {
     let (kind, number) = match role {
         Role::Scm(number) => (1, number),

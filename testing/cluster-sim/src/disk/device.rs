@@ -175,7 +175,7 @@ impl Device {
         }
     }
 
-    /// Loses or tears a random part of what is not durable.
+    /// Loses or tears a random part of the unsynced changes.
     pub(super) fn power_loss(&self) {
         self.0.generation.fetch_add(1, Ordering::Relaxed);
         self.with(|files| files.power_loss(&self.0.random));

@@ -82,7 +82,7 @@ impl SimDisk {
         mounted.max_by_key(|device| device.mount_point().as_os_str().len()).unwrap_or(&devices[0]).clone()
     }
 
-    /// Loses or tears a random part of what is not durable. The host's processes must have been killed.
+    /// Loses or tears a random part of the unsynced changes. The host's processes must have been killed.
     pub fn power_loss(&self) {
         self.devices().iter().for_each(Device::power_loss);
     }

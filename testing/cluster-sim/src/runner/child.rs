@@ -18,7 +18,7 @@ const TIME_MAX: Duration = Duration::from_secs(600);
 /// LIMIT: the resident memory of one run, in KiB.
 const MEMORY_MAX_KIB: u64 = 3 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The log of a run that nobody watches. It shows how far a run got that ended without an outcome.
+/// The log filter of an unattended run. If the run ends without an outcome, the log shows its last phase.
 const PROGRESS_FILTER: &str = "ozone_cluster_sim::run=info";
 const LOG_LINES_SHOWN: usize = 6;
 /// A directory in memory, in which syncing the files of credentials takes no time.

@@ -46,7 +46,7 @@ fn client_main(
     }
 }
 
-/// Restarts the clients that die, and tells the models about wrong clocks.
+/// Restarts the clients that die, and reports wrong clocks to the models.
 async fn supervise(cluster: Cluster, shared: Arc<Shared>, mut clients: Vec<Process>) {
     while !clients.is_empty() {
         tokio::time::sleep(SUPERVISE_INTERVAL).await;

@@ -46,7 +46,7 @@ impl Download<'_> {
     /// Returns the next bytes, `Some(None)` at the end, or `None` if the read has failed.
     pub async fn next(&mut self) -> Option<Option<Bytes>> {
         let result = self.reader.next().await;
-        // Before the first byte, a reader may be told to start again with the key's new object.
+        // Before the first byte, a read may fail and have to restart with the key's new object.
         let is_outdated =
             |error: &Error| error.code == ErrorCode::KeyChanged && error.retry == RetryClass::AfterRefresh;
         if result.as_ref().is_err_and(is_outdated) {

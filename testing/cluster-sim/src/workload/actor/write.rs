@@ -18,7 +18,7 @@ use crate::workload::lifecycle::true_time_ms;
 use crate::workload::model::{Condition, Effects, Lock, Object, Operation, VersionId, Versioning};
 use crate::workload::plan::Size;
 
-/// The interval at which a gateway tells a narrow writer that no data has arrived.
+/// The interval at which a gateway notifies a narrow writer that no data has arrived.
 const NARROW_TICK: Duration = Duration::from_secs(5);
 
 /// Requires that a key is absent, or that it is a given object.
