@@ -1,16 +1,8 @@
-//! Classifies disk errors: unreadable data, a full disk, and conditions that are only temporary.
+//! Classifies disk errors: a full disk, and conditions that are only temporary.
 
 use std::io;
 
 use ozone_common::{Error, ErrorCode};
-
-/// Returns whether the error means that the disk cannot return the stored data, as with a bad sector.
-pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    // For a bad sector, Linux returns EIO to buffered reads and ENODATA to direct reads. It returns EILSEQ if the
-    // disk's own checksum does not match.
-    use rustix::io::Errno;
-    [Errno::IO, Errno::NODATA, Errno::ILSEQ].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
-}
 
 /// Returns whether the error is temporary, so that the disk volume stays in use: the disk is full, or the process has
 /// too many open files.

@@ -7,12 +7,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ozone_common::env::{Disk, DiskFile, RealDisk};
+use ozone_common::env::{Disk, DiskFile, RealDisk, is_unreadable};
 use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
-use crate::disk_error::is_unreadable;
 use crate::format::manifest::Manifest;
 use crate::format::record::{Header, Kind};
 use crate::format::row::{self, BlockLayout, BlockRow, ChunkRow, CountsRow, SegmentRow};

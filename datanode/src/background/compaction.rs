@@ -9,10 +9,10 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use ozone_common::Error;
-use ozone_common::env::DiskFile;
+use ozone_common::env::{DiskFile, is_unreadable};
 use ozone_common::id::ContainerId;
 
-use crate::disk_error::{is_transient, is_unreadable};
+use crate::disk_error::is_transient;
 use crate::format::manifest::Corruption;
 use crate::format::record::{HEADER_BYTES, Header, Kind, PAGE, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::format::row::{BlockLayout, RecordLocation};

@@ -18,12 +18,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ozone_common::Error;
+use ozone_common::env::is_unreadable;
 use ozone_common::id::ContainerId;
 
 pub(crate) use index_repair::repair_block_rows;
 pub(crate) use replay::delete_rows;
 
-use crate::disk_error::is_unreadable;
 use crate::format::manifest::Manifest;
 use crate::format::row::COUNTS;
 use crate::index::index_error;

@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use metrics::Histogram;
-use ozone_common::env::Clock;
+use ozone_common::env::{Clock, is_unreadable};
 use ozone_common::id::{BlockId, ContainerId, DatanodeId};
 use ozone_common::{Error, ErrorCode};
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -18,7 +18,6 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use super::changes::ChangeLog;
 use super::relocate::Relocation;
 use super::volumes::VolumeSlot;
-use crate::disk_error::is_unreadable;
 use crate::format::manifest::{Closed, ClosedSegment, Corruption, Manifest};
 use crate::replica_state::{Phase, Removal, Replica, parse_members};
 use crate::types::{NewReplica, Options};

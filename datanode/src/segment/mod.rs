@@ -8,10 +8,9 @@ pub(crate) mod verify;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 
-use ozone_common::env::{DIRECT_ALIGN, DiskFile};
+use ozone_common::env::{DIRECT_ALIGN, DiskFile, is_unreadable};
 use ozone_common::id::ContainerId;
 
-use crate::disk_error::is_unreadable;
 use crate::format::record::{Header, Kind, RECORD_ALIGN};
 
 /// Appends an `End` record at position `length`, syncs it, and returns the segment's new length. All bytes before

@@ -14,12 +14,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ozone_common::buffers::{PAYLOADS, PayloadLocation, ReadBuffer};
 use ozone_common::checksum::{combine_windows, crc32c, crc32c_combine};
-use ozone_common::env::{DIRECT_ALIGN, DiskFile};
+use ozone_common::env::{DIRECT_ALIGN, DiskFile, is_unreadable};
 use ozone_common::id::BlockId;
 use ozone_common::limits::BYTES_PER_CHECKSUM;
 use ozone_common::{Error, ErrorCode};
 
-use crate::disk_error::is_unreadable;
 use crate::format::record::{Extent, HEADER_BYTES, Header};
 use crate::format::row::{BlockLayout, BlockRow, ChunkRow, RecordLocation};
 use crate::index;

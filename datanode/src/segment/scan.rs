@@ -9,10 +9,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use ozone_common::env::DiskFile;
+use ozone_common::env::{DiskFile, is_unreadable};
 use ozone_common::id::{BlockId, ContainerId};
 
-use crate::disk_error::is_unreadable;
 use crate::format::record::{HEADER_BYTES, Header, Kind, RECORD_ALIGN, SEGMENT_HEADER_BYTES, SegmentHeader, WORDS_MAX};
 
 /// Number of bytes read from the file at a time.

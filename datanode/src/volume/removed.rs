@@ -9,11 +9,9 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ozone_common::env::Disk;
+use ozone_common::env::{Disk, is_unreadable};
 use ozone_common::id::ContainerId;
 use parking_lot::Mutex;
-
-use crate::disk_error::is_unreadable;
 
 /// LIMIT: how long a removed container is tracked, in milliseconds. Grants expire within minutes, but are renewed while
 /// a block is being written.

@@ -377,6 +377,14 @@ impl DiskFile for RealFile {
     }
 }
 
+/// Returns whether the error means that the disk cannot return the stored data, as with a bad sector.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    // For a bad sector, Linux returns EIO to buffered reads and ENODATA to direct reads. It returns EILSEQ if the
+    // disk's own checksum does not match.
+    [Errno::IO, Errno::NODATA, Errno::ILSEQ].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;

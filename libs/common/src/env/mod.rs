@@ -16,7 +16,7 @@ mod seeded_rng;
 
 pub use clock::{Clock, SystemClock};
 pub use direct::DIRECT_ALIGN;
-pub use disk::{DirectoryLock, Disk, DiskFile, RealDisk, Space};
+pub use disk::{DirectoryLock, Disk, DiskFile, RealDisk, Space, is_unreadable};
 #[cfg(feature = "test-util")]
 pub use manual_clock::ManualClock;
 pub use rng::{Rng, SystemRng};

@@ -8,8 +8,7 @@ use std::io;
 use std::path::Path;
 
 use ozone_common::checksum::crc32c;
-use ozone_common::env::Disk;
-use rustix::io::Errno;
+use ozone_common::env::{Disk, is_unreadable};
 
 use crate::core::EntryId;
 
@@ -33,7 +32,7 @@ impl CommitMarks {
             return Ok(Self::default());
         }
         let bytes = match disk.read(&path) {
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Vec::new(),
+            Err(error) if is_unreadable(&error) => Vec::new(),
             read => read?,
         };
         Ok(Self::parse(&String::from_utf8_lossy(&bytes)).unwrap_or_else(|| {

@@ -40,7 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::env::Clock;
+use ozone_common::env::{Clock, is_unreadable};
 use ozone_common::{Error, ErrorCode, RetryClass};
 use ozone_kvstore::rocks::RocksOptions;
 use ozone_kvstore::{Store, Table, TableOptions};
@@ -197,9 +197,6 @@ pub enum StopReason {
     Invariant(String),
 }
 
-/// The error number of a read that hits a bad sector.
-pub(crate) const EIO: i32 = 5;
-
 impl StopReason {
     /// Returns whether this member's files are missing or corrupt, in which case it can recover from the other members.
     /// Divergence does not count, because it is unknown which member has the correct state.
@@ -222,7 +219,7 @@ impl StopReason {
         match self {
             Self::Log(LogError::Io { source, .. })
             | Self::Store(ozone_kvstore::Error::Io { source, .. })
-            | Self::Disk { source, .. } => source.raw_os_error() == Some(EIO),
+            | Self::Disk { source, .. } => is_unreadable(source),
             reason => matches!(reason, Self::Log(LogError::IdentityMismatch { .. })),
         }
     }

@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ozone_common::env::Disk;
+use ozone_common::env::{Disk, is_unreadable};
 use ozone_common::{Error, Result};
 use parking_lot::Mutex;
 
 use crate::core::MemberId;
-use crate::group::EIO;
 
 const FILE: &str = "ADDRESSES";
 
@@ -42,7 +41,7 @@ impl AddressBook {
             false => Vec::new(),
             true => match disk.read(&path) {
                 Ok(text) => text,
-                Err(error) if error.raw_os_error() == Some(EIO) => {
+                Err(error) if is_unreadable(&error) => {
                     tracing::warn!(%error, path = %path.display(), "ignoring the members' unreadable addresses");
                     Vec::new()
                 }
