@@ -92,20 +92,22 @@ impl GroupStatus {
         let is_behind = self.report.last < self.floor;
         // A member whose log lost its own promotion has an outdated list of voters.
         let knows_voters = !is_behind || self.group.members.iter().any(|member| member.voter && member.id == self.id);
-        Some(if knows_voters && reachable <= total / 2 {
+        let lacks_quorum = knows_voters && reachable <= total / 2;
+        let needed = total / 2 + 1;
+        let state = match lacks_quorum {
+            true => format!("no quorum: {reachable} of {total} voters are reachable and {needed} are needed"),
+            false => "no leader".to_owned(),
+        };
+        Some(if is_behind {
             format!(
-                "the {role} group has no quorum: {reachable} of {total} voters are reachable and {} are needed; start \
-                 the others, or if their data is lost, {recover}",
-                total / 2 + 1
-            )
-        } else if is_behind {
-            format!(
-                "the {role} group has no leader, and this member's log ends at {} although entry {} was committed; \
+                "the {role} group has {state}, and this member's log ends at {} although entry {} was committed; \
                  start a member that has that entry, or if none has it, {recover}",
                 self.report.last, self.floor
             )
+        } else if lacks_quorum {
+            format!("the {role} group has {state}; start the others, or if their data is lost, {recover}")
         } else {
-            format!("the {role} group has no leader; an election is pending")
+            format!("the {role} group has {state}; an election is pending")
         })
     }
 
