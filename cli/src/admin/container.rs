@@ -51,7 +51,7 @@ pub enum Command {
         #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
-    /// Delete missing containers that no key needs, such as those that were deleted after a restored backup
+    /// Delete missing, unused and unadoptable containers that no key needs
     Prune(super::prune::Prune),
     /// Synchronize blocks and deletes between a container's replicas now
     ///
@@ -291,6 +291,7 @@ struct ReportJson {
     stats: BTreeMap<&'static str, u64>,
     copying: u32,
     moving: u32,
+    unused: u64,
     worst: Vec<UnhealthyContainerJson>,
 }
 
@@ -329,7 +330,9 @@ pub(super) fn format_counts(status: &ReplicationReport) -> String {
     let copying = ("replication tasks in flight", status.copying.to_string());
     let moving = ("replica moves in flight", status.moving.to_string());
     let stats = stats(status).map(|(name, count)| (name, count.to_string()));
-    render::pairs(stats.into_iter().chain([copying, moving]))
+    let unused = (status.unused > 0)
+        .then(|| ("unused", format!("{}; delete them with `ozone admin container prune`", status.unused)));
+    render::pairs(stats.into_iter().chain([copying, moving]).chain(unused))
 }
 
 async fn report(connection: &Connection, output: Output) -> Result<()> {
@@ -341,7 +344,13 @@ async fn report(connection: &Connection, output: Output) -> Result<()> {
         copies: container.copies,
         cause: container.cause,
     });
-    let report = ReportJson { stats, copying: status.copying, moving: status.moving, worst: worst.collect() };
+    let report = ReportJson {
+        stats,
+        copying: status.copying,
+        moving: status.moving,
+        unused: status.unused,
+        worst: worst.collect(),
+    };
     Ok(output.show(&report, || {
         if report.worst.is_empty() {
             return counts;

@@ -73,6 +73,7 @@ struct Status {
     om_error: Option<String>,
     scm_behind: Option<String>,
     unrecorded_containers: u64,
+    unadoptable_containers: usize,
     datanodes: Vec<Datanode>,
     affected_containers: u64,
     some_affected_containers: Vec<u64>,
@@ -106,6 +107,7 @@ impl Status {
             om_error,
             scm_behind: Some(report.scm_behind).filter(|cause| !cause.is_empty()),
             unrecorded_containers: report.unrecorded_containers,
+            unadoptable_containers: report.unadoptable.len(),
             datanodes: report.datanodes.into_iter().map(datanode).collect::<Result<_>>()?,
             affected_containers: report.affected_containers,
             some_affected_containers: report.some_affected,
@@ -123,6 +125,11 @@ impl Status {
                 "Containers",
                 format!("{count} have no record in the SCM, and are adopted once enough datanodes report them"),
             ));
+        }
+        if self.unadoptable_containers > 0 {
+            let count = self.unadoptable_containers;
+            let text = format!("{count} containers; start all datanodes, then run `ozone admin container prune`");
+            pairs.push(("Not adopted", text));
         }
         if self.datanodes.is_empty() {
             pairs.push(("Datanodes", "current".into()));

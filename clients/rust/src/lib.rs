@@ -83,6 +83,7 @@ pub mod member;
 pub mod memory;
 pub mod meta;
 mod placement;
+pub mod prune;
 pub mod read;
 pub mod scm;
 pub mod write;

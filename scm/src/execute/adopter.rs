@@ -14,7 +14,7 @@ use futures::future::join_all;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{ErrorCode, Result};
-use ozone_proto::scm::v1::{DescribeReplicas, LabelState, ReplicaDescription, node_command};
+use ozone_proto::scm::v1::{DescribeReplicas, LabelState, ReplicaDescription, ReplicaState, node_command};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -50,6 +50,17 @@ pub(crate) struct Adoptions {
     descriptions: Mutex<BTreeMap<(ContainerId, DatanodeId), Option<ReplicaDescription>>>,
     /// The stream of each datanode whose full report has been examined.
     examined: Mutex<BTreeMap<DatanodeId, u64>>,
+    /// The containers that their last examination left without a record.
+    inconclusive: Mutex<BTreeMap<ContainerId, Inconclusive>>,
+}
+
+/// Whether a container that an examination left without a record needs another one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Inconclusive {
+    /// A replica could still gain blocks that identify the container, or its description is missing.
+    Pending,
+    /// All replicas were closed and described.
+    Closed,
 }
 
 impl Adoptions {
@@ -72,6 +83,42 @@ impl Adoptions {
     pub fn is_examined(&self, node: DatanodeId, stream: u64) -> bool {
         self.examined.lock().get(&node) == Some(&stream)
     }
+
+    /// Returns the containers without a record that must be closed and examined again.
+    pub fn pending(&self) -> Vec<ContainerId> {
+        self.inconclusive.lock().iter().filter(|(_, it)| **it == Inconclusive::Pending).map(|(id, _)| *id).collect()
+    }
+}
+
+/// Returns whether a container has replicas, and none of them accepts writes.
+fn has_only_closed_replicas(scm: &Scm, id: ContainerId) -> bool {
+    let seen = scm.observed.lock();
+    let mut replicas = seen.replicas.get(id).peekable();
+    replicas.peek().is_some()
+        && replicas.all(|(_, it)| !matches!(it.state(), ReplicaState::Open | ReplicaState::Closing))
+}
+
+/// Returns whether a container stays without a record unless another datanode reports it.
+pub(crate) fn is_unadoptable(scm: &Scm, id: ContainerId) -> bool {
+    let was_closed = scm.adoptions.inconclusive.lock().get(&id) == Some(&Inconclusive::Closed);
+    was_closed && has_only_closed_replicas(scm, id)
+}
+
+/// Returns up to `limit` containers for which [`is_unadoptable`] holds.
+pub(crate) fn unadoptable(scm: &Scm, limit: usize) -> Vec<ContainerId> {
+    let ids: Vec<ContainerId> = scm.adoptions.inconclusive.lock().keys().copied().collect();
+    ids.into_iter().filter(|id| is_unadoptable(scm, *id)).take(limit).collect()
+}
+
+/// Deletes containers that have no record, at the request of an admin who has checked that no key needs them.
+pub(crate) async fn discard(scm: &Scm, containers: Vec<ContainerId>) -> Result<()> {
+    for id in containers {
+        tracing::warn!(container = %id, "an admin deletes a container that has no record");
+        let Some(holder) = scm.observed.lock().replicas.get(id).next().map(|(node, _)| node) else { continue };
+        scm.log.propose(None, Command::Adopt(Box::new(adoption::discard(id, holder, scm.now_ms())))).await?;
+        scm.adoptions.inconclusive.lock().remove(&id);
+    }
+    Ok(())
 }
 
 /// Runs until shutdown.
@@ -120,6 +167,7 @@ impl Adopter {
         if self.examined_for != (leading.term, number) {
             self.examined_for = (leading.term, number);
             scm.adoptions.examined.lock().clear();
+            scm.adoptions.inconclusive.lock().clear();
         }
         let unrecorded = std::mem::take(&mut *scm.adoptions.unrecorded.lock());
         let mut ids = unrecorded.clone();
@@ -172,14 +220,24 @@ impl Adopter {
             self.scm.log.read_barrier().await?;
             let records = container::get_many(&*self.scm.log.store(), batch).collect::<ozone_kvstore::Result<Vec<_>>>();
             let records = records.map_err(storage_error)?;
-            let unrecorded = records.iter().filter(|(_, record)| record.is_none()).map(|(id, _)| *id).collect();
+            let unrecorded: Vec<_> = records.iter().filter(|(_, record)| record.is_none()).map(|(id, _)| *id).collect();
+            // ORDER: before the descriptions, so that those of closed replicas cover all their blocks.
+            let closed: BTreeSet<ContainerId> =
+                unrecorded.iter().copied().filter(|id| has_only_closed_replicas(&self.scm, *id)).collect();
             let mut descriptions = self.describe(term, unrecorded, context).await;
             let mut commands = Vec::new();
             for (id, record) in records {
                 let found = self.replicas(id, &mut descriptions, context);
-                commands.extend(
-                    adoption::plan(id, record.as_ref(), &found, context).map(|it| Command::Adopt(Box::new(it))),
-                );
+                let planned = adoption::plan(id, record.as_ref(), &found, context);
+                let mut inconclusive = self.scm.adoptions.inconclusive.lock();
+                if record.is_some() || planned.is_some() || found.is_empty() {
+                    inconclusive.remove(&id);
+                } else if closed.contains(&id) && !self.scm.adoptions.unrecorded.lock().contains(&id) {
+                    inconclusive.insert(id, Inconclusive::Closed);
+                } else {
+                    inconclusive.insert(id, Inconclusive::Pending);
+                }
+                commands.extend(planned.map(|it| Command::Adopt(Box::new(it))));
             }
             changed += commands.len();
             // One command per container, because adopting a packed container also changes the records of others.

@@ -118,6 +118,7 @@ impl Closer {
             // this member dropped its hints while it was a follower.
             ids.extend(self.scm.observed.lock().replicas.with_writable_replica());
         }
+        ids.extend(self.scm.adoptions.pending());
         self.drop_lost_members(leading, now).await?;
         let mut active = 0;
         for phase in [Phase::Filling, Phase::Spent, Phase::Closing, Phase::Deleting] {
@@ -237,7 +238,7 @@ impl Closer {
             let (id, container) = container.map_err(storage_error)?;
             let Some(mut container) = container else {
                 match id.get() <= last_lost {
-                    true => self.scm.adoptions.add_unrecorded(id),
+                    true => self.close_unrecorded(leading.term, id),
                     false => self.warn_unknown_container(id),
                 }
                 continue;
@@ -378,6 +379,15 @@ impl Closer {
                 self.sent.insert((id, node), (stream, now));
             }
         }
+    }
+
+    /// Closes the replicas of a container whose record was lost, and lets the adopter examine them.
+    fn close_unrecorded(&mut self, term: u64, id: ContainerId) {
+        let is_writable = |replica: &Replica| matches!(replica.state, ReplicaState::Open | ReplicaState::Closing);
+        let nodes = self.replicas(id).into_iter().filter(is_writable).map(|replica| replica.node).collect();
+        let close = CloseContainer { container: id.get(), epoch: 1, ..CloseContainer::default() };
+        self.send_command(term, id, nodes, &node_command::Command::Close(close));
+        self.scm.adoptions.add_unrecorded(id);
     }
 
     /// Warns about a replica whose container has no record. The replica is kept, because it may be the last copy of its

@@ -37,6 +37,8 @@ pub(crate) struct HealthReport {
     pub counts: BTreeMap<ContainerHealth, u64>,
     /// OPEN and CLOSING containers among `counts`.
     pub unclosed: u64,
+    /// Containers that have only placeholder replicas, and never had a reported block.
+    pub unused: u64,
     /// The size of one replica of each UNDER_REPLICATED container, in total.
     pub under_replicated_bytes: u64,
     /// Containers that are not HEALTHY, by cause.
@@ -495,11 +497,14 @@ impl CheckResult {
         needed_nodes: Vec<DatanodeId>,
     ) {
         let container = view.comparison.container;
-        if health.is_some() || !needed_nodes.is_empty() {
+        let is_closed = container.state == ContainerState::Closed;
+        let is_unused = is_closed && !container.may_have_blocks() && !available.has_stale_member;
+        if health.is_some() || is_unused || !needed_nodes.is_empty() {
             let finding = Finding {
                 health,
+                is_unused,
                 cause: available.has_stale_member.then_some(Cause::DatanodeDown),
-                is_closed: container.state == ContainerState::Closed,
+                is_closed,
                 readable: available.live,
                 spare: container.replication.replicas(),
                 needed_nodes,
@@ -572,7 +577,16 @@ impl CheckResult {
             let (health, is_closed) = (Some(health), true);
             self.findings.push((
                 container.id,
-                Finding { health, cause, is_closed, readable: live, spare, needed_nodes, bytes: used },
+                Finding {
+                    health,
+                    is_unused: false,
+                    cause,
+                    is_closed,
+                    readable: live,
+                    spare,
+                    needed_nodes,
+                    bytes: used,
+                },
             ));
         }
         self.remove.extend(remove.into_iter().map(|node| (node, container.id)));

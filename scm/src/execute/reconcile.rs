@@ -216,6 +216,10 @@ pub(crate) fn reconcile(scm: &Scm, id: ContainerId) -> Result<()> {
 
 /// Deletes containers that no key needs. Refuses all of them if a datanode has, or may have, a block of one.
 pub(crate) async fn delete_unreferenced(scm: &Scm, containers: Vec<ContainerId>) -> Result<()> {
+    if containers.is_empty() {
+        return Ok(());
+    }
+    let removed = scm.removed_datanodes()?;
     for id in &containers {
         let (_, container) = get_as_leader(scm, *id)?;
         let seen = scm.observed.lock();
@@ -227,7 +231,7 @@ pub(crate) async fn delete_unreferenced(scm: &Scm, containers: Vec<ContainerId>)
             "it is packed"
         } else if seen.replicas.get(*id).any(|(_, replica)| replica.blocks() != 0) {
             "a replica has blocks"
-        } else if !container.members.iter().all(has_reported) {
+        } else if !container.members.iter().all(|member| removed.contains(member) || has_reported(member)) {
             "one of its datanodes is down or has a failed disk"
         } else {
             continue;

@@ -61,11 +61,13 @@ pub(super) struct CheckBatch {
     pub tasks_max: usize,
 }
 
-/// A container that is not healthy, or that blocks a datanode from leaving service.
+/// A container that is not healthy, is unused, or blocks a datanode from leaving service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Finding {
-    /// `None` if the only problem is that the container blocks a datanode from leaving service.
+    /// `None` if no data is at risk.
     pub health: Option<ContainerHealth>,
+    /// Whether the container has only placeholder replicas, and never had a reported block.
+    pub is_unused: bool,
     pub cause: Option<Cause>,
     /// Whether the container is CLOSED.
     pub is_closed: bool,
@@ -192,6 +194,7 @@ impl RepairQueue {
                     blocking.examples.push(*id);
                 }
             }
+            report.unused += u64::from(finding.is_unused);
             let Some(health) = finding.health else { continue };
             *report.counts.entry(health).or_default() += 1;
             if health == ContainerHealth::UnderReplicated {
@@ -253,7 +256,16 @@ mod tests {
                 (Some(ContainerHealth::UnderReplicated), 1 + unhealthy.get(n)?, *unhealthy.get(n)?);
             Some((
                 id(*n),
-                Finding { health, cause: None, is_closed: true, readable, spare, needed_nodes: Vec::new(), bytes: 1 },
+                Finding {
+                    health,
+                    is_unused: false,
+                    cause: None,
+                    is_closed: true,
+                    readable,
+                    spare,
+                    needed_nodes: Vec::new(),
+                    bytes: 1,
+                },
             ))
         };
         let findings = checked.iter().filter_map(finding).collect();

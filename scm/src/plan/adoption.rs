@@ -82,6 +82,30 @@ pub fn plan(id: ContainerId, record: Option<&Container>, found: &[Found], contex
     Some(Adoption { before: record.cloned(), after, origin })
 }
 
+/// Returns the record that deletes a container which cannot be identified. `holder` is a datanode that reports it.
+pub fn discard(id: ContainerId, holder: DatanodeId, now_ms: u64) -> Adoption {
+    let record = Container { epoch: 1, members: vec![holder], ..new_record(id, Replication::ONE, now_ms) };
+    Adoption { before: None, after: record.to_deleting(now_ms), origin: None }
+}
+
+/// Returns a record without members, for which all block IDs count as issued.
+fn new_record(id: ContainerId, replication: Replication, now_ms: u64) -> Container {
+    Container {
+        id,
+        state: ContainerState::Closing,
+        replication,
+        epoch: 0,
+        members: Vec::new(),
+        reserved_bytes: 0,
+        next_local: LOCAL_MAX + 1,
+        opened_ms: 0,
+        spent_ms: now_ms.max(1),
+        reported: true,
+        large_blocks: false,
+        mark: None,
+    }
+}
+
 /// Returns a record without members for a container that has none, and its origin if it is packed and complete.
 fn identify(
     id: ContainerId,
@@ -99,20 +123,10 @@ fn identify(
         return None;
     }
     let record = Container {
-        id,
-        state: ContainerState::Closing,
-        replication,
-        epoch: 0,
-        members: Vec::new(),
-        reserved_bytes: 0,
-        next_local: LOCAL_MAX + 1,
-        opened_ms: 0,
-        spent_ms: context.now_ms.max(1),
-        reported: true,
         // Without a label, the scheme of small blocks is a guess, so they are never packed.
         large_blocks: label
             .map_or(matches!(replication.redundancy, Redundancy::EcSmall(_)), |label| label.large_blocks),
-        mark: None,
+        ..new_record(id, replication, context.now_ms)
     };
     let (Redundancy::EcPacked(_), Some(label)) = (replication.redundancy, label) else { return Some((record, None)) };
     let is_readable = |counts: fn(&Found) -> bool| {

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::core::Command;
 use crate::core::marks::MarkChange;
+use crate::execute::adopter;
 use crate::executor::address;
 use crate::scm::{Scm, storage_error};
 use crate::tables::marks::{self, TIMELINE};
@@ -28,6 +29,8 @@ use crate::tables::{container, node};
 
 /// How often, and for how many rounds, an accepted rollback waits for the adoption before it responds.
 const ADOPTION_POLL: (Duration, u32) = (Duration::from_millis(50), 100);
+/// LIMIT: the number of containers that a report lists as unadoptable.
+const UNADOPTABLE_LISTED_MAX: usize = 10_000;
 
 /// Rejects a change that the OM requests if the SCM lacks state that the OM or a datanode has seen.
 pub(crate) async fn admit_om(scm: &Scm, marks: Option<wire::Marks>) -> Result<()> {
@@ -87,6 +90,7 @@ pub(crate) async fn status(scm: &Scm) -> Result<wire::RollbackReport> {
     Ok(wire::RollbackReport {
         knows_om: is_om_witnessed || marks::om(&*store).map_err(storage_error)?.sequence != 0,
         unrecorded_containers: count_unrecorded(scm, !scm_behind.is_empty()).await?,
+        unadoptable: adopter::unadoptable(scm, UNADOPTABLE_LISTED_MAX).into_iter().map(ContainerId::get).collect(),
         scm_behind,
         datanodes,
         affected_containers: affected.count,

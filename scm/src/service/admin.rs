@@ -2,6 +2,7 @@
 //! the last datanode reports.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ozone_common::id::DatanodeId;
@@ -10,7 +11,9 @@ use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::convert::container_id;
 use ozone_proto::scm::v1 as wire;
 
+use super::nodes;
 use crate::core::Command;
+use crate::execute::adopter;
 use crate::execute::reconcile::{accept_loss, delete_unreferenced, reconcile};
 use crate::executor::{address, container_info};
 use crate::observe::replica_map::ReportedReplica;
@@ -133,11 +136,18 @@ pub(super) async fn accept_container_loss(
     Ok(list)
 }
 
-/// Deletes containers that have no blocks, and returns their updated state.
-pub(super) async fn prune_containers(scm: &Scm, request: wire::PruneContainers) -> Result<wire::ContainerList> {
+/// Deletes containers that have no blocks or cannot be adopted, and returns their updated state.
+pub(super) async fn prune_containers(scm: &Arc<Scm>, request: wire::PruneContainers) -> Result<wire::ContainerList> {
     let get = wire::GetContainers { containers: request.containers };
-    get_containers(scm, &get).await?;
-    delete_unreferenced(scm, get.containers.iter().map(|id| container_id(*id)).collect::<Result<_>>()?).await?;
+    scm.log.read_barrier().await?;
+    let ids = get.containers.iter().map(|id| container_id(*id)).collect::<Result<Vec<_>>>()?;
+    let (unadoptable, recorded): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| adopter::is_unadoptable(scm, *id));
+    get_containers(scm, &wire::GetContainers { containers: recorded.iter().map(|id| id.get()).collect() }).await?;
+    if !unadoptable.is_empty() && nodes::has_silent_datanode(scm).await? {
+        return Err(Error::invalid("cannot delete containers without a record while a datanode is down"));
+    }
+    delete_unreferenced(scm, recorded).await?;
+    adopter::discard(scm, unadoptable).await?;
     get_containers(scm, &get).await
 }
 
@@ -278,6 +288,7 @@ pub(crate) async fn replication_status(scm: &Scm) -> Result<wire::ReplicationRep
         moving: report.moving.len() as u32,
         stopped,
         unclosed: report.unclosed,
+        unused: report.unused,
         divergent: report.caused_by(Cause::ReplicasDiffer),
         to_look_at: report.unchecked,
         open: count_in_state(ContainerState::Open),

@@ -33,10 +33,8 @@ pub(super) async fn get(scm: &Arc<Scm>, request: &wire::GetHoldings) -> Result<w
     let want_original = request.want_original;
     let containers = tokio::task::spawn_blocking(move || describe(&reader, &ids, want_original)).await;
     let containers = containers.map_err(|error| Error::internal(format!("a scan was interrupted: {error}")))??;
-    let is_silent = |node: &wire::NodeInfo| node.health != "HEALTHY" && node.operation != "DECOMMISSIONED";
-    let reports_missing = containers.iter().any(|holdings| holdings.stored_in.is_none())
-        && (!scm.safe_mode_reasons().is_empty()
-            || nodes::list(scm, &wire::ListNodes::default()).await?.nodes.iter().any(is_silent));
+    let reports_missing =
+        containers.iter().any(|holdings| holdings.stored_in.is_none()) && nodes::has_silent_datanode(scm).await?;
     Ok(wire::HoldingsList { containers, reports_missing })
 }
 

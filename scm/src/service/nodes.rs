@@ -119,3 +119,9 @@ pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -
     drop(store);
     scm.log.propose(None, Command::SetOperationalState { nodes }).await.map(|_| ())
 }
+
+/// Returns whether a datanode may have replicas that it has not reported.
+pub(super) async fn has_silent_datanode(scm: &Arc<Scm>) -> Result<bool> {
+    let is_silent = |node: &wire::NodeInfo| node.health != "HEALTHY" && node.operation != "DECOMMISSIONED";
+    Ok(!scm.safe_mode_reasons().is_empty() || list(scm, &wire::ListNodes::default()).await?.nodes.iter().any(is_silent))
+}

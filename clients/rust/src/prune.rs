@@ -1,0 +1,124 @@
+//! Deletes the containers that no key needs, but that the SCM cannot tell from lost data.
+//!
+//! ORDER: list the [`Candidates`], then run a full consistency check, and then delete those that it shows to be
+//! unneeded. The check thus reports every key that needs one of them.
+
+use ozone_common::Error;
+use ozone_proto::om::v1::FsckStatus;
+use ozone_proto::scm::v1::{ContainerInfo, ListContainers, PruneContainers, RollbackStatus};
+
+use crate::context::CallContext;
+use crate::scm::Scm;
+
+/// The number of containers in one request.
+const PAGE_SIZE: u32 = 256;
+
+/// The containers that may be unneeded.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Candidates {
+    /// Closed containers of which no datanode reports a block.
+    without_blocks: Vec<u64>,
+    /// Containers that the SCM could not adopt after it lost their records.
+    without_record: Vec<u64>,
+}
+
+impl Candidates {
+    /// Asks the SCM for the candidates. `context` supplies the deadline of each request. For admins only.
+    ///
+    /// # Errors
+    /// The SCM's error.
+    pub async fn list(scm: &Scm, context: impl Fn() -> CallContext) -> Result<Self, Error> {
+        // Keys never name a packed container, so a check cannot tell whether an empty one is needed.
+        let is_candidate = |info: &&ContainerInfo| {
+            !info.replication.starts_with("EC-PACKED") && info.replicas.iter().all(|replica| replica.blocks == 0)
+        };
+        let without_record = scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable;
+        let (mut without_blocks, mut after) = (Vec::new(), 0);
+        loop {
+            let request = ListContainers { after, limit: PAGE_SIZE, state: "CLOSED".into(), ..Default::default() };
+            let page = scm.list_containers(&context(), request).await?;
+            without_blocks.extend(page.containers.iter().filter(is_candidate).map(|info| info.id));
+            if !page.truncated {
+                return Ok(Self { without_blocks, without_record });
+            }
+            after = page.last_seen;
+        }
+    }
+
+    /// Returns whether there is no candidate.
+    pub const fn is_empty(&self) -> bool {
+        self.without_blocks.is_empty() && self.without_record.is_empty()
+    }
+
+    /// Returns the candidates that no key needs, according to a check that began after they were listed.
+    ///
+    /// A container without a record may be a packed one, whose keys name another container. It is therefore kept as
+    /// long as any key lacks a block.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the check is incomplete.
+    pub fn unneeded(self, checked: &FsckStatus) -> Result<Vec<u64>, Error> {
+        let totals = checked.totals.unwrap_or_default();
+        if totals.containers_partly_listed > 0 {
+            return Err(Error::invalid("not all datanodes respond; start or remove them first"));
+        }
+        if totals.containers_with_findings != checked.containers.len() as u64 {
+            let text = "the check has too many findings to list; resolve those of `ozone admin fsck` first";
+            return Err(Error::invalid(text));
+        }
+        let mut ids = self.without_blocks;
+        if totals.lost_blocks + totals.unavailable_blocks + totals.suspect_blocks == 0 {
+            ids.extend(self.without_record);
+        }
+        ids.retain(|id| checked.containers.iter().all(|found| found.container != *id));
+        Ok(ids)
+    }
+}
+
+/// Deletes the containers that [`Candidates::unneeded`] returned, and returns those that the SCM has deleted.
+///
+/// # Errors
+/// `InvalidArgument` if a container has gained a block or one of its datanodes is down, or another error of the SCM.
+pub async fn delete(scm: &Scm, context: impl Fn() -> CallContext, ids: &[u64]) -> Result<Vec<u64>, Error> {
+    let mut deleted = Vec::new();
+    for page in ids.chunks(PAGE_SIZE as usize) {
+        let pruned = scm.prune_containers(&context(), PruneContainers { containers: page.to_vec() }).await?;
+        deleted.extend(pruned.containers.iter().filter(|info| info.state != "CLOSED").map(|info| info.id));
+    }
+    Ok(deleted)
+}
+
+#[cfg(test)]
+mod tests {
+    use ozone_proto::om::v1::{FsckContainer, FsckTotals};
+
+    use super::*;
+
+    fn candidates() -> Candidates {
+        Candidates { without_blocks: vec![1, 2, 3], without_record: vec![4] }
+    }
+
+    #[test]
+    fn keeps_containers_with_findings_and_needs_a_complete_check() {
+        let check = |containers_with_findings, containers_partly_listed| FsckStatus {
+            totals: Some(FsckTotals {
+                containers_with_findings,
+                containers_partly_listed,
+                lost_blocks: 1,
+                ..FsckTotals::default()
+            }),
+            containers: vec![FsckContainer { container: 2, lost_blocks: 1, ..FsckContainer::default() }],
+            ..FsckStatus::default()
+        };
+        assert_eq!(candidates().unneeded(&check(1, 0)).unwrap(), [1, 3]);
+        assert!(candidates().unneeded(&check(2, 0)).is_err() && candidates().unneeded(&check(1, 1)).is_err());
+    }
+
+    #[test]
+    fn container_without_a_record_is_unneeded_only_if_no_key_lacks_a_block() {
+        let unneeded = |totals| candidates().unneeded(&FsckStatus { totals: Some(totals), ..Default::default() });
+        assert_eq!(unneeded(FsckTotals::default()).unwrap(), [1, 2, 3, 4]);
+        assert_eq!(unneeded(FsckTotals { unavailable_blocks: 1, ..Default::default() }).unwrap(), [1, 2, 3]);
+        assert_eq!(unneeded(FsckTotals { suspect_blocks: 1, ..Default::default() }).unwrap(), [1, 2, 3]);
+    }
+}
