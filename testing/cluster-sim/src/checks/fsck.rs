@@ -1,7 +1,9 @@
-//! Runs the product's own consistency check, `ozone admin fsck`.
+//! Runs the product's own consistency check, `ozone admin fsck`, and the commands that are based on it.
 
 use anyhow::{Context, ensure};
 use ozone_client::proto::om::v1::{FsckPhase, FsckStatus, GetFsck, RepairFsck, StartFsck};
+use ozone_client::proto::scm::v1::{ReplicationStatus, RollbackStatus};
+use ozone_client::prune::{self, Candidates};
 
 use super::CALL_TIMEOUT;
 use crate::cluster::Cluster;
@@ -24,6 +26,20 @@ pub(super) async fn free_orphans(cluster: &Cluster) -> anyhow::Result<()> {
         let started = cluster.admin().repair_fsck(&cluster.context(CALL_TIMEOUT), request).await?;
         finish(cluster, started).await?;
     }
+    Ok(())
+}
+
+/// Runs `ozone admin container prune` if the container report or the rollback status asks for it.
+pub async fn prune_if_asked(cluster: &Cluster) -> anyhow::Result<()> {
+    let (scm, context) = (cluster.admin().scm()?, || cluster.context(CALL_TIMEOUT));
+    let unused = scm.replication_status(&context(), ReplicationStatus {}).await?.unused;
+    if unused == 0 && scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable.is_empty() {
+        return Ok(());
+    }
+    let candidates = Candidates::list(scm, context).await?;
+    let deleted = prune::delete(scm, context, &candidates.unneeded(&check(cluster).await?)?).await?;
+    tracing::info!("OPERATOR container prune: {deleted:?}");
+    report::count("operator: container prune");
     Ok(())
 }
 

@@ -20,8 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+pub use fsck::prune_if_asked;
 pub use healthy::volatile_files;
 use ozone_kvstore::Batch;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Group};
@@ -32,6 +34,8 @@ use crate::store::{self, OpenStore};
 const LIMIT_WITH_DEFAULT_TIMERS: Duration = Duration::from_secs(40 * 60);
 const LIMIT_WITH_SHORT_TIMERS: Duration = Duration::from_secs(6 * 60);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the operator looks for space to free. A check finds an orphan only after its grant has expired.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
 /// LIMIT: the number of problems in one error message.
 const PROBLEMS_SHOWN: usize = 12;
 
@@ -77,20 +81,38 @@ pub async fn await_healthy(cluster: &Cluster) -> anyhow::Result<()> {
         if found.is_empty() { listed(fsck::problems(cluster).await) } else { found }
     })
     .await?;
+    // The keys still exist, so the next phase shows that pruning has deleted nothing that they need.
+    if let Err(error) = prune_if_asked(cluster).await {
+        tracing::info!("an action of the operator failed: {error:#}");
+    }
     rows::Checker::default().check()
 }
 
 /// Waits until no block is left after all keys were deleted. Then closes the containers, because compaction ignores a
 /// few MiB of deleted blocks in each segment, and waits until no replica is left.
 pub async fn await_empty(cluster: &Cluster) -> anyhow::Result<()> {
+    let next_cleanup = Mutex::new(Instant::now());
+    let after_cleanup = async |mut found: Vec<String>| {
+        if !found.is_empty() && *next_cleanup.lock() <= Instant::now() {
+            *next_cleanup.lock() = Instant::now() + CLEANUP_INTERVAL;
+            found.extend(clean_up(cluster).await.err().map(|error| format!("{error:#}")));
+        }
+        found
+    };
+    let remaining_blocks = async || after_cleanup(listed(empty::remaining_blocks(cluster))).await;
+    wait(cluster, "I8: deleted data remains", remaining_blocks).await?;
+    let remaining_space = async || after_cleanup(listed(empty::close_and_find_replicas(cluster).await)).await;
+    wait(cluster, "I8: space was not returned", remaining_space).await?;
+    rows::Checker::default().check()
+}
+
+/// Frees the space that the documentation or a report leaves to the operator.
+async fn clean_up(cluster: &Cluster) -> anyhow::Result<()> {
     if members::allows_rollback(Group::Scm) {
         // Deletes that only the SCM's lost state had leave orphans (docs/operations/rollback.md).
         fsck::free_orphans(cluster).await.context("failed to free the orphans of a rollback")?;
     }
-    wait(cluster, "I8: deleted data remains", async || listed(empty::remaining_blocks(cluster))).await?;
-    let remaining_space = async || listed(empty::close_and_find_replicas(cluster).await);
-    wait(cluster, "I8: space was not returned", remaining_space).await?;
-    rows::Checker::default().check()
+    prune_if_asked(cluster).await.context("failed to prune containers")
 }
 
 /// Treats the failure of a check as one more problem.

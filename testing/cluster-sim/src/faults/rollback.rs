@@ -109,15 +109,33 @@ pub async fn older_group(
     // The run waits for this, because the harm that an older group could do comes late.
     sleep(duration).await;
 
-    match outcome {
-        Outcome::NewerStateReturns => {
-            tracing::info!("starting the {group:?} group on its newer state");
-            nodes.iter().for_each(Node::power_off);
-            restart_on(&nodes, &newer);
-        }
-        Outcome::Accepted => context.scm_state_is_lost.store(true, Ordering::Relaxed),
+    if outcome == Outcome::Accepted {
+        return accept_scm_state(context).await;
     }
+    tracing::info!("starting the {group:?} group on its newer state");
+    nodes.iter().for_each(Node::power_off);
+    restart_on(&nodes, &newer);
     drop(firewall);
+    context.await_recovery().await
+}
+
+/// Starts all SCMs on the copies `older`, and waits until the operator has accepted that state.
+///
+/// # Errors
+/// Fails if the SCM does not notice, or if the cluster does not recover.
+pub async fn lose_scm_state(context: &Context, older: &[Backup]) -> Result<()> {
+    context.record("older Scm group", "Accepted");
+    crate::checks::allow_rollback(Group::Scm);
+    let nodes = context.cluster.scms();
+    nodes.iter().for_each(Node::power_off);
+    restart_on(&nodes, older);
+    context.persist("notice the older state", || require_behind(context, Group::Scm)).await?;
+    accept_scm_state(context).await
+}
+
+/// Lets the operator accept the SCM's older state, and waits until the cluster has recovered.
+async fn accept_scm_state(context: &Context) -> Result<()> {
+    context.scm_state_is_lost.store(true, Ordering::Relaxed);
     context.await_recovery().await?;
     context.scm_state_is_lost.store(false, Ordering::Relaxed);
     Ok(())

@@ -12,6 +12,7 @@ mod membership;
 mod network;
 mod objects;
 mod probe;
+mod prune;
 mod security;
 mod steps;
 mod upkeep;
@@ -94,6 +95,8 @@ pub const ALL: &[Scenario] = &[
     scenario!("older-manager", basic, lost_state::older_manager),
     scenario!("older-om-group", basic, lost_state::older_om_group),
     scenario!("older-scm-group", basic, lost_state::older_scm_group),
+    scenario!("scm-lost-during-packing", prune::plan, idle_cost::no_workload, prune::scm_lost_during_packing),
+    scenario!("unused-container", prune::plan, idle_cost::no_workload, prune::unused_container),
     scenario!("slow-readers", objects::no_faults, workload::Plan::focus_on_slow_readers, objects::slow_readers),
     scenario!("expiry-at-midnight", objects::no_faults, workload::Plan::focus_on_expiry, objects::expiry_at_midnight),
     scenario!("packing-under-load", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),

@@ -21,7 +21,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// The value of `scm.repack_after` and `datanode.compact_after`.
 const REWRITE_AFTER: Duration = Duration::from_secs(60);
 /// The time for a small container to be closed, copied or packed.
-const WORK: Duration = Duration::from_secs(45);
+pub const WORK: Duration = Duration::from_secs(45);
 
 pub fn plan_racks(plan: &mut Plan) {
     (plan.datanodes, plan.racks, plan.volumes, plan.duration) = (9, 3, 1, RACK_DEAD_AFTER);
@@ -49,6 +49,19 @@ pub async fn put(cluster: &Cluster, bucket: &Bucket, length: u64) -> Result<(Con
     let found = bucket.lookup(cluster.admin(), key(content)).await?;
     let block = found.blocks.first().and_then(|located| BlockId::new(located.block.as_ref()?.id));
     Ok((content, block.context("the object has no block")?.container().get()))
+}
+
+/// Writes objects until the container of the first is large enough to be packed. Returns that container, and each
+/// object with its container.
+pub async fn fill_small_container(cluster: &Cluster, bucket: &Bucket) -> Result<(u64, Vec<(Content, u64)>)> {
+    let mut objects = vec![put(cluster, bucket, 120_000).await?];
+    let source = objects[0].1;
+    // Writes take turns among the open containers, and a container is packed only if it holds 1 MiB.
+    while objects.iter().filter(|(_, container)| *container == source).count() < 12 {
+        ensure!(objects.len() < 200, "container {source} gets no more blocks");
+        objects.push(put(cluster, bucket, 120_000).await?);
+    }
+    Ok((source, objects))
 }
 
 async fn container(cluster: &Cluster, id: u64) -> Result<scm::ContainerInfo> {
@@ -214,13 +227,9 @@ fn holders_of(cluster: &Cluster, content: Content) -> Result<Vec<Node>> {
 pub async fn deleted_bytes_leave(context: &Context) -> Result<()> {
     let cluster = &context.cluster;
     let (coded, replicated) = (Bucket::create(cluster, "rs-3-2-1024k").await?, Bucket::create(cluster, "THREE").await?);
-    let (packed, source) = put(cluster, &coded, 120_000).await?;
-    let mut objects = vec![(&coded, (packed, source))];
-    // Writes take turns among the open containers, and a container is packed only if it holds 1 MiB.
-    while objects.iter().filter(|(_, (_, container))| *container == source).count() < 12 {
-        ensure!(objects.len() < 200, "container {source} gets no more blocks");
-        objects.push((&coded, put(cluster, &coded, 120_000).await?));
-    }
+    let (source, written) = fill_small_container(cluster, &coded).await?;
+    let packed = written[0].0;
+    let mut objects = Vec::from_iter(written.into_iter().map(|object| (&coded, object)));
     for _ in 0..2 {
         objects.push((&replicated, put(cluster, &replicated, 3000).await?));
     }
