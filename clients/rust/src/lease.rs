@@ -28,6 +28,7 @@ use ozone_common::id::{BlockId, ClientId, ContainerId, LOCAL_MAX};
 use ozone_common::limits::SMALL_BLOCK_MAX;
 use ozone_common::replication::Replication;
 use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_ec::Layout;
 use ozone_proto::common::v1::{BlockRange, Token};
 use ozone_proto::convert::{container_id, required};
 use ozone_proto::om::v1 as om;
@@ -454,6 +455,13 @@ fn renewal_time(expires_ms: u64, now_ms: u64) -> Instant {
     Instant::now() + (remaining / 2).max(TICK)
 }
 
+/// Returns the most that one datanode stores of a block. A shard of a block that fits in one cell is longer than the
+/// block, because it ends with a trailer.
+fn stored_length_max(replication: Replication, block_size: u64) -> u64 {
+    let shard_length = replication.scheme().map(|scheme| Layout::new(scheme, block_size).stored_length(0));
+    block_size.max(shard_length.unwrap_or(0))
+}
+
 impl Client {
     async fn acquire_blocks(
         &self,
@@ -468,7 +476,7 @@ impl Client {
             blocks,
             max_block_length: match size {
                 SizeClass::Small => SMALL_BLOCK_MAX as u64,
-                SizeClass::Large => inner.tuning.block_size.get(),
+                SizeClass::Large => stored_length_max(replication, inner.tuning.block_size.get()),
             },
             exclude: Vec::new(),
         };
