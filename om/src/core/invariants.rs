@@ -71,6 +71,7 @@ pub fn check(view: &dyn Read) -> Result<Vec<String>> {
     checker.check_parts(view)?;
     checker.check_delete_queue(view)?;
     checker.check_snapshots(view)?;
+    checker.violations.extend(super::snapshots::skip_pointer::check(view)?);
     checker.check_usage(view)?;
     checker.violations.extend(statistics::check(view)?);
     checker.violations.extend(super::lifecycle::invariants::check(view)?);

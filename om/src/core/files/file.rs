@@ -64,7 +64,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, request: OpenFile) -> Result<Op, CoreError> 
             tx.end_lease(id, row.lease)?;
             tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
             let row = KeyRow { lease: tx.stamp.sequence, last_lease: tx.stamp.sequence, ..row };
-            tx.put_lease_change(id, &location.name, &row);
+            tx.put_lease_change(id, &location.name, &row)?;
             (location.name, row)
         }
         OpenMode::Create | OpenMode::Overwrite => {
@@ -260,7 +260,7 @@ pub(crate) fn sync(tx: &mut Tx<'_>, sync: SyncFile) -> Result<Op, CoreError> {
         if sync.concat_id != 0 {
             row.last_concat = sync.concat_id;
         }
-        tx.put_lease_change(id, &location.name, &row);
+        tx.put_lease_change(id, &location.name, &row)?;
     }
     let (generation, modified_ms) = (row.client_generation(), row.modified_ms);
     Ok(Op::KeyCommitted(om::KeyCommitted { generation, modified_ms, replaced: true, ..Default::default() }))
@@ -298,7 +298,7 @@ pub(crate) fn recover(tx: &mut Tx<'_>, address: &Address, path: &KeyName) -> Res
     if row.lease != 0 {
         tx.enqueue_closed_event(&bucket, path.as_bytes(), &row)?;
         tx.end_lease(id, row.lease)?;
-        tx.put_lease_change(id, &location.name, &KeyRow { lease: 0, ..row });
+        tx.put_lease_change(id, &location.name, &KeyRow { lease: 0, ..row })?;
     }
     Ok(empty_response())
 }
@@ -321,7 +321,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, files: &[(BucketId, u64)], idle_ms: u64) -
         tx.end_lease(*bucket, *lease)?;
         if let Some(file) = key::get(tx.view, *bucket, &row.name)?.filter(|file| file.lease == *lease) {
             enqueue_expired_event(tx, *bucket, &row.name, &file)?;
-            tx.put_lease_change(*bucket, &row.name, &KeyRow { lease: 0, ..file });
+            tx.put_lease_change(*bucket, &row.name, &KeyRow { lease: 0, ..file })?;
         }
     }
     Ok(empty_response())
@@ -342,8 +342,8 @@ pub(crate) type LeaseHolders = std::collections::BTreeMap<String, HolderRow>;
 
 impl Tx<'_> {
     /// Writes a row in which only lease fields changed. Snapshots do not record leases, so the old row is not retained.
-    fn put_lease_change(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) {
-        self.batch.put(key::TABLE, key::key(bucket, name), encode(row));
+    fn put_lease_change(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
+        self.write_row(bucket, name, row)
     }
 
     fn lease_holder(&mut self, name: &str) -> Result<&mut HolderRow, CoreError> {

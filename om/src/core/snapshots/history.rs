@@ -136,8 +136,9 @@ impl Tx<'_> {
         self.write_row(bucket, name, &KeyRow { since: self.stamp.sequence, ..row.clone() })
     }
 
-    /// Stores a key row without recording the change in the journal.
-    fn write_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
+    /// Stores a key row without recording the change in the journal. Every write of a key row must end here, because
+    /// a row that was read earlier may carry a skip pointer that no longer holds.
+    pub fn write_row(&mut self, bucket: BucketId, name: &[u8], row: &KeyRow) -> Result<(), CoreError> {
         let snapshot = self.last_snapshot(bucket)?;
         let skip_to = if snapshot == 0 { None } else { skip_pointer::pointer(self.view, bucket, name, snapshot)? };
         // Any pointer already in the row was computed for another name or an older snapshot.

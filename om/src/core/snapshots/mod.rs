@@ -3,7 +3,7 @@
 pub(super) mod gap_cache;
 pub(super) mod history;
 mod scan;
-mod skip_pointer;
+pub(super) mod skip_pointer;
 pub(crate) mod snapshot;
 pub(crate) mod snapshottable;
 

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use ozone_kvstore::{Batch, Direction, Read, Result, Rows, Store, Table};
 use ozone_proto::om::v1 as om;
 
-use crate::core::command::{Address, Caller, Command, Layout};
+use crate::core::command::{Address, Caller, Command, Data, Layout, ObjectMetadata, OpenFile, OpenMode, SyncFile};
 use crate::core::queries::list;
-use crate::core::test_support::{CoreFixture, address, bucket, delete, put, seeds};
+use crate::core::test_support::{CoreFixture, address, bucket, client, delete, name, put, seeds};
 use crate::core::{DirectoryCache, NamespaceView};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::{decode, encode};
@@ -47,6 +47,40 @@ impl SnapshotTest {
 
     fn put(&mut self, key: &str) {
         self.fixture.run(Command::CommitKey(put(self.bucket.clone(), key.as_bytes(), "o", ""))).unwrap();
+    }
+
+    /// Creates a file, and returns its lease.
+    fn open(&mut self, path: &str) -> u64 {
+        let open = OpenFile {
+            call_id: 0,
+            address: self.bucket.clone(),
+            path: name(path.as_bytes()),
+            holder: "writer".into(),
+            mode: OpenMode::Create,
+            metadata: ObjectMetadata::default(),
+            require_parent: false,
+        };
+        self.fixture.run(Command::OpenFile(open)).unwrap();
+        self.fixture.sequence
+    }
+
+    fn close_with_data(&mut self, lease: u64) {
+        let sync = SyncFile {
+            segment: None,
+            epoch: 0,
+            concat_id: 0,
+            holder: client(1),
+            address: self.bucket.clone(),
+            lease,
+            offset: 0,
+            length: 4,
+            data: Data::Inline(Bytes::from_static(b"data")),
+            close: true,
+            replace_content: true,
+            replaced_blocks: 0,
+            members: 1,
+        };
+        self.fixture.run(Command::SyncFile(sync)).unwrap();
     }
 
     fn snapshot(&mut self, name: &str, create: bool) {
@@ -146,6 +180,20 @@ fn rows_without_pointers_and_rows_of_other_snapshots_are_read_once() {
         test.put("a");
         let (keys, cost) = test.list("then", "", 1000);
         assert!(keys == ["m"] && cost < 150, "{layout:?}: {cost}");
+    }
+}
+
+#[test]
+fn file_that_is_closed_after_a_snapshot_hides_no_key_of_it() {
+    for layout in LAYOUTS {
+        let mut test = SnapshotTest::new(1, layout);
+        test.snapshot("first", true);
+        let files: Vec<String> = (0..100).map(|n| format!("{n:03}")).collect();
+        let leases: Vec<u64> = files.iter().map(|file| test.open(file)).collect();
+        test.put("last");
+        test.snapshot("second", true);
+        leases.into_iter().for_each(|lease| test.close_with_data(lease));
+        assert_eq!(test.list("second", "", 1000).0, [files, vec!["last".to_owned()]].concat(), "{layout:?}");
     }
 }
 

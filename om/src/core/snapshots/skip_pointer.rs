@@ -48,3 +48,27 @@ pub(super) fn pointer(
     }
     Ok(Some(Bytes::new()))
 }
+
+/// Returns a description of each pointer that would make a listing skip a row of a snapshot.
+#[cfg(any(test, feature = "test-util"))]
+pub(in crate::core) fn check(view: &dyn Read) -> ozone_kvstore::Result<Vec<String>> {
+    let mut violations = Vec::new();
+    for entry in view.scan_prefix(key::TABLE, b"", Bound::Unbounded)? {
+        let (row_key, value) = entry?;
+        let row: KeyRow = decode(key::TABLE, value)?;
+        let Some(to) = &row.skip_to else { continue };
+        let bucket = BucketId(crate::tables::split_u64(key::TABLE, &row_key)?.0);
+        let snapshot = crate::tables::snapshot::latest_before(view, bucket, row.since())?;
+        for later in view.scan_prefix(key::TABLE, &key::key(bucket, b""), Bound::Excluded(&row_key))? {
+            let (later_key, value) = later?;
+            if !to.is_empty() && later_key[8..] >= to[..] {
+                break;
+            }
+            if decode::<KeyRow>(key::TABLE, value)?.since() <= snapshot {
+                violations
+                    .push(format!("the skip pointer of {row_key:?} hides {later_key:?} from snapshot {snapshot}"));
+            }
+        }
+    }
+    Ok(violations)
+}
