@@ -9,7 +9,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use ozone_common::env::Env;
 use ozone_common::peer::PeerRole;
-use ozone_common::{Error, ErrorCode};
+use ozone_common::{Error, ErrorCode, RetryClass};
+use ozone_consensus::group::CLIENT_CLOCK_AHEAD_ADVICE;
 use ozone_proto::scm::v1::{self as scm, scm_request, scm_response};
 use ozone_rpc::Credentials;
 use ozone_rpc::session::{CallOptions, Identity, SessionClient, SessionOptions};
@@ -101,13 +102,23 @@ impl Scm for Session {
         let options =
             CallOptions { deadline: Instant::now() + DEADLINE, request_id: self.request_id.clone(), user: None };
         async move {
-            let reply = self.session.call(request, &options).await?;
+            let reply = self.session.call(request, &options).await.map_err(blame_own_clock)?;
             let reply = scm::ScmResponse::decode(reply)
                 .map_err(|error| Error::internal(format!("failed to decode the SCM's response: {error}")))?;
             reply.op.ok_or_else(|| Error::internal("the SCM's response is empty"))
         }
         .boxed()
     }
+}
+
+/// Turns the SCM's complaint about this OM's clock into a fault of the server, so that no client takes it for a
+/// complaint about its own request or clock.
+fn blame_own_clock(error: Error) -> Error {
+    if error.code != ErrorCode::InvalidArgument || !error.message.ends_with(CLIENT_CLOCK_AHEAD_ADVICE) {
+        return error;
+    }
+    Error::new(ErrorCode::Unavailable, format!("the SCM refuses this OM: {}", error.message))
+        .with_retry(RetryClass::Same)
 }
 
 /// Returns the error for an SCM response whose type does not match the request.

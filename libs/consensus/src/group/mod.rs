@@ -66,6 +66,7 @@ use time::ClockReading;
 pub use health::Health;
 pub use position::{FIRST_LAYOUT, GROUP_TABLES};
 pub use restore::Restore;
+pub use sessions::CLIENT_CLOCK_AHEAD_ADVICE;
 pub use status::{GroupStatus, MemberHealth, Problems};
 pub use time::{GroupTime, TimeChange, TimeState};
 

@@ -36,6 +36,8 @@ pub(super) const SESSIONS_MAX: usize = 128 << 10;
 const IDLE_MIN_MS: u64 = 60_000;
 /// How far a client ID's creation time may be ahead of this member's clock.
 const CLOCK_AHEAD_MAX_MS: u64 = 10 * 60_000;
+/// The end of the error message for a client whose ID is further ahead.
+pub const CLIENT_CLOCK_AHEAD_ADVICE: &str = "ahead of the server's; synchronize the clocks";
 /// The resolution with which the time of a session's last call is tracked.
 const LAST_CALL_RESOLUTION_MS: u64 = 1_000;
 
@@ -190,10 +192,7 @@ impl Sessions {
             return Err(Error::invalid("invalid client ID: it contains no creation time"));
         };
         if created_ms > now_ms + CLOCK_AHEAD_MAX_MS {
-            let text = format!(
-                "the client's clock is {} ms ahead of the server's; synchronize the clocks",
-                created_ms - now_ms
-            );
+            let text = format!("the client's clock is {} ms {CLIENT_CLOCK_AHEAD_ADVICE}", created_ms - now_ms);
             return Err(Error::invalid(text));
         }
         if created_ms <= self.eviction_cutoff_ms {
