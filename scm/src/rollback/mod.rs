@@ -91,8 +91,8 @@ pub(crate) struct Witnesses(Mutex<State>);
 struct State {
     /// Witnesses that have seen more than the tables contain. An entry stays after its witness disconnects.
     ahead: BTreeMap<Witness, Evidence>,
-    /// The latest marks of each datanode that supports them, with the incarnation of its process.
-    nodes: BTreeMap<DatanodeId, (NodeMarks, [u8; 16])>,
+    /// The latest marks of each datanode that supports them.
+    nodes: BTreeMap<DatanodeId, ReportedMarks>,
     /// Marks of the OM that datanodes registered with, until the OM has verified that its history contains them. They
     /// are not merged with the stored mark, because a restored OM can overtake them.
     om_unverified: BTreeMap<DatanodeId, Mark>,
@@ -113,7 +113,7 @@ impl Witnesses {
 
     /// Returns the number of accepted rollbacks in a datanode's mark of the SCM, if the datanode has marks.
     pub(crate) fn recovery_of(&self, node: DatanodeId) -> Option<u64> {
-        self.0.lock().nodes.get(&node).map(|(marks, _)| Evidence::from_marks(marks.marks).seen.mark.recovery)
+        self.0.lock().nodes.get(&node).map(|reported| Evidence::from_marks(reported.marks.marks).seen.mark.recovery)
     }
 
     /// Returns the cause and the next step if the SCM was behind at the last check after a read barrier.
@@ -151,19 +151,32 @@ pub(crate) fn observe(scm: &Scm, witness: Witness, evidence: Evidence) {
     scm.leadership.suspend(true);
 }
 
+/// A datanode's marks, with the process and the stream that reported them.
+struct ReportedMarks {
+    marks: NodeMarks,
+    incarnation: [u8; 16],
+    stream: u64,
+}
+
 /// Extracts the evidence from a datanode's report. Must be called before the report's replicas are used.
-pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, report: &NodeReport) {
+pub(crate) fn observe_report(scm: &Scm, node: DatanodeId, stream: u64, report: &NodeReport) {
     let container = report.containers.iter().map(|replica| replica.container).max().unwrap_or(0);
     let mut evidence = Evidence::default();
     if let Some(marks) = report.marks {
         evidence = Evidence { term: marks.scm_term, ..Evidence::from_marks(marks.marks) };
-        let incarnation = scm.observed.lock().nodes.get(node).map(|seen| seen.incarnation);
+        // A report of an earlier process can arrive after the next has registered, and would look like a rollback.
+        let incarnation =
+            scm.observed.lock().nodes.get(node).filter(|seen| seen.stream == stream).map(|seen| seen.incarnation);
         let om = Mark::from(marks.marks.and_then(|marks| marks.om));
         let is_stored = || marks::om(&*scm.log.store()).is_ok_and(|stored| stored.includes(om));
         let is_unverified = report.register.is_some() && !is_stored();
         let mut state = scm.witnesses.0.lock();
         state.om_unverified.extend(is_unverified.then_some((node, om)));
-        state.nodes.extend(incarnation.map(|incarnation| (node, (marks, incarnation))));
+        if let Some(incarnation) = incarnation
+            && state.nodes.get(&node).is_none_or(|latest| latest.stream <= stream)
+        {
+            state.nodes.insert(node, ReportedMarks { marks, incarnation, stream });
+        }
     } else if container <= scm.witnesses.0.lock().container_floor {
         return;
     }

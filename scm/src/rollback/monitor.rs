@@ -10,10 +10,10 @@ use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_kvstore::Read;
-use ozone_proto::scm::v1::{Marks, NodeMarks, node_command};
+use ozone_proto::scm::v1::{Marks, node_command};
 use tokio_util::sync::CancellationToken;
 
-use super::{ADOPTING, check_behind, current_marks, is_recovering};
+use super::{ADOPTING, ReportedMarks, check_behind, current_marks, is_recovering};
 use crate::core::Command;
 use crate::core::marks::{MarkChange, NodeProgress};
 use crate::scm::{Scm, storage_error};
@@ -131,7 +131,7 @@ impl Monitor {
 
     /// Logs the progress that datanodes have reported since the last tick. Returns whether one of them restarted.
     async fn record_progress(&mut self) -> Result<bool> {
-        let progress = |(node, (marks, incarnation)): (&DatanodeId, &(NodeMarks, [u8; 16]))| NodeProgress {
+        let progress = |(node, ReportedMarks { marks, incarnation, .. }): (&DatanodeId, &ReportedMarks)| NodeProgress {
             node: *node,
             incarnation: Bytes::copy_from_slice(incarnation),
             saves_at_start: marks.saves_at_start,

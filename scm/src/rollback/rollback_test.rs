@@ -254,3 +254,25 @@ async fn datanodes_on_older_files_are_listed_with_the_containers_that_depend_on_
     let accept = wire::AcceptRollback { scm: false, datanodes: true };
     assert_eq!(super::calls::accept(&fixture.scm, &accept).await.unwrap(), wire::RollbackReport::default());
 }
+
+#[tokio::test]
+async fn late_report_of_an_earlier_process_is_no_rollback() {
+    let fixture = Fixture::start(empty_store()).await;
+    let id = ozone_common::id::DatanodeId::from_bytes([1; 16]);
+    let stored = || marks::node(&*fixture.scm.log.store(), id).unwrap();
+    let report = |saves_at_start, saves| NodeReport {
+        marks: Some(wire::NodeMarks { saves, saves_at_start, ..Default::default() }),
+        ..empty_report()
+    };
+    let earlier = fixture.connect(1, 1, report(0, 10)).await;
+    wait_until("progress is stored", || async { stored().saves == 10 }).await;
+    let earlier_stream = fixture.scm.queues.stream(id).unwrap();
+    drop(earlier);
+    wait_until("the stream ends", || async { fixture.scm.queues.nodes().is_empty() }).await;
+
+    let _later = fixture.connect(1, 2, report(10, 11)).await;
+    assert!(!fixture.scm.process_report(id, earlier_stream, report(0, 10)));
+    assert_eq!(fixture.scm.witnesses.0.lock().nodes[&id].marks.saves_at_start, 10);
+    wait_until("the restart is stored", || async { stored().incarnation[0] == 2 }).await;
+    assert_eq!(fixture.status().await, wire::RollbackReport::default());
+}

@@ -118,7 +118,7 @@ async fn serve(
         send(&queue, scm, node_command::Command::FullReport(SendFullReport {})).await;
     }
     // ORDER: do this before the queue opens, so that an SCM that is behind sends this datanode no command.
-    rollback::observe_report(scm, node, &first);
+    rollback::observe_report(scm, node, stream, &first);
     scm.queues.open(node, stream, queue);
     scm.wakeups.deletes_changed.notify_one();
     let mut report = first;
@@ -338,7 +338,7 @@ impl Scm {
     pub(crate) fn process_report(&self, node: DatanodeId, stream: u64, report: NodeReport) -> bool {
         let now = self.env.clock.boot();
         // ORDER: do this first, so that an SCM that is behind never acts on the report.
-        rollback::observe_report(self, node, &report);
+        rollback::observe_report(self, node, stream, &report);
         let replicas = parse_replicas(self, node, &report.containers);
         let part = ReportRange::from_report(&report);
         let last_container = part.map(|_| Sequence::Container.last(&*self.log.store()));
