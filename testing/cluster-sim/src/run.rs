@@ -57,7 +57,7 @@ async fn run(case: &Case, directory: &Path) -> anyhow::Result<()> {
     let cluster = phase("start", Cluster::start(plan, random.fork(), directory)).await?;
     checks::spawn();
     let mut workload = phase("prepare", Workload::start(&cluster, workload_plan)).await?;
-    let nemesis = Nemesis::start(&cluster, faults_plan);
+    let mut nemesis = Nemesis::start(&cluster, faults_plan);
     phase("work", async {
         match scenario {
             Some(scenario) => (scenario.run)(nemesis.context().clone()).await?,

@@ -142,6 +142,11 @@ impl Budget {
         !self.0.lock().damage.is_empty()
     }
 
+    /// Returns whether any node has corruption that it may not have noticed.
+    pub fn has_latent_damage(&self) -> bool {
+        !self.0.lock().latent.is_empty()
+    }
+
     /// Returns whether `node` is the one whose data its tier may currently lack.
     pub fn is_damaged(&self, node: &Node) -> bool {
         let (state, tier) = (self.0.lock(), Tier::of(node));

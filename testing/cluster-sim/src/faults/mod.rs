@@ -34,15 +34,15 @@ use crate::report;
 pub struct Nemesis {
     context: Context,
     injector: JoinHandle<()>,
-    operator: AbortOnDropHandle<()>,
+    _operator: AbortOnDropHandle<()>,
 }
 
 impl Nemesis {
     /// Starts to inject the faults of `plan`.
     pub fn start(cluster: &Cluster, plan: Plan) -> Self {
         let context = Context::new(cluster, plan);
-        let operator = AbortOnDropHandle::new(tokio::spawn(operator::run(context.clone())));
-        Self { injector: tokio::spawn(inject(context.clone())), context, operator }
+        let _operator = AbortOnDropHandle::new(tokio::spawn(operator::run(context.clone())));
+        Self { injector: tokio::spawn(inject(context.clone())), context, _operator }
     }
 
     /// Returns the context with which a scenario injects faults of its own.
@@ -50,12 +50,13 @@ impl Nemesis {
         &self.context
     }
 
-    /// Ends all faults, and waits until the cluster's status shows no problem.
+    /// Ends all faults, and waits until the cluster's status shows no problem. The operator stays, because the cluster
+    /// may notice bit rot only later.
     ///
     /// # Errors
     /// Fails if problems remain although the operator has performed every action that the product names.
-    pub async fn heal(self) -> Result<()> {
-        let Self { context, injector, operator } = self;
+    pub async fn heal(&mut self) -> Result<()> {
+        let Self { context, injector, .. } = self;
         tracing::info!("ending all faults");
         context.end_faults();
         injector.await?;
@@ -63,9 +64,7 @@ impl Nemesis {
         for node in context.cluster.nodes() {
             node.start();
         }
-        context.await_recovery().await?;
-        drop(operator);
-        Ok(())
+        context.await_recovery().await
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) async fn run(context: Context) {
     let mut advised = BTreeMap::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !context.budget.is_spent() {
+        if !(context.budget.is_spent() || context.is_ending() && context.budget.has_latent_damage()) {
             context.waiting.notified().await;
         }
         let status = context.status().await;

@@ -1,8 +1,9 @@
 //! Scenarios in which one clock is wrong.
 
 use anyhow::{Context as _, Result, ensure};
+use ozone_client::proto::om::v1 as om;
 
-use super::probe::{Load, Probe};
+use super::probe::{Bucket, Load, Probe, call};
 use super::steps::{FAILOVER, GROUPS, RESTART, members, wait, within};
 use crate::cluster::{Group, Node};
 use crate::faults::{Context, admin};
@@ -47,6 +48,22 @@ pub async fn join_during_jump(context: &Context) -> Result<()> {
     wait(5).await;
     leader.host().set_clock_error_ms(0);
     within(RESTART, "register the new datanode", async || context.await_recovery().await).await
+}
+
+/// The only OM starts with a clock that the SCM refuses. Its clients get an error that blames the server.
+pub async fn om_starts_ahead(context: &Context) -> Result<()> {
+    let cluster = &context.cluster;
+    let (bucket, om) = (Bucket::create(cluster, "ONE").await?, &cluster.oms()[0]);
+    om.kill();
+    om.host().set_clock_error_ms(HOUR_MS / 3);
+    om.start();
+    wait(5).await;
+    let request = om::AcquireGrant { replication: "ONE".into(), blocks: 1, max_block_length: 1, exclude: Vec::new() };
+    let error = cluster.admin().acquire_grant(&call(), request).await.err().context("the SCM has accepted the OM")?;
+    ensure!(error.code.is_server_fault(), "the error blames the client: {error}");
+    om.host().set_clock_error_ms(0);
+    context.await_recovery().await?;
+    bucket.delete(cluster).await
 }
 
 /// A datanode's clock is hours off, so that it refuses tokens. Clients use the other datanodes.

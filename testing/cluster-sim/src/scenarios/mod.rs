@@ -84,6 +84,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("clock-jump-on-leader", basic, workload::Plan::focus_on_expiry, clocks::jump_on_leader),
     scenario!("clock-jump-on-datanode", basic, clocks::jump_on_datanode),
     scenario!("join-during-clock-jump", certificates, clocks::join_during_jump),
+    scenario!("om-starts-with-wrong-clock", one_om, idle_cost::no_workload, clocks::om_starts_ahead),
     scenario!("leader-churn", basic, membership::leader_churn),
     scenario!("membership-change", basic, membership::replace_leaders),
     scenario!("wiped-manager", basic, lost_state::wiped_manager),
@@ -100,6 +101,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("slow-readers", objects::no_faults, workload::Plan::focus_on_slow_readers, objects::slow_readers),
     scenario!("expiry-at-midnight", objects::no_faults, workload::Plan::focus_on_expiry, objects::expiry_at_midnight),
     scenario!("packing-under-load", objects::early_packing, workload::Plan::focus_on_packing, objects::packing),
+    scenario!("block-in-one-cell", objects::blocks_of_one_cell, idle_cost::no_workload, objects::write_shards),
     scenario!("writer-dies", basic, uploads::writer_dies),
     scenario!("complete-races-abort", basic, uploads::complete_races_abort),
     scenario!("key-and-certificate-rotation", security::plan_rotation, security::rotate),
@@ -146,6 +148,11 @@ fn early_repair(plan: &mut Plan) {
 fn certificates(plan: &mut Plan) {
     basic(plan);
     plan.security = Security::Certificates;
+}
+
+fn one_om(plan: &mut Plan) {
+    certificates(plan);
+    plan.oms = 1;
 }
 
 fn shared_secret(plan: &mut Plan) {

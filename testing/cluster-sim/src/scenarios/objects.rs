@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use ozone_common::config::ByteSize;
 use tokio::time::sleep;
 
+use super::probe::Bucket;
 use super::steps::within;
+use super::upkeep::put;
 use crate::faults::Context;
 use crate::plan::Plan;
 use crate::report;
@@ -22,6 +25,20 @@ pub fn no_faults(plan: &mut Plan) {
 pub fn early_packing(plan: &mut Plan) {
     plan.has_faults = false;
     plan.set("scm.pack_after", "5s");
+}
+
+/// Makes a block as large as one cell of an erasure code.
+pub fn blocks_of_one_cell(plan: &mut Plan) {
+    (plan.has_faults, plan.tuning.block_size) = (false, ByteSize::mib(1));
+}
+
+/// An erasure-coded object is written although its shards, with their trailers, are longer than its blocks.
+pub async fn write_shards(context: &Context) -> Result<()> {
+    let cluster = &context.cluster;
+    let bucket = Bucket::create(cluster, "rs-3-2-1024k").await?;
+    let (content, _) = put(cluster, &bucket, 2_500_000).await?;
+    bucket.get(cluster.admin(), content).await?;
+    bucket.delete(cluster).await
 }
 
 /// Downloads pause for longer than their tokens last while their keys are replaced, and still get the old bytes.
