@@ -8,6 +8,7 @@ mod body;
 mod browser;
 mod delegation;
 mod json;
+mod keep_alive;
 mod login;
 mod operation;
 mod parameters;
@@ -97,16 +98,9 @@ pub(crate) enum Reply {
 
 /// Builds the router that all WebHDFS connections share.
 pub(crate) fn router(gateway: Arc<Gateway>) -> Router {
+    let keep_alive = axum::middleware::from_fn_with_state(gateway.drain.requested.clone(), keep_alive::announce_close);
     // The `op` parameter selects the operation, and a wrong method gets a `RemoteException` instead of status 405.
-    let draining = gateway.drain.requested.clone();
-    // A client cannot safely retry a request that crosses the closing of an idle connection.
-    let end_keep_alive = move |mut response: Response| {
-        if draining.is_cancelled() {
-            response.headers_mut().insert(header::CONNECTION, http::HeaderValue::from_static("close"));
-        }
-        std::future::ready(response)
-    };
-    routes(any(handle_operation)).with_state(gateway).layer(axum::middleware::map_response(end_keep_alive))
+    routes(any(handle_operation)).with_state(gateway).layer(keep_alive)
 }
 
 /// Routes [`PREFIX`] and every path below it to `operations`.
