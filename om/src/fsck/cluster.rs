@@ -248,7 +248,12 @@ impl Record {
         let sources: Vec<(&NodeAddress, usize, bool)> = members.chain(others).collect();
         let mut lists = Vec::with_capacity(sources.len());
         for (node, ..) in &sources {
-            lists.push(list_replica(datanodes, node, container, measured));
+            lists.push(async move {
+                match self.holdings.removed_members.contains(&node.datanode) {
+                    true => Err(Error::new(ErrorCode::ContainerNotFound, "the datanode was removed")),
+                    false => list_replica(datanodes, node, container, measured).await,
+                }
+            });
         }
         let listed = join_all(lists).await;
         let (mut replicas, mut causes, mut bytes) = (Vec::new(), Vec::new(), 0);

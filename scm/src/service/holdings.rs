@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ozone_common::id::{ContainerId, LOCAL_MAX};
 use ozone_common::replication::Redundancy;
 use ozone_common::{Error, Result};
@@ -39,7 +40,7 @@ pub(super) async fn get(scm: &Arc<Scm>, request: &wire::GetHoldings) -> Result<w
 }
 
 fn describe(scm: &Scm, ids: &[ContainerId], want_original: bool) -> Result<Vec<wire::Holdings>> {
-    let (nodes, store) = (registered_nodes(scm)?, scm.log.store());
+    let (nodes, removed, store) = (registered_nodes(scm)?, scm.removed_datanodes()?, scm.log.store());
     // One snapshot, because a repacking changes the container and drops the recorded deletes together.
     let view = store.snapshot();
     let mut deleted = pending_deletes(&*view, ids).map_err(storage_error)?;
@@ -58,6 +59,8 @@ fn describe(scm: &Scm, ids: &[ContainerId], want_original: bool) -> Result<Vec<w
                     holdings.original = original(&*view, &record).map_err(storage_error)?.map_or(0, ContainerId::get);
                 }
                 let stored_in = stored_in(&*view, record).map_err(storage_error)?;
+                let removed_members = stored_in.members.iter().filter(|member| removed.contains(member));
+                holdings.removed_members = removed_members.map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
                 holdings.stored_in = Some(describe_container(scm, &nodes, &stored_in)?);
             }
             None => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use ozone_client::proto::{om::v1 as om, scm::v1 as scm};
 use tokio::time::sleep;
 
@@ -10,6 +10,7 @@ use super::probe::{Bucket, call};
 use super::steps::{wait, within};
 use super::upkeep::{WORK, close, fill_small_container, put};
 use crate::checks;
+use crate::cluster::Node;
 use crate::faults::Context;
 use crate::faults::damage::Backup;
 use crate::faults::rollback::lose_scm_state;
@@ -18,6 +19,7 @@ use crate::plan::Plan;
 pub fn plan(plan: &mut Plan) {
     plan.duration = Duration::from_secs(30);
     plan.set("scm.pack_after", "5s");
+    plan.set("scm.dead_after", "20s");
 }
 
 /// The SCM loses its state before it has labeled the first shards of a packing.
@@ -50,7 +52,7 @@ pub async fn scm_lost_during_packing(context: &Context) -> Result<()> {
     bucket.delete(cluster).await
 }
 
-/// The SCM loses its state while a container is open that has no block yet.
+/// The SCM loses its state while a container is open that has no block yet. One of its datanodes then leaves for good.
 pub async fn unused_container(context: &Context) -> Result<()> {
     let (cluster, scm) = (&context.cluster, context.cluster.admin().scm()?);
     let request = om::AcquireGrant { replication: "THREE".into(), blocks: 1, max_block_length: 1, exclude: Vec::new() };
@@ -71,6 +73,17 @@ pub async fn unused_container(context: &Context) -> Result<()> {
         .await
     };
     await_unused(true).await?;
+    let closed = scm::ListContainers { limit: 100, state: "CLOSED".into(), ..Default::default() };
+    let containers = scm.list_containers(&call(), closed).await?.containers;
+    let written = containers.iter().filter(|info| info.block_count > 0).flat_map(|info| &info.members);
+    let needed: Vec<&str> = written.map(|member| member.host.as_str()).collect();
+    let mut members = containers.iter().flat_map(|info| &info.members);
+    let leaving = members.find(|member| !needed.contains(&member.host.as_str())).context("all members are needed")?;
+    let is_leaving = |node: &&Node| node.host().ip().to_string() == leaving.host;
+    cluster.retire(cluster.datanodes().iter().find(is_leaving).context("the member is no datanode")?);
+    // The operator removes the datanode once it is dead.
+    wait(30).await;
+    context.await_recovery().await?;
     checks::prune_if_asked(cluster).await?;
     await_unused(false).await?;
     bucket.delete(cluster).await
