@@ -1,8 +1,8 @@
 //! Issues, renews and revokes certificates.
 
-use bytes::Bytes;
 use ozone_common::id::DatanodeId;
 use ozone_common::keyring::Purpose;
+use ozone_common::time::Utc;
 use ozone_common::{Error, ErrorCode, Result};
 use ozone_proto::scm::v1::{
     IssueCertificate, IssuedCertificate, JoinHostRequest, JoinRequest, JoinedHost, RenewCertificate, RevokeCertificate,
@@ -20,7 +20,9 @@ use crate::tables::security::{Holder, Issued, NamedRow, Revocation, Secrets, Sta
 pub(crate) async fn join(scm: &Scm, request: &JoinRequest) -> Result<(Subject, IssuedCertificate)> {
     let token = find_token(scm, &request.secret)?;
     let (subject, key) = parse_request(scm, &token, &request.role, &request.id, &request.signing_request)?;
-    let certificate = enroll(scm, &subject, &key, lifetime_ms(scm, subject.role), Some(token.hash)).await?;
+    let enrollee = sign_for_joining_node(scm, &subject, &key, request.clock_ms)?;
+    submit(scm, SecurityChange::Enroll { enrollee, token_hash: Some(token.hash) }).await?;
+    let certificate = recorded(scm, &subject.id)?;
     Ok((subject, certificate))
 }
 
@@ -30,7 +32,7 @@ pub(crate) async fn join_host(scm: &Scm, request: &JoinHostRequest) -> Result<(V
     let mut enrollees = Vec::new();
     for RoleRequest { signing_request, role, id } in &request.roles {
         let (subject, key) = parse_request(scm, &token, role, id, signing_request)?;
-        enrollees.push(sign(scm, &subject, &key, lifetime_ms(scm, subject.role))?);
+        enrollees.push(sign_for_joining_node(scm, &subject, &key, request.clock_ms)?);
     }
     let ids: Vec<String> = enrollees.iter().map(|enrollee| enrollee.id.clone()).collect();
     submit(scm, SecurityChange::EnrollHost { enrollees, token_hash: token.hash }).await?;
@@ -70,19 +72,22 @@ pub(crate) async fn issue(scm: &Scm, request: &IssueCertificate) -> Result<Issue
         1..1000 => return Err(Error::invalid("the lifetime of a certificate must be at least 1s")),
         lifetime_ms => lifetime_ms,
     };
-    enroll(scm, &subject, &SigningRequest::from_der(&request.signing_request)?, lifetime_ms, None).await
+    let enrollee = sign(scm, &subject, &SigningRequest::from_der(&request.signing_request)?, lifetime_ms)?;
+    submit(scm, SecurityChange::Enroll { enrollee, token_hash: None }).await?;
+    recorded(scm, &subject.id)
 }
 
-async fn enroll(
-    scm: &Scm,
-    subject: &Subject,
-    key: &SigningRequest,
-    lifetime_ms: u64,
-    token_hash: Option<Bytes>,
-) -> Result<IssuedCertificate> {
-    let enrollee = sign(scm, subject, key, lifetime_ms)?;
-    submit(scm, SecurityChange::Enroll { enrollee, token_hash }).await?;
-    recorded(scm, &subject.id)
+/// Signs a certificate, unless the node's clock shows that it could not use it. A leader that has only just started may
+/// not know yet that its own clock is wrong, and the node's token would be used up.
+fn sign_for_joining_node(scm: &Scm, subject: &Subject, key: &SigningRequest, node_clock_ms: u64) -> Result<Enrollee> {
+    let enrollee = sign(scm, subject, key, lifetime_ms(scm, subject.role))?;
+    let Issued { not_before_ms, not_after_ms, .. } = enrollee.certificate;
+    if node_clock_ms == 0 || (not_before_ms..not_after_ms).contains(&node_clock_ms) {
+        return Ok(enrollee);
+    }
+    let (own, node) = (Utc::from_ms(scm.common_clock_ms()), Utc::from_ms(node_clock_ms));
+    let text = format!("the SCM's clock says {own}, but the joining host's says {node}; synchronize the clocks");
+    Err(Error::new(ErrorCode::Unavailable, text))
 }
 
 /// Returns the certificate on record, so that a retry gets the certificate of the first attempt.

@@ -127,6 +127,7 @@ impl TestCluster {
             signing_request: key.signing_request()?.into(),
             role: role.into(),
             id: id.into(),
+            clock_ms: 0,
         };
         let response = EnrollmentClient::new(self.channel(tls).await?).join(request).await;
         Ok(response.map_err(|status| from_status(&status))?.into_inner())
@@ -138,7 +139,7 @@ impl TestCluster {
         token: &JoinToken,
         roles: Vec<wire::RoleRequest>,
     ) -> Result<wire::JoinedHost> {
-        let request = wire::JoinHostRequest { secret: token.secret.to_vec().into(), roles };
+        let request = wire::JoinHostRequest { secret: token.secret.to_vec().into(), roles, clock_ms: 0 };
         let response = EnrollmentClient::new(self.channel(tls).await?).join_host(request).await;
         Ok(response.map_err(|status| from_status(&status))?.into_inner())
     }

@@ -25,7 +25,7 @@ const SCM: Role = Role::Scm(1);
 /// # Errors
 /// Fails if no SCM at `addresses` accepts the token.
 pub async fn find_managers(addresses: &[String], token: &JoinToken) -> Result<Vec<String>> {
-    let members = join_host(addresses, token, Vec::new()).await?.scm_addresses;
+    let members = join_host(addresses, token, Vec::new(), 0).await?.scm_addresses;
     let host = |address: &String| {
         address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).trim_matches(['[', ']']).to_owned()
     };
@@ -188,7 +188,7 @@ impl<'a> HostCertificates<'a> {
         }
         let configured = identities.first().map(|(role, _)| self.settings.scm_addresses(*role)).unwrap_or_default();
         let addresses = if addresses.is_empty() { configured.as_slice() } else { addresses };
-        let described = join_host(addresses, token, Vec::new()).await?;
+        let described = join_host(addresses, token, Vec::new(), 0).await?;
         let (roots, now_ms) = (Certificate::from_pem(&described.roots)?, self.env.clock.now_ms());
         let mut pending = Vec::new();
         for (role, identity) in identities {
@@ -229,7 +229,7 @@ impl<'a> HostCertificates<'a> {
             requests.push(RoleRequest { signing_request: signing_request.into(), role: role.command().to_owned(), id });
             keys.push((role, key));
         }
-        let joined = join_host(addresses, token, requests).await?;
+        let joined = join_host(addresses, token, requests, self.env.clock.now_ms()).await?;
         let mut roles = Vec::new();
         for ((role, key), issued) in keys.into_iter().zip(joined.certificates) {
             self.directory(role).finish_join(&issued.roots, &Identity::new(&issued.chain, key)?)?;

@@ -56,21 +56,29 @@ pub(super) async fn join(
     role: CertificateRole,
     id: &str,
     key: &PrivateKey,
+    clock_ms: u64,
 ) -> Result<IssuedCertificate> {
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
         signing_request: key.signing_request()?.into(),
         role: role.name().to_owned(),
         id: id.to_owned(),
+        clock_ms,
     };
     let mut joined = call_leader(addresses, token, Request::Role(request)).await?;
     joined.certificates.pop().ok_or_else(|| Error::internal("the SCM's response has no certificate"))
 }
 
-/// Requests the certificates of a host's `roles`. Without roles, this only describes the cluster.
-pub(super) async fn join_host(addresses: &[String], token: &JoinToken, roles: Vec<RoleRequest>) -> Result<JoinedHost> {
+/// Requests the certificates of a host's `roles`. Without roles, this only describes the cluster, and the host's
+/// `clock_ms` is not used.
+pub(super) async fn join_host(
+    addresses: &[String],
+    token: &JoinToken,
+    roles: Vec<RoleRequest>,
+    clock_ms: u64,
+) -> Result<JoinedHost> {
     let count = roles.len();
-    let request = JoinHostRequest { secret: token.secret.to_vec().into(), roles };
+    let request = JoinHostRequest { secret: token.secret.to_vec().into(), roles, clock_ms };
     let joined = call_leader(addresses, token, Request::Host(request)).await?;
     match joined.certificates.len() {
         issued if issued == count => Ok(joined),

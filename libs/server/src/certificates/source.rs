@@ -94,7 +94,7 @@ impl Source {
             }
             (Some(invalid), _, _) if token.is_none() || !invalid.is_expired(now_ms) => invalid,
             (expired, _, Some(token)) => {
-                let joined = join_cluster(role, settings, directory, token, expired.as_ref()).await;
+                let joined = join_cluster(role, settings, directory, token, expired.as_ref(), now_ms).await;
                 joined.map_err(|error| match &expired {
                     Some(_) => error.context("the certificate has expired, and joining the cluster again failed"),
                     None => error.context("failed to join the cluster"),
@@ -137,10 +137,11 @@ async fn join_cluster(
     directory: &Directory,
     token: &TokenSource,
     expired: Option<&Identity>,
+    now_ms: u64,
 ) -> Result<Identity> {
     let token = token.read()?;
     let (id, key) = (expired.map_or("", |identity| &identity.subject.id), directory.join_key()?);
-    let issued = join(&settings.scm_addresses(role), &token, role.certificate_role(), id, &key).await?;
+    let issued = join(&settings.scm_addresses(role), &token, role.certificate_role(), id, &key, now_ms).await?;
     let identity = Identity::new(&issued.chain, key)?;
     if let Some(expired) = expired.filter(|expired| expired.subject != identity.subject) {
         return Err(Error::invalid(format!("the SCM issued {} instead of {}", identity.subject, expired.subject)));

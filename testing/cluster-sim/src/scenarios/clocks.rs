@@ -50,6 +50,19 @@ pub async fn join_during_jump(context: &Context) -> Result<()> {
     within(RESTART, "register the new datanode", async || context.await_recovery().await).await
 }
 
+/// The only SCM starts with a clock that is ahead. A datanode gets its certificate once the clock is right.
+pub async fn join_while_scm_is_ahead(context: &Context) -> Result<()> {
+    let scm = &context.cluster.scms()[0];
+    scm.kill();
+    scm.host().set_clock_error_ms(HOUR_MS / 3);
+    scm.start();
+    wait(2).await;
+    context.cluster.add_datanode(0);
+    wait(5).await;
+    scm.host().set_clock_error_ms(0);
+    context.await_recovery().await
+}
+
 /// The only OM starts with a clock that the SCM refuses. Its clients get an error that blames the server.
 pub async fn om_starts_ahead(context: &Context) -> Result<()> {
     let cluster = &context.cluster;

@@ -84,6 +84,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("clock-jump-on-leader", basic, workload::Plan::focus_on_expiry, clocks::jump_on_leader),
     scenario!("clock-jump-on-datanode", basic, clocks::jump_on_datanode),
     scenario!("join-during-clock-jump", certificates, clocks::join_during_jump),
+    scenario!("scm-starts-with-wrong-clock", one_scm, idle_cost::no_workload, clocks::join_while_scm_is_ahead),
     scenario!("om-starts-with-wrong-clock", one_om, idle_cost::no_workload, clocks::om_starts_ahead),
     scenario!("leader-churn", basic, membership::leader_churn),
     scenario!("membership-change", basic, membership::replace_leaders),
@@ -153,6 +154,11 @@ fn certificates(plan: &mut Plan) {
 fn one_om(plan: &mut Plan) {
     certificates(plan);
     plan.oms = 1;
+}
+
+fn one_scm(plan: &mut Plan) {
+    certificates(plan);
+    plan.scms = 1;
 }
 
 fn shared_secret(plan: &mut Plan) {
