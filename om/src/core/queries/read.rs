@@ -194,17 +194,28 @@ pub(crate) fn find_key(
     selector: KeySelector,
 ) -> Result<FoundKey, CoreError> {
     let bucket = find_bucket(view, address)?;
-    let mut in_snapshot = false;
+    let (content, mut in_snapshot) = (selector.content, false);
+    let changed = || {
+        let message = format!("key `{name}` was overwritten or deleted since it was last looked up");
+        CoreError::Rejected(Error::new(ErrorCode::KeyChanged, message))
+    };
     let found = match selector.version {
         Some(version) => {
             let found = version::find(view, &bucket, name.as_bytes(), version)?;
-            Some(found.ok_or_else(|| {
+            if found.is_none() && content == 0 {
                 let text = format!("key `{name}` has no version `{version}`");
-                Error::new(ErrorCode::VersionNotFound, text)
-            })?)
+                return Err(Error::new(ErrorCode::VersionNotFound, text).into());
+            }
+            found
         }
         None => {
-            let snapshot::ResolvedPath { as_of, path, .. } = snapshot::resolve(view, &bucket, name.as_bytes())?;
+            let snapshot::ResolvedPath { as_of, path, .. } = match snapshot::resolve(view, &bucket, name.as_bytes()) {
+                // The snapshot has been deleted.
+                Err(CoreError::Rejected(error)) if content != 0 && error.code == ErrorCode::KeyNotFound => {
+                    return Err(changed());
+                }
+                resolved => resolved?,
+            };
             in_snapshot = as_of.is_some();
             match find_object(view, &bucket, &path, as_of)? {
                 Some(entry) => Some(VersionRow::current(entry.row)),
@@ -214,11 +225,6 @@ pub(crate) fn find_key(
                 None => None,
             }
         }
-    };
-    let content = selector.content;
-    let changed = || {
-        let message = format!("key `{name}` was overwritten or deleted since it was last looked up");
-        CoreError::Rejected(Error::new(ErrorCode::KeyChanged, message))
     };
     let found = found.filter(|found| selector.include_markers || !found.is_marker());
     let is_marker = found.as_ref().is_some_and(VersionRow::is_marker);

@@ -5,13 +5,14 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use ozone_common::ErrorCode;
 use ozone_kvstore::{Batch, Direction, Read, Result, Rows, Store, Table};
 use ozone_proto::om::v1 as om;
 
 use crate::core::command::{Address, Caller, Command, Data, Layout, ObjectMetadata, OpenFile, OpenMode, SyncFile};
-use crate::core::queries::list;
+use crate::core::queries::{list, read};
 use crate::core::test_support::{CoreFixture, address, bucket, client, delete, name, put, seeds};
-use crate::core::{DirectoryCache, NamespaceView};
+use crate::core::{CoreError, DirectoryCache, NamespaceView};
 use crate::tables::key::{self, KeyRow};
 use crate::tables::{decode, encode};
 
@@ -195,6 +196,29 @@ fn file_that_is_closed_after_a_snapshot_hides_no_key_of_it() {
         leases.into_iter().for_each(|lease| test.close_with_data(lease));
         assert_eq!(test.list("second", "", 1000).0, [files, vec!["last".to_owned()]].concat(), "{layout:?}");
     }
+}
+
+#[test]
+fn key_of_a_deleted_snapshot_has_changed_for_a_reader_that_looks_it_up_again() {
+    let mut test = SnapshotTest::new(1, Layout::ObjectStore);
+    test.put("key");
+    let content = test.fixture.sequence;
+    test.snapshot("deleted", true);
+    test.snapshot("kept", true);
+    test.snapshot("deleted", false);
+    test.fixture.apply(0);
+    let find = |path: &str, content| {
+        let view = NamespaceView::cached(&test.fixture.store, &test.caches);
+        let selector = read::KeySelector { content, version: None, include_markers: false };
+        match read::find_key(&view, &test.bucket, &name(path.as_bytes()), selector) {
+            Ok(_) => None,
+            Err(CoreError::Rejected(error)) => Some(error.code),
+            Err(error) => panic!("{error:?}"),
+        }
+    };
+    assert_eq!(find(".snapshot/kept/key", content), None);
+    assert_eq!(find(".snapshot/deleted/key", content), Some(ErrorCode::KeyChanged));
+    assert_eq!(find(".snapshot/deleted/key", 0), Some(ErrorCode::KeyNotFound));
 }
 
 #[test]
