@@ -51,7 +51,7 @@ pub enum Command {
         #[arg(required = true, value_parser = parse_container_id)]
         containers: Vec<ContainerId>,
     },
-    /// Delete missing, unused and unadoptable containers that no key needs
+    /// Delete containers that no key needs and that are missing, unused or not adopted
     Prune(super::prune::Prune),
     /// Synchronize blocks and deletes between a container's replicas now
     ///

@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 use clap::Args;
-use ozone_client::proto::om::v1::StartFsck;
 use ozone_client::prune::{self, Candidates};
 use serde_json::json;
 
@@ -28,7 +27,8 @@ impl Prune {
         let (scm, context) = (connection.client.scm()?, || connection.context());
         let (candidates, mut ids) = (Candidates::list(scm, context).await?, Vec::new());
         if !candidates.is_empty() {
-            ids = candidates.unneeded(&fsck::check(connection, StartFsck::default()).await?)?;
+            let checked = fsck::check(connection, candidates.check_request()).await?;
+            ids = candidates.unneeded(&checked)?;
         }
         if !self.dry_run && !ids.is_empty() {
             if !self.yes {

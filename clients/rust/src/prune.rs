@@ -4,7 +4,7 @@
 //! unneeded. The check thus reports every key that needs one of them.
 
 use ozone_common::Error;
-use ozone_proto::om::v1::FsckStatus;
+use ozone_proto::om::v1::{FsckStatus, StartFsck};
 use ozone_proto::scm::v1::{ContainerInfo, ListContainers, PruneContainers, RollbackStatus};
 
 use crate::context::CallContext;
@@ -50,7 +50,13 @@ impl Candidates {
         self.without_blocks.is_empty() && self.without_record.is_empty()
     }
 
-    /// Returns the candidates that no key needs, according to a check that began after they were listed.
+    /// Returns the request that starts the check. Containers without a record may hold the data of keys that the OM has
+    /// lost, so the OM then refuses while it is behind or holds the blocks of a restore.
+    pub fn check_request(&self) -> StartFsck {
+        StartFsck { precedes_deletion: !self.without_record.is_empty(), ..StartFsck::default() }
+    }
+
+    /// Returns the candidates that no key needs, according to the check that [`Self::check_request`] started.
     ///
     /// A container without a record may be a packed one, whose keys name another container. It is therefore kept as
     /// long as any key lacks a block.
@@ -60,7 +66,10 @@ impl Candidates {
     pub fn unneeded(self, checked: &FsckStatus) -> Result<Vec<u64>, Error> {
         let totals = checked.totals.unwrap_or_default();
         if totals.containers_partly_listed > 0 {
-            return Err(Error::invalid("not all datanodes respond; start or remove them first"));
+            // This also protects a write that is still on its way to a container without a record.
+            let text = "not all datanodes respond, or a container without a record is still in use; start or remove \
+                        the datanodes, or try again after `om.grant_ttl`";
+            return Err(Error::invalid(text));
         }
         if totals.containers_with_findings != checked.containers.len() as u64 {
             let text = "the check has too many findings to list; resolve those of `ozone admin fsck` first";
@@ -117,6 +126,7 @@ mod tests {
     #[test]
     fn container_without_a_record_is_unneeded_only_if_no_key_lacks_a_block() {
         let unneeded = |totals| candidates().unneeded(&FsckStatus { totals: Some(totals), ..Default::default() });
+        assert!(candidates().check_request().precedes_deletion);
         assert_eq!(unneeded(FsckTotals::default()).unwrap(), [1, 2, 3, 4]);
         assert_eq!(unneeded(FsckTotals { unavailable_blocks: 1, ..Default::default() }).unwrap(), [1, 2, 3]);
         assert_eq!(unneeded(FsckTotals { suspect_blocks: 1, ..Default::default() }).unwrap(), [1, 2, 3]);

@@ -145,14 +145,16 @@ impl Runs {
         self.latest.lock().clone().filter(|run| run.term == term)
     }
 
-    /// Starts `run`, or returns the run that is in progress if it has the same scope.
+    /// Starts `run`. With `may_join`, returns the run that is in progress instead, if it has the same scope.
     ///
     /// # Errors
-    /// `EntityInUse` if a repair or a check of another scope is in progress.
-    pub fn start(&self, run: Run) -> Result<Arc<Run>, Error> {
+    /// `EntityInUse` if any other check or a repair is in progress.
+    pub fn start(&self, run: Run, may_join: bool) -> Result<Arc<Run>, Error> {
         let mut latest = self.latest.lock();
         match latest.as_ref().filter(|other| other.term == run.term && !has_ended(other.phase())) {
-            Some(other) if other.scope == run.scope && other.phase() != FsckPhase::Repairing => Ok(other.clone()),
+            Some(other) if may_join && other.scope == run.scope && other.phase() != FsckPhase::Repairing => {
+                Ok(other.clone())
+            }
             Some(_) => {
                 let text = "another check or a repair is running; follow it with `ozone admin fsck --resume`, or stop \
                             it with `ozone admin fsck --cancel`";

@@ -363,6 +363,8 @@ async fn orphans_stay_during_a_restore_hold_and_if_they_gain_a_reference() {
     test.write(|batch| hold::put(batch, restore::HOLD, &HoldRow::default()));
     let request = om::RepairFsck { id: status.id, orphans: true, counters: false };
     assert!(test.om.repair_fsck(request).await.unwrap_err().message.contains("restore release"));
+    let before_pruning = om::StartFsck { precedes_deletion: true, ..Default::default() };
+    assert!(test.om.start_fsck(before_pruning).await.unwrap_err().message.contains("restore release"));
     let free = Command::Fsck(FsckCommand::FreeOrphans(Vec::new()));
     assert_eq!(test.om.log.propose_internal(free).await.unwrap_err().code, ErrorCode::SafeMode);
     test.write(|batch| hold::delete(batch, restore::HOLD));
@@ -415,6 +417,8 @@ async fn one_check_runs_at_a_time_until_it_is_canceled() {
     let id = test.om.start_fsck(om::StartFsck::default()).await.unwrap().id;
     assert_eq!(test.om.start_fsck(om::StartFsck::default()).await.unwrap().id, id);
     assert_eq!(test.om.start_fsck(scoped(1)).await.unwrap_err().code, ErrorCode::EntityInUse);
+    let before_pruning = om::StartFsck { precedes_deletion: true, ..Default::default() };
+    assert_eq!(test.om.start_fsck(before_pruning).await.unwrap_err().code, ErrorCode::EntityInUse);
     test.om.cancel_fsck().await.unwrap();
     assert_eq!(test.finish(id).await.phase(), FsckPhase::Failed);
     assert_eq!(test.run(scoped(100)).await.totals.unwrap().orphan_blocks, 1);

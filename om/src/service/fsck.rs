@@ -34,6 +34,10 @@ impl<L: Log> Om<L> {
             return Err(Error::invalid(format!("cannot check {count} containers; the maximum is {SCOPE_MAX}")));
         }
         let term = self.leader_term().await?;
+        if request.precedes_deletion {
+            self.admit_change().await?;
+            self.admit_freeing_orphans().await?;
+        }
         let is_wanted = |id: u64| request.resume && (request.id == 0 || request.id == id);
         if let Some(run) = self.fsck.latest(term).filter(|run| is_wanted(run.id()) && run.phase() != FsckPhase::Failed)
         {
@@ -52,7 +56,8 @@ impl<L: Log> Om<L> {
             started_ms: self.now_ms(),
             ..ProgressRow::default()
         };
-        Ok(self.fsck.start(Run::new(term, scope, saved.unwrap_or_else(new), resumed))?.status())
+        let run = Run::new(term, scope, saved.unwrap_or_else(new), resumed);
+        Ok(self.fsck.start(run, !request.precedes_deletion)?.status())
     }
 
     pub(crate) async fn get_fsck(&self, request: om::GetFsck) -> Result<om::FsckStatus, Error> {
@@ -74,8 +79,7 @@ impl<L: Log> Om<L> {
         let run = self.fsck_run(request.id).await?;
         self.admit_change().await?;
         if request.orphans {
-            require_no_restore_hold(&*self.log.store())?;
-            self.admit_deletes().await?;
+            self.admit_freeing_orphans().await?;
         }
         self.fsck.start_repair(&run, request.orphans, request.counters)?;
         Ok(run.status())
@@ -94,6 +98,12 @@ impl<L: Log> Om<L> {
                 self.read_blocking(move |view| keys::page(view, &cursor, &state)).await
             }
         }
+    }
+
+    /// Refuses while blocks without a key may belong to newer metadata that could still turn up.
+    async fn admit_freeing_orphans(&self) -> Result<(), Error> {
+        require_no_restore_hold(&*self.log.store())?;
+        self.admit_deletes().await
     }
 
     async fn fsck_run(&self, id: u64) -> Result<Arc<Run>, Error> {

@@ -110,6 +110,15 @@ pub(crate) fn unadoptable(scm: &Scm, limit: usize) -> Vec<ContainerId> {
     ids.into_iter().filter(|id| is_unadoptable(scm, *id)).take(limit).collect()
 }
 
+/// Returns whether a connected datanode has a failed disk, or replicas that have not been examined.
+pub(crate) fn may_find_replicas(scm: &Scm) -> bool {
+    let seen = scm.observed.lock();
+    seen.nodes.iter().filter(|(_, node)| node.stream != 0).any(|(id, node)| {
+        let is_examined = node.is_report_current && scm.adoptions.is_examined(id, node.stream);
+        !is_examined || node.volumes.iter().any(|volume| volume.failed)
+    })
+}
+
 /// Deletes containers that have no record, at the request of an admin who has checked that no key needs them.
 pub(crate) async fn discard(scm: &Scm, containers: Vec<ContainerId>) -> Result<()> {
     for id in containers {
@@ -232,7 +241,10 @@ impl Adopter {
                 let mut inconclusive = self.scm.adoptions.inconclusive.lock();
                 if record.is_some() || planned.is_some() || found.is_empty() {
                     inconclusive.remove(&id);
-                } else if closed.contains(&id) && !self.scm.adoptions.unrecorded.lock().contains(&id) {
+                    if let Some(origin) = planned.as_ref().and_then(|planned| planned.origin) {
+                        inconclusive.remove(&origin);
+                    }
+                } else if closed.contains(&id) && found.iter().all(Found::is_described) {
                     inconclusive.insert(id, Inconclusive::Closed);
                 } else {
                     inconclusive.insert(id, Inconclusive::Pending);

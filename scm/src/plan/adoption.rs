@@ -33,6 +33,13 @@ pub struct Found {
     pub description: ReplicaDescription,
 }
 
+impl Found {
+    /// Returns whether the description tells all that the replica can. That of a replica with blocks names its members.
+    pub const fn is_described(&self) -> bool {
+        self.replica.blocks == 0 || !self.description.members.is_empty()
+    }
+}
+
 /// The state of the cluster that a plan needs.
 #[derive(Clone, Debug)]
 pub struct Context {

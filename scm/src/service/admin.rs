@@ -139,12 +139,14 @@ pub(super) async fn accept_container_loss(
 /// Deletes containers that have no blocks or cannot be adopted, and returns their updated state.
 pub(super) async fn prune_containers(scm: &Arc<Scm>, request: wire::PruneContainers) -> Result<wire::ContainerList> {
     let get = wire::GetContainers { containers: request.containers };
+    check_count(&get.containers)?;
     scm.log.read_barrier().await?;
     let ids = get.containers.iter().map(|id| container_id(*id)).collect::<Result<Vec<_>>>()?;
     let (unadoptable, recorded): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| adopter::is_unadoptable(scm, *id));
     get_containers(scm, &wire::GetContainers { containers: recorded.iter().map(|id| id.get()).collect() }).await?;
-    if !unadoptable.is_empty() && nodes::has_silent_datanode(scm).await? {
-        return Err(Error::invalid("cannot delete containers without a record while a datanode is down"));
+    if !unadoptable.is_empty() && (nodes::has_silent_datanode(scm).await? || adopter::may_find_replicas(scm)) {
+        let text = "cannot delete containers without a record while a datanode is down or has a failed disk";
+        return Err(Error::invalid(text));
     }
     delete_unreferenced(scm, recorded).await?;
     adopter::discard(scm, unadoptable).await?;

@@ -66,7 +66,8 @@ impl Fsck {
                 return Ok(ExitCode::SUCCESS);
             }
             let containers = self.containers.iter().map(|id| id.get()).collect();
-            let mut status = check(&connection, om::StartFsck { resume: self.resume, id: 0, containers }).await?;
+            let mut status =
+                check(&connection, om::StartFsck { resume: self.resume, containers, ..Default::default() }).await?;
             // Text is printed before the question, and JSON once, with the result of the repair.
             if !output.json {
                 print(&connection, output, &status).await?;

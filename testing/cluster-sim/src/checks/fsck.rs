@@ -5,13 +5,13 @@ use ozone_client::proto::om::v1::{FsckPhase, FsckStatus, GetFsck, RepairFsck, St
 use ozone_client::proto::scm::v1::{ReplicationStatus, RollbackStatus};
 use ozone_client::prune::{self, Candidates};
 
-use super::CALL_TIMEOUT;
-use crate::cluster::Cluster;
+use super::{CALL_TIMEOUT, members};
+use crate::cluster::{Cluster, Group};
 use crate::report;
 
 /// Returns the damaged blocks and wrong counters that a check finds.
 pub(super) async fn problems(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
-    let status = check(cluster).await.context("fsck failed")?;
+    let status = check(cluster, StartFsck::default()).await.context("fsck failed")?;
     let totals = status.totals.unwrap_or_default();
     let count = totals.lost_blocks + totals.unavailable_blocks + totals.suspect_blocks + totals.drifted_counters;
     Ok(Vec::from_iter((count > 0).then(|| format!("fsck finds {:?} {:?}", status.containers, status.counters))))
@@ -19,7 +19,7 @@ pub(super) async fn problems(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 
 /// Frees the orphans that a check finds.
 pub(super) async fn free_orphans(cluster: &Cluster) -> anyhow::Result<()> {
-    let status = check(cluster).await?;
+    let status = check(cluster, StartFsck::default()).await?;
     if status.totals.unwrap_or_default().orphan_blocks > 0 {
         report::count("operator: fsck repair");
         let request = RepairFsck { id: status.id, orphans: true, counters: false };
@@ -29,22 +29,25 @@ pub(super) async fn free_orphans(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs `ozone admin container prune` if the container report or the rollback status asks for it.
+/// Runs `ozone admin container prune` if the container report or the rollback status asks for it. After a rollback of
+/// the SCM, so do missing containers (docs/operations/rollback.md).
 pub async fn prune_if_asked(cluster: &Cluster) -> anyhow::Result<()> {
     let (scm, context) = (cluster.admin().scm()?, || cluster.context(CALL_TIMEOUT));
-    let unused = scm.replication_status(&context(), ReplicationStatus {}).await?.unused;
-    if unused == 0 && scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable.is_empty() {
+    let containers = scm.replication_status(&context(), ReplicationStatus {}).await?;
+    let is_asked = containers.unused > 0 || containers.missing > 0 && members::allows_rollback(Group::Scm);
+    if !is_asked && scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable.is_empty() {
         return Ok(());
     }
     let candidates = Candidates::list(scm, context).await?;
-    let deleted = prune::delete(scm, context, &candidates.unneeded(&check(cluster).await?)?).await?;
+    let checked = check(cluster, candidates.check_request()).await?;
+    let deleted = prune::delete(scm, context, &candidates.unneeded(&checked)?).await?;
     tracing::info!("OPERATOR container prune: {deleted:?}");
     report::count("operator: container prune");
     Ok(())
 }
 
-async fn check(cluster: &Cluster) -> anyhow::Result<FsckStatus> {
-    let started = cluster.admin().start_fsck(&cluster.context(CALL_TIMEOUT), StartFsck::default()).await?;
+async fn check(cluster: &Cluster, request: StartFsck) -> anyhow::Result<FsckStatus> {
+    let started = cluster.admin().start_fsck(&cluster.context(CALL_TIMEOUT), request).await?;
     finish(cluster, started).await
 }
 

@@ -19,7 +19,7 @@ use super::claims::Aspect;
 use super::status::Status;
 use super::{Context, Tier, admin, damage};
 use crate::cluster::Node;
-use crate::report;
+use crate::{checks, report};
 
 /// The least time between two looks at the status.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -54,6 +54,10 @@ pub(super) async fn run(context: Context) {
         }
         let Ok(overview) = &status.overview else { continue };
         log_refusal(accept_older_state(&context, overview).await);
+        let has_missing = overview.containers.as_ref().is_some_and(|report| report.missing > 0);
+        if has_missing && context.scm_state_is_lost.load(Ordering::Relaxed) {
+            log_refusal(checks::prune_if_asked(&context.cluster).await);
+        }
         for info in &overview.nodes {
             log_refusal(remove_if_gone(&context, overview, info).await);
             log_refusal(restore_disks(&context, info).await);
