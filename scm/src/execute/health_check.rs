@@ -350,10 +350,13 @@ impl CheckResult {
             self.record_unclosed(cluster, view);
             return false;
         }
-        if used == 0 || replicas.iter().all(ReplicaSummary::is_placeholder) && !replicas.is_empty() {
+        // The closer does not review CLOSED containers, so it resends a close command only when told to.
+        let is_writable = |it: &ReplicaSummary| matches!(it.state, ReplicaState::Open | ReplicaState::Closing);
+        let has_only_placeholders = !replicas.is_empty() && replicas.iter().all(ReplicaSummary::is_placeholder);
+        if used == 0 || has_only_placeholders || replicas.iter().any(is_writable) {
             self.for_closer.push(container.id);
         }
-        if !replicas.is_empty() && replicas.iter().all(ReplicaSummary::is_placeholder) {
+        if has_only_placeholders {
             self.record_placeholders_only(cluster, view);
             return false;
         }

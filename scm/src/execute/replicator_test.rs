@@ -121,6 +121,15 @@ async fn keeps_an_excess_replica_while_a_member_is_disconnected() {
 }
 
 #[tokio::test]
+async fn closed_container_with_an_open_replica_is_handed_to_the_closer() {
+    let container = container(Replication::THREE, 1..=3);
+    let replicator = replicator(&container, &[1, 2, 3, 4], &[1, 2, 3]);
+    let open = ContainerReplicaReport { state: ReplicaState::Open as i32, ..replica(&container, 1, 9) };
+    assert!(replicator.scm.process_report(id(4), 4, NodeReport { containers: vec![open], ..empty_report() }));
+    assert_eq!(check(&replicator).await.for_closer, [container.id]);
+}
+
+#[tokio::test]
 async fn full_pass_hands_deleted_and_empty_containers_to_the_closer() {
     for (state, bytes, is_handed_over) in [
         (ContainerState::Closed, 5, false),
