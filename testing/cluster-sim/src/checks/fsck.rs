@@ -5,8 +5,8 @@ use ozone_client::proto::om::v1::{FsckPhase, FsckStatus, GetFsck, RepairFsck, St
 use ozone_client::proto::scm::v1::{ReplicationStatus, RollbackStatus};
 use ozone_client::prune::{self, Candidates};
 
-use super::{CALL_TIMEOUT, members};
-use crate::cluster::{Cluster, Group};
+use super::CALL_TIMEOUT;
+use crate::cluster::Cluster;
 use crate::report;
 
 /// Returns the damaged blocks and wrong counters that a check finds.
@@ -29,15 +29,19 @@ pub(super) async fn free_orphans(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs `ozone admin container prune` if the container report or the rollback status asks for it. After a rollback of
-/// the SCM, so do missing containers (docs/operations/rollback.md).
+/// Runs `ozone admin container prune` if the container report or the rollback status asks for it.
 pub async fn prune_if_asked(cluster: &Cluster) -> anyhow::Result<()> {
     let (scm, context) = (cluster.admin().scm()?, || cluster.context(CALL_TIMEOUT));
-    let containers = scm.replication_status(&context(), ReplicationStatus {}).await?;
-    let is_asked = containers.unused > 0 || containers.missing > 0 && members::allows_rollback(Group::Scm);
-    if !is_asked && scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable.is_empty() {
+    let unused = scm.replication_status(&context(), ReplicationStatus {}).await?.unused;
+    if unused == 0 && scm.rollback_status(&context(), RollbackStatus {}).await?.unadoptable.is_empty() {
         return Ok(());
     }
+    prune(cluster).await
+}
+
+/// Runs `ozone admin container prune`.
+pub async fn prune(cluster: &Cluster) -> anyhow::Result<()> {
+    let (scm, context) = (cluster.admin().scm()?, || cluster.context(CALL_TIMEOUT));
     let candidates = Candidates::list(scm, context).await?;
     let checked = check(cluster, candidates.check_request()).await?;
     let deleted = prune::delete(scm, context, &candidates.unneeded(&checked)?).await?;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-pub use fsck::prune_if_asked;
+pub use fsck::{prune, prune_if_asked};
 pub use healthy::volatile_files;
 use ozone_kvstore::Batch;
 use parking_lot::Mutex;

@@ -27,6 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const PERSISTENT_AFTER: Duration = Duration::from_secs(35);
 /// The words with which a manager and a datanode advise giving up their files.
 const START_EMPTY_ADVICE: [&str; 2] = ["move the directory away and start with --bootstrap", "as a new datanode"];
+const FORCED_REPLACE: &str = "operator: disk replace --force";
 
 /// Operates the cluster until the task is aborted.
 pub(super) async fn run(context: Context) {
@@ -55,12 +56,13 @@ pub(super) async fn run(context: Context) {
         let Ok(overview) = &status.overview else { continue };
         log_refusal(accept_older_state(&context, overview).await);
         let has_missing = overview.containers.as_ref().is_some_and(|report| report.missing > 0);
-        if has_missing && context.scm_state_is_lost.load(Ordering::Relaxed) {
-            log_refusal(checks::prune_if_asked(&context.cluster).await);
+        let has_given_up = context.scm_state_is_lost.load(Ordering::Relaxed) || report::counted(FORCED_REPLACE) > 0;
+        if has_missing && has_given_up {
+            log_refusal(checks::prune(&context.cluster).await);
         }
         for info in &overview.nodes {
             log_refusal(remove_if_gone(&context, overview, info).await);
-            log_refusal(restore_disks(&context, info).await);
+            log_refusal(restore_disks(&context, info, has_missing).await);
         }
     }
 }
@@ -158,19 +160,22 @@ async fn remove_if_gone(context: &Context, overview: &scm::Overview, info: &scm:
 }
 
 /// Runs `disk enable` for each failed disk volume whose fault has ended, and `disk replace` if its data is unusable.
-async fn restore_disks(context: &Context, info: &scm::NodeInfo) -> Result<()> {
+///
+/// The SCM may take the block of a failed write for a container's last data. The replacement is then forced, and the
+/// container pruned. If a key needs the container, it stays missing, and the run fails.
+async fn restore_disks(context: &Context, info: &scm::NodeInfo, has_missing: bool) -> Result<()> {
     let cluster = &context.cluster;
     let node = cluster.datanodes().into_iter().find(|node| admin::is_at(info, node) && info.health == "HEALTHY");
     let Some(node) = node.filter(|_| info.volumes.iter().any(|volume| volume.failed)) else { return Ok(()) };
     let Some(_disks) = context.claims.try_claim(node.host(), Aspect::Disks) else { return Ok(()) };
     for volume in info.volumes.iter().filter(|volume| volume.failed) {
-        let manage = |action: scm::DiskAction| async move {
+        let manage = |action: scm::DiskAction, force: bool| async move {
             let (datanode, path) = (admin::id_of(info), volume.path.clone());
-            let request = scm::ManageDisk { datanode, action: action.into(), path, ..Default::default() };
+            let request = scm::ManageDisk { datanode, action: action.into(), path, force, ..Default::default() };
             cluster.admin().scm()?.manage_disk(&cluster.context(Duration::from_secs(30)), request).await
         };
         let target = format!("{} of {node}", volume.path);
-        let Err(error) = manage(scm::DiskAction::Enable).await else {
+        let Err(error) = manage(scm::DiskAction::Enable, false).await else {
             record("disk enable", target);
             continue;
         };
@@ -181,7 +186,11 @@ async fn restore_disks(context: &Context, info: &scm::NodeInfo) -> Result<()> {
         }
         context.budget.spend(&node);
         node.disk().device(Path::new(&volume.path)).wipe();
-        manage(scm::DiskAction::Replace).await?;
+        let force = has_missing && context.is_ending();
+        manage(scm::DiskAction::Replace, force).await?;
+        if force {
+            report::count(FORCED_REPLACE);
+        }
         record("disk replace", target);
     }
     Ok(())
