@@ -31,7 +31,7 @@ pub(crate) async fn gather<T, F>(
 where
     F: Future<Output = Result<T, Error>>,
 {
-    collect(calls, Needed::AtLeast(needed), lag_max, deadline).await
+    collect(calls, needed, false, lag_max, deadline).await
 }
 
 /// Like [`gather`], for a caller that retries in another container unless all `calls` succeed.
@@ -42,25 +42,19 @@ pub(crate) async fn gather_all<T, F>(calls: Vec<(usize, F)>, lag_max: Duration, 
 where
     F: Future<Output = Result<T, Error>>,
 {
-    collect(calls, Needed::All, lag_max, deadline).await
+    collect(calls, 1, true, lag_max, deadline).await
 }
 
-/// How many calls must succeed.
-#[derive(Clone, Copy)]
-enum Needed {
-    AtLeast(usize),
-    All,
-}
-
-async fn collect<T, F>(calls: Vec<(usize, F)>, needed: Needed, lag_max: Duration, deadline: Instant) -> Gathered<T>
+async fn collect<T, F>(
+    calls: Vec<(usize, F)>,
+    needed: usize,
+    needs_all: bool,
+    lag_max: Duration,
+    deadline: Instant,
+) -> Gathered<T>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    // The lag of the other calls is measured from the last of the first `leading` successes.
-    let (leading, needs_all) = match needed {
-        Needed::AtLeast(count) => (count, false),
-        Needed::All => (1, true),
-    };
     let mut pending: Vec<usize> = calls.iter().map(|(index, _)| *index).collect();
     let mut waiting: FuturesUnordered<_> =
         calls.into_iter().map(|(index, call)| async move { (index, call.await) }).collect();
@@ -73,7 +67,7 @@ where
         match outcome {
             Ok(value) => {
                 gathered.succeeded.push((index, value));
-                if gathered.succeeded.len() == leading {
+                if gathered.succeeded.len() == needed {
                     cutoff = deadline.min(Instant::now() + lag_max.max(started.elapsed()));
                 }
             }
@@ -88,7 +82,7 @@ where
     if needs_all && gathered.succeeded.is_empty() && !gathered.failed.is_empty() {
         return gathered;
     }
-    let reason = if gathered.succeeded.len() < leading {
+    let reason = if gathered.succeeded.len() < needed {
         "timed out waiting for the replica"
     } else {
         "timed out: the replica lags far behind the others"
