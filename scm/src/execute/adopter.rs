@@ -14,7 +14,7 @@ use futures::future::join_all;
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::telemetry::RateLimit;
 use ozone_common::{ErrorCode, Result};
-use ozone_proto::scm::v1::{DescribeReplicas, LabelState, ReplicaDescription, ReplicaState, node_command};
+use ozone_proto::scm::v1::{DescribeReplicas, LabelState, ReplicaDescription, node_command};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -94,8 +94,7 @@ impl Adoptions {
 fn has_only_closed_replicas(scm: &Scm, id: ContainerId) -> bool {
     let seen = scm.observed.lock();
     let mut replicas = seen.replicas.get(id).peekable();
-    replicas.peek().is_some()
-        && replicas.all(|(_, it)| !matches!(it.state(), ReplicaState::Open | ReplicaState::Closing))
+    replicas.peek().is_some() && replicas.all(|(_, it)| !it.is_writable())
 }
 
 /// Returns whether a container stays without a record unless another datanode reports it.

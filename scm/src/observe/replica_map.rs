@@ -72,7 +72,7 @@ impl ReportedReplica {
         ReplicaState::try_from(i32::from(self.state)).unwrap_or(ReplicaState::Unspecified)
     }
     /// Returns whether the replica may still accept writes.
-    fn is_writable(&self) -> bool {
+    pub fn is_writable(&self) -> bool {
         matches!(self.state(), ReplicaState::Open | ReplicaState::Closing)
     }
     /// Returns the number of live blocks.
