@@ -1,4 +1,4 @@
-//! Deletes the containers that no key needs, but that the SCM cannot tell from lost data.
+//! Deletes unneeded containers that the SCM keeps because it cannot distinguish them from lost data.
 //!
 //! ORDER: list the [`Candidates`], then run a full consistency check, and then delete those that it shows to be
 //! unneeded. The check thus reports every key that needs one of them.
@@ -28,7 +28,7 @@ impl Candidates {
     /// # Errors
     /// The SCM's error.
     pub async fn list(scm: &Scm, context: impl Fn() -> CallContext) -> Result<Self, Error> {
-        // Keys never name a packed container, so a check cannot tell whether an empty one is needed.
+        // Keys refer to the original container, so a check does not show whether a packed one is needed.
         let is_candidate = |info: &&ContainerInfo| {
             !info.replication.starts_with("EC-PACKED") && info.replicas.iter().all(|replica| replica.blocks == 0)
         };

@@ -350,7 +350,7 @@ impl CheckResult {
             self.record_unclosed(cluster, view);
             return false;
         }
-        // The closer does not review CLOSED containers, so it resends a close command only when told to.
+        // The closer's periodic review skips CLOSED containers, so this check triggers its retries.
         let is_writable = |it: &ReplicaSummary| matches!(it.state, ReplicaState::Open | ReplicaState::Closing);
         let has_only_placeholders = !replicas.is_empty() && replicas.iter().all(ReplicaSummary::is_placeholder);
         if used == 0 || has_only_placeholders || replicas.iter().any(is_writable) {

@@ -34,7 +34,7 @@ pub struct Found {
 }
 
 impl Found {
-    /// Returns whether the description tells all that the replica can. That of a replica with blocks names its members.
+    /// Returns whether the replica is empty or was described. A failed or missing description has no members.
     pub const fn is_described(&self) -> bool {
         self.replica.blocks == 0 || !self.description.members.is_empty()
     }
