@@ -20,6 +20,7 @@ use ozone_common::env::Env;
 use ozone_common::id::{ClusterId, DatanodeId};
 use ozone_common::{Error, Result};
 
+use crate::state_file;
 use crate::volume::identity::last_owner;
 
 const FILE: &str = "DATANODE";
@@ -79,7 +80,7 @@ impl Identity {
     fn load(env: &Env, data: &Path, cluster: ClusterId) -> Result<Self> {
         let fail = |reason: &dyn Display| directory_error(data, reason);
         let path = data.join(FILE);
-        let bytes = env.disk.read(&path).map_err(|e| fail(&e))?;
+        let bytes = state_file::read(&*env.disk, &path).map_err(|e| fail(&e))?;
         let found = Self::parse(&bytes).ok_or_else(|| {
             fail(&format!(
                 "the file `{FILE}` is corrupt; move the files of this directory aside, but keep the disk volumes, \

@@ -44,6 +44,7 @@ mod segment;
 mod server;
 mod service;
 mod startup;
+mod state_file;
 pub mod store;
 mod throttle;
 mod types;

@@ -14,6 +14,7 @@ use std::path::Path;
 use ozone_common::env::Env;
 use ozone_common::{Error, Result};
 
+use crate::state_file;
 use crate::store::VolumeReport;
 
 const FILE: &str = "TOGETHER";
@@ -33,7 +34,7 @@ pub(crate) fn complete_since(env: &Env, data: &Path, volumes: &[VolumeReport], i
     let mut ids: Vec<String> = volumes.iter().map(|volume| format!("volume {}\n", volume.id)).collect();
     ids.sort_unstable();
     let encode = |since: u64| format!("{HEADER}\nsince {since}\n{}", ids.concat());
-    let found = if env.disk.exists(&path) { env.disk.read(&path).map_err(failed)? } else { Vec::new() };
+    let found = if env.disk.exists(&path) { state_file::read(&*env.disk, &path).map_err(failed)? } else { Vec::new() };
     let found = String::from_utf8(found).unwrap_or_default();
     let recorded: Option<u64> = found.lines().nth(1).and_then(|line| line.strip_prefix("since ")?.parse().ok());
     // Adding a volume loses nothing. A file that does not parse counts as absent.
@@ -104,5 +105,7 @@ mod tests {
         assert_eq!(complete_since(&env, data, &both, true).unwrap(), Some(0), "a new datanode never had other volumes");
         assert_eq!(restart_with(&both), Some(0));
         assert_eq!(restart_with(&both[..1]), Some(10_000));
+        disk.lose_sector(&data.join(FILE), 0);
+        assert_eq!(restart_with(&both[..1]), Some(11_000));
     }
 }

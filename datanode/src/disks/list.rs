@@ -11,6 +11,7 @@ use ozone_common::id::DiskVolumeId;
 use ozone_common::media::Media;
 use ozone_common::{Error, Result};
 
+use crate::state_file;
 use crate::volume::VolumeFolder;
 
 const FILE: &str = "DISKS";
@@ -70,8 +71,7 @@ impl DiskList {
         if !disk.exists(&path) {
             return Ok(Self::default());
         }
-        let bytes = disk
-            .read(&path)
+        let bytes = state_file::read(disk, &path)
             .map_err(|error| Error::invalid(format!("failed to read `{}`: {error}", path.display())))?;
         Self::parse(&bytes).ok_or_else(|| {
             Error::invalid(format!(

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::term::TermGuard;
+use crate::state_file;
 
 const FILE: &str = "MARKS";
 const HEADER: &str = "ozone-marks 1";
@@ -45,7 +46,7 @@ impl MarkFile {
         let path = data.join(FILE);
         let mut stored = NodeMarks::default();
         if env.disk.exists(&path) {
-            let read = env.disk.read(&path);
+            let read = state_file::read(&*env.disk, &path);
             match parse(
                 &read.map_err(|error| Error::internal(format!("failed to read `{}`: {error}", path.display())))?,
             ) {
@@ -136,6 +137,7 @@ fn numbers<const N: usize>(line: &str, name: &str) -> Option<[u64; N]> {
 mod tests {
     use std::sync::Arc;
 
+    use ozone_common::env::Disk;
     use ozone_common::env::mem_disk::MemDisk;
 
     use super::*;
@@ -179,6 +181,20 @@ mod tests {
         let (file, guard) = open(&env);
         assert_eq!(file.subscribe().borrow().marks, Some(marks(1, 3, 20)));
         guard.admit(2).unwrap();
+    }
+
+    #[test]
+    fn a_file_with_a_bad_sector_counts_as_empty_and_is_replaced() {
+        let disk = MemDisk::new();
+        let env = Env { disk: Arc::new(disk.clone()), ..Env::system() };
+        disk.create_dir_all(Path::new(DATA)).unwrap();
+        for _ in 0..2 {
+            let (file, guard) = open(&env);
+            assert_eq!(*file.subscribe().borrow(), NodeMarks::default());
+            file.update(marks(0, 10, 20), 2, &guard).unwrap();
+            assert_eq!(open(&env).0.subscribe().borrow().marks, Some(marks(0, 10, 20)));
+            disk.lose_sector(&Path::new(DATA).join(FILE), 0);
+        }
     }
 
     #[test]

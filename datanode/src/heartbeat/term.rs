@@ -10,6 +10,8 @@ use ozone_common::env::Env;
 use ozone_common::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
 
+use crate::state_file;
+
 const FILE: &str = "SCM_TERM";
 const HEADER: &str = "ozone-scm-term 1\n";
 
@@ -32,7 +34,7 @@ impl TermGuard {
         let path = data.join(FILE);
         let highest = if env.disk.exists(&path) {
             let fail = |reason: &dyn std::fmt::Display| Error::internal(format!("file `{}`: {reason}", path.display()));
-            let bytes = env.disk.read(&path).map_err(|error| fail(&error))?;
+            let bytes = state_file::read(&*env.disk, &path).map_err(|error| fail(&error))?;
             parse(&bytes)
                 .ok_or_else(|| fail(&"is corrupt; check that no replaced SCM is still running, then delete the file"))?
         } else {
