@@ -50,7 +50,7 @@ pub(crate) struct Adoptions {
     descriptions: Mutex<BTreeMap<(ContainerId, DatanodeId), Option<ReplicaDescription>>>,
     /// The stream of each datanode whose full report has been examined.
     examined: Mutex<BTreeMap<DatanodeId, u64>>,
-    /// The containers that their last examination left without a record.
+    /// The containers that their last examination left without a record. All of them are in the replica map.
     inconclusive: Mutex<BTreeMap<ContainerId, Inconclusive>>,
 }
 

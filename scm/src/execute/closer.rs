@@ -24,6 +24,7 @@ use crate::observe::node_health::NodeHealth;
 use crate::observe::nodes::ObservedNode;
 use crate::observe::replica_map::ReportedReplica;
 use crate::observe::usage::Usage;
+use crate::plan::compare::is_writable;
 use crate::plan::container_close::{CloseLimits, Content, LossAction, Replica, Step, plan, plan_member_loss};
 use crate::plan::marks;
 use crate::scm::{Scm, storage_error};
@@ -383,8 +384,7 @@ impl Closer {
 
     /// Closes the replicas of a container whose record was lost, and lets the adopter examine them.
     fn close_unrecorded(&mut self, term: u64, id: ContainerId) {
-        let is_writable = |replica: &Replica| matches!(replica.state, ReplicaState::Open | ReplicaState::Closing);
-        let nodes = self.replicas(id).into_iter().filter(is_writable).map(|replica| replica.node).collect();
+        let nodes = self.replicas(id).into_iter().filter(|it| is_writable(it.state)).map(|it| it.node).collect();
         let close = CloseContainer { container: id.get(), epoch: 1, ..CloseContainer::default() };
         self.send_command(term, id, nodes, &node_command::Command::Close(close));
         self.scm.adoptions.add_unrecorded(id);

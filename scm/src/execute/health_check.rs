@@ -12,7 +12,7 @@ use super::reconcile::{MergeTask, observed_replicas};
 use super::repair_queue::{CheckBatch, Finding, NodeStates};
 use crate::leadership::LeaderTerm;
 use crate::plan::availability::{Availability, Cause, availability};
-use crate::plan::compare::{Comparison, ReplicaSummary};
+use crate::plan::compare::{Comparison, ReplicaSummary, is_writable};
 use crate::plan::marks;
 use crate::plan::placement::{Candidate, mean_utilization};
 use crate::plan::rack_outage::RackOutages;
@@ -351,9 +351,8 @@ impl CheckResult {
             return false;
         }
         // The closer's periodic review skips CLOSED containers, so this check triggers its retries.
-        let is_writable = |it: &ReplicaSummary| matches!(it.state, ReplicaState::Open | ReplicaState::Closing);
         let has_only_placeholders = !replicas.is_empty() && replicas.iter().all(ReplicaSummary::is_placeholder);
-        if used == 0 || has_only_placeholders || replicas.iter().any(is_writable) {
+        if used == 0 || has_only_placeholders || replicas.iter().any(|it| is_writable(it.state)) {
             self.for_closer.push(container.id);
         }
         if has_only_placeholders {
@@ -408,7 +407,7 @@ impl CheckResult {
         let mut targets = comparison.merge_targets();
         // A replica that was dropped from a write, or rolled back to when it was open, only has to catch up.
         let may_return = |replica: &&ReplicaSummary| {
-            let is_open = matches!(replica.state, ReplicaState::Open | ReplicaState::Closing);
+            let is_open = is_writable(replica.state);
             let is_former = !container.has_member(replica.node) && container.replication.scheme().is_none();
             (is_open && (is_former || container.has_member(replica.node)) || is_former && replica.is_healthy())
                 && !replica.is_placeholder()

@@ -12,6 +12,7 @@ use ozone_proto::scm::v1::{ContainerReplicaReport, LabelState, ReplicaState};
 
 use super::full_report::ReportRange;
 use super::id_set::IdSet;
+use crate::plan::compare::is_writable;
 
 /// A replica as its datanode last reported it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,7 +74,7 @@ impl ReportedReplica {
     }
     /// Returns whether the replica may still accept writes.
     pub fn is_writable(&self) -> bool {
-        matches!(self.state(), ReplicaState::Open | ReplicaState::Closing)
+        is_writable(self.state())
     }
     /// Returns the number of live blocks.
     pub fn blocks(&self) -> u64 {

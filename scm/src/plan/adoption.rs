@@ -11,7 +11,7 @@ use ozone_common::id::{ContainerId, DatanodeId, LOCAL_MAX};
 use ozone_common::replication::{Redundancy, Replication};
 use ozone_proto::scm::v1::{ReplicaDescription, ReplicaState};
 
-use super::compare::ReplicaSummary;
+use super::compare::{ReplicaSummary, is_writable};
 use crate::core::adoption::Adoption;
 use crate::tables::container::{Container, ContainerState};
 use crate::tables::container_mark::Mark;
@@ -75,7 +75,7 @@ pub fn plan(id: ContainerId, record: Option<&Container>, found: &[Found], contex
         None => identify(id, found, &holders, context)?,
     };
     let members = choose_members(&base, found, &holders, context);
-    let is_closed = |it: &&&Found| !matches!(it.replica.state, ReplicaState::Open | ReplicaState::Closing);
+    let is_closed = |it: &&&Found| !is_writable(it.replica.state);
     let closed = holders.iter().filter(is_closed).count();
     let state = match closed == holders.len() && closed >= base.replication.readable_from() {
         true => base.state.max(ContainerState::Closed),

@@ -18,6 +18,11 @@ use ozone_proto::scm::v1::ReplicaState;
 use super::replication::{ContainerHealth, RepairPlan};
 use crate::tables::container::Container;
 
+/// Returns whether a replica in `state` may still accept writes.
+pub fn is_writable(state: ReplicaState) -> bool {
+    matches!(state, ReplicaState::Open | ReplicaState::Closing)
+}
+
 /// The properties of a reported replica that a comparison needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaSummary {

@@ -7,6 +7,7 @@ use ozone_common::id::DatanodeId;
 use ozone_common::replication::Redundancy;
 use ozone_proto::scm::v1::ReplicaState;
 
+use super::compare::is_writable;
 use crate::tables::container::{Container, ContainerState};
 
 /// A replica as its datanode reported it.
@@ -131,12 +132,8 @@ pub fn plan(
             }
             // Also send the command to members without a replica. They create an empty closed replica, which rejects
             // late writes.
-            let mut targets: Vec<DatanodeId> = waiting
-                .into_iter()
-                .filter(|node| {
-                    replica_on(*node).is_none_or(|r| matches!(r.state, ReplicaState::Open | ReplicaState::Closing))
-                })
-                .collect();
+            let mut targets: Vec<DatanodeId> =
+                waiting.into_iter().filter(|node| replica_on(*node).is_none_or(|r| is_writable(r.state))).collect();
             targets.extend(non_members_with_open_replica(container, replicas));
             if targets.is_empty() { Step::Nothing } else { Step::CloseReplicas(targets) }
         }
@@ -155,8 +152,7 @@ pub fn plan(
             // placeholders, send the command to all of them: a datanode whose disks are all back can now confirm that
             // it never had a block.
             let only_placeholders = replicas.iter().all(|r| r.content == Content::Placeholder);
-            let needs_close =
-                |r: &&Replica| only_placeholders || matches!(r.state, ReplicaState::Open | ReplicaState::Closing);
+            let needs_close = |r: &&Replica| only_placeholders || is_writable(r.state);
             let targets: Vec<DatanodeId> = replicas.iter().filter(needs_close).map(|r| r.node).collect();
             if targets.is_empty() { Step::Nothing } else { Step::CloseReplicas(targets) }
         }

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use ozone_common::id::DatanodeId;
-use ozone_proto::scm::v1::ReplicaState;
 
+use super::compare::is_writable;
 use super::rack_outage::RackOutages;
 use super::replication::{Holder, MissingReplica, RepairPlan, ReplicaStatus, plan};
 use crate::tables::container::{Container, ContainerState};
@@ -167,7 +167,7 @@ pub fn wait_reason(
     // A datanode that was dropped during a write still has an open replica, which can be reused once it is closed.
     let is_unsettled = |holder: &&Holder| {
         let may_change = match holder.replica {
-            ReplicaStatus::Reported(state, _) => matches!(state, ReplicaState::Open | ReplicaState::Closing),
+            ReplicaStatus::Reported(state, _) => is_writable(state),
             ReplicaStatus::Awaited => true,
             ReplicaStatus::Lost => false,
         };
@@ -194,6 +194,7 @@ pub fn wait_reason(
 #[cfg(test)]
 mod tests {
     use ozone_common::id::ContainerId;
+    use ozone_proto::scm::v1::ReplicaState;
 
     use super::*;
 
