@@ -43,8 +43,9 @@ impl Source<'_> {
         let (container, token) = (self.container.get(), Some(self.token()));
         let list = ListBlocks { container, first, limit: PAGE_SIZE, token, allow_open: false };
         let request = Request { request_id: "copy".into(), op: Some(request::Op::ListBlocks(list)) };
-        let (reply, _) =
-            self.connection().await?.call(&request, Bytes::new(), Instant::now() + REQUEST_TIMEOUT).await?;
+        let connection = self.connection().await?;
+        let call = connection.call(&request, Bytes::new(), Instant::now() + REQUEST_TIMEOUT);
+        let (reply, _) = self.replicator.client.unless_down(&connection, call).await?;
         let Some(response::Op::BlockList(list)) = reply.op else {
             return Err(Error::internal("unexpected response to ListBlocks"));
         };
@@ -184,7 +185,8 @@ impl ChunkStream<'_> {
     /// Receives and verifies the next chunk. Reports a corrupt chunk to the source, which then verifies its replica.
     pub async fn next(&mut self) -> Result<Chunk> {
         let (source, block) = (self.source, self.block);
-        let Some((reply, data)) = self.stream.next().await? else {
+        let next = source.replicator.client.unless_down(&self.connection, self.stream.next());
+        let Some((reply, data)) = next.await? else {
             return Err(Error::internal(format!(
                 "block {block}: {} returned fewer bytes than requested",
                 source.target

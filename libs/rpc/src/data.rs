@@ -20,6 +20,7 @@
 pub mod client;
 mod connection;
 pub(crate) mod io;
+mod liveness;
 mod local;
 #[cfg(test)]
 mod local_test;

@@ -76,7 +76,8 @@ pub(super) async fn open(
         let opening = lease.replicas.iter().map(async |target| {
             let connection = inner.data.connection(target, ConnectionClass::Bulk, ctx.deadline).await?;
             guard.connections.lock().push(connection.clone());
-            let (response, _) = connection.call(&request, Bytes::new(), ctx.deadline).await?;
+            let call = connection.call(&request, Bytes::new(), ctx.deadline);
+            let (response, _) = inner.data.unless_down(&connection, call).await?;
             match response.op {
                 Some(response::Op::BlockOpened(opened)) => Ok((connection, opened.window_bytes as usize)),
                 _ => Err(unexpected_response(&connection, "OpenBlock")),

@@ -8,9 +8,6 @@ use futures::stream::FuturesUnordered;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::{Instant, timeout_at};
 
-/// A block's replicas get at least this multiple of the permitted lag before they all count as silent.
-const SILENCE_LAGS_MIN: u32 = 10;
-
 /// The successful and failed responses, each with the index of its replica.
 pub(crate) struct Gathered<T> {
     pub succeeded: Vec<(usize, T)>,
@@ -41,8 +38,6 @@ where
 ///
 /// One success shows that the others are slow. One failure makes it pointless to wait longer than `lag_max` for them.
 /// If nothing has succeeded by then, the pending calls are in neither list, because they may just be busy.
-///
-/// If no replica responds at all, the calls fail after half of the time until `deadline`, which leaves time to retry.
 pub(crate) async fn gather_all<T, F>(calls: Vec<(usize, F)>, lag_max: Duration, deadline: Instant) -> Gathered<T>
 where
     F: Future<Output = Result<T, Error>>,
@@ -65,9 +60,6 @@ where
         calls.into_iter().map(|(index, call)| async move { (index, call.await) }).collect();
     let mut gathered = Gathered { succeeded: Vec::with_capacity(pending.len()), failed: Vec::new() };
     let (started, mut cutoff) = (Instant::now(), deadline);
-    if needs_all {
-        cutoff = cutoff.min(started + ((deadline - started) / 2).max(SILENCE_LAGS_MIN * lag_max));
-    }
     while !pending.is_empty() {
         let Ok(next) = timeout_at(cutoff, waiting.next()).await else { break };
         let Some((index, outcome)) = next else { break };
@@ -120,15 +112,6 @@ mod tests {
         let result = gather_all(calls, Duration::from_secs(1), started + Duration::from_secs(30)).await;
         assert_eq!(started.elapsed(), Duration::from_secs(1));
         assert_eq!(result.failed.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [0]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn silent_replicas_leave_time_for_another_container() {
-        for (timeout, expected) in [(60, 30), (15, 10), (5, 5)] {
-            let (calls, started) = ([0, 1].map(|i| (i, std::future::pending::<Result<(), _>>())), Instant::now());
-            let result = gather_all(calls.into(), Duration::from_secs(1), started + Duration::from_secs(timeout)).await;
-            assert_eq!((started.elapsed(), result.failed.len()), (Duration::from_secs(expected), 2));
-        }
     }
 
     #[tokio::test]

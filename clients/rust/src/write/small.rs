@@ -63,8 +63,10 @@ pub(super) async fn put_with_token(
             media: Media::from(replication.media) as i32,
         };
         let request = new_request(ctx, request::Op::PutSmall(put));
-        let calls =
-            lease.replicas.iter().map(|target| inner.data.call(target, class, &request, payload.clone(), ctx.deadline));
+        let calls = lease.replicas.iter().map(async |target| {
+            let connection = inner.data.connection(target, class, ctx.deadline).await?;
+            inner.data.unless_down(&connection, connection.call(&request, payload.clone(), ctx.deadline)).await
+        });
         let lag_max = inner.tuning.late_replica.duration() + admission.expected_lag();
         let gathered = gather_all(calls.enumerate().collect(), lag_max, ctx.deadline).await;
         if gathered.failed.is_empty() {

@@ -23,8 +23,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
 use super::io::{FramedSocket, IoError, Outbox, decode_hello};
-use super::local;
 use super::payload::Payload;
+use super::{liveness, local};
 use crate::frame::{Frame, Kind, encode_head};
 use crate::tls::{Stream, Tls};
 
@@ -156,6 +156,26 @@ impl DataClient {
         connection.call(request, payload, deadline).await
     }
 
+    /// Waits for `call`, which uses `connection`, but gives up within about 5 seconds if the datanode's host is down.
+    /// This is for a caller that can use another datanode. A datanode that is merely slow gets the call's full time.
+    ///
+    /// cancel-safe: if `call` is.
+    ///
+    /// # Errors
+    /// The error of `call`, or `Unavailable` if the connection is silent and the datanode accepts no new one. The
+    /// request may have taken effect in that case.
+    pub async fn unless_down<T>(
+        &self,
+        connection: &Connection,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let probe = || async {
+            let opened = open_in_time(&self.inner, connection.target(), ConnectionClass::Small).await;
+            opened.map(|probe| probe.close())
+        };
+        liveness::watch(call, || connection.received(), &connection.last_probe, probe).await
+    }
+
     /// Closes all connections and fails their calls.
     pub fn close(&self) {
         let slots = std::mem::take(&mut *self.inner.slots.lock());
@@ -180,14 +200,7 @@ impl Drop for Pool {
 
 /// Connects to `target` and records the outcome in the pool.
 async fn connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Result<Arc<Connection>, Error> {
-    let unreachable = |reason: String| {
-        Error::new(ErrorCode::Unavailable, format!("{target}: {reason}")).with_retry(RetryClass::OtherReplica)
-    };
-    let outcome = match tokio::time::timeout(pool.options.connect_timeout, open(&pool, &target, class)).await {
-        Ok(Ok(connection)) => Ok(connection),
-        Ok(Err(error)) => Err(unreachable(error.to_string())),
-        Err(_) => Err(unreachable("connection timeout".to_owned())),
-    };
+    let outcome = open_in_time(&pool, &target, class).await;
     let mut slots = pool.slots.lock();
     if let Entry::Occupied(mut slot) = slots.entry((target, class)) {
         match &outcome {
@@ -200,6 +213,17 @@ async fn connect(pool: Arc<Pool>, target: Target, class: ConnectionClass) -> Res
         }
     }
     outcome
+}
+
+async fn open_in_time(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Arc<Connection>, Error> {
+    let unreachable = |reason: String| {
+        Error::new(ErrorCode::Unavailable, format!("{target}: {reason}")).with_retry(RetryClass::OtherReplica)
+    };
+    match tokio::time::timeout(pool.options.connect_timeout, open(pool, target, class)).await {
+        Ok(Ok(connection)) => Ok(connection),
+        Ok(Err(error)) => Err(unreachable(error.to_string())),
+        Err(_) => Err(unreachable("connection timeout".to_owned())),
+    }
 }
 
 async fn open(pool: &Pool, target: &Target, class: ConnectionClass) -> Result<Arc<Connection>, IoError> {

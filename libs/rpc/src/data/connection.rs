@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::client::Target;
 use super::io::{FramedSocket, IoError, Outbox};
+use super::liveness::LastProbe;
 use super::memory::{SLOT_BYTES, SharedMemory, Slot, decode_slot_ref};
 use super::payload::Payload;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
@@ -73,6 +74,7 @@ pub struct Connection {
     /// The number of received frames. If a call times out and no frame at all has arrived, the connection is considered
     /// dead.
     received: AtomicU64,
+    pub(super) last_probe: LastProbe,
     /// The memory shared with the datanode, if it is on this host.
     memory: Option<Arc<SharedMemory>>,
 }
@@ -108,6 +110,7 @@ impl Connection {
             credit: Semaphore::new(credit_bytes),
             credit_total: credit_bytes,
             received: AtomicU64::new(0),
+            last_probe: LastProbe::default(),
             memory,
         });
         tokio::spawn(run(io, outbox, connection.clone()));
@@ -117,6 +120,11 @@ impl Connection {
     /// Returns the datanode to which this connection leads.
     pub fn target(&self) -> &Target {
         &self.target
+    }
+
+    /// Returns the number of frames received so far.
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
     }
 
     /// Returns whether the connection is closed. The pool replaces a closed connection.
@@ -222,7 +230,7 @@ impl Connection {
             },
         };
         permit.forget();
-        let received_before = self.received.load(Ordering::Relaxed);
+        let received_before = self.received();
         let call = {
             let mut calls = self.calls.lock();
             if let Some(failure) = &calls.failure {
@@ -367,7 +375,7 @@ impl CallGuard {
     /// Returns the timeout error for this call. Also closes the connection if the datanode has sent nothing at all.
     fn on_timeout(&self) -> Error {
         let connection = &self.connection;
-        let is_unresponsive = connection.received.load(Ordering::Relaxed) == self.received_before;
+        let is_unresponsive = connection.received() == self.received_before;
         if is_unresponsive && self.started_at.elapsed() >= UNRESPONSIVE_MIN {
             connection.fail("closed the connection: the datanode sent nothing before a call's timeout".to_owned());
         }
