@@ -13,6 +13,7 @@ use crate::core::Command;
 use crate::execute::decommission_status::{self, BlockerGroup, Blockers};
 use crate::executor::address;
 use crate::observe::node_health::{NodeHealth, health};
+use crate::observe::nodes::ObservedNode;
 use crate::plan::decommission::WaitReason;
 use crate::scm::{Scm, storage_error};
 use crate::tables::node::{self, Node};
@@ -122,6 +123,17 @@ pub(super) async fn set_operation(scm: &Scm, request: &wire::SetNodeOperation) -
 
 /// Returns whether a datanode may have replicas that it has not reported.
 pub(super) async fn has_silent_datanode(scm: &Arc<Scm>) -> Result<bool> {
-    let is_silent = |node: &wire::NodeInfo| node.health != "HEALTHY" && node.operation != "DECOMMISSIONED";
-    Ok(!scm.safe_mode_reasons().is_empty() || list(scm, &wire::ListNodes::default()).await?.nodes.iter().any(is_silent))
+    if !scm.safe_mode_reasons().is_empty() {
+        return Ok(true);
+    }
+    scm.log.read_barrier().await?;
+    let (nodes, removed) = (registered_nodes(scm)?, scm.removed_datanodes()?);
+    let operations: BTreeMap<DatanodeId, OperationalState> =
+        operational_state::all(&*scm.log.store()).map_err(storage_error)?.into_iter().collect();
+    let (now, timeouts, observed) = (scm.env.clock.boot(), scm.health_timeouts(), scm.observed.lock());
+    // A datanode that has just disconnected still counts as healthy.
+    let is_reporting = |node: &ObservedNode| node.stream != 0 && node.health(now, &timeouts) == NodeHealth::Healthy;
+    let is_in_use =
+        |id: &&DatanodeId| !removed.contains(id) && operations.get(id) != Some(&OperationalState::Decommissioned);
+    Ok(nodes.keys().filter(is_in_use).any(|id| !observed.nodes.get(*id).is_some_and(is_reporting)))
 }
