@@ -73,6 +73,7 @@ impl Run {
             started_ms: progress.started_ms,
             resumed,
             totals: Some(FsckTotals::default()),
+            scope: scope.iter().copied().collect(),
             ..FsckStatus::default()
         };
         Self {
