@@ -71,6 +71,16 @@ fn position() -> String {
     }
 }
 
+/// Validates a filter from the command line.
+pub fn parse_filter(text: &str) -> anyhow::Result<String> {
+    let mut words = text.split(',').filter(|word| !word.contains('=') && !word.starts_with("ozone"));
+    if let Some(word) = words.find(|word| word.parse::<LevelFilter>().is_err()) {
+        anyhow::bail!("`{word}` is not a level; to select a target, write `{word}=LEVEL`");
+    }
+    text.parse::<Targets>()?;
+    Ok(text.to_owned())
+}
+
 /// Installs the log, and makes every panic a violation. `filter` selects the lines to print.
 pub fn install(filter: &str) -> anyhow::Result<()> {
     tracing::subscriber::set_global_default(Log { printed: filter.parse()? })?;

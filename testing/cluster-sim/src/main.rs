@@ -24,9 +24,12 @@ mod scenarios;
 mod store;
 mod workload;
 
+use std::num::NonZero;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::Parser;
 use runner::{Case, Options, Variant};
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -40,8 +43,8 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         seed: u64,
         /// Number of seeds
-        #[arg(long, default_value_t = 100)]
-        count: usize,
+        #[arg(long, default_value = "100")]
+        count: NonZero<u64>,
         #[command(flatten)]
         variant: Variant,
         #[command(flatten)]
@@ -50,13 +53,14 @@ enum Command {
     /// Run scenarios, each of which forces one situation
     Scenario {
         /// Names of the scenarios [default: all]
+        #[arg(value_parser = scenarios::parse_name)]
         names: Vec<String>,
         /// The first seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
         /// Number of seeds for each scenario
-        #[arg(long, default_value_t = 1)]
-        count: usize,
+        #[arg(long, default_value = "1")]
+        count: NonZero<u64>,
         #[command(flatten)]
         variant: Variant,
         #[command(flatten)]
@@ -70,6 +74,7 @@ enum Command {
         case: Case,
         /// The log lines to print, such as `info` or `warn,ozone_scm=debug`
         #[arg(long, value_name = "FILTER", default_value = "warn,ozone_cluster_sim=info")]
+        #[arg(value_parser = log::parse_filter)]
         log: String,
         /// Print the counters of faults, operations and the roles' metrics
         #[arg(long)]
@@ -80,7 +85,7 @@ enum Command {
         #[command(flatten)]
         case: Case,
         /// The log lines to print
-        #[arg(long, value_name = "FILTER", default_value = "off")]
+        #[arg(long, value_name = "FILTER", default_value = "off", value_parser = log::parse_filter)]
         log: String,
         /// An empty directory for the cluster's credentials
         #[arg(long)]
@@ -88,21 +93,26 @@ enum Command {
     },
 }
 
+fn seeds(first: u64, count: NonZero<u64>) -> anyhow::Result<RangeInclusive<u64>> {
+    Ok(first..=first.checked_add(count.get() - 1).with_context(|| format!("the largest seed is {}", u64::MAX))?)
+}
+
 fn main() -> anyhow::Result<ExitCode> {
     let passed = match Command::parse() {
         Command::Run { seed, count, variant, options } => {
-            runner::run_all((seed..).take(count).map(|seed| Case { seed, scenario: None, variant }), &options)?
+            runner::run_all(seeds(seed, count)?.map(|seed| Case { seed, scenario: None, variant }), &options)?
         }
         Command::Scenario { mut names, seed, count, variant, options } => {
             if names.is_empty() {
                 names = scenarios::ALL.iter().map(|scenario| scenario.name.to_owned()).collect();
             }
             let case = |seed, name: &String| Case { seed, scenario: Some(name.clone()), variant };
-            let cases = (seed..).take(count).flat_map(|seed| names.iter().map(move |name| case(seed, name)));
+            let cases = seeds(seed, count)?.flat_map(|seed| names.iter().map(move |name| case(seed, name)));
             runner::run_all(cases, &options)?
         }
         Command::List => {
             scenarios::ALL.iter().for_each(|scenario| println!("{}", scenario.name));
+            scenarios::BENCHMARKS.iter().for_each(|scenario| println!("{} (only if named)", scenario.name));
             true
         }
         Command::Replay { case, log, coverage } => runner::replay(&case, &log, coverage)?,

@@ -19,7 +19,7 @@ pub struct Case {
     /// The seed of all random choices
     pub seed: u64,
     /// Run this scenario instead of random faults
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = crate::scenarios::parse_name)]
     pub scenario: Option<String>,
     #[command(flatten)]
     pub variant: Variant,
@@ -55,7 +55,7 @@ pub struct Options {
     jobs: Option<NonZero<usize>>,
     /// Start no further run after this much real time
     #[arg(long, value_name = "SECONDS")]
-    time: Option<u64>,
+    time: Option<NonZero<u64>>,
     /// Start no further run after the first failure
     #[arg(long)]
     fail_fast: bool,
@@ -74,7 +74,7 @@ pub struct Options {
 pub fn run_all(cases: impl Iterator<Item = Case> + Send, options: &Options) -> Result<bool> {
     let (cases, summary, started) = (Mutex::new(cases), Mutex::new(Summary::default()), Instant::now());
     let next = || {
-        let is_late = options.time.is_some_and(|seconds| started.elapsed() >= Duration::from_secs(seconds));
+        let is_late = options.time.is_some_and(|seconds| started.elapsed() >= Duration::from_secs(seconds.get()));
         let has_failed = options.fail_fast && summary.lock().failures > 0;
         if is_late || has_failed { None } else { cases.lock().next() }
     };

@@ -7,8 +7,9 @@ use ozone_client::proto::scm::v1 as scm;
 use ozone_sim_os::net::Link;
 use tokio::time::sleep;
 
-use super::probe::{Load, Probe, call};
+use super::probe::{Bucket, Load, Probe, call};
 use super::steps::{FAILOVER, GROUPS, RESTART, elect_among, members, restart, verify_without_any_two, wait, within};
+use super::upkeep::put;
 use crate::cluster::{Group, Node};
 use crate::faults::Context;
 use crate::faults::network::Hosts;
@@ -98,6 +99,28 @@ pub async fn rack_loss(context: &Context) -> Result<()> {
     context.await_recovery().await?;
     probe.expect("while the rack returns", FAILOVER).await?;
     probe.finish().await
+}
+
+/// All datanodes of an open container lose power while a client has connections to them. Its writes go elsewhere.
+pub async fn all_replicas_vanish(context: &Context) -> Result<()> {
+    /// Enough writes to use each open container.
+    const WRITES: usize = 12;
+    let cluster = &context.cluster;
+    let bucket = Bucket::create(cluster, "ONE").await?;
+    for length in [3000, 1_500_000] {
+        let holders = bucket.holders(cluster, put(cluster, &bucket, length).await?.0).await?;
+        holders.iter().for_each(Node::power_off);
+        let started = ozone_sim_os::now();
+        for _ in 0..WRITES {
+            put(cluster, &bucket, length).await?;
+        }
+        let took = ozone_sim_os::now() - started;
+        ensure!(took > Duration::from_secs(1), "no write of {length} bytes has tried the container");
+        ensure!(took < 2 * FAILOVER, "writes of {length} bytes took {took:?}");
+        holders.iter().for_each(Node::start);
+        context.await_recovery().await?;
+    }
+    bucket.delete(cluster).await
 }
 
 /// The SCM's leader changes again and again during a repair, while reports arrive late and the lost datanode returns.

@@ -20,7 +20,7 @@ mod uploads;
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use futures::future::LocalBoxFuture;
 
 use crate::faults::Context;
@@ -67,6 +67,7 @@ pub const ALL: &[Scenario] = &[
     scenario!("rot-in-open-container", upkeep::plan_scans, upkeep::rot_in_open_container),
     scenario!("deleted-bytes-leave", upkeep::plan_rewrites, upkeep::deleted_bytes_leave),
     scenario!("cluster-power-loss", basic, crashes::cluster_power_loss),
+    scenario!("all-replicas-vanish", basic, idle_cost::no_workload, crashes::all_replicas_vanish),
     scenario!("scm-failover-during-repair", early_repair, crashes::scm_failover_during_repair),
     scenario!("shard-loss", seven_datanodes, crashes::shard_loss),
     scenario!("failed-sync-on-leader", basic, disks::failed_sync_on_leader),
@@ -110,7 +111,7 @@ pub const ALL: &[Scenario] = &[
 ];
 
 /// The scenarios that measure instead of checking. They run only if they are named.
-const BENCHMARKS: &[Scenario] = &[
+pub const BENCHMARKS: &[Scenario] = &[
     scenario!("idle-10-datanodes", idle_cost::plan::<10>, idle_cost::no_workload, idle_cost::measure),
     scenario!("idle-30-datanodes", idle_cost::plan::<30>, idle_cost::no_workload, idle_cost::measure),
     scenario!("idle-100-datanodes", idle_cost::plan::<100>, idle_cost::no_workload, idle_cost::measure),
@@ -119,6 +120,11 @@ const BENCHMARKS: &[Scenario] = &[
 /// Returns the scenario with this name.
 pub fn find(name: &str) -> Option<&'static Scenario> {
     ALL.iter().chain(BENCHMARKS).find(|scenario| scenario.name == name)
+}
+
+/// Validates a name from the command line.
+pub fn parse_name(name: &str) -> Result<String> {
+    Ok(find(name).context("unknown scenario; `list` prints all names")?.name.to_owned())
 }
 
 /// Lets only even seeds use certificates, because their handshakes are expensive.

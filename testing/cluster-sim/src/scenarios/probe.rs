@@ -82,6 +82,15 @@ impl Bucket {
         client.lookup_key(&call(), request).await
     }
 
+    /// Returns the datanodes that store the first block of an object.
+    pub async fn holders(&self, cluster: &Cluster, content: Content) -> Result<Vec<Node>> {
+        let found = self.lookup(cluster.admin(), key(content)).await?;
+        let replicas = &found.blocks.first().context("the object has no block")?.replicas;
+        let mut nodes = cluster.datanodes();
+        nodes.retain(|node| replicas.iter().any(|replica| replica.host == node.host().ip().to_string()));
+        Ok(nodes)
+    }
+
     /// Reads an object, and checks its bytes.
     pub async fn get(&self, client: &Client, content: Content) -> Result<()> {
         let found = self.lookup(client, key(content)).await?;
@@ -205,11 +214,7 @@ impl Probe {
     /// Returns the datanodes that store the latest object.
     pub async fn holders(&self) -> Result<Vec<Node>> {
         let latest = self.log.lock().acknowledged.last().copied().context("the probe has written nothing")?;
-        let found = self.bucket.lookup(self.cluster.admin(), key(latest)).await?;
-        let replicas = &found.blocks.first().context("the object has no block")?.replicas;
-        let mut nodes = self.cluster.datanodes();
-        nodes.retain(|node| replicas.iter().any(|replica| replica.host == node.host().ip().to_string()));
-        Ok(nodes)
+        self.bucket.holders(&self.cluster, latest).await
     }
 
     /// Returns a datanode that stores the latest object.
