@@ -5,7 +5,7 @@
 //!
 //! | Layer | Modules | Job |
 //! | --- | --- | --- |
-//! | Basics | `types`, `disk_error`, `throttle` | Value types, disk error classes, bandwidth limits |
+//! | Basics | `types`, `disk_error`, `state_file`, `throttle` | Value types, disk errors, state files, bandwidth limits |
 //! | Formats | `format` | Segment records, index rows, manifests, digests |
 //! | Disk volume | `replica_state` | The in-memory state of one replica; no I/O |
 //! | | `index` | The block index of one volume |

@@ -10,7 +10,7 @@ const CRATES: &[(&str, Layers)] = &[
     (
         "datanode/src/",
         &[
-            &["types", "disk_error", "throttle"],
+            &["types", "disk_error", "state_file", "throttle"],
             &["format"],
             &["replica_state"],
             &["index"],
