@@ -67,6 +67,12 @@ async fn rolled_back_om_serves_reads_but_rejects_writes_and_deletes() {
 }
 
 #[tokio::test]
+async fn rolled_back_om_refuses_a_check_that_precedes_a_deletion() {
+    let request = om::StartFsck { precedes_deletion: true, ..Default::default() };
+    assert_behind(&rolled_back_om().await.om.start_fsck(request).await.unwrap_err(), "OM");
+}
+
+#[tokio::test]
 async fn rolled_back_om_stays_fenced_after_passing_the_mark() {
     let fixture = rolled_back_om().await;
     fixture.scm.down.store(true, Ordering::SeqCst);

@@ -14,10 +14,12 @@ use ozone_rpc::session::Identity;
 use ozone_rpc::startup::Listeners;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
 
 use crate::log::Wakeups;
 use crate::log_test::LocalLog;
+use crate::observe::nodes::ObservedNode;
 use crate::scm::Scm;
 use crate::server;
 use crate::tables::sequence::Sequence;
@@ -110,6 +112,16 @@ impl Fixture {
     }
 }
 
+/// Sends `report` as the datanode's heartbeat until the handle is dropped.
+fn repeat_report(node: &Datanode, report: NodeReport) -> AbortOnDropHandle<()> {
+    let reports = node.reports.clone();
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        while reports.send(report.clone()).await.is_ok() {
+            tokio::time::sleep(config().heartbeat.duration()).await;
+        }
+    }))
+}
+
 fn report_with_replica(container: u64) -> NodeReport {
     let state = wire::ReplicaState::Open as i32;
     let replica =
@@ -167,6 +179,44 @@ async fn an_accepted_rollback_reuses_no_id_and_blocks_no_delete() {
     older.om.delete(1, recorded, 1000, 5).await.expect("the lost history may have issued these ids");
     older.om.delete(2, unrecorded, 1, 1).await.expect("a container without a record does not block the queue");
     newer.allocate(allocated.marks).await.expect_err("the SCM with the abandoned history is now behind");
+}
+
+#[tokio::test]
+async fn container_without_a_record_is_pruned_only_while_all_datanodes_and_disks_are_up() {
+    let fixture = Fixture::start(empty_store()).await;
+    let (mut nodes, id) = (fixture.connect_three(1, wire::NodeMarks::default()).await, 500);
+    let state = wire::ReplicaState::Closed as i32;
+    let placeholder = wire::ContainerReplicaReport { container: id, state, epoch: 1, ..Default::default() };
+    nodes[0].reports.send(NodeReport { containers: vec![placeholder], ..empty_report() }).await.unwrap();
+    let last = nodes.pop().unwrap();
+    let _heartbeats = [&nodes[0], &nodes[1]].map(|node| repeat_report(node, empty_report()));
+    let mut with_failed_disk = empty_report();
+    with_failed_disk.volumes.push(wire::DiskVolumeReport { failed: true, ..Default::default() });
+    let last_heartbeats = repeat_report(&last, with_failed_disk);
+    wait_until("the SCM is behind", || async { !fixture.status().await.scm_behind.is_empty() }).await;
+    super::calls::accept(&fixture.scm, &wire::AcceptRollback { scm: true, datanodes: false }).await.unwrap();
+    wait_until("the container is examined", || async { fixture.status().await.unadoptable == [id] }).await;
+
+    let admin = Caller::connect(vec![fixture.address.to_string()], Identity::User("root".into()));
+    let prune = || admin.call(scm_request::Op::PruneContainers(wire::PruneContainers { containers: vec![id] }));
+    let assert_refused = async || {
+        let error = prune().await.unwrap_err();
+        assert!(error.message.contains("is down or has a failed disk"), "{error}");
+    };
+    let is_last = |matches: fn(&ObservedNode) -> bool| {
+        let last = ozone_common::id::DatanodeId::from_bytes([3; 16]);
+        std::future::ready(fixture.scm.observed.lock().nodes.get(last).is_some_and(matches))
+    };
+    wait_until("the failed disk is known", || is_last(|node| node.volumes.iter().any(|volume| volume.failed))).await;
+    assert_refused().await;
+    drop((last, last_heartbeats));
+    wait_until("the datanode is disconnected", || is_last(|node| node.stream == 0)).await;
+    assert_refused().await;
+
+    let last = fixture.connect(3, 2, empty_report()).await;
+    let _last_heartbeats = repeat_report(&last, empty_report());
+    wait_until("the container is pruned", || async { prune().await.is_ok() }).await;
+    assert!(fixture.status().await.unadoptable.is_empty());
 }
 
 #[tokio::test]
