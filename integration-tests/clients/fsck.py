@@ -245,6 +245,19 @@ def find_damage() -> None:
     assert affected(result) == [("single", "only", "LOST")], result
     assert result["affectedKeys"][0]["snapshots"] == [".snapshot/first/only"]
     assert "LOST         /s3v/single/only" in ozone(f"admin fsck --container {single}", 5)
+    assert report("admin fsck --resume", 5)["scope"] == [single]
+    assert result["scope"] == []
+    prune_lost_container(single)
+
+
+def prune_lost_container(container: int) -> None:
+    """A container without replicas is kept as long as a key or a snapshot needs it."""
+    wait_for("the container is closed", lambda: container in report("admin container prune --yes")["kept"])
+    S3.delete_object(Bucket="single", Key="only")
+    assert f"`ozone admin fsck`: [{container}]" in ozone("admin container prune --yes")
+    ozone("sh snapshot delete /s3v/single first")
+    wait_for("no key needs it", lambda: container in report("admin container prune --dry-run")["containers"])
+    assert container in report("admin container prune --yes")["containers"]
 
 
 def damage() -> None:

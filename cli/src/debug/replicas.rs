@@ -27,7 +27,8 @@ const CONCURRENT_KEYS: usize = 8;
 pub enum Command {
     /// Read every replica or shard of a key, bucket or volume, and verify the checksums
     ///
-    /// Includes the noncurrent versions in a bucket or volume. Exits with code 5 if a replica is corrupt or unreadable.
+    /// Includes the noncurrent versions in a bucket or volume, but not its snapshots. Exits with code 5 if a replica is
+    /// corrupt or unreadable.
     Verify(Verify),
 }
 

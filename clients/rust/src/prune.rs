@@ -50,6 +50,11 @@ impl Candidates {
         self.without_blocks.is_empty() && self.without_record.is_empty()
     }
 
+    /// Returns the IDs of all candidates.
+    pub fn ids(&self) -> Vec<u64> {
+        [&self.without_blocks[..], &self.without_record].concat()
+    }
+
     /// Returns the request that starts the check. Containers without a record may hold the data of keys that the OM has
     /// lost, so the OM then refuses while it is behind or holds the blocks of a restore.
     pub fn check_request(&self) -> StartFsck {

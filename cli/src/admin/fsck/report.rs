@@ -76,6 +76,7 @@ fn to_json(status: &FsckStatus) -> Value {
         "startTime": render::time(status.started_ms),
         "seconds": seconds(status),
         "resumed": status.resumed,
+        "scope": status.scope,
         "truncated": status.truncated,
         "keys": totals.keys,
         "blocks": totals.blocks,
@@ -129,6 +130,9 @@ fn summary(status: &FsckStatus) -> String {
         ("Orphans", format!("{orphan_blocks} blocks, {}", render::bytes(totals.orphan_bytes))),
         ("Wrong counters", totals.drifted_counters.to_string()),
     ];
+    if !status.scope.is_empty() {
+        pairs.insert(1, ("Scope", format!("only the containers {:?}", status.scope)));
+    }
     if totals.freed_blocks + totals.repaired_counters != 0 {
         pairs.push(("Repaired", format!("{} orphans, {} counters", totals.freed_blocks, totals.repaired_counters)));
     }
