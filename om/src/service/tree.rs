@@ -113,9 +113,11 @@ impl<L: Log> Om<L> {
     pub(super) async fn list_status(&self, context: &Context<'_>, request: om::ListStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         let (after, limit) = (request.start_after, request.limit);
-        let page = self
-            .read_blocking_checked(context, move |view, _| stat::list(view, &address, path.as_ref(), &after, limit));
-        Ok(reply(Op::Keys(page.await?)))
+        // Encoding a page takes too long for the task that serves all calls of the session.
+        self.read_blocking_checked(context, move |view, _| {
+            Ok(reply(Op::Keys(stat::list(view, &address, path.as_ref(), &after, limit)?)))
+        })
+        .await
     }
 
     pub(super) async fn content_summary(

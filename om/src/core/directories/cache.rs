@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ozone_common::id::BucketId;
+use ozone_common::id::{BucketId, DirectoryId};
 use ozone_consensus::executor::Stamp;
 use parking_lot::Mutex;
 
@@ -21,7 +21,7 @@ use crate::core::lifecycle::rules::RuleCache;
 use crate::core::snapshots::gap_cache::Gaps;
 use crate::tables::key;
 
-/// LIMIT: maximum number of cached directories, at about 300 bytes each.
+/// LIMIT: maximum number of cached directories, at about 350 bytes each.
 const ENTRIES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
@@ -31,6 +31,8 @@ struct CacheState {
     sequence: u64,
     /// The directories by row key, each with its bucket's `directories_changed` at the time of the lookup.
     directories: BTreeMap<Bytes, (u64, Arc<Directory>)>,
+    /// The same entries by directory ID.
+    by_id: BTreeMap<(BucketId, DirectoryId), (u64, Arc<Directory>)>,
 }
 
 /// The directory cache. It also holds the caches of snapshot gaps and lifecycle rules, which the same views use.
@@ -60,6 +62,7 @@ impl DirectoryCache {
         let mut state = self.0.lock();
         if state.term != term || sequence <= state.sequence {
             state.directories.clear();
+            state.by_id.clear();
             self.rules().clear();
         }
         (state.term, state.sequence) = (term, sequence);
@@ -88,13 +91,63 @@ impl DirectoryCache {
         ancestors
     }
 
+    /// Returns the path of a directory, which ends in `/` unless it is the root, if it and all its ancestors are cached
+    /// under the bucket's `directories_changed`.
+    pub(crate) fn path_of(&self, bucket: BucketId, mut id: DirectoryId, directories_changed: u64) -> Option<Vec<u8>> {
+        let (state, mut parts) = (self.0.lock(), Vec::new());
+        while id != DirectoryId::ROOT {
+            let (_, directory) =
+                state.by_id.get(&(bucket, id)).filter(|(cached_at, _)| *cached_at == directories_changed)?;
+            let (parent, part) = directory.name.split_first_chunk()?;
+            parts.push(part);
+            id = DirectoryId(u64::from_be_bytes(*parent));
+        }
+        parts.reverse();
+        Some(parts.concat())
+    }
+
     /// Adds a directory to the cache.
     pub(crate) fn put(&self, bucket: BucketId, directories_changed: u64, directory: Arc<Directory>) {
-        let directories = &mut self.0.lock().directories;
-        if directories.len() >= ENTRIES_MAX {
-            // Evict an arbitrary eighth. Directories that are still in use are cached again by their next lookup.
-            (0..ENTRIES_MAX / 8).for_each(|_| drop(directories.pop_first()));
-        }
-        directories.insert(key::key(bucket, &directory.name), (directories_changed, directory));
+        let (state, row_key) = (&mut *self.0.lock(), key::key(bucket, &directory.name));
+        insert_bounded(&mut state.by_id, (bucket, directory.id), (directories_changed, directory.clone()));
+        insert_bounded(&mut state.directories, row_key, (directories_changed, directory));
+    }
+}
+
+fn insert_bounded<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: V) {
+    if entries.len() >= ENTRIES_MAX {
+        // Evict an arbitrary eighth. Directories that are still in use are cached again by their next lookup.
+        (0..ENTRIES_MAX / 8).for_each(|_| drop(entries.pop_first()));
+    }
+    entries.insert(key, value);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::directories::path::child_row_name;
+    use crate::tables::key::KeyRow;
+
+    #[test]
+    fn path_is_known_only_while_every_ancestor_is_current() {
+        let (cache, bucket) = (DirectoryCache::default(), BucketId(1));
+        let put = |parent, part: &str, id, changed| {
+            let name = child_row_name(parent, part.as_bytes(), true);
+            cache.put(bucket, changed, Arc::new(Directory { id, name, row: KeyRow::default() }));
+        };
+        let (outer, inner) = (DirectoryId(7), DirectoryId(8));
+        put(DirectoryId::ROOT, "a", outer, 5);
+        put(outer, "b", inner, 5);
+        assert_eq!(cache.path_of(bucket, inner, 5), Some(b"a/b/".to_vec()));
+        assert_eq!(cache.path_of(BucketId(2), inner, 5), None);
+
+        // The outer directory was renamed or deleted.
+        put(outer, "b", inner, 6);
+        assert_eq!(cache.path_of(bucket, inner, 6), None);
+        put(DirectoryId::ROOT, "c", outer, 6);
+        assert_eq!(cache.path_of(bucket, inner, 6), Some(b"c/b/".to_vec()));
+
+        cache.begin_command(Stamp { term: 2, sequence: 6, now_ms: 0, layout: 1 });
+        assert_eq!(cache.path_of(bucket, inner, 6), None, "a new leader reuses sequence numbers");
     }
 }

@@ -16,8 +16,8 @@ use crate::tables::key::KeyRow;
 
 /// One page of a directory's entries.
 pub(crate) struct Children {
-    /// Each entry's name in the table `key`, and its row.
-    pub rows: Vec<(Bytes, KeyRow)>,
+    /// Each entry's name in the table `key`, and its row. The rows are boxed, because a page moves them often.
+    pub rows: Vec<(Bytes, Box<KeyRow>)>,
     /// Whether more entries follow.
     pub truncated: bool,
 }
@@ -42,7 +42,7 @@ pub(crate) fn page(
         let (name, row) = entry?;
         // This skips only directories whose name is a prefix of `after`.
         if is_unlisted(&name) {
-            rows.push((name, row));
+            rows.push((name, Box::new(row)));
         }
         if rows.len() > limit {
             break;
@@ -54,7 +54,7 @@ pub(crate) fn page(
         // name with a byte below `/`.
         for end in (prefix.len() + 1..last.len()).filter(|end| last[*end] < b'/' && last[..*end] > after[..]) {
             let name = Bytes::from([&last[..end], b"/"].concat());
-            rows.extend(row_at(view, bucket, &name, as_of)?.map(|row| (name, row)));
+            rows.extend(row_at(view, bucket, &name, as_of)?.map(|row| (name, Box::new(row))));
         }
     }
     rows.sort_by(|a, b| without_slash(&a.0).cmp(without_slash(&b.0)));

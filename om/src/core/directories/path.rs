@@ -199,6 +199,21 @@ pub(crate) fn path_of(view: &dyn Read, bucket: &BucketRow, name: &[u8]) -> Resul
     Ok(parent_path.map(|parent_path| [&parent_path, part].concat()))
 }
 
+/// Like [`path_of`], but reads no rows if the ancestors are in the directory cache.
+pub(crate) fn cached_path_of(
+    view: &NamespaceView<'_>,
+    bucket: &BucketRow,
+    name: &[u8],
+) -> Result<Option<Vec<u8>>, CoreError> {
+    if let Some(cache) = view.cache().filter(|_| bucket.layout() == Layout::FileSystemOptimized) {
+        let (parent, part) = split_u64(key::TABLE, name)?;
+        if let Some(path) = cache.path_of(BucketId(bucket.id), DirectoryId(parent), bucket.directories_changed) {
+            return Ok(Some([&path, part].concat()));
+        }
+    }
+    path_of(view, bucket, name)
+}
+
 fn not_a_directory(key: &KeyName, part: &[u8]) -> CoreError {
     let text = format!("path `{key}`: `{}` is a file, not a directory", String::from_utf8_lossy(part));
     Error::new(ErrorCode::NotADirectory, text).into()

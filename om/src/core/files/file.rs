@@ -21,7 +21,7 @@ use ozone_proto::om::v1::{self as om, om_response::Op};
 
 use crate::core::command::{AclTarget, Address, Data, OpenFile, OpenMode, Operation, RequiredAccess, SyncFile};
 use crate::core::directories::inherit::{self, NewEntry};
-use crate::core::directories::path::{Entry, find, path_of, require_ancestors};
+use crate::core::directories::path::{Entry, cached_path_of, find, path_of, require_ancestors};
 use crate::core::directories::tree::find_file_or_directory;
 use crate::core::grants::claim::claim;
 use crate::core::identity::acl::is_owner;
@@ -146,7 +146,7 @@ pub(crate) fn find_open_file(
         || Error::new(ErrorCode::LeaseEnded, format!("lease {lease} has ended: the file was closed or replaced"));
     let row = open::get(view, id, lease)?.ok_or_else(ended)?;
     let deleted = || Error::new(ErrorCode::KeyNotFound, "the file was deleted while it was open for writing");
-    let path = path_of(view, bucket, &row.name)?.ok_or_else(deleted)?;
+    let path = cached_path_of(view, bucket, &row.name)?.ok_or_else(deleted)?;
     let entry = find(view, bucket, &path, None)?.filter(|entry| entry.row.lease == lease).ok_or_else(ended)?;
     Ok((row, KeyName::new(path)?, entry))
 }
