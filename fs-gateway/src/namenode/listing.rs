@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use ozone_client::fs::Inode;
+use ozone_client::fs::path::ResolvedPath;
 use ozone_md5::md5;
 use prost::Message;
 
@@ -58,26 +59,39 @@ async fn page(
         },
     };
     let count = inodes.len();
-    let entry = |status: Inode| async move {
-        let mut entry = to_hdfs_status(&status);
-        if need_location && !status.is_directory {
-            let entry_location = if status.name.is_empty() { location.clone() } else { location.join(&status.name)? };
-            entry.locations = Some(call.all_blocks(&entry_location, &status).await);
-        }
-        Ok::<_, HdfsError>(entry)
+    let partial_listing = match need_location {
+        true => located_entries(call, location, inodes).await?,
+        false => inodes.into_iter().map(to_hdfs_status).collect(),
     };
-    let (mut partial_listing, mut blocks) = (Vec::with_capacity(count), 0);
+    // The number of remaining entries is unknown. Clients only check whether it is zero.
+    let remaining_entries = (more || partial_listing.len() < count).into();
+    Ok(Some(DirectoryListing { partial_listing, remaining_entries }))
+}
+
+/// Converts the entries of `directory` and adds their block locations. Stops once they have [`BLOCKS_MAX`] blocks.
+async fn located_entries(
+    call: &Call,
+    directory: &ResolvedPath,
+    inodes: Vec<Inode>,
+) -> HdfsResult<Vec<hadoop::FileStatus>> {
+    let entry = |status: Inode| async move {
+        let mut locations = None;
+        if !status.is_directory {
+            let location = if status.name.is_empty() { directory.clone() } else { directory.join(&status.name)? };
+            locations = Some(call.all_blocks(&location, &status).await);
+        }
+        Ok::<_, HdfsError>(hadoop::FileStatus { locations, ..to_hdfs_status(status) })
+    };
+    let (mut located, mut blocks) = (Vec::with_capacity(inodes.len()), 0);
     let mut entries = futures::stream::iter(inodes).map(entry).buffered(CONCURRENT_LOOKUPS_MAX);
     while let Some(entry) = entries.try_next().await? {
         blocks += block_count(&entry);
-        partial_listing.push(entry);
+        located.push(entry);
         if blocks >= BLOCKS_MAX {
             break;
         }
     }
-    // The number of remaining entries is unknown. Clients only check whether it is zero.
-    let remaining_entries = (more || partial_listing.len() < count).into();
-    Ok(Some(DirectoryListing { partial_listing, remaining_entries }))
+    Ok(located)
 }
 
 /// Returns the name after which a page starts. Hadoop's NFS gateway sends the entry's inode path instead of its name.

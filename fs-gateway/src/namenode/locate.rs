@@ -25,7 +25,11 @@ impl Call {
         let stored = match self.gateway.topology.has_others() {
             // The replicas are only a locality hint, so ignore errors. A client that reads the file gets the error
             // then.
-            true => self.fs.locate(&self.ctx, location, 0, 0).await.map(|found| found.blocks).unwrap_or_default(),
+            true => {
+                // Boxed, because a listing moves this future once for each entry.
+                let found = Box::pin(self.fs.locate(&self.ctx, location, 0, 0)).await;
+                found.map(|found| found.blocks).unwrap_or_default()
+            }
             false => Vec::new(),
         };
         self.blocks(location, file, &stored, 0, file.length)
@@ -44,13 +48,17 @@ impl Call {
         let (size, end) = (block_size(file), offset.saturating_add(length).min(file.length));
         let block = |index: u64| self.block(location, file, index * size, size.min(file.length - index * size), stored);
         let (first, last) = (offset / size, end.div_ceil(size));
-        let blocks = if offset < end { (first..last).map(block).collect() } else { Vec::new() };
-        let last_index = file.length.checked_sub(1).map(|last| last / size);
+        let blocks: Vec<_> = if offset < end { (first..last).map(block).collect() } else { Vec::new() };
+        let last_block = match blocks.last() {
+            // A copy is cheaper than a second signature.
+            Some(listed) if last == file.length.div_ceil(size) => Some(listed.clone()),
+            _ => file.length.checked_sub(1).map(|last| block(last / size)),
+        };
         LocatedBlocks {
             file_length: file.length,
             blocks,
             under_construction: file.lease != 0,
-            last_block: last_index.map(block),
+            last_block,
             // The gateway knows the last block's length, so the client need not ask a DataNode for it.
             is_last_block_complete: true,
         }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use metrics::Histogram;
 use ozone_client::CallContext;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::{FileSystem, Inode};
@@ -200,6 +201,14 @@ pub(crate) struct Method {
     /// Whether the method must run at most once, even if the client retries the call.
     pub at_most_once: bool,
     pub run: fn(Call, Bytes) -> BoxFuture<'static, HdfsResult<Bytes>>,
+    seconds: OnceLock<Histogram>,
+}
+
+impl Method {
+    /// Returns the histogram of the method's durations, which is registered at its first call.
+    pub fn seconds(&self) -> &Histogram {
+        self.seconds.get_or_init(|| metrics::histogram!("ozone_fs_rpc_seconds", "method" => self.name))
+    }
 }
 
 /// Looks up a method by name.
@@ -213,7 +222,7 @@ const SOURCES_MAX: usize = 16_384;
 macro_rules! methods {
     ($($name:literal $kind:ident $handler:path $(, $fields_max:expr)?;)*) => {
         /// All supported methods, sorted by name.
-        pub(crate) const METHODS: &[Method] = &[$(Method {
+        pub(crate) static METHODS: [Method; [$($name),*].len()] = [$(Method {
             name: $name,
             at_most_once: methods!(@$kind),
             run: |call, mut request| {
@@ -225,6 +234,7 @@ macro_rules! methods {
                 }
                 .boxed()
             },
+            seconds: OnceLock::new(),
         }),*];
     };
     (@reads) => { false };
@@ -317,29 +327,29 @@ pub(crate) const SNAPSHOT_ENABLED: u32 = 8;
 pub(crate) const HOT_POLICY_ID: u32 = 7;
 
 /// Converts the status of a path that the client requested. The name is left empty, because the client knows it.
-fn to_unnamed_hdfs_status(status: &Inode) -> hadoop::FileStatus {
+fn to_unnamed_hdfs_status(status: Inode) -> hadoop::FileStatus {
     hadoop::FileStatus { path: Bytes::new(), ..to_hdfs_status(status) }
 }
 
 /// Converts the status of a directory entry to Hadoop's message.
-fn to_hdfs_status(status: &Inode) -> hadoop::FileStatus {
+fn to_hdfs_status(Inode { id, status, .. }: Inode) -> hadoop::FileStatus {
     let flag = |is_set: bool, bit: u32| if is_set { bit } else { 0 };
     hadoop::FileStatus {
         file_type: if status.is_directory { DIRECTORY } else { FILE },
-        path: status.name.clone(),
         length: status.length,
         permission: FsPermission { perm: status.mode },
-        owner: status.owner.clone(),
         group: status.group().to_owned(),
         modification_time: status.modified_ms,
         access_time: status.accessed_ms,
         block_replication: Some(status.replication),
         blocksize: Some(status.block_size),
-        file_id: Some(status.id),
+        file_id: Some(id),
         // The number of direct children is unknown, because the OM counts all depths together. Reporting 0 would mean
         // that the directory is empty.
         children_num: (!status.is_directory).then_some(0),
         flags: Some(flag(status.has_acl(), HAS_ACL) | flag(status.is_snapshottable(), SNAPSHOT_ENABLED)),
+        path: status.name,
+        owner: status.owner,
         ..hadoop::FileStatus::default()
     }
 }
@@ -363,7 +373,7 @@ mod tests {
         for (name, flags) in [(POSIX_ACL, HAS_ACL), ("user.colour", 0)] {
             let mut status = Inode::from(KeyInfo::default());
             status.status.extended = vec![(name.to_owned(), Bytes::new())];
-            assert_eq!(to_hdfs_status(&status).flags, Some(flags));
+            assert_eq!(to_hdfs_status(status).flags, Some(flags));
         }
     }
 }

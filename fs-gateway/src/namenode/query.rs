@@ -8,9 +8,9 @@ use super::admin::storage_policy as policy_with_id;
 use super::{Call, HOT_POLICY_ID, READ, to_unnamed_hdfs_status};
 use crate::error::{HdfsError, HdfsResult};
 use crate::hadoop::{
-    Bool, CheckAccessRequest, ContentSummary, ContentSummaryResponse, FileStatusResponse, GetBlockLocationsRequest,
-    GetBlockLocationsResponse, GetPreferredBlockSizeResponse, GetStoragePolicyResponse, QuotaUsage, QuotaUsageResponse,
-    Src, Void,
+    Bool, CheckAccessRequest, ContentSummary, ContentSummaryResponse, FileStatus, FileStatusResponse,
+    GetBlockLocationsRequest, GetBlockLocationsResponse, GetPreferredBlockSizeResponse, GetStoragePolicyResponse,
+    QuotaUsage, QuotaUsageResponse, Src, Void,
 };
 
 /// The value that means "no quota", which is -1 in Java.
@@ -23,7 +23,7 @@ pub async fn file_info(call: &Call, request: Src) -> HdfsResult<FileStatusRespon
         Ok(status) => {
             call.check_inode(&request.src, &status)?;
             call.gateway.inodes.record(&status, &location);
-            Ok(FileStatusResponse { fs: Some(to_unnamed_hdfs_status(&status)) })
+            Ok(FileStatusResponse { fs: Some(to_unnamed_hdfs_status(status)) })
         }
         Err(error) => match HdfsError::with_path(error.clone(), &request.src) {
             // As in HDFS, a path with a file as an ancestor is an error.
@@ -40,11 +40,8 @@ pub async fn located_file_info(call: &Call, request: Src) -> HdfsResult<FileStat
         return Ok(FileStatusResponse { fs: None });
     };
     call.check_inode(&request.src, &status)?;
-    let mut fs = to_unnamed_hdfs_status(&status);
-    if !status.is_directory {
-        fs.locations = Some(call.all_blocks(&location, &status).await);
-    }
-    Ok(FileStatusResponse { fs: Some(fs) })
+    let locations = if status.is_directory { None } else { Some(call.all_blocks(&location, &status).await) };
+    Ok(FileStatusResponse { fs: Some(FileStatus { locations, ..to_unnamed_hdfs_status(status) }) })
 }
 
 pub async fn block_locations(call: &Call, request: GetBlockLocationsRequest) -> HdfsResult<GetBlockLocationsResponse> {
@@ -58,13 +55,11 @@ pub async fn block_locations(call: &Call, request: GetBlockLocationsRequest) -> 
         .map_err(|error| HdfsError::with_path(error, &src))?;
     // A later failure of the read itself would reach the user only as a missing block.
     ozone_client::read::check_readable(&found).map_err(|error| HdfsError::with_path(error, &src))?;
-    let info = found.info.clone().unwrap_or_default();
-    let status = Inode::from(info.clone());
+    let status = Inode::from(found.info.clone().unwrap_or_default());
     call.check_inode(&src, &status)?;
     let locations = Some(call.blocks(&location, &status, &found.blocks, offset, length));
-    if let ResolvedPath::In(bucket, path) = &location {
-        let cache_key =
-            (call.user.to_string(), bucket.volume.clone(), bucket.bucket.clone(), path.clone(), info.content);
+    if let ResolvedPath::In(bucket, path) = location {
+        let cache_key = (call.user.to_string(), bucket.volume, bucket.bucket, path, status.content);
         call.gateway.cache_locations(cache_key, found.into());
     }
     Ok(GetBlockLocationsResponse { locations })

@@ -118,7 +118,7 @@ pub async fn list(call: &Call, request: Src) -> HdfsResult<SnapshotListingRespon
     found.sort_by_key(|status| status.modified_ms);
     let parent = Bytes::from(src);
     let snapshots = found.iter().zip(0..).map(|(status, snapshot_id)| SnapshotStatus {
-        dir_status: to_hdfs_status(status),
+        dir_status: to_hdfs_status(status.clone()),
         snapshot_id,
         parent_fullpath: parent.clone(),
         is_deleted: false,
@@ -149,7 +149,7 @@ fn to_hdfs_snapshottable(found: Snapshottable) -> SnapshottableDirectory {
     let path = String::from_utf8_lossy(&status.name).into_owned();
     let (parent, name) = path.rsplit_once('/').unwrap_or(("", path.as_str()));
     SnapshottableDirectory {
-        dir_status: to_hdfs_status(&status.with_name(name.to_owned().into())),
+        dir_status: to_hdfs_status(status.with_name(name.to_owned().into())),
         snapshot_quota: SNAPSHOT_QUOTA,
         snapshot_number: found.snapshots,
         parent_fullpath: if path.is_empty() { Bytes::new() } else { format!("/{parent}").into() },

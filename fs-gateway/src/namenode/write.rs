@@ -65,7 +65,7 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
             .open_files
             .put(status.lease, (bucket, state::OpenFile { length: 0, block_size, ..(&*status).into() }));
     }
-    Ok(FileStatusResponse { fs: Some(open_file_status(&status)) })
+    Ok(FileStatusResponse { fs: Some(open_file_status(status)) })
 }
 
 /// Timeout for closing a file after a failed `append`.
@@ -73,7 +73,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the status of an open file for its writer. The file ID is the lease, which survives renames. The replication
 /// is 1, so that the writer does not request a replacement for a failed gateway.
-fn open_file_status(status: &Inode) -> crate::hadoop::FileStatus {
+fn open_file_status(status: Inode) -> crate::hadoop::FileStatus {
     crate::hadoop::FileStatus {
         file_id: Some(status.lease),
         block_replication: Some(1),
@@ -117,7 +117,7 @@ pub async fn append(call: &Call, request: AppendRequest) -> HdfsResult<AppendRes
         return Err(error.into());
     }
     call.gateway.open_files.put(status.lease, (bucket, (&*status).into()));
-    Ok(AppendResponse { block: None, stat: Some(open_file_status(&status)) })
+    Ok(AppendResponse { block: None, stat: Some(open_file_status(status)) })
 }
 
 /// Returns the offset in the file at which a block ends.

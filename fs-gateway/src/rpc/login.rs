@@ -109,7 +109,8 @@ impl Login {
             return Ok(());
         }
         *checked = now;
-        let outcome = auth::lookup_token(&self.gateway, token.identifier.clone()).await.map(drop);
+        // Boxed, because this rare case would otherwise enlarge the future that reads each call.
+        let outcome = Box::pin(auth::lookup_token(&self.gateway, token.identifier.clone())).await.map(drop);
         self.audited(outcome)
     }
 

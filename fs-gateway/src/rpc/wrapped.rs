@@ -6,7 +6,8 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 
-use super::{SASL_CALL, frame};
+use super::frame;
+use super::header::SASL_CALL;
 use crate::hadoop::rpc_response_header::Status;
 use crate::hadoop::{RpcRequestHeader, RpcResponseHeader, RpcSasl};
 use crate::sasl::{Unwrap, Wrap};
