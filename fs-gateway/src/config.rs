@@ -73,6 +73,9 @@ pub struct Config {
     pub stall_timeout: TimeSpan,
     /// Timeout for an operation, not counting the transfer of file data.
     pub request_timeout: TimeSpan,
+    /// How long the create, first flush or close of a small file may wait for other threads of the same HDFS client, so
+    /// that they share disk syncs. Only a client with at least four such threads waits. At most 100ms; 0s turns it off.
+    pub group_commit_delay: TimeSpan,
     /// How long the gateway keeps accepting requests after SIGTERM while it reports that it is not ready, so that load
     /// balancers can react. With `cluster.managers`, the default is 2s.
     pub drain_delay: TimeSpan,
@@ -169,6 +172,7 @@ impl Default for Config {
             cache_max: ByteSize::mib(256),
             stall_timeout: TimeSpan::mins(10),
             request_timeout: TimeSpan::secs(30),
+            group_commit_delay: TimeSpan::millis(5),
             drain_delay: TimeSpan::secs(0),
             drain_timeout: TimeSpan::secs(60),
             always_issue_tokens: false,
@@ -230,6 +234,9 @@ impl Config {
                 return Err(Error::invalid(format!("fs.peer_gateways: `{peer}` is not a valid host:port address")));
             }
         }
+        if self.group_commit_delay > TimeSpan::millis(100) {
+            return Err(Error::invalid("fs.group_commit_delay: must be at most 100ms"));
+        }
         for (name, timeout) in [("stall_timeout", self.stall_timeout), ("request_timeout", self.request_timeout)] {
             if timeout < TimeSpan::secs(1) {
                 return Err(Error::invalid(format!("fs.{name}: must be at least 1s")));
@@ -280,6 +287,7 @@ mod tests {
             |config| config.connections_max = 0,
             |config| config.peer_gateways = vec!["host".into()],
             |config| config.stall_timeout = TimeSpan::millis(1),
+            |config| config.group_commit_delay = TimeSpan::millis(101),
             |config| config.client.prefetch = 0,
         ];
         for change in invalid_changes {

@@ -25,6 +25,7 @@ use super::{Connection, ConnectionAction, ERROR, ERROR_CHECKSUM, SUCCESS, WRITER
 use crate::block_token::BlockClaims;
 use crate::hadoop::{BlockOpResponse, OpWriteBlock};
 use crate::protection::Protection;
+use crate::state::group_commit::{ActiveStep, ClientGroups, SMALL_FILE_MAX, Step};
 use crate::state::{Gateway, OpenFile, STREAM_MEMORY};
 
 /// Values of `stage`: a new block, recovery of a pipeline that failed mid-block, and recovery of one that lost only the
@@ -54,6 +55,7 @@ struct OpenBlock {
     standby: Option<Standby>,
     /// The bandwidth limits. They are not part of `flow`, because a client that flushes often has no flow.
     throttle: Throttle,
+    groups: ClientGroups,
 }
 
 /// Admits a write as a transfer. Returns `None` if too many transfers are open.
@@ -241,7 +243,7 @@ async fn receive_packets(
             block.acknowledge_early(connection, pending.take_stalled_acks()).await?;
         }
         if is_due || block.wait(connection.is_idle_for(sync_delay)).await? {
-            block.sync().await.map_err(io::Error::other)?;
+            block.flush().await.map_err(io::Error::other)?;
             // A slow transfer keeps its flow, because the flow records that the transfer is slow.
             block.flow.take_if(|flow| !flow.is_narrow());
             let silent_until = connection.is_idle_for(Duration::ZERO).await.then(Instant::now);
@@ -269,7 +271,8 @@ impl OpenBlock {
         writer.set_epoch(claims.epoch());
         writer.set_holder(holder.to_owned());
         let throttle = gateway.limiter.throttle(&claims.user, &claims.volume, &claims.bucket);
-        Ok(Self { throttle, writer, size: file.block_size, received, unsynced: 0, flow: None, standby: None })
+        let groups = gateway.group_commit.client(&claims.user, holder);
+        Ok(Self { throttle, groups, writer, size: file.block_size, received, unsynced: 0, flow: None, standby: None })
     }
 
     /// Appends the data at `offset`, skipping bytes that the block already has. After a flush, a client resends its
@@ -337,6 +340,21 @@ impl OpenBlock {
         connection.acknowledge(seqnos, SUCCESS).await
     }
 
+    /// Waits for the client's other threads to reach `step`, if the file is small.
+    async fn join_group(&mut self, step: Step) -> Option<ActiveStep> {
+        if self.writer.length() + self.unsynced > SMALL_FILE_MAX {
+            return None;
+        }
+        Some(self.groups.join(step).await)
+    }
+
+    /// Syncs because the client waits for an acknowledgement. Only a file's first flush joins a group: a later one
+    /// belongs to a log, whose writer needs low latency.
+    async fn flush(&mut self) -> Result<(), Error> {
+        let _active = if self.writer.length() == 0 { self.join_group(Step::Flush).await } else { None };
+        self.sync().await
+    }
+
     async fn sync(&mut self) -> Result<(), Error> {
         self.writer.sync().await?;
         self.unsynced = 0;
@@ -355,6 +373,7 @@ impl OpenBlock {
         if file_continues || self.received >= self.size || gateway.open_files.get(&lease).is_none() {
             return self.sync().await;
         }
+        let _active = self.join_group(Step::Close).await;
         self.writer.close().await?;
         gateway.closed_leases.put(lease, ());
         if let Some(standby) = &mut self.standby {

@@ -22,6 +22,7 @@ use crate::hadoop::{
     AddBlockRequest, AppendRequest, AppendResponse, Bool, ClientName, CompleteRequest, CreateRequest, ExtendedBlock,
     FileStatusResponse, FsyncRequest, LocatedBlock, LocatedBlockResponse, Src, UpdateBlockRequest, Void,
 };
+use crate::state::group_commit::{SMALL_FILE_MAX, Step};
 use crate::state::topology::ConnectionAddresses;
 use crate::state::{self, BLOCK_SIZE_ALIGNMENT, is_hadoop_client};
 
@@ -42,7 +43,8 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
         admin::check_storage_policy(&storage_policy)?;
     }
     if create_flag & APPEND != 0 {
-        match append(call, AppendRequest { src: src.clone(), client_name: client_name.clone() }).await {
+        // Boxed, because this rare case would otherwise enlarge the future of every create.
+        match Box::pin(append(call, AppendRequest { src: src.clone(), client_name: client_name.clone() })).await {
             Ok(appended) => return Ok(FileStatusResponse { fs: appended.stat }),
             Err(error) if error.exception == Exception::FileNotFound && create_flag & CREATE != 0 => {}
             Err(error) => return Err(error),
@@ -58,6 +60,7 @@ pub async fn create(call: &Call, request: CreateRequest) -> HdfsResult<FileStatu
     }
     let (fs, mode) = call.creation_mode(masked.perm, unmasked.map(|unmasked| unmasked.perm));
     let creation = Creation { overwrite: create_flag & OVERWRITE != 0, mode, block_size, only_last: !create_parent };
+    let _active = call.gateway.group_commit.client(&call.user, &client_name).join(Step::Create).await;
     let opened = fs.open_new(&call.ctx, &location, creation, client_name, call.id).await;
     let status = Inode::from(opened.map_err(|error| HdfsError::with_path(error, &src))?.info.unwrap_or_default());
     if let ResolvedPath::In(bucket, _) = location {
@@ -266,13 +269,18 @@ pub async fn complete(call: &Call, request: CompleteRequest) -> HdfsResult<Bool>
     }
     let ResolvedPath::In(bucket, _) = &location else { return Err(HdfsError::not_a_file(&src)) };
     let close = SyncFile { bucket: Some(bucket.clone()), lease, close: true, ..SyncFile::default() };
+    let end = last.map_or(0, block_end);
+    let _active = match end {
+        ..=SMALL_FILE_MAX => Some(call.gateway.group_commit.client(&call.user, &client_name).join(Step::Close).await),
+        _ => None,
+    };
     match call.fs.client().sync_file(&call.ctx, close).await {
         Ok(_) => {}
         // Another gateway closed the file, or the writer's lease was recovered.
         Err(error) if error.code == ErrorCode::LeaseEnded => {
             let status =
                 call.fs.status(&call.ctx, &location).await.map_err(|error| HdfsError::with_path(error, &src))?;
-            if !is_complete(&status, lease, last.map_or(0, block_end)) {
+            if !is_complete(&status, lease, end) {
                 let text = format!("{src} (inode {lease}) Holder {client_name} does not have any open files.");
                 return Err(HdfsError::new(Exception::LeaseExpired, text));
             }

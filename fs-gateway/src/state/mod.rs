@@ -2,6 +2,7 @@
 
 pub(crate) mod discovery;
 mod fifo_cache;
+pub(crate) mod group_commit;
 pub(crate) mod inodes;
 mod pending_creates;
 mod renames;
@@ -36,6 +37,7 @@ use ozone_rpc::tls::Tls;
 use tokio::sync::OnceCell;
 
 use self::fifo_cache::FifoCache;
+use self::group_commit::GroupCommit;
 use self::inodes::InodeCache;
 use self::pending_creates::PendingCreates;
 use self::renames::RenameLog;
@@ -138,6 +140,8 @@ pub(crate) struct Gateway {
     /// The open files by lease. Each entry includes the bucket, because leases can be guessed: used with another
     /// bucket, a lease must appear to have ended.
     pub open_files: FifoCache<u64, (BucketAddress, OpenFile)>,
+    /// Lets the threads of a client that writes many small files share their commits.
+    pub group_commit: GroupCommit,
     /// Leases whose file was closed together with its last block. The client calls `complete` for them later.
     pub closed_leases: FifoCache<u64, ()>,
     /// Leases that their writers are known to have lost.
@@ -190,6 +194,7 @@ impl Gateway {
             topology,
             drain: Drain::default(),
             transfers: Transfers::default(),
+            group_commit: GroupCommit::new(config.group_commit_delay.duration()),
             config,
             keys: credentials.keys().clone(),
             tls: credentials.tls().cloned(),
@@ -282,6 +287,9 @@ impl Gateway {
     /// Creates the `fs.root` bucket if it does not exist, owned by an admin. The bucket is created on first use
     /// so that a cluster without filesystem clients does not have it.
     pub async fn ensure_root(&self, ctx: &CallContext) -> HdfsResult<()> {
+        if self.root_created.initialized() {
+            return Ok(());
+        }
         let create = async || {
             let Root::Bucket(bucket) = self.config.root()? else { return Ok(()) };
             // A caller who may not see the root cannot tell whether it exists.
@@ -302,7 +310,8 @@ impl Gateway {
                 _ => Ok(()),
             }
         };
-        match self.root_created.get_or_try_init(create).await {
+        // Boxed, because this rare case would otherwise enlarge the future of every call.
+        match Box::pin(self.root_created.get_or_try_init(create)).await {
             Ok(()) => Ok(()),
             Err(error) => Err(error.context(format_args!("fs.root `{}`", self.config.root)).into()),
         }
