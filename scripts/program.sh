@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Prints the path of a third-party program that the tests run, and installs it into the cache if it is missing.
-# Usage: scripts/program.sh registry|restic|nginx|krb5kdc|prometheus|mc|grpcurl|tofu|helm|kube-apiserver|docker-compose
+# Usage: scripts/program.sh NAME
+# Names: registry restic nginx krb5kdc prometheus mc grpcurl tofu helm kube-apiserver docker-compose
+# Names for the benchmark: minio garage weed
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
 # Programs that Debian lacks come from conda-forge, and need micromamba.
@@ -59,8 +61,11 @@ case $name in
     helm) path=bin/helm install=(install_conda kubernetes-helm) ;;
     kube-apiserver) path=bin/kube-apiserver install=(install_conda kubernetes-server kubernetes-client etcd) ;;
     docker-compose) path=bin/docker-compose install=(install_conda docker-compose) ;;
+    minio) path=bin/minio install=(install_conda minio-server) ;;
+    garage) path=bin/garage install=(install_conda garage) ;;
+    weed) path=bin/weed install=(install_conda seaweedfs) ;;
     *)
-        sed -n 's/^# Usage/usage/p' "$0" >&2
+        sed -n 's/^# Usage/usage/p; s/^# Names/names/p' "$0" >&2
         exit 2
         ;;
 esac
