@@ -1,0 +1,147 @@
+"""Runs the subcommands of scripts/benchmark.sh."""
+
+import datetime
+import importlib.metadata
+import signal
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+
+from . import counts, machine, network, programs, valgrind
+from .catalog import GIB, product
+from .errors import BenchmarkError
+from .options import is_full, parse, plan
+from .processes import STOP_SIGNALS
+from .recorder import Recorder
+from .report import pages
+from .report.cost import load_prices
+from .results import Results, load
+from .rounds import run_rounds
+from .testbed import Installation, Testbed
+
+# TestDFSIO and TeraSort store 4.2 GiB, and the stores refuse writes to a disk that is almost full.
+DATA_BYTES, RESERVE_BYTES = 5 * GIB, 3 * GIB
+
+
+def _install(options: Namespace, products: set[str], needs_hadoop: bool) -> Installation:
+    installation = Installation({}, {})
+    builds = {"o3": programs.current(options.program, options.program_commit, options.plain_build)}
+    if options.program_note:
+        builds["o3"] = replace(builds["o3"], note=options.program_note)
+    if "baseline" in products:
+        builds["baseline"] = programs.baseline(options.baseline_program, options.baseline, options.plain_build)
+    for name, build in builds.items():
+        installation.programs[name], installation.versions[name] = build.program, build.commit
+        installation.builds[name] = build.note
+    installation.add_peers(products, needs_hadoop)
+    return installation
+
+
+def _measure(options: Namespace, installation: Installation, work: Callable[[Testbed, Results, Path], None]) -> int:
+    """Runs `work`, saves its results however it ends, and updates the docs if the run was full."""
+    prices, now = load_prices(options.prices), datetime.datetime.now()
+    file = options.output or programs.cache() / f"{options.command}-{now:%Y%m%d-%H%M%S}.json"
+    description = machine.describe(options.data)
+    results = Results(options.command, f"{now:%Y-%m-%d}", description, installation.versions, options.scale)
+    results.builds = installation.builds
+    results.save(file)
+    try:
+        with ExitStack() as stack:
+            directory = stack.enter_context(machine.scratch(options.data, "ozone-benchmark"))
+            work(Testbed(stack, installation, directory, options.scale), results, file)
+            results.full = is_full(options)
+    finally:
+        results.save(file)
+        print(f"the raw results are in {file}", file=sys.stderr)
+    if results.full:
+        pages.publish(results, prices, programs.ROOT)
+        print("updated the docs", file=sys.stderr)
+    else:
+        print("the docs are unchanged, because this was a partial run", file=sys.stderr)
+    print(pages.standalone(results, prices))
+    return 1 if results.failures() else 0
+
+
+def _run(options: Namespace) -> int:
+    load_prices(options.prices)  # A mistake should show before the builds.
+    machine.check_space(options.data, DATA_BYTES * options.scale + RESERVE_BYTES)
+    parts = plan(options.only, options.systems, has_hosts=True)
+    if not parts:
+        raise BenchmarkError("none of the parts in --only runs one of the systems in --systems")
+    products = {product(system) for systems in parts.values() for system in systems}
+    installation = _install(options, products, needs_hadoop="filesystem" in parts or "jobs" in parts)
+    obstacle = network.isolate()  # This comes after the downloads, because the namespace has no route.
+
+    def work(testbed: Testbed, results: Results, file: Path) -> None:
+        possible = plan(options.only, options.systems, has_hosts=obstacle is None)
+        if possible != parts:
+            results.notes.append(f"The workloads with remote datanodes were skipped, because {obstacle}.")
+            print(results.notes[-1], file=sys.stderr)
+        run_rounds(testbed, results, possible, options.rounds, options.time_limit * 60, file)
+
+    return _measure(options, installation, work)
+
+
+def _tpcds(options: Namespace) -> int:
+    from .loads import tpcds  # Only this subcommand's environment has Spark and DuckDB.
+
+    machine.check_space(options.data, DATA_BYTES * options.scale + RESERVE_BYTES)
+    installation = _install(options, {"o3", "hdfs"}, needs_hadoop=True)
+    network.isolate()  # Without the privilege, the servers use the machine's loopback.
+
+    def work(testbed: Testbed, results: Results, _: Path) -> None:
+        start = time.monotonic()
+        results.notes.append(f"Spark {importlib.metadata.version('pyspark')} ran {len(options.queries)} queries.")
+        tpcds.run(testbed, Recorder(results, 1, testbed.directory), options.queries)
+        results.seconds = round(time.monotonic() - start)
+
+    return _measure(options, installation, work)
+
+
+def _counts(options: Namespace) -> int:
+    valgrind.prepare()
+    machine.check_space(options.data, RESERVE_BYTES)
+    installation = _install(options, {"o3", "baseline"}, needs_hadoop=options.only != "s3")
+    if "hdfs" in installation.errors:
+        raise BenchmarkError(f"{installation.errors['hdfs']}; `--only s3` needs no Hadoop")
+    print(f"counting {installation.versions['o3']} and {installation.versions['baseline']}", file=sys.stderr)
+    with machine.scratch(options.data, "ozone-benchmark") as directory:
+        measured = counts.measure(installation, directory, with_s3=options.only != "filesystem")
+    comparisons = counts.compare(measured["baseline"], measured["o3"])
+    print(counts.report(comparisons))
+    return 1 if any(comparison.is_regression for comparison in comparisons) else 0
+
+
+def _render(options: Namespace) -> int:
+    results, prices = load(options.results), load_prices(options.prices)
+    if options.print:
+        print(pages.standalone(results, prices))
+    elif results.full or options.partial:
+        pages.publish(results, prices, programs.ROOT)
+    else:
+        raise BenchmarkError(f"{options.results} holds a partial run; see it with --print, or pass --partial")
+    return 0
+
+
+def main() -> int:
+    """Returns 0 for success, 1 if a system failed or regressed, 2 if the command could not run, and 130 for Ctrl-C."""
+    options = parse(sys.argv[1:])
+    for number in STOP_SIGNALS:
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # `nohup` ignores SIGHUP.
+            signal.signal(number, signal.default_int_handler)
+    try:
+        return {"run": _run, "render": _render, "counts": _counts, "tpcds": _tpcds}[options.command](options)
+    except (BenchmarkError, OSError) as error:
+        print(f"benchmark: {error}", file=sys.stderr)
+        return 2
+    except KeyboardInterrupt:
+        print("benchmark: interrupted; all servers are stopped and their data is deleted", file=sys.stderr)
+        return 130
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,86 @@
+"""The systems, workloads and parts of the benchmark. Their keys appear in the options and in saved results."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
+
+SYSTEMS = {
+    "o3": "O3",
+    "baseline": "Baseline",
+    "minio": "MinIO",
+    "garage": "Garage",
+    "seaweedfs": "SeaweedFS",
+    "hdfs": "HDFS",
+    "o3-remote": "O3, remote datanodes",
+    "baseline-remote": "Baseline, remote datanodes",
+    "o3-ec": "O3, erasure coding",
+    "o3-tcp": "O3, insecure",
+    "o3-secure": "O3, secure",
+}
+S3_PEERS = ("minio", "garage", "seaweedfs")
+
+
+def product(system: str) -> str:
+    """Returns the product that a system runs, such as `o3` for `o3-remote`."""
+    return system.partition("-")[0]
+
+
+@dataclass(frozen=True)
+class Workload:
+    """One row of the tables. Its unit says whether the rate and the CPU time are per request, per byte or per job."""
+
+    label: str
+    unit: Literal["request", "byte", "job"]
+
+
+WORKLOADS = {
+    "s3-put": Workload("PUT 4 KiB", "request"),
+    "s3-get": Workload("GET 4 KiB", "request"),
+    "s3-head": Workload("HEAD", "request"),
+    "s3-delete": Workload("DELETE", "request"),
+    "s3-put-large": Workload("PUT 10 MiB", "byte"),
+    "s3-get-large": Workload("GET 10 MiB", "byte"),
+    "fs-create": Workload("create 4 KiB", "request"),
+    "fs-stat": Workload("stat", "request"),
+    "fs-open": Workload("open and read 4 KiB", "request"),
+    "fs-list": Workload("list 100 files", "request"),
+    "fs-hflush": Workload("hflush 4 KiB", "request"),
+    "fs-delete": Workload("delete", "request"),
+    "dfsio-write": Workload("TestDFSIO write", "job"),
+    "dfsio-read": Workload("TestDFSIO read", "job"),
+    "teragen": Workload("TeraGen", "job"),
+    "terasort": Workload("TeraSort", "job"),
+    "idle": Workload("Idle memory", "job"),
+    "tpcds-load": Workload("TPC-DS load", "job"),
+    "tpcds-queries": Workload("TPC-DS queries", "job"),
+}
+S3_SMALL = ("s3-put", "s3-get", "s3-head", "s3-delete")
+S3_LARGE = ("s3-put-large", "s3-get-large")
+SECURE = ("s3-put", "s3-get", "s3-head", *S3_LARGE)
+FILESYSTEM = ("fs-create", "fs-stat", "fs-open", "fs-list", "fs-hflush", "fs-delete")
+JOBS = ("dfsio-write", "dfsio-read", "teragen", "terasort")
+TPCDS = ("tpcds-load", "tpcds-queries")
+
+
+def one_client(workload: str) -> str:
+    """Returns the key of a workload's variant that has one client."""
+    return f"{workload}/1"
+
+
+@dataclass(frozen=True)
+class Part:
+    """A set of workloads that each of the systems runs in turn."""
+
+    systems: tuple[str, ...]
+    workloads: tuple[str, ...]
+
+
+PARTS = {
+    "memory": Part(("o3", "baseline"), ("idle",)),
+    "s3": Part(("o3", "baseline", *S3_PEERS), (*S3_SMALL, *map(one_client, S3_SMALL), *S3_LARGE)),
+    "remote": Part(("o3-remote", "baseline-remote"), S3_LARGE),
+    "secure": Part(("o3-tcp", "o3-secure"), SECURE),
+    "filesystem": Part(("o3", "baseline", "hdfs"), (*FILESYSTEM, *map(one_client, FILESYSTEM))),
+    "jobs": Part(("o3", "o3-remote", "o3-ec", "hdfs"), JOBS),
+}

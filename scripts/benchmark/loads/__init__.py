@@ -1,0 +1,1 @@
+"""The load generators, and the workloads that a system runs in its turn."""

@@ -1,0 +1,109 @@
+"""The command line."""
+
+import argparse
+import math
+import tempfile
+from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
+
+from .catalog import PARTS, SYSTEMS, product
+from .programs import LATEST_RELEASE
+from .report.cost import DEFAULT_PRICES
+
+PRODUCTS = list(dict.fromkeys(map(product, SYSTEMS)))
+ROUNDS, FULL_ROUNDS_MIN = 3, 2
+TPCDS_QUERIES = range(1, 100)
+
+
+def _names(known: Collection[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
+        for name in text.split(","):
+            if name not in known:
+                raise argparse.ArgumentTypeError(f"unknown name `{name}`; expected some of {','.join(known)}")
+        return text.split(",")
+
+    return parse
+
+
+def _positive(kind: type[int] | type[float]) -> Callable[[str], float]:
+    def number(text: str) -> float:
+        if not 0 < kind(text) < math.inf:
+            raise argparse.ArgumentTypeError(f"`{text}` is not a number greater than 0")
+        return kind(text)
+
+    return number
+
+
+def _queries(text: str) -> list[int]:
+    return sorted({int(name) for name in _names([str(query) for query in TPCDS_QUERIES])(text)})
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
+    """Parses the arguments. Without a subcommand, they are those of `run`."""
+    parser = argparse.ArgumentParser(
+        prog="scripts/benchmark.sh", description="Measure O3. The default command is `run`; see docs/benchmarks.md."
+    )
+    commands = parser.add_subparsers(dest="command", required=True)
+    run = commands.add_parser("run", help="Compare O3 with the baseline and the peers; a full run updates the docs")
+    render = commands.add_parser("render", help="Write saved results into the docs, without measuring")
+    counts = commands.add_parser("counts", help="Compare instructions and system calls per request with the baseline")
+    tpcds = commands.add_parser("tpcds", help="Run TPC-DS with Spark on O3 and on HDFS; a full run updates the docs")
+
+    for command in (run, counts, tpcds):
+        add = command.add_argument
+        add("--program", type=Path, metavar="FILE", help="Use this build of the working tree instead of building it")
+        add("--program-commit", metavar="COMMIT", help="Name the source of --program, if it is not the working tree")
+        add("--data", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR", help="Keep the stores' data here")
+    for command in (run, counts):
+        add = command.add_argument
+        add("--baseline", default=LATEST_RELEASE, metavar="COMMIT", help="Compare with this commit [%(default)s]")
+        add("--baseline-program", type=Path, metavar="FILE", help="Use this build of the baseline")
+    for command in (run, render, tpcds):
+        command.set_defaults(prices=DEFAULT_PRICES)
+    for command in (run, render):
+        add = command.add_argument
+        add("--prices", type=Path, default=DEFAULT_PRICES, metavar="FILE", help="Compute costs from this TOML file")
+    for command in (run, tpcds):
+        add = command.add_argument
+        add("--plain-build", action="store_true", help="Build without profile-guided optimization, which is quicker")
+        add("--program-note", metavar="TEXT", help="Say in the results how --program was built")
+        add("--output", type=Path, metavar="FILE", help="Save the raw results here instead of in the cache")
+        add("--scale", type=_positive(float), default=1.0, metavar="FACTOR", help="Multiply sizes and durations")
+
+    add = run.add_argument
+    add("--only", type=_names(PARTS), default=list(PARTS), metavar="PARTS", help=f"Run some of {','.join(PARTS)}")
+    add("--systems", type=_names(PRODUCTS), default=PRODUCTS, metavar="NAMES", help=f"Run some of {','.join(PRODUCTS)}")
+    add("--rounds", type=_positive(int), default=ROUNDS, metavar="COUNT", help="Run this many rounds [%(default)s]")
+    time_limit = "Leave out parts of later rounds that would end after this time [%(default)s]"
+    add("--time-limit", type=_positive(float), default=19, metavar="MINUTES", help=time_limit)
+    render.add_argument("results", type=Path, help="Read the results from this JSON file")
+    render.add_argument("--partial", action="store_true", help="Accept a partial run; the docs will say that it is one")
+    render.add_argument("--print", action="store_true", help="Print the tables instead of changing the docs")
+    counts.set_defaults(plain_build=True, program_note=None)  # Profiles vary between builds, and take long to record.
+    counts.add_argument("--only", choices=["s3", "filesystem"], help="Count the requests of one protocol")
+    tpcds.add_argument("--queries", type=_queries, default=list(TPCDS_QUERIES), help="Run some queries, such as 3,7")
+
+    if not arguments or arguments[0] not in (*commands.choices, "-h", "--help"):
+        arguments = ["run", *arguments]
+    options = parser.parse_args(arguments)
+    if options.command != "render" and not options.program and (options.program_commit or options.program_note):
+        parser.error("--program-commit and --program-note need --program")
+    return options
+
+
+def plan(parts: Collection[str], products: Collection[str], has_hosts: bool) -> dict[str, list[str]]:
+    """Returns the systems of each part that the options select. Remote datanodes need test hosts."""
+    selected = {
+        name: [s for s in part.systems if product(s) in products and (has_hosts or not s.endswith("-remote"))]
+        for name, part in PARTS.items()
+        if name in parts
+    }
+    return {name: systems for name, systems in selected.items() if systems}
+
+
+def is_full(options: argparse.Namespace) -> bool:
+    """Returns whether the options select everything that the documentation reports."""
+    if options.command == "tpcds":
+        return bool(options.scale == 1 and options.queries == list(TPCDS_QUERIES))
+    has_all = set(options.only) == set(PARTS) and set(options.systems) == set(PRODUCTS)
+    return bool(has_all and options.scale == 1 and options.rounds >= FULL_ROUNDS_MIN)

@@ -1,0 +1,154 @@
+"""Builds and downloads the programs that the benchmark runs, and caches them under OZONE_CACHE."""
+
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from .errors import BenchmarkError
+from .machine import scratch
+from .processes import Command, run
+
+ROOT = Path(__file__).resolve().parents[2]
+HADOOP_SOURCES = Path(__file__).resolve().parent / "hadoop"
+LATEST_RELEASE = "d36e603"
+RELEASE_BUILD = "scripts/release-build.sh"
+BUILD_NOTES = {True: "profile-guided release build", False: "plain release build"}
+
+
+def cache() -> Path:
+    """Returns the benchmark's cache directory."""
+    default = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ozone"
+    directory = Path(os.environ.get("OZONE_CACHE") or default).resolve() / "benchmark"
+    directory.mkdir(parents=True, exist_ok=True)
+    return directory
+
+
+def install(goal: str, command: Command, directory: Path = ROOT, variables: dict[str, str] | None = None) -> str:
+    """Runs a build or download with the user's environment and without a time limit. Returns its output."""
+    try:
+        done = subprocess.run(
+            command, cwd=directory, env=os.environ | (variables or {}), stdout=subprocess.PIPE, text=True
+        )
+    except OSError as error:
+        raise BenchmarkError(f"failed to {goal}: cannot run `{command[0]}`: {error.strerror}") from error
+    if done.returncode != 0:
+        print(done.stdout, end="", file=sys.stderr)
+        raise BenchmarkError(f"failed to {goal}: `{Path(command[0]).name}` exited with {done.returncode}")
+    return done.stdout.strip()
+
+
+@dataclass(frozen=True)
+class Build:
+    """A program of O3, the commit of its source, and a phrase that says how it was built."""
+
+    program: Path
+    commit: str
+    note: str
+
+
+def _given(path: Path, commit: str) -> Build:
+    run([path.resolve(), "--version"])
+    return Build(path.resolve(), commit, "supplied build")
+
+
+def build(source: Path, destination: Path, guided: bool, variables: dict[str, str] | None = None) -> None:
+    """Builds a source tree into `destination`/bin/ozone, with profile-guided optimization if `guided` is true."""
+    program = destination / "bin/ozone"
+    program.parent.mkdir(parents=True, exist_ok=True)
+    program.unlink(missing_ok=True)
+    if guided:
+        install(f"build {source}", [source / RELEASE_BUILD, program], source, variables)
+    else:
+        script = ". scripts/env.sh && cargo build --release --locked -p ozone-cli"
+        script += ' && cp "$CARGO_TARGET_DIR/release/ozone" "$0"'
+        install(f"build {source}", ["bash", "-c", script, program], source, variables)
+    if "librocksdb.so => not found" in run(["ldd", program]):  # The program's run path is ../lib.
+        library = Path(install("fetch RocksDB", [source / "scripts/rocksdb-prebuilt.sh"], source)) / "librocksdb.so"
+        (destination / "lib").mkdir(exist_ok=True)
+        shutil.copy(library, destination / "lib")
+
+
+def current(given: Path | None, given_commit: str | None, plain: bool) -> Build:
+    """Returns the program under test, which is a new build of the working tree unless one is given."""
+    if given:
+        return _given(given, resolve_commit(given_commit) if given_commit else current_commit())
+    guided, commit = not plain and (ROOT / RELEASE_BUILD).exists(), current_commit()
+    print(f"building the working tree ({BUILD_NOTES[guided]})", file=sys.stderr)
+    directory = cache() / "ozone-working-tree"
+    if directory.exists():
+        shutil.rmtree(directory)
+    build(ROOT, directory, guided)
+    return Build(directory / "bin/ozone", commit, BUILD_NOTES[guided])
+
+
+def baseline(given: Path | None, revision: str, plain: bool) -> Build:
+    """Returns the program of a revision. Only the program and its library stay in the cache."""
+    commit = resolve_commit(revision)
+    if given:
+        return _given(given, commit)
+    guided = not plain and bool(run(["git", "-C", ROOT, "ls-tree", commit, RELEASE_BUILD]))
+    directory = cache() / f"ozone-{commit}-{'guided' if guided else 'plain'}"
+    if not directory.exists():
+        print(f"building commit {commit} once ({BUILD_NOTES[guided]})", file=sys.stderr)
+        with scratch(cache(), "build") as work:
+            run(["git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, work / "source"])
+            run(["git", "-C", work / "source", "checkout", "--quiet", "--detach", commit])
+            build(work / "source", work / "result", guided, {"CARGO_TARGET_DIR": str(work / "target")})
+            (work / "result").rename(directory)
+    return Build(directory / "bin/ozone", commit, BUILD_NOTES[guided])
+
+
+def current_commit() -> str:
+    """Names the commit of the working tree, and says if the tree has changes outside the documentation."""
+    commit = run(["git", "-C", ROOT, "rev-parse", "--short=7", "HEAD"]).strip()
+    changes = run(["git", "-C", ROOT, "status", "--porcelain", "--untracked-files=no", "--", ":!docs", ":!*.md"])
+    return f"{commit} with changes" if changes else commit
+
+
+def resolve_commit(revision: str) -> str:
+    """Returns the short hash of a revision."""
+    try:
+        return run(["git", "-C", ROOT, "rev-parse", "--verify", "--short=7", f"{revision}^{{commit}}"]).strip()
+    except BenchmarkError as error:
+        raise BenchmarkError(f"`{revision}` is not a commit of this repository") from error
+
+
+def peer(name: str) -> Path:
+    """Returns a program of scripts/program.sh."""
+    return Path(install(f"install {name}", [ROOT / "scripts/program.sh", name]))
+
+
+def peer_version(program: Path, package: str) -> str:
+    """Returns the version of the conda package that a program came from. Garage itself reports only a commit."""
+    for file in program.parents[1].glob(f"conda-meta/{package}-*.json"):
+        return str(json.loads(file.read_text())["version"])
+    raise BenchmarkError(f"{program} was not installed from the conda package {package}")
+
+
+def _digest(*files: Path) -> str:
+    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
+
+
+def hadoop_classpath() -> str:
+    """Returns the class path of Hadoop's servers, client and jobs, and of the benchmark's Java client."""
+    jars = cache() / f"hadoop-{_digest(HADOOP_SOURCES / 'pom.xml')}"
+    if not jars.exists():
+        with scratch(cache(), "download") as work:
+            goal = ["dependency:copy-dependencies", f"-DoutputDirectory={work}/jars"]
+            install("download Hadoop", ["mvn", "-q", "-B", "-f", HADOOP_SOURCES, *goal])
+            (work / "jars").rename(jars)
+    sources = sorted(HADOOP_SOURCES.glob("*.java"))
+    classes = cache() / f"classes-{_digest(HADOOP_SOURCES / 'pom.xml', *sources)}"
+    if not classes.exists():
+        with scratch(cache(), "compile") as work:
+            install("compile the Java client", ["javac", "-proc:none", "-cp", f"{jars}/*", "-d", work / "c", *sources])
+            # The servers require these directories, which only Hadoop's binary distribution contains.
+            for server in ("hdfs", "datanode"):
+                (work / "c/webapps" / server).mkdir(parents=True)
+            (work / "c").rename(classes)
+    return f"{classes}:{HADOOP_SOURCES}:{jars}/*"

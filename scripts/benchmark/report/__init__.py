@@ -1,0 +1,1 @@
+"""Turns saved results into tables and charts. Nothing here measures."""

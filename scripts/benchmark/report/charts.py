@@ -1,0 +1,115 @@
+"""Draws the charts as SVG. They have no background, and their colors are readable on light and on dark pages."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ..catalog import FILESYSTEM, JOBS, PARTS, S3_LARGE, S3_SMALL, WORKLOADS, product
+from ..results import Figure, Missing, Results, ratio
+from .figures import number, server_cpu, speed, system_name, workload_name
+from .tables import against_best_peer
+
+# This gray has a contrast of about 4.3 with both white and GitHub's dark background.
+TEXT_COLOR, PEER_COLOR, BEHIND_COLOR = "#747b85", "#9aa1ab", "#d9822b"
+COLORS = {"o3": "#2f7de1", "baseline": "#8fb8ea"}
+STYLE = {
+    "font.size": 9,
+    "font.sans-serif": ["DejaVu Sans", "Helvetica", "Arial"],
+    "text.color": TEXT_COLOR,
+    "ytick.color": TEXT_COLOR,
+    "axes.edgecolor": TEXT_COLOR,
+    "svg.fonttype": "none",
+    "svg.hashsalt": "o3",  # Without a fixed salt, each rendering has other element IDs.
+}
+
+
+@dataclass(frozen=True)
+class Bar:
+    """A bar, the name to its left, and the text to its right."""
+
+    name: str
+    value: Figure
+    text: str
+    color: str
+
+
+@dataclass(frozen=True)
+class Panel:
+    """Bars on one scale that starts at zero, with an optional line at `mark`."""
+
+    title: str
+    bars: list[Bar]
+    mark: float | None = None
+
+
+def _systems_chart(results: Results, workloads: Sequence[str], part: str) -> list[list[Panel]]:
+    rows = []
+    for workload in workloads:
+        faster = "time (less is better)" if WORKLOADS[workload].unit == "job" else "rate (more is better)"
+        row = []
+        for title, cell in ((faster, speed), ("server CPU (less is better)", server_cpu)):
+            bars = []
+            for system in PARTS[part].systems:
+                value, unit = cell(results, workload, system)
+                color = COLORS.get(product(system), PEER_COLOR)
+                bars.append(Bar(system_name(results, system), value, number(value, unit), color))
+            row.append(Panel(f"{WORKLOADS[workload].label}: {title}", bars))
+        rows.append(row)
+    return rows
+
+
+def _summary_chart(results: Results) -> list[list[Panel]]:
+    row = []
+    for title, metric in (("O3's speed ÷ the best peer's", "rate"), ("O3's CPU efficiency ÷ the best peer's", "CPU")):
+        bars = []
+        for workload in (*S3_SMALL, *S3_LARGE, *FILESYSTEM, *JOBS):
+            outcome = against_best_peer(results, workload, metric)
+            factor = outcome.value if metric == "rate" else ratio(1, outcome.value)
+            text = number(factor, f"× {system_name(results, outcome.reference)}" if outcome.reference else "")
+            color = COLORS["o3"] if outcome.verdict == "met" else BEHIND_COLOR
+            bars.append(Bar(workload_name(workload).replace("`", ""), factor, text, color))
+        row.append(Panel(title, bars, mark=1))
+    return [row]
+
+
+def charts(results: Results) -> dict[str, list[list[Panel]]]:
+    """Returns the rows of panels of each chart, by the name of its file."""
+    if results.command != "run":
+        return {}
+    return {
+        "benchmark-summary.svg": _summary_chart(results),
+        "benchmark-s3.svg": _systems_chart(results, (*S3_SMALL, *S3_LARGE), "s3"),
+        "benchmark-filesystem.svg": _systems_chart(results, FILESYSTEM, "filesystem"),
+        "benchmark-jobs.svg": _systems_chart(results, JOBS, "jobs"),
+    }
+
+
+def _draw_panel(axes: Any, panel: Panel, with_names: bool) -> None:
+    lengths = [0.0 if isinstance(bar.value, Missing) else bar.value for bar in panel.bars]
+    positions = range(len(lengths))
+    axes.barh(positions, lengths, color=[bar.color for bar in panel.bars], height=0.72)
+    for position, length, bar in zip(positions, lengths, panel.bars, strict=True):
+        end = max(length, panel.mark or 0)
+        axes.annotate(bar.text, (end, position), xytext=(4, 0), textcoords="offset points", va="center")
+    axes.set_yticks(positions, [bar.name if with_names else "" for bar in panel.bars])
+    axes.set(xticks=[], xlim=(0, 1.45 * (max(*lengths, panel.mark or 0) or 1)), ylim=(len(lengths) - 0.5, -0.5))
+    axes.tick_params(length=0)
+    axes.spines[["top", "right", "bottom"]].set_visible(False)
+    axes.set_title(panel.title, loc="left", fontsize=9, fontweight="bold")
+    if panel.mark:
+        axes.axvline(panel.mark, color=TEXT_COLOR, linewidth=0.8, linestyle="--")
+
+
+def draw(rows: list[list[Panel]], path: Path) -> None:
+    """Writes a chart in the format that the file's extension names."""
+    # The import is slow, and would add to the memory of a run that only needs it at the end.
+    import matplotlib.figure  # type: ignore[import-not-found, unused-ignore]
+
+    with matplotlib.rc_context(STYLE):
+        height = sum(0.4 + 0.21 * len(row[0].bars) for row in rows)
+        figure = matplotlib.figure.Figure(figsize=(9, height), layout="constrained")
+        for row, row_axes in zip(rows, figure.subplots(len(rows), len(rows[0]), squeeze=False), strict=True):
+            for column, (panel, axes) in enumerate(zip(row, row_axes, strict=True)):
+                _draw_panel(axes, panel, with_names=column == 0)
+        figure.savefig(path, transparent=True, metadata={"Date": None, "Creator": None})

@@ -1,0 +1,173 @@
+"""The Markdown of each generated region."""
+
+import statistics
+import textwrap
+from collections.abc import Callable, Sequence
+
+from ..catalog import FILESYSTEM, JOBS, MIB, PARTS, S3_LARGE, S3_PEERS, S3_SMALL, SECURE, TPCDS, WORKLOADS, one_client
+from ..results import Figure, Missing, Results, cpu, memory, rate, ratio
+from .cost import Prices, job_cost
+from .figures import number, server_cpu, speed, system_name, table, workload_name
+from .targets import TARGETS, TPCDS_TARGETS, Outcome, Target, evaluate
+
+Cell = Callable[[Results, str, str], tuple[Figure, str]]
+HEADLINES = ("s3-put", "s3-get", "s3-put-large", "s3-get-large", "fs-create", "fs-stat", "dfsio-write", "dfsio-read")
+
+
+def _wrap(text: str, indent: str = "") -> str:
+    return textwrap.fill(text, 120, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+
+
+def _spread(results: Results) -> str:
+    spreads = []
+    for workload, system in {(record.workload, record.system) for record in results.records if record.round > 1}:
+        rates = results.values(workload, system, rate)
+        if not isinstance(rates, Missing) and workload != "idle":
+            spreads.append((max(rates) - min(rates)) / statistics.median(rates))
+    if not spreads:
+        return ""
+    typical, largest = statistics.median(spreads) * 100, max(spreads) * 100
+    return f" The fastest and slowest rounds differ by {typical:.0f} % typically, and by {largest:.0f} % at most."
+
+
+def _run(results: Results) -> str:
+    own, programs = {"o3": "O3", "baseline": "the baseline"}, []
+    for name, version in results.versions.items():
+        title = f"{own[name]} at commit" if name in own else system_name(results, name)
+        programs.append(f"{title} {version}" + (f" ({results.builds[name]})" if name in results.builds else ""))
+    rounds = max((record.round for record in results.records), default=0)
+    duration = f"{rounds} round{'s' * (rounds != 1)} in {results.seconds / 60:.1f} minutes"
+    items = [f"**Machine:** {results.machine}.", f"**Programs:** {', '.join(programs)}."]
+    items.append(f"**Run:** {results.date}, {duration}.{_spread(results)}")
+    if not results.full:
+        scale = f" It had {results.scale:g} times the default sizes and durations." * (results.scale != 1)
+        items.append(f"**This is a partial run.**{scale}")
+    items += results.notes
+    failures: dict[tuple[str, int, str | None], list[str]] = {}
+    for record in results.failures():
+        failures.setdefault((record.system, record.round, record.error), []).append(record.workload)
+    for (system, round_number, error), workloads in failures.items():
+        place, message = f"in round {round_number}, at `{workloads[0]}`", str(error).replace("`", "'")
+        items.append(f"**{system_name(results, system)} failed** {place}: `{message}`")
+    return "\n".join(_wrap(f"- {item}", "  ") for item in items)
+
+
+def _grid(results: Results, title: str, workloads: Sequence[str], systems: Sequence[str], cell: Cell) -> str:
+    rows = [[WORKLOADS[name].label, *(number(*cell(results, name, s)) for s in systems)] for name in workloads]
+    return table([title, *(system_name(results, system) for system in systems)], rows)
+
+
+def _speed_and_cpu(results: Results, workloads: Sequence[str], systems: Sequence[str]) -> str:
+    title = "Time" if WORKLOADS[workloads[0]].unit == "job" else "Rate"
+    cells: dict[str, Cell] = {title: speed, "Server CPU": server_cpu}
+    return "\n\n".join(_grid(results, name, workloads, systems, cell) for name, cell in cells.items())
+
+
+def _latency(results: Results, workloads: Sequence[str], systems: Sequence[str]) -> str:
+    def cell(workload: str, system: str) -> str:
+        p50 = results.median(workload, system, lambda sample: sample.p50_ms)
+        p99 = results.median(workload, system, lambda sample: sample.p99_ms)
+        return p50.value if isinstance(p50, Missing) else f"{number(p50)} / {number(p99)}"
+
+    variants = [(name, "one client", one_client(name)) for name in workloads if WORKLOADS[name].unit == "request"]
+    variants += [(name, "under load", name) for name in workloads]
+    rows = [[f"{WORKLOADS[name].label}, {load}", *(cell(key, s) for s in systems)] for name, load, key in variants]
+    return table(["Latency, p50 / p99 (ms)", *(system_name(results, system) for system in systems)], rows)
+
+
+def _requests(results: Results, workloads: Sequence[str], part: str) -> str:
+    systems = PARTS[part].systems
+    return f"{_speed_and_cpu(results, workloads, systems)}\n\n{_latency(results, workloads, systems)}"
+
+
+def _measure(results: Results, outcome: Outcome) -> str:
+    target = outcome.target
+    if not target.references:
+        return target.metric
+    if len(target.references) > 1:
+        best = f" ({system_name(results, outcome.reference)})" if outcome.reference else ""
+        return f"{target.metric} ÷ best peer{best}"
+    reference = {"o3": "same host", "o3-tcp": "insecure"}.get(target.references[0])
+    return f"{target.metric} ÷ {reference or system_name(results, target.references[0].partition('-')[0])}"
+
+
+def _targets(results: Results, targets: Sequence[Target]) -> str:
+    outcomes = [evaluate(target, results) for target in targets]
+    rows = []
+    for outcome in outcomes:
+        target = outcome.target
+        variant = {"o3-remote": ", remote datanodes", "o3-secure": ", secure"}.get(target.system, "")
+        bound = f"{'≥' if target.is_minimum else '≤'} {target.bound:g}"
+        verdict = outcome.verdict if outcome.verdict == "met" else f"**{outcome.verdict}**"
+        work = workload_name(target.workload) + variant
+        rows.append([work, _measure(results, outcome), number(outcome.value), bound, verdict])
+    met = sum(outcome.verdict == "met" for outcome in outcomes)
+    summary = f"This run meets {met} of the {len(outcomes)} targets."
+    return f"{summary}\n\n{table(['Work', 'Measure', 'Measured', 'Target', 'Result'], rows)}"
+
+
+def _cost(results: Results, prices: Prices) -> str:
+    systems = ("o3", "o3-ec", "hdfs")
+    rows = []
+    for job, steps in (("TestDFSIO write and read", JOBS[:2]), ("TeraGen and TeraSort", JOBS[2:])):
+        costs = {system: job_cost(results, steps, system, prices) for system in systems}
+        rows.append([f"{job}, 1,000 jobs", *(number(ratio(cost, 1 / 1000)) for cost in costs.values())])
+        rows.append([f"{job} ÷ HDFS", *(number(ratio(cost, costs["hdfs"])) for cost in costs.values())])
+    space = [results.median("dfsio-write", s, lambda sample: sample.disk_bytes / sample.bytes) for s in systems]
+    rows.append(["Disk space per byte stored", *map(number, space)])
+    sentence = f"A core costs {prices.core_hour:g} per hour, and a GiB of memory {prices.memory_gib_hour:g}."
+    return f"{sentence}\n\n{table(['Cost', 'O3, replication', 'O3, erasure coding', 'HDFS'], rows)}"
+
+
+def _memory(results: Results) -> str:
+    systems = PARTS["s3"].systems
+    idle = [number(ratio(results.median("idle", system, memory), MIB), " MiB") for system in systems]
+    busy = [number(ratio(results.median("s3-get-large", system, memory), MIB), " MiB") for system in systems]
+    rows = [["Idle, all roles in one process", *idle], ["After the S3 workloads, all processes", *busy]]
+    return table(["Resident memory", *(system_name(results, system) for system in systems)], rows)
+
+
+def _secure(results: Results) -> str:
+    rows = []
+    for workload in SECURE:
+        cells = [number(*server_cpu(results, workload, system)) for system in ("o3-tcp", "o3-secure")]
+        overhead = ratio(results.median(workload, "o3-secure", cpu), results.median(workload, "o3-tcp", cpu))
+        rows.append([WORKLOADS[workload].label, *cells, number(overhead)])
+    return table(["Server CPU", "Insecure", "Secure", "Secure ÷ insecure"], rows)
+
+
+def against_best_peer(results: Results, workload: str, metric: str) -> Outcome:
+    """Compares O3 with the peer that is best in a metric of a workload."""
+    return evaluate(Target(workload, metric, S3_PEERS if workload.startswith("s3-") else ("hdfs",), 1), results)
+
+
+def _headlines(results: Results) -> str:
+    def cells(workload: str, metric: str, cell: Cell) -> list[str]:
+        outcome = against_best_peer(results, workload, metric)
+        own, peer = number(*cell(results, workload, "o3")), outcome.reference
+        if peer is None:
+            return [own, outcome.verdict]
+        return [own, f"{number(*cell(results, workload, peer))} ({system_name(results, peer)})"]
+
+    rows = [[workload_name(w), *cells(w, "rate", speed), *cells(w, "CPU", server_cpu)] for w in HEADLINES]
+    sentence = _wrap(f"These are the medians of {'one' if results.full else 'a partial'} run on {results.machine}.")
+    return f"{sentence}\n\n{table(['Work', 'O3', 'Fastest peer', 'O3, server CPU', 'Peer with the least CPU'], rows)}"
+
+
+def regions(results: Results, prices: Prices) -> dict[str, str]:
+    """Returns the contents of each region that the results fill, by the region's name."""
+    if results.command == "tpcds":
+        parts = [_run(results), _speed_and_cpu(results, TPCDS, ("o3", "hdfs")), _targets(results, TPCDS_TARGETS)]
+        return {"tpcds": "\n\n".join(parts)}
+    return {
+        "run": _run(results),
+        "targets": _targets(results, TARGETS),
+        "s3": _requests(results, (*S3_SMALL, *S3_LARGE), "s3"),
+        "remote": _speed_and_cpu(results, S3_LARGE, PARTS["remote"].systems),
+        "filesystem": _requests(results, FILESYSTEM, "filesystem"),
+        "jobs": _speed_and_cpu(results, JOBS, PARTS["jobs"].systems),
+        "cost": _cost(results, prices),
+        "memory": _memory(results),
+        "secure": _secure(results),
+        "headlines": _headlines(results),
+    }

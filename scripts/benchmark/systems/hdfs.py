@@ -1,0 +1,65 @@
+"""Starts HDFS: a NameNode and three DataNodes, each in its own JVM."""
+
+import json
+import urllib.request
+from contextlib import ExitStack
+from pathlib import Path
+
+from ..processes import Server, free_ports, run, wait_for
+from .cluster import Cluster
+
+DATANODES = 3
+NAMENODE = "org.apache.hadoop.hdfs.server.namenode.NameNode"
+DATANODE = "org.apache.hadoop.hdfs.server.datanode.DataNode"
+
+
+def java(classpath: str, directory: Path, *options: str) -> list[str]:
+    """Returns the start of a Java command. The serial collector needs the least CPU for small heaps."""
+    common = ["-XX:+UseSerialGC", "-XX:-UsePerfData", "-Djava.net.preferIPv4Stack=true"]
+    return ["java", *common, f"-Djava.io.tmpdir={directory}", *options, "-cp", classpath]
+
+
+def version(classpath: str) -> str:
+    """Returns the release of Hadoop."""
+    return run(["java", "-cp", classpath, "org.apache.hadoop.util.VersionInfo"]).split()[1]
+
+
+def start(stack: ExitStack, directory: Path, classpath: str) -> Cluster:
+    """Starts a cluster that has three replicas on disk when a file is closed."""
+    rpc_port, http_port = free_ports(2)
+    uri = f"hdfs://127.0.0.1:{rpc_port}"
+    settings = {
+        "fs.defaultFS": uri,
+        "hadoop.tmp.dir": directory,
+        "dfs.namenode.http-address": f"127.0.0.1:{http_port}",
+        "dfs.datanode.hostname": "127.0.0.1",
+        "dfs.datanode.address": "127.0.0.1:0",
+        "dfs.datanode.http.address": "127.0.0.1:0",
+        "dfs.datanode.ipc.address": "127.0.0.1:0",
+        "dfs.datanode.synconclose": "true",
+        # Otherwise a client sleeps 400 ms whenever it closes a file before the DataNodes have reported its last block.
+        "dfs.namenode.file.close.num-committed-allowed": 1,
+        # DataNodes delete blocks at a heartbeat. They should finish before the next system's turn.
+        "dfs.heartbeat.interval": 1,
+        "dfs.namenode.redundancy.interval.seconds": 1,
+        "dfs.block.invalidate.limit": 100_000,
+    }
+    properties = "".join(f"<property><name>{k}</name><value>{v}</value></property>" for k, v in settings.items())
+    (directory / "conf").mkdir()
+    (directory / "conf/core-site.xml").write_text("<configuration/>")
+    (directory / "conf/hdfs-site.xml").write_text(f"<configuration>{properties}</configuration>")
+    jvm = java(f"{directory}/conf:{classpath}", directory, "-Xmx1g", f"-Dhadoop.log.dir={directory}")
+    run([*jvm, NAMENODE, "-format", "-nonInteractive"])
+    servers = [stack.enter_context(Server([*jvm, NAMENODE], directory / "namenode.log"))]
+    for n in range(DATANODES):
+        command = [*jvm, DATANODE, "-D", f"dfs.datanode.data.dir={directory}/datanode{n}"]
+        servers.append(stack.enter_context(Server(command, directory / f"datanode{n}.log")))
+
+    def is_ready() -> bool:
+        url = f"http://127.0.0.1:{http_port}/jmx?qry=Hadoop:service=NameNode,name=FSNamesystemState"
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=10) as response:
+            beans = json.load(response)["beans"]
+        return any(bean["NumLiveDataNodes"] == DATANODES and bean["FSState"] == "Operational" for bean in beans)
+
+    wait_for("HDFS to start", is_ready, servers, timeout=120)
+    return Cluster(directory, [server.pid for server in servers], {"OZONE_HDFS_URI": uri})

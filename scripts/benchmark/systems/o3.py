@@ -1,0 +1,74 @@
+"""Starts O3 with `ozone dev`."""
+
+import json
+import os
+import shlex
+import signal
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from ..network import LOCAL_ADDRESS, REMOTE_ADDRESS, other_host
+from ..processes import Server, run, session_of, wait_for
+from .cluster import Cluster
+
+ERASURE_CODE, ERASURE_CODE_DATANODES = "rs-3-2-1024k", 5
+# The latest release has these flags too. The other listeners use a free port if their default one is taken.
+PORTS = "s3 s3-http hdfs webhdfs om om-http scm scm-http datanode datanode-http".split()
+
+
+def start(
+    stack: ExitStack, directory: Path, program: Path, flags: Sequence[str], wrapper: Sequence[str] = ()
+) -> Cluster:
+    """Starts a cluster that runs until `stack` closes. `wrapper` is a command, such as a profiler, that runs it."""
+    command = [*wrapper, str(program), "dev", f"--data={directory}/data", *(f"--{name}-port=0" for name in PORTS)]
+    server = stack.enter_context(Server([*command, *flags], directory / "ozone.log"))
+    file = directory / "data/cluster.env"
+    wait_for("O3 to start", file.exists, [server], timeout=180 if wrapper else 60)
+    variables = dict(word.split("=", 1) for word in shlex.split(file.read_text()) if "=" in word)
+    return Cluster(directory, sorted(set(_roles(variables).values())), variables)
+
+
+def _roles(variables: dict[str, str]) -> dict[str, int]:
+    return {role: int(pid) for role, pid in (entry.split("=") for entry in variables["OZONE_PIDS"].split())}
+
+
+def start_erasure_coded(stack: ExitStack, directory: Path, program: Path) -> Cluster:
+    """Starts a cluster whose HDFS root is an erasure-coded bucket."""
+    flags = ["--processes", f"--datanodes={ERASURE_CODE_DATANODES}", "--set=fs.root=/s3v/coded"]
+    cluster = start(stack, directory, program, flags)
+    options = ["--layout", "FILE_SYSTEM_OPTIMIZED", "--replication", ERASURE_CODE]
+    run([program, "sh", "bucket", "create", "/s3v/coded", *options], cluster.variables)
+    return cluster
+
+
+def start_remote(stack: ExitStack, directory: Path, program: Path, flags: Sequence[str]) -> Cluster:
+    """Starts a cluster, and then moves its datanodes to another test host."""
+    host = stack.enter_context(other_host(directory))
+    # O3 listens on addresses other than loopback only if its connections authenticate.
+    reachable = ["--set=security.enabled=true", f"--set=scm.rpc_bind={LOCAL_ADDRESS}:0"]
+    cluster = start(stack, directory, program, ["--processes", *reachable, *flags])
+    roles, datanodes = _roles(cluster.variables), []
+    for role in [role for role in roles if role.startswith("dn")]:
+        words = Path(f"/proc/{roles[role]}/cmdline").read_text().split("\0")[:-1]
+        words = [word.replace("bind=127.0.0.1:", f"bind={REMOTE_ADDRESS}:") for word in words]
+        # The datanode keeps the variables that `ozone dev` gave it, such as its number of threads.
+        entries = (entry.partition("=") for entry in Path(f"/proc/{roles[role]}/environ").read_text().split("\0")[:-1])
+        variables = {name: value for name, _, value in entries}
+        _terminate(roles[role])
+        command = [*host.prefix, *words, "--set", f"datanode.host={REMOTE_ADDRESS}"]
+        datanodes.append(stack.enter_context(Server(command, directory / f"{role}.log", variables)))
+        roles[role] = datanodes[-1].pid
+
+    def have_registered() -> bool:
+        variables = cluster.variables | {"OZONE_SECRET_FILE": f"{directory}/data/cluster.secret"}
+        listing = run([program, "admin", "datanode", "list", "--health", "healthy", "--json"], variables)
+        return [node["hostName"] for node in json.loads(listing)] == [REMOTE_ADDRESS] * len(datanodes)
+
+    wait_for("the datanodes on the other host", have_registered, datanodes, timeout=20)
+    return Cluster(directory, list(roles.values()), cluster.variables)
+
+
+def _terminate(pid: int) -> None:
+    os.kill(pid, signal.SIGTERM)
+    wait_for("a datanode to stop", lambda: session_of(pid) is None)

@@ -1,0 +1,120 @@
+"""Tests the selection of work, the cleanup of processes, and the checks of counts and answers."""
+
+import contextlib
+import datetime
+import io
+import os
+import shutil
+import tempfile
+import unittest
+from decimal import Decimal
+from pathlib import Path
+
+from .. import counts, programs, valgrind
+from ..answers import difference
+from ..errors import BenchmarkError
+from ..machine import check_space, file_sizes, growth
+from ..options import is_full, parse, plan
+from ..processes import Server, run, session_of, wait_for
+from ..rounds import turn_order
+
+
+class SelectionTest(unittest.TestCase):
+    def test_only_a_run_of_everything_is_full(self) -> None:
+        for words in ("", "--program x --rounds 2", "tpcds"):
+            self.assertTrue(is_full(parse(words.split())), words)
+        for words in ("--only s3", "--systems o3", "--rounds 1", "--scale 0.5", "tpcds --queries 3", "tpcds --scale 2"):
+            self.assertFalse(is_full(parse(words.split())), words)
+
+    def test_bad_options_are_refused(self) -> None:
+        values = ("--only s4", "--systems o3,", "--rounds 0", "--scale nan", "tpcds --queries 100")
+        for words in (*values, "--program-note x"):
+            with self.subTest(words), contextlib.redirect_stderr(io.StringIO()), self.assertRaises(SystemExit):
+                parse(words.split())
+
+    def test_remote_datanodes_need_test_hosts(self) -> None:
+        parts = ["remote", "jobs"]
+        expected = {"remote": ["o3-remote"], "jobs": ["o3", "o3-remote", "o3-ec"]}
+        self.assertEqual(plan(parts, ["o3"], has_hosts=True), expected)
+        self.assertEqual(plan(parts, ["o3"], has_hosts=False), {"jobs": ["o3", "o3-ec"]})
+
+    def test_each_round_starts_with_another_system(self) -> None:
+        self.assertEqual(["".join(turn_order("abc", n)) for n in (1, 2, 3, 4)], ["abc", "bca", "cab", "abc"])
+
+
+class ResourcesTest(unittest.TestCase):
+    def test_an_interrupt_stops_a_server_and_its_children_in_other_process_groups(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            log = Path(directory, "server.log")
+            with self.assertRaises(KeyboardInterrupt):
+                with Server(["bash", "-c", "set -m; sleep 600 & echo $!; wait"], log) as server:
+                    wait_for("the child", log.read_text, [server])
+                    child = int(log.read_text())
+                    self.assertEqual(session_of(child), server.pid)
+                    raise KeyboardInterrupt
+        self.assertEqual((session_of(server.pid), session_of(child)), (None, None))
+
+    def test_a_server_that_exits_is_reported_with_its_last_line(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            with Server(["bash", "-c", "echo starting; echo no disk"], Path(directory, "store.log")) as server:
+                with self.assertRaisesRegex(BenchmarkError, "store exited: no disk"):
+                    wait_for("the store", lambda: False, [server])
+
+    def test_deleting_old_files_does_not_hide_the_space_of_new_ones(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            old, new = Path(directory, "old"), Path(directory, "new")
+            old.write_bytes(os.urandom(1 << 20))
+            before = file_sizes(Path(directory))
+            old.unlink()
+            new.write_bytes(os.urandom(1 << 20))
+            self.assertEqual(growth(Path(directory), before), new.stat().st_blocks * 512)
+
+    def test_a_disk_without_enough_space_is_refused(self) -> None:
+        with self.assertRaisesRegex(BenchmarkError, "GiB free, but the run needs"):
+            check_space(Path.cwd(), shutil.disk_usage(".").total + 1)
+
+
+class BuildTest(unittest.TestCase):
+    def test_a_guided_build_runs_the_script_of_its_source_tree(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            source, result = Path(directory, "source"), Path(directory, "result")
+            script = source / programs.RELEASE_BUILD
+            script.parent.mkdir(parents=True)
+            script.write_text(f'#!/bin/sh\ncp {shutil.which("echo")} "$1"\n')
+            script.chmod(0o755)
+            programs.build(source, result, guided=True)
+            self.assertEqual(run([result / "bin/ozone", "built"]), "built\n")
+            script.write_text("#!/bin/sh\nexit 3\n")
+            with self.assertRaisesRegex(BenchmarkError, "release-build.sh` exited with 3"):
+                programs.build(source, result, guided=True)
+
+
+class ChecksTest(unittest.TestCase):
+    def test_a_profile_counts_each_cost_once_and_no_clock_read_as_a_system_call(self) -> None:
+        main = "fn=main\n1 500\ncfn=write\ncalls=3 0\n2 30 3 1\n"
+        others = "fn=write\n0 30 3 1\nfn=clock_gettime@@GLIBC_2.17\n0 70 7\ntotals: 600 10 1\n"
+        profile = f"events: Ir sysCount sysTime\n{main}{others}"
+        self.assertEqual(valgrind.parse_dump(profile), {"instructions": 600, "system calls": 3})
+
+    def test_background_work_does_not_count_toward_requests(self) -> None:
+        def period(count: float, seconds: float) -> tuple[dict[str, float], float]:
+            return dict.fromkeys(counts.TOLERANCES, count), seconds
+
+        passes, idle = [period(9000, 1), period(1030, 3)], [period(10, 1), period(500, 1)]
+        self.assertEqual(counts.per_request(passes, idle, requests=10), dict.fromkeys(counts.TOLERANCES, 100))
+
+    def test_a_count_beyond_its_tolerance_is_a_regression(self) -> None:
+        baseline = {"instructions": 1000.0, "system calls": 100.0}
+        for name, tolerance in counts.TOLERANCES.items():
+            for factor, expected in ((0.5, []), (0.99 + tolerance, []), (1.01 + tolerance, [name])):
+                current = baseline | {name: baseline[name] * factor}
+                comparisons = counts.compare({"s3-put": baseline}, {"s3-put": current})
+                self.assertEqual([c.name for c in comparisons if c.is_regression], expected)
+
+    def test_answers_may_differ_only_in_order_padding_and_rounding(self) -> None:
+        day = datetime.date(2000, 1, 2)
+        expected = [("a", Decimal("1.33"), day), ("b", 7, None), ("b", 7, None)]
+        self.assertIsNone(difference(expected, [("b ", 7.0, None), ("a", 4 / 3, day), ("b", 7, None)]))
+        for last in (("b", 8, None), ("c", 7, None), ("b", None, None), ("b", 7), expected[0]):
+            self.assertIsNotNone(difference(expected, [*expected[:2], last]), last)
+        self.assertEqual(difference(expected, expected[:2]), "2 rows instead of 3")
