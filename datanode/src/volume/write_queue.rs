@@ -11,7 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ozone_common::id::BlockId;
 use ozone_common::{Error, ErrorCode};
-use parking_lot::{Condvar, Mutex};
+use ozone_rpc::batching::Signal;
+use parking_lot::Mutex;
 
 use crate::replica_state::{OpenBlock, Replica};
 use crate::types::{Durability, LocalRange, Seal};
@@ -113,7 +114,7 @@ struct QueueState {
 /// The bounded job queue of one writer thread.
 pub(crate) struct WriteQueue {
     state: Mutex<QueueState>,
-    not_empty: Condvar,
+    not_empty: Signal,
     bytes_max: usize,
 }
 
@@ -122,7 +123,7 @@ pub(crate) struct Rejected(pub Box<Job>, pub Error);
 
 impl WriteQueue {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { state: Mutex::default(), not_empty: Condvar::new(), bytes_max }
+        Self { state: Mutex::default(), not_empty: Signal::default(), bytes_max }
     }
 
     /// Appends a job, or returns it with an error if the queue is closed or full.
@@ -151,7 +152,7 @@ impl WriteQueue {
         let first = state.jobs.len() == 1;
         drop(state);
         if first {
-            self.not_empty.notify_one();
+            self.not_empty.notify();
         }
         Ok(())
     }

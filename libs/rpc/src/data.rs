@@ -22,6 +22,7 @@ mod connection;
 pub(crate) mod io;
 mod liveness;
 mod local;
+mod local_stream;
 #[cfg(test)]
 mod local_test;
 mod memory;

@@ -3,6 +3,7 @@
 //! - [`session`]: numbered calls to the OM and the SCM, multiplexed on one gRPC stream and batched in both directions.
 //! - [`typed`]: the same calls as unary gRPC methods, with reflection and the health service.
 //! - [`data`], [`frame`]: the framed TCP protocol that carries block data to and from datanodes.
+//! - [`batching`]: lets concurrent small requests share system calls and wakeups.
 //! - [`channel`], [`listener`]: the only modules that open gRPC channels and bind the roles' ports.
 //! - [`address`]: host names, and the address that a role advertises.
 //! - [`membership`]: the OMs and SCMs that a process has learned from the cluster.
@@ -21,6 +22,7 @@
 
 pub mod address;
 pub mod address_range;
+pub mod batching;
 pub mod channel;
 mod credentials;
 pub mod data;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ozone_common::{Error, ErrorCode};
-use parking_lot::{Condvar, Mutex};
+use ozone_rpc::batching::Signal;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::position::Position;
@@ -100,7 +101,7 @@ impl<C> Inputs<C> {
 /// A bounded queue of inputs from the handles to the member's thread.
 pub(super) struct Inbox<C> {
     state: Mutex<InboxState<C>>,
-    not_empty: Condvar,
+    not_empty: Signal,
     queue_max: usize,
 }
 
@@ -113,7 +114,7 @@ struct InboxState<C> {
 impl<C> Inbox<C> {
     pub fn new(queue_max: usize) -> Self {
         let state = InboxState { inputs: Inputs::default(), close_error: None };
-        Self { state: Mutex::new(state), not_empty: Condvar::new(), queue_max }
+        Self { state: Mutex::new(state), not_empty: Signal::default(), queue_max }
     }
 
     fn enqueue(&self, add: impl FnOnce(&mut Inputs<C>) -> Result<(), Error>) -> Result<(), Error> {
@@ -123,7 +124,7 @@ impl<C> Inbox<C> {
         }
         add(&mut state.inputs)?;
         drop(state);
-        self.not_empty.notify_one();
+        self.not_empty.notify();
         Ok(())
     }
 
@@ -182,17 +183,17 @@ impl<C> Inbox<C> {
 
     pub fn fetch_result(&self, fetch_result: Result<Position, String>) {
         self.state.lock().inputs.fetched = Some(fetch_result);
-        self.not_empty.notify_one();
+        self.not_empty.notify();
     }
 
     pub fn snapshot_taken(&self, outcome: SnapshotOutcome) {
         self.state.lock().inputs.snapshot = Some(outcome);
-        self.not_empty.notify_one();
+        self.not_empty.notify();
     }
 
     pub fn shutdown(&self, shutdown: Shutdown) {
         self.state.lock().inputs.shutdown.get_or_insert(shutdown);
-        self.not_empty.notify_one();
+        self.not_empty.notify();
     }
 
     /// Takes all queued inputs. If there are none and `wait` is set, blocks until one arrives or `timeout` expires.

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
 use super::io::{FramedSocket, IoError, Outbox, decode_hello};
+use super::local_stream::LocalStream;
 use super::payload::Payload;
 use super::{liveness, local};
 use crate::frame::{Frame, Kind, encode_head};
@@ -257,7 +258,7 @@ async fn open_local(
     class: ConnectionClass,
 ) -> Result<Arc<Connection>, IoError> {
     let (socket, memory) = local::connect(local, class == ConnectionClass::Bulk).await?;
-    let mut io = FramedSocket::new(socket);
+    let mut io = FramedSocket::new(LocalStream::new(socket)?);
     handshake(pool, target, &mut io).await?;
     metrics::counter!("ozone_rpc_data_local_connections_total").increment(1);
     Ok(Connection::start(io, target, pool.options.credit_bytes, memory))

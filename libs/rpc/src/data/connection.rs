@@ -22,6 +22,7 @@ use super::io::{FramedSocket, IoError, Outbox};
 use super::liveness::LastProbe;
 use super::memory::{SLOT_BYTES, SharedMemory, Slot, decode_slot_ref};
 use super::payload::Payload;
+use crate::batching::SendTurn;
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 
 /// The credit that each call uses in addition to its payloads, in bytes.
@@ -455,6 +456,7 @@ async fn run<S: AsyncRead + AsyncWrite + Unpin>(
     outbox: Arc<Outbox>,
     connection: Arc<Connection>,
 ) {
+    let mut turn = SendTurn::default();
     let close_reason = std::future::poll_fn(|cx| -> Poll<IoError> {
         for frames_read in 0.. {
             if frames_read == FRAMES_PER_POLL_MAX {
@@ -470,6 +472,9 @@ async fn run<S: AsyncRead + AsyncWrite + Unpin>(
                 Poll::Ready(Err(error)) => return Poll::Ready(error),
                 Poll::Pending => break,
             }
+        }
+        if outbox.has_partial_batch() && turn.poll(cx).is_pending() {
+            return Poll::Pending;
         }
         match io.poll_flush(cx, &outbox) {
             Poll::Ready(Err(error)) => Poll::Ready(error),

@@ -26,6 +26,8 @@ const READ_AFTER_LARGE: usize = 4 << 10;
 const COPY_MAX: usize = 512;
 /// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
+/// The number of bytes from which a write gains nothing by waiting for more frames.
+pub(super) const BATCH_BYTES: usize = 128 << 10;
 
 /// The write queue and flow-control counters of one connection, shared by the connection's task and all senders.
 pub(crate) struct Outbox {
@@ -77,9 +79,15 @@ impl Outbox {
         };
         // Wake the task outside the lock, because it takes the lock immediately.
         if let Some(waker) = waker {
-            waker.wake();
+            crate::batching::wake(waker);
         }
         true
+    }
+
+    /// Returns whether frames are queued, but so few bytes that further frames should join their write.
+    pub(crate) fn has_partial_batch(&self) -> bool {
+        let state = self.state.lock();
+        !state.segments.is_empty() && state.queued < BATCH_BYTES
     }
 
     /// Runs `update` on the flow-control counters without queuing a frame.

@@ -20,9 +20,11 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::io::{FramedSocket, IoError, Outbox, decode_hello};
+use super::io::{BATCH_BYTES, FramedSocket, IoError, Outbox, decode_hello};
 use super::local;
+use super::local_stream::LocalStream;
 use super::memory::{SharedMemory, Slot, encode_slot_ref};
+use crate::batching::{defer_wakeups, deliver_wakeups};
 use crate::frame::{Frame, Kind, encode_head, encode_shared_head};
 use crate::tls::{Stream, Tls};
 
@@ -359,9 +361,12 @@ impl<H: DataHandler> Server<H> {
     async fn serve_local(self: Arc<Self>, socket: UnixStream) {
         // If the peer's user is unknown, use an ID that belongs to no user.
         let origin = Origin::Local { uid: socket.peer_cred().map_or(u32::MAX, |peer| peer.uid()) };
-        let preamble = async { local::accept(&socket).await.map_err(IoError::from) };
-        if let Some(memory) = self.handshake_step(origin, preamble).await {
-            self.serve_connection(socket, origin, memory).await;
+        let preamble = async {
+            let memory = local::accept(&socket).await?;
+            Ok((LocalStream::new(socket)?, memory))
+        };
+        if let Some((stream, memory)) = self.handshake_step(origin, preamble).await {
+            self.serve_connection(stream, origin, memory).await;
         }
     }
 
@@ -473,32 +478,11 @@ impl<H: DataHandler> Server<H> {
             if drain.is_none() && stopping.as_mut().poll(cx).is_ready() {
                 drain = Some(Box::pin(tokio::time::sleep(DRAIN_TIMEOUT)));
             }
-            let mut read_state = if drain.is_some() { ReadState::Stopped } else { ReadState::Active };
-            let mut frames_read = 0;
-            while read_state == ReadState::Active {
-                if frames_read == FRAMES_PER_POLL_MAX {
-                    cx.waker().wake_by_ref();
-                    break;
-                }
-                frames_read += 1;
-                if outbox.update(|state| state.handling_bytes) >= self.config.handling_bytes_max {
-                    // A response wakes this task, which then checks the limit again.
-                    read_state = ReadState::Paused;
-                    break;
-                }
-                if session.state.as_ref().is_some_and(|state| self.handler.poll_ready(state, cx).is_pending()) {
-                    was_used = true;
-                    break;
-                }
-                match io.poll_frame(cx) {
-                    Poll::Ready(Ok(frame)) => {
-                        was_used = true;
-                        self.dispatch(frame, outbox, session)?;
-                    }
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                    Poll::Pending => break,
-                }
-            }
+            let read_state = match drain {
+                Some(_) => ReadState::Stopped,
+                // The writer threads get the requests that arrived together as one batch.
+                None => defer_wakeups(|| self.read_requests(cx, io, outbox, session, &mut was_used))?,
+            };
             let flushed = match io.poll_flush(cx, outbox) {
                 Poll::Ready(Ok(())) => true,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
@@ -526,6 +510,37 @@ impl<H: DataHandler> Server<H> {
             Poll::Pending
         })
         .await
+    }
+
+    /// Passes the requests that have arrived to the handler, as far as the limits allow.
+    fn read_requests<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        cx: &mut Context<'_>,
+        io: &mut FramedSocket<S>,
+        outbox: &Arc<Outbox>,
+        session: &mut Session<H::Connection>,
+        was_used: &mut bool,
+    ) -> Result<ReadState, IoError> {
+        for _ in 0..FRAMES_PER_POLL_MAX {
+            if outbox.update(|state| state.handling_bytes) >= self.config.handling_bytes_max {
+                // A response wakes this task, which then checks the limit again.
+                return Ok(ReadState::Paused);
+            }
+            if session.state.as_ref().is_some_and(|state| self.handler.poll_ready(state, cx).is_pending()) {
+                *was_used = true;
+                return Ok(ReadState::Active);
+            }
+            let Poll::Ready(frame) = io.poll_frame(cx)? else { return Ok(ReadState::Active) };
+            *was_used = true;
+            let is_large = frame.payload.len() >= BATCH_BYTES;
+            self.dispatch(frame, outbox, session)?;
+            if is_large {
+                // The disk can write this payload while the next one is read.
+                deliver_wakeups();
+            }
+        }
+        cx.waker().wake_by_ref();
+        Ok(ReadState::Active)
     }
 
     fn dispatch(

@@ -12,7 +12,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +34,7 @@ use tonic::transport::Channel;
 use super::CALL_BYTES_MAX;
 use super::client_state::{PendingCall, State};
 use super::hello::{Identity, client_hello, verify_server_hello};
+use crate::batching::SendTurn;
 use crate::membership::MemberList;
 use crate::tls::ChannelBinding;
 use crate::{channel, status};
@@ -530,7 +531,7 @@ impl Shared {
         if let Identity::Credential(_, credential) = &self.identity {
             hello.proof = binding.map(|binding| credential.prove(&binding));
         }
-        let calls = CallStream { shared: self.clone(), number, hello: Some(hello.clone()) };
+        let calls = CallStream { shared: self.clone(), number, hello: Some(hello.clone()), turn: SendTurn::default() };
         let mut inbound = SessionsClient::new(channel)
             .max_decoding_message_size(RPC_MESSAGE_MAX)
             .max_encoding_message_size(RPC_MESSAGE_MAX)
@@ -706,6 +707,7 @@ struct CallStream {
     shared: Arc<Shared>,
     number: u64,
     hello: Option<Hello>,
+    turn: SendTurn,
 }
 
 impl Stream for CallStream {
@@ -720,10 +722,11 @@ impl Stream for CallStream {
         if state.stream != this.number {
             return Poll::Ready(None);
         }
-        if state.open
-            && let Some(batch) = state.next_batch(Instant::now())
-        {
-            return Poll::Ready(Some(batch));
+        if state.open && state.has_unsent() {
+            ready!(this.turn.poll(cx));
+            if let Some(batch) = state.next_batch(Instant::now()) {
+                return Poll::Ready(Some(batch));
+            }
         }
         state.stream_waker = Some(cx.waker().clone());
         Poll::Pending

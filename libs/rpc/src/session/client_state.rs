@@ -136,6 +136,10 @@ impl State {
         self.slots.iter().flatten().any(|pending| pending.send_count > 0)
     }
 
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
     /// Returns the next batch to send, if any call is unsent. The batch exceeds [`BATCH_BYTES`] by at most one call.
     pub(crate) fn next_batch(&mut self, now: Instant) -> Option<CallBatch> {
         let mut calls = Vec::with_capacity(self.unsent.len().min(256));

@@ -32,6 +32,7 @@ use super::user::{ReceivedProof, UserVerifier};
 use super::user_sessions::UserSessions;
 use super::{BATCH_BYTES, CALL_BYTES_MAX};
 use crate::Credentials;
+use crate::batching::{DeferringWaker, defer_wakeups};
 use crate::status::to_status;
 
 /// LIMIT: the maximum number of request bytes being handled per session. At this limit, the server stops reading the
@@ -260,8 +261,7 @@ pub struct SessionStream {
     running_bytes: usize,
     ready: VecDeque<Reply>,
     ready_bytes: usize,
-    /// Whether the stream has already yielded once for the current batch, so that more replies can join it.
-    has_yielded: bool,
+    waker: DeferringWaker,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
     drain: Option<Pin<Box<tokio::time::Sleep>>>,
 }
@@ -290,7 +290,7 @@ impl SessionStream {
             running_bytes: 0,
             ready: VecDeque::new(),
             ready_bytes: 0,
-            has_yielded: false,
+            waker: DeferringWaker::default(),
             stopping,
             drain: None,
         }
@@ -392,9 +392,10 @@ impl SessionStream {
         self.ready.push_back(Reply { sequence, outcome: Some(outcome) });
     }
 
-    fn poll_running(&mut self, cx: &mut Context<'_>) {
+    fn poll_running(&mut self, cx: &Context<'_>) {
         while self.ready_bytes < BATCH_BYTES {
-            match self.running.poll_next_unpin(cx) {
+            // A group commit completes many calls at once, and wakes this task only after the last one.
+            match self.running.poll_next_unpin(&mut Context::from_waker(self.waker.wrap(cx.waker()))) {
                 Poll::Ready(Some(finished)) => {
                     self.running_bytes -= finished.request_bytes;
                     if finished.timed_out {
@@ -421,7 +422,6 @@ impl SessionStream {
     }
 
     fn take_ready(&mut self) -> ReplyBatch {
-        self.has_yielded = false;
         self.ready_bytes = 0;
         ReplyBatch { hello: None, replies: std::mem::take(&mut self.ready).into(), members: None }
     }
@@ -453,7 +453,8 @@ impl Stream for SessionStream {
                 return Poll::Ready(None);
             }
             let bytes_before = this.running_bytes;
-            this.poll_running(cx);
+            // The Raft thread gets the commands that arrived together as one batch.
+            defer_wakeups(|| this.poll_running(cx));
             // If finished calls brought the session below its limit, poll the inbound stream again, because only
             // polling registers its waker.
             if bytes_before < SESSION_BYTES_MAX || this.running_bytes >= SESSION_BYTES_MAX {
@@ -461,12 +462,6 @@ impl Stream for SessionStream {
             }
         }
         if !this.ready.is_empty() {
-            // A group commit completes many calls in quick succession. Yielding once lets the rest join this batch.
-            if !this.has_yielded && !this.running.is_empty() && this.ready_bytes < BATCH_BYTES {
-                this.has_yielded = true;
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
             return Poll::Ready(Some(Ok(this.take_ready())));
         }
         if is_drained || (this.inbound_ended && this.running.is_empty()) {

@@ -26,6 +26,7 @@ use ozone_common::limits::RPC_MESSAGE_MAX;
 use ozone_common::reserve::Reserve;
 use ozone_common::{Error, ErrorCode};
 use ozone_kvstore::{Batch, Store, Table, TableOptions};
+use ozone_rpc::batching::defer_wakeups;
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
@@ -721,7 +722,7 @@ impl<E: Executor> Member<E> {
         }
         self.parts.metrics.apply_seconds.record(self.seconds_since(started));
         for pending in completed {
-            pending.waiters.into_iter().for_each(Waiter::complete);
+            defer_wakeups(|| pending.waiters.into_iter().for_each(Waiter::complete));
             pending.hints.into_iter().for_each(&self.parts.on_hint);
         }
         self.become_ready()?;
