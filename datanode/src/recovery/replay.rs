@@ -316,7 +316,7 @@ impl Recovery<'_> {
                     container = %expected.container,
                     segment = expected.segment,
                     bytes = scanned.length - end,
-                    "truncating the torn tail of a segment"
+                    "truncating the unused or torn tail of a segment"
                 );
                 file.set_len(end)?;
             }

@@ -14,3 +14,4 @@ mod seal;
 pub(crate) mod segment_writer;
 pub(crate) mod volumes;
 mod write_batch;
+mod zero_fill;

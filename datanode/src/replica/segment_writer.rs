@@ -19,16 +19,18 @@ use std::sync::Arc;
 use ozone_common::env::DiskFile;
 use ozone_common::id::ContainerId;
 use ozone_common::{Error, ErrorCode};
+use ozone_rpc::batching::defer_wakeups;
 
 use super::registry::Shared;
 use super::write_batch::{BatchEntry, JobCallback, SegmentBatch};
+use super::zero_fill::ZeroFill;
 use crate::disk_error::is_full;
 use crate::format::record::{Header, Kind, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentHeader, fill_length};
 use crate::index::edit::Edit;
 use crate::replica_state::{OpenBlock, Replica};
 use crate::segment::write_end;
 use crate::volume::DiskVolume;
-use crate::volume::pressure::small_segment_bytes;
+use crate::volume::pressure::{Pressure, small_segment_bytes};
 use crate::volume::write_queue::Job;
 
 /// Maximum number of payload bytes in one batch.
@@ -53,6 +55,7 @@ struct ActiveSegment {
     length: u64,
     /// Number of bytes that are durable.
     synced: u64,
+    zeros: ZeroFill,
     /// The value of [`SegmentWriter::tick`] at the last use, for closing the least recently used files.
     last_used: u64,
 }
@@ -126,9 +129,8 @@ impl SegmentWriter {
             }
         }
         drop(io_guard);
-        for entry in entries {
-            self.complete_job(entry);
-        }
+        // Each connection sends its responses in one write.
+        defer_wakeups(|| entries.into_iter().for_each(|entry| self.complete_job(entry)));
     }
 
     // ---- planning
@@ -233,7 +235,8 @@ impl SegmentWriter {
             }
             error
         })?;
-        Ok(ActiveSegment { number, file: Some(file), length: head.len() as u64, synced: 0, last_used: self.tick })
+        let (length, zeros) = (head.len() as u64, ZeroFill::default());
+        Ok(ActiveSegment { number, file: Some(file), length, synced: 0, zeros, last_used: self.tick })
     }
 
     /// Syncs and closes the least recently used files if more than [`FILES_MAX`] are open.
@@ -332,6 +335,16 @@ impl SegmentWriter {
     fn sync(&mut self, batch: &SegmentBatch) -> Result<(), Error> {
         let Some(segment) = self.active.get_mut(&batch.replica.id) else { return Ok(()) };
         if batch.needs_sync || batch.end - segment.synced >= UNSYNCED_MAX {
+            if !self.paged && self.volume.pressure() == Pressure::None {
+                let length_max = small_segment_bytes(self.volume.capacity());
+                match segment.zeros.extend(&*batch.file, batch.end - batch.start, batch.end, length_max) {
+                    Err(error) if !is_full(&error) => {
+                        return Err(self.volume.error(format_args!("failed to extend a segment: {error}")));
+                    }
+                    // The zeros only speed up later syncs, so a full disk does without them.
+                    _ => {}
+                }
+            }
             let started = self.shared.clock.boot();
             batch
                 .file
@@ -430,7 +443,8 @@ impl SegmentWriter {
             // An `End` record is not a whole page, so it cannot be written with direct I/O.
             _ => volume.disk.open(&replica.segment_path(active.number, self.paged), false).map_err(write_error)?,
         };
-        if active.synced < active.length {
+        // ORDER: remove the zeros durably first, because an `End` record must be the end of its file.
+        if active.zeros.trim(&*file, active.length).map_err(write_error)? || active.synced < active.length {
             file.sync_data().map_err(|error| volume.error(format_args!("failed to sync a segment: {error}")))?;
             active.synced = active.length;
         }

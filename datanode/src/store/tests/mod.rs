@@ -9,3 +9,4 @@ mod operations;
 mod ordering;
 mod relocation;
 mod replicas;
+mod zero_fill;
