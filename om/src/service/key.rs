@@ -1,5 +1,7 @@
 //! Handlers for key requests.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use ozone_common::id::{BlockId, BucketId, ContainerId};
 use ozone_common::name::KeyName;
@@ -183,20 +185,25 @@ impl<L: Log> Om<L> {
             version: convert::version(&request.version)?,
             include_markers: request.markers,
         };
-        let (details, has_many_parts) = self.read_checked(context, |view, permissions| {
-            let found = read::find_key(view, &address, &key, selector)?;
+        let (target, is_admin) = (Arc::new((address, key)), context.identity.admin);
+        let first_target = target.clone();
+        let first_read = self.read_checked(context, move |view, permissions| {
+            let (address, key) = &*first_target;
+            let found = read::find_key(view, address, key, selector)?;
             let has_many_parts = found.row.etag_parts > NONBLOCKING_PARTS_MAX;
             // Only an admin's view is not a snapshot.
-            let is_complete = !found.spans_rows(want_data) || !has_many_parts && !context.identity.admin;
-            let details = is_complete.then(|| describe_for(view, permissions, &key, &found, want_data));
+            let is_complete = !found.spans_rows(want_data) || !has_many_parts && !is_admin;
+            let details = is_complete.then(|| describe_for(view, permissions, key, &found, want_data));
             Ok((details.transpose()?, has_many_parts))
-        })?;
+        });
+        let (details, has_many_parts) = first_read.await?;
         if let Some(details) = details {
             return Ok(details);
         }
         let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
-            let found = read::find_key(view, &address, &key, selector)?;
-            describe_for(view, permissions, &key, &found, want_data)
+            let (address, key) = &*target;
+            let found = read::find_key(view, address, key, selector)?;
+            describe_for(view, permissions, key, &found, want_data)
         };
         if has_many_parts {
             self.read_blocking_checked(context, read).await

@@ -36,6 +36,7 @@ mod policy_test;
 mod rate_limit;
 mod read_check;
 mod read_lease;
+mod read_placement;
 #[cfg(test)]
 mod revocation_test;
 #[cfg(test)]
@@ -119,6 +120,7 @@ pub(crate) struct Om<L> {
     /// The request limits of native clients.
     pub limiter: Limiter,
     directories: Arc<DirectoryCache>,
+    short_reads: read_placement::ShortReads,
     pub metrics: Metrics,
     pub tasks: TaskTracker,
     write_status: status::WriteStatusCache,
@@ -226,6 +228,7 @@ impl<L: Log> Om<L> {
             kms: None,
             read_leases,
             directories: Arc::default(),
+            short_reads: read_placement::ShortReads::default(),
             metrics,
             tasks: TaskTracker::new(),
             write_status: status::WriteStatusCache::default(),

@@ -43,25 +43,29 @@ impl<L: Log> Om<L> {
             return Ok(());
         }
         self.log.read_barrier().await?;
-        self.read_checked(context, |_, _| Ok(()))
+        self.read_checked(context, |_, _| Ok(())).await
     }
 
     /// Checks a call and runs a short `read` on the same rows, so that no change comes between the two. The caller must
     /// have passed a read barrier. An admin's view is not a snapshot, because her permissions depend on no entry.
-    pub(super) fn read_checked<T>(
+    pub(super) async fn read_checked<T: Send + 'static>(
         &self,
         context: &Context<'_>,
-        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError>,
+        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
-        let store = self.log.store();
-        let snapshot = (!context.identity.admin).then(|| store.snapshot());
-        let rows: &dyn Read = match &snapshot {
-            Some(snapshot) => &**snapshot,
-            None => &*store,
+        let (store, directories, is_admin) = (self.log.store(), self.directories.clone(), context.identity.admin);
+        let mut check = self.read_check(context);
+        let checked_read = move || {
+            let snapshot = (!is_admin).then(|| store.snapshot());
+            let rows: &dyn Read = match &snapshot {
+                Some(snapshot) => &**snapshot,
+                None => &*store,
+            };
+            let view = NamespaceView::cached(rows, &directories);
+            let permissions = check.run(&view)?;
+            read(&view, permissions.as_ref())
         };
-        let (view, mut check) = (NamespaceView::cached(rows, &self.directories), self.read_check(context));
-        let permissions = check.run(&view)?;
-        Ok(read(&view, permissions.as_ref())?)
+        Ok(self.short_reads.run(&*self.env.clock, checked_read).await??)
     }
 
     /// Like [`Om::read_blocking`], but first checks the call against the same snapshot.

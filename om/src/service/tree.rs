@@ -1,5 +1,7 @@
 //! Handlers for renames, and for the directories of `FILE_SYSTEM_OPTIMIZED` buckets.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use ozone_common::name::split_snapshot;
 use ozone_common::{Error, ErrorCode};
@@ -77,19 +79,22 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_status(&self, context: &Context<'_>, request: om::GetStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.log.read_barrier().await?;
-        let mut info = self.read_checked(context, |view, permissions| {
-            let mut info = stat::status(view, &address, path.as_ref())?;
+        let target = Arc::new((address, path));
+        let first_target = target.clone();
+        let first_read = self.read_checked(context, move |view, permissions| {
+            let (address, path) = &*first_target;
+            let mut info = stat::status(view, address, path.as_ref())?;
             if let Some(permissions) = permissions {
                 permissions.redact(view, path.as_ref().map_or(&[], |path| path.as_bytes()), &mut info)?;
             }
             Ok(info)
-        })?;
+        });
+        let (mut info, (address, path)) = (first_read.await?, &*target);
         // The status of a directory, or of an entry in a snapshot, comes from several rows that must be consistent.
         let in_snapshot = path.as_ref().is_some_and(|path| split_snapshot(path.as_bytes()).is_some());
         if context.identity.admin && (info.is_directory || in_snapshot) {
             let store = self.log.store();
-            info =
-                stat::status(&NamespaceView::cached(&*store.snapshot(), &self.directories), &address, path.as_ref())?;
+            info = stat::status(&NamespaceView::cached(&*store.snapshot(), &self.directories), address, path.as_ref())?;
         }
         Ok(reply(Op::KeyFound(om::KeyFound { info: Some(info), ..om::KeyFound::default() })))
     }
