@@ -12,8 +12,8 @@ const BLOCKING_THREADS_MAX: usize = 256;
 /// Additional blocking threads for each disk volume of a datanode: one for each read that may wait for that disk.
 const THREADS_PER_VOLUME: usize = 32;
 
-/// Builds a runtime with one worker thread per core. Also raises the open file limit to the hard limit, because the
-/// usual soft limit of 1,024 exists only for programs that use `select`.
+/// Builds a runtime with one worker thread per core, or with `TOKIO_WORKER_THREADS` of them. Also raises the open file
+/// limit to the hard limit, because the usual soft limit of 1,024 exists only for programs that use `select`.
 pub fn build() -> anyhow::Result<Runtime> {
     build_for_volumes(0)
 }

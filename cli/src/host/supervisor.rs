@@ -57,6 +57,11 @@ fn file_of(role: Role, path: &Path) -> PathBuf {
     path.with_file_name(name).with_added_extension(path.extension().unwrap_or_default())
 }
 
+/// Returns whether more than one of `roles` works for each request. The SCM and the console are mostly idle.
+fn has_several_busy_roles(roles: &[Role]) -> bool {
+    roles.iter().filter(|role| !matches!(role, Role::Scm(_) | Role::Console)).count() > 1
+}
+
 fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "failed to notify the service manager");
@@ -170,6 +175,9 @@ impl<'a> Supervisor<'a> {
         if matches!(role, Role::Om(_) | Role::Scm(_)) {
             command.arg("--bootstrap");
         }
+        if has_several_busy_roles(&self.settings.roles()) {
+            ozone_server::share_cores(command.as_std_mut());
+        }
         let telemetry = &self.settings.telemetry;
         for (name, path) in [("log_file", &telemetry.log_file), ("audit_file", &telemetry.audit_file)] {
             if let Some(path) = path {
@@ -208,6 +216,12 @@ impl<'a> Supervisor<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_role_keeps_all_cores_beside_idle_roles() {
+        assert!(!has_several_busy_roles(&[Role::Scm(1), Role::Om(1), Role::Console]));
+        assert!(has_several_busy_roles(&[Role::Datanode(1), Role::S3g]));
+    }
 
     #[test]
     fn pause_doubles_up_to_its_limit_until_the_role_is_stable() {

@@ -29,6 +29,7 @@ mod settings;
 mod start;
 mod traces;
 mod values;
+mod workers;
 
 pub use backup::{Restore, RestoredRole};
 pub use certificates::{ADMIN_DIRECTORY, Holder, HostCertificates, Issuer, TokenSource, find_managers};
@@ -53,3 +54,4 @@ pub use security::DEFAULT_CERTIFICATES;
 pub use settings::{ClientConfig, ClusterConfig, DATANODES_MAX, DevConfig, MANAGERS_MAX, Settings};
 pub use start::{load_credentials, start_role};
 pub use traces::{TracingConfig, export_traces, flush_traces};
+pub use workers::share_cores;

@@ -24,6 +24,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 pub fn role_command(program: &Path, home: &Home, settings: &Settings, role: Role) -> std::process::Command {
     let mut command = std::process::Command::new(program);
     command.arg(role.command()).arg("--config").arg(home.settings_file());
+    ozone_server::share_cores(&mut command);
     // A role with a join token would switch to certificates.
     command.env_remove("OZONE_JOIN_TOKEN");
     // `ozone dev` itself applies the declarations, for the invoking user.

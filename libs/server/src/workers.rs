@@ -1,0 +1,17 @@
+//! The number of runtime threads of roles that share a host.
+
+use std::num::NonZeroUsize;
+use std::process::Command;
+
+/// The variable from which tokio takes its number of worker threads. Its default is the number of cores.
+const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
+
+/// Prepares the `command` of a role that runs beside other busy roles, so that it gets a worker thread for every second
+/// core. With a worker per core in every process, idle workers would keep waking to look for tasks, and take the cores
+/// from workers that have some. A number that the operator has set is kept.
+pub fn share_cores(command: &mut Command) {
+    if std::env::var_os(WORKERS_VARIABLE).is_none() {
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        command.env(WORKERS_VARIABLE, cores.div_ceil(2).to_string());
+    }
+}
