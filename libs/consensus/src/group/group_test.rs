@@ -87,6 +87,24 @@ fn finalize_raises_layout_and_locks_out_older_builds() {
 }
 
 #[test]
+fn transfer_to_the_current_leader_succeeds_and_to_a_non_member_fails() {
+    let fixture = Fixture::new(Limits::default());
+    let mut member = fixture.open().unwrap();
+    let before = member.describe();
+    let mut transfer = |to: MemberId| {
+        let (reply_tx, mut reply_rx) = oneshot::channel();
+        member.inbox().push_control(ControlRequest::TransferLeadership(to, reply_tx)).unwrap();
+        let inputs = member.inbox().take(false, None);
+        member.run_iteration(inputs).unwrap();
+        reply_rx.try_recv().expect("the reply is sent in the same iteration").map_err(|error| error.code)
+    };
+    let leader = before.members[0].id;
+    assert_eq!(transfer(leader), Ok(()));
+    assert_eq!(transfer(MemberId(leader.0 ^ 1)), Err(ErrorCode::InvalidArgument));
+    assert_eq!((member.describe().is_leader, member.describe().term), (true, before.term));
+}
+
+#[test]
 fn retry_gets_original_reply_even_after_crash() {
     let fixture = Fixture::new(Limits::default());
     let mut member = fixture.open().unwrap();

@@ -439,10 +439,10 @@ impl<E: Executor> Group<E> {
         self.send_request(ControlRequest::Finalize).await?
     }
 
-    /// Starts transferring leadership to another voter.
+    /// Starts transferring leadership to a voter. Succeeds without effect if that voter is already the leader.
     ///
     /// # Errors
-    /// `NotLeader`, or `InvalidArgument` if `to` is not another voter.
+    /// `NotLeader`, or `InvalidArgument` if `to` is not a voter.
     pub async fn transfer_leadership(&self, to: MemberId) -> Result<(), Error> {
         self.send_request(|reply_tx| ControlRequest::TransferLeadership(to, reply_tx)).await?
     }

@@ -22,8 +22,12 @@ impl<E: Executor> Member<E> {
                 }
             },
             ControlRequest::TransferLeadership(to, reply_tx) => {
-                let result = self.parts.raft.transfer_leadership(to);
-                let _ignored = reply_tx.send(result.map_err(|rejection| self.rejection(&rejection)));
+                let result = match self.parts.raft.transfer_leadership(to) {
+                    // A client that missed the response retries at the new leader.
+                    Err(RequestError::NotAnotherVoter(_)) if to == self.parts.raft.id() => Ok(()),
+                    result => result.map_err(|rejection| self.rejection(&rejection)),
+                };
+                let _ignored = reply_tx.send(result);
             }
             ControlRequest::Finalize(reply_tx) => {
                 let (current, latest) = (self.parts.position.layout, self.parts.layout);
