@@ -16,6 +16,9 @@ const POOLED_BYTES: usize = (1 << 20) + 2 * DIRECT_ALIGN;
 const POOLED_LENGTH_MIN: usize = POOLED_BYTES / 8;
 /// LIMIT: maximum number of idle buffers in a pool.
 const IDLE_MAX: usize = 32;
+/// Size of a transparent huge page on x86-64, and on arm64 with pages of 4 KiB.
+#[cfg(target_os = "linux")]
+const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// The buffer pool of this process.
 pub static PAYLOADS: Buffers = Buffers { idle: Mutex::new(Vec::new()) };
@@ -36,6 +39,30 @@ impl AlignedMemory {
         let bytes = vec![0; length + DIRECT_ALIGN];
         Self { start: bytes.as_ptr().align_offset(DIRECT_ALIGN), bytes }
     }
+
+    /// Allocates a buffer for the pool. Direct I/O and socket copies cost less CPU on huge pages.
+    fn pooled() -> Self {
+        let mut bytes = Vec::with_capacity(POOLED_BYTES + DIRECT_ALIGN);
+        // The kernel chooses the page size when the memory is first written.
+        #[cfg(target_os = "linux")]
+        request_huge_pages(&mut bytes);
+        bytes.resize(POOLED_BYTES + DIRECT_ALIGN, 0);
+        Self { start: bytes.as_ptr().align_offset(DIRECT_ALIGN), bytes }
+    }
+}
+
+/// Asks the kernel to use huge pages for the aligned range that encloses the capacity of `bytes`.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "calls madvise")]
+fn request_huge_pages(bytes: &mut Vec<u8>) {
+    let offset = bytes.as_ptr().addr() % HUGE_PAGE_BYTES;
+    let length = (offset + bytes.capacity()).next_multiple_of(HUGE_PAGE_BYTES);
+    let start = bytes.as_mut_ptr().wrapping_sub(offset).cast();
+    // SAFETY: This advice changes neither the contents nor the protection of any memory. The kernel validates the range.
+    let result = unsafe { rustix::mm::madvise(start, length, rustix::mm::Advice::LinuxHugepage) };
+    if let Err(error) = result {
+        tracing::trace!(%error, "failed to request huge pages for a buffer; using small pages");
+    }
 }
 
 /// A page-aligned buffer to read into. Its initial contents are unspecified: zeros, or data from an earlier use.
@@ -52,7 +79,7 @@ impl Buffers {
         if !(POOLED_LENGTH_MIN..=POOLED_BYTES).contains(&length) {
             return Buffer { memory: AlignedMemory::new(length), length, pool: None };
         }
-        let memory = self.idle.lock().pop().unwrap_or_else(|| AlignedMemory::new(POOLED_BYTES));
+        let memory = self.idle.lock().pop().unwrap_or_else(AlignedMemory::pooled);
         Buffer { memory, length, pool: Some(self) }
     }
 }
