@@ -462,12 +462,12 @@ impl<L: Log> Om<L> {
     ) -> Result<T, Error> {
         self.log.read_barrier().await?;
         let (store, directories) = (self.log.store(), self.directories.clone());
-        let page = tokio::task::spawn_blocking(move || {
+        let page = read_placement::run_blocking(move || {
             // Read from a snapshot, so that the page is consistent.
             let snapshot = store.snapshot();
             read(&NamespaceView::cached(&*snapshot, &directories))
         });
-        page.await.map_err(|error| Error::internal(format!("a read was interrupted: {error}")))?.map_err(Error::from)
+        Ok(page.await??)
     }
 }
 

@@ -53,10 +53,28 @@ impl<L: Log> Om<L> {
         context: &Context<'_>,
         read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
     ) -> Result<T, Error> {
-        let (store, directories, is_admin) = (self.log.store(), self.directories.clone(), context.identity.admin);
+        self.read_short(context, !context.identity.admin, read).await
+    }
+
+    /// Like [`Om::read_checked`], but an admin's view is a snapshot too.
+    pub(super) async fn read_snapshot_checked<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.read_short(context, true, read).await
+    }
+
+    async fn read_short<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        needs_snapshot: bool,
+        read: impl FnOnce(&NamespaceView<'_>, Option<&Permissions<'_>>) -> Result<T, CoreError> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (store, directories) = (self.log.store(), self.directories.clone());
         let mut check = self.read_check(context);
         let checked_read = move || {
-            let snapshot = (!is_admin).then(|| store.snapshot());
+            let snapshot = needs_snapshot.then(|| store.snapshot());
             let rows: &dyn Read = match &snapshot {
                 Some(snapshot) => &**snapshot,
                 None => &*store,

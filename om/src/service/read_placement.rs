@@ -26,6 +26,15 @@ const PROBE_INTERVAL: u32 = 64;
 /// LIMIT: maximum number of short reads on blocking threads. Further reads wait.
 const BLOCKING_READS_MAX: usize = 64;
 
+/// Runs `read` on a blocking thread. cancel-safe.
+///
+/// # Errors
+/// `Internal` if the runtime shuts down first.
+pub(super) async fn run_blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    let task = tokio::task::spawn_blocking(read);
+    task.await.map_err(|error| Error::internal(format!("a read was interrupted: {error}")))
+}
+
 /// Runs short reads of the store.
 pub(super) struct ShortReads {
     slow_share: AtomicU32,
@@ -52,11 +61,11 @@ impl ShortReads {
     ) -> Result<T, Error> {
         if self.should_move() {
             let permit = self.permits.clone().acquire_owned().await.expect("the semaphore is never closed");
-            let task = tokio::task::spawn_blocking(move || {
+            let permitted_read = move || {
                 let _permit = permit;
                 read()
-            });
-            return task.await.map_err(|error| Error::internal(format!("a read was interrupted: {error}")));
+            };
+            return run_blocking(permitted_read).await;
         }
         let started = clock.boot();
         let result = read();

@@ -11,6 +11,7 @@ use super::{Context, Om, reply};
 use crate::core::NamespaceView;
 use crate::core::command::{Command, Rename, UpdateDirectory};
 use crate::core::directories::{inodes, stat};
+use crate::core::permissions::Permissions;
 use crate::log::Log;
 use crate::prepare::action::Action;
 use crate::prepare::convert;
@@ -79,22 +80,20 @@ impl<L: Log> Om<L> {
     pub(super) async fn get_status(&self, context: &Context<'_>, request: om::GetStatus) -> Result<Bytes, Error> {
         let (address, path) = (convert::address(request.bucket)?, convert::path(request.path)?);
         self.log.read_barrier().await?;
+        let in_snapshot = path.as_ref().is_some_and(|path| split_snapshot(path.as_bytes()).is_some());
         let target = Arc::new((address, path));
-        let first_target = target.clone();
-        let first_read = self.read_checked(context, move |view, permissions| {
-            let (address, path) = &*first_target;
+        let read = move |view: &NamespaceView<'_>, permissions: Option<&Permissions<'_>>| {
+            let (address, path) = &*target;
             let mut info = stat::status(view, address, path.as_ref())?;
             if let Some(permissions) = permissions {
                 permissions.redact(view, path.as_ref().map_or(&[], |path| path.as_bytes()), &mut info)?;
             }
             Ok(info)
-        });
-        let (mut info, (address, path)) = (first_read.await?, &*target);
+        };
+        let mut info = self.read_checked(context, read.clone()).await?;
         // The status of a directory, or of an entry in a snapshot, comes from several rows that must be consistent.
-        let in_snapshot = path.as_ref().is_some_and(|path| split_snapshot(path.as_bytes()).is_some());
         if context.identity.admin && (info.is_directory || in_snapshot) {
-            let store = self.log.store();
-            info = stat::status(&NamespaceView::cached(&*store.snapshot(), &self.directories), address, path.as_ref())?;
+            info = self.read_snapshot_checked(context, read).await?;
         }
         Ok(reply(Op::KeyFound(om::KeyFound { info: Some(info), ..om::KeyFound::default() })))
     }
