@@ -27,7 +27,7 @@ const COPY_MAX: usize = 512;
 /// The maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 64;
 /// The number of bytes from which a write gains nothing by waiting for more frames.
-pub(super) const BATCH_BYTES: usize = 128 << 10;
+pub(super) const FULL_WRITE_BYTES: usize = 128 << 10;
 
 /// The write queue and flow-control counters of one connection, shared by the connection's task and all senders.
 pub(crate) struct Outbox {
@@ -87,7 +87,7 @@ impl Outbox {
     /// Returns whether frames are queued, but so few bytes that further frames should join their write.
     pub(crate) fn has_partial_batch(&self) -> bool {
         let state = self.state.lock();
-        !state.segments.is_empty() && state.queued < BATCH_BYTES
+        !state.segments.is_empty() && state.queued < FULL_WRITE_BYTES
     }
 
     /// Runs `update` on the flow-control counters without queuing a frame.

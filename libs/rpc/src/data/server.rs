@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::io::{BATCH_BYTES, FramedSocket, IoError, Outbox, decode_hello};
+use super::io::{FULL_WRITE_BYTES, FramedSocket, IoError, Outbox, decode_hello};
 use super::local;
 use super::local_stream::LocalStream;
 use super::memory::{SharedMemory, Slot, encode_slot_ref};
@@ -532,7 +532,7 @@ impl<H: DataHandler> Server<H> {
             }
             let Poll::Ready(frame) = io.poll_frame(cx)? else { return Ok(ReadState::Active) };
             *was_used = true;
-            let is_large = frame.payload.len() >= BATCH_BYTES;
+            let is_large = frame.payload.len() >= FULL_WRITE_BYTES;
             self.dispatch(frame, outbox, session)?;
             if is_large {
                 // The disk can write this payload while the next one is read.
