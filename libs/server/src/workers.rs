@@ -15,3 +15,17 @@ pub fn share_cores(command: &mut Command) {
         command.env(WORKERS_VARIABLE, cores.div_ceil(2).to_string());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_child_gets_half_the_cores_unless_the_operator_chose_a_number() {
+        let mut command = Command::new("printenv");
+        share_cores(command.arg(WORKERS_VARIABLE));
+        let half = std::thread::available_parallelism().unwrap().get().div_ceil(2);
+        let expected = std::env::var(WORKERS_VARIABLE).unwrap_or_else(|_| half.to_string());
+        assert_eq!(String::from_utf8(command.output().unwrap().stdout).unwrap().trim_end(), expected);
+    }
+}
