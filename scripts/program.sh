@@ -3,6 +3,7 @@
 # Usage: scripts/program.sh NAME
 # Names: registry restic nginx krb5kdc prometheus mc grpcurl tofu helm kube-apiserver docker-compose
 # Names for the benchmark: minio garage weed
+# Names for release builds: llvm-profdata
 #
 # Debian packages are unpacked rather than installed, because installing a server's package would start its service.
 # Programs that Debian lacks come from conda-forge, and need micromamba.
@@ -64,6 +65,8 @@ case $name in
     minio) path=bin/minio install=(install_conda minio-server) ;;
     garage) path=bin/garage install=(install_conda garage) ;;
     weed) path=bin/weed install=(install_conda seaweedfs) ;;
+    # The major version must be that of rustc's LLVM (`rustc -vV`).
+    llvm-profdata) path=bin/llvm-profdata install=(install_conda llvm-tools=22) ;;
     *)
         sed -n 's/^# Usage/usage/p; s/^# Names/names/p' "$0" >&2
         exit 2

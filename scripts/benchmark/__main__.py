@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from . import counts, machine, network, programs, valgrind
+from . import counts, machine, network, programs, training, valgrind
 from .catalog import GIB, product
 from .errors import BenchmarkError
 from .options import is_full, parse, plan
@@ -116,6 +116,14 @@ def _counts(options: Namespace) -> int:
     return 1 if any(comparison.is_regression for comparison in comparisons) else 0
 
 
+def _train(options: Namespace) -> int:
+    machine.check_space(options.data, DATA_BYTES * training.SCALE + RESERVE_BYTES)
+    classpath = programs.hadoop_classpath()
+    with machine.scratch(options.data, "ozone-training") as directory:
+        training.train(options.program.resolve(), classpath, directory)
+    return 0
+
+
 def _render(options: Namespace) -> int:
     results, prices = load(options.results), load_prices(options.prices)
     if options.print:
@@ -134,7 +142,8 @@ def main() -> int:
         if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # `nohup` ignores SIGHUP.
             signal.signal(number, signal.default_int_handler)
     try:
-        return {"run": _run, "render": _render, "counts": _counts, "tpcds": _tpcds}[options.command](options)
+        commands = {"run": _run, "render": _render, "counts": _counts, "tpcds": _tpcds, "train": _train}
+        return commands[options.command](options)
     except (BenchmarkError, OSError) as error:
         print(f"benchmark: {error}", file=sys.stderr)
         return 2

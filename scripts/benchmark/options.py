@@ -48,11 +48,15 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     render = commands.add_parser("render", help="Write saved results into the docs, without measuring")
     counts = commands.add_parser("counts", help="Compare instructions and system calls per request with the baseline")
     tpcds = commands.add_parser("tpcds", help="Run TPC-DS with Spark on O3 and on HDFS; a full run updates the docs")
+    train = commands.add_parser("train", help="Load an instrumented program, for scripts/record-profile.sh")
 
+    train.add_argument("--program", type=Path, required=True, metavar="FILE", help="Run this instrumented program")
     for command in (run, counts, tpcds):
         add = command.add_argument
         add("--program", type=Path, metavar="FILE", help="Use this build of the working tree instead of building it")
         add("--program-commit", metavar="COMMIT", help="Name the source of --program, if it is not the working tree")
+    for command in (run, counts, tpcds, train):
+        add = command.add_argument
         add("--data", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR", help="Keep the stores' data here")
     for command in (run, counts):
         add = command.add_argument

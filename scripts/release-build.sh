@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Builds the program with profile-guided optimization; see docs/development/building.md.
+# Usage: scripts/release-build.sh OUTPUT_FILE
+set -euo pipefail
+[ $# = 1 ] || { sed -n 's/^# Usage/usage/p' "$0" >&2; exit 2; }
+output=$(realpath "$1")
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+scripts/record-profile.sh "$work/ozone.profdata"
+
+# A new profile changes the code of every crate, so no earlier build could be reused.
+export CARGO_TARGET_DIR=$work/target
+unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+# shellcheck source=/dev/null
+. scripts/env.sh
+# The linker keeps the code that ran apart from the rest, so that fewer pages of the program become resident.
+flags="'-Cprofile-use=$work/ozone.profdata', '-Clink-arg=-Wl,-z,keep-text-section-prefix'"
+cargo build --release --locked -p ozone-cli --config "build.rustflags=[$flags]"
+cp "$CARGO_TARGET_DIR/release/ozone" "$output"
