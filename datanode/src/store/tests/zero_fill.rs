@@ -1,5 +1,7 @@
 //! Tests of the zeros that are written ahead of small synced batches.
 
+use ozone_common::ErrorCode;
+
 use super::fixture::{Fixture, block, content};
 use crate::store::ReplicaState;
 
@@ -81,4 +83,28 @@ fn a_stop_at_any_step_of_a_fill_or_its_removal_keeps_the_acknowledged_blocks() {
             break;
         }
     }
+}
+
+#[test]
+fn a_disk_that_fills_during_a_fill_keeps_the_acknowledged_blocks() {
+    let mut skipped_fills = 0;
+    for writes in 0..4 {
+        let mut fixture = Fixture::new(writes);
+        put(&mut fixture, 0..7);
+        fixture.disk.faults.fill_after(writes);
+        let count = match fixture.put(block(1, 7), &content(block(1, 7), LENGTH)) {
+            Ok(_) => 8,
+            Err(error) => {
+                assert_eq!(error.code, ErrorCode::DiskFull, "after {writes} writes");
+                7
+            }
+        };
+        skipped_fills += u32::from(count == 8 && zeros(&fixture) < 64);
+        fixture.disk.faults.clear();
+        fixture.run_background();
+        put(&mut fixture, count..20);
+        fixture.crash();
+        check_blocks(&fixture, 20);
+    }
+    assert!(skipped_fills > 0, "a write should succeed although its zeros did not fit");
 }
