@@ -15,7 +15,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, bail, ensure};
 
 /// The arguments of `cargo xtask dist`.
-pub const USAGE: &str = "[--out DIR] [--only deb|tarball] [--programs DIR] [--package-version VERSION]";
+pub const USAGE: &str =
+    "[--out DIR] [--only deb|tarball] [--pgo-profile FILE | --programs DIR] [--package-version VERSION]";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +33,8 @@ pub struct Options {
     only: Option<Artifact>,
     /// A directory with an already built `ozone`, which is packaged as it is, for tests.
     programs: Option<PathBuf>,
+    /// The output of scripts/record-profile.sh.
+    pgo_profile: Option<PathBuf>,
     package_version: Option<String>,
 }
 
@@ -56,6 +59,7 @@ impl Options {
             match flag.as_str() {
                 "--out" => options.out = Some(value()?.into()),
                 "--programs" => options.programs = Some(value()?.into()),
+                "--pgo-profile" => options.pgo_profile = Some(value()?.into()),
                 "--package-version" => options.package_version = Some(value()?),
                 "--only" => match value()?.as_str() {
                     "deb" => options.only = Some(Artifact::Package),
@@ -65,6 +69,8 @@ impl Options {
                 _ => bail!("unknown option `{flag}`"),
             }
         }
+        let has_conflict = options.pgo_profile.is_some() && options.programs.is_some();
+        ensure!(!has_conflict, "`--pgo-profile` cannot be used with `--programs`, which builds nothing");
         Ok(options)
     }
 
@@ -98,7 +104,7 @@ pub fn run(options: &Options) -> Result<()> {
     };
     let program = match &options.programs {
         Some(directory) => program::find(directory)?,
-        None => program::build(&root)?,
+        None => program::build(&root, options.pgo_profile.as_deref())?,
     };
     let out = std::path::absolute(options.out.clone().unwrap_or_else(|| root.join("dist")))?;
     let release = Release { root, program, timestamp, distributable: options.programs.is_none() };
@@ -197,6 +203,7 @@ mod tests {
             ("--out", "`--out` needs a value"),
             ("--only rpm", "unknown artifact `rpm`"),
             ("--out x y", "unknown option `y`"),
+            ("--pgo-profile x --programs y", "`--pgo-profile` cannot be used with `--programs`, which builds nothing"),
         ] {
             assert_eq!(parse(line).unwrap_err().to_string(), expected);
         }

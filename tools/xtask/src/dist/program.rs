@@ -19,7 +19,8 @@ pub(super) struct Program {
 }
 
 /// Builds the release, with RocksDB linked statically.
-pub(super) fn build(root: &Path) -> Result<Program> {
+pub(super) fn build(root: &Path, pgo_profile: Option<&Path>) -> Result<Program> {
+    let flags = encoded_rustflags(pgo_profile)?;
     output(Command::new("clang++").arg("--version")).context("install clang, which compiles RocksDB")?;
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let cache = variable("OZONE_CACHE")
@@ -36,8 +37,9 @@ pub(super) fn build(root: &Path) -> Result<Program> {
             command.env_remove(name);
         }
     }
-    // An empty RUSTFLAGS drops the library search path of .cargo/config.toml.
-    command.env("RUSTFLAGS", "").env("CC", "clang").env("CXX", "clang++").env("CARGO_TARGET_DIR", &target);
+    // The variable replaces the library search path of .cargo/config.toml, even if it is empty.
+    command.env("CARGO_ENCODED_RUSTFLAGS", flags);
+    command.env("CC", "clang").env("CXX", "clang++").env("CARGO_TARGET_DIR", &target);
     claim(&target, root)?;
     output(command.args(["build", "--release", "--locked", "-p", "ozone-cli"]).current_dir(root))?;
 
@@ -45,6 +47,14 @@ pub(super) fn build(root: &Path) -> Result<Program> {
     let extra = extra_libraries(&path)?;
     ensure!(extra.is_empty(), "{} is not self-contained: it needs {}", path.display(), extra.join(", "));
     Ok(Program { path, rocksdb: None })
+}
+
+/// Returns the compiler's flags, which are those of scripts/release-build.sh if there is a profile.
+fn encoded_rustflags(pgo_profile: Option<&Path>) -> Result<String> {
+    let Some(profile) = pgo_profile else { return Ok(String::new()) };
+    ensure!(profile.is_file(), "{} does not exist; create it with scripts/record-profile.sh", profile.display());
+    let profile = std::path::absolute(profile)?;
+    Ok(format!("-Cprofile-use={}\x1f-Clink-arg=-Wl,-z,keep-text-section-prefix", profile.display()))
 }
 
 /// Makes Cargo rebuild the workspace's crates if another clone used `target` last, as scripts/env.sh does. Cargo
@@ -82,6 +92,17 @@ fn parse_extra_libraries(headers: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_profile_must_exist_and_its_path_stays_one_argument() {
+        assert_eq!(encoded_rustflags(None).unwrap(), "");
+        let directory = tempfile::tempdir().unwrap();
+        let profile = directory.path().join("my profile");
+        assert!(encoded_rustflags(Some(&profile)).unwrap_err().to_string().contains("my profile does not exist"));
+        std::fs::write(&profile, "").unwrap();
+        let flags = encoded_rustflags(Some(&profile)).unwrap();
+        assert_eq!(flags.split('\x1f').next().unwrap(), format!("-Cprofile-use={}", profile.display()));
+    }
 
     #[test]
     fn only_system_libraries_count_as_self_contained() {
