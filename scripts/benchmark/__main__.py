@@ -14,13 +14,14 @@ from pathlib import Path
 from . import counts, machine, network, programs, training, valgrind
 from .catalog import GIB, product
 from .errors import BenchmarkError
-from .options import is_full, parse, plan
+from .loads import keys
+from .options import FULL_ROUNDS_MIN, is_full, parse, plan
 from .processes import STOP_SIGNALS
 from .recorder import Recorder
 from .report import pages
 from .report.cost import load_prices
 from .results import Results, load
-from .rounds import run_rounds
+from .rounds import run_rounds, turn_order
 from .testbed import Installation, Testbed
 
 # TestDFSIO and TeraSort store 4.2 GiB, and the stores refuse writes to a disk that is almost full.
@@ -102,6 +103,26 @@ def _tpcds(options: Namespace) -> int:
     return _measure(options, installation, work)
 
 
+def _keys(options: Namespace) -> int:
+    limit = keys.memory_limit(options.cgroup)
+    machine.check_space(options.data, keys.KEYS * keys.BYTES_PER_KEY * options.scale + RESERVE_BYTES)
+    installation = _install(options, {"o3", "baseline"}, needs_hadoop=False)
+
+    def work(testbed: Testbed, results: Results, _: Path) -> None:
+        start, namespace = time.monotonic(), keys.Namespace(testbed.directory, options.cgroup.resolve(), options.scale)
+        results.notes.append(f"The cluster had {namespace.keys:,} keys and {limit / GIB:g} GiB of memory.")
+        namespace.fill(installation.programs["baseline"])
+        for number in range(1, FULL_ROUNDS_MIN + 1):
+            recorder = Recorder(results, number, testbed.directory)
+            for system in turn_order(["o3", "baseline"], number):
+                with recorder.expecting([system], ["om-stat"]):
+                    sample = namespace.measure(installation.programs[system], is_first=not results.records)
+                    recorder.add(system, [("om-stat", sample)])
+        results.seconds = round(time.monotonic() - start)
+
+    return _measure(options, installation, work)
+
+
 def _counts(options: Namespace) -> int:
     valgrind.prepare()
     machine.check_space(options.data, RESERVE_BYTES)
@@ -142,7 +163,7 @@ def main() -> int:
         if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # `nohup` ignores SIGHUP.
             signal.signal(number, signal.default_int_handler)
     try:
-        commands = {"run": _run, "render": _render, "counts": _counts, "tpcds": _tpcds, "train": _train}
+        commands = {"run": _run, "render": _render, "counts": _counts, "tpcds": _tpcds, "keys": _keys, "train": _train}
         return commands[options.command](options)
     except (BenchmarkError, OSError) as error:
         print(f"benchmark: {error}", file=sys.stderr)

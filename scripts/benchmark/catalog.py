@@ -52,6 +52,7 @@ WORKLOADS = {
     "teragen": Workload("TeraGen", "job"),
     "terasort": Workload("TeraSort", "job"),
     "idle": Workload("Idle memory", "job"),
+    "om-stat": Workload("Random stat among many keys", "request"),
     "tpcds-load": Workload("TPC-DS load", "job"),
     "tpcds-queries": Workload("TPC-DS queries", "job"),
 }

@@ -48,26 +48,27 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     render = commands.add_parser("render", help="Write saved results into the docs, without measuring")
     counts = commands.add_parser("counts", help="Compare instructions and system calls per request with the baseline")
     tpcds = commands.add_parser("tpcds", help="Run TPC-DS with Spark on O3 and on HDFS; a full run updates the docs")
+    keys = commands.add_parser("keys", help="Stat 100 million keys in limited memory; a full run updates the docs")
     train = commands.add_parser("train", help="Load an instrumented program, for scripts/record-profile.sh")
 
     train.add_argument("--program", type=Path, required=True, metavar="FILE", help="Run this instrumented program")
-    for command in (run, counts, tpcds):
+    for command in (run, counts, tpcds, keys):
         add = command.add_argument
         add("--program", type=Path, metavar="FILE", help="Use this build of the working tree instead of building it")
         add("--program-commit", metavar="COMMIT", help="Name the source of --program, if it is not the working tree")
-    for command in (run, counts, tpcds, train):
+    for command in (run, counts, tpcds, keys, train):
         add = command.add_argument
         add("--data", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR", help="Keep the stores' data here")
-    for command in (run, counts):
+    for command in (run, counts, keys):
         add = command.add_argument
         add("--baseline", default=LATEST_RELEASE, metavar="COMMIT", help="Compare with this commit [%(default)s]")
         add("--baseline-program", type=Path, metavar="FILE", help="Use this build of the baseline")
-    for command in (run, render, tpcds):
+    for command in (run, render, tpcds, keys):
         command.set_defaults(prices=DEFAULT_PRICES)
     for command in (run, render):
         add = command.add_argument
         add("--prices", type=Path, default=DEFAULT_PRICES, metavar="FILE", help="Compute costs from this TOML file")
-    for command in (run, tpcds):
+    for command in (run, tpcds, keys):
         add = command.add_argument
         add("--plain-build", action="store_true", help="Build without profile-guided optimization, which is quicker")
         add("--program-note", metavar="TEXT", help="Say in the results how --program was built")
@@ -85,6 +86,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     render.add_argument("--print", action="store_true", help="Print the tables instead of changing the docs")
     counts.set_defaults(plain_build=True, program_note=None)  # Profiles vary between builds, and take long to record.
     counts.add_argument("--only", choices=["s3", "filesystem"], help="Count the requests of one protocol")
+    keys.add_argument("--cgroup", type=Path, required=True, metavar="DIR", help="Run the servers in this memory cgroup")
     tpcds.add_argument("--queries", type=_queries, default=list(TPCDS_QUERIES), help="Run some queries, such as 3,7")
 
     if not arguments or arguments[0] not in (*commands.choices, "-h", "--help"):
@@ -109,5 +111,7 @@ def is_full(options: argparse.Namespace) -> bool:
     """Returns whether the options select everything that the documentation reports."""
     if options.command == "tpcds":
         return bool(options.scale == 1 and options.queries == list(TPCDS_QUERIES))
+    if options.command == "keys":
+        return bool(options.scale == 1)
     has_all = set(options.only) == set(PARTS) and set(options.systems) == set(PRODUCTS)
     return bool(has_all and options.scale == 1 and options.rounds >= FULL_ROUNDS_MIN)

@@ -83,7 +83,7 @@ class Results:
     """Everything that the tables and charts need."""
 
     command: str
-    """The subcommand that measured: `run` or `tpcds`."""
+    """The subcommand that measured: `run`, `tpcds` or `keys`."""
     date: str
     machine: str
     versions: dict[str, str]

@@ -11,7 +11,7 @@ from pathlib import Path
 from .loads.hadoop import HadoopClient
 from .loads.s3 import Load, S3Client
 from .machine import scratch
-from .processes import run, session_of, wait_for
+from .processes import run
 from .systems import o3
 from .systems.cluster import Cluster
 
@@ -38,8 +38,7 @@ def _cluster(program: Path, parent: Path, flags: Sequence[str]) -> Iterator[Clus
         directory = stack.enter_context(scratch(parent, "o3"))
         cluster = o3.start(stack, directory, program, flags)
         yield cluster
-        run([program, "dev", "stop", f"--data={directory}/data"])
-        wait_for("O3 to stop", lambda: all(session_of(pid) is None for pid in cluster.pids))
+        o3.stop(program, cluster)
 
 
 def _s3(program: Path, cluster: Cluster) -> None:

@@ -9,7 +9,11 @@ from .charts import charts, draw
 from .cost import Prices
 from .tables import regions
 
-SAVED_RESULTS = {"run": "docs/benchmarks.json", "tpcds": "docs/benchmarks-tpcds.json"}
+SAVED_RESULTS = {
+    "run": "docs/benchmarks.json",
+    "tpcds": "docs/benchmarks-tpcds.json",
+    "keys": "docs/benchmarks-keys.json",
+}
 SUMMARY = ("benchmark-summary.svg", "O3's speed and CPU efficiency as multiples of the best peer's")
 # The chart at the top of a region, and its description.
 CHARTS = {

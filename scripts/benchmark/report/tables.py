@@ -8,7 +8,7 @@ from ..catalog import FILESYSTEM, JOBS, MIB, PARTS, S3_LARGE, S3_PEERS, S3_SMALL
 from ..results import Figure, Missing, Results, cpu, memory, rate, ratio
 from .cost import Prices, job_cost
 from .figures import number, server_cpu, speed, system_name, table, workload_name
-from .targets import TARGETS, TPCDS_TARGETS, Outcome, Target, evaluate
+from .targets import KEYS_TARGETS, TARGETS, TPCDS_TARGETS, Outcome, Target, evaluate
 
 Cell = Callable[[Results, str, str], tuple[Figure, str]]
 HEADLINES = ("s3-put", "s3-get", "s3-put-large", "s3-get-large", "fs-create", "fs-stat", "dfsio-write", "dfsio-read")
@@ -159,6 +159,9 @@ def regions(results: Results, prices: Prices) -> dict[str, str]:
     if results.command == "tpcds":
         parts = [_run(results), _speed_and_cpu(results, TPCDS, ("o3", "hdfs")), _targets(results, TPCDS_TARGETS)]
         return {"tpcds": "\n\n".join(parts)}
+    if results.command == "keys":
+        figures = _speed_and_cpu(results, ["om-stat"], ("o3", "baseline"))
+        return {"keys": "\n\n".join([_run(results), figures, _targets(results, KEYS_TARGETS)])}
     return {
         "run": _run(results),
         "targets": _targets(results, TARGETS),

@@ -68,6 +68,7 @@ TARGETS = [
     ),
 ]
 TPCDS_TARGETS = [Target("tpcds-queries", "time", ("hdfs",), 0.965), Target("tpcds-queries", "CPU", ("hdfs",), 0.5)]
+KEYS_TARGETS = [Target("om-stat", "rate", ("baseline",), 3)]
 
 
 def evaluate(target: Target, results: Results) -> Outcome:

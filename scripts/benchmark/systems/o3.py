@@ -29,6 +29,12 @@ def start(
     return Cluster(directory, sorted(set(_roles(variables).values())), variables)
 
 
+def stop(program: Path, cluster: Cluster) -> None:
+    """Stops a cluster gracefully, and waits until its processes have exited."""
+    run([program, "dev", "stop", f"--data={cluster.directory}/data"])
+    wait_for("O3 to stop", lambda: all(session_of(pid) is None for pid in cluster.pids))
+
+
 def _roles(variables: dict[str, str]) -> dict[str, int]:
     return {role: int(pid) for role, pid in (entry.split("=") for entry in variables["OZONE_PIDS"].split())}
 

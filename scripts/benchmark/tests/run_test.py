@@ -13,6 +13,7 @@ from pathlib import Path
 from .. import counts, programs, valgrind
 from ..answers import difference
 from ..errors import BenchmarkError
+from ..loads.keys import memory_limit
 from ..machine import check_space, file_sizes, growth
 from ..options import is_full, parse, plan
 from ..processes import Server, run, session_of, wait_for
@@ -21,14 +22,24 @@ from ..rounds import turn_order
 
 class SelectionTest(unittest.TestCase):
     def test_only_a_run_of_everything_is_full(self) -> None:
-        for words in ("", "--program x --rounds 2", "tpcds"):
+        for words in ("", "--program x --rounds 2", "tpcds", "keys --cgroup x"):
             self.assertTrue(is_full(parse(words.split())), words)
         for words in ("--only s3", "--systems o3", "--rounds 1", "--scale 0.5", "tpcds --queries 3", "tpcds --scale 2"):
             self.assertFalse(is_full(parse(words.split())), words)
 
+    def test_a_cgroup_must_limit_memory(self) -> None:
+        with tempfile.TemporaryDirectory() as name:
+            cgroup = Path(name)
+            for file, text in (("other", "1"), ("memory.max", "max"), ("memory.limit_in_bytes", str(1 << 62))):
+                (cgroup / file).write_text(f"{text}\n")
+                with self.subTest(file), self.assertRaisesRegex(BenchmarkError, "not a cgroup with a memory limit"):
+                    memory_limit(cgroup)
+            (cgroup / "memory.max").write_text("1048576\n")
+            self.assertEqual(memory_limit(cgroup), 1 << 20)
+
     def test_bad_options_are_refused(self) -> None:
         values = ("--only s4", "--systems o3,", "--rounds 0", "--scale nan", "tpcds --queries 100")
-        for words in (*values, "--program-note x"):
+        for words in (*values, "--program-note x", "keys", "train"):
             with self.subTest(words), contextlib.redirect_stderr(io.StringIO()), self.assertRaises(SystemExit):
                 parse(words.split())
 
