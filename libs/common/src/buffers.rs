@@ -58,7 +58,7 @@ fn request_huge_pages(bytes: &mut Vec<u8>) {
     let offset = bytes.as_ptr().addr() % HUGE_PAGE_BYTES;
     let length = (offset + bytes.capacity()).next_multiple_of(HUGE_PAGE_BYTES);
     let start = bytes.as_mut_ptr().wrapping_sub(offset).cast();
-    // SAFETY: This advice changes neither the contents nor the protection of any memory. The kernel validates the range.
+    // SAFETY: This advice changes neither the contents nor the protection of memory. The kernel validates the range.
     let result = unsafe { rustix::mm::madvise(start, length, rustix::mm::Advice::LinuxHugepage) };
     if let Err(error) = result {
         tracing::trace!(%error, "failed to request huge pages for a buffer; using small pages");

@@ -42,8 +42,8 @@ pub fn defer_wakeups<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Delivers the wakeups that this thread has postponed so far.
-pub(crate) fn deliver_wakeups() {
+/// Delivers the wakeups that this thread has postponed so far. Call it if the work turns out to be slow.
+pub fn deliver_wakeups() {
     let deferred = DEFERRED.with_borrow_mut(|deferred| deferred.as_mut().map(std::mem::take));
     deferred.into_iter().flatten().for_each(Waker::wake);
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ozone_common::Error;
 use ozone_common::env::Clock;
+use ozone_rpc::batching::deliver_wakeups;
 use tokio::sync::Semaphore;
 
 /// A read that takes this long has probably waited for the disk.
@@ -69,7 +70,12 @@ impl ShortReads {
         }
         let started = clock.boot();
         let result = read();
-        self.record(clock.boot().saturating_sub(started));
+        let elapsed = clock.boot().saturating_sub(started);
+        self.record(elapsed);
+        if elapsed >= SLOW_READ {
+            // The session's writes must not wait for a series of such reads.
+            deliver_wakeups();
+        }
         Ok(result)
     }
 
@@ -91,7 +97,10 @@ impl ShortReads {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use ozone_common::env::ManualClock;
+    use ozone_rpc::batching::{Signal, defer_wakeups};
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -108,6 +117,28 @@ mod tests {
             moved += u32::from(reads.run(&*clock, read).await.unwrap() != caller);
         }
         moved
+    }
+
+    #[test]
+    fn a_slow_read_delivers_postponed_wakeups() {
+        let (lock, signal) = (Mutex::new(()), Signal::default());
+        let (clock, (started_tx, started_rx)) = (Arc::new(ManualClock::at(0)), std::sync::mpsc::channel());
+        std::thread::scope(|threads| {
+            let writer = threads.spawn(|| {
+                let mut guard = lock.lock();
+                started_tx.send(()).unwrap();
+                signal.wait_for(&mut guard, Duration::from_secs(60)).timed_out()
+            });
+            started_rx.recv().unwrap();
+            defer_wakeups(|| {
+                // The lock is free once the writer waits.
+                drop(lock.lock());
+                signal.notify();
+                let disk = clock.clone();
+                ShortReads::default().run(&*clock, move || disk.advance(1)).now_or_never().unwrap().unwrap();
+                assert!(!writer.join().unwrap(), "the writer should wake before the end of the scope");
+            });
+        });
     }
 
     #[tokio::test]
