@@ -59,13 +59,13 @@ lint_shell() {
 
 # `go vet` includes the type check. It reads whole packages, so findings in exempt files are left out.
 lint_go() {
-    local file findings exempt
+    local file findings exempt report
     require go golang-go
     for file in "${files[@]}"; do
         findings=$(gofmt -d "$file" 2>&1) || [ -n "$findings" ]
-        if [ -z "$findings" ] && ! findings=$(cd "$(dirname "$file")" && go vet . 2>&1); then
+        if [ -z "$findings" ] && ! report=$(cd "$(dirname "$file")" && go vet . 2>&1); then
             exempt=$(sed -n "s|^$(dirname "$file")/\(.*\)|\1:|p" "$config/exempt.txt")
-            findings=$(grep -vF -e "${exempt:-# }" -e '# ' <<<"$findings") || [ -z "$findings" ]
+            findings=$(grep -vF -e "${exempt:-# }" -e '# ' -e 'go: downloading ' <<<"$report") || [ -z "$findings" ]
         fi
         [ -z "$findings" ] || { printf '%s:\n%s\n' "$file" "$findings" >&2; return 1; }
     done
