@@ -1,19 +1,22 @@
 //! The subcommands that `ozone admin om` and `ozone admin scm` share, which manage the group's members, leadership,
 //! time and upgrades.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use clap::Subcommand;
 use ozone_client::proto::consensus::v1::group_command::Command as GroupRequest;
 use ozone_client::proto::consensus::v1::{Empty, Group, GroupCommand, Member};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::time;
 use crate::render::{self, Column, Output};
 
 /// Maximum time to wait for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a transfer is requested again. The leader abandons one after an election timeout.
+const TRANSFER_RETRY: Duration = Duration::from_secs(2);
 
 /// The subcommands that apply to both the OM group and the SCM group.
 #[derive(Subcommand, Debug)]
@@ -99,10 +102,15 @@ pub async fn run(command: Command, output: Output, send: impl AsyncFn(GroupComma
     Ok(output.show(&GroupJson::new(&group), || describe(&group))?)
 }
 
+/// Returns whether the member that described the group can reach `member`.
+pub(super) fn is_reachable(member: &Member) -> bool {
+    member.health != "UNREACHABLE"
+}
+
 /// Chooses the next leader: the reachable voter with the longest log, which can take over soonest.
 fn choose_successor(group: &Group) -> Result<u64> {
     let others = group.members.iter().filter(|member| member.voter && !member.leader);
-    let next = others.max_by_key(|member| (member.health != "UNREACHABLE", member.matched));
+    let next = others.max_by_key(|member| (is_reachable(member), member.matched));
     Ok(next.ok_or_else(|| anyhow!("the group has no other voter"))?.id)
 }
 
@@ -110,13 +118,21 @@ fn choose_successor(group: &Group) -> Result<u64> {
 async fn transfer(send: &impl AsyncFn(GroupRequest) -> Result<Group>, to: u64) -> Result<Group> {
     let mut group = send(GroupRequest::Transfer(to)).await?;
     let started = Instant::now();
+    let (mut requested_at, mut refusal) = (started, None);
     while !group.members.iter().any(|member| member.id == to && member.leader) {
         if started.elapsed() > TRANSFER_TIMEOUT {
             bail!(
-                "leadership transfer to {} timed out after {} s; check `roles`",
+                "leadership transfer to {} timed out after {} s{}; check `roles`",
                 format_hex(to),
-                TRANSFER_TIMEOUT.as_secs()
+                TRANSFER_TIMEOUT.as_secs(),
+                refusal.map_or_else(String::new, |error| format!(" ({error})"))
             );
+        }
+        // Each attempt pauses writes, so an unreachable member gets only one.
+        let can_retry = group.members.iter().any(|member| member.id == to && is_reachable(member));
+        if can_retry && requested_at.elapsed() >= TRANSFER_RETRY {
+            refusal = send(GroupRequest::Transfer(to)).await.err();
+            requested_at = Instant::now();
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
         group = send(GroupRequest::Describe(Empty {})).await?;
@@ -155,7 +171,7 @@ fn describe(group: &Group) -> String {
     ];
     let last = group.members.iter().filter_map(|member| member.applied).fold(group.last, u64::max);
     let rows = group.members.iter().map(|member| {
-        let position = member.matched.or(member.applied).filter(|_| member.health != "UNREACHABLE");
+        let position = member.matched.or(member.applied).filter(|_| is_reachable(member));
         let behind = position.map_or("?".to_owned(), |position| last.saturating_sub(position).to_string());
         vec![format_hex(member.id), member.address.clone(), role(member).to_owned(), behind, member.health.clone()]
     });
@@ -206,5 +222,36 @@ impl<'a> GroupJson<'a> {
         let members = group.members.iter().map(member).collect();
         let Group { term, last, applied, layout, layout_known, .. } = *group;
         Self { term, last, applied, digest, layout, layout_known, members, problems: &group.problems }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Runs a transfer whose first request is abandoned, whose second is refused and whose third succeeds. Returns the
+    /// result and the number of requests.
+    async fn transfer_to(health: &str) -> (Result<Group>, u32) {
+        let requests = Cell::new(0);
+        let send = async |request| {
+            if matches!(request, GroupRequest::Transfer(_)) {
+                requests.set(requests.get() + 1);
+                anyhow::ensure!(requests.get() != 2, "a transfer is in progress");
+            }
+            let leader = requests.get() >= 3;
+            let member = Member { id: 7, leader, health: health.into(), ..Member::default() };
+            Ok(Group { members: vec![member], ..Group::default() })
+        };
+        (transfer(&send, 7).await, requests.get())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn repeats_an_abandoned_transfer_unless_the_member_is_unreachable() {
+        let (result, requests) = transfer_to("LAGGING").await;
+        assert!(result.unwrap().members[0].leader && requests == 3, "{requests}");
+        let (result, requests) = transfer_to("UNREACHABLE").await;
+        assert!(result.unwrap_err().to_string().contains("timed out after 10 s") && requests == 1, "{requests}");
     }
 }

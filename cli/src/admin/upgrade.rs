@@ -110,7 +110,7 @@ impl Status {
                 role,
                 address: member.address.clone(),
                 version: member.version.clone(),
-                running: member.health != "UNREACHABLE",
+                running: super::group::is_reachable(member),
             }));
         }
         nodes.extend(datanodes.iter().filter(|node| node.operation != "DECOMMISSIONED").map(|node| Node {

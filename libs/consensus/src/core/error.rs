@@ -77,6 +77,6 @@ pub enum RequestError {
         last: Index,
     },
     /// The target of a leadership transfer is not a voter, or is already the leader.
-    #[error("cannot transfer leadership to member {0}: it is not a voter, or is already the leader")]
+    #[error("cannot transfer leadership to member {0}: it is not one of the other voters")]
     NotAnotherVoter(MemberId),
 }
