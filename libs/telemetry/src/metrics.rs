@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
@@ -42,14 +42,14 @@ const COUNT_BUCKETS: [f64; 13] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 2
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 /// The help text of each metric, by name.
 static HELP: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
-static COLLECTORS: Mutex<Vec<Weak<Collect>>> = Mutex::new(Vec::new());
+static COLLECTORS: Mutex<Vec<Arc<Collect>>> = Mutex::new(Vec::new());
 
 type Collect = dyn Fn() + Send + Sync;
 
 /// A function that reports metrics at each scrape, until this handle is dropped.
 #[must_use = "dropping a collector unregisters it"]
 pub struct Collector {
-    _collect: Arc<Collect>,
+    collect: Arc<Collect>,
 }
 
 impl Collector {
@@ -60,10 +60,14 @@ impl Collector {
     /// never by both.
     pub fn register(collect: impl Fn() + Send + Sync + 'static) -> Self {
         let collect: Arc<Collect> = Arc::new(collect);
-        let mut collectors = COLLECTORS.lock();
-        collectors.retain(|collector| collector.strong_count() > 0);
-        collectors.push(Arc::downgrade(&collect));
-        Self { _collect: collect }
+        COLLECTORS.lock().push(collect.clone());
+        Self { collect }
+    }
+}
+
+impl Drop for Collector {
+    fn drop(&mut self) {
+        COLLECTORS.lock().retain(|collect| !Arc::ptr_eq(collect, &self.collect));
     }
 }
 
@@ -127,7 +131,7 @@ pub fn render_metrics() -> String {
 
 /// Runs the collectors against an empty recorder, and renders that recorder.
 fn render_collectors() -> String {
-    let collectors: Vec<Arc<Collect>> = COLLECTORS.lock().iter().filter_map(Weak::upgrade).collect();
+    let collectors = COLLECTORS.lock().clone();
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
         for collect in &collectors {
@@ -241,6 +245,8 @@ mod tests {
         let (help, kind) = ("# HELP x Collected.", "# TYPE x gauge");
         assert_eq!(collected(), [help, kind, r#"x{name="a"} 1"#, r#"x{name="b"} 1"#, r#"x{name="c"} 2"#]);
         names.lock().pop();
+        // A scrape that is still running holds the function, but must not keep it registered.
+        let _running_scrape = second.collect.clone();
         drop(second);
         assert_eq!(collected(), [help, kind, r#"x{name="a"} 1"#]);
         drop(first);
