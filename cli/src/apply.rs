@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args;
+use ozone_common::telemetry::print_stderr;
 use ozone_server::apply::{Change, Declarations, Target};
 use serde::Serialize;
 
@@ -38,7 +39,7 @@ impl Apply {
     pub fn run(self) -> Result<ExitCode> {
         let declarations = Declarations::load(&self.file)?;
         if declarations.is_empty() {
-            eprintln!("warning: `{}` declares nothing", self.file.display());
+            print_stderr(format_args!("warning: `{}` declares nothing", self.file.display()));
         }
         let mut changes = Vec::new();
         let outcome = self.cluster.run(Manager::Om, None, async |connection| {

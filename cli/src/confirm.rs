@@ -11,7 +11,7 @@ pub fn prompt_yes(prompt: &str) -> io::Result<Option<bool>> {
     if !io::stdin().is_terminal() {
         return Ok(None);
     }
-    eprint!("{prompt} Type `yes` to confirm: ");
+    write!(io::stderr(), "{prompt} Type `yes` to confirm: ")?;
     io::stderr().flush()?;
     let mut input = String::new();
     io::stdin().read_line(&mut input)?;

@@ -19,6 +19,7 @@ use ozone_cluster::invoking_user;
 use ozone_common::config::{Sources, TimeSpan};
 use ozone_common::env::Env;
 use ozone_common::peer::load_secret;
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use ozone_server::ClientConfig;
 use tokio::net::TcpStream;
@@ -200,10 +201,10 @@ impl ClusterArgs {
         }
         let (role, addresses) = manager.select(&config);
         if let Some(id) = self.service_id.as_ref().filter(|_| service_ids.is_empty()) {
-            eprintln!(
+            print_stderr(format_args!(
                 "warning: `client.service_ids` is not set, so `{id}` is taken to mean the {role} at {}",
                 addresses.join(", ")
-            );
+            ));
         }
         let host = om.filter(|name| address::split_port(name).1.is_none() && !service_ids.contains(name));
         let addresses = addresses.to_vec();

@@ -16,6 +16,7 @@
 use std::io;
 use std::process::ExitCode;
 
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 
 use crate::render;
@@ -51,7 +52,7 @@ pub fn after_check(is_healthy: bool) -> ExitCode {
 pub fn report(program: &str, error: &anyhow::Error) -> ExitCode {
     let code = exit_code(error);
     if code != 141 {
-        eprintln!("{program}: {}", render::name(describe(error).as_bytes()));
+        print_stderr(format_args!("{program}: {}", render::name(describe(error).as_bytes())));
     }
     ExitCode::from(code)
 }

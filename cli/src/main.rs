@@ -4,6 +4,9 @@
 //! Each subcommand is a module that defines its arguments and a `run` function that returns the exit code. A failed
 //! command prints one line on stderr and exits with one of the codes in [`exit`].
 
+// `println!` and `eprintln!` panic if the stream is a closed pipe or a file on a full disk.
+#![cfg_attr(not(test), warn(clippy::print_stderr, clippy::print_stdout))]
+
 mod address;
 mod admin;
 mod apply;

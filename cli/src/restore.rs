@@ -7,6 +7,7 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use ozone_backup::{Key, Manifest, Target};
 use ozone_common::env::Env;
+use ozone_common::telemetry::print_stderr;
 use ozone_server::{DEFAULT_CERTIFICATES, HostLock, Restore, RestoredRole, Role, become_owner};
 use serde::Serialize;
 
@@ -128,7 +129,7 @@ pub fn run(args: &RestoreArgs) -> Result<ExitCode> {
     if !args.dry_run {
         if !args.yes {
             for warning in restore.warnings() {
-                eprintln!("warning: {warning}");
+                print_stderr(format_args!("warning: {warning}"));
             }
             confirm(&effect(&backup.manifest, &restore.roles()))?;
         }

@@ -79,16 +79,49 @@ pub fn shutdown(runtime: Runtime) {
 #[cfg(test)]
 mod tests {
     use std::os::unix::process::ExitStatusExt;
-    use std::process::Command;
+    use std::process::{Command, Stdio};
 
+    use ozone_common::telemetry::{install_metrics, print_stderr, render_metrics};
     use rustix::process::Signal;
 
     use super::*;
 
+    const IS_CHILD: &str = "OZONE_TEST_CHILD";
+
+    /// Returns a command that runs the current test again, with [`IS_CHILD`] set.
+    fn child() -> Command {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.args(["--exact", "--nocapture", std::thread::current().name().unwrap()]);
+        child.env(IS_CHILD, "1").env_remove("RUST_LOG");
+        child
+    }
+
+    #[test]
+    fn role_keeps_running_if_its_log_cannot_be_written() {
+        const LOG_FILE: &str = "OZONE_TEST_LOG_FILE";
+        if std::env::var_os(IS_CHILD).is_some() {
+            let log_file = std::env::var_os(LOG_FILE).map(Into::into);
+            init_logging(&LogSettings { log_file, ..LogSettings::default() }, DefaultAudit::Log).unwrap();
+            install_metrics();
+            tracing::warn!("a lost line");
+            print_stderr("another lost line");
+            assert!(render_metrics().contains("\nozone_log_write_failures_total 2\n"));
+            return;
+        }
+        for log_file in [None, Some("/dev/full")] {
+            #[expect(clippy::disallowed_methods, reason = "a device is not user data")]
+            let full_disk = std::fs::File::options().write(true).open("/dev/full").unwrap();
+            let (_, closed_pipe) = std::io::pipe().unwrap();
+            for stderr in [Stdio::from(full_disk), Stdio::from(closed_pipe)] {
+                let output = child().envs(log_file.map(|path| (LOG_FILE, path))).stderr(stderr).output().unwrap();
+                assert!(output.status.success(), "{log_file:?}: {output:?}");
+            }
+        }
+    }
+
     /// Tokio would catch the panic, and the role would continue without the task. The test runs itself as the role.
     #[test]
     fn panic_in_a_task_is_logged_and_aborts_the_process() {
-        const IS_CHILD: &str = "OZONE_TEST_PANICKING_CHILD";
         if std::env::var_os(IS_CHILD).is_some() {
             setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).unwrap();
             init_logging(&LogSettings::default(), DefaultAudit::Log).unwrap();
@@ -97,9 +130,7 @@ mod tests {
             assert!(runtime.block_on(task).is_err());
             return;
         }
-        let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args(["--exact", "--nocapture", std::thread::current().name().unwrap()]);
-        let output = child.env(IS_CHILD, "1").env_remove("RUST_LOG").output().unwrap();
+        let output = child().output().unwrap();
         assert_eq!(output.status.signal(), Some(Signal::ABORT.as_raw()), "{output:?}");
         let log = String::from_utf8_lossy(&output.stderr);
         assert!(log.contains("a thread panicked") && log.contains("an injected fault"), "{log}");

@@ -6,6 +6,7 @@ use ozone_client::proto::common::v1::NodeAddress;
 use ozone_client::proto::scm::v1::{
     ContainerBalancerReport, ContainerBalancerStatus, ReplicaMove, SetContainerBalancer,
 };
+use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
 use crate::connect::{ClusterArgs, Manager};
@@ -76,7 +77,9 @@ impl OzoneOptions {
             self.balancing_iteration_interval_minutes,
         ];
         if self.iterations.is_some() || limits.iter().any(Option::is_some) || !self.move_timeout_minutes.is_empty() {
-            eprintln!("warning: options for iterations are ignored; the balancer runs until `containerbalancer stop`");
+            print_stderr(
+                "warning: options for iterations are ignored; the balancer runs until `containerbalancer stop`",
+            );
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use ozone_client::proto::scm::v1::{
 };
 use ozone_common::id::{ContainerId, DatanodeId};
 use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use serde::Serialize;
 
@@ -280,7 +281,7 @@ async fn list(connection: &Connection, output: Output, args: &ListArgs) -> Resul
     }
     out.flush()?;
     if more {
-        eprintln!("output truncated: use --all, or continue with --start {after}");
+        print_stderr(format_args!("output truncated: use --all, or continue with --start {after}"));
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::telemetry::print_stderr;
 use serde::Serialize;
 
 use crate::address::Address;
@@ -123,8 +124,8 @@ impl List {
         let more = files.last().filter(|_| is_truncated).map_or_else(String::new, |last| {
             format!("output truncated: continue with --start {}/{}\n", last.bucket_id, last.lease)
         });
-        if output.json {
-            eprint!("{more}");
+        if output.json && !more.is_empty() {
+            print_stderr(more.trim_end());
         }
         let files = files.into_iter().map(|file| {
             let bucket = file.bucket.unwrap_or_default();

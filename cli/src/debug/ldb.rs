@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use ozone_common::telemetry::print_stderr;
 use ozone_server::ldb::{Database, KeyRange, parse_key};
 
 use crate::exit::Usage;
@@ -59,7 +60,7 @@ impl Ldb {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
         let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
         if let Err(error) = rustix::process::setrlimit(rustix::process::Resource::Nofile, raised) {
-            eprintln!("warning: failed to raise the limit on open files: {error}");
+            print_stderr(format_args!("warning: failed to raise the limit on open files: {error}"));
         }
         let database = Database::open(&path)?;
         let Command::Scan { table, startkey, endkey, prefix, limit, count } = self.command else {

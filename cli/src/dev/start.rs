@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::Context;
 use ozone_cluster::{Cluster, Error, Home};
 use ozone_common::env::Env;
-use ozone_common::telemetry::{DefaultAudit, LogSettings};
+use ozone_common::telemetry::{DefaultAudit, LogSettings, print_stderr};
 use ozone_server::{Role, Settings};
 use tokio_util::sync::CancellationToken;
 
@@ -63,7 +63,9 @@ pub fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
             }
             redirect_output(cluster.home())?;
         }
-        cluster.run(stop, |message| eprintln!("ozone dev: {message}; the other roles keep running")).await?;
+        cluster
+            .run(stop, |message| print_stderr(format_args!("ozone dev: {message}; the other roles keep running")))
+            .await?;
         Ok::<_, anyhow::Error>(())
     });
     runtime::shutdown(runtime);

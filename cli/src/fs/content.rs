@@ -13,6 +13,7 @@ use ozone_client::fs::path::ResolvedPath;
 use ozone_client::proto::om::v1::SyncFile;
 use ozone_common::ErrorCode;
 use ozone_common::replication::{Redundancy, Replication};
+use ozone_common::telemetry::print_stderr;
 
 use super::list::for_each_entry;
 use super::transfer::download;
@@ -188,7 +189,7 @@ async fn release(shell: &FsShell, location: &ResolvedPath, lease: u64) {
     let close = SyncFile { bucket: Some(bucket.clone()), lease, close: true, ..SyncFile::default() };
     match shell.fs.client().sync_file(&shell.context(), close).await {
         Err(error) if error.code != ErrorCode::LeaseEnded => {
-            eprintln!("warning: the file stays open until its lease expires: {error}");
+            print_stderr(format_args!("warning: the file stays open until its lease expires: {error}"));
         }
         _ => {}
     }

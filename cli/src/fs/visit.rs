@@ -7,6 +7,7 @@ use anyhow::Result;
 use futures::TryStreamExt;
 use ozone_client::fs::path::ResolvedPath;
 use ozone_client::fs::status::FileStatus;
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 
 use super::list::{child_path, is_unlistable};
@@ -114,7 +115,7 @@ async fn walk(
             && is_bucket
             && is_unlistable(error)
         {
-            eprintln!("skipped: {error}");
+            print_stderr(format_args!("skipped: {error}"));
             return Ok(());
         }
         let Some(Some(status)) = failures.record(next.map_err(with_path))? else { return Ok(()) };

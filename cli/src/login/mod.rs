@@ -16,6 +16,7 @@ use ozone_client::credentials::{SavedSession, Source, Sources};
 use ozone_client::proto::om::v1 as om;
 use ozone_common::config::TimeSpan;
 use ozone_common::env::Env;
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use ozone_http_client::{BodyLimit, Client};
 use serde_json::json;
@@ -116,8 +117,8 @@ impl Login {
         render::TEXT_OUTPUT.line(format_args!("logged in as {}", render::name(user.as_bytes())))?;
         match Sources::of_process().load().map(|loaded| loaded.source) {
             Ok(Source::Login(_)) => {}
-            Ok(source) => eprintln!("warning: commands use {source} instead of this session"),
-            Err(error) => eprintln!("warning: commands cannot use this session: {error}"),
+            Ok(source) => print_stderr(format_args!("warning: commands use {source} instead of this session")),
+            Err(error) => print_stderr(format_args!("warning: commands cannot use this session: {error}")),
         }
         Ok(ExitCode::SUCCESS)
     }

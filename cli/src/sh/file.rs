@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use ozone_common::env::{Rng, SystemRng};
+use ozone_common::telemetry::print_stderr;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -176,7 +177,7 @@ impl Drop for PartialFile {
         if !self.published
             && let Err(error) = fs::remove_file(&self.path)
         {
-            eprintln!("ozone: cannot remove `{}`: {error}", self.path.display());
+            print_stderr(format_args!("ozone: cannot remove `{}`: {error}", self.path.display()));
         }
     }
 }

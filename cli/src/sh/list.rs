@@ -3,6 +3,7 @@
 use anyhow::Result;
 use clap::Args;
 use ozone_common::limits::LIST_LIMIT_MAX;
+use ozone_common::telemetry::print_stderr;
 
 /// Options that limit the length of a listing.
 #[derive(Args, Clone, Copy, Debug)]
@@ -92,7 +93,10 @@ impl Pagination {
 /// If a listing was truncated, prints a notice to stderr that explains how to list the rest.
 pub fn print_truncation_notice(next: Option<&[u8]>) {
     if let Some(next) = next {
-        eprintln!("output truncated: use --all, or continue with --start '{}'", crate::render::name(next));
+        print_stderr(format_args!(
+            "output truncated: use --all, or continue with --start '{}'",
+            crate::render::name(next)
+        ));
     }
 }
 

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::TelemetryError;
+use crate::{TelemetryError, print_stderr};
 
 // LIMIT: maximum size of one file, in bytes.
 const FILE_LENGTH_MAX: u64 = 64 << 20;
@@ -75,7 +75,8 @@ impl RotatingFile {
         self.length = 0;
         if let Err(error) = self.file.set_permissions(permissions) {
             // Use stderr, because `tracing` may be writing to this file.
-            eprintln!("failed to copy the mode of the rotated log to `{}`: {error}", self.path.display());
+            let path = self.path.display();
+            print_stderr(format_args!("failed to copy the mode of the rotated log to `{path}`: {error}"));
         }
         Ok(())
     }

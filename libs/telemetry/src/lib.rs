@@ -3,6 +3,8 @@
 //! Logs are `tracing` events, filtered with the syntax of `RUST_LOG`. Metrics are recorded through the `metrics` crate
 //! and rendered on request. This crate imports no other crate of the workspace, so every crate can use it.
 
+#![warn(clippy::print_stderr)]
+
 pub mod audit_file;
 mod default_audit;
 mod file;
@@ -18,7 +20,8 @@ pub use audit_file::flush_audit;
 pub use file::RotatingFile;
 pub use filter::LogFilter;
 pub use log::{
-    DefaultAudit, LogFormat, LogSettings, TelemetryConfig, TelemetryError, init, init_with, reopen_logs, set_log_filter,
+    DefaultAudit, LogFormat, LogSettings, TelemetryConfig, TelemetryError, init, init_with, print_stderr, reopen_logs,
+    set_log_filter,
 };
 pub use metrics::{Collector, describe_metrics, install_metrics, render_metrics};
 pub use rate::RateLimit;

@@ -1,6 +1,7 @@
 //! Sets up logging: filtered `tracing` events are written to stderr or to a file.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -162,6 +163,8 @@ pub fn init_with(config: &LogSettings, default_audit: DefaultAudit) -> Result<()
         None => Sink::Stderr,
     };
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(sink.clone()).with_ansi(false);
+    // The subscriber would report a failed write with `eprintln!`, which panics if stderr cannot be written either.
+    let builder = builder.log_internal_errors(false);
     let builder = builder.event_format(LineFormat(Format::default())).with_filter_reloading();
     let handle = builder.reload_handle();
     let logging = Logging { sink, has_audit_file, set_filter: Box::new(move |filter| handle.reload(filter)) };
@@ -203,6 +206,18 @@ fn log_panics(is_stderr_json: bool) {
 /// Writes whole lines to the log, whatever its filter is.
 pub(crate) fn write_lines(lines: &[u8]) -> io::Result<()> {
     LOGGING.get().map_or(Sink::Stderr, |logging| logging.sink.clone()).write_all(lines)
+}
+
+/// Prints a line on stderr. Unlike `eprintln!`, it does not panic if stderr is a closed pipe or a file on a full disk.
+pub fn print_stderr(text: impl Display) {
+    if writeln!(io::stderr(), "{text}").is_err() {
+        count_failed_write();
+    }
+}
+
+/// Counts output that is lost. There is no other place to report it, and the process must keep running.
+fn count_failed_write() {
+    metrics::counter!("ozone_log_write_failures_total").increment(1);
 }
 
 /// Formats an event as text or as JSON.
@@ -277,6 +292,7 @@ fn choose_filter(variable: Option<&str>, setting: &str) -> LogFilter {
     LogFilter { directives: "info".to_owned(), warnings }
 }
 
+/// The log's destination. Lines that its file does not accept go to stderr.
 #[derive(Clone)]
 enum Sink {
     Stderr,
@@ -293,13 +309,8 @@ impl<'a> MakeWriter<'a> for Sink {
 impl io::Write for Sink {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Stderr => io::stderr().write_all(line)?,
-            // A failure to write the log must not stop the service, so fall back to stderr.
-            Self::File(file) => {
-                if file.lock().append(line).is_err() {
-                    io::stderr().write_all(line)?;
-                }
-            }
+            Self::File(file) if file.lock().append(line).is_ok() => {}
+            Self::File(_) | Self::Stderr => io::stderr().write_all(line).inspect_err(|_| count_failed_write())?,
         }
         Ok(line.len())
     }

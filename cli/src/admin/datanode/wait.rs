@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use ozone_common::config::TimeSpan;
+use ozone_common::telemetry::print_stderr;
 use ozone_common::{Error, ErrorCode};
 use tokio::time::Instant;
 
@@ -49,7 +50,7 @@ impl Waiter {
             return false;
         }
         if self.printed.as_ref().is_none_or(|(text, at)| text != progress && now >= *at + PROGRESS_INTERVAL) {
-            eprintln!("{}", progress.trim_end());
+            print_stderr(progress.trim_end());
             self.printed = Some((progress.to_owned(), now));
         }
         let next = now + self.pause;

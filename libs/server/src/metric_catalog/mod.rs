@@ -97,6 +97,7 @@ pub(crate) fn register(role: Role, env: &Env) {
         install_metrics();
         describe_metrics(all().map(|metric| (metric.name, metric.help)));
         metrics::gauge!("ozone_build_info", "version" => ozone_rpc::version()).set(1.0);
+        metrics::counter!("ozone_log_write_failures_total").increment(0);
         metrics::gauge!("process_start_time_seconds").set((env.clock.now_ms() / 1000) as f64);
     });
     let prefixes: &[&str] = match role.command() {

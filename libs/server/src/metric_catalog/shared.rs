@@ -96,6 +96,7 @@ pub(super) const PROCESS: &[Metric] = &[
     gauge("ozone_build_info", "Always 1; the label has the version and the commit.").by(&["version"]),
     gauge("process_start_time_seconds", "Unix time at which the process started its first role."),
     counter("ozone_trace_exports_total", "Attempts to send a batch of spans to the collector.").by(&["result"]),
+    counter("ozone_log_write_failures_total", "Writes to the log that failed, for example on a full disk."),
     counter("process_cpu_seconds_total", "CPU time used by the process."),
     gauge("process_resident_memory_bytes", "Resident memory of the process."),
     gauge("process_threads", "Threads of the process."),
