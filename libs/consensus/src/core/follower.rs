@@ -36,12 +36,9 @@ impl Raft {
             // The leader's lease relies on this promise, even if this member learns of a later term in the meantime.
             self.no_votes_until = self.now + self.config.election_timeout;
         }
-        if commit > self.commit.max(self.guard.verified) {
+        if !self.try_reach_commit(commit) {
             // The leader relies on acknowledgements of an earlier run, whose entries this member may have lost.
             self.send(from, Body::AppendRejected { prev_index: PROBE_AGAIN, hint: self.log.last() });
-        } else if commit > Index::ZERO {
-            self.update_commit(commit);
-            self.finish_startup();
         }
         self.send(from, Body::HeartbeatReply { round });
     }
@@ -77,8 +74,23 @@ impl Raft {
             self.log.append(entry);
         }
         self.guard.verified = self.guard.verified.max(matched);
-        self.update_commit(commit.min(matched));
+        if !self.try_reach_commit(commit) {
+            self.update_commit(matched);
+        }
         self.send_when_durable(from, Body::AppendAccepted { matched });
+    }
+
+    /// Adopts the commit index in a message of the leader, which also ends the wait for reports. Returns `false`, and
+    /// changes nothing, if the log is not known to match the leader's up to that index.
+    fn try_reach_commit(&mut self, commit: Index) -> bool {
+        if commit > self.commit.max(self.guard.verified) {
+            return false;
+        }
+        if commit > Index::ZERO {
+            self.update_commit(commit);
+            self.finish_startup();
+        }
+        true
     }
 
     /// Returns whether the entries follow `prev` without gaps, with terms that neither decrease nor exceed the current

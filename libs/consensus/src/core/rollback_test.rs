@@ -51,6 +51,20 @@ fn rolled_back_follower_catches_up_with_the_same_leader() {
 }
 
 #[test]
+fn member_that_caught_up_without_a_heartbeat_votes_without_waiting_for_reports() {
+    let mut group = Group::with_leader(3);
+    let disk = copy_disk(&mut group, 2);
+    group.isolated.insert(1);
+    restore(&mut group, 2, disk);
+    let (term, prev) = (group.raft(1).term(), group.raft(1).last());
+    let body = Body::AppendEntries { prev, entries: Vec::new(), commit: prev.index };
+    group.raft(2).step(Message { from: MemberId(1), term, body });
+    group.advance(4 * ELECTION_TIMEOUT);
+    assert!(4 * ELECTION_TIMEOUT < REPORT_WAIT);
+    assert!(group.is_leader(2) || group.is_leader(3));
+}
+
+#[test]
 fn rolled_back_former_leader_does_not_apply_replaced_entries() {
     let mut group = Group::with_leader(3);
     group.isolated.insert(1);
