@@ -11,7 +11,7 @@ use crate::format::record::{Header, Kind};
 use crate::format::row::TABLES;
 use crate::index::Index;
 use crate::replica_state::Replica;
-use crate::segment::scan::{ExpectedSegment, scan};
+use crate::segment::scan::{ExpectedSegment, scan_headers};
 use crate::volume::DiskVolume;
 
 /// Rebuilds the index rows of a final block in a closed replica from the block's records. The caller must ensure that
@@ -40,9 +40,8 @@ pub(crate) fn repair_block_rows(volume: &DiskVolume, replica: &Replica, block: B
         let read_error = |error| volume.io_error("read a segment", &error);
         let file = volume.files.get(replica, number, segment.paged).map_err(read_error)?;
         let expected = ExpectedSegment { container: replica.id, segment: number, paged: segment.paged };
-        // Skip payload verification, which is left to the caller.
-        let found = scan::<std::io::Error>(&*file, expected, 0, |_| Ok(true)).map_err(read_error)?;
-        for header in found.records.into_iter().filter(applies_to_block) {
+        // The caller verifies the payloads.
+        for header in scan_headers(&*file, expected).map_err(read_error)?.into_iter().filter(applies_to_block) {
             if header.kind.has_payload() {
                 edit.replay(&scratch_replica, &header)?;
             } else {

@@ -108,6 +108,19 @@ pub(crate) fn scan<E: From<io::Error>>(
     Ok(scan)
 }
 
+/// Returns the records of a segment that may still be active, including those whose payloads are corrupt or torn.
+///
+/// # Errors
+/// Fails on any disk error except unreadable sectors.
+pub(crate) fn scan_headers(file: &dyn DiskFile, expected: ExpectedSegment) -> io::Result<Vec<Header>> {
+    let attempt = || scan::<io::Error>(file, expected, 0, |_| Ok(true)).map(|found| found.records);
+    match attempt() {
+        // A segment shrinks once, when the writer ends it and removes the zeros after its records.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => attempt(),
+        found => found,
+    }
+}
+
 fn check_segment_header(reader: &mut ScanReader<'_>, expected: ExpectedSegment) -> io::Result<Option<String>> {
     let expected_header =
         SegmentHeader { container: expected.container, segment: expected.segment, paged: expected.paged };
@@ -296,6 +309,47 @@ mod tests {
         assert_eq!(tail.records, headers[6..]);
         let empty = scan::<io::Error>(&*file, expected(), headers[9].end(), |_| Ok(false)).unwrap();
         assert_eq!((empty.records.len(), empty.valid_end), (0, headers[9].end()));
+    }
+
+    /// A read-only file that is truncated right after its length was read.
+    struct Shrinking(Arc<dyn DiskFile>, u64);
+
+    impl DiskFile for Shrinking {
+        fn len(&self) -> io::Result<u64> {
+            let length = self.0.len()?;
+            self.0.set_len(self.1).map(|()| length)
+        }
+        fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+            self.0.read_at(buffer, offset)
+        }
+        fn read_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
+            self.0.read_at_cached(buffer, offset)
+        }
+        fn allocated(&self) -> io::Result<u64> {
+            self.0.allocated()
+        }
+        fn write_all_at(&self, _: &mut [IoSlice<'_>], _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        fn sync_data(&self) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        fn allocate(&self, _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+        fn punch_hole(&self, _: u64, _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    #[test]
+    fn finds_all_headers_if_the_zeros_are_removed_during_the_scan() {
+        let (_, file, headers) = segment(4, 2);
+        file.set_len(headers[3].end() + (512 << 10)).unwrap();
+        assert_eq!(scan_headers(&Shrinking(file, headers[3].end()), expected()).unwrap(), headers);
     }
 
     #[test]
