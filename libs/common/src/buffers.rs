@@ -79,8 +79,9 @@ impl Buffers {
         if !(POOLED_LENGTH_MIN..=POOLED_BYTES).contains(&length) {
             return Buffer { memory: AlignedMemory::new(length), length, pool: None };
         }
-        let memory = self.idle.lock().pop().unwrap_or_else(AlignedMemory::pooled);
-        Buffer { memory, length, pool: Some(self) }
+        // The lock is released before a new buffer is allocated.
+        let idle = self.idle.lock().pop();
+        Buffer { memory: idle.unwrap_or_else(AlignedMemory::pooled), length, pool: Some(self) }
     }
 }
 
