@@ -70,9 +70,9 @@ impl ShortReads {
         }
         let started = clock.boot();
         let result = read();
-        let elapsed = clock.boot().saturating_sub(started);
-        self.record(elapsed);
-        if elapsed >= SLOW_READ {
+        let is_slow = clock.boot().saturating_sub(started) >= SLOW_READ;
+        self.record(is_slow);
+        if is_slow {
             // The session's writes must not wait for a series of such reads.
             deliver_wakeups();
         }
@@ -85,9 +85,9 @@ impl ShortReads {
     }
 
     /// Adds a read to the average. Of concurrent updates, one may be lost, which does no harm.
-    fn record(&self, elapsed: Duration) {
+    fn record(&self, is_slow: bool) {
         let share = self.slow_share.load(Ordering::Relaxed);
-        let sample = if elapsed >= SLOW_READ { ALL } else { 0 };
+        let sample = if is_slow { ALL } else { 0 };
         let updated = (share * (AVERAGED_READS - 1) + sample) / AVERAGED_READS;
         if updated != share {
             self.slow_share.store(updated, Ordering::Relaxed);

@@ -90,11 +90,15 @@ impl<L: Log> Om<L> {
             }
             Ok(info)
         };
-        let mut info = self.read_checked(context, read.clone()).await?;
-        // The status of a directory, or of an entry in a snapshot, comes from several rows that must be consistent.
-        if context.identity.admin && (info.is_directory || in_snapshot) {
-            info = self.read_snapshot_checked(context, read).await?;
+        // An admin reads a live file from one row. Every other status comes from several rows that must be consistent.
+        let mut file = None;
+        if context.identity.admin && !in_snapshot {
+            file = Some(self.read_checked(context, read.clone()).await?).filter(|info| !info.is_directory);
         }
+        let info = match file {
+            Some(info) => info,
+            None => self.read_snapshot_checked(context, read).await?,
+        };
         Ok(reply(Op::KeyFound(om::KeyFound { info: Some(info), ..om::KeyFound::default() })))
     }
 
