@@ -108,10 +108,12 @@ class Procedures:
                 self.cluster.refuses("ozone admin upgrade finalize --yes", "different versions")
         for name in first:
             install(name, "previous.deb")
-        assert versions() == {previous}
+        # The SCM lists a gateway's old version until that gateway's next report.
+        wait_for("all roles report the previous version", lambda: versions() == {previous})
         for name in MANAGERS:
             install(name, "current.deb")
         self.cluster.wait_until_healthy()
+        wait_for("all roles report the new version", lambda: len(found := versions()) == 1 and previous not in found)
         assert "nothing is left to finalize" in self.follow("upgrading.md#Finalize")
         assert len(versions()) == 1 and versions() != {previous}
 
@@ -151,15 +153,17 @@ class Procedures:
         old_load, period = self.load, (started, time.monotonic())
         for pin in [] if is_pinned else self.cluster.admin("backup pins"):
             self.hosts["h1"].run(f"ozone admin backup unpin {pin['name']} --yes")
+        # A gateway may write with a grant that the backup has. A new client's block is always an orphan afterwards.
+        put = f"ozone sh key put /s3v/{BUCKET}/after-the-backup object"
+        self.hosts["h1"].run(f"head -c 50000 /dev/urandom >object; {put}")
+        old_load.advance(50)
+        old_load.stop()
+        before = self.delete_counters()
         self.gateways.call(lambda s3: s3.delete_object(Bucket=BUCKET, Key=victim))
-        self.put("after-the-backup", contents((1, 50_000)))
         time.sleep(self.read_token_ttl + (10 if is_pinned else 1))
         if not is_pinned:
-            # Both queues are in order, and the load keeps adding to them.
-            self.await_increase(9874, "ozone_om_purged_blocks_total")
-            self.await_increase(9876, "ozone_scm_delete_transactions_finished_total")
+            self.await_deletes(before)
 
-        old_load.stop()
         for host in self.hosts.values():
             host.run("systemctl stop ozone")
         self.start_load(f"restored-{is_pinned}/", is_outage=True)
@@ -195,9 +199,21 @@ class Procedures:
     def datanode(self, name: str) -> dict[str, object]:
         return next(node for node in self.cluster.admin("datanode list") if node["hostName"] == name)
 
-    def await_increase(self, port: int, metric: str) -> None:
-        before = self.cluster.metric(port, metric)
-        wait_for(f"{metric} increases", lambda: self.cluster.metric(port, metric) > before)
+    def delete_counters(self) -> tuple[float, float]:
+        purged = self.cluster.metric(9874, "ozone_om_purged_blocks_total")
+        return purged, self.cluster.metric(9876, "ozone_scm_delete_transactions_finished_total")
+
+    def await_deletes(self, before: tuple[float, float]) -> None:
+        """Waits until blocks have been deleted since `before`, and no delete has reached only some replicas."""
+
+        def have_finished() -> bool:
+            counters = self.delete_counters()
+            time.sleep(3)
+            in_flight = self.cluster.metric(9876, "ozone_scm_delete_transactions_in_flight")
+            has_deleted = all(now > earlier for now, earlier in zip(counters, before, strict=True))
+            return has_deleted and not in_flight and self.delete_counters() == counters
+
+        wait_for("the deletes have finished", have_finished)
 
     def destroy(self, names: list[str], role: str, *others: str) -> None:
         """Kills a role on the hosts at the same time, and wipes its directories. Its supervisor then restarts it."""
